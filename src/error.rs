@@ -48,6 +48,8 @@ enum Class {
     RetryAfter(Duration),
     /// The failures in a row of a flow's item, and the delay before its next attempt.
     Counted(u32, Duration),
+    /// An actor has dealt with it, so the task loop only rolls the step back.
+    Contained,
     Fatal,
     Stuck,
     Unreadable,
@@ -143,6 +145,14 @@ impl Error {
 
     pub(crate) fn is_unreadable(&self) -> bool {
         self.class == Class::Unreadable
+    }
+
+    pub(crate) fn into_contained(self) -> Self {
+        Self { class: Class::Contained, ..self }
+    }
+
+    pub(crate) fn is_contained(&self) -> bool {
+        self.class == Class::Contained
     }
 
     pub(crate) fn into_fatal(self) -> Self {

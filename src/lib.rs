@@ -101,6 +101,7 @@
 //! - [`Node`] and [`NodeBuilder`]: start, find and watch tasks; shut down; all settings.
 //! - [`Task`], [`Cx`] and [`Handle`]: write a task, and control it from any node.
 //! - [`flow`]: write a task as one function with named steps, sleeps and signals.
+//! - [`actor`]: a named state with typed handlers, an alarm and followers.
 //! - `testing`, with the feature of that name: test your tasks against deploys and crashes.
 //! - [`tasks`]: signals, tasks with their own loop, fencing tokens, progress and identifiers.
 //! - [`nodes`]: the identifiers, status and keys of nodes.
@@ -117,6 +118,8 @@
 //! - [`net`] and [`clock`]: network limits, and a replaceable network and clock for simulations.
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
+
+pub mod actor;
 
 #[cfg_attr(
     not(feature = "redb"),

@@ -15,7 +15,7 @@ fn three_processes_talk() {
         "[anna] cleo is there",
         "[cleo] ben: hello",
         "[cleo] anna was asked \"how are you?\"",
-        "[anna] no process or task serves user/dora: it has not started, waits for a node, has ended, or is paused or quarantined; use `Names::call` for a process and `Handle::call` for a task",
+        "[anna] no process or task serves user/dora: it has not started, waits for a node, has ended, or is paused or quarantined; ask `why` for a task or an actor, and use `Names::call` only for a process",
     ] {
         assert!(said.lines().any(|said| said == line), "{line:?} is not in:\n{said}");
     }

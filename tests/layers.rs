@@ -12,8 +12,9 @@ use self::source::{Crate, File};
 static LIBRARY: LazyLock<Crate> = LazyLock::new(Crate::library);
 
 /// From the top. Imports point down, and every other module of `src` is below all of these.
-const LAYERS: [&str; 16] = [
+const LAYERS: [&str; 17] = [
     "testing",
+    "actor",
     "flow",
     "node/startup",
     "node/api",

@@ -73,7 +73,7 @@ impl Hub {
         let mut hub = lock(&self.0);
         let sender = hub.get_or_insert_with(|| {
             let sender = broadcast::channel(BACKLOG).0;
-            tokio::spawn(pump(Box::pin(frames(node)), sender.clone(), self.0.clone()));
+            node.runtime().spawn(pump(Box::pin(frames(node)), sender.clone(), self.0.clone()));
             sender
         });
         if sender.receiver_count() >= MAX_STREAMS {

@@ -161,8 +161,8 @@ impl Schedules {
         if have_started {
             starting::check_known(node, &names).await?;
         }
-        let node = node.downgrade();
-        tokio::spawn(async move {
+        let (runtime, node) = (node.runtime(), node.downgrade());
+        runtime.spawn(async move {
             if have_started || starting::start_later(&node, &names).await {
                 removed::restart_ended(node, names).await;
             }

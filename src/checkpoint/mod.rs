@@ -43,6 +43,17 @@ pub(crate) use self::frame::FrameError;
 pub(crate) use self::memory::MemoryStore;
 pub(crate) use self::worker::{Answer, Execution, Limits, QueueFull, Reply, Request, StoreWorker};
 
+/// Reduces a checkpoint to what its task cannot do without. None if it must be stored whole.
+pub(crate) type Reduce = fn(Header, Bytes) -> Option<Reduced>;
+
+/// A checkpoint with its task's whole state and all keys.
+pub(crate) struct Reduced {
+    pub(crate) header: Header,
+    pub(crate) state: Bytes,
+    /// The same for two checkpoints between which the task has only answered reads.
+    pub(crate) digest: u128,
+}
+
 /// Keeps checkpoints and terminal records of this node's and other nodes' tasks.
 pub(crate) trait CheckpointStore: fmt::Debug + Send + Sync + 'static {
     /// Applies the writes in order and together; answers each of them, in order. What was answered
@@ -82,6 +93,9 @@ pub(crate) trait CheckpointStore: fmt::Debug + Send + Sync + 'static {
     fn read_archive(&self, _archive: &mut Archive, _wall_ms: u64) -> Result<(), StoreError> {
         Ok(())
     }
+
+    /// Lets a store on disk skip the unchanged parts of large checkpoints.
+    fn reduce_with(&self, _reduce: Reduce) {}
 
     /// The damage found since the last call, at opening or reading. It waits for the batch that is
     /// being applied: once a [`StoreWorker`] has the store, damage comes with its answers.

@@ -17,6 +17,7 @@ use super::journal::{EntryKind, Failures, Stage};
 use super::{StepCx, StepError};
 use crate::clock::ms;
 use crate::error::{Error, Result, one_line};
+use crate::post::AttemptEvents;
 use crate::rules::claim::Claim;
 use crate::rules::limits;
 use crate::task::Wait;
@@ -175,8 +176,9 @@ impl Engine {
             };
             // Items that have ended together share the next commit.
             let others = std::iter::from_fn(|| running.next().now_or_never().flatten());
-            for (mut item, result) in Vec::from_iter([first].into_iter().chain(others)) {
+            for (mut item, result, events) in Vec::from_iter([first].into_iter().chain(others)) {
                 (working, has_news) = (working - usize::from(item.is_work()), true);
+                let before = ended.len();
                 match result {
                     Ok((stored, value)) => {
                         self.store_result(&item, stored);
@@ -197,6 +199,9 @@ impl Engine {
                         }
                     },
                 }
+                if ended.len() > before {
+                    shared.inbox.desk().keep_events(events.id);
+                }
             }
         }
         drop(running);
@@ -214,13 +219,15 @@ impl Engine {
     async fn attempt_item<'a, 'o, T>(
         self: &Arc<Self>,
         mut item: Item<'a, 'o, T>,
-    ) -> (Item<'a, 'o, T>, Result<(Bytes, T)>) {
+    ) -> (Item<'a, 'o, T>, Result<(Bytes, T)>, AttemptEvents) {
         let number = item.failures.as_ref().map_or(0, |it| it.count).saturating_add(1);
         let (options, path) = (item.options, item.path.clone());
         let cx = self.cx();
         let _joined = (path == options.path).then(|| cx.waiting(Wait::Joined));
-        let result = self.attempt(options, &path, number, |s| item.start(s)).await;
-        (item, result)
+        let events = cx.shared().inbox.desk().begin_attempt();
+        let result =
+            self.attempt(options, &path, (number, Some(events.id)), |s| item.start(s)).await;
+        (item, result, events)
     }
 
     fn store_result<T>(&self, item: &Item<'_, '_, T>, value: Bytes) {

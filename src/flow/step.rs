@@ -18,6 +18,7 @@ use super::journal::{EntryKind, Stage, UNDO};
 use super::watch::{Role, Watch};
 use super::{Call, FlowCx, StepErrorKind, Storable, kind};
 use crate::error::{Error, Result};
+use crate::post::AttemptId;
 use crate::task::rate_waits::RateWaits;
 use crate::task::timeouts::STEP;
 use crate::task::{Cx, Retry};
@@ -113,6 +114,9 @@ impl StepCx {
                 }
                 (is_new, state.in_flight > 0)
             };
+            if let Some(attempt) = self.cx.concurrent.filter(|_| is_new) {
+                self.cx.shared().inbox.desk().keep_events(attempt);
+            }
             if has_siblings && self.cx.is_leaving() {
                 self.engine.lock().needs_ack = true;
                 self.moves.cancel();
@@ -164,7 +168,7 @@ impl Engine {
             true => tracing::info_span!(target: "handover::task", "step", name = options.label),
             false => Span::none(),
         };
-        let attempt = self.attempt(&options, &options.path, self.cx().attempt(), work);
+        let attempt = self.attempt(&options, &options.path, (self.cx().attempt(), None), work);
         let result = attempt.instrument(span).await;
         self.conclude(&options, result).await
     }
@@ -174,7 +178,7 @@ impl Engine {
         self: &Arc<Self>,
         options: &Options,
         path: &str,
-        number: u32,
+        (number, concurrent): (u32, Option<AttemptId>),
         work: impl FnOnce(StepCx) -> Fut,
     ) -> Result<T> {
         self.lock().show_attempt(options, number - 1);
@@ -183,6 +187,7 @@ impl Engine {
         let (limit, rate_waits) = (options.timeout, Arc::<RateWaits>::default());
         let mut cx = self.cx().nested(number, Arc::clone(&rate_waits));
         cx.must_finish = options.repetition == Repetition::Never;
+        cx.concurrent = concurrent;
         let moves = CancellationToken::new();
         let step = StepCx {
             cx: cx.share(),

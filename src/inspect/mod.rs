@@ -31,6 +31,7 @@ mod node;
 pub(crate) mod restart;
 mod schedule;
 pub(crate) mod scope;
+pub(crate) mod serving;
 mod stop;
 pub(crate) mod summary;
 mod task;

@@ -138,6 +138,9 @@ pub struct Activity {
     pub next_try_ms: Option<u64>,
     /// The event that the task waits for, such as "a message".
     pub waits_for: Option<String>,
+    /// The task whose answer the current step waits for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub asked: Option<Name>,
     /// The last 32 steps of a [flow](crate::flow), the oldest first. Listings may omit them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[serde(deserialize_with = "limits::list::<_, _, { Trail::MAX }>")]

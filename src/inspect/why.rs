@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::lack::lacking;
+use super::serving::{failing_work, waits_for_answer};
 use super::words::{count, list, ms, span};
 use super::{Activity, Unanswered, Why};
 use crate::registry::{Entry, TaskState};
@@ -120,7 +121,8 @@ pub(crate) fn child_in(error: &str) -> Option<Name> {
 /// A quick test that spares most tasks their sentence: false if one that runs is surely well.
 pub(crate) fn may_be_troubled(account: &Account, now: Time, drain_budget: Duration) -> bool {
     let is_held_up = !matches!(account.held, None | Some(Held::Paused(_) | Held::Limit));
-    account.attempts > 0 || is_held_up || hangs(account, now, drain_budget)
+    let is_failing = account.attempts > 0 || !account.failing_work.is_empty();
+    is_failing || is_held_up || hangs(account, now, drain_budget)
 }
 
 impl Facts<'_> {
@@ -142,6 +144,7 @@ impl Facts<'_> {
                 .map(|next| ms(next.since(now)))
                 .filter(|left| awaited(account).is_empty() || finite(*left).is_some()),
             waits_for: waits_for(account),
+            asked: account.asked().cloned(),
             ..Activity::default()
         }
     }
@@ -248,6 +251,9 @@ impl Facts<'_> {
                 "restart the node's process to free the task; give the closure its own timeout",
             );
         }
+        if let Some(why) = waits_for_answer(account, self.now, is_hung) {
+            return why;
+        }
         let cut = match self.cut {
             0 => String::new(),
             times => {
@@ -287,7 +293,7 @@ impl Facts<'_> {
                 self.child.as_ref(),
             );
         }
-        if let Some(why) = self.of_signals(account) {
+        if let Some(why) = failing_work(account).or_else(|| self.of_signals(account)) {
             return why;
         }
         if let Some(thing) = &activity.waits_for {

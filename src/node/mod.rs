@@ -17,14 +17,19 @@ mod shared;
 mod startup;
 mod wire;
 
+pub(crate) use self::api::actors::ActorCall;
 pub use self::api::children::ChildError;
 pub use self::api::drain::Trigger;
+pub(crate) use self::api::handle::asks::TIMEOUT as ASK_TIMEOUT;
+pub(crate) use self::api::handle::effects::Transaction;
 pub use self::api::handle::{Asking, Handle, Sending, Subscribing, Subscription, Update};
 pub use self::api::inspect::{AnyTask, Happenings, ScheduleSource};
 pub use self::api::names::locks::LockError;
 pub use self::api::names::processes::Process;
 pub use self::api::names::{Held, Names, RegisterNameError, Registration};
 pub use self::api::node::{Node, WeakNode};
+pub(crate) use self::backend::life::Life;
+pub(crate) use self::backend::messages::Key as CallKey;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use self::backend::retry::plan::RetryRequest;
 pub use self::shared::drain::DrainReport;

@@ -8,9 +8,21 @@ use futures_util::future::OptionFuture;
 use tokio::time::{Instant, sleep_until};
 
 use super::desk::{Desk, DeskOwner};
-use super::mailbox::{Mailbox, Message};
+use super::mailbox::{Mailbox, Open};
 use super::office::Office;
 use super::request::Request;
+use crate::rules::branch::Wait;
+
+/// The longest wait of a message for a commit that its predecessor has delayed.
+const COMMIT_TURN: Duration = Duration::from_millis(1);
+
+/// The ways in which a wait for a message may end without one.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Until {
+    pub(crate) deadline: Option<Instant>,
+    /// The task has work in memory, and so is never idle.
+    pub(crate) is_busy: bool,
+}
 
 /// The mailbox and the desk of a running task.
 pub(crate) struct Inbox {
@@ -37,6 +49,8 @@ struct Idleness {
     at: Instant,
     /// The present step was told that the task is idle.
     is_reported: bool,
+    /// The deadline of the wait that has reported it.
+    wakes_at: Option<Instant>,
 }
 
 impl Inbox {
@@ -64,37 +78,51 @@ impl Inbox {
     }
 
     /// The next message, where one is there and nobody else waits for it.
-    pub(crate) fn try_receive<M: Message>(&self) -> Option<Request<M>> {
+    pub(crate) fn try_receive<M>(&self, open: Open<M>) -> Option<Request<M>> {
+        self.take_in_turn(open, false)
+    }
+
+    fn take_in_turn<M>(&self, open: Open<M>, is_awaited: bool) -> Option<Request<M>> {
         self.was_read.store(true, Ordering::Relaxed);
         let _turn = self.turn.try_lock().ok()?;
-        self.take()
+        self.desk.park_current();
+        self.take(open, is_awaited)
     }
 
     /// Returns the next message. Concurrent callers are served in order. None if the step is to
-    /// end, because answers wait for its state or because the task is idle. Cancel-safe.
-    pub(crate) async fn receive<M: Message>(&self) -> Option<Request<M>> {
+    /// end: answers wait for its state, the task is idle, or the deadline has come. Cancel-safe.
+    pub(crate) async fn receive<M>(&self, open: Open<M>, until: Until) -> Option<Request<M>> {
         self.was_read.store(true, Ordering::Relaxed);
         let _turn = self.turn.lock().await;
+        self.desk.park_current();
+        if self.desk.has_delayed_commit() {
+            Box::pin(sleep_until(Instant::now() + COMMIT_TURN)).await;
+        }
         loop {
             let (arrival, change) = (self.mailbox().map(Mailbox::arrival), self.desk.change());
-            if self.desk.ends_step(false) {
+            if self.desk.ends_step(false) || until.deadline.is_some_and(|at| at <= Instant::now()) {
                 return None;
             }
-            if let Some(request) = self.take() {
+            if let Some(request) = self.take(open, true) {
                 return Some(request);
             }
             if self.desk.ends_step(true) {
                 return None;
             }
             let idle_at = self.idleness().as_ref().filter(|it| !it.is_reported).map(|it| it.at);
+            // No message would end a short sleep.
+            let is_long = |at: Instant| until.deadline.is_none_or(|end| end >= at + Wait::LONG);
+            let idle_at = idle_at.filter(|at| !until.is_busy && is_long(*at));
             // Boxed, so that the wait of other tasks stays small.
-            let idle = idle_at.map(|at| Box::pin(sleep_until(at)));
+            let timer = idle_at.or(until.deadline).map(|at| Box::pin(sleep_until(at)));
             tokio::select! {
                 biased;
                 Some(()) = OptionFuture::from(arrival) => {}
                 () = change => {}
-                Some(()) = OptionFuture::from(idle) => {
-                    self.idleness().iter_mut().for_each(|it| it.is_reported = true);
+                Some(()) = OptionFuture::from(timer) => {
+                    if let Some(it) = self.idleness().as_mut().filter(|_| idle_at.is_some()) {
+                        (it.is_reported, it.wakes_at) = (true, until.deadline);
+                    }
                     return None;
                 }
             }
@@ -102,8 +130,8 @@ impl Inbox {
     }
 
     /// Returns the next message for a task that waits to move, if its open requests may need one.
-    pub(crate) fn receive_while_leaving<M: Message>(&self) -> Option<Request<M>> {
-        self.is_reopened.load(Ordering::Relaxed).then(|| self.try_receive())?
+    pub(crate) fn receive_while_leaving<M>(&self, open: Open<M>) -> Option<Request<M>> {
+        self.is_reopened.load(Ordering::Relaxed).then(|| self.take_in_turn(open, true))?
     }
 
     /// Says whether a task that waits to move gets new messages in its next step.
@@ -112,24 +140,25 @@ impl Inbox {
         self.is_reopened.store(serves, Ordering::Relaxed);
     }
 
-    fn take<M: Message>(&self) -> Option<Request<M>> {
+    fn take<M>(&self, open: Open<M>, is_awaited: bool) -> Option<Request<M>> {
         if self.is_held.load(Ordering::Relaxed) {
             return None;
         }
         loop {
-            let (message, reply) = self.mailbox()?.take()?;
+            let review = |mailbox: &Mailbox| self.office.begin_review(mailbox);
+            let (message, reply) = self.mailbox()?.take(open, Some(&review))?;
             self.idleness().iter_mut().for_each(|it| it.restart());
             let Some(reply) = reply else {
                 self.desk.admit_cast();
                 return Some(Request::cast(message));
             };
-            if let Some(caller) = self.desk.admit(reply) {
+            if let Some(caller) = self.desk.admit(reply, is_awaited) {
                 return Some(Request::call(message, Arc::clone(&self.desk), caller));
             }
         }
     }
 
-    /// Resets [`Inbox::was_read`] and [`Inbox::is_idle`].
+    /// Resets [`Inbox::was_read`] and [`Inbox::idle_sleep`].
     pub(crate) fn begin_step(&self) {
         self.was_read.store(false, Ordering::Relaxed);
         self.idleness().iter_mut().filter(|it| it.is_reported).for_each(|it| it.restart());
@@ -142,13 +171,17 @@ impl Inbox {
 
     /// Makes the task idle whenever it has had no message for `after`, or at the start for `first`.
     pub(crate) fn idle_after(&self, after: Duration, first: Duration) {
-        let idleness = Idleness { after, at: Instant::now() + first, is_reported: false };
+        let idleness =
+            Idleness { after, at: Instant::now() + first, is_reported: false, wakes_at: None };
         *self.idleness() = Some(Box::new(idleness));
     }
 
-    /// Whether the last step has ended because the task is idle.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.idleness().as_ref().is_some_and(|it| it.is_reported)
+    /// If the last step has ended because the task is idle: how long it may sleep without a message.
+    pub(crate) fn idle_sleep(&self) -> Option<Duration> {
+        let wakes_at = self.idleness().as_ref().filter(|it| it.is_reported)?.wakes_at;
+        let length =
+            wakes_at.map_or(Wait::ENDLESS, |at| at.saturating_duration_since(Instant::now()));
+        (length >= Wait::LONG).then_some(length)
     }
 
     /// The time until the task is idle. None without [`Inbox::idle_after`].

@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::desk::Fetch;
@@ -38,6 +39,9 @@ pub(crate) enum Letter {
         /// Only for a node with `Feature::Serving`.
         #[serde(rename = "x", default, skip_serializing_if = "Option::is_none")]
         purpose: Option<Purpose>,
+        /// For how much longer the caller waits. Releases up to 0.3.0 do not send it.
+        #[serde(rename = "w", default, skip_serializing_if = "Option::is_none")]
+        left_ms: Option<u32>,
     },
     /// "How many of mine are out of that mailbox? I have sent so many."
     #[serde(rename = "a")]
@@ -135,6 +139,31 @@ pub(crate) struct Ticket {
     pub(crate) patience_ms: u32,
 }
 
+impl Ticket {
+    /// The ticket of a call that a task may repeat from another node. Its receiver keeps the key
+    /// until it gets a [`Purpose::Confirm`], or for an hour, however many other keys follow.
+    pub(crate) fn lasting(key: &str) -> Self {
+        let key = xxhash_rust::xxh3::xxh3_128(key.as_bytes());
+        Self {
+            key,
+            is_named: true,
+            caller: key as u64,
+            number: 0,
+            floor: 0,
+            patience_ms: 3_600_000,
+        }
+    }
+}
+
+/// The caller's conditions for a call.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Terms {
+    /// Set if the call may be repeated.
+    pub(crate) ticket: Option<Ticket>,
+    /// The receiver does not begin the call from this time on.
+    pub(crate) deadline: Option<Instant>,
+}
+
 /// Why a process does not answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
@@ -155,6 +184,12 @@ pub(crate) enum Undelivered {
     /// The task has handled a call with this key, and has not kept the answer. For a fetch: the node
     /// may have dropped the run's events.
     Forgotten,
+    /// The caller's time was over before the call could begin.
+    Expired,
+    /// An actor's handler has failed with this error.
+    Failed(String),
+    /// An actor has closed.
+    Closed,
 }
 
 grows!(Undelivered, "Refused");
@@ -163,6 +198,10 @@ grows!(Undelivered, "Refused");
 const MAX_REASON: usize = 256;
 
 impl Undelivered {
+    pub(crate) fn failed(why: impl Display) -> Self {
+        Self::Failed(clipped(why.to_string(), 2 * MAX_REASON))
+    }
+
     pub(crate) fn refused(why: impl Display) -> Self {
         Self::Refused(clipped(why.to_string(), MAX_REASON))
     }
@@ -187,6 +226,7 @@ mod tests {
             number,
             from,
             purpose: None,
+            left_ms: None,
         };
         let reply = |result| Letter::Reply { call: 1, result };
         let letters = [

@@ -129,6 +129,13 @@ pub(crate) struct Page {
 struct EraEvents(Era, #[serde(deserialize_with = "limits::list::<_, _, { MOST.0 }>")] Vec<Bytes>);
 
 impl Page {
+    /// A page with the same last position, and no events.
+    pub(super) fn without_events(&self) -> Self {
+        let count: usize = self.events.iter().map(|it| it.1.len()).sum();
+        let era = self.events.last().map_or(self.era, |it| it.0);
+        Self { run: self.run, after: self.after + count as u64, era, events: Vec::new() }
+    }
+
     /// Keeps the positions that come after the page's start, and whose events it does not have.
     pub(crate) fn lacking(&self, mut positions: Vec<EventPosition>) -> Vec<EventPosition> {
         let log = LazyCell::new(|| Log::of(self.clone()));

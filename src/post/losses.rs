@@ -20,17 +20,21 @@ pub(crate) enum Loss {
     Undecodable,
     Full,
     Refused,
+    Expired,
+    Failed,
 }
 
 impl Loss {
     /// Raises the metric, without a log line.
-    pub(super) fn count(self, messages: usize) {
+    pub(crate) fn count(self, messages: usize) {
         let why = match self {
             Self::Link => "link",
             Self::Unknown => "unknown",
             Self::Undecodable => "undecodable",
             Self::Full => "full",
             Self::Refused => "refused",
+            Self::Expired => "expired",
+            Self::Failed => "failed",
         };
         counter!("handover_mail_dropped_total", "why" => why).increment(messages as u64);
     }
@@ -38,7 +42,7 @@ impl Loss {
 
 /// For each kind of loss: the time of the last log line, and the losses since then.
 #[derive(Debug, Default)]
-pub(crate) struct Losses(Mutex<[(Option<Instant>, usize); 5]>);
+pub(crate) struct Losses(Mutex<[(Option<Instant>, usize); 7]>);
 
 impl Losses {
     /// Reports the loss of messages to or from `name`.

@@ -1,5 +1,7 @@
 //! Where messages wait for a process or a task, and how they are opened.
 
+mod deferred;
+
 use std::any::Any;
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -10,13 +12,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, TryAcquireError, oneshot};
+use tokio::time::Instant;
 
+use self::deferred::Deferred;
 use super::flow::Waiting;
 use super::letter::{Ticket, Undelivered};
 use super::losses::{Loss, Losses};
 use super::office::Numbered;
 use crate::codec::{self, EncodeError};
-use crate::rules::ids::Name;
+use crate::rules::ids::{Name, SessionId};
 
 /// A value that can be sent to a process or a task, or returned as an answer. Every
 /// `Send + 'static` type that serde can serialize and deserialize implements this trait.
@@ -76,7 +80,12 @@ pub(crate) struct Envelope {
     /// None for a cast.
     reply: Option<Reply>,
     place: Place,
+    /// The node that has written it, unless that is this node.
+    pub(crate) sender: Option<SessionId>,
 }
+
+/// Decodes a message.
+pub(crate) type Open<M> = fn(Body) -> Result<M, Undelivered>;
 
 /// What is free again once a message is out of the mailbox: its place, and the memory that it takes if it came from
 /// elsewhere.
@@ -107,11 +116,19 @@ pub(crate) struct Mailbox(Arc<Shared>);
 struct Shared {
     name: Name,
     /// Bounded by the places.
-    queue: Mutex<(Status, VecDeque<Envelope>)>,
+    queue: Mutex<Queue>,
     arrived: Notify,
     room: Arc<Semaphore>,
     waiting: Waiting,
     losses: Arc<Losses>,
+}
+
+struct Queue {
+    status: Status,
+    messages: VecDeque<Envelope>,
+    /// Empty unless the mailbox is attended.
+    deferred: Vec<Deferred>,
+    is_in_review: bool,
 }
 
 /// A process's end of its mailbox, which closes when this is dropped.
@@ -129,7 +146,12 @@ impl Mailbox {
         let status = if is_attended { Status::Attended } else { Status::Unattended };
         Self(Arc::new(Shared {
             name,
-            queue: Mutex::new((status, VecDeque::new())),
+            queue: Mutex::new(Queue {
+                status,
+                messages: VecDeque::new(),
+                deferred: Vec::new(),
+                is_in_review: false,
+            }),
             arrived: Notify::new(),
             room: Arc::new(Semaphore::new(ROOM)),
             waiting: Waiting::default(),
@@ -148,7 +170,7 @@ impl Mailbox {
     /// Waits for a place for a cast from this node. Returns the message if nobody reads the mailbox. Cancel-safe.
     pub(super) async fn put(&self, body: Body) -> Result<(), Body> {
         match Arc::clone(&self.0.room).acquire_owned().await {
-            Ok(place) => self.deliver(body, None, Place::Any(place, None)),
+            Ok(place) => self.deliver(body, None, Place::Any(place, None), None),
             Err(_) => Err(body),
         }
     }
@@ -158,12 +180,13 @@ impl Mailbox {
         &self,
         body: Body,
         reply: Option<Reply>,
-        memory: Option<OwnedSemaphorePermit>,
+        remote: Option<(OwnedSemaphorePermit, &SessionId)>,
     ) -> Result<(), Refusal> {
+        let (memory, sender) = remote.unzip();
         match (Arc::clone(&self.0.room).try_acquire_owned(), reply) {
-            (Ok(place), reply) => {
-                self.deliver(body, reply, Place::Any(place, memory)).map_err(|_| Refusal::Untaken)
-            }
+            (Ok(place), reply) => self
+                .deliver(body, reply, Place::Any(place, memory), sender)
+                .map_err(|_| Refusal::Untaken),
             (Err(TryAcquireError::Closed), Some(reply)) => {
                 reply.hand_back(body);
                 Ok(())
@@ -183,12 +206,13 @@ impl Mailbox {
         body: Body,
         reply: Option<Reply>,
         place: Place,
+        sender: Option<&SessionId>,
     ) -> Result<(), Body> {
         let mut queue = self.lock();
         let may_stay =
             reply.is_none() && matches!(place, Place::Numbered(..) | Place::Forwarded(_));
-        if queue.0 == Status::Attended || (queue.0 == Status::Unattended && may_stay) {
-            queue.1.push_back(Envelope { body, reply, place });
+        if queue.status == Status::Attended || (queue.status == Status::Unattended && may_stay) {
+            queue.messages.push_back(Envelope { body, reply, place, sender: sender.cloned() });
             drop(queue);
             self.0.arrived.notify_waiters();
             return Ok(());
@@ -210,27 +234,51 @@ impl Mailbox {
         self.0.losses.report(loss, self.name().as_str(), messages, cause);
     }
 
-    /// Takes the oldest message that has the type `M`. The senders of others are told so.
-    pub(super) fn take<M: Message>(&self) -> Option<(M, Option<Reply>)> {
+    /// Takes the oldest message that `open` can read, and whose caller still waits. An unreadable
+    /// message is refused, unless it is from another node and there is a `review` to begin.
+    pub(super) fn take<M>(
+        &self,
+        open: Open<M>,
+        review: Option<&dyn Fn(&Self)>,
+    ) -> Option<(M, Option<Reply>)> {
         loop {
-            let Envelope { body, reply, place } = self.pop(Status::Attended)?;
-            drop(place);
-            match body.open() {
-                Ok(message) => return Some((message, reply)),
-                Err(refused) => {
-                    self.report(Loss::Refused, 1, "its receiver expects a different type");
-                    reply.into_iter().for_each(|reply| reply.send(Err(refused.clone())));
-                }
+            let Envelope { body, mut reply, place, sender } = self.pop(Status::Attended)?;
+            if let Some(reply) =
+                reply.take_if(|it| it.deadline.is_some_and(|at| at <= Instant::now()))
+            {
+                self.report(Loss::Expired, 1, "its caller had timed out before its turn came");
+                reply.send(Err(Undelivered::Expired));
+                continue;
             }
+            let copy = sender.as_ref().and_then(|_| body.encoded().ok());
+            match (open(body), review.zip(copy)) {
+                (Ok(message), _) => return Some((message, reply)),
+                (Err(refusal), Some((review, copy))) => {
+                    if self.defer(
+                        Envelope { body: Body::Encoded(copy), reply, place, sender },
+                        refusal,
+                    ) {
+                        review(self);
+                    }
+                }
+                (Err(refusal), None) => self.refuse(reply, refusal),
+            }
+        }
+    }
+
+    fn refuse(&self, reply: Option<Reply>, refusal: Undelivered) {
+        self.report(Loss::Refused, 1, "its receiver expects a different type");
+        if let Some(reply) = reply {
+            reply.send(Err(refusal));
         }
     }
 
     fn pop(&self, status: Status) -> Option<Envelope> {
         let mut queue = self.lock();
-        let next = (queue.0 == status).then(|| queue.1.pop_front())??;
-        if queue.1.is_empty() {
+        let next = (queue.status == status).then(|| queue.pop_in_order())??;
+        if queue.messages.is_empty() {
             // Most mailboxes are idle most of the time.
-            queue.1.shrink_to(4);
+            queue.messages.shrink_to(4);
         }
         Some(next)
     }
@@ -241,15 +289,15 @@ impl Mailbox {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.lock().1.is_empty()
+        self.lock().messages.is_empty()
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.lock().0 == Status::Closed
+        self.lock().status == Status::Closed
     }
 
     pub(crate) fn is_unattended(&self) -> bool {
-        self.lock().0 == Status::Unattended
+        self.lock().status == Status::Unattended
     }
 
     pub(super) fn is_same(&self, other: &Self) -> bool {
@@ -259,9 +307,9 @@ impl Mailbox {
     /// Lets a task's loop read an unattended mailbox. False for any other mailbox.
     pub(super) fn attend(&self) -> bool {
         let mut queue = self.lock();
-        let is_free = queue.0 == Status::Unattended;
+        let is_free = queue.status == Status::Unattended;
         if is_free {
-            queue.0 = Status::Attended;
+            queue.status = Status::Attended;
         }
         is_free
     }
@@ -269,11 +317,13 @@ impl Mailbox {
     /// The task's loop has ended. Calls go back to their callers, and casts stay.
     pub(super) fn leave(&self) {
         let mut queue = self.lock();
-        if queue.0 == Status::Attended {
-            queue.0 = Status::Unattended;
+        if queue.status == Status::Attended {
+            queue.status = Status::Unattended;
         }
-        let (calls, casts) = queue.1.drain(..).partition(|envelope| envelope.reply.is_some());
-        queue.1 = casts;
+        queue.restore_deferred();
+        let (calls, casts) =
+            queue.messages.drain(..).partition(|envelope| envelope.reply.is_some());
+        queue.messages = casts;
         drop(queue);
         hand_back(calls);
     }
@@ -285,18 +335,18 @@ impl Mailbox {
 
     /// Undoes [`Mailbox::pop_cast`].
     pub(crate) fn put_back(&self, cast: Envelope) {
-        self.lock().1.push_front(cast);
+        self.lock().messages.push_front(cast);
         self.0.arrived.notify_waiters();
     }
 
     /// Closes an unattended mailbox that is empty. Returns whether the mailbox is closed.
     pub(super) fn close_if_spent(&self) -> bool {
         let mut queue = self.lock();
-        if queue.0 == Status::Unattended && queue.1.is_empty() {
-            queue.0 = Status::Closed;
+        if queue.status == Status::Unattended && queue.messages.is_empty() {
+            queue.status = Status::Closed;
             self.0.room.close();
         }
-        queue.0 == Status::Closed
+        queue.status == Status::Closed
     }
 
     /// Drops the casts of an unattended mailbox, and reports them.
@@ -307,7 +357,7 @@ impl Mailbox {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, (Status, VecDeque<Envelope>)> {
+    fn lock(&self) -> MutexGuard<'_, Queue> {
         self.0.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -328,7 +378,7 @@ impl Letters {
         tokio::task::consume_budget().await;
         loop {
             let arrival = self.0.arrival();
-            if let Some(next) = self.0.take() {
+            if let Some(next) = self.0.take(Body::open, None) {
                 return next;
             }
             arrival.await;
@@ -358,6 +408,8 @@ pub(crate) struct Reply {
     answer: Option<Box<dyn FnOnce(Answer) + Send>>,
     /// Set if the caller may repeat the call.
     pub(super) ticket: Option<Box<Ticket>>,
+    /// When the caller stops waiting.
+    pub(super) deadline: Option<Instant>,
 }
 
 impl Reply {
@@ -369,13 +421,17 @@ impl Reply {
                 Answer::Untaken(_) => Err(Undelivered::Unknown),
             });
         });
-        Self { answer: Some(answer), ticket: None }
+        Self { answer: Some(answer), ticket: None, deadline: None }
     }
 
     /// To a call of this process's.
     pub(super) fn here(caller: oneshot::Sender<Answer>) -> Self {
         // Whoever called may have stopped waiting.
-        Self { answer: Some(Box::new(|given| drop(caller.send(given)))), ticket: None }
+        Self {
+            answer: Some(Box::new(|given| drop(caller.send(given)))),
+            ticket: None,
+            deadline: None,
+        }
     }
 
     pub(crate) fn send(mut self, result: Result<Body, Undelivered>) {

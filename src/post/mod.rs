@@ -15,15 +15,17 @@ mod mailbox;
 mod office;
 mod request;
 
-pub(crate) use desk::{Batch, Desk, DeskOwner, Fetch, attachment};
-pub(crate) use inbox::Inbox;
+pub(crate) use desk::{
+    AttemptEvents, AttemptId, Batch, Desk, DeskOwner, Fetch, Receipts, attachment,
+};
+pub(crate) use inbox::{Inbox, Until};
 #[cfg(test)]
 pub(crate) use letter::Letter;
-pub(crate) use letter::{Purpose, Ticket, Undelivered};
+pub(crate) use letter::{Purpose, Terms, Ticket, Undelivered};
 pub use log::{EventPosition, InvalidPosition};
 pub(crate) use log::{Located, Log};
 pub(crate) use losses::Loss;
 pub use mailbox::Message;
-pub(crate) use mailbox::{Body, Letters, MAX_BODY, Mailbox};
+pub(crate) use mailbox::{Body, Letters, MAX_BODY, Mailbox, Open};
 pub(crate) use office::{Office, Offices, Undeliverable};
 pub use request::Request;

@@ -3,6 +3,7 @@
 mod broadcast;
 mod context;
 mod line;
+mod post;
 mod routes;
 mod tasks;
 
@@ -16,12 +17,14 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use dashmap::{DashMap, Entry};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::time::Instant;
 
 pub(super) use self::context::Context;
 use self::line::Line;
+use self::post::{Post, ticket_of};
 use self::tasks::Tasks;
 use super::flow::{Windows, is_told};
-use super::letter::{Letter, Purpose, Ticket, Undelivered};
+use super::letter::{Letter, Purpose, Terms, Ticket, Undelivered};
 use super::losses::Loss;
 use super::mailbox::{Answer, Body, Letters, Mailbox, Place, Refusal, Reply};
 use crate::link::{Class, Mailer, Receive, SendError};
@@ -119,8 +122,8 @@ impl Offices {
             return;
         };
         match letter {
-            Letter::Post { to, body, call, number, from, purpose } => {
-                office.post((by, via), Post { to, body, call, number, purpose }, from);
+            Letter::Post { to, body, call, number, from, purpose, left_ms } => {
+                office.post((by, via), Post { to, body, call, number, purpose, left_ms }, from);
             }
             Letter::Broadcast { to, body } => office.take_broadcast(by, to, &body),
             Letter::Ask { to, sent } => office.asked(by, to, sent),
@@ -211,26 +214,6 @@ impl Drop for Calling<'_> {
     }
 }
 
-/// A message to a process, without who wrote it.
-struct Post {
-    to: Name,
-    body: Bytes,
-    call: Option<u64>,
-    number: Option<u64>,
-    purpose: Option<Purpose>,
-}
-
-impl Post {
-    fn cast(to: Name, number: u64, body: &Bytes) -> Self {
-        Self { to, body: body.clone(), call: None, number: Some(number), purpose: None }
-    }
-
-    fn letter(self, from: Option<SessionId>) -> Letter {
-        let Self { to, body, call, number, purpose } = self;
-        Letter::Post { to, body, call, number, from, purpose }
-    }
-}
-
 /// The caller, and the node whose link has brought its call. A call that was forwarded `from` its
 /// caller has no way back.
 fn way_back<'a>(
@@ -238,10 +221,6 @@ fn way_back<'a>(
     from: Option<&'a SessionId>,
 ) -> (&'a SessionId, Option<&'a SessionId>) {
     from.map_or((by, Some(via)), |caller| (caller, None))
-}
-
-fn ticket_of(purpose: Option<Purpose>) -> Option<Box<Ticket>> {
-    if let Some(Purpose::Keyed(ticket)) = purpose { Some(Box::new(ticket)) } else { None }
 }
 
 /// A numbered message that waits in a mailbox. Its writer is told when it is out of it.
@@ -345,13 +324,14 @@ impl Office {
         to: &SessionId,
         name: &Name,
         body: Bytes,
+        sender: Option<SessionId>,
     ) -> Result<(), Undeliverable> {
         if self.serves(to) != Some(true) {
             return self.cast(to, name, Body::Encoded(body)).await;
         }
         let ((_, mailer), purpose) = (self.way()?, Some(Purpose::Forwarded));
-        let post = Post { to: name.clone(), body, call: None, number: None, purpose };
-        self.mail(mailer, (to, self.line.relay_to(to)), name, &post.letter(None)).await
+        let letter = Post::new(name, body, purpose).letter(sender);
+        self.mail(mailer, (to, self.line.relay_to(to)), name, &letter).await
     }
 
     /// Sends a message and waits for the answer. Cancel-safe, but for what the process has done by then.
@@ -360,9 +340,9 @@ impl Office {
         to: &SessionId,
         name: &Name,
         body: Body,
-        ticket: Option<Ticket>,
+        terms: Terms,
     ) -> Result<Body, Undeliverable> {
-        self.exchange(to, name, body, ticket.map(Purpose::Keyed)).await
+        self.exchange(to, name, body, terms.ticket.map(Purpose::Keyed), terms.deadline).await
     }
 
     /// Asks a node about a task. Cancel-safe.
@@ -372,7 +352,7 @@ impl Office {
         name: &Name,
         purpose: Purpose,
     ) -> Result<Body, Undeliverable> {
-        self.exchange(to, name, Body::Encoded(Bytes::new()), Some(purpose)).await
+        self.exchange(to, name, Body::Encoded(Bytes::new()), Some(purpose), None).await
     }
 
     /// Tells a task's node that the answer to a keyed call has arrived.
@@ -381,8 +361,7 @@ impl Office {
         if self.way().is_ok_and(|(me, _)| me == to) {
             return self.serve(to, name, purpose, Reply::new(drop));
         }
-        let (body, purpose) = (Bytes::new(), Some(purpose));
-        let post = Post { to: name.clone(), body, call: None, number: None, purpose };
+        let post = Post::new(name, Bytes::new(), Some(purpose));
         self.answer(to, &post.letter(None));
     }
 
@@ -392,6 +371,7 @@ impl Office {
         name: &Name,
         body: Body,
         purpose: Option<Purpose>,
+        deadline: Option<Instant>,
     ) -> Result<Body, Undeliverable> {
         let (me, mailer) = self.way()?;
         let (reply, answer) = oneshot::channel();
@@ -402,7 +382,7 @@ impl Office {
             match (purpose, self.mailbox(name)) {
                 (None | Some(Purpose::Keyed(_)), None) => return Err(Undeliverable::Untaken(body)),
                 (None | Some(Purpose::Keyed(_)), Some(mailbox)) => {
-                    reply.ticket = ticket_of(purpose);
+                    (reply.ticket, reply.deadline) = (ticket_of(purpose), deadline);
                     // A refusal is the answer.
                     let _ = mailbox.try_put(body, Some(reply), None);
                 }
@@ -419,8 +399,7 @@ impl Office {
             let by = relay.clone().unwrap_or_else(|| to.clone());
             self.calls.insert(number, Call { to: to.clone(), by, reply });
             _calling = Calling { office: self, number };
-            let call = Some(number);
-            let post = Post { to: name.clone(), body: encoded, call, number: None, purpose };
+            let post = Post::new(name, encoded, purpose).into_call(number, deadline);
             self.mail(mailer, (to, relay), name, &post.letter(None)).await?;
         }
         // Not answered: the link has broken.
@@ -535,9 +514,10 @@ impl Office {
         let Some(mut mailbox) = mailbox else {
             return self.forward((by, via), post, from);
         };
-        let Post { to, body, call, number, purpose } = post;
+        let (deadline, sender) = (post.deadline(), from.as_ref().unwrap_or(by));
+        let Post { to, body, call, number, purpose, .. } = post;
         let mut reply = call.map(|call| reply(&to, call));
-        reply.iter_mut().for_each(|reply| reply.ticket = ticket_of(purpose));
+        reply.iter_mut().for_each(|it| (it.ticket, it.deadline) = (ticket_of(purpose), deadline));
         loop {
             let Some(memory) = self.line.reserve(&body) else {
                 return mailbox.refuse_as_full(reply);
@@ -546,9 +526,9 @@ impl Office {
             let put = match number.filter(|_| call.is_none()) {
                 Some(number) => self.put_numbered(&mailbox, (by, number), &body, Arc::new(memory)),
                 None if follows_task => mailbox
-                    .deliver(encoded(), None, Place::Forwarded(memory))
+                    .deliver(encoded(), None, Place::Forwarded(memory), Some(sender))
                     .map_err(|_| Refusal::Untaken),
-                None => mailbox.try_put(encoded(), reply.take(), Some(memory)),
+                None => mailbox.try_put(encoded(), reply.take(), Some((memory, sender))),
             };
             match put {
                 // The mailbox has closed in this instant.
@@ -573,10 +553,13 @@ impl Office {
             mailbox.refuse_as_full(None);
             return Err(Refusal::Full);
         }
-        let (office, of, writer) = (Arc::downgrade(self), mailbox.clone(), writer.clone());
-        let numbered = Box::new(Numbered { office, of, writer, number, len: body.len() });
+        let (office, of) = (Arc::downgrade(self), mailbox.clone());
+        let numbered =
+            Box::new(Numbered { office, of, writer: writer.clone(), number, len: body.len() });
         let place = Place::Numbered(numbered, memory);
-        mailbox.deliver(Body::Encoded(body.clone()), None, place).map_err(|_| Refusal::Untaken)
+        mailbox
+            .deliver(Body::Encoded(body.clone()), None, place, Some(writer))
+            .map_err(|_| Refusal::Untaken)
     }
 
     /// Who else holds a name, but for whoever has written to it.

@@ -3,7 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::desk::{Caller, Desk, Release};
+use super::letter::Undelivered;
 use super::mailbox::{Body, Message};
 
 /// A message that a task has received. If you drop the request without answering, a waiting caller
@@ -52,6 +55,32 @@ impl<M> Request<M> {
     /// If the step fails, the caller gets [`MailError::Ended`](crate::errors::MailError::Ended).
     pub fn answer_when_saved<R: Message>(self, answer: R) {
         self.settle(answer, Release::WhenSaved);
+    }
+
+    /// Separates the message from the means to answer it.
+    pub(crate) fn split(self) -> (M, Request<()>) {
+        (self.message, Request { message: (), debt: self.debt })
+    }
+
+    /// The key that all repetitions of the call have.
+    pub(crate) fn key(&self) -> Option<u128> {
+        self.debt.as_ref()?.caller.as_ref()?.key()
+    }
+
+    /// Like [`Request::answer_when_saved`], for an encoded answer.
+    pub(crate) fn answer_encoded(self, answer: Bytes) {
+        if let Some(mut debt) = self.debt {
+            debt.settle(Some((Body::Encoded(answer), Release::WhenSaved)));
+        }
+    }
+
+    /// Fails the call at once, and forgets its key.
+    pub(crate) fn refuse(self, why: &Undelivered) {
+        if let Some(mut debt) = self.debt
+            && let Some(caller) = debt.caller.take()
+        {
+            debt.desk.refuse(caller, why);
+        }
     }
 
     fn settle<R: Message>(self, answer: R, release: Release) {

@@ -25,8 +25,8 @@ use super::heartbeats::Heartbeats;
 use super::pace::Pace;
 use super::versions::{FIRST_TIMED, StoreClock, next_version};
 use super::{
-    Action, Answer, Applied, Change, Checkpoint, Command, End, Filter, Ledger, Sample, Store,
-    StoreError, Summary, Suspect, Write, Written,
+    Action, Answer, Change, Checkpoint, Command, End, Ledger, Sample, Store, StoreError, Suspect,
+    Write, Written,
 };
 use crate::clock::SharedClock;
 use crate::rules::claim::Want;
@@ -355,14 +355,6 @@ impl Client {
         self.store.ledger().is_some()
     }
 
-    pub(crate) async fn apply_all(
-        &self,
-        filter: &Filter,
-        action: &Action,
-    ) -> Result<Applied, StoreError> {
-        patiently(PATIENCE, self.ledger()?.apply_all(filter, action)).await
-    }
-
     pub(crate) fn passes_signals_on(&self) -> bool {
         self.store.ledger().is_some_and(Ledger::passes_signals_on)
     }
@@ -388,36 +380,8 @@ impl Client {
         sleep(self.store_clock.max_lag()).await;
     }
 
-    pub(crate) async fn command_all(
-        &self,
-        filter: &Filter,
-        action: &Action,
-    ) -> Result<Applied, StoreError> {
-        patiently(PATIENCE, self.ledger()?.command_all(filter, action)).await
-    }
-
-    pub(crate) async fn dismiss(&self, runs: &[Summary]) -> Result<Option<Applied>, StoreError> {
-        patiently(PATIENCE, self.ledger()?.dismiss(runs)).await
-    }
-
-    pub(crate) async fn retry_from(
-        &self,
-        failure: &Summary,
-        checkpoint: &Checkpoint,
-    ) -> Result<Option<Applied>, StoreError> {
-        patiently(PATIENCE, self.ledger()?.retry_from(failure, checkpoint)).await
-    }
-
     pub(crate) async fn add_samples(&self, samples: &[Sample]) -> Result<(), StoreError> {
         patiently(PATIENCE, self.ledger()?.add_samples(samples)).await
-    }
-
-    pub(crate) async fn samples(
-        &self,
-        first: u32,
-        minutes: u32,
-    ) -> Result<Vec<Sample>, StoreError> {
-        patiently(PATIENCE, self.ledger()?.samples(first, minutes)).await
     }
 
     fn ledger(&self) -> Result<&dyn Ledger, StoreError> {

@@ -1,5 +1,6 @@
 //! A task's account of itself: written by its loop and its steps, read only when somebody asks.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -9,9 +10,12 @@ use super::cx::Shared;
 use super::failed_children::FailedChildren;
 use super::meter::usual_after;
 use super::signals::SignalFacts;
+use crate::error::{Error, one_line};
 use crate::rules::branch::Trail;
+use crate::rules::claim::Claim;
 use crate::rules::controls::Target;
 use crate::rules::ids::Name;
+use crate::rules::limits;
 use crate::rules::time::Time;
 use crate::rules::timeline::FlowRecord;
 
@@ -47,6 +51,10 @@ pub(crate) struct Account {
     long_calls: u32,
     /// How many of its futures wait for the answer to a message.
     answers: u32,
+    /// The tasks that its step has called, and that have not answered.
+    asked: Vec<Name>,
+    /// An actor's alarm and deliveries whose last attempts have failed, by their descriptions.
+    pub(crate) failing_work: BTreeMap<String, FailingWork>,
     /// How many calls of a flow's join are under way. The flow is idle if all wait for children.
     joined: usize,
     /// Since when the present step has waited for a slot, to continue after a wait.
@@ -71,6 +79,13 @@ pub(crate) struct Account {
     pub(crate) record: Option<Box<FlowRecord>>,
     /// The retry policy of a flow's present step, in place of the kind's.
     pub(crate) retry: Option<Box<Retry>>,
+}
+
+/// Work that an actor repeats while it answers messages.
+#[derive(Clone, Debug)]
+pub(crate) struct FailingWork {
+    pub(crate) attempts: u32,
+    pub(crate) error: String,
 }
 
 /// A task's waits for rates, and for the end of a pause.
@@ -154,6 +169,8 @@ pub(crate) enum Wait {
     /// Stands beside `Call`, once that has lasted for a second.
     LongCall,
     Answer,
+    /// A whole call to this task, with its repetitions.
+    Asked(Name),
     /// A call of a join, whether it waits or works.
     Joined,
     Leaving,
@@ -239,6 +256,11 @@ impl Account {
         }
     }
 
+    /// The task whose answer the step waits for, unless the step receives messages meanwhile.
+    pub(crate) fn asked(&self) -> Option<&Name> {
+        self.asked.first().filter(|_| !self.receives() && self.held.is_none())
+    }
+
     pub(super) const fn awaits_answer(&self) -> bool {
         self.answers > 0
     }
@@ -296,6 +318,14 @@ impl Account {
         (self.attempts, self.postponed) = (attempts, None);
     }
 
+    /// Notes a failed attempt of an actor's alarm or delivery. Returns the number of them in a row.
+    pub(crate) fn work_failed(&mut self, work: &str, error: &Error) -> u32 {
+        let attempts = self.failing_work.get(work).map_or(1, |it| it.attempts.saturating_add(1));
+        let error = limits::clipped(one_line(error), Claim::MAX_NOTE);
+        self.failing_work.insert(work.to_owned(), FailingWork { attempts, error });
+        attempts
+    }
+
     pub(super) fn postpone(&mut self, now: Time, until: Time, cause: String) {
         let since = self.postponed.as_ref().map_or(now, |before| before.since);
         self.postponed = Some(Box::new(Postponed { since, until, cause }));
@@ -342,6 +372,7 @@ impl<'a> Waiting<'a> {
             Wait::Call => account.calls += 1,
             Wait::LongCall => account.long_calls += 1,
             Wait::Answer => account.answers += 1,
+            Wait::Asked(name) => account.asked.push(name.clone()),
             Wait::Joined => account.joined += 1,
             Wait::Leaving => account.listeners += 1,
             Wait::Child(child) => account.children.push(child.clone()),
@@ -368,6 +399,7 @@ impl Drop for Waiting<'_> {
             Wait::Call => return account.calls -= 1,
             Wait::LongCall => return account.long_calls -= 1,
             Wait::Answer => return account.answers -= 1,
+            Wait::Asked(name) => return remove_one(&mut account.asked, name),
             Wait::Joined => return account.joined -= 1,
             Wait::Leaving => return account.listeners -= 1,
             Wait::Message => account.receivers -= 1,

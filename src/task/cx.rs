@@ -9,7 +9,6 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use serde::Serialize;
 use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -27,10 +26,9 @@ use super::rate_waits::RateWaits;
 use super::signals::{Inboxes, Reader};
 use super::slots::{Slots, Urgency};
 use crate::clock::SharedClock;
-use crate::codec;
 use crate::error::{Error, Result};
 use crate::planted::{Bug, planted};
-use crate::post::{EventPosition, Inbox, MAX_BODY, Message, Request};
+use crate::post::{AttemptId, Inbox};
 use crate::rules::aside;
 use crate::rules::branch::Progress;
 use crate::rules::claim::Spec;
@@ -52,6 +50,8 @@ pub struct Cx {
     pub(crate) rate_waits: Option<Arc<RateWaits>>,
     /// No pause holds this step. It runs at most once, so a move or a crash in the pause would fail it.
     pub(crate) must_finish: bool,
+    /// Only in a concurrent step of a flow, whose events are saved with its result.
+    pub(crate) concurrent: Option<AttemptId>,
 }
 
 /// What stays the same, or is shared, for as long as a task runs here.
@@ -98,6 +98,8 @@ pub(crate) struct Shared {
     pub(super) uses_step_number: std::sync::atomic::AtomicBool,
     /// See [`Shared::is_undoing`].
     pub(super) undoes: std::sync::atomic::AtomicBool,
+    /// An actor's memory that outlasts a failed step. Without its type, which a higher layer defines.
+    pub(crate) actor: OnceLock<Arc<dyn Any + Send + Sync>>,
 }
 
 impl Shared {
@@ -365,67 +367,6 @@ impl Cx {
         hash.finalize()[..16].iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Returns the next message sent to this task with [`Handle::call`](crate::Handle::call) or
-    /// [`Handle::cast`](crate::Handle::cast), or `None` if no message is waiting.
-    ///
-    /// The node accepts calls for the task from the first call of this method until the task leaves
-    /// the node. Outside that period, a call waits on the caller's node. Unread casts follow the
-    /// task. A message that does not have the type `M` is refused.
-    pub fn try_receive<M: Message>(&self) -> Option<Request<M>> {
-        self.shared.inbox.try_receive()
-    }
-
-    /// Like [`Cx::try_receive`], but waits for a message. Returns `None` once the task must move or
-    /// stop (see [`Cx::leaving`]). The step should then return [`Step::More`](crate::Step::More).
-    /// Cancel-safe.
-    ///
-    /// The method also returns `None`, once, if the step should end for another reason: it has
-    /// [answers that wait for its state](Request::answer_when_saved), and no message waits or it has
-    /// received 64 since; it has answered a [key](crate::tasks::Asking::key) from before its last
-    /// checkpoint; or the task [is idle](crate::Task::idle_after).
-    ///
-    /// While it waits, the task holds no slot of `max_running`, unless work from [`Cx::spawn`] or
-    /// [`Cx::blocking`] is running. The step takes a slot again before any of its code continues.
-    /// While the task's kind or key is paused, the messages stay in the mailbox.
-    pub async fn receive<M: Message>(&self) -> Option<Request<M>> {
-        let _waiting = self.waiting(Wait::Message);
-        loop {
-            // A pause must not keep the answers that the step holds from being saved.
-            if self.shared.paused_by().is_some() && self.shared.inbox.desk().ends_step(true) {
-                return None;
-            }
-            self.until_resumed().await.ok()?;
-            let next = std::pin::pin!(self.shared.inbox.receive());
-            tokio::select! {
-                biased;
-                () = self.leaving() => return self.shared.inbox.receive_while_leaving(),
-                received = self.unless_paused(next) => if let Some(request) = received {
-                    return request;
-                },
-            }
-        }
-    }
-
-    /// Sends an event to the task's [subscribers](crate::Handle::subscribe), and returns its
-    /// position. This method never waits, however slow they are.
-    ///
-    /// The event belongs to the present step. It is saved with that step's state, and it is rolled
-    /// back if the step fails, is dropped, or is lost in a crash. In a [`Run`](crate::Run), emit it
-    /// before the `checkpoint` that has the change.
-    ///
-    /// # Errors
-    /// A fatal error if the event cannot be encoded, or takes more than 16 MiB.
-    pub fn emit<E: Serialize + ?Sized>(&self, event: &E) -> Result<EventPosition> {
-        let refused = |error| Error::fatal(format!("an event cannot be emitted: {error}"));
-        Ok(self.shared.inbox.desk().emit(codec::encode_message(event, MAX_BODY).map_err(refused)?))
-    }
-
-    /// Returns the position of the run's last event. Send it with a copy of the state, so that the
-    /// receiver can subscribe [after](crate::events::Subscribing::after) it.
-    pub fn event_position(&self) -> EventPosition {
-        self.shared.inbox.desk().position()
-    }
-
     /// Requests a checkpoint at the end of this step, regardless of the commit interval. Use it in
     /// the step before an effect that cannot be undone.
     ///
@@ -497,6 +438,7 @@ impl Cx {
             force: false,
             rate_waits: None,
             must_finish: false,
+            concurrent: None,
             shared,
         }
     }
@@ -510,6 +452,7 @@ impl Cx {
             force: false,
             rate_waits: self.rate_waits.clone(),
             must_finish: self.must_finish,
+            concurrent: self.concurrent,
         }
     }
 

@@ -27,7 +27,8 @@ use crate::rules::record::Versions;
 /// [`Running`](super::Running). This trait is sealed, so only the library implements it.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a kind of task",
-    note = "implement `Flow` or `Task`; if the type implements `Run`, write `Running<{Self}>` and `Running(value)`"
+    note = "implement `Flow` or `Task`; if the type implements `Run`, write `Running<{Self}>` and `Running(value)`",
+    note = "if the type implements `Actor`, use `NodeBuilder::actor` and `Node::actor`"
 )]
 pub trait Job: Sized + Send + Sync + 'static {
     /// The arguments with which a run starts.

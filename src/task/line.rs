@@ -364,7 +364,8 @@ impl Line {
     /// When the throttle lets the next commit through. The first of a run passes at once: only from then on is there
     /// anything to take over.
     pub(crate) fn due_at(&self) -> Time {
-        if self.desk.wants_commit() { Time::ZERO } else { self.throttled_until() }
+        let due = if self.desk.wants_commit() { Time::ZERO } else { self.throttled_until() };
+        self.desk.delay_commit(due)
     }
 
     fn throttled_until(&self) -> Time {

@@ -21,6 +21,7 @@ pub(crate) mod inputs;
 mod kinds;
 pub(crate) mod last;
 mod line;
+mod messages;
 mod meter;
 mod orders;
 mod overdue;
@@ -52,8 +53,8 @@ pub(crate) mod yielding;
 pub(crate) use self::activity::{Account, ChildWait, Held, Wait};
 pub(crate) use self::capacity::Limit as SlotLimit;
 pub use self::codec::{DecodeError, EncodeError, Value};
-pub(crate) use self::cx::Host;
 pub use self::cx::{Cx, Tracked};
+pub(crate) use self::cx::{Host, Shared};
 pub use self::erased::Job;
 pub(crate) use self::hold::Arrival;
 pub(crate) use self::kinds::Kinds;
@@ -159,7 +160,8 @@ pub trait Task: Send + Sync + 'static {
     ///
     /// # Errors
     /// A retryable error discards the step's changes to the state, and the step is repeated after a
-    /// delay. A panic counts as a retryable error.
+    /// delay. A panic counts as a retryable error. A step that fails with an unanswered call from
+    /// [`Cx::receive`] fails only that call.
     ///
     /// The run fails after a fatal error, or when the attempts that [`Task::retry`] allows are used
     /// up. The state from before the failed step is kept for
@@ -214,7 +216,7 @@ pub trait Task: Send + Sync + 'static {
     /// Default: `None`, never.
     ///
     /// After that time, [`Cx::receive`] returns `None`. If the step then returns [`Step::More`], the
-    /// task sleeps until a message comes, so return [`Step::Wait`] if it has a timer of its own.
+    /// task sleeps until a message comes, or until the deadline of [`Cx::receive_until`].
     ///
     /// This needs [`Mode::External`] and a store with a ledger, such as Postgres. Otherwise the task
     /// stays in memory, and `receive` goes on waiting.

@@ -146,6 +146,7 @@ impl Prober {
             has_forced: false.into(),
             uses_step_number: false.into(),
             undoes: false.into(),
+            actor: Default::default(),
         };
         Cx::new(Arc::new(shared), lease, header.position.seq)
     }

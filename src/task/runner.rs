@@ -276,6 +276,7 @@ impl Runner {
             has_forced: false.into(),
             uses_step_number: false.into(),
             undoes: false.into(),
+            actor: Default::default(),
         });
         let hold = arrival.map(|arrival| {
             Hold::new(arrival, spec.clone(), orders.clone(), shared.stopping.clone())

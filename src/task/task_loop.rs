@@ -273,14 +273,14 @@ impl TaskLoop {
                 Attempt::Stepped(Step::Done(output)) => {
                     return Box::pin(self.ended(Outcome::Done(output))).await;
                 }
-                Attempt::Stepped(Step::More) if !self.cx.shared().inbox.is_idle() => {
-                    self.settle(None).await
-                }
                 Attempt::Stepped(step) => {
-                    let length = if let Step::Wait(length) = step { length } else { Wait::ENDLESS };
-                    let (sleep, wait) = self.begin_wait(length);
-                    asleep = Some(sleep);
-                    self.settle(wait).await
+                    let length = match step {
+                        Step::Wait(length) => Some(length),
+                        _ => self.cx.shared().inbox.idle_sleep(),
+                    };
+                    let (sleep, wait) = length.map(|length| self.begin_wait(length)).unzip();
+                    asleep = sleep;
+                    self.settle(wait.flatten()).await
                 }
                 Attempt::Aborted(error) if !planted(Bug::TimeoutBeforeClaim) => Err(error),
                 Attempt::Failed(error) | Attempt::Aborted(error) => {
@@ -301,11 +301,14 @@ impl TaskLoop {
                         self.fall_back();
                         continue;
                     }
+                    if self.contains(&error) {
+                        continue;
+                    }
                     Err(error)
                 }
             };
             if let Err(error) = settled {
-                if error.is_stuck() && self.repeats_closely() {
+                if self.refuses_state(&error) || (error.is_stuck() && self.repeats_closely()) {
                     asleep = None;
                     continue;
                 }

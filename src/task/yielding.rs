@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep_until};
 use super::activity::{Wait, Waiting};
 use super::cx::Shared;
 use crate::error::{Error, Result};
+use crate::rules::ids::Name;
 
 /// A call that returns within this time never yields: dropping its step would repeat the step's
 /// earlier effects, to save the drain next to nothing.
@@ -73,6 +74,21 @@ pub(crate) async fn answered<F: Future>(call: Pin<&mut F>) -> F::Output {
     let shared = STEP.try_with(Arc::clone).ok();
     let _waiting = shared.as_deref().map(|shared| Waiting::new(shared, Wait::Answer));
     call.await
+}
+
+/// Awaits a call to a task, and lets `why` name that task if a step makes the call.
+pub(crate) async fn asking<F: Future>(task: Option<&Name>, call: Pin<&mut F>) -> F::Output {
+    let shared = STEP.try_with(Arc::clone).ok();
+    let _waiting = shared
+        .as_deref()
+        .zip(task)
+        .map(|(shared, task)| Waiting::new(shared, Wait::Asked(task.clone())));
+    call.await
+}
+
+/// The task whose step is the caller, if that step has looked for messages.
+pub(crate) fn serving_task() -> Option<Name> {
+    STEP.try_with(|shared| shared.inbox.was_read().then(|| shared.spec.name.clone())).ok()?
 }
 
 /// For a call that has failed because a node drains or is closed. If this is a step on a draining

@@ -181,8 +181,9 @@ impl Bench {
 
     /// Whether all calls have returned, and no copy of any task runs that the trial waits for.
     pub(super) fn is_idle(&self) -> bool {
-        let has_no_copy =
-            || self.root().copy.is_none() && self.tasks.values().all(|it| it.copy.is_none());
+        let is_done =
+            |task: &BenchTask| task.copy.is_none() || self.setup.is_actor(&task.spec.kind);
+        let has_no_copy = || is_done(self.root()) && self.tasks.values().all(is_done);
         self.is_answered()
             && self.old_copy.is_none()
             && (self.setup.ends_when_answered || has_no_copy())
@@ -480,7 +481,7 @@ impl Cluster for Bench {
         }
         if !self.setup.has_kind(&spec.kind) {
             self.problem = Some(format!(
-                "the kind {} is not registered: add it with `Trial::with`",
+                "the kind {} is not registered: add it with `Trial::with`, or `with_actor`",
                 spec.kind
             ));
             return Err(CallError::NoNode(Refusal::Incompatible));

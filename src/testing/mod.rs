@@ -43,6 +43,7 @@
 //! signal, cancel and wait for other tasks. An enqueued task starts at once. Names, locks and the
 //! other calls of a node fail with `NodeClosed`.
 
+mod actors;
 mod bench;
 mod cancel;
 mod effects;
@@ -62,6 +63,7 @@ mod trial;
 mod undone;
 mod world;
 
+pub use self::actors::{ActorTrial, TestActor};
 pub use self::effects::Effects;
 pub use self::fault::Fault;
 #[cfg(test)]

@@ -19,8 +19,6 @@ use crate::task::{SMALL, Throttle};
 
 /// The numbers of checkpoints after which a deploy is rolled back.
 const ROLLBACKS: [usize; 3] = [1, 2, 3];
-/// How long a task that never ends runs on after its last answer.
-const LAST_STEPS: Duration = Duration::from_secs(1);
 
 /// A run that has ended.
 pub(super) struct Played {
@@ -52,8 +50,8 @@ impl Played {
                 bench.give_up();
                 has_ended = bench.run_until(time_limit, Bench::is_idle).await;
             }
-            if has_ended && setup.ends_when_answered {
-                bench.run_until(LAST_STEPS, |_| false).await;
+            if has_ended && (setup.ends_when_answered || !setup.actors.is_empty()) {
+                bench.run_until(setup.last_steps, |_| false).await;
                 has_ended = bench.run_until(time_limit, Bench::is_idle).await;
             }
             let ends = || bench.tasks.values().filter_map(|task| task.end.as_ref());
@@ -86,7 +84,9 @@ impl Played {
 
     pub(super) fn has_undos(&self) -> bool {
         let mut commits = self.bench.tasks.values().flat_map(|task| &task.commits);
-        commits.any(|it| it.checkpoint.0.undo().is_some())
+        // No cancel of an actor reaches the flows that it has started.
+        !self.bench.setup.is_actor(&self.bench.setup.root.kind)
+            && commits.any(|it| it.checkpoint.0.undo().is_some())
     }
 
     pub(super) fn outcome<O: serde::de::DeserializeOwned>(&self) -> Outcome<O> {

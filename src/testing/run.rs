@@ -28,7 +28,7 @@ const MAX_POINTS: usize = 1_000_000;
 /// The methods that run the task panic with its story if it does not get as far within the
 /// [time limit](Trial::time_limit), or if it has passed a million steps and awaits.
 pub struct TestRun<J> {
-    bench: Bench,
+    pub(super) bench: Bench,
     runtime: Runtime,
     task: PhantomData<fn() -> J>,
 }

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::bench::Bench;
 use super::{TestRun, Trial, required};
+use crate::actor::CLOSED;
 use crate::codec;
 use crate::inspect::data::to_json;
 use crate::node::{MailError, Subscribing, Subscription, Update, detached};
@@ -118,9 +119,12 @@ impl Bench {
     pub(super) fn start_caller(&self, answers: tokio::sync::mpsc::UnboundedSender<String>) {
         let (node, setup, began) = (self.node.node.clone(), self.setup.clone(), Instant::now());
         tokio::spawn(async move {
-            for (delay, message) in &setup.calls {
+            for (number, (delay, message)) in setup.calls.iter().enumerate() {
                 sleep_until(began + *delay).await;
-                let answer = detached::ask(&node, &setup.root.name, message.clone()).await;
+                let answer = match setup.is_actor(&setup.root.kind) {
+                    true => detached::ask_actor(&node, &setup.root, number, message.clone()).await,
+                    false => detached::ask(&node, &setup.root.name, message.clone()).await,
+                };
                 let text = answer.map_or_else(|error| format!("error: {error}"), |it| text(&it));
                 // The run may be over.
                 let _ = answers.send(text);
@@ -141,7 +145,7 @@ impl Bench {
     /// The events of the trial's task that stand by now, and whether earlier ones are missing.
     pub(super) async fn events(&self) -> (Vec<String>, bool) {
         let (events, lags) = detached::events(&self.node.node, &self.setup.root.name).await;
-        (events.iter().map(text).collect(), lags)
+        (events.iter().filter(|it| !it.starts_with(CLOSED)).map(text).collect(), lags)
     }
 }
 

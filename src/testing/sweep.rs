@@ -178,6 +178,10 @@ impl<J: Job<Output: PartialEq + Debug>> Trial<J> {
             (Ok(_), false) if first.has_undone() => first.left_behind(),
             _ => None,
         })?;
+        let has_panicked =
+            |it: &&String| it.starts_with("error: ") && it.contains("the handler panicked");
+        let panic = first.bench.answers.iter().find(has_panicked).filter(|_| self.judge.is_none());
+        first.fails_with(panic.map(|error| format!("a call returns {error}")))?;
         // A new build may have another type of output.
         if build == Build::Old && first.output.is_ok() && first.bench.root().end.is_some() {
             let why = first.outcome::<J::Output>().output.err();

@@ -35,6 +35,10 @@ pub(super) struct Setup {
     /// The encoded messages of `Trial::ask_after`, each with its delay.
     pub(super) calls: Vec<(Duration, Bytes)>,
     pub(super) ends_when_answered: bool,
+    /// How long a task that never ends runs on after its last answer.
+    pub(super) last_steps: Duration,
+    /// The kinds whose tasks need not end.
+    pub(super) actors: Vec<&'static str>,
     pub(super) drain_budget: Duration,
     pub(super) time_limit: Duration,
     pub(super) has_store: bool,
@@ -54,6 +58,10 @@ impl Setup {
             true => Limits { args: MAX_PAYLOAD, output: MAX_PAYLOAD, ..Limits::default() },
             false => Limits::default(),
         }
+    }
+
+    pub(super) fn is_actor(&self, kind: &Kind) -> bool {
+        self.actors.contains(&kind.as_str())
     }
 
     pub(super) fn has_kind(&self, kind: &Kind) -> bool {
@@ -132,6 +140,8 @@ impl<J: Job> Trial<J> {
             signals: Vec::new(),
             calls: Vec::new(),
             ends_when_answered: false,
+            last_steps: Duration::from_secs(1),
+            actors: Vec::new(),
             drain_budget: Duration::from_secs(25),
             time_limit: Duration::from_secs(400 * 24 * 3600),
             has_store: false,

@@ -43,6 +43,7 @@ pub use begin::late::UnmergedStates;
 pub use config::{MachineConfig, OnLostState};
 use env::Env;
 pub use handover::drain::GOODBYE;
+pub use handover::newer_build::NewerBuild;
 pub use handover::rehearsal::{Depth, Rehearsal};
 pub use holdup::{Bar, Holdup, Lack, Stopping};
 pub use import::{ImportWork, ImportedRun};

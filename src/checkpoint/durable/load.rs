@@ -12,9 +12,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, ReadableTableMetadata};
 
-use super::OpenError;
 use super::medium::Medium;
 use super::rows::{self, COMMITS, Record, Row, TABLES, Table};
+use super::{OpenError, patches};
 use crate::checkpoint::catalog::{Catalog, CheckpointKey, Run, RunKey, key};
 use crate::checkpoint::{Damage, FrameError};
 use crate::rules::branch::{Admission, Header};
@@ -84,6 +84,16 @@ fn message(panic: &(dyn Any + Send)) -> String {
 /// Opens the database, makes it if there is none, replaces it if it is broken. `suspicion`: what
 /// broke while it was used, although it could be read; it is replaced then.
 pub(super) fn load(medium: &dyn Medium, suspicion: Option<String>) -> Result<Loaded, OpenError> {
+    let loaded = load_rows(medium, suspicion)?;
+    if matches!(guarded(|| patches::fold(&loaded.database)), Ok(false)) {
+        return Ok(loaded);
+    }
+    // After a failure, as on a full disk, the fallbacks stand for the patches.
+    close(loaded.database);
+    Ok(Loaded { damage: loaded.damage, ..load_rows(medium, None)? })
+}
+
+fn load_rows(medium: &dyn Medium, suspicion: Option<String>) -> Result<Loaded, OpenError> {
     let open = || {
         medium.open().map_err(|error| match error {
             DatabaseError::Storage(error) => error.into(),

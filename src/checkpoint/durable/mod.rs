@@ -5,6 +5,7 @@ mod failing_disk;
 mod load;
 mod medium;
 mod overlay;
+mod patches;
 #[cfg(test)]
 mod released;
 mod rows;
@@ -18,14 +19,15 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use redb::{Database, ReadableDatabase, ReadableTable};
+use redb::{Database, ReadableDatabase};
 
 use self::load::{Fault, Loaded, guarded};
 use self::medium::{FileMedium, Medium};
 pub(super) use self::overlay::peek;
+use self::patches::Successor;
 use self::rows::{COMMITS, Record, Table};
 use super::catalog::{Catalog, Change, CheckpointKey, Run, RunKey, key};
-use super::{CheckpointStore, Damage, StoreError, Write, envelope};
+use super::{CheckpointStore, Damage, Reduce, StoreError, Write, envelope};
 use crate::rules::archive::Archive;
 use crate::rules::branch::{Header, Position};
 use crate::rules::ids::{Name, RunId, SessionId};
@@ -89,6 +91,9 @@ struct Inner {
     damage: Vec<Damage>,
     /// Rows that the next write removes: see [`Loaded::strays`].
     strays: Vec<Vec<u8>>,
+    reduce: Option<Reduce>,
+    /// A commit has followed the last load. Before that, any patches in the file are outdated.
+    has_patches: bool,
 }
 
 /// While the file is smaller than its cache, redb 3 keeps eight bytes for each page that is written again, until it is
@@ -102,6 +107,7 @@ enum Op {
     Insert(Table, Vec<u8>, Vec<u8>),
     Remove(Table, Vec<u8>),
     RemoveCheckpoints(Vec<u8>),
+    InsertSuccessor(Successor),
     /// Writes the row of a tombstone, or removes it.
     Tombstone(Vec<u8>, Option<Vec<u8>>),
 }
@@ -145,6 +151,8 @@ impl DurableStore {
                 suspicion: None,
                 damage: loaded.damage,
                 strays: loaded.strays,
+                reduce: None,
+                has_patches: false,
             }),
         }
     }
@@ -180,7 +188,7 @@ impl Inner {
         self.commits = commits;
         self.suspicion = None;
         self.damage.extend(damage);
-        self.strays = strays;
+        (self.strays, self.has_patches) = (strays, false);
         Ok(())
     }
 
@@ -209,6 +217,14 @@ impl Inner {
                 }
             }
         })
+    }
+
+    fn commit(&mut self, medium: &dyn Medium, ops: &[Op]) -> Result<(), StoreError> {
+        // The count itself may be damaged.
+        let (number, has_patches) = (self.commits.wrapping_add(1), self.has_patches);
+        self.with(medium, |database| commit(database, ops, number, has_patches))?;
+        (self.commits, self.has_patches) = (number, true);
+        Ok(())
     }
 
     /// Takes a write into the catalog; says what is to be done to the rows.
@@ -243,11 +259,10 @@ impl Inner {
             Change::Remove => ops.push(Op::Remove(Table::Runs, row_key.clone())),
         }
         match (write, plan.output) {
-            (Write::Put { header, .. }, _) if plan.insert => ops.push(Op::Insert(
-                Table::Checkpoints,
-                rows::checkpoint_key(&run_key, &key(header)),
-                value,
-            )),
+            (Write::Put { header, .. }, _) if plan.insert => {
+                // First, because a patch may keep a row that this write removes.
+                ops.insert(0, self.insertion(&run_key, header, value, &plan.remove));
+            }
             (_, Change::Keep) => {}
             (_, change) => {
                 let keys = [row_key, rows::long_key(&run_key)];
@@ -258,6 +273,30 @@ impl Inner {
             }
         }
         Ok(ops)
+    }
+
+    /// The change for a checkpoint that the catalog has just admitted.
+    fn insertion(
+        &self,
+        run_key: &RunKey,
+        header: &Header,
+        row: Vec<u8>,
+        removed: &[CheckpointKey],
+    ) -> Op {
+        let row_key = |key: &CheckpointKey| rows::checkpoint_key(run_key, key);
+        let previous = self.catalog.get(run_key).and_then(|run| run.spares.get(&key(header)));
+        let previous =
+            previous.filter(|it| it.writer == header.writer && row.len() >= patches::MIN_LEN);
+        let Some((previous, reduce)) = previous.zip(self.reduce) else {
+            return Op::Insert(Table::Checkpoints, row_key(&key(header)), row);
+        };
+        Op::InsertSuccessor(Successor {
+            key: row_key(&key(header)).into(),
+            row: row.into(),
+            previous: row_key(&key(previous)).into(),
+            removed: removed.first().map(|it| row_key(it).into()),
+            reduce,
+        })
     }
 
     fn record(&self, run_key: &RunKey) -> Result<Vec<u8>, StoreError> {
@@ -275,6 +314,7 @@ impl Inner {
     fn rewritten(&mut self, ops: &[Op]) {
         let pages = |op: &Op| match op {
             Op::Insert(_, _, value) => 2 + value.len() / 4096,
+            Op::InsertSuccessor(new) => 2 + new.row.len() / 4096,
             _ => 1,
         };
         self.pages += ops.iter().map(pages).sum::<usize>();
@@ -318,16 +358,23 @@ impl Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         if let Some(database) = self.database.take() {
+            if self.has_patches {
+                // For a rollback. After a failure, the next start folds them.
+                let _ = guarded(|| patches::fold(&database));
+            }
             load::close(database);
         }
     }
 }
 
-fn commit(database: &Database, ops: &[Op], number: u64) -> Result<(), Fault> {
+fn commit(database: &Database, ops: &[Op], number: u64, has_patches: bool) -> Result<(), Fault> {
     let mut transaction = database.begin_write()?;
     // Reopening after a kill is then quick, and a flipped bit in one row is not taken for the
     // ruin of all.
     transaction.set_quick_repair(true);
+    if !has_patches {
+        transaction.delete_table(patches::TABLE)?;
+    }
     {
         let [runs, outputs, checkpoints] = rows::TABLES;
         let mut tables = [
@@ -336,6 +383,7 @@ fn commit(database: &Database, ops: &[Op], number: u64) -> Result<(), Fault> {
             transaction.open_table(checkpoints)?,
         ];
         let mut tombstones = transaction.open_table(tombstones::TABLE)?;
+        let mut patches = transaction.open_table(patches::TABLE)?;
         for op in ops {
             match op {
                 Op::Tombstone(key, Some(value)) => {
@@ -347,25 +395,25 @@ fn commit(database: &Database, ops: &[Op], number: u64) -> Result<(), Fault> {
                 Op::Insert(table, key, value) => {
                     tables[*table as usize].insert(key.as_slice(), value.as_slice())?;
                 }
+                Op::InsertSuccessor(new) => {
+                    patches::insert((&mut tables[Table::Checkpoints as usize], &mut patches), new)?;
+                }
+                Op::Remove(Table::Checkpoints, key) => {
+                    patches::remove((&mut tables[Table::Checkpoints as usize], &mut patches), key)?;
+                }
                 Op::Remove(table, key) => {
                     tables[*table as usize].remove(key.as_slice())?;
                 }
                 Op::RemoveCheckpoints(prefix) => {
-                    let table = &mut tables[Table::Checkpoints as usize];
-                    let mut doomed = Vec::new();
-                    for row in table.range(prefix.as_slice()..)? {
-                        let key = row?.0.value().to_vec();
-                        if !key.starts_with(prefix) {
-                            break;
+                    for table in [&mut tables[Table::Checkpoints as usize], &mut patches] {
+                        for key in patches::keys_under(table, prefix)? {
+                            table.remove(key.as_slice())?;
                         }
-                        doomed.push(key);
-                    }
-                    for key in doomed {
-                        table.remove(key.as_slice())?;
                     }
                 }
             }
         }
+        patches::stamp(&mut patches, number)?;
         transaction.open_table(COMMITS)?.insert((), number)?;
     }
     transaction.commit()?;
@@ -399,13 +447,8 @@ impl CheckpointStore for DurableStore {
             return results;
         }
         ops.extend(inner.strays.drain(..).map(|key| Op::Remove(Table::Outputs, key)));
-        // The count itself may be damaged.
-        let number = inner.commits.wrapping_add(1);
-        match inner.with(medium, |database| commit(database, &ops, number)) {
-            Ok(()) => {
-                inner.commits = number;
-                inner.rewritten(&ops);
-            }
+        match inner.commit(medium, &ops) {
+            Ok(()) => inner.rewritten(&ops),
             Err(error) => {
                 for (run_key, run) in undo {
                     inner.catalog.restore(run_key, run);
@@ -434,7 +477,9 @@ impl CheckpointStore for DurableStore {
         };
         let checkpoint_key = key(&expected);
         let row_key = rows::checkpoint_key(&run_key, &checkpoint_key);
-        let row = inner.read(self.medium.as_ref(), Table::Checkpoints, &row_key)?;
+        let has_patches = inner.has_patches;
+        let row =
+            inner.with(self.medium.as_ref(), |it| patches::read(it, &row_key, has_patches))?;
         let what = match row.map(|row| envelope::decode(&row)) {
             Some(Ok((header, state))) if header == expected => return Ok(Some((header, state))),
             Some(Ok(_)) => "a different checkpoint is stored under its key".into(),
@@ -487,12 +532,15 @@ impl CheckpointStore for DurableStore {
             Err(error) => return Err(error),
         };
         inner.damage.extend((count > 0).then_some(Damage::Tombstones { count }));
-        let number = inner.commits.wrapping_add(1);
         // On a full disk the rows stay until the next start.
-        if !useless.is_empty() && inner.with(medium, |it| commit(it, &useless, number)).is_ok() {
-            inner.commits = number;
+        if !useless.is_empty() {
+            let _ = inner.commit(medium, &useless);
         }
         Ok(())
+    }
+
+    fn reduce_with(&self, reduce: Reduce) {
+        self.lock().reduce = Some(reduce);
     }
 
     fn take_damage(&self) -> Vec<Damage> {

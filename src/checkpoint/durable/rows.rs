@@ -158,6 +158,12 @@ pub(super) fn checkpoint_key(run: &RunKey, (position, writer): &CheckpointKey) -
     key
 }
 
+/// The [`run_key`] that a [`checkpoint_key`] begins with.
+pub(super) fn run_of(key: &[u8]) -> &[u8] {
+    let nul = key.iter().position(|byte| *byte == 0);
+    nul.and_then(|at| key.get(..=at + size_of::<u64>() + size_of::<Uuid>())).unwrap_or(key)
+}
+
 /// What a key says, for a report: its row may be unreadable, and it may be damaged itself.
 pub(super) fn parse_key(key: &[u8]) -> Option<(RunKey, Option<CheckpointKey>)> {
     let nul = key.iter().position(|byte| *byte == 0)?;

@@ -2,10 +2,13 @@
 
 mod damage;
 mod memory;
+mod patched;
 
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
+
+use redb::ReadableTable;
 
 use super::failing_disk::FailingDisk;
 use super::*;
@@ -174,7 +177,7 @@ fn the_first_release_finds_no_long_last_state_and_what_it_leaves_behind_is_remov
     };
     assert!(!has(&store, &rows::run_key(&a)), "the first release looks there");
     let forgets = [Op::Remove(Table::Runs, rows::run_key(&a))];
-    commit(store.lock().database.as_ref().unwrap(), &forgets, 2).unwrap();
+    commit(store.lock().database.as_ref().unwrap(), &forgets, 2, true).unwrap();
     drop(store);
 
     let store = on(&disk);
@@ -347,7 +350,7 @@ fn a_checkpoint_of_a_newer_build_is_reported_and_left_alone() {
     let key = rows::checkpoint_key(&(name("a"), run(1)), &(position(1, 5), session("w")));
     let insert = [Op::Insert(Table::Checkpoints, key.clone(), row.clone())];
     let mut inner = store.lock();
-    inner.with(&disk, |database| commit(database, &insert, 2)).unwrap();
+    inner.with(&disk, |database| commit(database, &insert, 2, true)).unwrap();
     drop(inner);
     drop(store);
 

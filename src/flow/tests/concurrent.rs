@@ -190,3 +190,39 @@ fn join_with_one_name_twice_is_parked() {
     .start();
     assert!(run.finish().unwrap_err().contains("uses the name \"a\" twice"));
 }
+
+#[test]
+fn a_siblings_checkpoint_saves_no_event_of_a_step_that_is_repeated() {
+    async fn talk(s: StepCx, item: u32) -> Result<u64> {
+        s.emit(&(item * 10))?;
+        sleep(SECOND * 2 * item).await;
+        s.emit(&(item * 10 + 1))?;
+        if item == 2 && s.attempt() == 1 { Err(Error::retry("busy")) } else { Ok(0) }
+    }
+    let items: Build = flow!(|f, _| f.all("talk", 3, [3, 1, 2], talk).await.map(|_| 0));
+    let joined: Build = flow!(|f, _| {
+        let all = f.join(|f| {
+            (f.step("c", |s| talk(s, 3)), f.step("a", |s| talk(s, 1)), f.step("b", |s| talk(s, 2)))
+        });
+        all.await.map(|_| 0)
+    });
+    for build in [items, joined] {
+        assert_eq!(trial(build).assert_survives().undisturbed.events.len(), 6);
+        let mut run = trial(build).start();
+        let (mut saved, mut updates) = (run.subscribe_saved::<u32>(), Vec::new());
+        for second in 0..30 {
+            run.advance(SECOND);
+            updates.extend(run.updates(&mut saved));
+            if second == 2 || second == 7 {
+                run.crash();
+            }
+        }
+        let event = |update| match update {
+            crate::events::Update::Event { event, .. } => event,
+            other => panic!("{other:?}"),
+        };
+        let mut events = Vec::from_iter(updates.into_iter().map(event));
+        events.sort_unstable();
+        assert_eq!(events, [10, 11, 20, 21, 30, 31]);
+    }
+}

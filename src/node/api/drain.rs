@@ -51,7 +51,7 @@ impl Node {
     /// to stop sending traffic. The future does not keep the node alive.
     ///
     /// Use it as in `axum::serve(..).with_graceful_shutdown(node.stop_accepting())`.
-    pub fn stop_accepting(&self) -> impl Future<Output = ()> + Send + 'static {
+    pub fn stop_accepting(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
         let mut views = self.local().board.views();
         let delay = self.local().accept_delay;
         async move {

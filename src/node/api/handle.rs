@@ -1,6 +1,7 @@
 //! A task by name, from any node.
 
-mod asks;
+pub(crate) mod asks;
+pub(crate) mod effects;
 mod events;
 mod messages;
 mod moves;

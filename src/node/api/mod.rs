@@ -1,6 +1,7 @@
 //! What users hold and call. All of it runs on the caller's runtime, and reaches the rest of the
 //! node through `Node::local` and `Node::backend`.
 
+pub(super) mod actors;
 mod child_inputs;
 pub(super) mod children;
 pub(super) mod drain;

@@ -252,6 +252,12 @@ impl Node {
         Names::common(self)
     }
 
+    /// The runtime for work that several callers share. For the project's other crates.
+    #[doc(hidden)]
+    pub fn runtime(&self) -> &tokio::runtime::Handle {
+        &self.local().runtime
+    }
+
     pub(crate) fn local(&self) -> &Arc<LocalNode> {
         &self.0.local
     }

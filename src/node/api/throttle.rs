@@ -34,7 +34,7 @@ const SHORT_WAIT: Duration = Duration::from_millis(100);
 fn join(node: &Node, key: &Name, rate: Rate, has_missed_turn: bool) -> oneshot::Receiver<Instant> {
     let board = &node.local().board;
     board.lanes.join(key, rate, has_missed_turn, || {
-        tokio::spawn(serve(node.downgrade(), board.clone(), key.clone()));
+        node.runtime().spawn(serve(node.downgrade(), board.clone(), key.clone()));
     })
 }
 
@@ -195,7 +195,7 @@ impl Cx {
         let (spec, slots) = (&self.shared().spec, self.shared().seat.limit());
         let group = (spec.kind.clone(), key.clone());
         let counted = board.throttled.count((&group, &spec.name), slots, || {
-            tokio::spawn(hold_back(node, board.clone(), group.clone(), rate, slots));
+            self.shared().handle.spawn(hold_back(node, board.clone(), group.clone(), rate, slots));
         });
         let _idle = counted.as_ref().map(|_| self.waiting(Wait::IdleRate));
         pending().await

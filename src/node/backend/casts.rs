@@ -8,6 +8,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::messages::Wake;
+use super::newer_build::review;
 use super::task::TaskRef;
 use super::{Backend, Inner};
 use crate::node::shared::board::Board;
@@ -24,9 +25,11 @@ const ATTEMPT: Duration = Duration::from_secs(2);
 /// How long a sender waits for its earlier casts. After that, its next message may overtake them.
 const IN_ORDER: Duration = Duration::from_secs(2);
 
-/// Forwards casts until the node ends. The future does not keep the node alive.
+/// Forwards casts, and reviews unreadable messages, until the node ends.
+/// The future does not keep the node alive.
 pub(crate) async fn forward_casts(node: Weak<Inner>, board: Arc<Board>) {
     let (mut views, mut forwarding) = (board.views(), FuturesUnordered::new());
+    let mut reviews = FuturesUnordered::new();
     let closed = async move { drop(views.wait_for(|view| view.closed).await) };
     let mut closed = std::pin::pin!(closed);
     loop {
@@ -34,6 +37,8 @@ pub(crate) async fn forward_casts(node: Weak<Inner>, board: Arc<Board>) {
             biased;
             () = &mut closed => return,
             Some(()) = forwarding.next() => {}
+            Some(()) = reviews.next() => {}
+            mailbox = board.tasks.next_review() => reviews.push(review(&node, mailbox)),
             new = board.tasks.new_strays() => {
                 forwarding.extend(new.into_iter().map(|it| forward(&node, &board, it)));
             }
@@ -110,7 +115,9 @@ async fn send_on(office: &Office, mailbox: &Mailbox, to: &SessionId) -> bool {
             mailbox.report(Loss::Refused, 1, "a cast cannot be encoded to follow its task");
             continue;
         };
-        match timeout(ATTEMPT, office.forward_cast(to, mailbox.name(), body)).await {
+        match timeout(ATTEMPT, office.forward_cast(to, mailbox.name(), body, cast.sender.clone()))
+            .await
+        {
             Ok(Ok(())) => sent += 1,
             // The office has reported it.
             Ok(Err(Undeliverable::Refused(_))) => {}

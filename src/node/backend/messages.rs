@@ -9,13 +9,14 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Backend;
 use super::casts::await_earlier_casts;
+use super::life::{last_output, receipts_in};
 use super::task::TaskRef;
 use crate::node::shared::mail::{MailError, Way};
 use crate::node::shared::unlinked::Unlinked;
-use crate::post::{Body, Message, Purpose, Ticket, Undeliverable, Undelivered};
+use crate::post::{Body, Message, Purpose, Terms, Ticket, Undeliverable, Undelivered};
 use crate::registry::{Entry, TaskState};
 use crate::rules::ids::{Name, SessionId};
-use crate::task::yielding::{answered, yielding_since};
+use crate::task::yielding::{answered, asking, yielding_since};
 
 /// How long a message waits before it is tried again: at first, and at most.
 const RETRY: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
@@ -62,9 +63,33 @@ enum Taker {
 pub(crate) enum Errand<'a> {
     /// An answer is waited for.
     Call,
-    /// A call that is repeated through a crash, with the user's key if there is one.
-    Ask(Option<&'a str>),
+    /// A call that is repeated through a crash.
+    Ask(Key<'a>),
+    /// The same, for a task whose calls have no effect unless its state has them.
+    AskActor(Key<'a>),
     Cast,
+}
+
+/// The key by which a task knows a repeated call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Key<'a> {
+    Fresh,
+    Named(&'a str),
+    /// See [`Ticket::lasting`].
+    Lasting(&'a str),
+}
+
+impl<'a> Key<'a> {
+    /// The user's key, or else that of the handler which makes the call.
+    pub(crate) fn of(named: Option<&'a str>, lasting: Option<&'a str>) -> Self {
+        named.map(Self::Named).or(lasting.map(Self::Lasting)).unwrap_or(Self::Fresh)
+    }
+}
+
+impl<'a> Errand<'a> {
+    const fn key(self) -> Option<Key<'a>> {
+        if let Self::Ask(key) | Self::AskActor(key) = self { Some(key) } else { None }
+    }
 }
 
 impl dyn Backend {
@@ -76,13 +101,19 @@ impl dyn Backend {
         patience: Duration,
         body: Body,
     ) -> Result<R, MailError> {
-        let (answer, from) = deliver_within(self, task, errand, patience, body).await?;
-        answer.open().map_err(|why| {
-            let (office, now) = (&task.node.board.tasks, || holder(task));
-            let way = Way { office, to: &from, name: &task.name, now: &now };
-            way.undeliverable(Undeliverable::Refused(why))
-        })
+        open_answer(task, deliver_within(self, task, errand, patience, body).await?)
     }
+}
+
+pub(crate) fn open_answer<R: Message>(
+    task: &TaskRef,
+    (answer, from): (Body, SessionId),
+) -> Result<R, MailError> {
+    answer.open().map_err(|why| {
+        let (office, now) = (&task.node.board.tasks, || holder(task));
+        let way = Way { office, to: &from, name: &task.name, now: &now };
+        way.undeliverable(Undeliverable::Refused(why))
+    })
 }
 
 /// Returns the answer, and the session that gave it.
@@ -95,25 +126,32 @@ pub(crate) fn deliver_within<'a>(
 ) -> BoxFuture<'a, Result<(Body, SessionId), MailError>> {
     Box::pin(async move {
         let (office, me) = (&task.node.board.tasks, &task.node.session);
-        let asking = match errand {
-            Errand::Ask(key) => {
-                let way = Way { office, to: me, name: &task.name, now: &|| None };
-                let encoded = office.encode_body(&task.name, &body);
-                body = Body::Encoded(encoded.map_err(|error| way.undeliverable(error))?);
-                Some(office.ask((me, &task.name), key, patience.min(REPEAT)))
-            }
-            _ => None,
+        if errand.key().is_some() {
+            let way = Way { office, to: me, name: &task.name, now: &|| None };
+            let encoded = office.encode_body(&task.name, &body);
+            body = Body::Encoded(encoded.map_err(|error| way.undeliverable(error))?);
+        }
+        let begin = |key| office.ask((me, &task.name), key, patience.min(REPEAT));
+        let (open, lasting) = match errand.key() {
+            Some(Key::Fresh) => (Some(begin(None)), None),
+            Some(Key::Named(key)) => (Some(begin(Some(key))), None),
+            Some(Key::Lasting(key)) => (None, Some(Ticket::lasting(key))),
+            None => (None, None),
         };
-        let ticket = asking.as_ref().map(|asking| asking.ticket);
+        let ticket = open.as_ref().map(|it| it.ticket).or(lasting);
+        let terms = Terms { ticket, deadline: Instant::now().checked_add(patience) };
         // Once nothing is under way, it is known that nobody has served the message.
         let (mut standing, mut doubt) = (not_found(task), None);
-        let delivery = deliver(backend, task, (errand, ticket), body, (&mut standing, &mut doubt));
-        match (timeout(patience, delivery).await.unwrap_or(Err(standing)), doubt) {
+        let delivery = deliver(backend, task, (errand, terms), body, (&mut standing, &mut doubt));
+        let is_users = task.kind.is_some() || errand.key().is_some();
+        let asked = (is_users && errand != Errand::Cast).then_some(&task.name);
+        let delivered = asking(asked, pin!(timeout(patience, delivery))).await;
+        match (delivered.unwrap_or(Err(standing)), doubt) {
             (Ok((answer, from)), _) => {
                 let is_large = matches!(&answer, Body::Encoded(bytes) if bytes.len() > CONFIRM.0);
                 // An older call that stays open keeps the floor from confirming this one.
                 let is_due = |ticket: &Ticket| is_large || ticket.number - ticket.floor > CONFIRM.1;
-                if let Some(ticket) = ticket.filter(is_due)
+                if let Some(ticket) = open.as_ref().map(|it| it.ticket).filter(is_due)
                     && office.serves(&from) == Some(true)
                 {
                     office.confirm(&from, &task.name, &ticket);
@@ -141,7 +179,7 @@ pub(crate) fn deliver_within<'a>(
 async fn deliver(
     backend: &dyn Backend,
     task: &TaskRef,
-    (errand, ticket): (Errand<'_>, Option<Ticket>),
+    (errand, Terms { ticket, deadline }): (Errand<'_>, Terms),
     mut body: Body,
     (standing, doubt): (&mut MailError, &mut Option<MailError>),
 ) -> Result<(Body, SessionId), MailError> {
@@ -174,7 +212,7 @@ async fn deliver(
                 // An older node would drop the key, as the task's owner or as its replica.
                 let older = ticket.and_then(|_| office.context().older_node());
                 if let Some(node) =
-                    older.clone().filter(|_| doubt.is_some() || errand != Errand::Ask(None))
+                    older.clone().filter(|_| doubt.is_some() || errand.key() != Some(Key::Fresh))
                 {
                     return Err(MailError::OlderNode { node });
                 }
@@ -189,6 +227,7 @@ async fn deliver(
                         Errand::Cast => MailError::Full { name: name.clone() },
                         _ => MailError::TimedOut { name: name.clone() },
                     };
+                    let terms = Terms { ticket, deadline };
                     let copy = ticket.and_then(|_| body.encoded().ok());
                     let sent = match errand {
                         Errand::Cast => {
@@ -196,7 +235,7 @@ async fn deliver(
                             // There is no other answer.
                             sent.inspect(|()| office.note_cast(way.name, way.to)).map(Body::new)
                         }
-                        _ => answered(pin!(office.call(way.to, way.name, body, ticket))).await,
+                        _ => answered(pin!(office.call(way.to, way.name, body, terms))).await,
                     };
                     let mut is_full = false;
                     match (sent, copy) {
@@ -238,14 +277,20 @@ async fn deliver(
             Taker::Unknown | Taker::Nobody => {
                 let repeated = ticket.filter(|it| it.is_named || doubt.is_some());
                 let Some(ticket) = repeated else { return Err(not_found(task)) };
-                return answered(pin!(recall(backend, task, ticket.key))).await;
+                if !matches!(errand, Errand::AskActor(_)) {
+                    return answered(pin!(recall(backend, task, ticket.key))).await;
+                }
+                let mut recalled = Box::pin(recall_from_actor(backend, task, ticket.key, doubt));
+                if let Some(answer) = answered(recalled.as_mut()).await {
+                    return answer;
+                }
             }
         }
         if task.node.board.view().closed || (doubt.is_some() && began.elapsed() >= REPEAT) {
             return Err(standing.clone());
         }
         // Only here: a message that is on its way would be served again after a repeated step.
-        match doubt.is_some() && errand == Errand::Ask(None) {
+        match doubt.is_some() && errand.key() == Some(Key::Fresh) {
             true => answered(pin!(sleep(wait))).await,
             false => answered(pin!(yielding_since(began, pin!(sleep(wait))))).await,
         }
@@ -276,6 +321,41 @@ async fn recall(
         Ok(answer) => Ok((answer, session)),
         Err(error) => Err(way.undeliverable(error)),
     }
+}
+
+/// Like [`recall`], but a closed actor's output has its keys too. Clears `doubt` if the call was
+/// not handled. None if the actor may have been reopened.
+async fn recall_from_actor(
+    backend: &dyn Backend,
+    task: &TaskRef,
+    key: u128,
+    doubt: &mut Option<MailError>,
+) -> Option<Result<(Body, SessionId), MailError>> {
+    let ended = task.entry().filter(|it| it.state.is_ended()).map(|it| it.run.uuid);
+    let answer = match recall(backend, task, key).await {
+        Err(MailError::NotFound { .. }) if ended.is_some() => Err(Undelivered::Unknown),
+        Err(MailError::Ended { .. } | MailError::Unreachable { .. }) => {
+            let run = match ended {
+                Some(run) => run,
+                None => {
+                    backend
+                        .describe(&task.name, None)
+                        .await
+                        .ok()?
+                        .filter(|it| it.status.is_ended())?
+                        .run
+                }
+            };
+            receipts_in(&last_output(backend, &task.name, run).await?).answer(key)
+        }
+        recalled => return Some(recalled),
+    };
+    doubt.take_if(|_| answer == Err(Undelivered::Unknown));
+    Some(match answer {
+        Ok(answer) => Ok((Body::Encoded(answer), task.node.session.clone())),
+        Err(Undelivered::Forgotten) => Err(MailError::AnswerForgotten { name: task.name.clone() }),
+        Err(_) => Err(not_found(task)),
+    })
 }
 
 /// Whether a keyed call has failed because of its link or its task's node, and not because of the task.

@@ -78,7 +78,8 @@ async fn has_ended_row(backend: &dyn Backend, name: &Name, run: RunId) -> bool {
 
 fn stored_output(task: &TaskRef, record: Record) -> Result<Bytes, OutputError> {
     let unreadable = |error: InvalidName| OutputError::Unreadable(error.to_string());
-    let (running, asked) = (record.work.kind, task.asked().map_err(unreadable)?);
+    let running = record.work.kind;
+    let asked = task.kind.map_or(Ok(running.clone()), |_| task.asked()).map_err(unreadable)?;
     match record.stage {
         _ if task.stored.is_some_and(|run| run != record.run) => Err(OutputError::Superseded),
         _ if running != asked => {

@@ -25,14 +25,18 @@ use crate::task::{Cx, EncodeError, Job};
 #[derive(Clone, Copy)]
 pub(crate) struct NewRun<'a> {
     name: &'a str,
-    kind: &'static str,
+    kind: &'a str,
     args: &'a dyn Args,
     bound: Option<u32>,
 }
 
 impl<'a> NewRun<'a> {
     pub(crate) fn of<T: Job>(name: &'a str, args: &'a T::Args) -> Self {
-        Self { name, kind: T::kind(), args, bound: None }
+        Self::new(name, T::kind(), args)
+    }
+
+    pub(crate) const fn new(name: &'a str, kind: &'a str, args: &'a dyn Args) -> Self {
+        Self { name, kind, args, bound: None }
     }
 
     /// See [`RunContext::bound`].
@@ -42,13 +46,22 @@ impl<'a> NewRun<'a> {
 }
 
 /// Arguments of any type. The backend decides how large they may be.
-trait Args: Sync {
+pub(crate) trait Args: Sync {
     fn encode(&self, limits: &Limits) -> Result<Bytes, EncodeError>;
 }
 
 impl<A: Serialize + DeserializeOwned + Sync> Args for A {
     fn encode(&self, limits: &Limits) -> Result<Bytes, EncodeError> {
         codec::encode_args(self, limits)
+    }
+}
+
+/// Arguments that were checked when they were encoded.
+pub(crate) struct EncodedArgs(pub(crate) Bytes);
+
+impl Args for EncodedArgs {
+    fn encode(&self, _: &Limits) -> Result<Bytes, EncodeError> {
+        Ok(self.0.clone())
     }
 }
 
@@ -76,11 +89,10 @@ impl dyn Backend {
     /// Enqueues a run, or starts it without a store and a queue. Joins the name's run, if there is one.
     pub(crate) fn run_or_enqueue<'a>(&'a self, new: NewRun<'a>) -> Started<'a> {
         Box::pin(async move {
-            let started = match self.run_later(new, Enqueue::default()).await {
+            match self.run_later(new, Enqueue::default()).await {
                 Err(RunError::NoQueue(_)) => self.run(new, false, Nodes::all()).await,
                 enqueued => enqueued,
-            };
-            Ok(started?.of_kind(new.kind))
+            }
         })
     }
 

@@ -11,8 +11,10 @@ use super::pending::{Pending, Written};
 use crate::checkpoint::{
     self as store, Damage, QueueFull, Reply, Request, StoreError, StoreWorker,
 };
+use crate::msgpack;
 use crate::node::shared::event::NodeEvent;
 use crate::node::wire::Answer;
+use crate::post::Batch;
 use crate::rules::branch::{Header, Progress};
 use crate::rules::ids::{Name, RunId};
 use crate::rules::io::Event;
@@ -66,7 +68,7 @@ impl Control {
                     tracing::debug!(target: "handover::task", why, "the result of a run will be replicated later");
                 }
                 Pending::LastState => self.warn(format!("a last state cannot be read: {why}")),
-                Pending::Output(whom) => self.reply(whom, None),
+                Pending::Output(whom) | Pending::Events(whom) => self.reply(whom, None),
             }
         }
     }
@@ -104,6 +106,14 @@ impl Control {
             }
             (Pending::Output(whom), Reply::Loaded(result)) => {
                 self.reply(whom, result.ok().flatten().map(|(_, state)| Answer::Output(state)));
+            }
+            (Pending::Events(whom), Reply::Loaded(result)) => {
+                let batch =
+                    result.ok().flatten().map(|(header, state)| Batch::stored(header, state));
+                self.reply(
+                    whom,
+                    batch.and_then(|it| msgpack::encode(&it).ok()).map(Answer::Output),
+                );
             }
             (Pending::End { name, run }, Reply::Output(result)) => {
                 let output = self.read_output(result);

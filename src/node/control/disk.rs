@@ -341,6 +341,7 @@ fn assemble(
         (Some(_), Executor::Simulated(took)) => Execution::Simulated(took),
         (Some(_), _) => Execution::Blocking(Handle::current()),
     };
+    store.reduce_with(crate::post::attachment::reduce);
     let (worker, replies) = StoreWorker::new(store.clone(), execution, Limits::default());
     let (generation, not_before) = (generation(&inheritance, wall_ms), inheritance.generation);
     let mut offers = offers;

@@ -19,6 +19,8 @@ pub(crate) enum Pending {
     LastState,
     /// An output or a state for a caller.
     Output(Whom),
+    /// The events in a checkpoint, for a subscriber's node.
+    Events(Whom),
 }
 
 /// What was written, and who waits for it.

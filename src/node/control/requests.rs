@@ -179,6 +179,17 @@ impl Control {
                     None => self.reply(whom, None),
                 }
             }
+            Query::Events { name, run } => {
+                let latest =
+                    self.machine.own(&name).and_then(Own::latest).filter(|it| it.run == run);
+                match latest.map(|it| (it.position, it.writer.clone())) {
+                    Some((position, writer)) => {
+                        let load = Request::Load { name, run, position, writer };
+                        self.ask_store(Pending::Events(whom), load);
+                    }
+                    None => self.reply(whom, None),
+                }
+            }
             Query::Kind { name, run } => {
                 let kind = self.machine.kind_of(&name, run).cloned();
                 self.reply(whom, kind.map(Answer::Kind));

@@ -189,7 +189,7 @@ pub enum RunError {
     /// No known node has registered this kind of task. Nothing was started.
     #[error(
         "no known node can run tasks of kind {0}: start a node that registers the kind with \
-         `task`"
+         `task` or `actor`"
     )]
     UnknownKind(Kind),
     /// The restriction given to [`Node::run_on`](crate::Node::run_on) excludes every node that can

@@ -59,6 +59,8 @@ pub(crate) struct LocalNode {
     /// The mode of kinds that have none of their own.
     pub(crate) mode: Mode,
     pub(crate) running: Running,
+    /// The tasks' runtime. Work that callers share runs here, because a caller's runtime may end first.
+    pub(crate) runtime: tokio::runtime::Handle,
     /// Set for a node of `handover::testing`, which takes the signals that tasks send.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) detached: Option<mpsc::Sender<SignalRequest>>,

@@ -3,9 +3,9 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use crate::post::{Body, Loss, Message, Office, Undeliverable, Undelivered};
+use crate::post::{Body, Loss, Message, Office, Terms, Undeliverable, Undelivered};
 use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::task::yielding::answered;
 
@@ -40,7 +40,8 @@ impl Way<'_> {
         patience: Duration,
         body: Body,
     ) -> Result<R, MailError> {
-        let call = pin!(timeout(patience, self.office.call(self.to, self.name, body, None)));
+        let terms = Terms { ticket: None, deadline: Instant::now().checked_add(patience) };
+        let call = pin!(timeout(patience, self.office.call(self.to, self.name, body, terms)));
         let late = |_| MailError::TimedOut { name: self.name.clone() };
         let answer =
             answered(call).await.map_err(late)?.map_err(|error| self.undeliverable(error))?;
@@ -71,6 +72,9 @@ impl Way<'_> {
             Undelivered::Forgotten => MailError::AnswerForgotten { name },
             Undelivered::Refused(why) => MailError::Refused { name, why },
             Undelivered::NoWay => self.unreachable(),
+            Undelivered::Expired => MailError::TimedOut { name },
+            Undelivered::Failed(why) => MailError::Failed { name, why },
+            Undelivered::Closed => MailError::Closed { name },
         }
     }
 }
@@ -83,7 +87,7 @@ pub enum MailError {
     /// message was not handled.
     #[error(
         "no process or task serves {name}: it has not started, waits for a node, has ended, or is \
-         paused or quarantined; use `Names::call` for a process and `Handle::call` for a task"
+         paused or quarantined; ask `why` for a task or an actor, and use `Names::call` only for a process"
     )]
     NotFound {
         /// The recipient's name.
@@ -121,8 +125,8 @@ pub enum MailError {
         /// The recipient's name.
         name: Name,
     },
-    /// The process ended or dropped the message. The message may or may not have been handled.
-    #[error("{name} has ended without an answer")]
+    /// The receiver has ended, failed or dropped the message. The message may or may not have been handled.
+    #[error("{name} has ended, failed or dropped the message without an answer")]
     Ended {
         /// The recipient's name.
         name: Name,
@@ -147,8 +151,8 @@ pub enum MailError {
         /// The node that has the task.
         by: NodeId,
     },
-    /// The task has handled an earlier call with this key, and no longer has its answer. The call
-    /// was not handled again.
+    /// The task's state has an earlier attempt of this call, but not its answer: that was displaced,
+    /// or the task saved its state before it answered, and crashed. The call was not handled again.
     #[error(
         "{name} has handled a call with this key, and has not kept the answer: read its state instead"
     )]
@@ -163,6 +167,22 @@ pub enum MailError {
         name: Name,
         /// The text of the [`RunError`](crate::errors::RunError).
         why: String,
+    },
+    /// An [actor's](crate::actor) handler has returned an error or has panicked. Its changes were
+    /// rolled back, and the actor continues.
+    #[error("{name} has failed to handle the message, and has not changed: {why}")]
+    Failed {
+        /// The actor's name.
+        name: Name,
+        /// The handler's error, truncated to 512 bytes.
+        why: String,
+    },
+    /// The [actor](crate::actor) has closed or was cancelled. The message was not handled, unless
+    /// the actor has forgotten its key: it keeps about 200 after a close, and may keep none after a cancel.
+    #[error("{name} has closed: use `or_reopen` if you want a new actor with this id")]
+    Closed {
+        /// The actor's name.
+        name: Name,
     },
     /// A node of an older release could lose the call's key. The message was not handled.
     #[error(

@@ -155,6 +155,7 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
         mode,
 
         running,
+        runtime: Handle::current(),
         #[cfg(any(test, feature = "testing"))]
         detached: None,
     };

@@ -12,14 +12,14 @@ use crate::clock::SharedClock;
 use crate::link::Mailer;
 use crate::node::backend::Inner;
 use crate::node::backend::feed::{Item, Reader};
-use crate::node::backend::messages::{Errand, deliver_within};
+use crate::node::backend::messages::{Errand, Key, deliver_within};
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::board::Board;
 use crate::node::shared::command::Command;
 use crate::node::shared::executor::Running;
 use crate::node::shared::local::{LocalNode, SignalRequest};
 use crate::node::wire::{Answer, Query};
-use crate::node::{Executor, MailError, Node, SignalError, StartError};
+use crate::node::{ASK_TIMEOUT, ActorCall, Executor, MailError, Node, SignalError, StartError};
 use crate::post::{Body, EventPosition, Office};
 use crate::rules::branch::Progress;
 use crate::rules::claim::{Spec, Want};
@@ -27,9 +27,6 @@ use crate::rules::ids::{Kind, Name, RunId, SessionId};
 use crate::rules::inbox::StoredSignal;
 use crate::rules::io::CallError;
 use crate::task::{Host, Kinds};
-
-/// The default of `Asking::timeout`.
-const ASK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Stands in for the control loop.
 pub(crate) trait Cluster {
@@ -83,6 +80,7 @@ impl Detached {
             mode: config.settings.mode(),
 
             running: Running::spawn(Executor::Current, async {}).map_err(StartError::Thread)?,
+            runtime: tokio::runtime::Handle::current(),
             detached: Some(to_signals),
         };
         Ok(Self {
@@ -114,9 +112,34 @@ impl Detached {
 /// `Handle::ask` without types.
 pub(crate) async fn ask(node: &Node, name: &Name, message: Bytes) -> Result<Bytes, MailError> {
     let (task, message) = (TaskRef::named(&node.0.local, name.clone()), Body::Encoded(message));
-    let asking = deliver_within(node.backend(), &task, Errand::Ask(None), ASK_TIMEOUT, message);
+    let asking =
+        deliver_within(node.backend(), &task, Errand::Ask(Key::Fresh), ASK_TIMEOUT, message);
     // The answer to a call with a key is encoded already.
     Ok(asking.await?.0.encoded().unwrap_or_default())
+}
+
+/// `ActorRef::ask` without types. The call's number gives its handler the same keys in every run.
+pub(crate) async fn ask_actor(
+    node: &Node,
+    actor: &Spec,
+    number: usize,
+    message: Bytes,
+) -> Result<Bytes, MailError> {
+    let (to, kind, key) = (&actor.name, actor.kind.as_str(), number.to_string());
+    let call = || ActorCall {
+        to,
+        kind,
+        message: message.clone(),
+        key: Key::Named(&key),
+        reopens: false,
+        timeout: ASK_TIMEOUT,
+    };
+    let answer = match node.deliver_to_actor(call()).await {
+        // The fault may be an effect whose answer was lost.
+        Err(MailError::Failed { .. }) => node.deliver_to_actor(call()).await,
+        answer => answer,
+    };
+    Ok(answer?.0.encoded().unwrap_or_default())
 }
 
 /// The events that a new subscriber can read at once, and whether it misses earlier ones.

@@ -31,6 +31,7 @@ use crate::signal::Signal;
 use crate::task::{Cx, Step, Task};
 use crate::test_support::{MemoryNetwork, TokioClock};
 
+mod actors;
 mod backoff;
 mod blocking;
 mod changed_waits;

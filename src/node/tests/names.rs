@@ -376,7 +376,8 @@ async fn a_message_that_was_forwarded_once_goes_no_further() {
     let post = |said: &str, from| {
         let body = Body::new(said.to_owned()).encoded().unwrap();
         let to = Name::new("mover").unwrap();
-        let letter = Letter::Post { to, body, call: None, number: None, from, purpose: None };
+        let letter =
+            Letter::Post { to, body, call: None, number: None, from, purpose: None, left_ms: None };
         a.local().board.offices.receive(c.session(), wire::encode(&(Scope::All, letter)).unwrap());
     };
     post("forwarded", Some(c.session().clone()));

@@ -153,6 +153,14 @@ pub(crate) enum Query {
         /// The task.
         name: Name,
     },
+    /// Asks for the events in the last checkpoint, as an [`Answer::Output`]. Releases up to 0.3.0
+    /// answer that they do not know.
+    Events {
+        /// The task.
+        name: Name,
+        /// Which run.
+        run: RunId,
+    },
     /// Something that only a later build asks. Its asker is told at once that this node does not know. Never sent.
     #[serde(skip_serializing)]
     Later,
@@ -167,6 +175,7 @@ impl Query {
             Self::Progress { name, .. }
             | Self::Output { name, .. }
             | Self::State { name, .. }
+            | Self::Events { name, .. }
             | Self::Kind { name, .. }
             | Self::CurrentKind { name }
             | Self::LastRun { name }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use uuid::Uuid;
 
+use super::current::{Current, Stage};
 use super::keys::Outcome;
 use super::{Desk, Outgoing, Papers, State, Status};
 use crate::post::letter::Undelivered;
@@ -19,8 +20,15 @@ const BATCH: u32 = 64;
 /// Who gets the answer to a request.
 pub(in crate::post) struct Caller {
     to: To,
+    id: u32,
     /// The request came while the task waited to move.
     is_late: bool,
+}
+
+impl Caller {
+    pub(in crate::post) const fn key(&self) -> Option<u128> {
+        if let To::Keyed(key, _) = self.to { Some(key) } else { None }
+    }
 }
 
 enum To {
@@ -48,19 +56,20 @@ impl Desk {
     pub(in crate::post) fn admit_cast(&self) {
         let mut state = self.lock();
         state.count_message();
-        state.casts += 1;
+        (state.casts, state.current) = (state.casts + 1, None);
     }
 
     /// Notes a call that the task is about to receive. None if the task must not see it: it repeats
     /// a key, or is refused.
-    pub(in crate::post) fn admit(&self, reply: Reply) -> Option<Caller> {
+    pub(in crate::post) fn admit(&self, reply: Reply, is_awaited: bool) -> Option<Caller> {
         let mut state = self.lock();
         state.count_message();
         if reply.ticket.is_none() && !state.papers.as_deref().is_some_and(Papers::is_full) {
-            return Some(state.open(To::Plain(reply)));
+            return Some(state.open(To::Plain(reply), is_awaited));
         }
         drop(state);
-        let admitted = self.edit(|state, outgoing| self.admit_keyed(state, reply, outgoing));
+        let admitted =
+            self.edit(|state, outgoing| self.admit_keyed(state, reply, is_awaited, outgoing));
         admitted.unwrap_or_else(|reply| {
             let cause = "too many answers wait to be saved, or for their callers";
             self.context.losses.report(Loss::Full, self.name.as_str(), 1, cause);
@@ -74,19 +83,24 @@ impl Desk {
         &self,
         state: &mut State,
         reply: Reply,
+        is_awaited: bool,
         outgoing: &mut Outgoing,
     ) -> Result<Option<Caller>, Reply> {
         let Some(ticket) = reply.ticket.as_deref().copied() else { return Err(reply) };
         let (step, saved) = (state.step + 1, state.saved);
         let papers = self.papers(state);
         papers.keys.confirm(ticket.caller, 0..ticket.floor);
+        if papers.is_full() {
+            // The keys of handlers that have failed must not keep all callers out for an hour.
+            papers.keys.release_lasting();
+        }
         let is_full = papers.is_full();
         let Some(call) = papers.keys.get(ticket.key) else {
             if is_full {
                 return Err(reply);
             }
             let id = papers.keys.add(&ticket, reply, step, self.clock.wall_ms());
-            return Ok(Some(state.open(To::Keyed(ticket.key, id))));
+            return Ok(Some(state.open(To::Keyed(ticket.key, id), is_awaited)));
         };
         if !call.waiters.is_empty() {
             if call.waiters.len() >= MAX_WAITERS {
@@ -109,12 +123,13 @@ impl Desk {
 
     /// The task has answered a request, or has dropped it.
     pub(in crate::post) fn settle(&self, caller: Caller, answer: Option<(Body, Release)>) {
-        let Caller { to, is_late } = caller;
+        let (Caller { to, id, is_late }, release) = (caller, answer.as_ref().map(|it| it.1));
         let (caller, answer) = match (to, answer) {
             (To::Plain(reply), answer @ (None | Some((_, Release::AtOnce)))) => {
                 reply.send(answer.map(|(answer, _)| answer).ok_or(Undelivered::Ended));
                 let mut state = self.lock();
                 state.settle(is_late);
+                state.settle_current(id, release);
                 if state.leaving_since.is_some() {
                     self.changed.notify_waiters();
                 }
@@ -127,6 +142,11 @@ impl Desk {
         }
         self.edit(|state, outgoing| {
             state.settle(is_late);
+            state.settle_current(id, release);
+            if state.lacks_answer() && release == Some(Release::WhenSaved) {
+                // The next checkpoint must not have a further call without its answer.
+                self.papers(state).batch = Some(BATCH);
+            }
             let (step, status) = (state.step + 1, state.status);
             let papers = self.papers(state);
             let needs_save = matches!(answer, Some((_, Release::WhenSaved)));
@@ -163,6 +183,51 @@ impl Desk {
                 outgoing.fail(replies, false);
             }
         });
+    }
+
+    /// Fails a call that has changed nothing, so that a repetition is handled again.
+    pub(in crate::post) fn refuse(&self, Caller { to, id, is_late }: Caller, why: &Undelivered) {
+        self.edit(|state, outgoing| {
+            state.settle(is_late);
+            state.settle_current(id, None);
+            let replies = match to {
+                To::Plain(reply) => vec![reply],
+                To::Keyed(key, _) => self.papers(state).keys.remove(key),
+            };
+            outgoing.answers.extend(replies.into_iter().map(|reply| (reply, Err(why.clone()))));
+        });
+    }
+
+    /// Fails the keyed calls of a step whose state cannot be kept. Returns whether there were any.
+    pub(crate) fn refuse_unkept(&self, why: &Undelivered) -> bool {
+        self.edit(|state, outgoing| {
+            let (kept, papers) = (state.kept, self.papers(state));
+            for held in papers.held.extract_if(.., |it| it.step > kept && it.reply.ticket.is_some())
+            {
+                papers.held_bytes -= held.len();
+                outgoing.answers.push((held.reply, Err(why.clone())));
+            }
+            !outgoing.answers.is_empty()
+        })
+    }
+
+    /// Whether the call with this key comes from an actor.
+    pub(crate) fn is_lasting(&self, key: u128) -> bool {
+        self.lock().papers.as_ref().is_some_and(|papers| papers.keys.is_lasting(key))
+    }
+
+    /// Asks for a commit of the present step, as a saved answer does. Calls `then` only if the step is saved.
+    pub(crate) fn after_save(&self, then: impl FnOnce() + Send + 'static) {
+        let reply = Reply::new(|saved| {
+            if saved.is_ok() {
+                then();
+            }
+        });
+        let mut state = self.lock();
+        let step = state.step + 1;
+        let papers = self.papers(&mut state);
+        (papers.promised, papers.batch) = (step, papers.batch.or(Some(0)));
+        papers.hold(Held { step, reply, answer: Ok(Bytes::new()) });
     }
 
     /// Answers a repeated key after the run's end.
@@ -218,10 +283,13 @@ impl Desk {
 }
 
 impl State {
-    fn open(&mut self, to: To) -> Caller {
+    fn open(&mut self, to: To, was_awaited: bool) -> Caller {
         let is_late = self.leaving_since.is_some();
         (self.unanswered, self.late) = (self.unanswered + 1, self.late + usize::from(is_late));
-        Caller { to, is_late }
+        let (id, step) = (self.next_id(), self.step + 1);
+        let keyed = if let To::Keyed(_, id) = to { Some(id) } else { None };
+        self.current = Some(Current { id, keyed, step, was_awaited, stage: Stage::Open });
+        Caller { to, id, is_late }
     }
 
     fn settle(&mut self, is_late: bool) {

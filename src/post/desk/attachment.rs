@@ -7,9 +7,10 @@ use std::cmp::Ordering;
 
 use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::keys::Record;
+use crate::checkpoint::Reduced;
 use crate::msgpack;
 use crate::post::log::Page;
 use crate::rules::branch::Header;
@@ -36,6 +37,9 @@ pub(super) struct Contents {
     /// The last such step that was known to be saved.
     #[serde(rename = "c")]
     pub(super) confirmed: u64,
+    /// The numbers of the events whose concurrent steps have not finished, in order.
+    #[serde(rename = "t", skip_serializing_if = "Vec::is_empty")]
+    pub(super) tentative: Vec<u64>,
 }
 
 /// Encoded [`Contents`], and their place in a checkpoint.
@@ -113,6 +117,24 @@ fn split(whole: &Bytes) -> Option<(Bytes, Bytes)> {
 /// The task's own state in the bytes of a checkpoint's state.
 pub(crate) fn own_state(whole: &Bytes) -> Bytes {
     split(whole).map_or_else(|| whole.clone(), |(own, _)| own)
+}
+
+/// Drops a checkpoint's backlog of events. None if its task does not serve.
+pub(crate) fn reduce(mut header: Header, mut state: Bytes) -> Option<Reduced> {
+    let mut contents = Attachment::take(&mut header, &mut state).contents()?;
+    contents.events = contents.events.without_events();
+    let mut timeless = header.clone();
+    // A wait counts from its header's time.
+    (timeless.position.seq, timeless.wall_ms) = (0, header.wait.map_or(0, |_| header.wall_ms));
+    let named = contents.keys.iter().filter(|(_, is_named, ..)| *is_named);
+    let answers = Vec::from_iter(named.map(|(key, .., outcome)| (key, outcome)));
+    let digest = xxh3_128(&msgpack::encode(&(timeless, answers, &contents.events)).ok()?);
+    let bytes = msgpack::encode(&contents).ok()?;
+    match bytes.len() <= room_in(&header) {
+        true => Attachment::InHeader(bytes).attach(&mut header, &mut state),
+        false => Attachment::BehindState(bytes).attach(&mut header, &mut state),
+    }
+    Some(Reduced { header, state, digest })
 }
 
 /// Compares two branches of a run by the saved answers and events that the other branch lacks.

@@ -8,9 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::attachment::Attachment;
-use super::{Desk, Outgoing, Papers, State, Status};
+use super::{AttemptId, Desk, Outgoing, Papers, State, Status};
 use crate::post::letter::Undelivered;
 use crate::post::log::{Entry, Era, EventPosition, Located, Page};
 use crate::post::mailbox::Reply;
@@ -26,7 +27,7 @@ const ACTIVE: Duration = Duration::from_secs(2);
 /// A node renews its fetch well within this time.
 const ABANDONED: Duration = Duration::from_secs(90);
 /// The most bytes that an encoded event takes beside its body.
-const OVERHEAD: usize = 32;
+const OVERHEAD: usize = 40;
 
 /// A node's request for the events that it lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -78,12 +79,13 @@ pub(super) struct Follower {
 }
 
 impl Batch {
-    /// The events in a checkpoint that a store has.
+    /// The events in a saved checkpoint.
     pub(crate) fn stored(mut header: Header, mut state: Bytes) -> Self {
         let contents = Attachment::take(&mut header, &mut state).contents().unwrap_or_default();
         let page = of_run(contents.events, header.run.uuid);
         let epoch = header.position.epoch;
-        Self { page, saved: u64::MAX, epoch, is_closed: true, is_last: false }
+        let saved = contents.tentative.first().map_or(u64::MAX, |it| it.saturating_sub(1));
+        Self { page, saved, epoch, is_closed: true, is_last: false }
     }
 }
 
@@ -109,21 +111,18 @@ impl Follower {
 
 impl Desk {
     /// Adds an event to the present step. Returns its position.
-    pub(crate) fn emit(&self, body: Bytes) -> EventPosition {
+    pub(crate) fn emit(&self, body: Bytes, attempt: Option<AttemptId>) -> EventPosition {
         let now = self.clock.boot();
         self.edit(|state, _| {
             let (step, seed) = (state.step + 1, state.seed);
             let is_running = matches!(state.status, Status::Running | Status::Stopping);
             let papers = self.papers(state);
             if is_running {
-                let id = || {
-                    xxhash_rust::xxh3::xxh3_64_with_seed(
-                        &self.context.next_number().to_be_bytes(),
-                        seed,
-                    )
-                };
-                let era = *papers.era.get_or_insert_with(|| Era(id(), papers.saved_event));
+                let era = papers.era(seed);
                 papers.log.push(Entry { era, body, step, at: now });
+                if let Some(attempt) = attempt {
+                    papers.tentative.mark(papers.log.last(), attempt, papers.log.first());
+                }
                 papers.promised = step;
                 papers.trim(now);
             }
@@ -191,6 +190,14 @@ impl Desk {
 }
 
 impl Papers {
+    /// The era of the next event. `seed` tells this loop from all others.
+    pub(super) fn era(&mut self, seed: u64) -> Era {
+        *self.era.get_or_insert_with(|| {
+            self.eras += 1;
+            Era(xxh3_64_with_seed(&self.eras.to_be_bytes(), seed), self.saved_event)
+        })
+    }
+
     pub(super) fn trim(&mut self, now: Time) {
         self.log.trim(|number, at| number <= self.saved_event && now.since(at) >= RECENT);
         // Dropping a reply only sends a letter.
@@ -201,7 +208,7 @@ impl Papers {
     pub(super) fn page_for(&self, step: u64, room: usize, now: Time) -> Page {
         let last = self.log.last_of(step);
         let active = self.followers.iter().filter(|it| it.is_active(now));
-        let lacking = active.map(|it| it.fetch.after.number());
+        let lacking = active.map(|it| it.fetch.after.number()).chain([self.last_saved_by(step)]);
         let start = lacking.fold(self.log.backlog_start(last), u64::min);
         self.log.page(start.max(self.log.start_within(last, room, OVERHEAD)), last)
     }

@@ -14,7 +14,7 @@ const REMEMBERED: (usize, usize) = (1024, 256 << 10);
 /// A caller's node may repeat a call for this much longer than it says, by this node's clock.
 const SKEW_MS: u64 = 60_000;
 /// The most bytes that an encoded [`Record`] takes beside its answer.
-const OVERHEAD: usize = 64;
+pub(super) const OVERHEAD: usize = 64;
 
 /// The outcome of a call.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -77,7 +77,7 @@ impl Outcome {
         }
     }
 
-    const fn len(&self) -> usize {
+    pub(super) const fn len(&self) -> usize {
         if let Self::Answered(answer) = self { answer.len() } else { 0 }
     }
 }
@@ -108,7 +108,7 @@ impl Keys {
         self.last_id
     }
 
-    fn insert(&mut self, (key, is_remembered, repeater, outcome): Record, step: u64) {
+    pub(super) fn insert(&mut self, (key, is_remembered, repeater, outcome): Record, step: u64) {
         self.remove(key);
         self.bytes += outcome.len();
         self.unconfirmed.extend(repeater.map(|(id, number, _)| ((id, number), key)));
@@ -193,7 +193,8 @@ impl Keys {
         }
     }
 
-    fn remove(&mut self, key: u128) -> Vec<Reply> {
+    /// Forgets a call. Returns its waiters.
+    pub(super) fn remove(&mut self, key: u128) -> Vec<Reply> {
         let Some(call) = self.calls.remove(&key) else { return Vec::new() };
         self.bytes -= call.outcome.len();
         if let Some((id, number, _)) = call.repeater {
@@ -230,14 +231,17 @@ impl Keys {
     }
 
     /// The calls that the state of `step` has received, the oldest first. The newest ones take `room` first.
-    pub(super) fn records(&self, step: u64, room: &mut usize) -> Vec<Record> {
+    /// `current` is the id of a call that the task was about to answer.
+    pub(super) fn records(&self, step: u64, current: Option<u64>, room: &mut usize) -> Vec<Record> {
         let others = self.calls.iter().filter(|(_, call)| !call.is_remembered);
         let remembered = self.remembered.iter().filter_map(|key| self.calls.get_key_value(key));
         let mut records = Vec::new();
         for (key, call) in remembered.chain(others).rev().filter(|(_, it)| it.received <= step) {
             let Some(rest) = room.checked_sub(OVERHEAD) else { break };
             let outcome = match &call.outcome {
-                _ if call.answered > step => Outcome::Unanswered,
+                _ if current == Some(call.id) => Outcome::Forgotten,
+                // An answer that has left stays the first answer, whatever becomes of its step.
+                _ if call.answered > step && call.needs_save => Outcome::Unanswered,
                 outcome if outcome.len() > rest => Outcome::Forgotten,
                 outcome => outcome.clone(),
             };
@@ -246,6 +250,27 @@ impl Keys {
         }
         records.reverse();
         records
+    }
+
+    pub(super) fn newest_first(&self) -> Vec<Record> {
+        let mut calls = Vec::from_iter(&self.calls);
+        calls.sort_unstable_by_key(|(_, call)| std::cmp::Reverse(call.id));
+        calls
+            .into_iter()
+            .map(|(key, it)| (*key, it.is_remembered, it.repeater, it.outcome.clone()))
+            .collect()
+    }
+
+    /// Whether a call came with a [lasting](Ticket::lasting) ticket that is not confirmed yet.
+    pub(super) fn is_lasting(&self, key: u128) -> bool {
+        self.unconfirmed.get(&(key as u64, 0)) == Some(&key)
+    }
+
+    /// Lets the keys of lasting tickets age as those of users do.
+    pub(super) fn release_lasting(&mut self) {
+        self.release(
+            self.unconfirmed.values().copied().filter(|key| self.is_lasting(*key)).collect(),
+        );
     }
 
     /// Continues from the records in the checkpoint of `step`.

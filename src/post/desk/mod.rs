@@ -6,10 +6,13 @@
 
 mod answers;
 pub(crate) mod attachment;
+mod current;
 mod events;
 mod keys;
+mod receipts;
 #[cfg(test)]
 mod released;
+mod tentative;
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,13 +22,18 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
+use xxhash_rust::xxh3::xxh3_64;
 
 use self::answers::Held;
 pub(super) use self::answers::{Caller, Release};
 use self::attachment::{Attachment, Contents};
+use self::current::{Current, Stage};
 use self::events::Follower;
 pub(crate) use self::events::{Batch, Fetch};
 use self::keys::Keys;
+pub(crate) use self::receipts::Receipts;
+use self::tentative::Tentative;
+pub(crate) use self::tentative::{AttemptEvents, AttemptId};
 use super::letter::Undelivered;
 use super::log::{Era, Log};
 use super::losses::Loss;
@@ -98,6 +106,9 @@ struct State {
     /// The casts that the task has read since its state was last kept.
     casts: usize,
     leaving_since: Option<Time>,
+    current: Option<Current>,
+    /// Numbers the calls, and the attempts of concurrent steps.
+    last_id: u32,
     /// None until the task has a key, an event, a subscriber or a saved answer: most never do.
     papers: Option<Box<Papers>>,
 }
@@ -112,6 +123,11 @@ struct Papers {
     log: Log,
     /// None until the first event after a start or a rollback.
     era: Option<Era>,
+    /// The number of eras that this loop has begun.
+    eras: u64,
+    tentative: Tentative,
+    /// Since when a commit that is due has waited for an answer.
+    delayed_since: Option<Time>,
     /// The number of the last event that is saved.
     saved_event: u64,
     followers: Vec<Follower>,
@@ -148,6 +164,8 @@ impl Desk {
             late: 0,
             casts: 0,
             leaving_since: None,
+            current: None,
+            last_id: 0,
             papers: None,
         };
         Arc::new(Self {
@@ -185,14 +203,17 @@ impl Desk {
         let mut state = self.lock();
         (state.step, state.kept, state.committed) = (step, step, 0);
         state.saved = if is_saved { step } else { 0 };
+        // The eras are counted from 0 again.
+        state.seed = xxh3_64(&state.seed.to_be_bytes());
         state.papers = (attachment != Attachment::None).then(|| {
-            let Contents { keys, events, saved, promised, confirmed } =
+            let Contents { keys, events, saved, promised, confirmed, tentative } =
                 attachment.contents().unwrap_or_default();
             let mut log = Log::default();
             log.absorb(events::of_run(events, self.run), step, self.clock.boot());
             Box::new(Papers {
                 keys: Keys::restore(keys, step),
-                saved_event: if is_saved { log.last() } else { saved.min(log.last()) },
+                saved_event: saved.min(log.last()),
+                tentative: Tentative::restore(tentative),
                 log,
                 promised,
                 confirmed,
@@ -200,6 +221,10 @@ impl Desk {
                 ..Papers::default()
             })
         });
+        state.remove_tentative_events();
+        if let Some(papers) = state.papers.as_mut().filter(|_| is_saved) {
+            papers.saved_event = papers.last_saved_by(step);
+        }
     }
 
     /// Follows the task's line: the last step that has succeeded, and the last one that is kept.
@@ -207,6 +232,7 @@ impl Desk {
         let mut state = self.lock();
         if step > state.step {
             state.papers.iter_mut().for_each(|papers| papers.batch = None);
+            state.current.take_if(|it| it.stage != Stage::Open);
         }
         if kept >= step {
             state.casts = 0;
@@ -222,7 +248,9 @@ impl Desk {
     }
 
     pub(crate) fn committed(&self, step: u64) {
-        self.lock().committed = step;
+        let mut state = self.lock();
+        state.committed = step;
+        state.papers.iter_mut().for_each(|papers| papers.delayed_since = None);
     }
 
     /// Whether a caller or a subscriber waits for a step that has succeeded to be saved.
@@ -239,7 +267,7 @@ impl Desk {
     fn is_waited_for_in(&self, state: &State) -> bool {
         state.papers.as_ref().is_some_and(|papers| {
             papers.held.iter().any(|held| held.step <= state.step)
-                || (papers.log.last_of(state.step) > papers.saved_event
+                || (papers.last_saved_by(state.step) > papers.saved_event
                     && papers.followers.iter().any(|it| it.wants_saved(self.clock.boot())))
         })
     }
@@ -326,12 +354,15 @@ impl Desk {
     /// Adds the keys and events up to its step to a checkpoint.
     pub(crate) fn attach_to(&self, header: &mut Header, state: &mut Bytes) {
         let step = header.position.seq;
-        let attachment = self.lock().papers.as_mut().map(|papers| {
+        let mut own = self.lock();
+        let current = own.current.filter(|_| own.lacks_answer()).and_then(|it| it.keyed);
+        let attachment = own.papers.as_mut().map(|papers| {
             let known = papers.attachment.take().filter(|(of, _)| *of == step);
-            let new = || (step, self.attachment(papers, header, state.len()));
+            let new = || (step, self.attachment(papers, current, header, state.len()));
             let known = known.unwrap_or_else(new);
             papers.attachment.insert(known).1.clone()
         });
+        drop(own);
         attachment.unwrap_or_default().attach(header, state);
     }
 
@@ -343,7 +374,13 @@ impl Desk {
             && self.context.older_node().is_some()
     }
 
-    fn attachment(&self, papers: &Papers, header: &Header, state_len: usize) -> Attachment {
+    fn attachment(
+        &self,
+        papers: &Papers,
+        current: Option<u64>,
+        header: &Header,
+        state_len: usize,
+    ) -> Attachment {
         let (step, in_header) = (header.position.seq, attachment::room_in(header));
         let behind = match self.context.older_node() {
             Some(_) => 0,
@@ -353,9 +390,12 @@ impl Desk {
         let Some(mut room) = in_header.max(behind).checked_sub(OVERHEAD) else {
             return Attachment::None;
         };
-        let keys = papers.keys.records(step, &mut room);
+        let keys = papers.keys.records(step, current, &mut room);
+        let last = papers.log.last_of(step);
+        let mut tentative = Vec::from_iter(papers.tentative.numbers(step).filter(|it| *it <= last));
         let events = papers.page_for(step, room, self.clock.boot());
-        if keys.is_empty() && papers.log.last_of(step) == 0 && papers.promised == 0 {
+        tentative.retain(|number| *number > events.after);
+        if keys.is_empty() && last == 0 && papers.promised == 0 {
             return Attachment::None;
         }
         let (promised, confirmed) = (papers.promised.min(step), papers.confirmed);
@@ -365,6 +405,7 @@ impl Desk {
             saved: papers.saved_event,
             promised,
             confirmed,
+            tentative,
         }) {
             Ok(bytes) if bytes.len() <= in_header => Attachment::InHeader(bytes),
             Ok(bytes) if bytes.len() <= behind => Attachment::BehindState(bytes),
@@ -408,10 +449,16 @@ impl Desk {
 }
 
 impl State {
+    const fn next_id(&mut self) -> u32 {
+        self.last_id = self.last_id.wrapping_add(1);
+        self.last_id
+    }
+
     fn save(&mut self, step: u64, outgoing: &mut Outgoing) {
         self.saved = self.saved.max(step.min(self.kept));
         let Some(papers) = &mut self.papers else { return };
-        let saved_event = papers.log.last_of(self.saved);
+        papers.tentative.forget_saved(self.saved);
+        let saved_event = papers.last_saved_by(self.saved);
         let has_released = papers.release(self.saved, outgoing);
         if has_released || saved_event > papers.saved_event {
             papers.confirmed = self.saved.min(papers.promised);
@@ -421,7 +468,8 @@ impl State {
 
     fn roll_back(&mut self, outgoing: &mut Outgoing) {
         let (failed, kept) = (self.step + 1, self.kept);
-        self.step = kept;
+        let blames_call = self.blames_call();
+        (self.step, self.current) = (kept, None);
         outgoing.lost_casts += std::mem::take(&mut self.casts);
         let Some(papers) = &mut self.papers else { return };
         if papers.log.last() > papers.log.last_of(kept) {
@@ -431,9 +479,11 @@ impl State {
         (papers.promised, papers.batch) = (papers.promised.min(kept), None);
         // A call that has made a step fail must not be repeated until the run has no attempt left.
         let has_failed = |step| self.status == Status::Running && step >= failed;
-        papers.withdraw(|step| (step > kept).then(|| has_failed(step)), outgoing);
+        // If one call is to blame, the answered calls of its step are repeated.
+        papers.withdraw(|step| (step > kept).then(|| has_failed(step) && !blames_call), outgoing);
         let waiters = papers.keys.roll_back(kept);
         outgoing.fail(waiters, has_failed(failed));
+        self.remove_tentative_events();
     }
 
     /// The keys stay only if the run `has_ended`. Otherwise they are in its checkpoint.

@@ -32,6 +32,7 @@ fn letters_of_the_fourth_release_are_read_and_written_alike() {
         number: None,
         from: None,
         purpose: Some(purpose),
+        left_ms: None,
     };
     let (run, key, epoch) = (Uuid::from_u128(9), 1 << 100, Epoch(3));
     let ticket = Ticket { key, is_named: true, caller: 2, number: 4, floor: 3, patience_ms: 5 };
@@ -60,7 +61,14 @@ fn keys_and_events_of_the_fourth_release_are_found_in_both_places() {
         (2, false, Some((3, 4, 5)), Outcome::Unanswered),
         (6, true, None, Outcome::Forgotten),
     ];
-    let contents = Contents { keys, events: page(), saved: 6, promised: 9, confirmed: 8 };
+    let contents = Contents {
+        keys,
+        events: page(),
+        saved: 6,
+        promised: 9,
+        confirmed: 8,
+        tentative: Vec::new(),
+    };
     let bytes = msgpack::encode(&contents).unwrap();
     let plain = || (header("t", 3, 10, "w", b"s"), Bytes::from_static(b"s"));
     check(

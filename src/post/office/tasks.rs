@@ -52,12 +52,14 @@ struct Desks {
     dropped_until: Option<Uuid>,
 }
 
-/// The unattended mailboxes.
+/// The mailboxes with messages that their tasks cannot read here.
 #[derive(Default)]
 struct Strays {
-    /// Those that nobody forwards yet.
+    /// The mailboxes with deferred messages that nobody reviews yet.
+    deferring: Vec<Mailbox>,
+    /// The unattended ones that nobody forwards yet.
     new: Vec<Mailbox>,
-    /// The names of all.
+    /// The names of all unattended ones.
     names: BTreeSet<Name>,
     /// Nobody forwards casts any more.
     is_closed: bool,
@@ -122,6 +124,16 @@ impl Office {
     /// Waits for unattended mailboxes that nobody forwards yet. Cancel-safe.
     pub(crate) async fn new_strays(&self) -> Vec<Mailbox> {
         self.until(|strays| (!strays.new.is_empty()).then(|| std::mem::take(&mut strays.new))).await
+    }
+
+    pub(in crate::post) fn begin_review(&self, mailbox: &Mailbox) {
+        lock(&self.tasks.strays).deferring.push(mailbox.clone());
+        self.tasks.strays_changed.notify_waiters();
+    }
+
+    /// Waits for a mailbox with deferred messages that nobody reviews yet. Cancel-safe.
+    pub(crate) async fn next_review(&self) -> Mailbox {
+        self.until(|strays| strays.deferring.pop()).await
     }
 
     /// Waits until every cast has followed its task, or was dropped. Cancel-safe.

@@ -1,4 +1,6 @@
 //! Reads, permits and the other calls that users can make by the thousand. Each kind has a queue.
+//!
+//! An operator's calls are here too, so that no caller's runtime opens a connection that others share.
 
 use std::time::Duration;
 
@@ -12,8 +14,8 @@ use crate::rules::controls::Controls;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::rates::Rate;
 use crate::store::{
-    ActiveRuns, Checkpoint, CommandLog, ControlChange, Count, Filter, Listing, Permits, Record,
-    Session, StoreError, StoredSignal, Summary, Watched,
+    Action, ActiveRuns, Applied, Checkpoint, CommandLog, ControlChange, Count, Filter, Listing,
+    Permits, Record, Sample, Session, StoreError, StoredSignal, Summary, Watched,
 };
 
 /// The maximum number of requests in one call.
@@ -36,12 +38,17 @@ pub(super) struct Reads {
     counts: Batcher<(), Vec<Count>>,
     controls: Batcher<(), (u64, Controls)>,
     control_changes: Batcher<ControlChange, ()>,
+    bulk_actions: Batcher<(Filter, Action), Applied>,
+    bulk_commands: Batcher<(Filter, Action), Applied>,
+    dismissals: Batcher<Vec<Summary>, Option<Applied>>,
+    retries: Batcher<(Summary, Checkpoint), Option<Applied>>,
+    samples: Batcher<(u32, u32), Vec<Sample>>,
 }
 
 /// A [`Batcher`] whose call needs a ledger.
 macro_rules! with_ledger {
-    ($max_batch:expr, |$ledger:ident, $requests:pat_param| $answers:expr) => {
-        Batcher::new($max_batch, |client, $requests| {
+    ($max_batch:expr, |$ledger:ident, $requests:tt $(: $type:ty)?| $answers:expr) => {
+        Batcher::new($max_batch, |client, $requests $(: &[$type])?| {
             Box::pin(async move {
                 match client.ledger() {
                     Ok($ledger) => $answers,
@@ -86,6 +93,21 @@ impl Default for Reads {
             controls: with_ledger!(1, |ledger, _| vec![ledger.controls().await]),
             control_changes: with_ledger!(1, |ledger, one| vec![ledger.control(&one[0]).await])
                 .without_repeats(),
+            bulk_actions: with_ledger!(1, |ledger, one: (_, _)| vec![
+                ledger.apply_all(&one[0].0, &one[0].1).await
+            ])
+            .without_repeats(),
+            bulk_commands: with_ledger!(1, |ledger, one: (_, _)| vec![
+                ledger.command_all(&one[0].0, &one[0].1).await
+            ])
+            .without_repeats(),
+            dismissals: with_ledger!(1, |ledger, one: Vec<_>| vec![ledger.dismiss(&one[0]).await])
+                .without_repeats(),
+            retries: with_ledger!(1, |ledger, one: (_, _)| vec![
+                ledger.retry_from(&one[0].0, &one[0].1).await
+            ])
+            .without_repeats(),
+            samples: with_ledger!(1, |ledger, one| vec![ledger.samples(one[0].0, one[0].1).await]),
         }
     }
 }
@@ -110,6 +132,11 @@ impl Client {
             reads.counts.serve(self),
             reads.controls.serve(self),
             reads.control_changes.serve(self),
+            reads.bulk_actions.serve(self),
+            reads.bulk_commands.serve(self),
+            reads.dismissals.serve(self),
+            reads.retries.serve(self),
+            reads.samples.serve(self),
         );
     }
 
@@ -202,5 +229,41 @@ impl Client {
 
     pub(crate) async fn control(&self, change: &ControlChange) -> Result<(), StoreError> {
         self.reads.control_changes.ask(self, change.clone()).await
+    }
+
+    pub(crate) async fn apply_all(
+        &self,
+        filter: &Filter,
+        action: &Action,
+    ) -> Result<Applied, StoreError> {
+        self.reads.bulk_actions.ask(self, (filter.clone(), action.clone())).await
+    }
+
+    pub(crate) async fn command_all(
+        &self,
+        filter: &Filter,
+        action: &Action,
+    ) -> Result<Applied, StoreError> {
+        self.reads.bulk_commands.ask(self, (filter.clone(), action.clone())).await
+    }
+
+    pub(crate) async fn dismiss(&self, runs: &[Summary]) -> Result<Option<Applied>, StoreError> {
+        self.reads.dismissals.ask(self, runs.to_vec()).await
+    }
+
+    pub(crate) async fn retry_from(
+        &self,
+        failure: &Summary,
+        checkpoint: &Checkpoint,
+    ) -> Result<Option<Applied>, StoreError> {
+        self.reads.retries.ask(self, (failure.clone(), checkpoint.clone())).await
+    }
+
+    pub(crate) async fn samples(
+        &self,
+        first: u32,
+        minutes: u32,
+    ) -> Result<Vec<Sample>, StoreError> {
+        self.reads.samples.ask(self, (first, minutes)).await
     }
 }

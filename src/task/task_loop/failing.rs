@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::TaskLoop;
 use super::users::discard;
 use crate::error::{Error, one_line};
+use crate::post::{Loss, Undelivered};
 use crate::rules::claim::Claim;
 use crate::rules::limits;
 use crate::task::Retry;
@@ -20,6 +21,39 @@ impl TaskLoop {
         self.failures.at = self.failures.at.max(self.line.seq());
         self.failures.careful = true;
         self.fall_back();
+    }
+
+    /// Handles an error that concerns only one call or an actor's alarm. False for any other error.
+    pub(super) fn contains(&mut self, error: &Error) -> bool {
+        let is_ordinary =
+            !error.is_fatal() && error.count().is_none() && !self.spec.kind.is_internal();
+        let fails_call = is_ordinary && self.line.desk().blames_call();
+        let is_contained = fails_call || error.is_contained();
+        if is_contained {
+            self.roll_back_without_attempt(error, fails_call);
+        }
+        is_contained
+    }
+
+    /// Handles a state that cannot be encoded, if an actor's message has made it.
+    pub(super) fn refuses_state(&mut self, error: &Error) -> bool {
+        let is_refused = self.cx.shared().actor.get().is_some()
+            && self.line.desk().refuse_unkept(&Undelivered::failed(error));
+        if is_refused {
+            self.roll_back_without_attempt(error, true);
+        }
+        is_refused
+    }
+
+    fn roll_back_without_attempt(&mut self, error: &Error, fails_call: bool) {
+        if fails_call {
+            Loss::Failed.count(1);
+            tracing::warn!(target: "handover::task", error = one_line(error), "a call failed, and its changes were rolled back");
+        }
+        self.undo_attempt();
+        self.meters.of_kind.failed();
+        let text = limits::clipped(error.to_string(), Claim::MAX_NOTE);
+        self.cx.shared().account.lock().failed(self.wires.now(), self.failures.in_a_row, text);
     }
 
     /// Handles `Error::retry_after`.

@@ -10,6 +10,7 @@ mod failures;
 pub(crate) mod incoming;
 pub(crate) mod joint;
 mod last_steps;
+pub(crate) mod newer_build;
 pub(crate) mod pacing;
 pub(crate) mod parting;
 pub(crate) mod rehearsal;

@@ -2,31 +2,31 @@
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::sync::Arc;
+use std::pin::Pin;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Handle;
+use super::effects::Transaction;
 use crate::node::api::node::Node;
-use crate::node::backend::messages::Errand;
-use crate::node::backend::starts::NewRun;
+use crate::node::backend::messages::{Errand, Key, deliver_within, open_answer};
+use crate::node::backend::starts::{Args, NewRun};
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::RunError;
 use crate::node::shared::mail::MailError;
 use crate::post::{Body, Message};
 use crate::registry::TaskState;
-use crate::rules::ids::Name;
+use crate::rules::ids::SessionId;
+use crate::rules::nodes::Nodes;
 use crate::task::Job;
 
 /// Long enough for the takeover from a node that has fallen silent.
-const TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause after a start that has failed for the moment: at first, and at most.
 const RETRY: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(500)];
 
-/// Starts or joins the run of a name, and gives up at a deadline.
-type Start = Box<dyn Fn(Node, Name, Duration) -> BoxFuture<'static, Started> + Send>;
 type Started = Result<TaskRef, RunError>;
 
 /// A call that is sent when you `await` it. See [`Handle::ask`].
@@ -35,7 +35,8 @@ pub struct Asking<T, R> {
     to: Handle<T>,
     message: Body,
     key: Option<String>,
-    start: Option<Start>,
+    /// The kind and the arguments for a start.
+    start: Option<(&'static str, Box<dyn Args + Send>)>,
     timeout: Duration,
     answer: PhantomData<fn() -> R>,
 }
@@ -89,14 +90,7 @@ impl<T, R> Asking<T, R> {
     where
         T: Job,
     {
-        let args = Arc::new(args);
-        let start = move |node: Node, name: Name, patience| -> BoxFuture<'static, Started> {
-            let args = args.clone();
-            Box::pin(
-                async move { start(&node, NewRun::of::<T>(name.as_str(), &args), patience).await },
-            )
-        };
-        Self { start: Some(Box::new(start)), ..self }
+        Self { start: Some((T::kind(), Box::new(args))), ..self }
     }
 
     /// Sets the time limit for the whole call, with its start and its repetitions. Default: 30 s.
@@ -112,43 +106,47 @@ impl<T: 'static, R: Message> IntoFuture for Asking<T, R> {
     fn into_future(self) -> Self::IntoFuture {
         let Self { to, message, key, start, timeout, .. } = self;
         Box::pin(async move {
-            let (task, errand) = (to.recipient()?, Errand::Ask(key.as_deref()));
-            match start {
-                Some(start) => {
-                    start_and_ask((&to.node, task), start, errand, timeout, message).await
+            let (node, task) = (&to.node, to.recipient()?);
+            let lasting = key.is_none().then(|| Transaction::next_key(&task.name, "")).flatten();
+            let errand = Errand::Ask(Key::of(key.as_deref(), lasting.as_deref()));
+            let mut call = match &start {
+                Some((kind, args)) => {
+                    let new = NewRun::new(task.name.as_str(), kind, &**args);
+                    Box::pin(start_and_ask((node, task), new, errand, timeout, message))
                 }
-                None => to.node.backend().send(task, errand, timeout, message).await,
-            }
+                None => deliver_within(node.backend(), task, errand, timeout, message),
+            };
+            open_answer(task, node.reporting_cycle(Pin::new(&mut call)).await?)
         })
     }
 }
 
 /// Starts the task again if the run that the call has found steps back, as for a run on a disk.
-async fn start_and_ask<R: Message>(
+pub(crate) async fn start_and_ask(
     (node, named): (&Node, &TaskRef),
-    start: Start,
+    new: NewRun<'_>,
     errand: Errand<'_>,
     patience: Duration,
     message: Body,
-) -> Result<R, MailError> {
+) -> Result<(Body, SessionId), MailError> {
     let Ok(bytes) = message.encoded() else {
         // The delivery reports the error.
-        return node.backend().send(named, errand, patience, message).await;
+        return deliver_within(node.backend(), named, errand, patience, message).await;
     };
     let (began, mut pause) = (Instant::now(), RETRY[0]);
     let left = || patience.saturating_sub(began.elapsed());
     let state = || named.entry().filter(|entry| !entry.expired).map(|entry| entry.state);
     let why = loop {
         let task = match state() {
-            None | Some(TaskState::Superseded) => {
-                match start(node.clone(), named.name.clone(), left()).await {
-                    Ok(task) => task,
-                    Err(error) => break error.to_string(),
-                }
-            }
+            None | Some(TaskState::Superseded) => match start(node, new, false, left()).await {
+                Ok(task) => named.kind.into_iter().fold(task, TaskRef::of_kind),
+                Err(error) => break error.to_string(),
+            },
             Some(_) => named.clone(),
         };
-        let result = node.backend().send(&task, errand, left(), Body::Encoded(bytes.clone())).await;
+        let result =
+            deliver_within(node.backend(), &task, errand, left(), Body::Encoded(bytes.clone()))
+                .await;
         // A store has the last word on its runs, and a handle from `run` means only that run.
         let may_come = named.run.is_none()
             && !node.local().board.view().closed
@@ -171,11 +169,21 @@ async fn start_and_ask<R: Message>(
     Err(MailError::NotStarted { name: named.name.clone(), why })
 }
 
-async fn start(node: &Node, new: NewRun<'_>, patience: Duration) -> Started {
+/// Starts or joins a run, and gives up after `patience`. With `again`, an ended run is replaced.
+pub(crate) async fn start(
+    node: &Node,
+    new: NewRun<'_>,
+    again: bool,
+    patience: Duration,
+) -> Started {
     let (mut last, mut pause) = (RunError::TimedOut, RETRY[0]);
     let starting = async {
         loop {
-            match node.backend().run_or_enqueue(new).await {
+            let started = match again {
+                true => node.backend().run(new, true, Nodes::all()),
+                false => node.backend().run_or_enqueue(new),
+            };
+            match started.await {
                 Err(
                     error @ (RunError::NotUp(_)
                     | RunError::NotReady

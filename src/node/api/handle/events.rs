@@ -5,6 +5,7 @@ use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
@@ -136,6 +137,14 @@ impl<E: 'static> IntoFuture for Subscribing<E> {
 }
 
 impl<E> Subscription<E> {
+    /// The next event, undecoded. None for any other update, and at the end. Cancel-safe.
+    pub(crate) async fn next_encoded(&mut self) -> Option<(EventPosition, Bytes)> {
+        match std::future::poll_fn(|cx| self.reader.poll(cx)).await? {
+            Item::Event(position, body) => Some((position, body)),
+            Item::RolledBack(_) | Item::Lagged(_) => None,
+        }
+    }
+
     /// Returns the position after which the stream continues, also before its first item. `None`
     /// only while the task's events have not been found yet.
     pub fn position(&self) -> Option<EventPosition> {

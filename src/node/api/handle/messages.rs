@@ -1,5 +1,6 @@
 //! Messages to a running task.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use super::Handle;
@@ -51,7 +52,8 @@ impl<T: Job> Handle<T> {
         patience: Duration,
         body: Body,
     ) -> Result<R, MailError> {
-        self.node.backend().send(self.recipient()?, errand, patience, body).await
+        let sent = pin!(self.node.backend().send(self.recipient()?, errand, patience, body));
+        self.node.reporting_cycle(sent).await
     }
 }
 

@@ -58,7 +58,9 @@ impl<T> Sending<T> {
         let (node, name) = (self.to.node.clone(), self.to.name());
         let start = async move {
             let name = name?;
-            node.backend().run_or_enqueue(NewRun::of::<T>(name.as_str(), &args)).await
+            let started =
+                node.backend().run_or_enqueue(NewRun::of::<T>(name.as_str(), &args)).await;
+            Ok(started?.of_kind(T::kind()))
         };
         Self { target: Target::Started(Box::pin(start)), ..self }
     }

@@ -5,6 +5,7 @@ use tokio::time::timeout;
 
 use super::inactive::archived;
 use crate::inspect::scope::children_prefix;
+use crate::inspect::serving::call_cycle;
 use crate::inspect::{Happened, TaskInfo, Timeline, Unanswered, Why};
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::inquiry::PATIENCE;
@@ -99,6 +100,11 @@ impl AnyTask {
             {
                 info.why = paused.why;
             }
+        }
+        if info.activity.as_ref().is_some_and(|it| it.asked.is_some())
+            && let Some(cycle) = Box::pin(self.node.call_cycle(&info.name)).await
+        {
+            info.why = call_cycle(&cycle);
         }
         self.advise_on_retry(&mut info).await;
         let counting = timeout(PATIENCE, self.node.backend().unread_signals(&info));

@@ -2,6 +2,7 @@
 
 mod any_task;
 mod bulk;
+mod cycles;
 mod data;
 mod history;
 pub(super) mod inactive;

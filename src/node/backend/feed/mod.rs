@@ -75,7 +75,7 @@ enum Origin {
     Stopped,
     /// The row of a task that may be running.
     Row,
-    /// The row of a task that slept after the round had begun. No loop has a later saved event.
+    /// The checkpoint of a task that slept or was paused after the round had begun. No loop has a later saved event.
     Asleep,
 }
 
@@ -296,7 +296,7 @@ impl Feeds {
             let buffer = Arc::new(Buffer::default());
             buffer.lock().run = run.filter(|_| is_certain);
             let source = source::follow(Arc::clone(node), task.clone(), Arc::clone(&buffer));
-            let _source = AbortOnDropHandle::new(tokio::spawn(source));
+            let _source = AbortOnDropHandle::new(node.local.runtime.spawn(source));
             let feed =
                 Arc::new(Feed { node: Arc::clone(node), name: task.name.clone(), buffer, _source });
             // A handle of an earlier run must not displace the feed of the present one.
@@ -395,5 +395,32 @@ impl Buffer {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// The owner has saved its last event, and has crashed before it could report that.
+    #[test]
+    fn a_reader_of_saved_events_is_behind_an_event_that_it_has_not_got() {
+        let page = json!({"r": 1, "n": 0, "a": [0, 0], "e": [[[3, 0], ["a", "b"]]]});
+        let log = Log::of(crate::released::parse(page));
+        let mut place = Place {
+            position: Some(EventPosition::START),
+            is_known: true,
+            saved_only: true,
+            is_by_name: true,
+            has_lost_run: false,
+            is_done: false,
+            waker: None,
+        };
+        for saved in [1, 2] {
+            while place.advance(&log, saved, true).is_some() {}
+            assert_eq!(place.is_behind(Some(&log)), saved == 1);
+        }
     }
 }

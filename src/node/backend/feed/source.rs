@@ -11,6 +11,7 @@ use super::{Buffer, End, Origin, State};
 use crate::msgpack;
 use crate::node::backend::Inner;
 use crate::node::backend::task::TaskRef;
+use crate::node::wire::Query;
 use crate::post::{Batch, EventPosition, Fetch, Log, Purpose, Undeliverable};
 use crate::registry::{Entry, TaskState};
 use crate::rules::ids::SessionId;
@@ -66,6 +67,8 @@ struct Source {
     /// Since when the run has been over or unknown, while its last events are missing.
     missing_since: Option<Instant>,
     unlinked_pause: Duration,
+    /// Since when the node of a paused task has sent no checkpoint.
+    unread_since: Option<Instant>,
 }
 
 #[derive(PartialEq, Eq)]
@@ -181,6 +184,7 @@ impl Source {
             was_in_gossip: false,
             was_open: false,
             missing_since: None,
+            unread_since: None,
             unlinked_pause: UNLINKED[0],
         }
     }
@@ -254,9 +258,24 @@ impl Source {
                 matches!(self.look_in_store(Some(entry), round).await, Next::Retry)
             }
             Ok(Err(Undeliverable::NoWay)) | Err(_) => !is_older && !self.is_gone(&entry.session),
-            Ok(Err(_)) => false,
+            Ok(Err(_)) => !self.read_checkpoint(entry, round).await,
         };
         if has_failed { Next::Retry } else { Next::Rest }
+    }
+
+    /// Takes the events from the checkpoint of a task that has not run on its present node. Returns
+    /// false if another attempt should follow.
+    async fn read_checkpoint(&mut self, entry: &Entry, round: u64) -> bool {
+        let query = Query::Events { name: entry.name.clone(), run: entry.run };
+        let answer = self.task.fetch(query).await.ok().flatten();
+        let Some(batch) = answer.and_then(|it| msgpack::decode(&it).ok()) else {
+            // The checkpoint may be on its way to that node, or there may be none.
+            self.buffer.sync(round);
+            return self.unread_since.get_or_insert_with(Instant::now).elapsed() >= LAST_EVENTS;
+        };
+        self.buffer.absorb(batch, round, Origin::Asleep);
+        (self.last, self.unread_since) = (Some(Last::Row(None)), None);
+        true
     }
 
     fn is_gone(&self, node: &SessionId) -> bool {

@@ -33,7 +33,7 @@ use crate::node::shared::error::{OutputError, RunError, SignalError};
 use crate::node::shared::inbox_of;
 use crate::node::shared::local::LocalNode;
 use crate::node::shared::mail::PATIENCE;
-use crate::post::{Body, Message};
+use crate::post::{Body, Message, Terms};
 use crate::registry::TaskState;
 use crate::rules::claim::Spec;
 use crate::rules::ids::Name;
@@ -183,8 +183,11 @@ impl Board {
         if !self.tasks.reaches(&entry.session) {
             return Err(silent());
         }
-        match timeout(patience, self.tasks.call(&entry.session, name, Body::new(request), None))
-            .await
+        match timeout(
+            patience,
+            self.tasks.call(&entry.session, name, Body::new(request), Terms::default()),
+        )
+        .await
         {
             Ok(Ok(reply)) => reply.open().map(Some).map_err(|_| silent()),
             _ => Err(silent()),

@@ -76,7 +76,8 @@ impl QueueBackend {
         shared.upgrade().unwrap_or_else(|| {
             let own = Self { queue: self.queue.clone(), cancellations: Cancellations::default() };
             let waiters = Arc::new(Waiters::new());
-            let _asking = AbortOnDropHandle::new(tokio::spawn(own.follow(waiters.clone())));
+            let _asking =
+                AbortOnDropHandle::new(self.queue.node.runtime.spawn(own.follow(waiters.clone())));
             let follower = Arc::new(Follower { waiters, _asking });
             *shared = Arc::downgrade(&follower);
             follower

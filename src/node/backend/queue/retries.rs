@@ -18,7 +18,7 @@ use super::messages::{Ask, Found};
 use crate::node::shared::QUEUE;
 use crate::node::shared::board::Board;
 use crate::node::shared::local::LocalNode;
-use crate::post::{Body, Request};
+use crate::post::{Body, Request, Terms};
 use crate::registry::TaskState;
 use crate::rules::claim::Spec;
 use crate::rules::ids::Name;
@@ -42,7 +42,12 @@ impl RetryQueue for Board {
         let _ = self.views().wait_for(|view| !view.resuming).await;
         while let Some(entry) = self.registry.get(&queue).filter(|it| !is_stopped(Some(it.state))) {
             if entry.state == TaskState::Running && self.tasks.reaches(&entry.session) {
-                let call = self.tasks.call(&entry.session, &queue, Body::new(ask.clone()), None);
+                let call = self.tasks.call(
+                    &entry.session,
+                    &queue,
+                    Body::new(ask.clone()),
+                    Terms::default(),
+                );
                 let moved = async {
                     while changes.next().await.is_ok()
                         && self.registry.get(&queue).is_some_and(|it| it.epoch == entry.epoch)
@@ -66,7 +71,7 @@ impl RetryQueue for Board {
             queue.filter(|it| it.state == TaskState::Running && self.tasks.reaches(&it.session))?;
         let ask =
             Ask { undo: Some(of.priority()), ..Ask::read(of.name.clone(), Some(of.run.uuid)) };
-        let call = self.tasks.call(&queue.session, &queue.name, Body::new(ask), None);
+        let call = self.tasks.call(&queue.session, &queue.name, Body::new(ask), Terms::default());
         let found: Option<Found> = timeout(AHEAD_TIMEOUT, call).await.ok()?.ok()?.open().ok()?;
         // An older queue describes the run that asks.
         found.map(|it| it.run).filter(|run| *run != of.run.uuid)

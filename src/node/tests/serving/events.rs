@@ -321,3 +321,35 @@ async fn a_subscriber_that_resumes_on_a_sleeping_room_learns_of_a_rollback() {
         assert_eq!(take(&mut resumed, 1).await.0, [3]);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_task_serves_its_events_after_a_deploy_and_a_crash() {
+    let mut hotel = Hotel::new(false).await;
+    let room = hotel.open(false).await;
+    write(&room, Ask::Write(1)).await;
+    room.pause().await.unwrap();
+    for crashes in [false, true] {
+        sleep(IDLE).await;
+        let owner = room.entry().unwrap().session;
+        let host = hotel.hosts.extract_if(.., |it| *it.session() == owner).next().unwrap();
+        if crashes {
+            host.close().await;
+        } else {
+            host.leave().await.unwrap();
+        }
+        let mut events = room.subscribe().saved_only().after(EventPosition::START).await.unwrap();
+        assert_eq!(take(&mut events, 1).await.0, [1]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn subscribers_outlive_the_runtime_of_the_first_one() {
+    let node = ready(real_builder("a", Seeds::None, Arc::default()).task(Room)).await;
+    let room = node.run::<Room>("room", false).await.unwrap();
+    let subscribing = room.subscribe::<u64>().into_future();
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let _first = std::thread::spawn(move || runtime().block_on(subscribing)).join().unwrap();
+    let mut second = room.subscribe().await.unwrap();
+    write(&room, Ask::Write(1)).await;
+    assert_eq!(take(&mut second, 1).await.0, [1]);
+}

@@ -1,10 +1,12 @@
 //! Tasks that answer calls and emit events, while they move, crash, sleep and end.
 
+mod bad_calls;
 mod calls;
 mod casts;
 mod events;
 mod idle;
 mod missed;
+mod newer_builds;
 pub(super) mod plug;
 mod replaced;
 mod sizes;
@@ -28,6 +30,8 @@ enum Ask {
     Unsaved(u64),
     /// Writes, and then fails the step.
     Fail(u64),
+    /// Writes, and fails the step without an answer.
+    Bad,
     /// Writes, and ends the run.
     Last(u64),
     /// Emits so many events of so many bytes.
@@ -57,6 +61,10 @@ async fn serve(cx: &Cx, request: Request<Ask>, numbers: &mut Vec<u64>) -> Result
         Ask::Burst(count, len) => {
             (0..*count).try_for_each(|_| cx.emit(&"x".repeat(*len)).map(drop))?;
             request.answer_when_saved(numbers.clone());
+        }
+        Ask::Bad => {
+            numbers.push(0);
+            return Err(Error::retry("a bad message"));
         }
         Ask::Echo(text) => request.answer(text.clone()),
         Ask::Unsaved(_) | Ask::Read => request.answer(numbers.clone()),

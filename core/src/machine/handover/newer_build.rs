@@ -1,0 +1,78 @@
+//! Chooses a newer build for a task that cannot read a message (Rule 41).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::ids::{Name, SessionId};
+use crate::machine::doing::Doing;
+use crate::machine::{Env, Machine};
+use crate::placement::Candidate;
+
+/// The answer of [`Machine::newer_build`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum NewerBuild {
+    /// The task should move to this node.
+    On(SessionId),
+    /// The task is leaving this node already.
+    Leaving,
+    /// The sender is too new for this node to know its build, or whether it takes tasks.
+    Unknown,
+    /// The task stays, and the message is refused.
+    None,
+}
+
+impl Env {
+    /// Orders the present builds by their rollout numbers, and then by their first nodes. Unlike in
+    /// placement, a late node of an old build does not make that build new.
+    fn build_ranks(&self) -> BTreeMap<&str, (Option<u64>, u64)> {
+        let peers = self.members.iter().filter(|(_, peer)| peer.gone.is_none());
+        let mut ranks = BTreeMap::new();
+        for record in peers.filter_map(|(_, it)| it.record.as_ref()).chain([&self.config.record]) {
+            let rank = ranks.entry(record.revision.as_str()).or_insert((None, u64::MAX));
+            *rank = (rank.0.max(record.rollout), rank.1.min(record.since_ms));
+        }
+        ranks
+    }
+}
+
+impl Machine {
+    /// Where a task of this node should read a message from `sender` that this build cannot read.
+    /// Each such move leads to a newer build, so a task moves at most once for each build.
+    pub fn newer_build(
+        &self,
+        name: &Name,
+        sender: &SessionId,
+        tried: &BTreeSet<SessionId>,
+    ) -> NewerBuild {
+        let env = &self.env;
+        let own = self.tasks.get(name).and_then(|task| Some((task, task.local.as_deref()?)));
+        let Some((task, local)) = own else { return NewerBuild::Leaving };
+        let spec = &local.spec;
+        let is_pinned = env.config.finish_here.contains(&spec.kind);
+        if is_pinned || spec.kind.is_internal() || *sender == env.config.me {
+            return NewerBuild::None;
+        }
+        let known = env.members.get(sender).and_then(|peer| Some((peer, peer.record.as_ref()?)));
+        let Some((peer, record)) = known else { return NewerBuild::Unknown };
+        let ranks = env.build_ranks();
+        let is_newer = |build: &str| ranks.get(build) > ranks.get(&*env.config.record.revision);
+        if !is_newer(&record.revision) {
+            return NewerBuild::None;
+        }
+        if local.hand.is_some() || env.drain.is_some() || !matches!(local.doing, Doing::Running) {
+            return NewerBuild::Leaving;
+        }
+        let mut able = task.candidates(env, spec, task.state_version(local), tried);
+        able.retain(|it| is_newer(it.revision()));
+        // The sender may be another program, whose build runs no tasks.
+        let has_senders_build = |it: &Candidate<'_>| it.revision() == record.revision;
+        if able.iter().any(has_senders_build) {
+            able.retain(has_senders_build);
+        }
+        match env.config.strategy.choose(spec, &able) {
+            Some(node) => NewerBuild::On(node.clone()),
+            None if peer.joins() => NewerBuild::Unknown,
+            None => NewerBuild::None,
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! The calls that a handler can make.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::messages::encode_message;
+use super::stored::{Action, Agenda, Parcel};
+use super::{Actor, ActorRef, Contains, Handler};
+use crate::error::{Error, Result};
+use crate::node::{Node, Transaction};
+use crate::post::Message;
+use crate::rules::ids::{Kind, Name};
+use crate::rules::lease::Fence;
+use crate::rules::limits;
+use crate::task::codec::encode_args;
+use crate::task::{Cx, Job};
+
+/// The most starts and messages in an outbox, and their most bytes.
+const MAX_OUTBOX: (usize, usize) = (10_000, 32 << 20);
+/// The bytes of an actor's id in the names of the tasks that it starts.
+const MAX_ID: usize = 160;
+
+/// The context of a [handler](Handler::handle) or an [alarm](Actor::alarm).
+///
+/// The methods that take `&mut self` are part of the transaction: they take effect when the state
+/// is saved, and not at all if the handler fails.
+#[non_exhaustive]
+pub struct ActorCx<A> {
+    cx: Cx,
+    node: Node,
+    pub(super) transaction: Arc<Transaction>,
+    pub(super) agenda: Agenda,
+    /// The number of parcels from earlier transactions.
+    pub(super) earlier: usize,
+    outbox_bytes: usize,
+    /// The number in the key of the next parcel.
+    number: u64,
+    actor: PhantomData<fn() -> A>,
+}
+
+impl<A: Actor> ActorCx<A> {
+    /// `number` tells the parcels from those of an earlier transaction with the same id.
+    pub(super) fn new(cx: &Cx, id: u128, number: u64, agenda: Agenda) -> Result<Self> {
+        Ok(Self {
+            cx: cx.share(),
+            node: cx.node()?,
+            transaction: Transaction::new(cx.task().clone(), id),
+            earlier: agenda.outbox.len(),
+            outbox_bytes: agenda.outbox.iter().map(|it| it.body.len()).sum(),
+            number,
+            agenda,
+            actor: PhantomData,
+        })
+    }
+
+    /// Returns the id that callers pass to [`Node::actor`].
+    pub fn id(&self) -> &str {
+        let name = self.cx.name();
+        name.strip_prefix(A::KIND).and_then(|rest| rest.strip_prefix('/')).unwrap_or(name)
+    }
+
+    /// Returns this node's wall-clock time, which a test controls. See [`Cx::now`].
+    pub fn now(&self) -> SystemTime {
+        self.cx.now()
+    }
+
+    /// Returns the node that runs the handler. Each `ask` that the handler awaits takes effect once,
+    /// even if the handler is repeated. It is not undone if the handler fails.
+    pub const fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// Returns an idempotency key for an effect outside the library. It has 32 hexadecimal digits,
+    /// differs for each message and each alarm, and is the same when the handler is repeated.
+    pub fn effect_key(&self, effect: &str) -> String {
+        self.cx.effect_key(effect, self.transaction.id())
+    }
+
+    /// See [`Cx::fence`].
+    pub fn fence(&self) -> Fence {
+        self.cx.fence()
+    }
+
+    /// Sends an event to the actor's [followers](ActorRef::follow).
+    ///
+    /// # Errors
+    /// The event cannot be encoded, or takes more than 16 MiB.
+    pub fn emit(&mut self, event: &A::Event) -> Result<()> {
+        self.cx.emit(event).map(drop)
+    }
+
+    /// Returns the time of the alarm, if it is set.
+    pub fn alarm(&self) -> Option<SystemTime> {
+        time_of(self.agenda.alarm_unix_ms?)
+    }
+
+    /// Sets or moves the actor's one alarm. [`Actor::alarm`] runs at that time by the wall clock,
+    /// or as soon as a node has the actor after that.
+    pub fn set_alarm(&mut self, at: SystemTime) {
+        let ms = at.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos().div_ceil(1_000_000);
+        self.agenda.alarm_unix_ms = Some(u64::try_from(ms).unwrap_or(u64::MAX));
+    }
+
+    /// Clears the alarm.
+    pub const fn clear_alarm(&mut self) {
+        self.agenda.alarm_unix_ms = None;
+    }
+
+    /// Closes the actor after this handler. Its starts and messages are still delivered, and its
+    /// alarm does not ring. Later messages get [`MailError::Closed`](crate::errors::MailError::Closed).
+    pub const fn close(&mut self) {
+        self.agenda.is_closed = true;
+    }
+
+    /// Starts a flow or another task once, after the save. The task is independent of this actor.
+    /// Returns its name for [`Node::get`], which is its kind, this actor's id, and a suffix that
+    /// differs for each call.
+    ///
+    /// # Errors
+    /// The arguments cannot be encoded or are [too large](crate::Task::Args), or the actor has
+    /// 10,000 starts and messages, or 32 MiB of them, that are not delivered yet.
+    pub fn start<T: Job>(&mut self, args: T::Args) -> Result<String> {
+        let args = encode_args(&args, &self.node.limits_of(&Kind::new(T::kind())?))?;
+        let id = limits::clipped(self.id().to_owned(), MAX_ID);
+        let name = format!("{}/{id}/{:016x}", T::kind(), xxh3_64(self.next_key().as_bytes()));
+        self.post(Action::Start, Name::new(&name)?, T::kind(), args)?;
+        Ok(name)
+    }
+
+    /// Sends a message to an actor after the save, and ignores the answer. It is handled once, and
+    /// messages to one actor keep their order. The receiver may be this actor.
+    ///
+    /// If its handler fails, the message is sent again until it succeeds. A message to a closed
+    /// actor is dropped with a warning, unless `to` [reopens](ActorRef::or_reopen) it.
+    ///
+    /// # Errors
+    /// The id is invalid, the message cannot be encoded or exceeds 16 MiB, or too much is not
+    /// delivered yet, as for [`ActorCx::start`].
+    pub fn send<B, M, const I: usize>(&mut self, to: &ActorRef<B>, message: M) -> Result<()>
+    where
+        B: Handler<M, Messages: Contains<M, I>>,
+        M: Message,
+    {
+        let action = if to.reopens { Action::SendOrReopen } else { Action::Send };
+        self.post(
+            action,
+            Name::new(to.name())?,
+            B::KIND,
+            encode_message(B::NAME, &message, to.reopens)?,
+        )
+    }
+
+    fn next_key(&self) -> String {
+        format!("{:x}/{}", self.transaction.id(), self.number)
+    }
+
+    fn post(&mut self, action: Action, to: Name, kind: &str, body: Bytes) -> Result<()> {
+        let (count, bytes) = (self.agenda.outbox.len(), self.outbox_bytes);
+        if count >= MAX_OUTBOX.0 || bytes + body.len() > MAX_OUTBOX.1 {
+            return Err(Error::retry(format!(
+                "the actor has {count} undelivered starts and messages with {bytes} bytes, and \
+                 takes no more: send fewer, or check their receivers"
+            )));
+        }
+        self.outbox_bytes += body.len();
+        let parcel = Parcel { key: self.next_key(), action, to, kind: kind.to_owned(), body };
+        self.agenda.outbox.push(parcel);
+        (self.number, self.agenda.posted) = (self.number + 1, self.agenda.posted + 1);
+        Ok(())
+    }
+}
+
+pub(super) fn time_of(unix_ms: u64) -> Option<SystemTime> {
+    UNIX_EPOCH.checked_add(Duration::from_millis(unix_ms))
+}
+
+impl<A> fmt::Debug for ActorCx<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ActorCx").field(&self.cx).finish()
+    }
+}

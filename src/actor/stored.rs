@@ -1,0 +1,157 @@
+//! An actor's checkpoint and output. These are stored formats: see CONTRIBUTING.md.
+
+use std::fmt;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Error, Result};
+use crate::rules::ids::Name;
+
+/// Begins an actor's last event, before its last state if that fits. No MessagePack has this byte.
+pub(crate) const CLOSED: &[u8] = b"\xc1";
+/// The bytes of an encoded [`Stored`] before each of its two values.
+const BEFORE_ACTOR: &[u8] = b"\x82\xa5actor";
+const BEFORE_STATE: &[u8] = b"\xa5state";
+
+/// The state of an actor's task. Its version is that of the user's state.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Stored<S> {
+    pub(super) actor: Agenda,
+    pub(crate) state: S,
+}
+
+/// The work that an actor still has to do.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Agenda {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) alarm_unix_ms: Option<u64>,
+    /// The number of alarms that have rung. It identifies the next one.
+    pub(super) alarms: u64,
+    /// The number of parcels so far.
+    pub(super) posted: u64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) outbox: Vec<Parcel>,
+    /// The run ends when the outbox is empty.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_closed: bool,
+}
+
+/// A start or a message that has yet to be confirmed.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Parcel {
+    pub(super) key: String,
+    pub(super) action: Action,
+    pub(super) to: Name,
+    pub(super) kind: String,
+    /// The encoded arguments or message.
+    pub(super) body: Bytes,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Action {
+    Start,
+    Send,
+    SendOrReopen,
+}
+
+/// The output of a closed actor.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Last<S> {
+    /// None if it is too large. In a tuple, because the state may itself be `None`.
+    pub(super) state: Option<(S,)>,
+    /// Encoded `Receipts`.
+    pub(super) keys: Bytes,
+}
+
+/// A trial compares outputs. The states may differ, because faults change the times in them.
+impl<S> PartialEq for Last<S> {
+    fn eq(&self, other: &Self) -> bool {
+        self.state.is_some() == other.state.is_some()
+    }
+}
+
+impl<S> fmt::Debug for Last<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("closed")
+    }
+}
+
+impl Agenda {
+    /// Reads the agenda of an encoded [`Stored`], and returns the user's state undecoded.
+    pub(super) fn split(stored: &[u8]) -> Result<(Self, &[u8])> {
+        let foreign = || Error::fatal("the checkpoint is not that of an actor");
+        let mut rest = stored.strip_prefix(BEFORE_ACTOR).ok_or_else(foreign)?;
+        let agenda = rmp_serde::from_read(&mut rest)?;
+        Ok((agenda, rest.strip_prefix(BEFORE_STATE).ok_or_else(foreign)?))
+    }
+
+    /// Undoes [`Agenda::split`].
+    pub(super) fn join(&self, state: &[u8]) -> Result<Vec<u8>> {
+        Ok([BEFORE_ACTOR, &crate::task::encode(self)?, BEFORE_STATE, state].concat())
+    }
+
+    /// The agenda of two copies whose states are merged.
+    pub(super) fn merge(mut self, mut other: Self) -> Self {
+        other.outbox.retain(|parcel| self.outbox.iter().all(|own| own.key != parcel.key));
+        self.outbox.append(&mut other.outbox);
+        let (alarms, is_closed) =
+            (self.alarms.max(other.alarms), self.is_closed || other.is_closed);
+        // The alarm of a copy that is behind has rung in the other copy.
+        let due = [&self, &other].into_iter().filter(|it| it.alarms == alarms && !is_closed);
+        let alarm_unix_ms = due.filter_map(|it| it.alarm_unix_ms).min();
+        Self {
+            alarm_unix_ms,
+            alarms,
+            posted: self.posted.max(other.posted),
+            outbox: self.outbox,
+            is_closed,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    fn agenda(alarms: u64, alarm_unix_ms: Option<u64>, keys: &[&str]) -> Agenda {
+        let parcel = |key: &&str| Parcel {
+            key: (*key).to_owned(),
+            action: Action::Send,
+            to: Name::new("k/1").unwrap(),
+            kind: "k".to_owned(),
+            body: "b".into(),
+        };
+        Agenda {
+            alarm_unix_ms,
+            alarms,
+            posted: 2,
+            outbox: keys.iter().map(parcel).collect(),
+            is_closed: false,
+        }
+    }
+
+    #[test]
+    fn the_stored_format_is_stable_and_splits_at_the_users_state() {
+        let bytes =
+            b"\x82\xa5actor\x85\xadalarm_unix_ms\x09\xa6alarms\x01\xa6posted\x02\xa6outbox\x91\x85\
+            \xa3key\xa1x\xa6action\xa4send\xa2to\xa3k/1\xa4kind\xa1k\xa4body\xc4\x01b\
+            \xa9is_closed\xc3\xa5state\x07";
+        let actor = Agenda { is_closed: true, ..agenda(1, Some(9), &["x"]) };
+        assert_eq!(Agenda::split(bytes).unwrap(), (actor.clone(), &[7][..]));
+        assert_eq!(actor.join(&[7]).unwrap(), bytes);
+        assert_eq!(crate::task::encode(&Stored { actor, state: 7 }).unwrap(), bytes);
+        assert!((0..bytes.len() - 1).all(|len| Agenda::split(&bytes[..len]).is_err()));
+    }
+
+    #[test]
+    fn a_merge_keeps_each_parcel_once_and_no_alarm_that_has_rung() {
+        let merged = agenda(1, Some(9), &["a", "b"]).merge(agenda(1, Some(5), &["a", "c"]));
+        assert_eq!(merged, agenda(1, Some(5), &["a", "b", "c"]));
+        assert_eq!(agenda(1, Some(5), &[]).merge(agenda(2, None, &[])), agenda(2, None, &[]));
+    }
+}

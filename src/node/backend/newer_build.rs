@@ -1,0 +1,49 @@
+//! Moves a task to a newer build for the messages that it cannot read, or refuses them (Rule 41).
+
+use std::collections::BTreeSet;
+use std::sync::Weak;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::Inner;
+use crate::node::shared::command::Command;
+use crate::post::Mailbox;
+use crate::rules::machine::NewerBuild;
+
+/// The pause between two looks at the task: at first, and at most.
+const RETRY: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(100)];
+/// How long messages wait for a move that has begun.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Runs until the mailbox has no deferred message. The future does not keep the node alive.
+pub(super) async fn review(node: &Weak<Inner>, mailbox: Mailbox) {
+    let (mut tried, began, mut pause) = (BTreeSet::new(), Instant::now(), RETRY[0]);
+    while let Some(sender) = mailbox.next_to_review() {
+        let Some(node) = node.upgrade().map(|it| it.local.clone()) else { return };
+        let name = mailbox.name().clone();
+        let question = (name.clone(), sender.clone(), tried.clone());
+        let answer = node.read(move |control| {
+            let (name, sender, tried) = &question;
+            control.machine().newer_build(name, sender, tried)
+        });
+        match answer.await {
+            Ok(NewerBuild::On(target)) => {
+                let to = target.node.clone();
+                tracing::info!(target: "handover::task", %name, %to, "the task moves to a newer build, because this build cannot read a message");
+                tried.insert(target);
+                // The next look shows whether the move has begun.
+                let _ = node.call(|reply| Command::Move { name, run: None, node: to, reply }).await;
+            }
+            Ok(NewerBuild::Leaving) if began.elapsed() < MOVE_TIMEOUT => {}
+            Ok(NewerBuild::Unknown) if began.elapsed() < node.convergence => {}
+            _ => {
+                mailbox.refuse_deferred(&sender);
+                continue;
+            }
+        }
+        drop(node);
+        sleep(pause).await;
+        pause = (pause * 2).min(RETRY[1]);
+    }
+}

@@ -1,0 +1,80 @@
+//! The alarm.
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn messages_are_served_until_the_alarm_rings_once_through_a_deploy_and_a_crash() {
+    in_both_modes(async |mut stage| {
+        stage.ask('a', [Op::Alarm(25)]).await;
+        let due = Instant::now() + 25 * SECOND;
+        for crashes in [false, true] {
+            stage.replace_host('a', crashes).await;
+            stage.ask('a', []).await;
+        }
+        while Instant::now() + SECOND / 5 < due {
+            assert_eq!(timeout(SECOND / 10, stage.ask('a', [])).await, Ok(0));
+            sleep(SECOND / 10).await;
+        }
+        sleep(SECOND / 2).await;
+        assert_eq!(stage.world.rings.lock().unwrap().len(), 1);
+        stage.replace_host('a', true).await;
+        assert_eq!(
+            (stage.read('a').await, stage.world.rings.lock().unwrap().len()),
+            (vec![RANG], 1)
+        );
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_alarm_wakes_a_sleeper_unless_it_was_moved_or_cleared() {
+    in_both_modes(async |stage| {
+        for id in ['a', 'b', 'c'] {
+            stage.ask(id, [Op::Alarm(20)]).await;
+        }
+        let began = Instant::now();
+        sleep(17 * SECOND).await;
+        let sleeps = stage.web.whereis("list/a").is_none_or(|it| it.state == TaskState::Waiting);
+        assert_eq!(sleeps, stage.store.is_some());
+        stage.ask('b', [Op::Alarm(8)]).await;
+        stage.ask('c', [Op::NoAlarm]).await;
+        sleep(12 * SECOND).await;
+        let rings = Vec::from_iter(
+            stage.world.rings.lock().unwrap().iter().map(|at| (*at - began).as_secs()),
+        );
+        assert!(matches!(rings[..], [19..=21, 25..=26]), "{rings:?}");
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failing_alarm_is_reported_and_repeated_and_delays_no_message() {
+    in_both_modes(async |stage| {
+        stage.world.is_broken.store(true, Ordering::Relaxed);
+        stage.ask('a', [Op::Alarm(0)]).await;
+        sleep(5 * SECOND).await;
+        assert_eq!(timeout(SECOND / 10, stage.ask('a', [Op::Push(1)])).await, Ok(1));
+        let why = stage.why('a').await;
+        assert!(why.reason == "work_failing" && why.text.contains("it is broken"), "{why:?}");
+        stage.world.is_broken.store(false, Ordering::Relaxed);
+        sleep(8 * SECOND).await;
+        assert_eq!(stage.read('a').await, [1, RANG]);
+        assert_eq!(stage.why('a').await.reason, "waits_for_message");
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_holds_the_alarm_and_is_not_taken_for_a_close() {
+    in_both_modes(async |stage| {
+        stage.ask('a', [Op::Alarm(2)]).await;
+        stage.web.task("list/a").pause().await.unwrap();
+        sleep(4 * SECOND).await;
+        let refused = stage.list('a').or_reopen().ask(vec![]).await;
+        assert!(matches!(refused, Err(MailError::NotFound { .. })), "{refused:?}");
+        assert!(stage.world.rings.lock().unwrap().is_empty());
+        stage.web.task("list/a").resume().await.unwrap();
+        assert_eq!(stage.ask('a', []).await, 1);
+    })
+    .await;
+}

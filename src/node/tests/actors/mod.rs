@@ -1,0 +1,245 @@
+//! Actors on several nodes, with and without a store.
+
+mod alarms;
+mod following;
+mod lives;
+mod others;
+mod versions;
+
+use std::sync::Mutex;
+
+use super::*;
+use crate::actor::{Actor, ActorCx, ActorRef, Change, Handler};
+use crate::error::{Error, Result};
+use crate::store::MemoryStore;
+
+const SECOND: Duration = Duration::from_secs(1);
+/// The alarm adds this number.
+const RANG: u64 = 999;
+
+/// One thing that a handler does.
+#[derive(Clone, Serialize, Deserialize)]
+enum Op {
+    Push(u64),
+    Work(u64),
+    Fail,
+    Fatal,
+    Panic,
+    /// Fails while [`World::is_broken`].
+    Fragile,
+    Alarm(u32),
+    NoAlarm,
+    Close,
+    Start(u64),
+    Send(char, Vec<Op>),
+    Ask(char, Vec<Op>),
+}
+
+#[derive(Default)]
+struct World {
+    is_broken: AtomicBool,
+    rings: Mutex<Vec<Instant>>,
+    started: Mutex<Vec<(u64, Uuid)>>,
+}
+
+impl World {
+    fn check(&self) -> Result<()> {
+        if self.is_broken.load(Ordering::Relaxed) {
+            Err(Error::retry("it is broken"))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+struct List(Arc<World>);
+
+impl Actor for List {
+    const KIND: &'static str = "list";
+    type State = Vec<u64>;
+    type Event = u64;
+    type Messages = (Vec<Op>,);
+
+    async fn alarm(&self, cx: &mut ActorCx<Self>, list: &mut Vec<u64>) -> Result<()> {
+        list.push(RANG);
+        cx.emit(&RANG)?;
+        self.0.check()?;
+        self.0.rings.lock().unwrap().push(Instant::now());
+        Ok(())
+    }
+
+    fn idle_after(&self) -> Option<Duration> {
+        Some(3 * SECOND)
+    }
+}
+
+impl Handler<Vec<Op>> for List {
+    const NAME: &'static str = "ops";
+    type Answer = usize;
+
+    async fn handle(
+        &self,
+        cx: &mut ActorCx<Self>,
+        list: &mut Vec<u64>,
+        ops: Vec<Op>,
+    ) -> Result<usize> {
+        for op in ops {
+            match op {
+                Op::Push(number) => {
+                    list.push(number);
+                    cx.emit(&number)?;
+                }
+                Op::Work(ms) => sleep(Duration::from_millis(ms)).await,
+                Op::Fail => return Err(Error::retry_after_because(SOON, "a bug")),
+                Op::Fatal => return Err(Error::fatal("a bug")),
+                Op::Panic => panic!("a bug"),
+                Op::Fragile => self.0.check()?,
+                Op::Alarm(seconds) => cx.set_alarm(cx.now() + seconds * SECOND),
+                Op::NoAlarm => cx.clear_alarm(),
+                Op::Close => cx.close(),
+                Op::Start(number) => drop(cx.start::<Note>(number)?),
+                Op::Send(id, ops) => cx.send(&cx.node().actor::<Self>(id), ops)?,
+                Op::Ask(id, ops) => drop(cx.node().actor::<Self>(id).ask(ops).await?),
+            }
+        }
+        Ok(list.len())
+    }
+}
+
+struct Note(Arc<World>);
+
+impl Task for Note {
+    const KIND: &'static str = "note";
+    type Args = u64;
+    type State = ();
+    type Output = ();
+
+    async fn step(&self, cx: &mut Cx, number: &u64, (): &mut ()) -> Result<Step<()>> {
+        self.0.started.lock().unwrap().push((*number, cx.run().uuid));
+        Ok(Step::Done(()))
+    }
+}
+
+/// Three hosts, and a node that only calls.
+struct Stage {
+    world: Arc<World>,
+    store: Option<MemoryStore>,
+    web: Node,
+    hosts: Vec<Node>,
+    started: usize,
+}
+
+/// Runs a test without a store, and then with one.
+async fn in_both_modes(test: impl AsyncFn(Stage)) {
+    for store in [None, Some(MemoryStore::with_clock(Arc::new(TokioClock)))] {
+        println!("with a store: {}", store.is_some());
+        let web = ready(Stage::node("web", None, store.as_ref())).await;
+        let mut stage = Stage { world: Arc::default(), store, web, hosts: Vec::new(), started: 0 };
+        for _ in 0..3 {
+            stage.add_host().await;
+        }
+        Box::pin(test(stage)).await;
+    }
+}
+
+impl Stage {
+    fn node(id: &str, seed: Option<&Node>, store: Option<&MemoryStore>) -> NodeBuilder {
+        // No promise may depend on a periodic checkpoint.
+        let node =
+            builder(id, seeds_of(seed), Arc::default()).checkpoint_every(100 * SOON, 1 << 20);
+        store.cloned().into_iter().fold(node, NodeBuilder::store)
+    }
+
+    async fn add_host(&mut self) {
+        self.started += 1;
+        let node =
+            Self::node(&format!("host-{}", self.started), Some(&self.web), self.store.as_ref());
+        self.hosts
+            .push(ready(node.actor(List(self.world.clone())).task(Note(self.world.clone()))).await);
+        sleep(SECOND / 2).await;
+    }
+
+    fn list(&self, id: char) -> ActorRef<List> {
+        self.web.actor(id)
+    }
+
+    async fn ask(&self, id: char, ops: impl Into<Vec<Op>>) -> usize {
+        self.list(id).ask(ops.into()).await.unwrap()
+    }
+
+    async fn read(&self, id: char) -> Vec<u64> {
+        self.list(id).state().await.unwrap()
+    }
+
+    async fn why(&self, id: char) -> crate::inspect::Why {
+        self.web.task(self.list(id).name()).why().await.unwrap()
+    }
+
+    /// Stops the actor's last host, and adds another.
+    async fn replace_host(&mut self, id: char, crashes: bool) {
+        let owner = self.web.whereis(self.list(id).name()).unwrap().session;
+        let host =
+            self.hosts.remove(self.hosts.iter().position(|it| *it.session() == owner).unwrap_or(0));
+        if crashes {
+            host.close().await;
+        } else {
+            host.leave().await.unwrap();
+        }
+        self.add_host().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn any_failure_rolls_back_its_message_alone() {
+    in_both_modes(async |stage| {
+        stage.ask('a', []).await;
+        let (began, work) = (Instant::now(), Op::Send('b', vec![Op::Push(1)]));
+        let asks = (0..90).map(|number| {
+            let mut ops = vec![Op::Push(number)];
+            if number % 2 == 1 {
+                let failure = [Op::Fail, Op::Fatal, Op::Panic][number as usize % 3].clone();
+                ops.extend([work.clone(), Op::Start(1), Op::Alarm(1), Op::Close, failure]);
+            }
+            stage.list('a').ask(ops).into_future()
+        });
+        for (number, answer) in futures_util::future::join_all(asks).await.into_iter().enumerate() {
+            let has_failed =
+                matches!(&answer, Err(MailError::Failed { why, .. }) if why.contains("a bug"));
+            assert!(if number % 2 == 1 { has_failed } else { answer.is_ok() }, "{answer:?}");
+        }
+        assert!(began.elapsed() < SECOND, "{:?}", began.elapsed());
+        sleep(2 * SECOND).await;
+        assert_eq!(stage.read('a').await, Vec::from_iter((0..90).step_by(2)));
+        assert!(
+            stage.web.whereis("list/b").is_none() && stage.world.started.lock().unwrap().is_empty()
+        );
+    })
+    .await;
+}
+
+struct Text;
+
+impl Actor for Text {
+    const KIND: &'static str = "text";
+    type State = String;
+    type Event = ();
+    type Messages = (usize,);
+}
+
+impl Handler<usize> for Text {
+    const NAME: &'static str = "grow";
+    type Answer = usize;
+
+    async fn handle(&self, _: &mut ActorCx<Self>, text: &mut String, more: usize) -> Result<usize> {
+        text.push_str(&"x".repeat(more));
+        Ok(text.len())
+    }
+}
+
+#[test]
+fn a_message_that_makes_the_state_too_large_fails_alone() {
+    let mut text = crate::testing::ActorTrial::new(|_| Text, 1).start();
+    assert_eq!(text.ask(1), Ok(1));
+    assert!(matches!(text.ask(65 << 20), Err(MailError::Failed { .. })));
+    assert_eq!(text.ask(1), Ok(2));
+}

@@ -1,0 +1,98 @@
+//! Messages that only a newer build can read.
+
+use super::*;
+
+#[derive(Serialize, Deserialize)]
+enum NextAsk {
+    Write(u64),
+    Added(u64),
+    Read,
+}
+
+struct NextRoom;
+
+impl Task for NextRoom {
+    const KIND: &'static str = "room";
+    type Args = bool;
+    type State = Vec<u64>;
+    type Output = ();
+
+    async fn step(&self, cx: &mut Cx, _: &bool, numbers: &mut Vec<u64>) -> Result<Step<()>> {
+        let Some(request) = cx.receive().await else { return Ok(Step::More) };
+        if let NextAsk::Write(n) | NextAsk::Added(n) = request.message {
+            numbers.push(n);
+        }
+        request.answer_when_saved(numbers.clone());
+        Ok(Step::More)
+    }
+}
+
+struct Pinned;
+
+impl Task for Pinned {
+    const KIND: &'static str = "pinned";
+    type Args = bool;
+    type State = Vec<u64>;
+    type Output = ();
+
+    async fn step(&self, cx: &mut Cx, sleeps: &bool, numbers: &mut Vec<u64>) -> Result<Step<()>> {
+        Room.step(cx, sleeps, numbers).await
+    }
+
+    fn pin(&self) -> bool {
+        true
+    }
+}
+
+fn node(hotel: &Hotel, id: &str, revision: &str) -> NodeBuilder {
+    Hotel::node(id, Some(&hotel.web), hotel.store.as_ref()).revision(revision)
+}
+
+async fn assert_refused(from: &Node, name: &str) {
+    let (room, began) = (from.get::<NextRoom>(name), Instant::now());
+    let epoch = room.entry().unwrap().epoch;
+    room.cast(true).await.unwrap();
+    let refused = room.ask::<_, ()>(true).await;
+    assert!(matches!(refused, Err(MailError::Refused { .. })), "{refused:?}");
+    room.ask::<_, Vec<u64>>(NextAsk::Read).await.unwrap();
+    assert!(began.elapsed() < Duration::from_millis(200), "{:?}", began.elapsed());
+    assert_eq!(room.entry().unwrap().epoch, epoch, "it has not moved");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_variant_moves_its_task_once_and_casts_keep_their_order() {
+    for (has_store, sleeps, sender) in
+        [(false, false, "r2"), (true, false, "web-2"), (false, true, "r2")]
+    {
+        let hotel = Hotel::new(has_store).await;
+        hotel.open(sleeps).await;
+        let host = ready(node(&hotel, "new", "r2").task(NextRoom)).await;
+        let web = ready(node(&hotel, "new-web", sender)).await;
+        let room = web.get::<NextRoom>("room");
+        for n in 0..40 {
+            room.cast(if n % 3 == 1 { NextAsk::Added(n) } else { NextAsk::Write(n) })
+                .await
+                .unwrap();
+            sleep(Duration::from_millis(n / 20)).await;
+        }
+        assert_eq!(room.ask(NextAsk::Added(40)).await, Ok(Vec::from_iter(0..=40_u64)));
+        assert_eq!(room.entry().unwrap().session, *host.session());
+        assert_refused(&web, "room").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_is_refused_at_once_without_a_newer_sender_or_host_and_for_a_pinned_task() {
+    let hotel = Hotel::new(false).await;
+    hotel.open(false).await;
+    let old = ready(node(&hotel, "old", "r1").task(Pinned)).await;
+    old.run::<Pinned>("pinned", false).await.unwrap();
+    let web = ready(node(&hotel, "new-web", "r2")).await;
+    sleep(IDLE).await;
+    assert_refused(&web, "room").await;
+    let _host = ready(node(&hotel, "new", "r2").task(NextRoom).task(Pinned)).await;
+    let late = ready(node(&hotel, "late", "r1")).await;
+    sleep(IDLE).await;
+    assert_refused(&late, "room").await;
+    assert_refused(&web, "pinned").await;
+}

@@ -1,0 +1,100 @@
+//! The methods with which a step receives messages and emits events.
+
+use std::time::SystemTime;
+
+use serde::Serialize;
+use tokio::time::Instant;
+
+use super::{Cx, Wait};
+use crate::codec;
+use crate::error::{Error, Result};
+use crate::post::{Body, EventPosition, MAX_BODY, Message, Open, Request, Until};
+use crate::rules::branch;
+
+impl Cx {
+    /// Returns the next message sent to this task with [`Handle::call`](crate::Handle::call) or
+    /// [`Handle::cast`](crate::Handle::cast), or `None` if no message is waiting.
+    ///
+    /// The node accepts calls for the task from the first call of this method until the task leaves
+    /// the node. Outside that period, a call waits on the caller's node. Unread casts follow the
+    /// task. A call whose timeout has passed is skipped. A message that does not have the type `M`
+    /// is refused, unless its sender has a newer build: the task then moves to a newer build first.
+    pub fn try_receive<M: Message>(&self) -> Option<Request<M>> {
+        self.shared().inbox.try_receive(Body::open)
+    }
+
+    /// Like [`Cx::try_receive`], but waits for a message. Returns `None` once the task must move or
+    /// stop (see [`Cx::leaving`]). The step should then return [`Step::More`](crate::Step::More).
+    /// Cancel-safe.
+    ///
+    /// The method also returns `None`, once, if the step should end for another reason: it has
+    /// [answers that wait for its state](Request::answer_when_saved), and no message waits or it has
+    /// received 64 since; it has answered a [key](crate::tasks::Asking::key) from before its last
+    /// checkpoint; or the task [is idle](crate::Task::idle_after).
+    ///
+    /// While it waits, the task holds no slot of `max_running`, unless work from [`Cx::spawn`] or
+    /// [`Cx::blocking`] is running. The step takes a slot again before any of its code continues.
+    /// While the task's kind or key is paused, the messages stay in the mailbox.
+    ///
+    /// If the step fails while its last message is an unanswered call, only that call fails. The
+    /// next step begins at once, and no attempt is used up. A fatal error still ends the run.
+    pub async fn receive<M: Message>(&self) -> Option<Request<M>> {
+        self.receive_with(Body::open, Until::default()).await
+    }
+
+    /// Like [`Cx::receive`], and also returns `None` from `deadline` on, even if messages wait. A task
+    /// that [sleeps in the store](crate::Task::idle_after) meanwhile wakes at the deadline. Cancel-safe.
+    ///
+    /// Keep the deadline in the state, and compare it with [`Cx::now`] at the start of each step,
+    /// because `None` has other reasons too.
+    pub async fn receive_until<M: Message>(&self, deadline: SystemTime) -> Option<Request<M>> {
+        self.receive_with(Body::open, self.until(Some(deadline))).await
+    }
+
+    /// A wait that ends at a time of the wall clock.
+    pub(crate) fn until(&self, deadline: Option<SystemTime>) -> Until {
+        let left = deadline.map(|at| at.duration_since(self.now()).unwrap_or_default());
+        let deadline = left.filter(|it| *it < branch::Wait::ENDLESS).map(|it| Instant::now() + it);
+        Until { deadline, is_busy: false }
+    }
+
+    pub(crate) async fn receive_with<M>(&self, open: Open<M>, until: Until) -> Option<Request<M>> {
+        let _waiting = self.waiting(Wait::Message);
+        loop {
+            // A pause must not keep the answers that the step holds from being saved.
+            if self.shared().paused_by().is_some() && self.shared().inbox.desk().ends_step(true) {
+                return None;
+            }
+            self.until_resumed().await.ok()?;
+            let next = std::pin::pin!(self.shared().inbox.receive(open, until));
+            tokio::select! {
+                biased;
+                () = self.leaving() => return self.shared().inbox.receive_while_leaving(open),
+                received = self.unless_paused(next) => if let Some(request) = received {
+                    return request;
+                },
+            }
+        }
+    }
+
+    /// Sends an event to the task's [subscribers](crate::Handle::subscribe), and returns its
+    /// position. This method never waits, however slow they are.
+    ///
+    /// The event belongs to the present step. It is saved with that step's state, and it is rolled
+    /// back if the step fails, is dropped, or is lost in a crash. In a [`Run`](crate::Run), emit it
+    /// before the `checkpoint` that has the change.
+    ///
+    /// # Errors
+    /// A fatal error if the event cannot be encoded, or takes more than 16 MiB.
+    pub fn emit<E: Serialize + ?Sized>(&self, event: &E) -> Result<EventPosition> {
+        let refused = |error| Error::fatal(format!("an event cannot be emitted: {error}"));
+        let event = codec::encode_message(event, MAX_BODY).map_err(refused)?;
+        Ok(self.shared().inbox.desk().emit(event, self.concurrent))
+    }
+
+    /// Returns the position of the run's last event. Send it with a copy of the state, so that the
+    /// receiver can subscribe [after](crate::events::Subscribing::after) it.
+    pub fn event_position(&self) -> EventPosition {
+        self.shared().inbox.desk().position()
+    }
+}
