@@ -1,4 +1,4 @@
-//! The code in the guides to flows, signals, rooms and testing is built, and does what the guides say.
+//! The code in the guides to flows, signals, actors and testing is built, and does what the guides say.
 
 #![cfg(feature = "testing")]
 #![allow(clippy::unwrap_used, dead_code)]
@@ -10,9 +10,7 @@ use std::time::SystemTime;
 use handover::Retry;
 use handover::prelude::*;
 use handover::testing::{Effects, Trial};
-
-#[path = "../examples/room.rs"]
-mod room;
+use serde::{Deserialize, Serialize};
 
 const APPROVED: Signal<bool> = Signal::new("approved");
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -189,17 +187,83 @@ fn mail_follows_a_day_after_the_charge() {
     assert_eq!(run.elapsed().as_secs() / 3600, 24);
 }
 
+#[derive(Serialize, Deserialize)]
+enum Call {
+    Say(String),
+    Read,
+}
+
+struct Room;
+
+impl Task for Room {
+    const KIND: &'static str = "room";
+    type Args = ();
+    type State = Vec<String>;
+    type Output = ();
+
+    async fn step(&self, cx: &mut Cx, (): &(), lines: &mut Vec<String>) -> Result<Step<()>> {
+        let Some(request) = cx.receive::<Call>().await else { return Ok(Step::More) };
+        match &request.message {
+            Call::Say(line) => {
+                lines.push(line.clone());
+                cx.emit(line)?;
+                request.answer_when_saved(lines.len());
+            }
+            Call::Read => request.answer_when_saved((lines.clone(), cx.event_position())),
+        }
+        Ok(Step::More)
+    }
+
+    fn idle_after(&self) -> Option<Duration> {
+        Some(Duration::from_secs(60)) // with a store, an idle room becomes a row
+    }
+}
+
+#[test]
+fn room_loses_no_line() {
+    let trial = Trial::new(|_| Room, ())
+        .ask_after(Duration::ZERO, Call::Say("hello".into()))
+        .ask_after(Duration::from_millis(100), Call::Say("again".into()))
+        .until_answered();
+    let report = trial.assert_survives();
+    assert_eq!(report.undisturbed.answers, ["1", "2"]);
+    assert_eq!(report.undisturbed.events, [r#""hello""#, r#""again""#]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn room_answers_on_a_real_node() -> Result<()> {
+    let node = Node::builder("test").single_process().task(Room).start().await?;
+    let room = node.run::<Room>("lobby", ()).await?;
+    assert_eq!(room.ask(Call::Say("hello".into())).await, Ok(1));
+    Ok(())
+}
+
+#[test]
+fn repeated_key_adds_one_line() {
+    let mut run = Trial::new(|_| Room, ()).start();
+    let mut lines = run.subscribe_saved::<String>();
+    assert_eq!(run.ask_with_key("id-7", Call::Say("hello".into())), Ok(1));
+    run.crash();
+    assert_eq!(run.ask_with_key("id-7", Call::Say("hello".into())), Ok(1));
+    assert_eq!(run.updates(&mut lines).len(), 1);
+}
+
 #[test]
 fn guides_show_only_code_that_is_built() {
-    let source: Vec<&str> = concat!(include_str!("guides.rs"), include_str!("../examples/room.rs"))
-        .lines()
-        .map(str::trim)
-        .collect();
+    let source: Vec<&str> = concat!(
+        include_str!("guides.rs"),
+        include_str!("auction.rs"),
+        include_str!("../examples/auction/auction.rs"),
+        include_str!("../examples/auction/web.rs")
+    )
+    .lines()
+    .map(str::trim)
+    .collect();
     for page in [
         include_str!("../docs/guides/concurrency.md"),
         include_str!("../docs/guides/flows.md"),
         include_str!("../docs/guides/following.md"),
-        include_str!("../docs/guides/rooms.md"),
+        include_str!("../docs/guides/actors.md"),
         include_str!("../docs/guides/signals.md"),
         include_str!("../docs/guides/testing.md"),
     ] {

@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod auction;
 mod chat;
 mod documents;
 mod guides;
@@ -12,7 +13,6 @@ mod lookups;
 mod metrics;
 mod peers;
 mod readme;
-mod room;
 mod tutorial;
 
 /// The files in `tests` that Cargo.toml names.
