@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use crate::lifetime::{Short, run_short};
 use crate::meter::{Percentiles, StepLog};
 use crate::names::{Answer, Clerk, Order};
-use crate::rooms::{self, Checkpoints, Host, Room};
+use crate::rooms::{self, Checkpoints, Host, Room, RoomActor};
 use crate::stdio::{commands, say};
 use crate::tasks::{Beat, Forced, Latencies, Recorder, Rhythm};
 
@@ -116,6 +116,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         .drain_budget(Duration::from_secs(25))
         .task(Short)
         .task(Room)
+        .actor(RoomActor)
         .task(Checkpoints::default())
         .task(Beat(Arc::clone(&recorder)));
     if options.forces {

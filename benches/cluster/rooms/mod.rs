@@ -14,7 +14,7 @@ use tokio::time::sleep;
 pub use self::faults::faults;
 pub use self::node::{Answer, Host, Order};
 use self::tasks::Style;
-pub use self::tasks::{Checkpoints, Room};
+pub use self::tasks::{Checkpoints, Room, RoomActor};
 use crate::cluster::{Cluster, id};
 use crate::machine::resident_mib;
 use crate::meter::Percentiles;
@@ -22,18 +22,19 @@ use crate::meter::Percentiles;
 const NODES: usize = 3;
 /// The styles take turns so many times, so that a change of the machine's speed hits all alike.
 const ROUNDS: usize = 5;
-const STYLES: [Style; 4] =
-    [Style::PlainCall, Style::SavedCall, Style::SavedAsk, Style::SavedAskWithEvent];
+const STYLES: [Style; 5] =
+    [Style::PlainCall, Style::SavedCall, Style::SavedAsk, Style::SavedAskWithEvent, Style::Actor];
 
 fn name(number: usize) -> String {
     format!("room/{number}")
 }
 
-/// A cluster with one room, and a node that does not have the room.
+/// A cluster with one room and one actor beside it, and a node that does not have the room.
 async fn one_room() -> anyhow::Result<(Cluster, usize)> {
     let mut cluster = Cluster::of(NODES, &[]).await?;
     cluster.rooms(1, Order::Open { rooms: 1, style: Style::SavedCall }).await?;
     let owners = cluster.all_run(1).await?;
+    cluster.rooms(1, Order::OpenActor).await?;
     let other = (1..=NODES).find(|number| !owners.contains_key(&id(*number)));
     Ok((cluster, other.context("every node has the room")?))
 }

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use super::client::{Client, Log};
 use super::name;
-use super::tasks::{Checkpoints, Message, Room, Style, send};
+use super::tasks::{Checkpoints, Message, Room, RoomActor, Style, send};
 use crate::meter;
 
 /// How many rooms are started at once.
@@ -24,6 +24,8 @@ const AT_ONCE: usize = 64;
 pub enum Order {
     /// Start rooms, and send each one message.
     Open { rooms: usize, style: Style },
+    /// Create an actor on the first room's node, with a state of the same size.
+    OpenActor,
     /// Each caller makes one call after the other, for so long and at least once.
     Call { style: Style, callers: usize, time: Duration },
     /// Run the task [`Checkpoints`] under this name.
@@ -71,6 +73,12 @@ impl Host {
         let mut answer = Answer::default();
         match order {
             Order::Open { rooms, style } => self.open(rooms, style).await?,
+            Order::OpenActor => {
+                let actor = self.node.actor::<RoomActor>(0);
+                actor.ask(Message::Fill).await?;
+                let room = self.node.whereis(&name(0)).context("there is no room")?;
+                self.node.task(actor.name()).move_to(room.node.as_str()).await?;
+            }
             Order::Call { style, callers, time } => {
                 answer.numbers = self.call(style, callers, time).await?;
             }
@@ -106,12 +114,15 @@ impl Host {
     async fn call(&self, style: Style, callers: usize, time: Duration) -> anyhow::Result<Vec<u64>> {
         let end = Instant::now() + time;
         let caller = |_| {
-            let room = self.node.get(&name(0));
+            let (room, actor) = (self.node.get(&name(0)), self.node.actor::<RoomActor>(0));
             async move {
                 let mut durations = Vec::new();
                 while durations.is_empty() || Instant::now() < end {
                     let began = meter::now();
-                    send(&room, style, Message::Count).await?;
+                    match style {
+                        Style::Actor => actor.ask(Message::Count).await?,
+                        _ => send(&room, style, Message::Count).await?,
+                    };
                     durations.push(meter::now() - began);
                 }
                 anyhow::Ok(durations)

@@ -3,6 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use handover::actor::{Actor, ActorCx, Handler};
 use handover::{Cx, Handle, Result, Step, Task};
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +26,8 @@ pub enum Style {
     SavedAsk,
     /// The same, and the room emits an event.
     SavedAskWithEvent,
+    /// The same work in [`RoomActor`].
+    Actor,
 }
 
 /// To a room. Each message changes the room's state.
@@ -48,6 +51,24 @@ pub struct Contents {
     text: String,
 }
 
+impl Contents {
+    /// Returns the answer and the event.
+    fn apply(&mut self, message: Message) -> (Vec<u64>, u64) {
+        let (mut answer, mut event) = (Vec::new(), meter::now());
+        self.messages += 1;
+        match message {
+            Message::Count => {}
+            Message::Fill => self.text.push_str(&"x".repeat(TEXT)),
+            Message::Append(id) => {
+                self.writes.push(id);
+                event = id;
+            }
+            Message::Read => answer.clone_from(&self.writes),
+        }
+        (answer, event)
+    }
+}
+
 /// Answers calls, and emits events.
 #[derive(Debug)]
 pub struct Room;
@@ -61,17 +82,7 @@ impl Task for Room {
     async fn step(&self, cx: &mut Cx, (): &(), room: &mut Contents) -> Result<Step<()>> {
         let Some(request) = cx.receive::<(Style, Message)>().await else { return Ok(Step::More) };
         let (style, message) = request.message;
-        let (mut answer, mut event) = (Vec::new(), meter::now());
-        room.messages += 1;
-        match message {
-            Message::Count => {}
-            Message::Fill => room.text.push_str(&"x".repeat(TEXT)),
-            Message::Append(id) => {
-                room.writes.push(id);
-                event = id;
-            }
-            Message::Read => answer.clone_from(&room.writes),
-        }
+        let (answer, event) = room.apply(message);
         if style == Style::SavedAskWithEvent {
             cx.emit(&event)?;
         }
@@ -83,11 +94,38 @@ impl Task for Room {
     }
 }
 
+/// The room as an actor. It emits an event for each message.
+#[derive(Debug)]
+pub struct RoomActor;
+
+impl Actor for RoomActor {
+    const KIND: &'static str = "actor";
+    type State = Contents;
+    type Event = u64;
+    type Messages = (Message,);
+}
+
+impl Handler<Message> for RoomActor {
+    const NAME: &'static str = "message";
+    type Answer = Vec<u64>;
+
+    async fn handle(
+        &self,
+        cx: &mut ActorCx<Self>,
+        room: &mut Contents,
+        message: Message,
+    ) -> Result<Vec<u64>> {
+        let (answer, event) = room.apply(message);
+        cx.emit(&event)?;
+        Ok(answer)
+    }
+}
+
 /// Sends a message once: the benchmark has no retry loop.
 pub async fn send(room: &Handle<Room>, style: Style, message: Message) -> anyhow::Result<Vec<u64>> {
     Ok(match style {
         Style::PlainCall | Style::SavedCall => room.call(TIMEOUT, (style, message)).await?,
-        Style::SavedAsk | Style::SavedAskWithEvent => room.ask((style, message)).await?,
+        _ => room.ask((style, message)).await?,
     })
 }
 

@@ -14,7 +14,7 @@ use super::facts::{Activity, Command, Commanded, End, Facts, Phase};
 use super::model::Model;
 use super::plan::{Intervention, Job, Queueing};
 use super::script::Scripted;
-use super::{SECOND, Workload, controls, digests, flows, follow_ups, rooms, sagas};
+use super::{SECOND, Workload, actors, controls, digests, flows, follow_ups, rooms, sagas};
 use crate::clock;
 use crate::fabric::Nanos;
 use crate::observer::Life;
@@ -42,6 +42,7 @@ enum Errand {
     /// A call for the probe with this name.
     Aimed(String, Shot),
     Room(rooms::Errand),
+    Sale(actors::Errand),
 }
 
 #[derive(Clone, Debug)]
@@ -215,11 +216,16 @@ impl Request {
         Self(Errand::Room(errand))
     }
 
+    pub(super) const fn for_sale(errand: actors::Errand) -> Self {
+        Self(Errand::Sale(errand))
+    }
+
     /// Makes the call, and tells the model the answer.
     pub(crate) async fn make(self, workload: Arc<Workload>, node: Node) {
         match self.0 {
             Errand::Job(request) => request.make(workload, node).await,
             Errand::Aimed(name, shot) => shot.fire(&workload, &node, &name).await,
+            Errand::Sale(errand) => errand.make(&workload, &node).await,
             Errand::Room(errand) => errand.make(&workload, &node).await,
         }
     }

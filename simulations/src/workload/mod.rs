@@ -3,6 +3,7 @@
 //! `plan` draws jobs, `script` is their task code, and `client` submits and steers them. Both report
 //! to `model`. `README.md` says how a new feature joins.
 
+mod actors;
 mod aimed;
 mod client;
 mod controls;
@@ -35,6 +36,7 @@ use rand::rngs::SmallRng;
 use serde::Deserialize;
 use tokio::time::sleep;
 
+use self::actors::{Audit, Clerk, Sale};
 use self::aimed::{Prober, Probes};
 use self::client::Client;
 pub(crate) use self::client::Request;
@@ -73,7 +75,7 @@ const REQUESTS_PER_SECOND: u32 = 25;
 #[serde(deny_unknown_fields)]
 pub(crate) struct Settings {
     /// The number of jobs that the client submits. Children and runs of the schedule come on top.
-    /// With 0, the workload has only its rooms.
+    /// With 0, the workload has only its rooms and actors.
     pub(crate) jobs: u32,
     /// `NodeBuilder::max_running` of each node.
     max_running: u32,
@@ -140,6 +142,7 @@ impl Workload {
     /// Draws the jobs, which arrive until `end`.
     pub(crate) fn plan(&self, rng: &mut SmallRng, end: Nanos) {
         self.model().rooms = Rooms::draw(rng, end, self.settings.jobs > 0);
+        self.model().sales.end = end;
         if self.settings.jobs == 0 {
             return;
         }
@@ -174,6 +177,9 @@ impl Workload {
             .task(Collect(self.clone()))
             .task(TaskRoom(self.clone(), life.clone()))
             .task(Running(RunRoom(self.clone(), life.clone())))
+            .actor(Sale(self.clone()))
+            .actor(Clerk)
+            .task(Audit(self.clone()))
             .task(schedules())
             .max_running(self.settings.max_running + extra);
         let node = self.settings.max_names.into_iter().fold(node, NodeBuilder::max_names);
@@ -234,6 +240,8 @@ impl Workload {
         let errands = model.room_errands(alive, next_fault).into_iter();
         requests.extend(errands.map(|(life, errand)| (life, Request::for_room(errand))));
         requests
+            .extend(model.next_bid(next_fault).map(|(life, bid)| (life, Request::for_sale(bid))));
+        requests
     }
 
     /// Called in each tick. Returns the requests that are aimed at a transition.
@@ -254,6 +262,7 @@ impl Workload {
             && model.sagas.are_settled()
             && model.digests.are_complete()
             && model.rooms.are_closed()
+            && model.sales.are_settled()
             && model.tasks.values().all(|task| model.is_settled(task))
     }
 

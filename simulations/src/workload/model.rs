@@ -8,6 +8,7 @@ use std::time::Duration;
 use handover::inspect::TaskInfo;
 use handover::{Cx, Error, HandleError, OutputError, TaskState};
 
+use super::actors::Sales;
 use super::aimed::Probes;
 use super::controls::Provider;
 use super::digests::Digests;
@@ -103,6 +104,7 @@ pub(super) struct Model {
     pub(super) probes: Probes,
     pub(super) sagas: Sagas,
     pub(super) digests: Digests,
+    pub(super) sales: Sales,
     pub(super) rooms: Rooms,
     pub(super) findings: Findings,
     pub(super) steps: u64,
@@ -132,6 +134,7 @@ impl Model {
             probes: Probes::default(),
             sagas: Sagas::default(),
             digests: Digests::default(),
+            sales: Sales::default(),
             rooms: Rooms::default(),
             findings: Findings::default(),
             steps: 0,

@@ -246,6 +246,7 @@ impl Model {
         self.check_sagas_settled();
         self.check_digests_complete();
         self.check_rooms_closed();
+        self.check_sales();
         for (name, task) in &self.tasks {
             let (is_settled, phase) = (self.is_settled(task), task.phase(self.now()));
             if task.may_be_lost_asleep(&phase) {

@@ -3,6 +3,8 @@
 
 #![allow(unreachable_pub, reason = "a program has no callers")]
 
+#[cfg(feature = "fifth")]
+mod auctions;
 #[cfg(feature = "fourth")]
 mod flows;
 mod protocol;
@@ -93,6 +95,8 @@ async fn start(options: Options) -> anyhow::Result<Node> {
         true => node,
         false => node.task(flows::Booking).task(flows::Digest).task(rooms::Room),
     };
+    #[cfg(feature = "fifth")]
+    let node = if options.web { node } else { auctions::register(node) };
     let node = match options.data {
         Some(folder) => node.data_dir(folder),
         None => node,
@@ -112,6 +116,8 @@ async fn serve(node: &Node, target: &str, call: Call) -> Answer {
             let sending = digest.signal(NOTE, value).key(value.to_string());
             return answer(sending.or_follow_up(()).await, is_signal_unknown);
         }
+        #[cfg(feature = "fifth")]
+        Call::Bid(cents) => return auctions::bid(node, target, cents).await,
         Call::Say(line) => return rooms::say(node, target, line).await,
         Call::Lines => return rooms::lines(node, target).await,
         Call::Follow { after, .. } => return rooms::follow(node, target, after.as_deref()).await,
@@ -142,7 +148,7 @@ where
         Call::Signal(value) => {
             answer(task.signal(NOTE, value).key(value.to_string()).await, is_signal_unknown)
         }
-        Call::FollowUp(_) | Call::Say(_) | Call::Lines | Call::Follow { .. } => {
+        Call::FollowUp(_) | Call::Bid(_) | Call::Say(_) | Call::Lines | Call::Follow { .. } => {
             Answer::Refused("this build lacks the call".to_owned())
         }
         Call::Why => {

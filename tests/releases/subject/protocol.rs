@@ -14,6 +14,8 @@ pub const SLEEP: Duration = Duration::from_secs(10);
 pub const FINISH: u64 = 0;
 /// A digest ends once no signal has come for this long.
 pub const QUIET: Duration = Duration::from_millis(150);
+/// The time from an auction's first bid to its deadline.
+pub const AUCTION: Duration = Duration::from_secs(4);
 /// The beginning of the name of each task with [`Plan::Books`].
 pub const BOOKING: &str = "Booking-";
 
@@ -56,6 +58,8 @@ pub enum Call {
     MoveTo(String),
     /// A saved call that appends this line to a room, and starts the room. The line is its key.
     Say(u64),
+    /// A bid of so many cents in an auction.
+    Bid(u64),
     /// A saved call that reads a room's lines.
     Lines,
     /// Reads a room's saved events for a moment, after a position or from the start.
@@ -114,6 +118,11 @@ pub enum Effect {
     /// The step with this number has had an effect that a cancel must undo.
     Booked(u64),
     Undone(u64),
+    /// An auction's order charges this amount, with this idempotency key.
+    Charged {
+        cents: u64,
+        key: u64,
+    },
     /// The last step of a digest's run has this signal at this place.
     Mailed {
         value: u64,

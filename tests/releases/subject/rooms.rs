@@ -16,7 +16,7 @@ const IDLE: Duration = Duration::from_millis(300);
 /// How long one subscription lasts.
 const STAY: Duration = Duration::from_secs(1);
 /// The machine may be busy with other tests.
-const TIMEOUT: Duration = Duration::from_secs(50);
+pub const TIMEOUT: Duration = Duration::from_secs(50);
 
 /// The node has drained, and closes. Only that excuses a call that fails.
 pub static IS_LEAVING: AtomicBool = AtomicBool::new(false);
@@ -79,7 +79,7 @@ pub async fn follow(node: &Node, room: &str, after: Option<&str>) -> Answer {
     Answer::Events(read, events.position().map(|it| it.to_string()))
 }
 
-fn failure(error: &MailError) -> Answer {
+pub fn failure(error: &MailError) -> Answer {
     match IS_LEAVING.load(Ordering::SeqCst) {
         true => Answer::Unknown(error.to_string()),
         false => Answer::Failed(error.to_string()),

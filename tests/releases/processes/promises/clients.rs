@@ -8,7 +8,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::cluster::{Cluster, Node, PATIENCE};
 use super::dice::Dice;
-use super::protocol::{Answer, Call, Command, Effect, End, FINISH, Plan, QUIET, SLEEP, WORK};
+use super::protocol::{
+    AUCTION, Answer, Call, Command, Effect, End, FINISH, Plan, QUIET, SLEEP, WORK,
+};
 
 /// How long a client waits for the transition at which it aims. A fault may have prevented it.
 const AIMING: Duration = Duration::from_secs(4);
@@ -115,6 +117,16 @@ impl Client {
             if !self.dice.one_in(4) {
                 value = self.cluster.unique();
             }
+        }
+    }
+
+    /// Bids until after the deadline. Most bids are higher than all before them.
+    pub async fn one_auction(mut self) {
+        let end = Instant::now() + AUCTION * 5 / 4;
+        while Instant::now() < end {
+            let cents = self.cluster.unique() + if self.dice.one_in(5) { 0 } else { 1 << 32 };
+            self.ask(Call::Bid(cents)).await;
+            sleep(self.dice.millis(400)).await;
         }
     }
 

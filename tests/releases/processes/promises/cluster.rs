@@ -125,7 +125,9 @@ impl Cluster {
     pub fn tasks_on(&self, node: &Node) -> Vec<String> {
         let is_there = |it: &Effects| {
             let last = it.borrow().last().cloned();
-            last.is_some_and(|(on, it)| on == node.id && !matches!(it, Effect::Mailed { .. }))
+            last.is_some_and(|(on, it)| {
+                on == node.id && !matches!(it, Effect::Mailed { .. } | Effect::Charged { .. })
+            })
         };
         let effects = self.effects.borrow();
         effects.iter().filter(|(_, it)| is_there(it)).map(|(task, _)| task.clone()).collect()

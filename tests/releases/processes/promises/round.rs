@@ -15,10 +15,11 @@ use super::cluster::{Cluster, PATIENCE};
 use super::dice::Dice;
 use super::faults::Faults;
 use super::history::{Entry, What};
-use super::protocol::{Answer, BOOKING, Call, SLEEP};
+use super::protocol::{AUCTION, Answer, BOOKING, Call, SLEEP};
 use super::{SHOWN, Topology};
 use crate::fixtures::THIRD;
 use crate::postgres::Server;
+use crate::release::RELEASES;
 use crate::support::Build;
 
 /// The time in which transitions and faults fall. A planned change doubles it.
@@ -57,6 +58,12 @@ pub async fn run(topology: Topology, builds: &[Build], seed: u64, folder: &Path)
         // Later releases keep all promises during the upgrade too.
         cluster.log(What::Upgraded);
         start_newer_clients(&mut root, &mut clients, storm);
+    }
+    // No release has actors, and messages need links.
+    if builds.iter().all(|it| !RELEASES.iter().any(|old| old.commit == it.revision))
+        && topology != Topology::OnlyPostgres
+    {
+        start_auctions(&mut root, &mut clients, storm);
     }
     let last = &builds[builds.len() - 1..];
     if builds.len() > 1 {
@@ -135,6 +142,17 @@ fn start_newer_clients(root: &mut Client, clients: &mut JoinSet<()>, storm: Dura
         for (number, pause_ms) in ROOMS.into_iter().enumerate() {
             clients.spawn_local(root.fork(format!("Room-{number}")).one_room(end, pause_ms));
         }
+    }
+}
+
+/// One begins each second, so that every fault meets bids, a deadline and an order.
+fn start_auctions(root: &mut Client, clients: &mut JoinSet<()>, storm: Duration) {
+    for second in 0..(storm - AUCTION).as_secs() {
+        let client = root.fork(format!("Auction-{second}"));
+        clients.spawn_local(async move {
+            sleep(Duration::from_secs(second)).await;
+            client.one_auction().await;
+        });
     }
 }
 

@@ -15,6 +15,7 @@ pub enum Promise {
     CancelLeadsToUndos,
     FollowUpIsRead,
     CallSucceeds,
+    BidIsHonoured,
 }
 
 /// Why a case passes, although the history does not show that its promise was kept.

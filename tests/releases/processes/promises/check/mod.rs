@@ -6,6 +6,7 @@
 //! To check a new kind of request, add it to `Call` and its traces to `Effect`, and add a file with
 //! its rules to [`RULES`]. A rule that lets a case pass unproven must count it under an [`Excuse`].
 
+mod auctions;
 mod cases;
 mod commands;
 mod ends;
@@ -82,6 +83,7 @@ pub fn check(history: &[Entry]) -> Verdict {
     }
     violations.extend(follow_ups::check(history, &round, &mut cases));
     violations.extend(rooms::check(history, &round, &mut cases));
+    violations.extend(auctions::check(history, &round, &mut cases));
     Verdict { violations, cases }
 }
 
@@ -242,7 +244,7 @@ fn tasks<'a>(history: &'a [Entry], round: &'a Round) -> BTreeMap<&'a str, Task<'
     }
     for Entry { at, what } in history {
         if let What::Effect { task, effect, .. } = what
-            && !matches!(effect, Effect::Mailed { .. })
+            && !matches!(effect, Effect::Mailed { .. } | Effect::Charged { .. })
         {
             tasks
                 .get_mut(task.as_str())

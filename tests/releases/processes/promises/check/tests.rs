@@ -9,7 +9,7 @@ use super::Fault::{
 };
 use super::{Excuse, Fault, Promise, check};
 
-pub const ALL: [(&str, fn()); 18] = [
+pub const ALL: [(&str, fn()); 19] = [
     ("step_long_after_a_stop", step_long_after_a_stop),
     ("step_of_a_task_that_was_stopped_while_queued", step_of_a_task_that_was_stopped_while_queued),
     ("step_after_a_command_by_filter", step_after_a_command_by_filter),
@@ -27,6 +27,7 @@ pub const ALL: [(&str, fn()); 18] = [
     ("lost_or_repeated_follow_up", lost_or_repeated_follow_up),
     ("lost_or_repeated_line", lost_or_repeated_line),
     ("failed_call", failed_call),
+    ("wrong_charge", wrong_charge),
     ("missed_or_wrong_event", missed_or_wrong_event),
 ];
 
@@ -322,4 +323,20 @@ fn missed_or_wrong_event() {
     begun().follow(0, &[(1, 7), (2, 8)]).has(&[WrongEvent]);
     begun().follow(0, &[(2, 9)]).has(&[WrongEvent]);
     begun().follow(0, &[(2, 8), (3, 9)]).has(&[WrongEvent]);
+}
+
+fn wrong_charge() {
+    let bids = |second| History::starting(Call::Bid(5), OK).call(2, 3, Call::Bid(7), second);
+    let charge = |cents, key| What::Effect {
+        node: "a".to_owned(),
+        task: "g/t".to_owned(),
+        effect: Effect::Charged { cents, key },
+    };
+    bids(OK).log(5, charge(7, 1)).log(6, charge(7, 1)).has(&[]);
+    bids(OK).log(5, charge(7, 1)).log(6, charge(7, 2)).has(&[RepeatedWrite]);
+    bids(OK).log(5, charge(5, 1)).has(&[LostWrite]);
+    bids(OK).log(99, What::Settled).has(&[Stalled]);
+    bids(UNKNOWN).log(5, charge(5, 1)).has(&[]);
+    bids(UNKNOWN).log(5, charge(7, 1)).has(&[]);
+    bids(REFUSED).log(5, charge(7, 1)).has(&[Uncaused]);
 }
