@@ -405,8 +405,8 @@ fn every_enum_that_nodes_send_each_other_says_how_unknown_variants_are_read() {
     let frames = ["Message", "Wire", "Letter", "Purpose", "InboxRequest"];
     // These are in a query of a user, or in what is read from a stopped node's directory: no node sends them to another.
     let unsent = ["Sort", "Window", "BulkCommand", "AtStart"];
-    // These are in a flow's state, which a build that cannot read it leaves to another build (Rule 31).
-    let in_state = ["EntryKind", "Stage", "StepErrorKind", "UndoCause", "UndoMark"];
+    // These are in the state of a flow or an actor, which a build that cannot read it leaves to another (Rule 31).
+    let in_state = ["Action", "EntryKind", "Stage", "StepErrorKind", "UndoCause", "UndoMark"];
     let exempt = [&frames[..], &unsent, &in_state].concat();
     let mut found = 0;
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
