@@ -10,6 +10,7 @@ use rand::{Rng, SeedableRng};
 use redb::{Database, DatabaseError, StorageBackend};
 
 use super::medium::{Fill, Medium};
+use super::overlay::Overlay;
 
 #[derive(Clone, Debug)]
 enum Change {
@@ -156,12 +157,8 @@ impl Medium for FailingDisk {
         }
     }
 
-    fn len(&self) -> io::Result<u64> {
-        StorageBackend::len(self)
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        StorageBackend::set_len(self, len)
+    fn overlay(&self) -> io::Result<Overlay> {
+        Overlay::on(self.clone())
     }
 
     fn replace(&self, fill: Fill<'_>) -> Result<(Database, Option<PathBuf>), redb::Error> {

@@ -14,7 +14,7 @@ use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, ReadableTab
 
 use super::medium::Medium;
 use super::rows::{self, COMMITS, Record, Row, TABLES, Table};
-use super::{OpenError, patches};
+use super::{OpenError, patches, salvage};
 use crate::checkpoint::catalog::{Catalog, CheckpointKey, Run, RunKey, key};
 use crate::checkpoint::{Damage, FrameError};
 use crate::rules::branch::{Admission, Header};
@@ -107,7 +107,7 @@ fn load_rows(medium: &dyn Medium, suspicion: Option<String>) -> Result<Loaded, O
                 Ok(()) => Ok(scan.into_loaded(database)),
                 Err(Fault::Broken(what)) => {
                     close(database);
-                    let mut loaded = replace(medium, guarded(open).ok().flatten(), Some(what))?;
+                    let mut loaded = replace(medium, salvage::open(medium), Some(what))?;
                     loaded.damage.extend(note_unusable(&mut loaded.catalog, scan.unusable));
                     Ok(loaded)
                 }
@@ -123,7 +123,7 @@ fn load_rows(medium: &dyn Medium, suspicion: Option<String>) -> Result<Loaded, O
             }
         },
         Ok(None) => replace(medium, None, None),
-        Err(Fault::Broken(what)) => replace(medium, lengthened(medium, open), Some(what)),
+        Err(Fault::Broken(what)) => replace(medium, salvage::open(medium), Some(what)),
         Err(Fault::Failed(error)) => Err(error.into()),
     }
 }
@@ -136,23 +136,6 @@ fn verify(database: &mut Database) -> Result<(), Fault> {
         Err(DatabaseError::Storage(error)) => Err(error.into()),
         Err(error) => Err(Fault::Failed(error.into())),
     }
-}
-
-/// redb opens no file whose end is missing: it gets an empty one, which takes no room on the disk. Where that does not
-/// help the file is left as it was.
-fn lengthened(
-    medium: &dyn Medium,
-    open: impl FnOnce() -> Result<Option<Database>, Fault>,
-) -> Option<Database> {
-    const PAGE: u64 = 4096;
-    let len = medium.len().ok()?;
-    medium.set_len(len.saturating_mul(2).div_ceil(PAGE) * PAGE).ok()?;
-    let opened = guarded(open).ok().flatten();
-    if opened.is_none() {
-        // It is moved aside in any case.
-        let _ = medium.set_len(len);
-    }
-    opened
 }
 
 /// Puts a new file in the place of one, with whatever `old` still gives, and says so if that was `broken`.

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 
 use redb::{Database, DatabaseError};
 
+use super::overlay::Overlay;
+
 /// redb's own default is 1 GiB.
 const CACHE: usize = 16 << 20;
 
@@ -17,11 +19,8 @@ pub(super) trait Medium: fmt::Debug + Send + Sync + 'static {
     /// Opens the database; none if there is none yet.
     fn open(&self) -> Result<Option<Database>, DatabaseError>;
 
-    /// How long the file is.
-    fn len(&self) -> io::Result<u64>;
-
-    /// Cuts the file off, or adds an empty end.
-    fn set_len(&self, len: u64) -> io::Result<()>;
+    /// Returns a view of the file whose changes stay in memory.
+    fn overlay(&self) -> io::Result<Overlay>;
 
     /// Makes a new database, has it filled, and puts it in the place of the old one in one step.
     /// Says where the old one, if any, has been moved; it is never deleted.
@@ -83,12 +82,8 @@ impl Medium for FileMedium {
         }
     }
 
-    fn len(&self) -> io::Result<u64> {
-        Ok(fs::metadata(&self.path)?.len())
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        OpenOptions::new().write(true).open(&self.path)?.set_len(len)
+    fn overlay(&self) -> io::Result<Overlay> {
+        Overlay::new(File::open(&self.path)?)
     }
 
     fn replace(&self, fill: Fill<'_>) -> Result<(Database, Option<PathBuf>), redb::Error> {

@@ -9,6 +9,7 @@ mod patches;
 #[cfg(test)]
 mod released;
 mod rows;
+mod salvage;
 #[cfg(test)]
 mod tests;
 mod tombstones;

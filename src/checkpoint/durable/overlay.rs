@@ -32,11 +32,11 @@ pub(crate) fn peek(file: File) -> Result<(Vec<StoredRun>, Vec<Damage>), OpenErro
 }
 
 #[derive(Clone, Debug)]
-struct Overlay(Arc<Mutex<Layers>>);
+pub(super) struct Overlay(Arc<Mutex<Layers>>);
 
 #[derive(Debug)]
 struct Layers {
-    file: File,
+    file: Base,
     /// The file counts up to here: a part that was cut off comes back as zeros.
     visible: u64,
     len: u64,
@@ -44,10 +44,24 @@ struct Layers {
     written: BTreeMap<u64, Box<[u8; BLOCK]>>,
 }
 
+#[derive(Debug)]
+enum Base {
+    /// Not as redb's `FileBackend`, which takes a lock.
+    File(File),
+    Backend(Box<dyn StorageBackend>),
+}
+
 impl Overlay {
-    fn new(file: File) -> io::Result<Self> {
-        let len = file.metadata()?.len();
-        Ok(Self(Arc::new(Mutex::new(Layers { file, visible: len, len, written: BTreeMap::new() }))))
+    pub(super) fn new(file: File) -> io::Result<Self> {
+        Ok(Self::with(file.metadata()?.len(), Base::File(file)))
+    }
+
+    pub(super) fn on(backend: impl StorageBackend) -> io::Result<Self> {
+        Ok(Self::with(backend.len()?, Base::Backend(Box::new(backend))))
+    }
+
+    fn with(len: u64, file: Base) -> Self {
+        Self(Arc::new(Mutex::new(Layers { file, visible: len, len, written: BTreeMap::new() })))
     }
 
     fn layers(&self) -> MutexGuard<'_, Layers> {
@@ -55,11 +69,15 @@ impl Overlay {
     }
 }
 
-fn read_below(file: &File, visible: u64, offset: u64, out: &mut [u8]) -> io::Result<()> {
+fn read_below(file: &Base, visible: u64, offset: u64, out: &mut [u8]) -> io::Result<()> {
     let there = visible.saturating_sub(offset).min(out.len() as u64) as usize;
     let (read, zeros) = out.split_at_mut(there);
     zeros.fill(0);
-    file.read_exact_at(read, offset)
+    match file {
+        _ if read.is_empty() => Ok(()),
+        Base::File(file) => file.read_exact_at(read, offset),
+        Base::Backend(backend) => backend.read(offset, read),
+    }
 }
 
 /// Cuts a stretch at the borders of blocks: each block's offset, the part of the block, and the part of the stretch.
@@ -135,12 +153,8 @@ impl Medium for Overlay {
         builder().create_with_backend(self.clone()).map(Some)
     }
 
-    fn len(&self) -> io::Result<u64> {
-        StorageBackend::len(self)
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        StorageBackend::set_len(self, len)
+    fn overlay(&self) -> io::Result<Overlay> {
+        Self::on(self.clone())
     }
 
     fn replace(&self, fill: Fill<'_>) -> Result<(Database, Option<PathBuf>), redb::Error> {
@@ -172,7 +186,7 @@ mod tests {
             for (number, (at, written)) in changes.into_iter().enumerate() {
                 let Some(len) = written else {
                     model.resize(at, 0);
-                    StorageBackend::set_len(&overlay, at as u64).unwrap();
+                    overlay.set_len(at as u64).unwrap();
                     continue;
                 };
                 let data: Vec<u8> = (0..len).map(|at| (at + number) as u8).collect();

@@ -163,6 +163,18 @@ fn rows_on_either_side_of_a_broken_page_are_carried_over() {
     assert!(others > 3 && others + 1 >= results.len(), "{results:?}");
 }
 
+#[test]
+fn a_broken_page_without_rows_or_table_names_costs_no_row() {
+    let bytes = sixty();
+    let has = |at: usize, text: &[u8]| bytes[at..at + 4096].windows(4).any(|it| it == text);
+    let results: Vec<_> = (4096..bytes.len())
+        .step_by(4096)
+        .filter(|at| bytes[*at] == 1 && !has(*at, b"task") && !has(*at, b"runs"))
+        .filter_map(|at| rebuilt(&bytes, |bytes| bytes[at + 4..at + 12].fill(0xff)))
+        .collect();
+    assert!(results.len() > 2 && results.iter().all(|it| *it == (60, 120)), "{results:?}");
+}
+
 /// redb opens no file that is shorter than it says, and gives up at the first damaged page.
 #[test]
 fn what_is_left_of_a_file_without_its_end_is_carried_over() {
