@@ -68,7 +68,8 @@ type Snapshot<A> = (<A as Actor>::State, Option<EventPosition>);
 
 impl<A: Actor> ActorRef<A> {
     /// Returns the saved state. For an actor that does not exist, that is the default state, and no
-    /// actor is created. For a closed actor it is the last state. Cancel-safe.
+    /// actor is created. For a closed actor it is the last state. Without a store, the call waits
+    /// until this node has joined one that runs the kind. Cancel-safe.
     ///
     /// # Errors
     /// [`MailError::Closed`] if the last state was not kept: it exceeded 48 KiB, the actor was
@@ -112,8 +113,11 @@ impl<A: Actor> ActorRef<A> {
     /// None if another attempt may succeed. The call has no key, so no checkpoint carries its answer.
     async fn try_snapshot(&self, name: &Name) -> Result<Option<Snapshot<A>>, MailError> {
         let refused = |why: String| MailError::Refused { name: name.clone(), why };
-        let life =
-            if self.node.is_closed() { Ok(Life::Halted) } else { self.node.life_of(name).await };
+        let life = if self.node.is_closed() {
+            Ok(Life::Halted)
+        } else {
+            self.node.life_of(A::KIND, name).await
+        };
         match life {
             Ok(Life::Unborn) => Ok(Some((A::State::default(), Some(EventPosition::START)))),
             Ok(Life::Halted) => Err(MailError::NotFound { name: name.to_string() }),
@@ -181,7 +185,8 @@ impl<A: Actor> Follower<A> {
                     },
                 },
                 &mut Stage::Resume(position) => {
-                    match Box::pin(self.actor.node.life_of(&self.actor.callee().ok()?)).await {
+                    let name = self.actor.callee().ok()?;
+                    match Box::pin(self.actor.node.life_of(A::KIND, &name)).await {
                         Ok(Life::Open | Life::Halted) => (Stage::Subscribe(position), None),
                         _ => (Stage::Snapshot, None),
                     }

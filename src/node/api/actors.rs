@@ -55,10 +55,9 @@ impl Node {
             let asked = start_and_ask((self, &task), new, Errand::AskActor(key), left(), message);
             let error = match asked.await {
                 Err(error @ MailError::NotFound { .. }) => error,
-
                 answer => return answer,
             };
-            match timeout(left(), Box::pin(self.life_of(to))).await {
+            match timeout(left(), Box::pin(self.life_of(kind, to))).await {
                 Ok(Ok(Life::Closed(run))) if reopens => {
                     let failed = |it: RunError| MailError::NotStarted {
                         name: to.clone(),
@@ -83,8 +82,8 @@ impl Node {
         }
     }
 
-    pub(crate) async fn life_of(&self, name: &Name) -> Result<Life, RunError> {
-        self.0.life_of(name).await
+    pub(crate) async fn life_of(&self, kind: &str, name: &Name) -> Result<Life, RunError> {
+        self.0.life_of(kind, name).await
     }
 
     pub(crate) async fn last_output(&self, name: &Name, run: Uuid) -> Option<Bytes> {

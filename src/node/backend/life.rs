@@ -14,8 +14,9 @@ use crate::node::shared::error::{OutputError, RunError};
 use crate::node::shared::records::task_state;
 use crate::post::Receipts;
 use crate::registry::TaskState;
-use crate::rules::ids::Name;
+use crate::rules::ids::{Kind, Name};
 use crate::rules::machine::Intent;
+use crate::rules::record::NodeState;
 
 /// The time limit for reading a closed actor's output.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,12 +33,14 @@ pub(crate) enum Life {
 }
 
 impl Inner {
-    /// Asks the store or the peers, unless a node is known to run the actor.
-    pub(crate) async fn life_of(&self, name: &Name) -> Result<Life, RunError> {
-        let mut row = None;
+    /// Asks the store or the peers, unless a node is known to run the actor. Fails if the actor is
+    /// unknown, and may still exist.
+    pub(crate) async fn life_of(&self, kind: &str, name: &Name) -> Result<Life, RunError> {
+        let (mut row, mut is_complete) = (None, false);
         if self.local.registry().get(name).is_none_or(|it| it.state != TaskState::Running) {
             self.local.until_resumed().await.map_err(RunError::Refused)?;
             row = self.backend().describe(name, None).await?;
+            is_complete = self.has_runs_in_store() || self.knows_runs_of(kind).await;
             if !self.has_runs_in_store() {
                 self.local.last_run(name, Intent::Enqueue).await?;
             }
@@ -49,13 +52,24 @@ impl Inner {
         let stored =
             row.map(|row| (row.status.state().map_or(TaskState::Running, task_state), row.run));
         Ok(match stored.or(entry.map(|it| (it.state, it.run.uuid))) {
-            None => Life::Unborn,
+            None if is_complete => Life::Unborn,
+            None => return Err(RunError::NotReady),
             Some((TaskState::Finished | TaskState::Cancelled, run)) => Life::Closed(run),
             Some((TaskState::Failed | TaskState::Paused | TaskState::Quarantined, _)) => {
                 Life::Halted
             }
             Some(_) => Life::Open,
         })
+    }
+
+    /// False until this node has joined a host of the kind, and while a data directory is awaited.
+    async fn knows_runs_of(&self, kind: &str) -> bool {
+        let (view, Ok(kind)) = (self.local.board.view(), Kind::new(kind)) else { return true };
+        let has_host = self.local.kinds.get(&kind).is_some() || view.hosted_kinds().contains(&kind);
+        let is_settled = !view.resuming
+            && view.runs_found_at.is_none_or(|at| at.elapsed() >= self.local.convergence);
+        let has_joined = view.ready || view.state != NodeState::Joining;
+        has_joined && has_host && is_settled && self.local.restart_wait().await.is_none()
     }
 }
 

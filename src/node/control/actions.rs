@@ -190,7 +190,7 @@ impl Control {
             Action::Unarchived { names } => self.board.registry.unarchived(names),
             Action::Resuming(resuming) => self.board.update(|view| {
                 tracing::debug!(target: "handover::node", resuming, "runs on data directories");
-                view.resuming = resuming;
+                view.set_resuming(resuming);
                 true
             }),
             Action::Found { name, run, best } => {

@@ -296,7 +296,7 @@ impl Control {
         if let Some(peers) = self.peers.changed(now, self.machine.members()) {
             metrics::peers(peers.iter().filter(|peer| peer.gone.is_none()).count());
             self.board.update(|view| {
-                view.peers = peers;
+                view.set_peers(peers);
                 true
             });
         }

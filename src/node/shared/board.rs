@@ -1,7 +1,7 @@
 //! What the control loop shows to handles: written by it alone, read without waiting.
 
 use std::any::Any;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
@@ -21,6 +21,7 @@ use crate::inspect::log::Record;
 use crate::inspect::{DrainProgress, Happening};
 use crate::post::{Office, Offices};
 use crate::registry::{Directory, Registry};
+use crate::rules::ids::Kind;
 use crate::rules::names::Scope;
 use crate::rules::record::NodeState;
 
@@ -40,6 +41,8 @@ pub(crate) struct View {
     pub(crate) votes: bool,
     /// After a full restart, the registry may lack runs that are still only on data directories.
     pub(crate) resuming: bool,
+    /// When `resuming` last changed, or a kind got its first host. Gossip brings the runs a little later.
+    pub(crate) runs_found_at: Option<Instant>,
     /// A drain has begun; it never ends otherwise than with the node.
     pub(crate) draining: bool,
     /// A person has ordered the drain, in the place of a signal.
@@ -51,6 +54,24 @@ pub(crate) struct View {
 }
 
 impl View {
+    /// The kinds that the linked peers run.
+    pub(crate) fn hosted_kinds(&self) -> BTreeSet<Kind> {
+        let hosts = self.peers.iter().filter(|it| it.linked && it.takes_part());
+        hosts.flat_map(|it| &it.kinds).cloned().collect()
+    }
+
+    pub(crate) fn set_peers(&mut self, peers: Arc<[PeerStatus]>) {
+        let before = self.hosted_kinds();
+        self.peers = peers;
+        if !self.hosted_kinds().is_subset(&before) {
+            self.runs_found_at = Some(Instant::now());
+        }
+    }
+
+    pub(crate) fn set_resuming(&mut self, resuming: bool) {
+        (self.resuming, self.runs_found_at) = (resuming, Some(Instant::now()));
+    }
+
     /// Whether the node will not be ready any more.
     pub(crate) const fn is_over(&self) -> bool {
         self.closed || self.draining
@@ -128,6 +149,7 @@ impl Board {
                 lacks_nodes: false,
                 votes: true,
                 resuming: false,
+                runs_found_at: None,
                 draining: false,
                 ordered_to_drain: false,
                 closed: false,

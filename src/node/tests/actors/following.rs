@@ -45,3 +45,35 @@ async fn a_follower_resumes_on_another_node_and_gets_a_new_snapshot_after_a_lag(
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_just_started_does_not_take_an_actor_for_a_new_one() {
+    in_both_modes(async |stage| {
+        for (id, ops) in [('a', vec![Op::Push(1)]), ('b', vec![Op::Push(1), Op::Close])] {
+            stage.ask(id, ops).await;
+            let node = Stage::node(&format!("new-{id}"), Some(&stage.web), stage.store.as_ref());
+            let node = node.start().await.unwrap();
+            assert_eq!(node.actor::<List>(id).state().await, Ok(vec![1]));
+            assert_eq!(node.actor::<List>('z').state().await, Ok(vec![]));
+        }
+    })
+    .await;
+}
+
+#[cfg(feature = "redb")]
+#[tokio::test(start_paused = true)]
+async fn a_caller_that_is_back_before_the_hosts_waits_for_their_data_directories() {
+    let directory = tempfile::tempdir().unwrap();
+    let host = |seed| {
+        let node = Stage::node("host", Some(seed), None).data_dir(directory.path());
+        ready(node.actor(List(Arc::default())))
+    };
+    let web = ready(Stage::node("web", None, None)).await;
+    let first = host(&web).await;
+    first.actor::<List>('a').ask(vec![Op::Push(1)]).await.unwrap();
+    web.leave().await.unwrap();
+    first.leave().await.unwrap();
+    let web = ready(Stage::node("web", None, None)).await;
+    let list = web.actor::<List>('a');
+    assert_eq!(tokio::join!(list.state(), host(&web)).0, Ok(vec![1]));
+}
