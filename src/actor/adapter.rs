@@ -2,7 +2,7 @@
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,10 +16,11 @@ use super::outbox::Courier;
 use super::stored::{Agenda, CLOSED, Last, Stored};
 use super::{Actor, ActorCx};
 use crate::clock::ms;
-use crate::codec;
+use crate::codec::{self, DecodeError, EncodeError};
 use crate::error::{Error, Result, one_line};
 use crate::node::Transaction;
-use crate::post::{MAX_BODY, Receipts, Request, Undelivered, Until};
+use crate::post::{MAX_BODY, Message, Receipts, Request, Undelivered, Until};
+use crate::rules::limits;
 use crate::rules::mode::Mode;
 use crate::task::{Branch, Cx, Reconciled, Step, Task};
 
@@ -28,6 +29,9 @@ const ALARM: &str = "its alarm";
 /// The most bytes of a closed actor's state, and of its keys. Both fit into an output.
 const MAX_LAST: (usize, usize) = (48 << 10, 15 << 10);
 
+/// The longest state, in bytes, that each message reads back. The task loop samples longer ones.
+const MAX_READ_BACK: usize = 16 << 10;
+
 pub(crate) struct Adapter<A>(A);
 
 /// The part of an actor that lasts as long as its loop, also through a failed step.
@@ -35,9 +39,18 @@ struct Memory {
     courier: Arc<Courier>,
     /// When an alarm that has failed rings again, in Unix milliseconds. Otherwise 0.
     retry_at: AtomicU64,
+    /// The number of messages that have waited for the last ring, and so come before the next.
+    overdue: AtomicUsize,
 }
 
 impl Memory {
+    fn next_overdue<A: Actor>(&self, cx: &Cx) -> Option<Request<Incoming<A>>> {
+        let rest = self.overdue.swap(0, Ordering::Relaxed).checked_sub(1)?;
+        let request = cx.shared().inbox.receive_waiting(messages::open::<A>)?;
+        self.overdue.store(rest, Ordering::Relaxed);
+        Some(request)
+    }
+
     fn forget_failed_alarm(&self, cx: &Cx) {
         self.retry_at.store(0, Ordering::Relaxed);
         cx.shared().account.lock().failing_work.remove(ALARM);
@@ -82,7 +95,14 @@ impl<A: Actor> Adapter<A> {
         // A user's key can return after it was forgotten.
         let mut own = ActorCx::new(cx, id, stored.actor.posted, std::mem::take(&mut stored.actor))?;
         let transaction = Arc::clone(&own.transaction);
-        match self.guarded(&transaction, call.handle(&self.0, &mut own, &mut stored.state)).await {
+        let handler = async {
+            let answer = call.handle(&self.0, &mut own, &mut stored.state).await?;
+            match read_back(&stored.state, MAX_READ_BACK) {
+                Ok(()) | Err(EncodeError::TooLarge { .. }) => Ok(answer),
+                Err(error) => Err(unsaved(&error)),
+            }
+        };
+        match self.guarded(&transaction, handler).await {
             Ok(answer) => request.answer_encoded(answer),
             Err(error) => {
                 // Another actor may repeat a message that has failed.
@@ -112,8 +132,13 @@ impl<A: Actor> Adapter<A> {
         (stored.actor.alarm_unix_ms, stored.actor.alarms) = (None, stored.actor.alarms + 1);
         let mut own = ActorCx::new(cx, id, 0, std::mem::take(&mut stored.actor))?;
         let transaction = Arc::clone(&own.transaction);
-        let alarm = async { self.0.alarm(&mut own, &mut stored.state).await };
-        self.guarded(&transaction, alarm).await.map_err(|it| self.alarm_failed(cx, memory, it))?;
+        let alarm = async {
+            self.0.alarm(&mut own, &mut stored.state).await?;
+            read_back(&stored.state, limits::STATE).map_err(|it| unsaved(&it))
+        };
+        let result = self.guarded(&transaction, alarm).await;
+        memory.overdue.store(cx.shared().inbox.waiting(), Ordering::Relaxed);
+        result.map_err(|it| self.alarm_failed(cx, memory, it))?;
         memory.forget_failed_alarm(cx);
         commit(cx, memory, own, stored);
         cx.checkpoint_now();
@@ -160,6 +185,17 @@ impl<A: Actor> Adapter<A> {
     }
 }
 
+/// Checks that the next owner could continue with this state.
+fn read_back<S: Message>(state: &S, limit: usize) -> Result<(), EncodeError> {
+    let read = codec::decode::<S>(&codec::encode(state, limit)?).map_err(DecodeError::into_cause);
+    read.map(drop)
+        .map_err(|why| EncodeError::Unencodable(format!("it cannot be read again ({why})")))
+}
+
+fn unsaved(error: &EncodeError) -> Error {
+    Error::retry(format!("the actor's new state is refused: {error}"))
+}
+
 /// Ends a transaction that has succeeded.
 fn commit<A: Actor>(cx: &mut Cx, memory: &Memory, own: ActorCx<A>, stored: &mut Stored<A::State>) {
     let ActorCx { mut agenda, earlier, transaction, .. } = own;
@@ -193,7 +229,11 @@ impl<A: Actor> Task for Adapter<A> {
         let memory = match cx.shared().actor.get().and_then(|it| Arc::clone(it).downcast().ok()) {
             Some(memory) => memory,
             None => {
-                let memory = Arc::new(Memory { courier: Courier::new(cx)?, retry_at: 0.into() });
+                let memory = Arc::new(Memory {
+                    courier: Courier::new(cx)?,
+                    retry_at: 0.into(),
+                    overdue: 0.into(),
+                });
                 cx.shared().actor.get_or_init(|| memory.clone());
                 if let Some(keys) = keys.as_ref().filter(|_| cx.turn().seq == 0) {
                     cx.shared().inbox.desk().inherit(Receipts::decode(keys));
@@ -209,7 +249,8 @@ impl<A: Actor> Task for Adapter<A> {
         let delivered = memory.courier.has_delivered.notified();
         memory.courier.remove_delivered(cx, &mut stored.actor.outbox);
         if stored.actor.is_closed && stored.actor.outbox.is_empty() {
-            let fits = codec::encode(&stored.state, MAX_LAST.0).is_ok();
+            // Nested as deeply as in the output.
+            let fits = codec::encode(&((&stored.state,),), MAX_LAST.0 + 2).is_ok();
             let state = fits.then(|| (std::mem::take(&mut stored.state),));
             return Ok(Step::Done(Last {
                 state,
@@ -218,13 +259,15 @@ impl<A: Actor> Task for Adapter<A> {
         }
         let retry_at = memory.retry_at.load(Ordering::Relaxed);
         let alarm = stored.actor.alarm_unix_ms.map(|at| at.max(retry_at));
-        if alarm.is_some_and(|at| at <= cx.wall_ms()) {
+        let overdue = memory.next_overdue::<A>(cx);
+        if overdue.is_none() && alarm.is_some_and(|at| at <= cx.wall_ms()) {
             return Box::pin(self.ring(cx, &memory, stored)).await.map(|()| Step::More);
         }
         let is_busy = retry_at > 0 || !stored.actor.outbox.is_empty();
         let until = Until { is_busy, ..cx.until(alarm.and_then(time_of)) };
         let request = tokio::select! {
             biased;
+            request @ Some(_) = std::future::ready(overdue) => request,
             request = cx.receive_with(messages::open::<A>, until) => request,
             () = delivered => None,
         };

@@ -104,8 +104,9 @@ pub trait Actor: Sized + Send + Sync + 'static {
     /// See [`Task::OLDEST_STATE_VERSION`](crate::Task::OLDEST_STATE_VERSION).
     const OLDEST_STATE_VERSION: u32 = Self::STATE_VERSION;
 
-    /// The state, which is `Default` in a new actor. It is encoded after each message. A
-    /// [snapshot](ActorRef::state) can have up to 16 MiB.
+    /// The state, which is `Default` in a new actor. A message or an alarm fails if its new state
+    /// cannot be encoded and decoded. Above 16 KiB, only some messages' states are decoded, for a
+    /// warning. A [snapshot](ActorRef::state) can have up to 16 MiB.
     type State: Default + Message;
 
     /// The type that handlers [emit](ActorCx::emit), or `()`.
@@ -115,7 +116,8 @@ pub trait Actor: Sized + Send + Sync + 'static {
     type Messages: Messages<Self>;
 
     /// Runs when the [alarm](ActorCx::set_alarm) is due, ahead of waiting messages. It is a
-    /// transaction as a handler is, so it takes effect once. The alarm is then clear.
+    /// transaction as a handler is, so it takes effect once. The alarm is then clear. The messages
+    /// that wait at its end are handled before it rings again.
     ///
     /// # Errors
     /// An error or a panic rolls the changes back. The alarm rings again as [`Actor::retry`] allows,

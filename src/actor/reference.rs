@@ -45,8 +45,9 @@ impl<A: Actor> ActorRef<A> {
         &self.name
     }
 
-    /// Makes a message to a closed actor create a new one, with the default state. The new
-    /// actor knows about 50 of the latest [keys](Ask::key), so a repeated message does not reach it.
+    /// Makes a message to a closed actor create a new one, with the default state. As for any
+    /// first message, the new actor may exist even if the handler fails. It knows about 50 of the
+    /// latest [keys](Ask::key), so a repeated message does not reach it.
     #[must_use]
     pub fn or_reopen(self) -> Self {
         Self { reopens: true, ..self }

@@ -82,6 +82,11 @@ impl Inbox {
         self.take_in_turn(open, false)
     }
 
+    /// Like [`Inbox::try_receive`], but a failure concerns the call as after [`Inbox::receive`].
+    pub(crate) fn receive_waiting<M>(&self, open: Open<M>) -> Option<Request<M>> {
+        self.take_in_turn(open, true)
+    }
+
     fn take_in_turn<M>(&self, open: Open<M>, is_awaited: bool) -> Option<Request<M>> {
         self.was_read.store(true, Ordering::Relaxed);
         let _turn = self.turn.try_lock().ok()?;
@@ -131,7 +136,7 @@ impl Inbox {
 
     /// Returns the next message for a task that waits to move, if its open requests may need one.
     pub(crate) fn receive_while_leaving<M>(&self, open: Open<M>) -> Option<Request<M>> {
-        self.is_reopened.load(Ordering::Relaxed).then(|| self.take_in_turn(open, true))?
+        self.is_reopened.load(Ordering::Relaxed).then(|| self.receive_waiting(open))?
     }
 
     /// Says whether a task that waits to move gets new messages in its next step.
@@ -207,6 +212,11 @@ impl Inbox {
                 () = change => {}
             }
         }
+    }
+
+    /// The number of waiting messages. The task accepts messages from now on.
+    pub(crate) fn waiting(&self) -> usize {
+        self.mailbox().map_or(0, Mailbox::len)
     }
 
     /// Whether no message waits.

@@ -288,6 +288,10 @@ impl Mailbox {
         self.0.arrived.notified()
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.lock().messages.len()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.lock().messages.is_empty()
     }

@@ -78,3 +78,18 @@ async fn a_pause_holds_the_alarm_and_is_not_taken_for_a_close() {
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_alarm_that_is_always_due_takes_turns_with_the_messages() {
+    in_both_modes(async |mut stage| {
+        stage.world.is_polling.store(true, Ordering::Relaxed);
+        stage.ask('a', [Op::Alarm(0)]).await;
+        for _ in 0..2 {
+            let asks = futures_util::future::join_all((0..100).map(|_| stage.ask('a', [])));
+            let rings = timeout(2 * SECOND, asks).await.unwrap()[99];
+            stage.replace_host('a', false).await;
+            assert!(stage.read('a').await.len() > rings);
+        }
+    })
+    .await;
+}

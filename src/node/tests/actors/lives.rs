@@ -84,16 +84,20 @@ async fn a_message_that_meets_the_close_and_a_crash_learns_its_outcome() {
 #[tokio::test(start_paused = true)]
 async fn an_undelivered_message_delays_neither_a_followers_close_nor_the_next_actor() {
     in_both_modes(async |stage| {
-stage.world.is_broken.store(true, Ordering::Relaxed);
-stage.ask('a', [Op::Push(1), Op::Send('b', vec![Op::Push(2), Op::Fragile])]).await;
-let changes = tokio::spawn(stage.list('a').follow(None).collect::<Vec<_>>());
-sleep(SECOND).await;
-stage.ask('a', [Op::Close]).await;
-assert_eq!(stage.list('a').or_reopen().ask(vec![]).await, Ok(0));
-let changes = timeout(SECOND, changes).await.unwrap().unwrap();
-assert!(matches!(&changes[1..], [Change::Snapshot { state, .. }, Change::Closed] if *state == [1]));
-stage.world.is_broken.store(false, Ordering::Relaxed);
-sleep(3 * SECOND).await;
-assert_eq!(stage.read('b').await, [2]);
-}).await;
+        stage.world.is_broken.store(true, Ordering::Relaxed);
+        stage.ask('a', [Op::Push(1), Op::Send('b', vec![Op::Push(2), Op::Fragile])]).await;
+        let changes = tokio::spawn(stage.list('a').follow(None).collect::<Vec<_>>());
+        sleep(SECOND).await;
+        stage.ask('a', [Op::Close]).await;
+        assert_eq!(stage.list('a').or_reopen().ask(vec![]).await, Ok(0));
+        let changes = timeout(SECOND, changes).await.unwrap().unwrap();
+        let [_, Change::Snapshot { state, .. }, Change::Closed] = &changes[..] else {
+            panic!("{changes:?}")
+        };
+        assert_eq!(*state, [1]);
+        stage.world.is_broken.store(false, Ordering::Relaxed);
+        sleep(3 * SECOND).await;
+        assert_eq!(stage.read('b').await, [2]);
+    })
+    .await;
 }

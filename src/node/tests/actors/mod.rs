@@ -4,6 +4,7 @@ mod alarms;
 mod following;
 mod lives;
 mod others;
+mod states;
 mod versions;
 
 use std::sync::Mutex;
@@ -38,6 +39,8 @@ enum Op {
 #[derive(Default)]
 struct World {
     is_broken: AtomicBool,
+    /// The alarm sets itself again, and is still at work at that time.
+    is_polling: AtomicBool,
     rings: Mutex<Vec<Instant>>,
     started: Mutex<Vec<(u64, Uuid)>>,
 }
@@ -63,6 +66,10 @@ impl Actor for List {
     async fn alarm(&self, cx: &mut ActorCx<Self>, list: &mut Vec<u64>) -> Result<()> {
         list.push(RANG);
         cx.emit(&RANG)?;
+        if self.0.is_polling.load(Ordering::Relaxed) {
+            cx.set_alarm(cx.now() + SECOND / 10);
+            sleep(SECOND / 5).await;
+        }
         self.0.check()?;
         self.0.rings.lock().unwrap().push(Instant::now());
         Ok(())
@@ -215,31 +222,4 @@ async fn any_failure_rolls_back_its_message_alone() {
         );
     })
     .await;
-}
-
-struct Text;
-
-impl Actor for Text {
-    const KIND: &'static str = "text";
-    type State = String;
-    type Event = ();
-    type Messages = (usize,);
-}
-
-impl Handler<usize> for Text {
-    const NAME: &'static str = "grow";
-    type Answer = usize;
-
-    async fn handle(&self, _: &mut ActorCx<Self>, text: &mut String, more: usize) -> Result<usize> {
-        text.push_str(&"x".repeat(more));
-        Ok(text.len())
-    }
-}
-
-#[test]
-fn a_message_that_makes_the_state_too_large_fails_alone() {
-    let mut text = crate::testing::ActorTrial::new(|_| Text, 1).start();
-    assert_eq!(text.ask(1), Ok(1));
-    assert!(matches!(text.ask(65 << 20), Err(MailError::Failed { .. })));
-    assert_eq!(text.ask(1), Ok(2));
 }
