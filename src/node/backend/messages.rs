@@ -20,6 +20,8 @@ use crate::task::yielding::{answered, asking, yielding_since};
 
 /// How long a message waits before it is tried again: at first, and at most.
 const RETRY: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
+/// The longest additional pause of a keyed call that has met a full mailbox.
+const MAX_FULL_PAUSE: Duration = Duration::from_secs(2);
 /// The shortest and the longest interval at which a message asks the store to wake a task that no node
 /// has. Between them it is a quarter of the wait so far, because callers pile up behind a queued task.
 const WAKE_AGAIN: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(4)];
@@ -251,6 +253,11 @@ async fn deliver(
                             (body, is_full) = (Body::Encoded(copy), true);
                         }
                         (Err(error), _) => return Err(way.undeliverable(error)),
+                    }
+                    if let Some(ticket) = ticket.filter(|_| is_full) {
+                        // The repetitions of a large burst must leave the task time to serve it.
+                        let jitter = f64::from(ticket.key as u8) / 256.0;
+                        wait += (began.elapsed() / 2).min(MAX_FULL_PAUSE).mul_f64(jitter);
                     }
                     *standing = if is_full { MailError::Full { name } } else { not_found(task) };
                 } else {
