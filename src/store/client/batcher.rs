@@ -24,11 +24,12 @@ type Answered<A> = Result<A, StoreError>;
 /// Asks the store. The answers are for the first requests, and there is at least one.
 pub(super) type Call<R, A> = for<'a> fn(&'a Client, &'a [R]) -> BoxFuture<'a, Vec<Answered<A>>>;
 
-/// The queue of one kind of request. Equal requests in a batch share an answer.
+/// The queue of one kind of request. By default, equal requests in a batch share an answer.
 pub(super) struct Batcher<R, A> {
     call: Call<R, A>,
     max_batch: usize,
     repeats: bool,
+    shares: bool,
     /// `None` unless [`Batcher::serve`] runs. Each entry has a caller, or is dropped with the next batch.
     queue: Mutex<Option<Queue<R, A>>>,
     queued: Notify,
@@ -47,7 +48,7 @@ struct Callers<A> {
 impl<R: Clone + PartialEq, A: Clone> Batcher<R, A> {
     pub(super) fn new(max_batch: usize, call: Call<R, A>) -> Self {
         let (queue, queued, progress) = Default::default();
-        Self { call, max_batch, repeats: true, queue, queued, progress }
+        Self { call, max_batch, repeats: true, shares: true, queue, queued, progress }
     }
 
     /// For writes whose order matters. A request that has failed can still reach the store, and
@@ -55,6 +56,12 @@ impl<R: Clone + PartialEq, A: Clone> Batcher<R, A> {
     pub(super) const fn without_repeats(mut self) -> Self {
         self.repeats = false;
         self
+    }
+
+    /// For writes whose answer counts their changes. Of two equal ones, only one may claim those.
+    pub(super) const fn counting_changes(mut self) -> Self {
+        self.shares = false;
+        self.without_repeats()
     }
 
     /// Returns the answer of a call that begins after this one. Waits in the queue for as long as
@@ -119,7 +126,7 @@ impl<R: Clone + PartialEq, A: Clone> Batcher<R, A> {
     /// Moves requests from the queue into the batch, until that is full.
     fn fill(&self, requests: &mut Vec<R>, callers: &mut Vec<Callers<A>>) {
         while let Some((request, sender)) = self.pop() {
-            match requests.iter().position(|known| *known == request) {
+            match requests.iter().position(|known| self.shares && *known == request) {
                 _ if sender.is_closed() => {}
                 Some(at) => callers[at].senders.push(sender),
                 None if requests.len() < self.max_batch => {

@@ -96,17 +96,17 @@ impl Default for Reads {
             bulk_actions: with_ledger!(1, |ledger, one: (_, _)| vec![
                 ledger.apply_all(&one[0].0, &one[0].1).await
             ])
-            .without_repeats(),
+            .counting_changes(),
             bulk_commands: with_ledger!(1, |ledger, one: (_, _)| vec![
                 ledger.command_all(&one[0].0, &one[0].1).await
             ])
-            .without_repeats(),
+            .counting_changes(),
             dismissals: with_ledger!(1, |ledger, one: Vec<_>| vec![ledger.dismiss(&one[0]).await])
-                .without_repeats(),
+                .counting_changes(),
             retries: with_ledger!(1, |ledger, one: (_, _)| vec![
                 ledger.retry_from(&one[0].0, &one[0].1).await
             ])
-            .without_repeats(),
+            .counting_changes(),
             samples: with_ledger!(1, |ledger, one| vec![ledger.samples(one[0].0, one[0].1).await]),
         }
     }
