@@ -13,7 +13,9 @@ use crate::rules::machine::NewerBuild;
 
 /// The pause between two looks at the task: at first, and at most.
 const RETRY: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(100)];
-/// How long messages wait for a move that has begun.
+/// The longest pause while no node of a newer build takes the task.
+const MAX_BUSY_PAUSE: Duration = Duration::from_secs(2);
+/// How long messages wait for their task to move.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs until the mailbox has no deferred message. The future does not keep the node alive.
@@ -36,6 +38,11 @@ pub(super) async fn review(node: &Weak<Inner>, mailbox: Mailbox) {
                 let _ = node.call(|reply| Command::Move { name, run: None, node: to, reply }).await;
             }
             Ok(NewerBuild::Leaving) if began.elapsed() < MOVE_TIMEOUT => {}
+            Ok(NewerBuild::Busy) if began.elapsed() < MOVE_TIMEOUT => {
+                // An overloaded node may take the task at a later attempt.
+                tried.clear();
+                pause = (began.elapsed() / 4).clamp(RETRY[1], MAX_BUSY_PAUSE);
+            }
             Ok(NewerBuild::Unknown) if began.elapsed() < node.convergence => {}
             _ => {
                 mailbox.refuse_deferred(&sender);

@@ -15,6 +15,8 @@ pub enum NewerBuild {
     On(SessionId),
     /// The task is leaving this node already.
     Leaving,
+    /// Each node of a newer build is full, is still joining, or has been tried.
+    Busy,
     /// The sender is too new for this node to know its build, or whether it takes tasks.
     Unknown,
     /// The task stays, and the message is refused.
@@ -62,15 +64,23 @@ impl Machine {
         if local.hand.is_some() || env.drain.is_some() || !matches!(local.doing, Doing::Running) {
             return NewerBuild::Leaving;
         }
-        let mut able = task.candidates(env, spec, task.state_version(local), tried);
+        let version = task.state_version(local);
+        let mut able = task.candidates(env, spec, version, tried);
         able.retain(|it| is_newer(it.revision()));
         // The sender may be another program, whose build runs no tasks.
         let has_senders_build = |it: &Candidate<'_>| it.revision() == record.revision;
         if able.iter().any(has_senders_build) {
             able.retain(has_senders_build);
         }
+        let staying = env.members.iter().filter(|(_, it)| it.is_up() || it.joins());
+        let has_host = staying
+            .filter_map(|(session, it)| {
+                Some(Candidate { session, record: it.record.as_ref()?, load: it.load })
+            })
+            .any(|it| is_newer(it.revision()) && task.can_run_on(&it, spec, version));
         match env.config.strategy.choose(spec, &able) {
             Some(node) => NewerBuild::On(node.clone()),
+            None if has_host => NewerBuild::Busy,
             None if peer.joins() => NewerBuild::Unknown,
             None => NewerBuild::None,
         }

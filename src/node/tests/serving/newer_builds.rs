@@ -96,3 +96,17 @@ async fn a_message_is_refused_at_once_without_a_newer_sender_or_host_and_for_a_p
     assert_refused(&late, "room").await;
     assert_refused(&web, "pinned").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_cast_waits_while_the_only_newer_host_does_not_answer() {
+    let (hotel, plug) = (Hotel::new(false).await, plug::Plug::default());
+    hotel.open(false).await;
+    let host = node(&hotel, "new", "r2").network(Arc::new(plug.clone()));
+    let _host = ready(host.task(NextRoom)).await;
+    let room = ready(node(&hotel, "new-web", "r2")).await.get::<NextRoom>("room");
+    sleep(Duration::from_secs(1)).await;
+    plug.stall_streams();
+    room.cast(NextAsk::Added(1)).await.unwrap();
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(room.ask(NextAsk::Read).await, Ok(vec![1_u64]));
+}
