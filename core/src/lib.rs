@@ -12,7 +12,6 @@ compile_error!(
     "handover needs Linux or macOS. On Windows, build and run it in WSL: `wsl --install` sets that up."
 );
 
-pub mod absence;
 pub mod archive;
 pub mod aside;
 pub mod branch;
@@ -49,6 +48,7 @@ pub mod reason;
 pub mod reconcile;
 pub mod record;
 pub mod restart;
+pub mod rows;
 pub mod stored;
 pub mod time;
 pub mod timeline;

@@ -10,6 +10,7 @@ use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
 use crate::rules::later;
 use crate::rules::lease::Epoch;
 use crate::rules::mode::Mode;
+use crate::rules::rows::{Gossiped, Shown};
 
 /// This node's view of a task and its owner. While the cluster is connected, the view is at most
 /// one gossip round old.
@@ -70,6 +71,23 @@ impl Entry {
     /// Whether a node has the task: it has not ended, and does not sleep in the store.
     pub(crate) fn is_active(&self) -> bool {
         !self.state.is_ended() && self.state != TaskState::Waiting
+    }
+
+    /// The facts that the core compares with the run's row.
+    pub(crate) const fn facts(&self) -> Gossiped {
+        let state = match self.state {
+            TaskState::Starting => Shown::Starting,
+            TaskState::Running => Shown::Running,
+            TaskState::Stored | TaskState::Moving | TaskState::Recovering => Shown::InTransit,
+            TaskState::Released => Shown::Released,
+            TaskState::Paused | TaskState::Parked | TaskState::Quarantined => Shown::Halted,
+            TaskState::Waiting => Shown::Asleep,
+            TaskState::Superseded => Shown::Superseded,
+            TaskState::Finished => Shown::Finished,
+            TaskState::Failed => Shown::Failed,
+            TaskState::Cancelled => Shown::Cancelled,
+        };
+        Gossiped { run: self.run.uuid, state, has_row: self.in_store, expired: self.expired }
     }
 
     /// Whether the run has failed with work that a cancel would undo.

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 
+use crate::rules::rows::QUICK_BEAT;
 use crate::rules::time::Time;
 
-/// The pause between two beats of a node that has tasks.
-pub(crate) const QUICK_BEAT: Duration = Duration::from_millis(150);
 /// A session whose counter stands still for this long has stopped.
 const STOPPED_AFTER: Duration = QUICK_BEAT.saturating_mul(2);
 /// A session lives if its counter changes this often. A dead process may have left one beat that

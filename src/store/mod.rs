@@ -11,6 +11,7 @@
 pub(crate) mod client;
 pub mod conformance;
 mod enqueue;
+pub(crate) mod facts;
 pub(crate) mod heartbeats;
 mod ledger;
 mod memory;

@@ -158,6 +158,8 @@ pub enum Event {
     },
     /// The ledger has the row for this claim of a run without a loop.
     Imported(Box<Claim>),
+    /// The row contradicts this claim of a peer, which is dropped unless it has changed since (Rule 32).
+    Overruled(Box<Claim>),
     /// A pause, resume or cancel that has its version already, from the task's row in the store.
     Commanded {
         /// The task.

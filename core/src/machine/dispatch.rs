@@ -77,6 +77,7 @@ impl Machine {
             Event::Imported(claim) => {
                 self.on(&claim.name, |task, env| task.on_imported(env, &claim));
             }
+            Event::Overruled(claim) => self.on_overruled(&claim),
             Event::Commanded { name, run, want, version } => {
                 self.on(&name, |task, env| task.on_commanded(env, run, want, version));
             }

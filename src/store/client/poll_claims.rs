@@ -10,12 +10,10 @@ use uuid::Uuid;
 use super::Client;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::lease::Epoch;
+use crate::rules::rows::FRESH;
 use crate::rules::time::Time;
 use crate::store::{Change, Held, Write};
 
-/// A task must take its claim within this time from the poll. After a longer stall, the store may
-/// have given the run to another node.
-pub(crate) const FRESH: Duration = Duration::from_secs(1);
 /// A run that ends within this time is too short to matter for the balance between nodes.
 const SHORT: Duration = Duration::from_millis(100);
 /// The end of a short run lets a poll claim another run of its kind for this long.

@@ -14,8 +14,10 @@ use crate::rules::claim::{Spec, Want};
 use crate::rules::ids::Name;
 use crate::rules::io::{Event, Outcome, Stuck};
 use crate::rules::limits;
+use crate::rules::rows::claimant::{Claimant, Input, News, Step, Terms};
 use crate::store::client::session_text;
-use crate::store::{Answer, Checkpoint, End, MAX_DEATHS, MAX_PAYLOAD, Status, Summary};
+use crate::store::facts::Resume;
+use crate::store::{Answer, Checkpoint, End, MAX_DEATHS, MAX_PAYLOAD, Suspect};
 use crate::task::activity::Held;
 use crate::task::hold::Hold;
 use crate::task::last::Ending;
@@ -32,113 +34,14 @@ pub(super) enum Unclaimed {
 impl TaskLoop {
     /// Waits until the store gives this node the task. Meanwhile no code of the task runs here.
     pub(super) async fn claim(&mut self, hold: Arc<Hold>) -> Result<(), Unclaimed> {
-        let mut over = hold.arrival.over.as_ref().map(session_text);
-        let (mut revives, mut sights) = (self.manners.past.retried, hold.client().sights());
-        let (mut owner, mut heard_since) = (None, None);
         self.show(Some(Held::Store));
-        let len = self.line.kept_len();
-        let heartbeats = &hold.client().heartbeats;
-        heartbeats.task_starts.notify_one();
-        if let Some(suspect) = over.take_if(|_| hold.arrival.follows_refusal) {
-            let has_stopped = tokio::select! {
-                biased;
-                () = must_go(&mut self.wires, &self.spec.name, len) => return Err(Unclaimed::Stop),
-                has_stopped = heartbeats.has_stopped(&suspect) => has_stopped,
-            };
-            over = has_stopped.then_some(suspect);
-        }
-        let suspect = loop {
-            let has = self.line.kept().map(|(header, _)| header);
-            let (answer, suspect) = tokio::select! {
-                biased;
-                () = must_go(&mut self.wires, &self.spec.name, len) => return Err(Unclaimed::Stop),
-                answer = hold.claim(has, over.take(), revives) => answer,
-            };
-            revives = false;
-            match answer {
-                Answer::Holds(_) => {
-                    self.line.adopt(self.line.checkpoint());
-                    break suspect;
-                }
-                Answer::HoldsFrom(_, stored) => {
-                    self.adopt(stored)?;
-                    break suspect;
-                }
-                Answer::HeldBy(by) => {
-                    self.forget_attempts();
-                    // Gossip would have stopped one of two copies by now: the owner has none.
-                    let is_heard = sights.borrow_and_update().present.contains(&by);
-                    heard_since = is_heard.then(|| heard_since.unwrap_or(self.wires.now()));
-                    let waited = heard_since.map(|since| self.wires.now().since(since));
-                    over = (waited > Some(hold.arrival.settles_in)).then(|| by.clone());
-                    if owner.replace(by.clone()).as_ref() != Some(&by) {
-                        tracing::info!(target: "handover::store", "on standby: {} holds the task", one_line(&by));
-                        self.show(Some(Held::Owner(by.into())));
-                    }
-                }
-                Answer::Paused if hold.client().has_ledger() => {
-                    match hold.client().describe(&self.spec.name).await {
-                        Ok(Some(Summary { status: Status::Quarantined, note, .. })) => {
-                            return Err(Unclaimed::Stuck(Stuck::Quarantined(note)));
-                        }
-                        // As a paused task, it would no longer call for an operator.
-                        Ok(Some(row)) if row.status == Status::Paused && row.parked().is_some() => {
-                            let cause = row.parked().unwrap_or_default().to_owned();
-                            return Err(Unclaimed::Stuck(Stuck::Unkeepable(cause)));
-                        }
-                        Ok(Some(Summary { status: Status::Paused, version: 0, .. })) => {
-                            self.want(Want::Pause).await;
-                        }
-                        Ok(Some(Summary {
-                            status: Status::Paused, name, run, version, ..
-                        })) => {
-                            let want = Want::Pause;
-                            self.wires.send(Event::Commanded { name, run, want, version }).await;
-                        }
-                        // The run was resumed meanwhile, or the store is unavailable: ask again.
-                        _ => {}
-                    }
-                }
-                Answer::Paused => {
-                    tracing::warn!(
-                        target: "handover::store",
-                        "the task is paused in the store, either by a command or because {MAX_DEATHS} processes in a row died while running it: use `resume` to continue"
-                    );
-                    self.want(Want::Pause).await;
-                }
-                // Not `Event::Want`, which a node ignores if it has the run's tombstone beside this copy.
-                Answer::Ended(End::Cancelled, _) => {
-                    let (name, run, want) =
-                        (self.spec.name.clone(), self.spec.run.uuid, Want::CancelWithoutUndo);
-                    self.wires.send(Event::Commanded { name, run, want, version: 1 }).await;
-                }
-                Answer::Ended(End::Finished(output), _) => {
-                    return Err(Unclaimed::Ended(Outcome::Done(output)));
-                }
-                Answer::Ended(End::Failed(error), last) => {
-                    self.adopt(last)?;
-                    return Err(Unclaimed::Ended(Outcome::Failed(error)));
-                }
-                Answer::OtherRun | Answer::Run(..) | Answer::Busy => {
-                    let why = "the store has a different run under this name: get a new handle by the task's name";
-                    return Err(Unclaimed::Ended(Outcome::Failed(why.to_owned())));
-                }
-            }
-            tokio::select! {
-                biased;
-                () = must_go(&mut self.wires, &self.spec.name, len) => return Err(Unclaimed::Stop),
-                () = changed(&mut sights) => {}
-            }
-        };
+        hold.client().heartbeats.task_starts.notify_one();
+        let suspect = self.await_grant(&hold).await?;
         if let Some(suspect) = suspect.filter(|_| hold.client().has_ledger()) {
             let (shared, len) = (Arc::clone(self.cx.shared()), self.line.kept_len());
             let turn =
                 Box::pin(Suspicion::begin(shared, Arc::clone(&hold), self.line.seq(), suspect));
-            let suspicion = tokio::select! {
-                biased;
-                () = must_go(&mut self.wires, &self.spec.name, len) => return Err(Unclaimed::Stop),
-                suspicion = turn => suspicion,
-            };
+            let suspicion = self.unless_stopped(len, turn).await?;
             let new = || Waits::new(Arc::clone(self.cx.shared()), self.wires.events.clone());
             self.waits.get_or_insert_with(new).report_to(suspicion);
         }
@@ -163,6 +66,107 @@ impl TaskLoop {
         self.fall_back();
         self.show(None);
         Ok(())
+    }
+
+    /// Carries out the steps of a [`Claimant`]. Returns the crashes that the store counts against the run.
+    async fn await_grant(&mut self, hold: &Hold) -> Result<Option<Suspect>, Unclaimed> {
+        let (client, len) = (hold.client(), self.line.kept_len());
+        let mut claimant = Claimant::new(Terms {
+            run: self.spec.run.uuid,
+            predecessor: hold.arrival.over.as_ref().map(session_text),
+            follows_refusal: hold.arrival.follows_refusal,
+            is_retry: self.manners.past.retried,
+            settles_in: hold.arrival.settles_in,
+            has_ledger: client.has_ledger(),
+        });
+        let (mut input, mut suspect, mut sights) = (Input::Ready, None, client.sights());
+        loop {
+            input = match claimant.step(self.wires.now(), input) {
+                Step::WatchHeartbeat(session) => {
+                    let watch = client.heartbeats.has_stopped(&session);
+                    Input::Heartbeat { has_stopped: self.unless_stopped(len, watch).await? }
+                }
+                Step::Claim { over, revives } => {
+                    let has = self.line.kept().map(|(header, _)| header);
+                    let (answer, crashes) = tokio::select! {
+                        biased;
+                        () = must_go(&mut self.wires, &self.spec.name, len) => return Err(Unclaimed::Stop),
+                        answer = hold.claim(has, over, revives) => answer,
+                    };
+                    suspect = crashes;
+                    self.take_answer(answer, |it| sights.borrow_and_update().present.contains(it))?
+                }
+                Step::ReadPause => {
+                    let row = client.describe(&self.spec.name).await;
+                    Input::Pause(row.ok().flatten().and_then(|it| it.pause()))
+                }
+                Step::Standby(news) => {
+                    if let Some(news) = news {
+                        self.pass_on(news).await;
+                    }
+                    self.unless_stopped(len, changed(&mut sights)).await?;
+                    Input::Ready
+                }
+                Step::Run => return Ok(suspect),
+                Step::End(outcome) => return Err(Unclaimed::Ended(outcome)),
+                Step::Park(why) => return Err(Unclaimed::Stuck(why)),
+            };
+        }
+    }
+
+    /// Takes the task's state from the answer to a claim, and returns the rest of that answer.
+    fn take_answer(
+        &mut self,
+        answer: Answer,
+        is_reachable: impl FnOnce(&str) -> bool,
+    ) -> Result<Input, Unclaimed> {
+        if matches!(answer, Answer::HeldBy(_)) {
+            self.forget_attempts();
+        }
+        let (input, resume) = answer.into_facts(is_reachable);
+        match resume {
+            Some(Resume::FromOffer) => self.line.adopt(self.line.checkpoint()),
+            Some(Resume::FromRow(stored)) => self.adopt(stored)?,
+            None => {}
+        }
+        Ok(input)
+    }
+
+    async fn pass_on(&mut self, news: News) {
+        let name = self.spec.name.clone();
+        match news {
+            News::Holder(holder) => {
+                tracing::info!(target: "handover::store", "on standby: {} holds the task", one_line(&holder));
+                self.show(Some(Held::Owner(holder.into())));
+            }
+            News::Paused { is_cause_known } => {
+                if !is_cause_known {
+                    tracing::warn!(
+                        target: "handover::store",
+                        "the task is paused in the store, either by a command or because {MAX_DEATHS} processes in a row died while running it: use `resume` to continue"
+                    );
+                }
+                // No caller has the number 0.
+                let (run, want) = (Some(self.spec.run), Want::Pause);
+                self.wires.send(Event::Want { call: 0, name, run, want }).await;
+            }
+            News::Command { run, want, version } => {
+                self.wires.send(Event::Commanded { name, run, want, version }).await;
+            }
+        }
+    }
+
+    /// Awaits `work`, unless the task must stop first. Its state has `len` bytes.
+    async fn unless_stopped<T>(
+        &mut self,
+        len: usize,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Unclaimed> {
+        tokio::select! {
+            biased;
+            () = must_go(&mut self.wires, &self.spec.name, len) => Err(Unclaimed::Stop),
+            result = work => Ok(result),
+        }
     }
 
     /// Reads args that are too large for gossip.
@@ -253,13 +257,6 @@ impl TaskLoop {
             is_stored = hold.end(end, last, ending) => is_stored,
             () = overdue(&mut self.wires) => false,
         }
-    }
-
-    /// Gives the cluster the order that the store has kept.
-    async fn want(&mut self, want: Want) {
-        let (name, run) = (self.spec.name.clone(), Some(self.spec.run));
-        // No caller has the number 0.
-        self.wires.send(Event::Want { call: 0, name, run, want }).await;
     }
 
     fn show(&self, held: Option<Held>) {

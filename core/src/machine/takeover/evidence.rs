@@ -124,6 +124,13 @@ impl Machine {
         }
     }
 
+    pub(crate) fn on_overruled(&mut self, claim: &Claim) {
+        let Claim { session, name, .. } = claim;
+        if *session != self.env.config.me && self.claim_of(session, name) == Some(claim) {
+            self.on(name, |task, env| task.drop_claim(env, session));
+        }
+    }
+
     pub(crate) fn on_link_up(&mut self, with: &SessionId) {
         self.env.note_instability();
         // Its handshake is as fresh as an echoed datagram.

@@ -285,8 +285,8 @@ impl Feeds {
     fn join(&self, node: &Arc<Inner>, task: &TaskRef, mut place: Place) -> Reader {
         let entry = task.entry().filter(|it| !it.state.is_ended());
         let run = task.uuid().or(entry.as_ref().map(|it| it.run.uuid));
-        let is_certain =
-            task.uuid().is_some() || !entry.as_ref().is_some_and(source::may_lose_its_name);
+        let is_certain = task.uuid().is_some()
+            || !entry.as_ref().is_some_and(|it| it.facts().state.may_lose_its_name());
         let mut feeds = self.lock();
         let known = feeds.get(&task.name).and_then(Weak::upgrade);
         let fits = |state: &State| {

@@ -16,6 +16,7 @@ use crate::post::{Batch, EventPosition, Fetch, Log, Purpose, Undeliverable};
 use crate::registry::{Entry, TaskState};
 use crate::rules::ids::SessionId;
 use crate::rules::lease::Epoch;
+use crate::rules::rows::owner::{Follower, Owner, RowOf, row_overrules_end};
 use crate::store::{Status, Summary};
 
 /// A fetch is renewed after this time. The task's node forgets a much older one.
@@ -60,10 +61,7 @@ struct Source {
     relinks: u64,
     /// The time until the next look for a name that has no run.
     unknown_pause: Duration,
-    /// Gossip has shown the feed's run.
-    was_in_gossip: bool,
-    /// Gossip or the store has shown the feed's run before its end.
-    was_open: bool,
+    follower: Follower,
     /// Since when the run has been over or unknown, while its last events are missing.
     missing_since: Option<Instant>,
     unlinked_pause: Duration,
@@ -166,11 +164,6 @@ fn whereabouts(entry: &Entry) -> (Uuid, &SessionId, Epoch, TaskState, bool) {
     (entry.run.uuid, &entry.session, entry.epoch, entry.state, entry.expired)
 }
 
-/// Whether another node's start of the same name may win, whose run then has another id.
-pub(super) const fn may_lose_its_name(entry: &Entry) -> bool {
-    matches!(entry.state, TaskState::Starting | TaskState::Superseded)
-}
-
 impl Source {
     fn new(node: Arc<Inner>, task: TaskRef, buffer: Arc<Buffer>) -> Self {
         Self {
@@ -181,8 +174,7 @@ impl Source {
             last: None,
             doubted_since: None,
             unknown_pause: RETRY[1],
-            was_in_gossip: false,
-            was_open: false,
+            follower: Follower::default(),
             missing_since: None,
             unread_since: None,
             unlinked_pause: UNLINKED[0],
@@ -192,44 +184,26 @@ impl Source {
     /// Cancel-safe.
     async fn look(&mut self, entry: Option<&Entry>, round: u64, is_synced: bool) -> Next {
         let Some(entry) = entry else { return self.look_in_store(None, round).await };
-        let bound = self.run();
-        match bound {
-            Some(run) if run == entry.run.uuid => {}
-            // Our run follows that one. The ids of runs begin with their time.
-            Some(run) if run > entry.run.uuid && !self.was_in_gossip => {
-                return self.look_in_store(None, round).await;
+        let (run, gossiped) = (self.run(), entry.facts());
+        let owner = self.follower.by_gossip(run, gossiped);
+        if owner.has_open_run() {
+            self.bind(entry.run.uuid);
+            self.missing_since.take_if(|_| entry.is_active());
+        }
+        match owner {
+            Owner::RunningNode => self.follow_loop(entry, round, is_synced).await,
+            Owner::KeepingNode => self.read_halted(entry, round).await,
+            Owner::Store => self.read_sleeper(entry, round).await,
+            Owner::NextNode | Owner::Contested => Next::Retry,
+            Owner::LastNode { may_be_outdated } => {
+                let row = if may_be_outdated { self.describe().await.flatten() } else { None };
+                match row.filter(|it| row_overrules_end(run, gossiped, &it.facts())) {
+                    Some(row) => self.read_row(&row, None, round).await,
+                    None => self.read_last_events(entry, round).await,
+                }
             }
-            Some(_) => return self.replaced(None),
-            None if entry.expired => return self.look_in_store(None, round).await,
-            None if may_lose_its_name(entry) => return Next::Retry,
-            None => {}
-        }
-        // One node's claim has lost. That is no end of the run, which may sleep in the store.
-        if entry.state == TaskState::Superseded {
-            return self.look_in_store(None, round).await;
-        }
-        if entry.state.is_ended() {
-            // The store or the queue may have a retry or the next run, which gossip does not show.
-            let has_followed = self.was_in_gossip && self.was_open;
-            let row = if has_followed { None } else { self.describe().await.flatten() };
-            let is_ours = |row: &Summary| bound.is_none_or(|run| run == row.run);
-            // The queue learns of an end later than gossip.
-            let is_later = |row: &Summary| entry.in_store || row.run != entry.run.uuid;
-            return match row.filter(|it| !it.status.is_ended() && is_ours(it) && is_later(it)) {
-                Some(row) => self.read_row(&row, None, round).await,
-                None => self.read_last_events(entry, round).await,
-            };
-        }
-        self.bind(entry.run.uuid);
-        (self.was_in_gossip, self.was_open) = (true, true);
-        self.missing_since.take_if(|_| entry.is_active());
-        match entry.state {
-            TaskState::Running => self.follow_loop(entry, round, is_synced).await,
-            TaskState::Waiting => self.read_sleeper(entry, round).await,
-            TaskState::Paused | TaskState::Parked | TaskState::Quarantined => {
-                self.read_halted(entry, round).await
-            }
-            _ => Next::Retry,
+            Owner::Replaced => self.replaced(None),
+            Owner::Unknown => self.look_in_store(None, round).await,
         }
     }
 
@@ -299,7 +273,7 @@ impl Source {
         if has_last_events && !self.was_cut_off() {
             return Next::End(End::Complete);
         }
-        let end = Next::End(if self.was_open { End::Incomplete } else { End::Empty });
+        let end = Next::End(if self.follower.was_open() { End::Incomplete } else { End::Empty });
         self.follow_rival(queued).unwrap_or(end)
     }
 
@@ -320,7 +294,7 @@ impl Source {
             return None;
         }
         match entry {
-            Some(entry) if may_lose_its_name(&entry) => Some(Next::Retry),
+            Some(entry) if entry.facts().state.may_lose_its_name() => Some(Next::Retry),
             Some(entry) => Some(Next::ChangeRun(entry.run.uuid)),
             None => queued.map(Next::ChangeRun),
         }
@@ -385,15 +359,17 @@ impl Source {
         let Some(row) = self.describe().await else { return Next::Retry };
         let hearsay = self.node.local.hearsay();
         let row = match (row, self.run()) {
-            (Some(row), Some(run)) if row.run < run && !self.was_open => {
-                self.has_not_begun();
-                return Next::RestInactive;
-            }
-            (Some(row), Some(run)) if row.run != run => {
-                let is_queued = !self.node.has_runs_in_store() && !row.status.is_ended();
-                return self.replaced(is_queued.then_some(row.run));
-            }
-            (Some(row), _) => row,
+            (Some(row), run) => match self.follower.by_row(run, &row.facts()) {
+                RowOf::ThisRun => row,
+                RowOf::EarlierRun => {
+                    self.has_not_begun();
+                    return Next::RestInactive;
+                }
+                RowOf::OtherRun => {
+                    let is_queued = !self.node.has_runs_in_store() && !row.status.is_ended();
+                    return self.replaced(is_queued.then_some(row.run));
+                }
+            },
             (None, None) => {
                 self.relinks = self.node.local.board.relinks();
                 self.has_not_begun();
@@ -416,7 +392,7 @@ impl Source {
             return if is_settled { Next::End(End::Empty) } else { Next::Retry };
         }
         // Gossip is about to name the node that has the last events.
-        let was_awaited = self.was_open || self.buffer.read(|state| state.log.is_some());
+        let was_awaited = self.follower.was_open() || self.buffer.read(|state| state.log.is_some());
         match (was_awaited, self.has_been_missing_for(hearsay)) {
             (true, false) => Next::Retry,
             (true, true) => Next::End(End::Incomplete),
@@ -427,7 +403,8 @@ impl Source {
     /// Takes the events from the row of a run that has not ended.
     async fn read_row(&mut self, row: &Summary, entry: Option<&Entry>, round: u64) -> Next {
         self.bind(row.run);
-        (self.was_open, self.missing_since) = (true, None);
+        self.follower.saw_open_row();
+        self.missing_since = None;
         let origin =
             if matches!(row.status, Status::Sleeping(_)) { Origin::Asleep } else { Origin::Row };
         // A loop's last batch does not suffice: after a stall, the tombstone of an earlier sleep can come last.

@@ -17,17 +17,21 @@ use crate::rules::claim::{Claim, Phase, Want};
 use crate::rules::ids::Name;
 use crate::rules::io::{Event, Stop};
 use crate::rules::mode::Mode;
-use crate::store::versions::{FIRST_TIMED, want_of};
+use crate::rules::rows;
+use crate::store::versions::FIRST_TIMED;
 use crate::store::{Action, Answer, Change, Command, End, Write};
 
 impl Control {
-    /// Obeys the commands that a poll has reported.
-    pub(super) fn obey_rows(&mut self, commands: Vec<Command>) {
-        for Command { name, run, action, version } in commands {
-            if let Some((want, version)) = want_of(&action).zip(version) {
-                self.obey_row(name, run, want, version);
-            }
+    /// Obeys the commands that a poll has reported, and stores the pauses that only gossip has.
+    pub(super) fn exchange_commands(
+        &mut self,
+        commands: Vec<rows::Command>,
+        paused: &[(Name, Uuid)],
+    ) {
+        for rows::Command { name, run, want, version } in commands {
+            self.obey_row(name, run, want, version);
         }
+        paused.iter().for_each(|(name, run)| self.store_pause(name, *run));
     }
 
     /// Passes a row's command to the cluster, or corrects the row if the cluster has a later command.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Notify, mpsc};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::feeder::Feeder;
@@ -43,7 +43,7 @@ pub(crate) struct Stored {
     freed: Arc<Notify>,
     /// The drain has nothing left to move, and waits until the store has the last states.
     ends_drain: bool,
-    /// The peers whose links have come back since the feeder last reviewed claims.
+    /// The peers whose links have come back since the last beat.
     relinked: BTreeSet<SessionId>,
     /// The tasks that have lost to another claim. Each stays until the first beat after it has stopped.
     losers: BTreeSet<Name>,
@@ -78,7 +78,7 @@ impl Stored {
             board,
             clock,
             freed: freed.clone(),
-            predecessors: ended.unwrap_or_default().into(),
+            started: Instant::now(),
         };
         let importer = client.has_ledger().then(|| tokio::spawn(feeder.clone().import_all()));
         let reporter = client.has_ledger().then(|| tokio::spawn(feeder.clone().report_all()));
@@ -92,7 +92,7 @@ impl Stored {
             relinked: BTreeSet::new(),
             losers: BTreeSet::new(),
             commands,
-            feeder: AbortOnDropHandle::new(tokio::spawn(feeder.run())),
+            feeder: AbortOnDropHandle::new(tokio::spawn(feeder.run(ended.unwrap_or_default()))),
             _reader: AbortOnDropHandle::new(tokio::spawn(async move { reader.read_all().await })),
             _lock: lock,
             _writer: AbortOnDropHandle::new(tokio::spawn(writer)),

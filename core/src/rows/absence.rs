@@ -21,12 +21,12 @@ pub enum Heard {
 const AFTER_DEATH: u32 = 2;
 
 /// The beats of the sessions, and for how many polls each has stood still.
-#[derive(Clone, Debug, Default)]
-pub struct Absences(BTreeMap<String, (u64, u32)>);
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Absences(BTreeMap<String, (u64, u32)>);
 
 /// The conclusions from one poll.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Roll {
+pub(super) struct Roll {
     /// Sessions whose tasks are to be taken from them.
     pub evict: Vec<String>,
     /// A session beats that gossip does not hear: it may take this node for dead, too.
@@ -35,7 +35,7 @@ pub struct Roll {
 
 impl Absences {
     /// Takes the beats of one poll in. A missed session gets `patience` polls to beat.
-    pub fn look(
+    pub(super) fn look(
         &mut self,
         beats: Vec<(String, u64)>,
         patience: u32,

@@ -1,0 +1,139 @@
+//! The conclusions from each regular beat: whom to evict, and what to review.
+
+use std::collections::BTreeSet;
+use std::mem::{replace, take};
+
+use super::absence::Absences;
+use super::{BEAT, Beat, Cluster, Heard, Output};
+use crate::ids::SessionId;
+use crate::time::Time;
+
+/// Every so many beats a node fetches its runs without a grant again, in case gossip has dropped one.
+const REVIEW: u32 = 60;
+/// The same review, this many beats after a failed poll or write. That request may still reach the
+/// store, and assign runs that the node never learns of. Also after a task has lost to another claim.
+const REVIEW_AFTER_FAILURE: u32 = 4;
+/// Every so many beats a node checks whether nodes without a link to it have got its tasks.
+const REVIEW_UNLINKED: u32 = 10;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Beats {
+    absences: Absences,
+    /// The last beat that was answered: its boot time, and the store's generation.
+    last: Option<(Time, u64)>,
+    /// The beats until the next regular review.
+    until_review: u32,
+    /// The beats until the review for each recent failed write or lost task.
+    until_extra_reviews: Vec<u32>,
+    /// A poll has failed since the last regular review.
+    may_have_late_poll: bool,
+    write_failed_at: Option<Time>,
+    /// Peers would take this node for dead if a firewall refused connections in its name.
+    may_seem_dead: bool,
+    pub(super) has_tasks: bool,
+    /// A pause in gossip may have been lifted in its row since the last review of the pauses.
+    pub(super) doubts_pauses: bool,
+    /// The beats since the runs on this node's disk were claimed.
+    since_disk: u32,
+    /// The peers whose claims await a review.
+    relinked: BTreeSet<SessionId>,
+}
+
+/// The fields of the next [`Poll`](super::Poll) that a beat decides.
+pub(super) struct NextPoll {
+    pub(super) evict: Vec<String>,
+    pub(super) again: bool,
+}
+
+impl Beats {
+    /// Whether the node also beats between its regular beats, so that a firewall cannot cost it its tasks.
+    pub(super) const fn must_be_quick(&self) -> bool {
+        self.may_seem_dead && self.has_tasks
+    }
+
+    /// A poll has failed, and may reach the store as late as the next review.
+    pub(super) const fn expect_late_poll(&mut self) {
+        (self.until_review, self.may_have_late_poll) = (REVIEW_AFTER_FAILURE, true);
+    }
+
+    /// Returns true once, at that review.
+    pub(super) fn take_late_poll(&mut self) -> bool {
+        self.until_review == 0 && take(&mut self.may_have_late_poll)
+    }
+
+    pub(super) fn compare(
+        &mut self,
+        Beat { sent, generation, counters }: Beat,
+        mut cluster: Cluster,
+        predecessors: &[String],
+        out: &mut Vec<Output>,
+    ) -> NextPoll {
+        let sessions = take(&mut cluster.sessions);
+        self.may_seem_dead = cluster.trusts_refusals && sessions.len() > 1;
+        self.has_tasks = cluster.has_tasks;
+
+        let patience = u32::try_from(cluster.silence_floor.as_secs()).unwrap_or(u32::MAX).max(2);
+        // An eviction skips locked rows, so the first one may have left some.
+        let heard = |session: &str| match predecessors.iter().any(|it| it == session) {
+            true => Heard::Ended,
+            false => sessions.get(session).copied().unwrap_or(Heard::Missed),
+        };
+        let roll = self.absences.look(counters, patience, heard);
+        out.extend(roll.evict.iter().cloned().map(Output::Evicting));
+        let has_unlinked = roll.is_cut;
+        let reachable = sessions.iter().filter(|(_, heard)| **heard == Heard::Present);
+        let reachable: BTreeSet<_> = reachable.map(|(session, _)| session.clone()).collect();
+
+        let last = self.last.replace((sent, generation));
+        let has_failed_over = last.is_some_and(|(_, before)| before != generation);
+        let was_absent = last.is_some_and(|(before, _)| sent.since(before) >= BEAT * 2);
+        let is_review_due = self.count_down(&cluster);
+        // Only the store can give the stopped tasks to those nodes, which need not wait for the others.
+        let drains_to_unlinked = cluster.is_draining && reachable.len() == 1 && has_unlinked;
+
+        self.begin_reviews(&mut cluster, out);
+        // A resume goes only to the run's assignee, which may be such a node.
+        self.doubts_pauses |= has_unlinked;
+        // Nodes that have never met this node take its tasks only after `patience` polls without a beat.
+        let may_be_replaced = has_unlinked
+            && (self.until_review.is_multiple_of(REVIEW_UNLINKED)
+                || reachable.len() < sessions.len());
+        if has_failed_over || was_absent || may_be_replaced {
+            // A task in a long step writes nothing, and would not learn that it has lost its grant.
+            out.push(Output::CheckGrants);
+        }
+        out.push(Output::AnnounceBeat { sent, reachable, older_node: cluster.older_node });
+        NextPoll {
+            evict: roll.evict,
+            again: has_failed_over || is_review_due || drains_to_unlinked,
+        }
+    }
+
+    /// Counts one beat, and returns whether a review of the runs without a grant is due.
+    fn count_down(&mut self, cluster: &Cluster) -> bool {
+        self.until_review = self.until_review.checked_sub(1).unwrap_or(REVIEW - 1);
+        self.until_extra_reviews.iter_mut().for_each(|beats| *beats -= 1);
+        let is_due = self.until_review == 0 || self.until_extra_reviews.contains(&0);
+        self.until_extra_reviews.retain(|beats| *beats > 0);
+        let failed_at = cluster.write_failed_at;
+        if replace(&mut self.write_failed_at, failed_at) != failed_at || cluster.has_lost_task {
+            self.until_extra_reviews.push(REVIEW_AFTER_FAILURE);
+        }
+        is_due
+    }
+
+    fn begin_reviews(&mut self, cluster: &mut Cluster, out: &mut Vec<Output>) {
+        if cluster.has_settled_disk {
+            self.since_disk = self.since_disk.saturating_add(1);
+            // The store may have lifted a pause that the disk still had.
+            self.doubts_pauses |= self.since_disk == REVIEW_AFTER_FAILURE;
+        }
+        if !cluster.is_reviewing_pauses && take(&mut self.doubts_pauses) {
+            out.push(Output::ReviewPauses);
+        }
+        self.relinked.append(&mut cluster.relinked);
+        if !cluster.is_reviewing_claims && !self.relinked.is_empty() {
+            out.push(Output::ReviewClaims(take(&mut self.relinked)));
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! Gets the store's grant for a task that gossip has given to this node.
+
+use std::mem::take;
+use std::time::Duration;
+
+use uuid::Uuid;
+
+use crate::claim::Want;
+use crate::io::{Outcome, Stuck};
+use crate::time::Time;
+
+/// How the task has come to this node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Terms {
+    /// The task's run.
+    pub run: Uuid,
+    /// A session that has handed the task over, or has died.
+    pub predecessor: Option<String>,
+    /// The only evidence of that death is a port that refuses connections, as a firewall also can.
+    pub follows_refusal: bool,
+    /// A caller has retried the run.
+    pub is_retry: bool,
+    /// Gossip stops one of two copies that reach each other within this time.
+    pub settles_in: Duration,
+    /// The store is a `Ledger`.
+    pub has_ledger: bool,
+}
+
+/// The result of a [`Step`].
+#[derive(Clone, Debug)]
+pub enum Input {
+    /// The task loop has started, or its standby is over.
+    Ready,
+    /// The result of [`Step::WatchHeartbeat`].
+    Heartbeat { has_stopped: bool },
+    /// The store has granted the claim.
+    Granted,
+    /// The store has refused the claim in favour of this session, which gossip may reach.
+    HeldBy { holder: String, is_reachable: bool },
+    /// The store has refused the claim, because the run is paused.
+    Paused,
+    /// The store has refused the claim, because the run has ended.
+    Ended(Outcome),
+    /// The row belongs to another run.
+    OtherRun,
+    /// The result of [`Step::ReadPause`]. None if the run was resumed meanwhile, or the read failed.
+    Pause(Option<Pause>),
+}
+
+/// Why a row is paused.
+#[derive(Clone, Debug)]
+pub enum Pause {
+    /// The run is a poison task, for this reason.
+    Quarantined(String),
+    /// A node has parked the run, for this reason.
+    Parked(String),
+    /// A command has paused the run. The version is 0 if the command had none.
+    Commanded { run: Uuid, version: u64 },
+}
+
+/// What the task loop does next. No code of the task runs before [`Step::Run`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum Step {
+    /// Watch this session's heartbeat counter until it is clear whether the session has stopped.
+    WatchHeartbeat(String),
+    /// Claim the row, even if the session `over` has its grant. `revives` reopens a failed run.
+    Claim { over: Option<String>, revives: bool },
+    /// Read why the row is paused.
+    ReadPause,
+    /// Pass on the news, and wait for the node's next beat.
+    Standby(Option<News>),
+    /// Run the task.
+    Run,
+    /// End the run in gossip.
+    End(Outcome),
+    /// Leave the task to an operator.
+    Park(Stuck),
+}
+
+/// What the row says and the cluster may not know.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum News {
+    /// This session has the grant.
+    Holder(String),
+    /// The run is paused, without a version. A store without a ledger does not say why.
+    Paused { is_cause_known: bool },
+    /// The run has this command.
+    Command { run: Uuid, want: Want, version: u64 },
+}
+
+/// The decisions of one task loop, from its start to its first step.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Claimant {
+    /// The first claim uses up the predecessor and the retry.
+    terms: Terms,
+    /// The session that the last refusal named.
+    holder: Option<String>,
+    /// Since when gossip has reached the holder at each refusal.
+    reachable_since: Option<Time>,
+}
+
+impl Claimant {
+    /// Creates a claimant, whose first input is [`Input::Ready`].
+    pub const fn new(terms: Terms) -> Self {
+        Self { terms, holder: None, reachable_since: None }
+    }
+
+    /// Takes the result of the last step at a boot time, and returns the next step.
+    pub fn step(&mut self, now: Time, input: Input) -> Step {
+        let standby = |news| Step::Standby(Some(news));
+        match input {
+            Input::Ready => {
+                match (take(&mut self.terms.follows_refusal), &self.terms.predecessor) {
+                    (true, Some(suspect)) => Step::WatchHeartbeat(suspect.clone()),
+                    _ => self.claim(),
+                }
+            }
+            Input::Heartbeat { has_stopped } => {
+                self.terms.predecessor.take_if(|_| !has_stopped);
+                self.claim()
+            }
+            Input::Granted => Step::Run,
+            Input::HeldBy { holder, is_reachable } => self.stand_by(now, holder, is_reachable),
+            Input::Paused if self.terms.has_ledger => Step::ReadPause,
+            Input::Paused => standby(News::Paused { is_cause_known: false }),
+            Input::Pause(None) => Step::Standby(None),
+            Input::Pause(Some(Pause::Quarantined(why))) => Step::Park(Stuck::Quarantined(why)),
+            // As a paused task, it would no longer call for an operator.
+            Input::Pause(Some(Pause::Parked(why))) => Step::Park(Stuck::Unkeepable(why)),
+            Input::Pause(Some(Pause::Commanded { version: 0, .. })) => {
+                standby(News::Paused { is_cause_known: true })
+            }
+            Input::Pause(Some(Pause::Commanded { run, version })) => {
+                standby(News::Command { run, want: Want::Pause, version })
+            }
+            // A node ignores a cancel without a version if it has the run's tombstone beside this copy.
+            Input::Ended(Outcome::Cancelled) => standby(News::Command {
+                run: self.terms.run,
+                want: Want::CancelWithoutUndo,
+                version: 1,
+            }),
+            Input::Ended(outcome) => Step::End(outcome),
+            Input::OtherRun => {
+                let why = "the store has a different run under this name: get a new handle by the task's name";
+                Step::End(Outcome::Failed(why.to_owned()))
+            }
+        }
+    }
+
+    fn claim(&mut self) -> Step {
+        Step::Claim { over: self.terms.predecessor.take(), revives: take(&mut self.terms.is_retry) }
+    }
+
+    fn stand_by(&mut self, now: Time, holder: String, is_reachable: bool) -> Step {
+        debug_assert!(self.terms.predecessor.is_none(), "a refusal without a claim");
+        self.reachable_since = is_reachable.then(|| self.reachable_since.unwrap_or(now));
+        // Gossip would have stopped one of two copies by now, so the holder has none.
+        if self.reachable_since.is_some_and(|since| now.since(since) > self.terms.settles_in) {
+            self.terms.predecessor = Some(holder.clone());
+        }
+        let is_new = self.holder.replace(holder.clone()).as_ref() != Some(&holder);
+        Step::Standby(is_new.then_some(News::Holder(holder)))
+    }
+}

@@ -1,0 +1,47 @@
+//! The machine that reconciles the rows of an external store with gossip (Rule 30).
+//!
+//! The store's answers, relinks and time go in. Polls, claims and releases come out. Each node has
+//! one [`Reconciler`]. Work that waits for answers of its own has a state of its own, so that it
+//! neither delays a poll nor waits for one:
+//!
+//! | state | one for each | decides |
+//! |---|---|---|
+//! | [`Reconciler`] | node | when to poll and for what, whom to evict, and what to review |
+//! | [`Placement`](placement::Placement) | assigned run | how the run gets into gossip, or back to the store |
+//! | [`Claimant`](claimant::Claimant) | task loop | whether to run, stand by, or take the row from its holder |
+//! | [`ClaimReview`](stale::ClaimReview) | claim of a relinked peer | whether the row overrules the claim |
+//! | [`Follower`](owner::Follower) | feed of events | who owns the run |
+//!
+//! A *claim* is a record in gossip, or the request for a row. A *grant* is the store's permission
+//! to write the row. Sessions are strings here, as the store names them.
+
+mod absence;
+mod beats;
+pub mod claimant;
+mod facts;
+mod io;
+pub mod owner;
+pub mod placement;
+mod reconciler;
+mod sharing;
+pub mod stale;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+pub use self::absence::Heard;
+pub use self::facts::{Clocks, Gossiped, Row, Shown};
+pub use self::io::{
+    Answer, Assignment, Beat, Capacity, Cluster, Command, Input, KindCapacity, Output, Poll, Wait,
+};
+pub use self::reconciler::{Reconciler, Settings};
+pub use self::sharing::delay_for_others;
+
+/// The time between two regular beats, and the longest that work waits without a notification.
+pub const BEAT: Duration = Duration::from_secs(1);
+/// The pause between two beats of a node that has tasks and peers.
+pub const QUICK_BEAT: Duration = Duration::from_millis(150);
+/// A task must take a poll's grant within this time from the poll. After a longer stall, the store
+/// may have given the run to another node.
+pub const FRESH: Duration = Duration::from_secs(1);

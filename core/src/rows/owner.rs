@@ -1,0 +1,112 @@
+//! Who owns a run, for an observer to whom gossip and the row may each be out of date.
+
+use uuid::Uuid;
+
+use super::{Gossiped, Row, Shown};
+
+/// The owner of a run, as far as gossip tells.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Owner {
+    /// The claim's node runs it.
+    RunningNode,
+    /// The claim's node keeps it until an operator acts.
+    KeepingNode,
+    /// It is on its way to a node.
+    NextNode,
+    /// It sleeps in the store.
+    Store,
+    /// It has ended on the claim's node. With `may_be_outdated`, ask [`row_overrules_end`].
+    LastNode { may_be_outdated: bool },
+    /// Another run has taken the name.
+    Replaced,
+    /// It is not yet decided which run gets the name.
+    Contested,
+    /// Gossip does not tell: ask [`Follower::by_row`].
+    Unknown,
+}
+
+/// What the name's row says about a run that gossip shows on no node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RowOf {
+    /// The row is that of an earlier run, so the run has not begun.
+    EarlierRun,
+    /// Another run has taken the name.
+    OtherRun,
+    /// The row is the run's.
+    ThisRun,
+}
+
+/// What an observer has seen of one run. In all calls, `run` is None while any run of the name will do.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Follower {
+    seen: Seen,
+}
+
+/// Where the run was seen before its end.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Seen {
+    #[default]
+    Nowhere,
+    InRow,
+    InGossip,
+}
+
+impl Owner {
+    /// Whether gossip shows the run, and the run has not ended.
+    pub const fn has_open_run(self) -> bool {
+        matches!(self, Self::RunningNode | Self::KeepingNode | Self::NextNode | Self::Store)
+    }
+}
+
+impl Follower {
+    /// Returns the run's owner, given what gossip shows under its name.
+    pub fn by_gossip(&mut self, run: Option<Uuid>, gossiped: Gossiped) -> Owner {
+        let was_in_gossip = self.seen == Seen::InGossip;
+        let owner = match (run, gossiped.state) {
+            // Gossip has not brought the run yet.
+            (Some(run), _) if run > gossiped.run && !was_in_gossip => Owner::Unknown,
+            (Some(run), _) if run != gossiped.run => Owner::Replaced,
+            (None, _) if gossiped.expired => Owner::Unknown,
+            (None, state) if state.may_lose_its_name() => Owner::Contested,
+            // One node's claim has lost. That is no end of the run, which may sleep in the store.
+            (_, Shown::Superseded) => Owner::Unknown,
+            (_, Shown::Finished | Shown::Failed | Shown::Cancelled) => {
+                Owner::LastNode { may_be_outdated: !was_in_gossip }
+            }
+            (_, Shown::Running) => Owner::RunningNode,
+            (_, Shown::Halted) => Owner::KeepingNode,
+            (_, Shown::Asleep) => Owner::Store,
+            (_, Shown::Starting | Shown::InTransit | Shown::Released) => Owner::NextNode,
+        };
+        if owner.has_open_run() {
+            self.seen = Seen::InGossip;
+        }
+        owner
+    }
+
+    /// Returns whose row this is.
+    pub fn by_row(&self, run: Option<Uuid>, row: &Row) -> RowOf {
+        match run {
+            Some(run) if row.run < run && !self.was_open() => RowOf::EarlierRun,
+            Some(run) if row.run != run => RowOf::OtherRun,
+            _ => RowOf::ThisRun,
+        }
+    }
+
+    /// Notes that the row has shown the run before its end.
+    pub fn saw_open_row(&mut self) {
+        self.seen = self.seen.max(Seen::InRow);
+    }
+
+    /// Whether gossip or the row has shown the run before its end.
+    pub fn was_open(&self) -> bool {
+        self.seen != Seen::Nowhere
+    }
+}
+
+/// Whether the store or the queue has a retry or the next run, while gossip still shows an end.
+pub fn row_overrules_end(run: Option<Uuid>, end: Gossiped, row: &Row) -> bool {
+    // The queue learns of an end later than gossip.
+    let is_later = end.has_row || row.run != end.run;
+    !row.is_ended && run.is_none_or(|run| run == row.run) && is_later
+}

@@ -1,0 +1,142 @@
+//! Brings a run that the store has assigned to this node into gossip, which may be out of date.
+
+use std::mem::replace;
+use std::time::Duration;
+
+use uuid::Uuid;
+
+use super::{BEAT, Clocks, FRESH, Gossiped, Shown};
+use crate::time::Time;
+
+/// The shortest pause before a run that no node has taken is offered again.
+pub const MIN_BACKOFF: Duration = Duration::from_millis(20);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// A task that runs has its row's grant. So if the store assigns that task, the task is moving, or
+/// this node has not yet learnt that it sleeps or has failed. The node waits this long for the news.
+const NEWS: Duration = Duration::from_secs(2);
+/// After a stall this long, the store may have given this node's runs to other nodes.
+const STALL: Duration = Duration::from_secs(5);
+
+/// The reason why the store has assigned a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Origin {
+    /// The run was queued, or its nodes are gone.
+    Waiting,
+    /// The run had failed, and was retried.
+    Retried,
+    /// The run's sleep has ended.
+    Woken,
+}
+
+/// The result of a placement. Unless the run is taken, the next poll returns it to the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Placed {
+    /// The cluster has the run.
+    Taken,
+    /// The run has lost its slot to another task. If this node kept the run, other nodes would give
+    /// their next free slots to tasks that are behind it in the queue.
+    NoSlot,
+    /// This node's view of the run may be out of date, and the store has to check that a node runs it.
+    Doubtful,
+}
+
+/// What to do with an assigned run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// End the placement.
+    End(Placed),
+    /// Offer the run to the cluster. If no node takes it, back off and ask for the next step.
+    Offer,
+    /// Cancel the earlier run that gossip shows, and then offer this one. The store has ended that
+    /// run, which writes nothing from which it could learn of its end.
+    CancelEarlier,
+    /// Write the end that gossip shows to the row. Offer the run if gossip has lost the result, or
+    /// with `unless_undoing` if the row has undos left.
+    StoreEnd { unless_undoing: bool },
+    /// Ask for the next step when gossip changes. Without a change by `until`, drop the claim if
+    /// `drops_claim`, and then end with `result`, or else offer the run.
+    AwaitNews { until: Time, drops_claim: bool, result: Option<Placed> },
+}
+
+/// The decisions about one assigned run, until the cluster has it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Placement {
+    run: Uuid,
+    origin: Origin,
+    has_ledger: bool,
+    /// The boot time of the last step, or of the poll.
+    last_step: Time,
+    first_step: Option<Time>,
+    backoff: Duration,
+}
+
+impl Placement {
+    pub(super) const fn new(run: Uuid, origin: Origin, polled: Time, has_ledger: bool) -> Self {
+        Self { run, origin, has_ledger, last_step: polled, first_step: None, backoff: MIN_BACKOFF }
+    }
+
+    /// Returns why the store has assigned the run.
+    pub const fn origin(&self) -> Origin {
+        self.origin
+    }
+
+    /// Whether the run may start on this node under its poll's grant. Otherwise the node releases
+    /// that grant before the first [`step`](Self::step).
+    pub fn may_use_grant(&self, now: Clocks, gossiped: Option<Gossiped>) -> bool {
+        now.boot.since(self.last_step) < FRESH
+            && gossiped.is_none_or(|it| it.run < self.run && it.state.is_ended())
+    }
+
+    /// Compares the assignment with what gossip shows under the run's name.
+    pub fn step(&mut self, now: Clocks, gossiped: Option<Gossiped>) -> Step {
+        let until = *self.first_step.get_or_insert(now.timer) + NEWS;
+        if now.boot.since(replace(&mut self.last_step, now.boot)) > STALL {
+            return Step::End(Placed::Doubtful);
+        }
+        match gossiped {
+            Some(it) if it.run == self.run => self.step_for_same_run(it, until),
+            Some(it) if it.run < self.run && it.state.is_on_node() => {
+                Step::AwaitNews { until, drops_claim: true, result: None }
+            }
+            Some(it) if it.run < self.run && it.state == Shown::Halted => Step::CancelEarlier,
+            // Offering an outdated run for ever would keep the name's later runs waiting.
+            Some(it) if it.run > self.run && now.timer >= until => Step::End(Placed::Doubtful),
+            _ => Step::Offer,
+        }
+    }
+
+    fn step_for_same_run(&self, Gossiped { state, has_row, .. }: Gossiped, until: Time) -> Step {
+        let is_retried = self.origin == Origin::Retried;
+        let drops_claim = self.origin == Origin::Woken && state.is_on_node();
+        let doubt = Step::AwaitNews { until, drops_claim, result: Some(Placed::Doubtful) };
+        match state {
+            Shown::Running if self.has_ledger => doubt,
+            // The attempt before the retry may have failed before gossip reported its start.
+            Shown::Starting | Shown::Released if self.origin != Origin::Waiting => doubt,
+            Shown::Starting
+            | Shown::Running
+            | Shown::InTransit
+            | Shown::Released
+            | Shown::Halted => Step::End(Placed::Taken),
+            Shown::Asleep | Shown::Superseded => Step::Offer,
+            // The failure in gossip may predate a retry that this node has missed. If instead a failover
+            // has lost it, the run fails again, because only its task loop writes the state for a retry.
+            Shown::Failed if is_retried || (has_row && self.has_ledger) => Step::Offer,
+            Shown::Failed | Shown::Finished => Step::StoreEnd { unless_undoing: false },
+            // A node may have ended the run without knowing of its undos.
+            Shown::Cancelled => Step::StoreEnd { unless_undoing: is_retried },
+        }
+    }
+
+    /// Whether a refused offer ends the placement with [`Placed::NoSlot`] if this node is full. A
+    /// node with a free slot keeps the run, because its next poll would only fetch the run again.
+    pub fn is_overdue(&self, now: Clocks) -> bool {
+        self.first_step.is_some_and(|began| now.timer.since(began) >= BEAT)
+    }
+
+    /// Returns the pause after a refused offer.
+    pub fn back_off(&mut self) -> Duration {
+        let next = (self.backoff * 2).min(MAX_BACKOFF);
+        replace(&mut self.backoff, next)
+    }
+}

@@ -1,0 +1,275 @@
+//! When a node polls its store, what it asks for, and what it does with the answer.
+
+use std::collections::BTreeMap;
+use std::mem::take;
+use std::time::Duration;
+
+use uuid::Uuid;
+
+use super::beats::Beats;
+use super::placement::{Placed, Placement};
+use super::sharing::{ROUND, Sharing};
+use super::{
+    Answer, Assignment, BEAT, Beat, Capacity, Clocks, Command, Input, KindCapacity, Output, Poll,
+    QUICK_BEAT, Wait,
+};
+use crate::ids::{Kind, Name};
+use crate::time::Time;
+
+/// The most runs on their way from the store to a node.
+const AT_ONCE: usize = 256;
+/// The shortest time between two polls of a node that has no capacity, and only looks for commands.
+const WHILE_FULL: Duration = Duration::from_millis(200);
+
+/// The facts that stay the same for a whole session.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Settings {
+    /// The store is a `Ledger`.
+    pub has_ledger: bool,
+    /// The rows are the authority for commands.
+    pub versions_commands: bool,
+    /// The most sleepers of a kind that a poll wakes beyond the free slots.
+    pub max_woken: usize,
+    /// The sessions that had certainly ended when this one started.
+    pub predecessors: Vec<String>,
+}
+
+/// Decides what a node asks of its store. The node repeats these steps:
+///
+/// 1. Report the placements and releases that have ended.
+/// 2. Pass [`Input::Capacity`] to [`handle`](Self::handle).
+/// 3. Wait as [`wait`](Self::wait) says, and report what has ended the wait.
+///
+/// It carries out the outputs of each input, and gives their replies, before it takes the next
+/// step. So at most one poll is open.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Reconciler {
+    settings: Settings,
+    beats: Beats,
+    sharing: Sharing,
+    /// The runs that are assigned to this session, and that the cluster does not have yet.
+    placing: BTreeMap<Name, Placing>,
+    /// Each poll repeats these evictions until one is answered.
+    evict: Vec<String>,
+    /// The same for [`Poll::again`].
+    again: bool,
+    /// The store may have runs that this node has not asked for.
+    has_more: bool,
+    /// The store may have commands or sleepers, which need no free slot.
+    has_news: bool,
+    is_full: bool,
+    last_poll_failed: bool,
+    next_beat: Time,
+    next_quick_beat: Time,
+    /// The earliest time of a poll that only looks for news.
+    next_news: Time,
+    /// When a run in the store becomes due.
+    next_work: Option<Time>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Placing {
+    kind: Kind,
+    run: Uuid,
+    since: Time,
+    /// The store has assigned another run of the name meanwhile.
+    has_successor: bool,
+}
+
+impl Reconciler {
+    /// Creates a reconciler whose first beat is due at once.
+    pub fn new(settings: Settings) -> Self {
+        Self { evict: settings.predecessors.clone(), settings, has_more: true, ..Self::default() }
+    }
+
+    /// Applies one input, and returns what the node is to do.
+    pub fn handle(&mut self, now: Clocks, input: Input) -> Vec<Output> {
+        let mut out = Vec::new();
+        match input {
+            Input::Capacity(capacity) => out.extend(self.due_poll(now, capacity).map(Output::Poll)),
+            Input::Answered(poll, answer) => self.on_answer(now.timer, &poll, answer, &mut out),
+            Input::PollFailed => {
+                (self.again, self.last_poll_failed, self.next_work) = (true, true, None);
+                self.beats.expect_late_poll();
+            }
+            Input::Surveyed(beat, cluster) => {
+                let next = self.beats.compare(beat, cluster, &self.settings.predecessors, &mut out);
+                self.evict = next.evict;
+                self.again |= next.again;
+            }
+            Input::Placed(name, placed) => {
+                let placing = self.placing.remove(&name);
+                debug_assert!(placing.is_some(), "{name} was not being placed");
+                self.again |= placed != Placed::Taken || placing.is_some_and(|it| it.has_successor);
+            }
+            Input::Released => (self.again, self.has_more) = (true, true),
+            Input::Notified => {
+                let is_idle =
+                    !self.has_more && self.next_work.is_none_or(|at| at > now.timer + ROUND);
+                out.extend((is_idle && self.sharing.limits_any()).then_some(Output::GiveWay));
+                self.expect_work();
+            }
+            Input::TaskStarted => self.beats.has_tasks = true,
+            Input::Timeout => {
+                if self.next_work.take_if(|at| *at <= now.timer).is_some() {
+                    self.expect_work();
+                }
+            }
+        }
+        debug_assert!(self.again || !self.last_poll_failed, "a lost answer would stay lost");
+        debug_assert!(self.next_beat <= now.timer + BEAT, "the heartbeat would stall");
+        out
+    }
+
+    /// Returns what to wait for before the next input.
+    pub fn wait(&self, now: Clocks, is_store_up: bool) -> Wait {
+        let news = Some(self.next_news).filter(|at| self.has_news && *at > now.timer);
+        let times = [self.quick_beat(is_store_up), news, self.next_work];
+        Wait {
+            until: times.into_iter().flatten().fold(self.next_beat, Time::min),
+            for_task: !self.beats.has_tasks,
+            for_slot: self.has_more,
+            for_node_state: self.has_more && self.is_full,
+        }
+    }
+
+    const fn expect_work(&mut self) {
+        (self.has_more, self.has_news) = (true, self.settings.has_ledger);
+    }
+
+    fn quick_beat(&self, is_store_up: bool) -> Option<Time> {
+        (is_store_up && self.beats.must_be_quick()).then_some(self.next_quick_beat)
+    }
+
+    fn due_poll(&mut self, clocks: Clocks, mut capacity: Capacity) -> Option<Poll> {
+        let now = clocks.timer;
+        self.subtract_placing(now, &mut capacity);
+        let Capacity { slots, mut kinds, takes_sleepers, is_store_up } = capacity;
+        // A ledger applies the pauses itself.
+        kinds.retain(|it| self.settings.has_ledger || !it.is_paused);
+        let unpaused = kinds.len();
+        kinds.retain(|it| it.slots > 0 || (takes_sleepers && it.waiting < self.settings.max_woken));
+        let room = slots.min(kinds.iter().map(|it| it.slots).sum());
+        let mut claims: Vec<_> = kinds.iter().map(|it| it.share.min(it.slots)).collect();
+        // A poll with `again` returns the node's paused and parked runs, and has to get them back.
+        self.sharing.limit(now, kinds.iter_mut().filter(|it| it.is_shared && !self.again));
+        self.is_full = room == 0;
+
+        let is_regular = now >= self.next_beat;
+        let beat = is_regular || self.quick_beat(is_store_up).is_some_and(|at| now >= at);
+        let is_due = (room > 0 && self.has_more) || (self.has_news && now >= self.next_news);
+        if !(beat || (is_due && is_store_up)) {
+            return None;
+        }
+        (self.has_news, self.next_news) = (false, now + WHILE_FULL);
+        if is_regular {
+            self.next_beat = now + BEAT;
+        }
+        // A claim waits for the store's disk and standby, which must not delay a heartbeat.
+        if beat || !self.evict.is_empty() {
+            claims.clear();
+        }
+        Some(Poll {
+            beat,
+            evict: self.evict.clone(),
+            again: self.again,
+            room,
+            omits_kinds: kinds.len() < unpaused,
+            kinds: kinds.into_iter().map(|it| (it.kind, it.slots)).collect(),
+            claims,
+            sent: clocks.boot,
+            is_regular,
+        })
+    }
+
+    fn subtract_placing(&self, now: Time, capacity: &mut Capacity) {
+        // After a beat, runs that no node may take keep only their own kind waiting.
+        let recent = self.placing.values().filter(|it| now.since(it.since) < BEAT).count();
+        capacity.slots = capacity.slots.saturating_sub(recent).min(AT_ONCE);
+        for KindCapacity { kind, slots, waiting, .. } in &mut capacity.kinds {
+            let placing = self.placing.values().filter(|it| it.kind == *kind).count();
+            *waiting += placing;
+            *slots = (*slots).min(AT_ONCE).saturating_sub(placing).min(capacity.slots);
+        }
+    }
+
+    fn on_answer(&mut self, now: Time, poll: &Poll, answer: Answer, out: &mut Vec<Output>) {
+        self.plan_next_poll(now, poll, &answer);
+        if !answer.earlier_grants.is_empty() {
+            out.push(Output::ReleaseUnused(answer.earlier_grants));
+        }
+        // The lost answer to a poll may have named any task.
+        if take(&mut self.last_poll_failed) || (poll.again && self.beats.take_late_poll()) {
+            out.push(Output::RefreshSignals(None));
+        } else if !answer.signalled.is_empty() {
+            out.push(Output::RefreshSignals(Some(answer.signalled)));
+        }
+        if !answer.cancelled.is_empty() {
+            out.push(Output::DropCancelled(answer.cancelled));
+        }
+        out.extend(self.exchange_commands(answer.commands, &answer.runs));
+        for assignment in answer.runs {
+            if let Assignment { ref name, run, ref kind, grant: Some(epoch), .. } = assignment {
+                let (kind, sent) = (kind.clone(), poll.sent);
+                out.push(Output::KeepGrant { name: name.clone(), run, kind, epoch, sent });
+                // A task's own claim waits for the controls (Rule 34).
+                out.extend((!answer.knows_controls).then(|| Output::Release(name.clone(), run)));
+            }
+            self.place(now, poll, assignment, out);
+        }
+        if poll.is_regular {
+            let Answer { generation, counters, .. } = answer;
+            out.push(Output::Survey(Beat { sent: poll.sent, generation, counters }));
+        }
+    }
+
+    fn plan_next_poll(&mut self, now: Time, poll: &Poll, answer: &Answer) {
+        (self.again, self.evict) = (false, Vec::new());
+        if poll.beat {
+            self.next_quick_beat = answer.received + QUICK_BEAT;
+        }
+        answer.runs.iter().for_each(|run| self.sharing.record(now, &run.kind));
+        self.has_news = answer.has_more_sleepers;
+        self.has_more = poll.omits_kinds || answer.runs.len() >= poll.room;
+        let mut next = answer.next;
+        let assigned = |kind: &Kind| answer.runs.iter().filter(|run| run.kind == *kind).count();
+        for (kind, _) in poll.kinds.iter().filter(|(kind, asked)| assigned(kind) >= *asked) {
+            match self.sharing.limits(kind) {
+                true => next = Some(next.map_or(ROUND, |it| it.min(ROUND))),
+                false => self.has_more = true,
+            }
+        }
+        self.next_work = next.map(|next| now + next.min(BEAT));
+    }
+
+    fn exchange_commands(&mut self, commands: Vec<Command>, runs: &[Assignment]) -> Option<Output> {
+        let is_paused_only_in_gossip = |run: &&Assignment| {
+            run.is_paused_in_gossip
+                && self.settings.versions_commands
+                && commands.iter().all(|command| command.name != run.name)
+        };
+        let paused = runs.iter().filter(is_paused_only_in_gossip);
+        let paused: Vec<_> = paused.map(|it| (it.name.clone(), it.run)).collect();
+        self.beats.doubts_pauses |= !paused.is_empty();
+        (!commands.is_empty() || !paused.is_empty())
+            .then_some(Output::ExchangeCommands { commands, paused })
+    }
+
+    fn place(&mut self, now: Time, poll: &Poll, assignment: Assignment, out: &mut Vec<Output>) {
+        let Assignment { name, run, kind, spec, origin, .. } = assignment;
+        match (self.placing.get_mut(&name), spec) {
+            (Some(placing), _) => {
+                placing.has_successor |= placing.run != run;
+                out.push(Output::Refetch(name, run));
+            }
+            (None, Ok(spec)) => {
+                self.placing.insert(name, Placing { kind, run, since: now, has_successor: false });
+                let placement = Placement::new(run, origin, poll.sent, self.settings.has_ledger);
+                out.push(Output::Place(spec, placement));
+            }
+            (None, Err(why)) => {
+                out.extend([Output::Release(name.clone(), run), Output::Fail(name, run, why)]);
+            }
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Finds the claims that a broken link has left behind (Rule 32).
+//!
+//! A claim can arrive over a link ahead of gossip. If the link then breaks and the run ends or falls
+//! asleep, this node gets no tombstone, and gossip retracts no claim that it has never shown. The node
+//! would look for the task in the wrong place, and could not put it to sleep itself. It would also take
+//! an ended run over when its owner leaves, and repeat it if the store has deleted its row by then.
+
+use std::time::Duration;
+
+use uuid::Uuid;
+
+use super::Row;
+use crate::claim::Phase;
+
+/// The time between two reads of a row. Meanwhile a run that has just started gets its row, and the
+/// news of one that has just ended arrives. Also the wait after a read has failed.
+pub const BETWEEN_READS: Duration = Duration::from_secs(2);
+/// How often a row is read at most, while its task is on its way to another node.
+const READS: u8 = 5;
+
+/// The comparison of one peer's claim with its row.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ClaimReview {
+    run: Uuid,
+    session: String,
+    reads: u8,
+    /// The last read contradicted the claim.
+    seemed_stale: bool,
+}
+
+/// What to do with the claim.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Leave it to gossip.
+    Keep,
+    /// Pass it to the machine as [`Event::Overruled`](crate::io::Event::Overruled).
+    Drop,
+    /// Read the row again after [`BETWEEN_READS`].
+    ReadAgain(ClaimReview),
+}
+
+impl ClaimReview {
+    /// Returns None unless a claim in this phase ends with its run's sleep or end, and is no part of a handover.
+    pub fn begin(run: Uuid, session: String, phase: &Phase) -> Option<Self> {
+        matches!(phase, Phase::Claimed | Phase::Recovering | Phase::Running | Phase::Released)
+            .then_some(Self { run, session, reads: 0, seemed_stale: false })
+    }
+
+    /// Takes one read of the name's row. `winner` is the session whose claim wins in this node's gossip.
+    pub fn judge(self, row: Option<&Row>, winner: Option<&str>) -> Verdict {
+        let seems_stale = match row {
+            None => true,
+            Some(row) if row.run < self.run => return Verdict::Keep,
+            Some(row) if row.run > self.run || row.is_ended || row.is_asleep => true,
+            Some(row) if row.session.as_ref() == Some(&self.session) => return Verdict::Keep,
+            Some(row) => winner.is_some() && row.session.as_deref() == winner,
+        };
+        match self.reads + 1 {
+            _ if seems_stale && self.seemed_stale => Verdict::Drop,
+            READS => Verdict::Keep,
+            reads => Verdict::ReadAgain(Self { reads, seemed_stale: seems_stale, ..self }),
+        }
+    }
+}

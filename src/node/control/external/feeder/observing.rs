@@ -1,0 +1,102 @@
+//! Gathers the facts about this node and its peers that the reconciler asks for.
+
+use std::collections::BTreeSet;
+
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::Feeder;
+use crate::node::control::Control;
+use crate::node::shared::unlinked::SILENT;
+use crate::rules::compat::Feature;
+use crate::rules::ids::Kind;
+use crate::rules::io::Gone;
+use crate::rules::machine::Own;
+use crate::rules::mode::Mode;
+use crate::rules::rows::{BEAT, Capacity, Cluster, Heard, KindCapacity};
+use crate::store::Session;
+use crate::store::client::{Client, session_text};
+
+impl Control {
+    pub(super) fn capacity_for_rows(
+        &mut self,
+        client: &Client,
+        shared: &BTreeSet<Kind>,
+    ) -> Capacity {
+        self.count_idle();
+        let (machine, controls) = (&self.machine, self.board.controls.get());
+        let (slots, kinds) = machine.room_in(Mode::External);
+        let kinds = kinds.into_iter().map(|(kind, slots)| {
+            let short_ends = client.short_ends(&kind);
+            KindCapacity {
+                slots,
+                waiting: self.runner.queued(&kind),
+                share: match self.shedding.delays_starts() {
+                    true => 0,
+                    false => machine.share_of_poll(&kind, short_ends),
+                },
+                short_ends,
+                is_paused: controls.paused_kinds.contains_key(&kind),
+                is_shared: shared.contains(&kind),
+                kind,
+            }
+        });
+        Capacity {
+            slots: slots.min(machine.config().max_names.saturating_sub(machine.names())),
+            kinds: kinds.collect(),
+            takes_sleepers: machine.takes_sleepers(),
+            is_store_up: client.trouble().is_none(),
+        }
+    }
+
+    pub(super) fn busy_slots(&self) -> u32 {
+        let (free, _) = self.machine.room_in(Mode::External);
+        self.machine.config().record.max_running.saturating_sub(free as u32)
+    }
+
+    /// Leaves out the facts about writes and reviews, which the feeder has.
+    pub(super) fn survey(&mut self) -> Cluster {
+        self.runner.note_sole_claims(|name| self.machine.own(name).is_some_and(Own::is_sole));
+        let peers = self.machine.members().iter().map(|(session, peer)| {
+            let heard = match peer.gone {
+                None if peer.announced => Heard::Present,
+                None | Some((Gone::Silent, _)) => Heard::Missed,
+                Some(_) => Heard::Ended,
+            };
+            (session_text(session), heard)
+        });
+        Cluster {
+            sessions: peers.chain([(session_text(&self.me), Heard::Present)]).collect(),
+            relinked: self.take_relinked(),
+            older_node: self.machine.older_node(Feature::LargePayloads),
+            silence_floor: self.silence_floor,
+            trusts_refusals: self.machine.config().known_dead,
+            has_tasks: self.runner.has_holds(),
+            is_draining: self.shutdown.draining.is_some(),
+            has_lost_task: self.take_stopped_losers(),
+            has_settled_disk: self.machine.has_settled_disk(),
+            ..Cluster::default()
+        }
+    }
+}
+
+impl Feeder {
+    /// Publishes the kinds for which a worker without a link has a free slot, for ever.
+    pub(super) async fn find_shared_kinds(&self, shared: watch::Sender<BTreeSet<Kind>>) {
+        let sights = self.client.sights();
+        loop {
+            sleep(BEAT).await;
+            let sessions = match self.client.may_have_unlinked() && self.client.has_ledger() {
+                true => self.client.sessions().await.unwrap_or_default(),
+                false => Vec::new(),
+            };
+            let is_unlinked = |it: &Session| {
+                it.silent_for < SILENT && !sights.borrow().present.contains(&it.name)
+            };
+            let kinds = sessions.into_iter().filter(is_unlinked).flat_map(|it| it.kinds);
+            shared.send_replace(
+                kinds.filter_map(|(kind, has_slot)| has_slot.then_some(kind)).collect(),
+            );
+        }
+    }
+}
