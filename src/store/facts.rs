@@ -11,10 +11,10 @@ use crate::rules::rows::{self, Assignment, Row};
 use crate::rules::time::Time;
 
 /// What the node adds to the answer of a poll.
-pub(crate) struct Receipt<'a> {
+pub(crate) struct Receipt {
     pub(crate) received: Time,
     pub(crate) knows_controls: bool,
-    pub(crate) is_paused_in_gossip: &'a dyn Fn(&Name) -> bool,
+
     pub(crate) decode: fn(Work, Name, uuid::Uuid) -> Result<Spec, String>,
 }
 
@@ -32,7 +32,7 @@ impl Poll {
 }
 
 impl Assigned {
-    pub(crate) fn into_facts(self, receipt: &Receipt<'_>) -> rows::Answer {
+    pub(crate) fn into_facts(self, receipt: &Receipt) -> rows::Answer {
         let mut admitted = self.admitted.into_iter();
         let runs = self.polled.runs.into_iter().map(|(name, run, work)| {
             let admitted = admitted.next().unwrap_or_default();
@@ -42,10 +42,10 @@ impl Assigned {
                 origin: match () {
                     () if self.retried.contains(&name) => Origin::Retried,
                     () if self.woken.contains(&name) => Origin::Woken,
-                    () => Origin::Waiting,
+                    () => Origin::Queued,
                 },
                 grant: admitted.epoch,
-                is_paused_in_gossip: (receipt.is_paused_in_gossip)(&name),
+
                 name,
                 run,
             }

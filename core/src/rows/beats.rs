@@ -56,7 +56,7 @@ impl Beats {
         (self.until_review, self.may_have_late_poll) = (REVIEW_AFTER_FAILURE, true);
     }
 
-    /// Returns true once, at that review.
+    /// Returns true once after a failed poll: at the review by which that poll has arrived.
     pub(super) fn take_late_poll(&mut self) -> bool {
         self.until_review == 0 && take(&mut self.may_have_late_poll)
     }
@@ -72,13 +72,14 @@ impl Beats {
         self.may_seem_dead = cluster.trusts_refusals && sessions.len() > 1;
         self.has_tasks = cluster.has_tasks;
 
-        let patience = u32::try_from(cluster.silence_floor.as_secs()).unwrap_or(u32::MAX).max(2);
+        let timeout_beats =
+            u32::try_from(cluster.silence_floor.as_secs()).unwrap_or(u32::MAX).max(2);
         // An eviction skips locked rows, so the first one may have left some.
         let heard = |session: &str| match predecessors.iter().any(|it| it == session) {
             true => Heard::Ended,
             false => sessions.get(session).copied().unwrap_or(Heard::Missed),
         };
-        let roll = self.absences.look(counters, patience, heard);
+        let roll = self.absences.look(counters, timeout_beats, heard);
         out.extend(roll.evict.iter().cloned().map(Output::Evicting));
         let has_unlinked = roll.is_cut;
         let reachable = sessions.iter().filter(|(_, heard)| **heard == Heard::Present);
@@ -88,13 +89,13 @@ impl Beats {
         let has_failed_over = last.is_some_and(|(_, before)| before != generation);
         let was_absent = last.is_some_and(|(before, _)| sent.since(before) >= BEAT * 2);
         let is_review_due = self.count_down(&cluster);
-        // Only the store can give the stopped tasks to those nodes, which need not wait for the others.
+        // Only the store can give the stopped tasks to nodes without a link, so return them at once.
         let drains_to_unlinked = cluster.is_draining && reachable.len() == 1 && has_unlinked;
 
         self.begin_reviews(&mut cluster, out);
-        // A resume goes only to the run's assignee, which may be such a node.
+        // A resume goes only to the run's assignee, which may be a node without a link.
         self.doubts_pauses |= has_unlinked;
-        // Nodes that have never met this node take its tasks only after `patience` polls without a beat.
+        // Nodes that have never met this node take its tasks only after `timeout_beats` polls without a beat.
         let may_be_replaced = has_unlinked
             && (self.until_review.is_multiple_of(REVIEW_UNLINKED)
                 || reachable.len() < sessions.len());

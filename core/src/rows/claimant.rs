@@ -91,8 +91,9 @@ pub enum News {
 /// The decisions of one task loop, from its start to its first step.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Claimant {
-    /// The first claim uses up the predecessor and the retry.
     terms: Terms,
+    /// The session from which the next claim may take the row.
+    over: Option<String>,
     /// The session that the last refusal named.
     holder: Option<String>,
     /// Since when gossip has reached the holder at each refusal.
@@ -101,22 +102,20 @@ pub struct Claimant {
 
 impl Claimant {
     /// Creates a claimant, whose first input is [`Input::Ready`].
-    pub const fn new(terms: Terms) -> Self {
-        Self { terms, holder: None, reachable_since: None }
+    pub fn new(mut terms: Terms) -> Self {
+        Self { over: terms.predecessor.take(), terms, holder: None, reachable_since: None }
     }
 
     /// Takes the result of the last step at a boot time, and returns the next step.
     pub fn step(&mut self, now: Time, input: Input) -> Step {
         let standby = |news| Step::Standby(Some(news));
         match input {
-            Input::Ready => {
-                match (take(&mut self.terms.follows_refusal), &self.terms.predecessor) {
-                    (true, Some(suspect)) => Step::WatchHeartbeat(suspect.clone()),
-                    _ => self.claim(),
-                }
-            }
+            Input::Ready => match (take(&mut self.terms.follows_refusal), &self.over) {
+                (true, Some(suspect)) => Step::WatchHeartbeat(suspect.clone()),
+                _ => self.claim(),
+            },
             Input::Heartbeat { has_stopped } => {
-                self.terms.predecessor.take_if(|_| !has_stopped);
+                self.over.take_if(|_| !has_stopped);
                 self.claim()
             }
             Input::Granted => Step::Run,
@@ -148,15 +147,15 @@ impl Claimant {
     }
 
     fn claim(&mut self) -> Step {
-        Step::Claim { over: self.terms.predecessor.take(), revives: take(&mut self.terms.is_retry) }
+        Step::Claim { over: self.over.take(), revives: take(&mut self.terms.is_retry) }
     }
 
     fn stand_by(&mut self, now: Time, holder: String, is_reachable: bool) -> Step {
-        debug_assert!(self.terms.predecessor.is_none(), "a refusal without a claim");
+        debug_assert!(self.over.is_none(), "a refusal without a claim");
         self.reachable_since = is_reachable.then(|| self.reachable_since.unwrap_or(now));
         // Gossip would have stopped one of two copies by now, so the holder has none.
         if self.reachable_since.is_some_and(|since| now.since(since) > self.terms.settles_in) {
-            self.terms.predecessor = Some(holder.clone());
+            self.over = Some(holder.clone());
         }
         let is_new = self.holder.replace(holder.clone()).as_ref() != Some(&holder);
         Step::Standby(is_new.then_some(News::Holder(holder)))

@@ -21,11 +21,13 @@ pub enum Input {
     Answered(Poll, Answer),
     /// The poll has failed or timed out. It may have reached the store, or may still do so.
     PollFailed,
+    /// The answer to [`Output::ExchangeCommands`].
+    Exchanged { fetched: Fetched, has_stored_pause: bool },
     /// The answer to [`Output::Survey`].
     Surveyed(Beat, Cluster),
     /// The [`Output::Place`] of this name has ended.
     Placed(Name, Placed),
-    /// The store has answered the releases of an [`Output::ReleaseUnused`] or an [`Output::Refetch`].
+    /// The store has answered the releases of an [`Output::ReleaseUnused`] or an [`Output::ReleaseAndReport`].
     Released,
     /// The store has sent a notification.
     Notified,
@@ -49,7 +51,7 @@ pub enum Output {
     /// Release the run's kept grant, if it has one.
     Release(Name, Uuid),
     /// The same, and report such a release with [`Input::Released`].
-    Refetch(Name, Uuid),
+    ReleaseAndReport(Name, Uuid),
     /// Release those of these grants that are neither kept nor used by a task. If there are any,
     /// report [`Input::Released`].
     ReleaseUnused(Vec<(Name, Uuid, Epoch)>),
@@ -61,9 +63,10 @@ pub enum Output {
     RefreshSignals(Option<Vec<Name>>),
     /// End these runs in gossip, because their rows are cancelled.
     DropCancelled(Vec<(Name, Uuid)>),
-    /// Pass the commands to the cluster, and write the pauses of the runs `paused` to their rows.
-    /// A row answers with a later resume if it has one.
-    ExchangeCommands { commands: Vec<Command>, paused: Vec<(Name, Uuid)> },
+    /// Pass the commands to the cluster. Write a pause to the row of each run in `unpaused` that
+    /// gossip shows as paused; the row answers with a later resume if it has one. Reply with
+    /// [`Input::Exchanged`].
+    ExchangeCommands { commands: Vec<Command>, unpaused: Vec<(Name, Uuid)>, fetched: Fetched },
     /// Log that the next poll evicts this session.
     Evicting(String),
     /// Compare the paused tasks with their rows, in the background.
@@ -77,7 +80,7 @@ pub enum Output {
 }
 
 /// When the reconciler needs its next input. It always needs [`Input::Notified`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Wait {
     /// The time for [`Input::Timeout`].
     pub until: Time,
@@ -110,9 +113,9 @@ pub struct KindCapacity {
     /// Its free slots.
     pub slots: usize,
     /// Its tasks on this node that wait for a slot.
-    pub waiting: usize,
+    pub waiting_for_slot: usize,
     /// The most runs that a poll may claim: `Machine::share_of_poll`.
-    pub share: usize,
+    pub max_claims: usize,
     /// Its short runs that have just ended here.
     pub short_ends: usize,
     /// An operator has paused the kind.
@@ -139,7 +142,7 @@ pub struct Poll {
     /// The boot time of the request.
     pub sent: Time,
     pub(super) is_regular: bool,
-    /// The node takes not even sleepers of some kind.
+    /// A kind is missing from `kinds`, because the node has no capacity even for its sleepers.
     pub(super) omits_kinds: bool,
 }
 
@@ -171,7 +174,7 @@ pub struct Answer {
 }
 
 /// A run that a poll has assigned to this session.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub struct Assignment {
     /// The task.
     pub name: Name,
@@ -185,8 +188,6 @@ pub struct Assignment {
     pub origin: Origin,
     /// The token epoch, if the poll has claimed the run.
     pub grant: Option<Epoch>,
-    /// Gossip shows the task as paused.
-    pub is_paused_in_gossip: bool,
 }
 
 /// A pause, resume or cancel in a run's row.
@@ -200,6 +201,15 @@ pub struct Command {
     pub want: Want,
     /// Of two commands, the higher version wins.
     pub version: u64,
+}
+
+/// The part of an [`Answer`] that has to wait until the cluster has the answer's commands.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Fetched {
+    pub(super) runs: Vec<Assignment>,
+    pub(super) sent: Time,
+    pub(super) knows_controls: bool,
+    pub(super) beat: Option<Beat>,
 }
 
 /// The answer to a regular beat, which has yet to be compared with gossip.
@@ -231,7 +241,7 @@ pub struct Cluster {
     pub has_lost_task: bool,
     /// The runs on this node's disk have all been claimed or dropped.
     pub has_settled_disk: bool,
-    /// The time of the last write that failed.
+    /// The timer clock at the last write that failed.
     pub write_failed_at: Option<Time>,
     /// The last [`Output::ReviewClaims`] has not ended.
     pub is_reviewing_claims: bool,

@@ -10,10 +10,10 @@
 //! | [`Placement`](placement::Placement) | assigned run | how the run gets into gossip, or back to the store |
 //! | [`Claimant`](claimant::Claimant) | task loop | whether to run, stand by, or take the row from its holder |
 //! | [`ClaimReview`](stale::ClaimReview) | claim of a relinked peer | whether the row overrules the claim |
-//! | [`Follower`](owner::Follower) | feed of events | who owns the run |
+//! | [`Observer`](owner::Observer) | feed of events | who owns the run |
 //!
-//! A *claim* is a record in gossip, or the request for a row. A *grant* is the store's permission
-//! to write the row. Sessions are strings here, as the store names them.
+//! A node *claims* a task in gossip, and then claims its row. A *grant* is the store's permission
+//! to write that row. Sessions are strings here, as the store names them.
 
 mod absence;
 mod beats;
@@ -33,7 +33,8 @@ use std::time::Duration;
 pub use self::absence::Heard;
 pub use self::facts::{Clocks, Gossiped, Row, Shown};
 pub use self::io::{
-    Answer, Assignment, Beat, Capacity, Cluster, Command, Input, KindCapacity, Output, Poll, Wait,
+    Answer, Assignment, Beat, Capacity, Cluster, Command, Fetched, Input, KindCapacity, Output,
+    Poll, Wait,
 };
 pub use self::reconciler::{Reconciler, Settings};
 pub use self::sharing::delay_for_others;
@@ -44,4 +45,4 @@ pub const BEAT: Duration = Duration::from_secs(1);
 pub const QUICK_BEAT: Duration = Duration::from_millis(150);
 /// A task must take a poll's grant within this time from the poll. After a longer stall, the store
 /// may have given the run to another node.
-pub const FRESH: Duration = Duration::from_secs(1);
+pub const POLL_GRANT_TIMEOUT: Duration = Duration::from_secs(1);

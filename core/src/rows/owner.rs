@@ -8,9 +8,9 @@ use super::{Gossiped, Row, Shown};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owner {
     /// The claim's node runs it.
-    RunningNode,
+    RunningOnNode,
     /// The claim's node keeps it until an operator acts.
-    KeepingNode,
+    HaltedOnNode,
     /// It is on its way to a node.
     NextNode,
     /// It sleeps in the store.
@@ -21,7 +21,7 @@ pub enum Owner {
     Replaced,
     /// It is not yet decided which run gets the name.
     Contested,
-    /// Gossip does not tell: ask [`Follower::by_row`].
+    /// Gossip does not tell: ask [`Observer::by_row`].
     Unknown,
 }
 
@@ -38,7 +38,7 @@ pub enum RowOf {
 
 /// What an observer has seen of one run. In all calls, `run` is None while any run of the name will do.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Follower {
+pub struct Observer {
     seen: Seen,
 }
 
@@ -54,11 +54,11 @@ enum Seen {
 impl Owner {
     /// Whether gossip shows the run, and the run has not ended.
     pub const fn has_open_run(self) -> bool {
-        matches!(self, Self::RunningNode | Self::KeepingNode | Self::NextNode | Self::Store)
+        matches!(self, Self::RunningOnNode | Self::HaltedOnNode | Self::NextNode | Self::Store)
     }
 }
 
-impl Follower {
+impl Observer {
     /// Returns the run's owner, given what gossip shows under its name.
     pub fn by_gossip(&mut self, run: Option<Uuid>, gossiped: Gossiped) -> Owner {
         let was_in_gossip = self.seen == Seen::InGossip;
@@ -73,8 +73,8 @@ impl Follower {
             (_, Shown::Finished | Shown::Failed | Shown::Cancelled) => {
                 Owner::LastNode { may_be_outdated: !was_in_gossip }
             }
-            (_, Shown::Running) => Owner::RunningNode,
-            (_, Shown::Halted) => Owner::KeepingNode,
+            (_, Shown::Running) => Owner::RunningOnNode,
+            (_, Shown::Halted) => Owner::HaltedOnNode,
             (_, Shown::Asleep) => Owner::Store,
             (_, Shown::Starting | Shown::InTransit | Shown::Released) => Owner::NextNode,
         };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::{BEAT, Clocks, FRESH, Gossiped, Shown};
+use super::{BEAT, Clocks, Gossiped, POLL_GRANT_TIMEOUT, Shown};
 use crate::time::Time;
 
 /// The shortest pause before a run that no node has taken is offered again.
@@ -21,7 +21,7 @@ const STALL: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Origin {
     /// The run was queued, or its nodes are gone.
-    Waiting,
+    Queued,
     /// The run had failed, and was retried.
     Retried,
     /// The run's sleep has ended.
@@ -83,7 +83,7 @@ impl Placement {
     /// Whether the run may start on this node under its poll's grant. Otherwise the node releases
     /// that grant before the first [`step`](Self::step).
     pub fn may_use_grant(&self, now: Clocks, gossiped: Option<Gossiped>) -> bool {
-        now.boot.since(self.last_step) < FRESH
+        now.boot.since(self.last_step) < POLL_GRANT_TIMEOUT
             && gossiped.is_none_or(|it| it.run < self.run && it.state.is_ended())
     }
 
@@ -112,7 +112,7 @@ impl Placement {
         match state {
             Shown::Running if self.has_ledger => doubt,
             // The attempt before the retry may have failed before gossip reported its start.
-            Shown::Starting | Shown::Released if self.origin != Origin::Waiting => doubt,
+            Shown::Starting | Shown::Released if self.origin != Origin::Queued => doubt,
             Shown::Starting
             | Shown::Running
             | Shown::InTransit

@@ -10,7 +10,7 @@ use super::beats::Beats;
 use super::placement::{Placed, Placement};
 use super::sharing::{ROUND, Sharing};
 use super::{
-    Answer, Assignment, BEAT, Beat, Capacity, Clocks, Command, Input, KindCapacity, Output, Poll,
+    Answer, Assignment, BEAT, Beat, Capacity, Clocks, Fetched, Input, KindCapacity, Output, Poll,
     QUICK_BEAT, Wait,
 };
 use crate::ids::{Kind, Name};
@@ -56,13 +56,13 @@ pub struct Reconciler {
     /// The store may have runs that this node has not asked for.
     has_more: bool,
     /// The store may have commands or sleepers, which need no free slot.
-    has_news: bool,
+    has_commands: bool,
     is_full: bool,
     last_poll_failed: bool,
     next_beat: Time,
     next_quick_beat: Time,
-    /// The earliest time of a poll that only looks for news.
-    next_news: Time,
+    /// The earliest time of a poll that only looks for commands.
+    next_command_poll: Time,
     /// When a run in the store becomes due.
     next_work: Option<Time>,
 }
@@ -91,6 +91,10 @@ impl Reconciler {
             Input::PollFailed => {
                 (self.again, self.last_poll_failed, self.next_work) = (true, true, None);
                 self.beats.expect_late_poll();
+            }
+            Input::Exchanged { fetched, has_stored_pause } => {
+                self.beats.doubts_pauses |= has_stored_pause;
+                self.on_fetched(now.timer, fetched, &mut out);
             }
             Input::Surveyed(beat, cluster) => {
                 let next = self.beats.compare(beat, cluster, &self.settings.predecessors, &mut out);
@@ -123,8 +127,9 @@ impl Reconciler {
 
     /// Returns what to wait for before the next input.
     pub fn wait(&self, now: Clocks, is_store_up: bool) -> Wait {
-        let news = Some(self.next_news).filter(|at| self.has_news && *at > now.timer);
-        let times = [self.quick_beat(is_store_up), news, self.next_work];
+        let commands =
+            Some(self.next_command_poll).filter(|at| self.has_commands && *at > now.timer);
+        let times = [self.quick_beat(is_store_up), commands, self.next_work];
         Wait {
             until: times.into_iter().flatten().fold(self.next_beat, Time::min),
             for_task: !self.beats.has_tasks,
@@ -134,7 +139,7 @@ impl Reconciler {
     }
 
     const fn expect_work(&mut self) {
-        (self.has_more, self.has_news) = (true, self.settings.has_ledger);
+        (self.has_more, self.has_commands) = (true, self.settings.has_ledger);
     }
 
     fn quick_beat(&self, is_store_up: bool) -> Option<Time> {
@@ -148,20 +153,23 @@ impl Reconciler {
         // A ledger applies the pauses itself.
         kinds.retain(|it| self.settings.has_ledger || !it.is_paused);
         let unpaused = kinds.len();
-        kinds.retain(|it| it.slots > 0 || (takes_sleepers && it.waiting < self.settings.max_woken));
+        kinds.retain(|it| {
+            it.slots > 0 || (takes_sleepers && it.waiting_for_slot < self.settings.max_woken)
+        });
         let room = slots.min(kinds.iter().map(|it| it.slots).sum());
-        let mut claims: Vec<_> = kinds.iter().map(|it| it.share.min(it.slots)).collect();
+        let mut claims: Vec<_> = kinds.iter().map(|it| it.max_claims.min(it.slots)).collect();
         // A poll with `again` returns the node's paused and parked runs, and has to get them back.
         self.sharing.limit(now, kinds.iter_mut().filter(|it| it.is_shared && !self.again));
         self.is_full = room == 0;
 
         let is_regular = now >= self.next_beat;
         let beat = is_regular || self.quick_beat(is_store_up).is_some_and(|at| now >= at);
-        let is_due = (room > 0 && self.has_more) || (self.has_news && now >= self.next_news);
+        let is_due =
+            (room > 0 && self.has_more) || (self.has_commands && now >= self.next_command_poll);
         if !(beat || (is_due && is_store_up)) {
             return None;
         }
-        (self.has_news, self.next_news) = (false, now + WHILE_FULL);
+        (self.has_commands, self.next_command_poll) = (false, now + WHILE_FULL);
         if is_regular {
             self.next_beat = now + BEAT;
         }
@@ -186,9 +194,9 @@ impl Reconciler {
         // After a beat, runs that no node may take keep only their own kind waiting.
         let recent = self.placing.values().filter(|it| now.since(it.since) < BEAT).count();
         capacity.slots = capacity.slots.saturating_sub(recent).min(AT_ONCE);
-        for KindCapacity { kind, slots, waiting, .. } in &mut capacity.kinds {
+        for KindCapacity { kind, slots, waiting_for_slot, .. } in &mut capacity.kinds {
             let placing = self.placing.values().filter(|it| it.kind == *kind).count();
-            *waiting += placing;
+            *waiting_for_slot += placing;
             *slots = (*slots).min(AT_ONCE).saturating_sub(placing).min(capacity.slots);
         }
     }
@@ -207,20 +215,15 @@ impl Reconciler {
         if !answer.cancelled.is_empty() {
             out.push(Output::DropCancelled(answer.cancelled));
         }
-        out.extend(self.exchange_commands(answer.commands, &answer.runs));
-        for assignment in answer.runs {
-            if let Assignment { ref name, run, ref kind, grant: Some(epoch), .. } = assignment {
-                let (kind, sent) = (kind.clone(), poll.sent);
-                out.push(Output::KeepGrant { name: name.clone(), run, kind, epoch, sent });
-                // A task's own claim waits for the controls (Rule 34).
-                out.extend((!answer.knows_controls).then(|| Output::Release(name.clone(), run)));
-            }
-            self.place(now, poll, assignment, out);
-        }
-        if poll.is_regular {
-            let Answer { generation, counters, .. } = answer;
-            out.push(Output::Survey(Beat { sent: poll.sent, generation, counters }));
-        }
+        let Answer { runs, commands, generation, counters, knows_controls, .. } = answer;
+        let lacks_command = |run: &&Assignment| {
+            self.settings.versions_commands && commands.iter().all(|it| it.name != run.name)
+        };
+        let unpaused =
+            runs.iter().filter(lacks_command).map(|it| (it.name.clone(), it.run)).collect();
+        let beat = poll.is_regular.then_some(Beat { sent: poll.sent, generation, counters });
+        let fetched = Fetched { runs, sent: poll.sent, knows_controls, beat };
+        out.push(Output::ExchangeCommands { commands, unpaused, fetched });
     }
 
     fn plan_next_poll(&mut self, now: Time, poll: &Poll, answer: &Answer) {
@@ -229,7 +232,7 @@ impl Reconciler {
             self.next_quick_beat = answer.received + QUICK_BEAT;
         }
         answer.runs.iter().for_each(|run| self.sharing.record(now, &run.kind));
-        self.has_news = answer.has_more_sleepers;
+        self.has_commands = answer.has_more_sleepers;
         self.has_more = poll.omits_kinds || answer.runs.len() >= poll.room;
         let mut next = answer.next;
         let assigned = |kind: &Kind| answer.runs.iter().filter(|run| run.kind == *kind).count();
@@ -242,29 +245,30 @@ impl Reconciler {
         self.next_work = next.map(|next| now + next.min(BEAT));
     }
 
-    fn exchange_commands(&mut self, commands: Vec<Command>, runs: &[Assignment]) -> Option<Output> {
-        let is_paused_only_in_gossip = |run: &&Assignment| {
-            run.is_paused_in_gossip
-                && self.settings.versions_commands
-                && commands.iter().all(|command| command.name != run.name)
-        };
-        let paused = runs.iter().filter(is_paused_only_in_gossip);
-        let paused: Vec<_> = paused.map(|it| (it.name.clone(), it.run)).collect();
-        self.beats.doubts_pauses |= !paused.is_empty();
-        (!commands.is_empty() || !paused.is_empty())
-            .then_some(Output::ExchangeCommands { commands, paused })
+    fn on_fetched(&mut self, now: Time, fetched: Fetched, out: &mut Vec<Output>) {
+        let Fetched { runs, sent, knows_controls, beat } = fetched;
+        for assignment in runs {
+            if let Assignment { ref name, run, ref kind, grant: Some(epoch), .. } = assignment {
+                let kind = kind.clone();
+                out.push(Output::KeepGrant { name: name.clone(), run, kind, epoch, sent });
+                // A task's own claim waits for the controls (Rule 34).
+                out.extend((!knows_controls).then(|| Output::Release(name.clone(), run)));
+            }
+            self.place(now, sent, assignment, out);
+        }
+        out.extend(beat.map(Output::Survey));
     }
 
-    fn place(&mut self, now: Time, poll: &Poll, assignment: Assignment, out: &mut Vec<Output>) {
+    fn place(&mut self, now: Time, polled: Time, assignment: Assignment, out: &mut Vec<Output>) {
         let Assignment { name, run, kind, spec, origin, .. } = assignment;
         match (self.placing.get_mut(&name), spec) {
             (Some(placing), _) => {
                 placing.has_successor |= placing.run != run;
-                out.push(Output::Refetch(name, run));
+                out.push(Output::ReleaseAndReport(name, run));
             }
             (None, Ok(spec)) => {
                 self.placing.insert(name, Placing { kind, run, since: now, has_successor: false });
-                let placement = Placement::new(run, origin, poll.sent, self.settings.has_ledger);
+                let placement = Placement::new(run, origin, polled, self.settings.has_ledger);
                 out.push(Output::Place(spec, placement));
             }
             (None, Err(why)) => {

@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::Client;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::lease::Epoch;
-use crate::rules::rows::FRESH;
+use crate::rules::rows::POLL_GRANT_TIMEOUT;
 use crate::rules::time::Time;
 use crate::store::{Change, Held, Write};
 
@@ -54,7 +54,7 @@ impl Client {
     /// or if the cluster already knew the run.
     pub(crate) fn take_poll_claim(&self, name: &Name, run: Uuid, is_new: bool) -> Option<Epoch> {
         let (epoch, sent) = self.poll_claims().unused.remove(&(name.clone(), run))?;
-        if is_new && self.clock.boot().since(sent) < FRESH {
+        if is_new && self.clock.boot().since(sent) < POLL_GRANT_TIMEOUT {
             return Some(epoch);
         }
         drop(self.release_poll_claim(name.clone(), run, epoch));

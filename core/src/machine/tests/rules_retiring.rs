@@ -378,3 +378,19 @@ fn retracted_end_of_the_ledger_is_dropped_beside_a_released_claim() {
     // With the end, this node would refuse every takeover of the released claim.
     world.run_until(S * 10, "the end is dropped", |world| !has_end(world));
 }
+
+#[test]
+fn row_overrules_only_a_peers_claim_that_has_not_changed() {
+    let (mut world, owner, others) = World::owned(7, 3, &with_ledger());
+    world.run_for(S * 2);
+    let mut survives = |at: &SessionId, phase| {
+        let known = |world: &World| world.nodes[at].machine.claim_of(&owner, &name("a")).cloned();
+        let mut claim = known(&world).unwrap();
+        claim.phase = phase;
+        world.give(at, Event::Overruled(Box::new(claim)));
+        known(&world).is_some()
+    };
+    assert!(survives(&owner, Phase::Running));
+    assert!(survives(&others[0], Phase::Claimed));
+    assert!(!survives(&others[0], Phase::Running));
+}

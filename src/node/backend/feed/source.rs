@@ -16,7 +16,7 @@ use crate::post::{Batch, EventPosition, Fetch, Log, Purpose, Undeliverable};
 use crate::registry::{Entry, TaskState};
 use crate::rules::ids::SessionId;
 use crate::rules::lease::Epoch;
-use crate::rules::rows::owner::{Follower, Owner, RowOf, row_overrules_end};
+use crate::rules::rows::owner::{Observer, Owner, RowOf, row_overrules_end};
 use crate::store::{Status, Summary};
 
 /// A fetch is renewed after this time. The task's node forgets a much older one.
@@ -61,7 +61,7 @@ struct Source {
     relinks: u64,
     /// The time until the next look for a name that has no run.
     unknown_pause: Duration,
-    follower: Follower,
+    observer: Observer,
     /// Since when the run has been over or unknown, while its last events are missing.
     missing_since: Option<Instant>,
     unlinked_pause: Duration,
@@ -174,7 +174,7 @@ impl Source {
             last: None,
             doubted_since: None,
             unknown_pause: RETRY[1],
-            follower: Follower::default(),
+            observer: Observer::default(),
             missing_since: None,
             unread_since: None,
             unlinked_pause: UNLINKED[0],
@@ -185,14 +185,14 @@ impl Source {
     async fn look(&mut self, entry: Option<&Entry>, round: u64, is_synced: bool) -> Next {
         let Some(entry) = entry else { return self.look_in_store(None, round).await };
         let (run, gossiped) = (self.run(), entry.facts());
-        let owner = self.follower.by_gossip(run, gossiped);
+        let owner = self.observer.by_gossip(run, gossiped);
         if owner.has_open_run() {
             self.bind(entry.run.uuid);
             self.missing_since.take_if(|_| entry.is_active());
         }
         match owner {
-            Owner::RunningNode => self.follow_loop(entry, round, is_synced).await,
-            Owner::KeepingNode => self.read_halted(entry, round).await,
+            Owner::RunningOnNode => self.follow_loop(entry, round, is_synced).await,
+            Owner::HaltedOnNode => self.read_halted(entry, round).await,
             Owner::Store => self.read_sleeper(entry, round).await,
             Owner::NextNode | Owner::Contested => Next::Retry,
             Owner::LastNode { may_be_outdated } => {
@@ -273,7 +273,7 @@ impl Source {
         if has_last_events && !self.was_cut_off() {
             return Next::End(End::Complete);
         }
-        let end = Next::End(if self.follower.was_open() { End::Incomplete } else { End::Empty });
+        let end = Next::End(if self.observer.was_open() { End::Incomplete } else { End::Empty });
         self.follow_rival(queued).unwrap_or(end)
     }
 
@@ -359,7 +359,7 @@ impl Source {
         let Some(row) = self.describe().await else { return Next::Retry };
         let hearsay = self.node.local.hearsay();
         let row = match (row, self.run()) {
-            (Some(row), run) => match self.follower.by_row(run, &row.facts()) {
+            (Some(row), run) => match self.observer.by_row(run, &row.facts()) {
                 RowOf::ThisRun => row,
                 RowOf::EarlierRun => {
                     self.has_not_begun();
@@ -392,7 +392,7 @@ impl Source {
             return if is_settled { Next::End(End::Empty) } else { Next::Retry };
         }
         // Gossip is about to name the node that has the last events.
-        let was_awaited = self.follower.was_open() || self.buffer.read(|state| state.log.is_some());
+        let was_awaited = self.observer.was_open() || self.buffer.read(|state| state.log.is_some());
         match (was_awaited, self.has_been_missing_for(hearsay)) {
             (true, false) => Next::Retry,
             (true, true) => Next::End(End::Incomplete),
@@ -403,7 +403,7 @@ impl Source {
     /// Takes the events from the row of a run that has not ended.
     async fn read_row(&mut self, row: &Summary, entry: Option<&Entry>, round: u64) -> Next {
         self.bind(row.run);
-        self.follower.saw_open_row();
+        self.observer.saw_open_row();
         self.missing_since = None;
         let origin =
             if matches!(row.status, Status::Sleeping(_)) { Origin::Asleep } else { Origin::Row };

@@ -72,8 +72,8 @@ impl Driver<'_> {
             let wait = self.reconciler.wait(feeder.now(), feeder.client.trouble().is_none());
             let input = tokio::select! {
                 biased;
-                () = sleep_until(feeder.instant_of(wait.until)) => Input::Timeout,
                 () = feeder.client.heartbeats.task_starts.notified(), if wait.for_task => Input::TaskStarted,
+                () = sleep_until(feeder.instant_of(wait.until)) => Input::Timeout,
                 () = changed(&mut self.notifications) => Input::Notified,
                 Some(placed) = self.placements.join_next(), if wait.for_slot => placed.ok()??,
                 () = feeder.freed.notified(), if wait.for_slot => continue,
@@ -127,13 +127,13 @@ impl Driver<'_> {
                 client.keep_poll_claim((name, run), &kind, epoch, sent);
             }
             Output::Release(name, run) => drop(client.return_poll_claim(&name, run)),
-            Output::Refetch(name, run) => {
+            Output::ReleaseAndReport(name, run) => {
                 if client.has_poll_claim(&name, run) {
                     self.releases.spawn(client.return_poll_claim(&name, run));
                 }
             }
             Output::ReleaseUnused(grants) => {
-                if let Some(release) = feeder.release_lost_claims(grants).await? {
+                if let Some(release) = feeder.release_unused_grants(grants).await? {
                     self.releases.spawn(async { drop(release.await) });
                 }
             }
@@ -153,8 +153,16 @@ impl Driver<'_> {
                 feeder.read(move |it| it.runner.refresh_signals(names.as_deref())).await?;
             }
             Output::DropCancelled(runs) => feeder.read(|it| it.drop_cancelled(runs)).await?,
-            Output::ExchangeCommands { commands, paused } => {
-                feeder.read(move |it| it.exchange_commands(commands, &paused)).await?;
+            Output::ExchangeCommands { commands, unpaused: mut runs, fetched } => {
+                let registry = &feeder.board.registry;
+                runs.retain(|(name, _)| {
+                    registry.get(name).is_some_and(|it| it.state == TaskState::Paused)
+                });
+                let has_stored_pause = !runs.is_empty();
+                if has_stored_pause || !commands.is_empty() {
+                    feeder.read(move |it| it.exchange_commands(commands, &runs)).await?;
+                }
+                self.give(Input::Exchanged { fetched, has_stored_pause });
             }
             Output::Evicting(session) => {
                 tracing::info!(target: "handover::store", session = one_line(session), "a session is gone, so other nodes may take over its tasks");
@@ -207,7 +215,7 @@ impl Feeder {
         let Ok(assigned) = self.client.poll(&Poll::of(&poll), &poll.claims).await else {
             return Input::PollFailed;
         };
-        let (received, Board { controls, samples, registry, .. }) = (self.now(), &*self.board);
+        let (received, Board { controls, samples, .. }) = (self.now(), &*self.board);
         if poll.beat {
             self.client.heartbeats.record(&assigned.polled.beats, poll.sent, received.boot);
         }
@@ -222,14 +230,7 @@ impl Feeder {
                 samples.started(&work.kind, self.clock.wall_ms(), waited);
             }
         }
-        let receipt = Receipt {
-            received: received.timer,
-            knows_controls,
-            is_paused_in_gossip: &|name| {
-                registry.get(name).is_some_and(|it| it.state == TaskState::Paused)
-            },
-            decode: Work::into_spec,
-        };
+        let receipt = Receipt { received: received.timer, knows_controls, decode: Work::into_spec };
         Input::Answered(poll, assigned.into_facts(&receipt))
     }
 

@@ -10,7 +10,7 @@ use crate::node::shared::command::Command;
 use crate::rules::claim::Spec;
 use crate::rules::ids::Name;
 use crate::rules::lease::Epoch;
-use crate::rules::rows::FRESH;
+use crate::rules::rows::POLL_GRANT_TIMEOUT;
 use crate::rules::rows::placement::Placement;
 
 impl Feeder {
@@ -23,7 +23,7 @@ impl Feeder {
         }
         if placement.may_use_grant(self.now(), self.board.registry.get(name).map(|it| it.facts())) {
             let start = self.request(|reply| Command::RunHere { spec: spec.clone(), reply });
-            let has_started = match timeout(FRESH, start).await {
+            let has_started = match timeout(POLL_GRANT_TIMEOUT, start).await {
                 Ok(answer) => answer?.is_ok_and(|it| it.uuid == run),
                 Err(_) => false,
             };
@@ -41,7 +41,7 @@ impl Feeder {
 
     /// Releases those claims of earlier polls whose answers were lost. The future completes when the
     /// store has them back. It is absent if there are none.
-    pub(super) async fn release_lost_claims(
+    pub(super) async fn release_unused_grants(
         &self,
         mut claims: Vec<(Name, Uuid, Epoch)>,
     ) -> Option<Option<impl Future + use<>>> {

@@ -30,8 +30,8 @@ impl Control {
             let short_ends = client.short_ends(&kind);
             KindCapacity {
                 slots,
-                waiting: self.runner.queued(&kind),
-                share: match self.shedding.delays_starts() {
+                waiting_for_slot: self.runner.queued(&kind),
+                max_claims: match self.shedding.delays_starts() {
                     true => 0,
                     false => machine.share_of_poll(&kind, short_ends),
                 },
