@@ -5,6 +5,8 @@ mod commands;
 mod crashes;
 mod forwarding;
 mod listing;
+#[cfg(test)]
+mod model_check;
 mod polls;
 mod row;
 mod samples;
