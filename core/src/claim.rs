@@ -531,6 +531,9 @@ pub struct RunContext {
     /// The bound of the fan-out that the run belongs to, for its retry. 0.3.0 drops it.
     #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
     pub bound: Option<u32>,
+    /// The session that the store evicted while it had its poll's claim of the run. 0.3.0 drops it.
+    #[serde(rename = "d", default, skip_serializing_if = "Option::is_none")]
+    pub abandoned_by: Option<Box<SessionId>>,
 }
 
 impl RunContext {

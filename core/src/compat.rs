@@ -44,6 +44,8 @@ pub enum Feature {
     Deltas,
     /// Reads large messages, keyed calls, and the attachments of checkpoints; serves events (Rules 40 to 42).
     Serving,
+    /// Reports a run that was never in gossip to its watchers, and reveals its own (Rule 30).
+    QuietRuns,
 }
 
 impl NodeRecord {
@@ -55,8 +57,8 @@ impl NodeRecord {
             Feature::StoreCommands | Feature::Forwarding => self.reads_commands,
             Feature::Dismissals => self.dismisses,
             Feature::Restarts => self.orders_restarts,
-            // Both came with 0.4.0.
-            Feature::LastRuns | Feature::SetAside => self.tells_runs,
+            // These came with 0.4.0.
+            Feature::LastRuns | Feature::SetAside | Feature::QuietRuns => self.tells_runs,
             Feature::Serving => self.serves,
             Feature::Deltas => self.applies_deltas,
             // 0.2.0 announces all of these with one flag.

@@ -1169,7 +1169,15 @@ begin
     end if;
     resumed_count := cardinality(names);
     if names <> '{}' then
-        update handover.tasks set keeper = me, wake_at = null where name = any (names);
+        what := 'abandoned';
+        for text_, key_ in
+            update handover.tasks set keeper = me, wake_at = null where name = any (names)
+            returning name, case when was_claimed_by_poll and lease = 0 and state is null then owner end
+        loop
+            if key_ <> me then
+                return next;
+            end if;
+        end loop;
     end if;
     if had_room or version > 1 then
         select least(next_ms, ceil(date_part('epoch', min(first.wake_at) - clock_timestamp()) * 1000)),

@@ -55,6 +55,11 @@ pub(crate) fn assigned(
                     assigned.unread.push(Unread::new(name, kind, number()?.try_into()?));
                 }
             }
+            "abandoned" => {
+                if let Ok(name) = Name::new(row.try_get::<_, &str>("text_")?) {
+                    assigned.abandoned.push((name, row.try_get("key_")?));
+                }
+            }
             "cancelled" => {
                 if let Ok(name) = Name::new(row.try_get::<_, &str>("text_")?) {
                     assigned.cancelled.push((name, row.try_get("run_")?));

@@ -77,6 +77,18 @@ impl Registry {
         self.retired.archives.get().is_some_and(|archives| archives.is_dismissed(failure))
     }
 
+    /// Reports the start and the end of a peer's run that was never in gossip.
+    pub(crate) fn ran_quietly(&self, Tombstone { name, session, epoch, phase, .. }: Tombstone) {
+        self.retired.note(&name);
+        self.report(&name, TaskEvent::Started { name: name.clone(), node: session.node, epoch });
+        if phase.is_terminal() {
+            self.report(
+                &name,
+                TaskEvent::Finished { name: name.clone(), state: TaskState::of(&phase) },
+            );
+        }
+    }
+
     /// Reports the names that are forgotten with their tombstones.
     pub(crate) fn unarchived(&self, names: Vec<Name>) {
         for name in names.into_iter().filter(|name| self.get(name).is_none()) {

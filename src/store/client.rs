@@ -58,6 +58,11 @@ pub(crate) fn session_text(session: &SessionId) -> String {
     Fence::of(Epoch(0), session).session
 }
 
+/// The reverse of [`session_text`].
+pub(crate) fn session_of(text: &str) -> Option<SessionId> {
+    Some(SessionId::new(node_of(text)?, text.rsplit_once('/')?.1.parse().ok()?))
+}
+
 /// The node's id in a [`session_text`].
 pub(crate) fn node_of(session: &str) -> Option<NodeId> {
     NodeId::new(session.rsplit_once('/')?.0).ok()

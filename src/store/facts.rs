@@ -1,5 +1,6 @@
 //! Translates between the store's public types and those of the core's machine for rows.
 
+use super::client::session_of;
 use super::versions::want_of;
 use super::{Answer, Assigned, Checkpoint, Command, End, MAX_WOKEN, Poll, Status, Summary, Work};
 use crate::rules::claim::Spec;
@@ -36,9 +37,17 @@ impl Assigned {
         let mut admitted = self.admitted.into_iter();
         let runs = self.polled.runs.into_iter().map(|(name, run, work)| {
             let admitted = admitted.next().unwrap_or_default();
+            let kind = work.kind.clone();
+            let mut spec =
+                (receipt.decode)(work, name.clone(), run).map(|it| it.with_key(admitted.key));
+            if let (Ok(spec), Some((_, by))) =
+                (&mut spec, self.abandoned.iter().find(|it| it.0 == name))
+            {
+                spec.context.get_or_insert_default().abandoned_by = session_of(by).map(Box::new);
+            }
             Assignment {
-                kind: work.kind.clone(),
-                spec: (receipt.decode)(work, name.clone(), run).map(|it| it.with_key(admitted.key)),
+                kind,
+                spec,
                 origin: match () {
                     () if self.retried.contains(&name) => Origin::Retried,
                     () if self.woken.contains(&name) => Origin::Woken,

@@ -580,6 +580,9 @@ pub struct Assigned {
     pub retried: Vec<Name>,
     /// The names, among the assigned runs, of those that were [asleep](Action::Sleep).
     pub woken: Vec<Name>,
+    /// The assigned runs that still have a [poll's claim](Ledger::assign_and_claim) and no checkpoint,
+    /// each with the other session that made the claim. The nodes count that as the run's first crash.
+    pub abandoned: Vec<(Name, String)>,
     /// Runs that were cancelled while this session was their keeper. Each is reported once.
     pub cancelled: Vec<(Name, Uuid)>,
     /// The [versioned commands](Command::version) of runs that this session keeps: the new ones, those

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -34,6 +34,7 @@ use crate::rules::branch::Progress;
 use crate::rules::claim::Spec;
 use crate::rules::controls::{Controls, Target};
 use crate::rules::ids::{Name, RunId};
+use crate::rules::io::Event;
 use crate::rules::lease::{Epoch, Fence, Lease};
 use crate::rules::limits;
 use crate::rules::time::Time;
@@ -79,6 +80,8 @@ pub(crate) struct Shared {
     /// What the task's code runs behind, if anything.
     pub(crate) gate: Option<Gate>,
     pub(crate) inbox: Inbox,
+    /// Leads to the control loop, while the run may be quiet.
+    pub(super) quiet: Mutex<Option<mpsc::Sender<Event>>>,
     pub(crate) inboxes: Arc<dyn Inboxes>,
     pub(crate) queue: Option<Arc<dyn super::RetryQueue>>,
     /// Empty until the task uses signals.
@@ -103,6 +106,14 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// Brings a quiet run into gossip, so that callers and subscribers find it (Rule 30).
+    pub(crate) fn reveal(&self) {
+        if let Some(events) = self.quiet.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            // If the queue is full, the run is revealed when its time is over.
+            let _ = events.try_send(Event::Reveal(Some(self.spec.name.clone())));
+        }
+    }
+
     /// Whether the run's steps undo its work.
     pub(crate) fn is_undoing(&self) -> bool {
         self.undoes.load(std::sync::atomic::Ordering::Relaxed)

@@ -20,6 +20,7 @@ impl Cx {
     /// task. A call whose timeout has passed is skipped. A message that does not have the type `M`
     /// is refused, unless its sender has a newer build: the task then moves to a newer build first.
     pub fn try_receive<M: Message>(&self) -> Option<Request<M>> {
+        self.shared().reveal();
         self.shared().inbox.try_receive(Body::open)
     }
 
@@ -59,6 +60,7 @@ impl Cx {
     }
 
     pub(crate) async fn receive_with<M>(&self, open: Open<M>, until: Until) -> Option<Request<M>> {
+        self.shared().reveal();
         let _waiting = self.waiting(Wait::Message);
         loop {
             // A pause must not keep the answers that the step holds from being saved.
@@ -89,6 +91,7 @@ impl Cx {
     pub fn emit<E: Serialize + ?Sized>(&self, event: &E) -> Result<EventPosition> {
         let refused = |error| Error::fatal(format!("an event cannot be emitted: {error}"));
         let event = codec::encode_message(event, MAX_BODY).map_err(refused)?;
+        self.shared().reveal();
         Ok(self.shared().inbox.desk().emit(event, self.concurrent))
     }
 

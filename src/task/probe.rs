@@ -118,6 +118,7 @@ impl Prober {
             clock,
         };
         let shared = Shared {
+            quiet: Mutex::default(),
             inbox: Inbox::new(Arc::clone(&self.office), owner),
             spec,
             gate: None,

@@ -260,6 +260,9 @@ impl Runner {
             life: CancellationToken::new(),
             tracker: TaskTracker::new(),
             polls: Polls::default(),
+            quiet: Mutex::new(
+                arrival.as_ref().and_then(|it| it.poll_claim).map(|_| self.events.clone()),
+            ),
             inbox: Inbox::new(Arc::clone(&self.config.office), owner),
             inboxes: super::signals::inboxes(
                 &self.config.inboxes,

@@ -56,6 +56,7 @@ impl Failure<'_> {
             retention,
             checkpointed: false,
             in_ledger: false,
+            was_quiet: false,
             body: None,
         })
     }

@@ -21,6 +21,7 @@ const CHECKPOINTED: u8 = 4;
 const IN_LEDGER: u8 = 8;
 /// The last four bytes are the length of a flow's record.
 const HAS_RECORD: u8 = 16;
+const WAS_QUIET: u8 = 32;
 
 type Tail = (Name, u64, Uuid, Kind, Phase, Epoch, NodeId, Uuid, Option<Body>);
 
@@ -60,6 +61,7 @@ pub(super) fn pack(it: &Tombstone, now: Time) -> Vec<u8> {
         (it.pinned, PINNED),
         (it.checkpointed, CHECKPOINTED),
         (it.in_ledger, IN_LEDGER),
+        (it.was_quiet, WAS_QUIET),
         (it.record_len() > 0, HAS_RECORD),
     ];
     let head = [
@@ -139,6 +141,7 @@ impl Packed<'_> {
             checkpointed: self.has(CHECKPOINTED),
             pinned: self.is_pinned(),
             in_ledger: self.has(IN_LEDGER),
+            was_quiet: self.has(WAS_QUIET),
             body: body.filter(|_| self.is_pinned() || !self.is_past(Duration::ZERO, now)),
         })
     }

@@ -27,6 +27,7 @@ fn tombstone(index: usize) -> Tombstone {
         checkpointed: false,
         pinned: false,
         in_ledger: false,
+        was_quiet: false,
         body: Some(Body { output: Some(Bytes::from_static(b"delivered")), ..Body::default() }),
     }
 }

@@ -53,6 +53,9 @@ pub struct Tombstone {
     /// The store answers for the run. Such a tombstone is only a cache.
     #[serde(rename = "l", default, skip_serializing_if = "Not::not")]
     pub in_ledger: bool,
+    /// The run was never in gossip (Rule 30).
+    #[serde(rename = "q", default, skip_serializing_if = "Not::not")]
+    pub was_quiet: bool,
     /// None once the retention has expired.
     #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
     pub body: Option<Body>,
@@ -141,9 +144,18 @@ impl Tombstone {
         }
     }
 
+    /// Whether this run was quiet, and the ledger created another run after it. That run's node may
+    /// have lacked this tombstone, so its number and its epoch need not be higher.
+    pub(crate) fn was_quiet_before(&self, run: RunId) -> bool {
+        self.was_quiet && self.run.uuid < run.uuid
+    }
+
     /// Whether a run began after this one had expired. Such a run can have a lower number, if its
     /// nodes lacked the tombstone, as older releases do after a rollback.
     fn predates(&self, run: RunId) -> bool {
+        if self.was_quiet_before(run) {
+            return true;
+        }
         let times = run.started_unix_ms().zip(self.run.started_unix_ms());
         let later_by = times.and_then(|(later, own)| later.checked_sub(own));
         self.is_expired()

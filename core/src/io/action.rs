@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{CallError, Notice};
-use crate::archive::Change;
+use crate::archive::{Change, Tombstone};
 use crate::branch::{Ancestor, Header, Position};
 use crate::claim::{Claim, Desired, Spec};
 use crate::ids::{Kind, Name, RunId, SessionId};
@@ -221,6 +221,8 @@ pub enum Action {
         /// In order.
         changes: Vec<Change>,
     },
+    /// A peer has started and retired this run, which was never in gossip.
+    RanQuietly(Box<Tombstone>),
     /// These names have lost their tombstones.
     Unarchived {
         /// A name can have a later run by now.

@@ -139,7 +139,11 @@ pub enum Event {
         call: u64,
         /// The task.
         spec: Spec,
+        /// The run is expected to end soon, so it may stay out of gossip.
+        is_short: bool,
     },
+    /// Something depends on the quiet run of this name, or without a name on all quiet runs (Rule 30).
+    Reveal(Option<Name>),
     /// The user pauses, resumes or cancels.
     Want {
         /// Matches the reply.

@@ -157,11 +157,7 @@ impl Machine {
         while self.start_due_retry() || self.env.resume_deferred_offer() || self.env.end_serving() {
             self.look_at_dirty();
         }
-        for (to, asks) in std::mem::take(&mut self.env.out.asks) {
-            for chunk in asks.chunks(limits::LISTED) {
-                self.env.send(&to, Message::Ask { asks: chunk.to_vec() });
-            }
-        }
+        self.env.send_questions(limits::LISTED);
         self.env.send_ballots();
         self.env.publish_header();
         if std::mem::take(&mut self.env.said.due) {
@@ -243,6 +239,15 @@ impl Machine {
 }
 
 impl Env {
+    /// Sends the questions that have been gathered, so many in a message.
+    pub(crate) fn send_questions(&mut self, per_message: usize) {
+        for (to, asks) in std::mem::take(&mut self.out.asks) {
+            for chunk in asks.chunks(per_message) {
+                self.send(&to, Message::Ask { asks: chunk.to_vec() });
+            }
+        }
+    }
+
     /// Looks at every name a session has claimed.
     pub(crate) fn touch_all_of(&mut self, session: &SessionId) {
         self.agenda.dirty.extend(self.known.claims.names_of(session));

@@ -66,8 +66,9 @@ impl Machine {
                 let caller = Caller::Waking(call);
                 self.on(&spec.name.clone(), |task, env| task.on_run(env, caller, spec, true));
             }
-            Event::RunHere { call, spec } => {
-                let caller = Caller::Claimed(call);
+            Event::Reveal(name) => self.on_reveal(name.as_ref()),
+            Event::RunHere { call, spec, is_short } => {
+                let caller = Caller::Claimed { call, is_short };
                 self.on(&spec.name.clone(), |task, env| task.on_run(env, caller, spec, true));
             }
             Event::Want { call, name, run, want } => {

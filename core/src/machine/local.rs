@@ -53,6 +53,8 @@ pub(crate) struct Local {
     pub votes: Votes,
     /// An import has written the row for this claim (Rule 43).
     pub is_imported: bool,
+    /// The claim stays out of gossip until then at most (Rule 30).
+    pub quiet_until: Option<Time>,
 }
 
 /// How the task came to this node, and what for. It stays the same when a claim steps over another one.
@@ -186,7 +188,7 @@ pub(crate) enum Caller {
     /// A call on this node for a task that has slept in the store.
     Waking(u64),
     /// A call on this node for a run that its poll has claimed in the store.
-    Claimed(u64),
+    Claimed { call: u64, is_short: bool },
     /// A call on another node.
     There(SessionId, u64),
 }
@@ -212,6 +214,7 @@ impl Local {
             hand: None,
             votes: Votes::default(),
             is_imported: false,
+            quiet_until: None,
         }
     }
 

@@ -16,6 +16,7 @@ mod knowledge;
 mod local;
 mod phases;
 mod publish;
+mod quiet;
 mod slots;
 mod spread;
 mod status;
@@ -49,6 +50,7 @@ pub use holdup::{Bar, Holdup, Lack, Stopping};
 pub use import::{ImportWork, ImportedRun};
 use local::Local;
 pub use quarantine::deaths;
+pub use quiet::QUIET;
 pub use run::needs::Needs;
 pub use status::Own;
 use task::Task;
@@ -130,6 +132,7 @@ impl Machine {
             self.env.touch_some();
         }
         self.dispatch(event);
+        self.env.send_due_tombstones();
         for session in self.env.members.take_displaced() {
             self.forget_session(&session);
         }
@@ -156,7 +159,7 @@ impl Machine {
         let tick = self.env.next_tick();
         let alarm = self.env.agenda.alarms.first().map(|(at, _)| *at);
         let later = has_later.then_some(self.env.agenda.takeover_until);
-        [alarm, later, self.env.agenda.review.map(|(at, _)| at)]
+        [alarm, later, self.env.retired.send_at, self.env.agenda.review.map(|(at, _)| at)]
             .into_iter()
             .flatten()
             .fold(tick, Time::min)

@@ -100,6 +100,7 @@ impl Decided {
 }
 
 impl Last {
+    pub(crate) const FINISHED: Self = Self(Phase::Finished);
     pub(crate) const RELEASED: Self = Self(Phase::Released);
     pub(crate) const SUPERSEDED: Self = Self(Phase::Superseded);
 }

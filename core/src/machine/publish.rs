@@ -20,7 +20,7 @@ use crate::votes::Votes;
 /// Bound on the list of single releases in the header.
 const MAX_RELEASED: usize = 32;
 /// A message of this many claims is small, so later messages do not overtake it.
-const CLAIMS_PER_MESSAGE: usize = 12;
+pub(super) const CLAIMS_PER_MESSAGE: usize = 12;
 
 /// See the module.
 #[derive(Clone, Debug, Default)]
@@ -88,7 +88,9 @@ impl Task {
         }
         env.known.claims.merge(&mut self.claims, claim.clone());
         env.tell_voters(&claim, votes.voters().cloned());
-        env.push(Action::Publish(claim));
+        if !local.is_quiet() {
+            env.push(Action::Publish(claim));
+        }
         env.agenda.dirty.insert(self.name.clone());
     }
 

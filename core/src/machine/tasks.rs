@@ -120,6 +120,7 @@ impl Tasks {
 fn act_on<R>(task: &mut Task, env: &mut Env, act: impl FnOnce(&mut Task, &mut Env) -> R) -> R {
     let was_known = task.is_known();
     let result = act(task, env);
+    task.check_quiet(env);
     task.shrink();
     task.count_end(env);
     task.count_in_flight(env);

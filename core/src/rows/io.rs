@@ -105,6 +105,17 @@ pub struct Capacity {
     pub is_store_up: bool,
 }
 
+/// The runs of a kind that a node may claim when it fetches them, without placement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Share {
+    /// Every run needs a placement.
+    None,
+    /// Those that are expected to be short.
+    Short { at_least: usize },
+    /// No other node would get any.
+    All,
+}
+
 /// What a node can take of one kind.
 #[derive(Clone, Debug)]
 pub struct KindCapacity {
@@ -114,8 +125,10 @@ pub struct KindCapacity {
     pub slots: usize,
     /// Its tasks on this node that wait for a slot.
     pub waiting_for_slot: usize,
-    /// The most runs that a poll may claim: `Machine::share_of_poll`.
-    pub max_claims: usize,
+    /// The runs that a poll may claim: `Machine::share_of_poll`.
+    pub share: Share,
+    /// Its short runs that have ended here since the last [`Capacity`].
+    pub new_short_ends: usize,
     /// Its short runs that have just ended here.
     pub short_ends: usize,
     /// An operator has paused the kind.

@@ -24,6 +24,7 @@ pub mod owner;
 pub mod placement;
 mod reconciler;
 mod sharing;
+mod short_runs;
 pub mod stale;
 #[cfg(test)]
 mod tests;
@@ -34,7 +35,7 @@ pub use self::absence::Heard;
 pub use self::facts::{Clocks, Gossiped, Row, Shown};
 pub use self::io::{
     Answer, Assignment, Beat, Capacity, Cluster, Command, Fetched, Input, KindCapacity, Output,
-    Poll, Wait,
+    Poll, Share, Wait,
 };
 pub use self::reconciler::{Reconciler, Settings};
 pub use self::sharing::delay_for_others;

@@ -64,6 +64,7 @@ pub struct Placement {
     run: Uuid,
     origin: Origin,
     has_ledger: bool,
+    is_short: bool,
     /// The boot time of the last step, or of the poll.
     last_step: Time,
     first_step: Option<Time>,
@@ -72,7 +73,24 @@ pub struct Placement {
 
 impl Placement {
     pub(super) const fn new(run: Uuid, origin: Origin, polled: Time, has_ledger: bool) -> Self {
-        Self { run, origin, has_ledger, last_step: polled, first_step: None, backoff: MIN_BACKOFF }
+        Self {
+            run,
+            origin,
+            has_ledger,
+            is_short: false,
+            last_step: polled,
+            first_step: None,
+            backoff: MIN_BACKOFF,
+        }
+    }
+
+    pub(super) const fn short(self, is_short: bool) -> Self {
+        Self { is_short, ..self }
+    }
+
+    /// Whether the run is expected to end before its peers need to know it.
+    pub const fn is_short(&self) -> bool {
+        self.is_short
     }
 
     /// Returns why the store has assigned the run.

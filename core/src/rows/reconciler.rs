@@ -9,9 +9,10 @@ use uuid::Uuid;
 use super::beats::Beats;
 use super::placement::{Placed, Placement};
 use super::sharing::{ROUND, Sharing};
+use super::short_runs::{Pace, ShortRuns};
 use super::{
     Answer, Assignment, BEAT, Beat, Capacity, Clocks, Fetched, Input, KindCapacity, Output, Poll,
-    QUICK_BEAT, Wait,
+    QUICK_BEAT, Share, Wait,
 };
 use crate::ids::{Kind, Name};
 use crate::time::Time;
@@ -47,6 +48,9 @@ pub struct Reconciler {
     settings: Settings,
     beats: Beats,
     sharing: Sharing,
+    short_runs: ShortRuns,
+    /// When to ask for runs again, if [`ShortRuns`] has postponed that.
+    postponed_until: Option<Time>,
     /// The runs that are assigned to this session, and that the cluster does not have yet.
     placing: BTreeMap<Name, Placing>,
     /// Each poll repeats these evictions until one is answered.
@@ -129,7 +133,7 @@ impl Reconciler {
     pub fn wait(&self, now: Clocks, is_store_up: bool) -> Wait {
         let commands =
             Some(self.next_command_poll).filter(|at| self.has_commands && *at > now.timer);
-        let times = [self.quick_beat(is_store_up), commands, self.next_work];
+        let times = [self.quick_beat(is_store_up), commands, self.next_work, self.postponed_until];
         Wait {
             until: times.into_iter().flatten().fold(self.next_beat, Time::min),
             for_task: !self.beats.has_tasks,
@@ -150,6 +154,7 @@ impl Reconciler {
         let now = clocks.timer;
         self.subtract_placing(now, &mut capacity);
         let Capacity { slots, mut kinds, takes_sleepers, is_store_up } = capacity;
+        kinds.iter().for_each(|it| self.short_runs.earn(&it.kind, it.new_short_ends));
         // A ledger applies the pauses itself.
         kinds.retain(|it| self.settings.has_ledger || !it.is_paused);
         let unpaused = kinds.len();
@@ -157,13 +162,14 @@ impl Reconciler {
             it.slots > 0 || (takes_sleepers && it.waiting_for_slot < self.settings.max_woken)
         });
         let room = slots.min(kinds.iter().map(|it| it.slots).sum());
-        let mut claims: Vec<_> = kinds.iter().map(|it| it.max_claims.min(it.slots)).collect();
+        let mut claims: Vec<_> = kinds.iter().map(|it| self.max_claims(it).min(it.slots)).collect();
         // A poll with `again` returns the node's paused and parked runs, and has to get them back.
         self.sharing.limit(now, kinds.iter_mut().filter(|it| it.is_shared && !self.again));
         self.is_full = room == 0;
 
         let is_regular = now >= self.next_beat;
         let beat = is_regular || self.quick_beat(is_store_up).is_some_and(|at| now >= at);
+        let room = self.paced(now, room, beat);
         let is_due =
             (room > 0 && self.has_more) || (self.has_commands && now >= self.next_command_poll);
         if !(beat || (is_due && is_store_up)) {
@@ -188,6 +194,27 @@ impl Reconciler {
             sent: clocks.boot,
             is_regular,
         })
+    }
+
+    fn max_claims(&self, KindCapacity { kind, share, .. }: &KindCapacity) -> usize {
+        match *share {
+            Share::None => 0,
+            Share::Short { at_least } => self.short_runs.credits(kind).max(at_least),
+            Share::All => usize::MAX,
+        }
+    }
+
+    /// Lowers the room of a poll that expects short runs. One that recovers runs has to get them all.
+    fn paced(&mut self, now: Time, room: usize, is_beat: bool) -> usize {
+        self.postponed_until = None;
+        match self.short_runs.pace(now, is_beat) {
+            _ if room == 0 || self.again || !self.evict.is_empty() => room,
+            Pace::AtMost(most) => room.min(most),
+            Pace::Wait(until) => {
+                self.postponed_until = Some(until);
+                0
+            }
+        }
     }
 
     fn subtract_placing(&self, now: Time, capacity: &mut Capacity) {
@@ -234,6 +261,9 @@ impl Reconciler {
         answer.runs.iter().for_each(|run| self.sharing.record(now, &run.kind));
         self.has_commands = answer.has_more_sleepers;
         self.has_more = poll.omits_kinds || answer.runs.len() >= poll.room;
+        if poll.room > 0 {
+            self.short_runs.has_backlog = answer.runs.len() >= poll.room;
+        }
         let mut next = answer.next;
         let assigned = |kind: &Kind| answer.runs.iter().filter(|run| run.kind == *kind).count();
         for (kind, _) in poll.kinds.iter().filter(|(kind, asked)| assigned(kind) >= *asked) {
@@ -247,19 +277,28 @@ impl Reconciler {
 
     fn on_fetched(&mut self, now: Time, fetched: Fetched, out: &mut Vec<Output>) {
         let Fetched { runs, sent, knows_controls, beat } = fetched;
-        for assignment in runs {
+        let claimed = runs.iter().map(|it| it.grant.and(Some(&it.kind)));
+        let are_short = self.short_runs.spend(now, claimed);
+        for (assignment, is_short) in runs.into_iter().zip(are_short) {
             if let Assignment { ref name, run, ref kind, grant: Some(epoch), .. } = assignment {
                 let kind = kind.clone();
                 out.push(Output::KeepGrant { name: name.clone(), run, kind, epoch, sent });
                 // A task's own claim waits for the controls (Rule 34).
                 out.extend((!knows_controls).then(|| Output::Release(name.clone(), run)));
             }
-            self.place(now, sent, assignment, out);
+            self.place(now, sent, assignment, is_short, out);
         }
         out.extend(beat.map(Output::Survey));
     }
 
-    fn place(&mut self, now: Time, polled: Time, assignment: Assignment, out: &mut Vec<Output>) {
+    fn place(
+        &mut self,
+        now: Time,
+        polled: Time,
+        assignment: Assignment,
+        is_short: bool,
+        out: &mut Vec<Output>,
+    ) {
         let Assignment { name, run, kind, spec, origin, .. } = assignment;
         match (self.placing.get_mut(&name), spec) {
             (Some(placing), _) => {
@@ -269,7 +308,7 @@ impl Reconciler {
             (None, Ok(spec)) => {
                 self.placing.insert(name, Placing { kind, run, since: now, has_successor: false });
                 let placement = Placement::new(run, origin, polled, self.settings.has_ledger);
-                out.push(Output::Place(spec, placement));
+                out.push(Output::Place(spec, placement.short(is_short)));
             }
             (None, Err(why)) => {
                 out.extend([Output::Release(name.clone(), run), Output::Fail(name, run, why)]);

@@ -265,6 +265,7 @@ end $$;
 --   'unawaited'   text_ is a sleeper that has received a signal for which it did not wait
 --   'unread'      text_ is a name whose run, of kind_, has ended with number_ unread signals
 --   'claim'       text_ is the name, with run_ and epoch_, of a run that an earlier poll has claimed
+--   'abandoned'   text_ is an assigned run that a poll of the session key_ had claimed, and that has no state
 --   'next'        number_ is the milliseconds until the next poll
 --   'skipped'     number_ is the dead index entries that the search for ready runs has read
 --   'run'         text_ is the name, number_ its place in the queue, with all other columns; epoch_ is
@@ -436,7 +437,15 @@ begin
     end if;
     resumed_count := cardinality(names);
     if names <> '{}' then
-        update handover.tasks set keeper = me, wake_at = null where name = any (names);
+        what := 'abandoned';
+        for text_, key_ in
+            update handover.tasks set keeper = me, wake_at = null where name = any (names)
+            returning name, case when was_claimed_by_poll and lease = 0 and state is null then owner end
+        loop
+            if key_ <> me then
+                return next;
+            end if;
+        end loop;
     end if;
     if had_room or version > 1 then
         select least(next_ms, ceil(date_part('epoch', min(first.wake_at) - clock_timestamp()) * 1000)),

@@ -83,6 +83,7 @@ fn tombstone(phase: Phase) -> Tombstone {
         checkpointed: has_failed,
         pinned: has_failed,
         in_ledger: has_failed,
+        was_quiet: false,
         body: (phase != Phase::Cancelled).then_some(body),
         phase,
     }

@@ -71,6 +71,7 @@ use crate::rules::nodes::Nodes;
 use crate::rules::rates::{Permits, Rate};
 use crate::rules::timeline::{CommandLog, FlowRecord};
 use crate::store::client::Client;
+use crate::store::client::session_of;
 use crate::store::{ActiveRuns, Count, Enqueue, Filter, Listing, Record, Sample, Summary};
 use crate::task::Cx;
 use crate::task::codec::Limits;
@@ -469,6 +470,15 @@ impl dyn Backend {
             return Ok(None);
         }
         let found = self.describe(name, known.as_ref().map(|it| it.run.uuid)).await;
+        if let Ok(Some(row)) = &found
+            && row.status.state().is_none()
+            && let Some(keeper) = row.session.as_deref().and_then(session_of)
+        {
+            self.node().fetch_quiet_runs(Some((keeper, name.clone()))).await;
+            if self.node().registry().get(name).is_some_and(|entry| entry.is_active()) {
+                return Ok(None);
+            }
+        }
         // Only the store knows what a sleeper waits for, and whether a failure was retried or dismissed.
         let is_final = known.is_some_and(|it| match it.state {
             TaskState::Failed => !it.in_store,

@@ -18,7 +18,7 @@ use crate::rules::branch::Header;
 use crate::rules::claim::{Claim, Phase};
 use crate::rules::compat::Feature;
 use crate::rules::ids::{Name, SessionId};
-use crate::rules::io::{Action, Event, Origin};
+use crate::rules::io::{Action, Event, Notice, Origin};
 use crate::rules::machine::Own;
 use crate::rules::message::Message;
 use crate::task::{Past, Permit};
@@ -38,7 +38,11 @@ impl Control {
                 Action::Publish(claim) if !claim.phase.is_held() => {
                     given_up.push(claim.name.clone());
                 }
-                Action::Retract(name) => given_up.push(name.clone()),
+                // A quiet run publishes no end.
+                Action::Retract(name)
+                | Action::Tell(Notice::Ended { name, phase: Phase::Finished }) => {
+                    given_up.push(name.clone());
+                }
                 _ => {}
             }
             self.carry_out(action);
@@ -187,6 +191,7 @@ impl Control {
                 let answer = Written::Archive { number };
                 self.ask_store(Pending::Write(answer), Request::Write(Box::new(write)));
             }
+            Action::RanQuietly(tombstone) => self.board.registry.ran_quietly(*tombstone),
             Action::Unarchived { names } => self.board.registry.unarchived(names),
             Action::Resuming(resuming) => self.board.update(|view| {
                 tracing::debug!(target: "handover::node", resuming, "runs on data directories");

@@ -315,7 +315,10 @@ impl Control {
                 if let (Some(progress), Some(claim)) =
                     (last, self.machine.own(name).map(Own::claim))
                 {
-                    self.checkpoints.progress.insert(name.clone(), (claim.run, progress));
+                    let (name, run) = (name.clone(), claim.run);
+                    self.checkpoints.progress.insert(name.clone(), (run, progress.clone()));
+                    // A quiet run gets its tombstone with this event.
+                    self.feed(Event::LastProgress { name, run, progress });
                 }
                 self.note_stop(name, None, false);
             }

@@ -39,9 +39,9 @@ impl Control {
                 let call = self.calls.add(reply);
                 self.feed(Event::Wake { call, spec });
             }
-            Command::RunHere { spec, reply } => {
+            Command::RunHere { spec, is_short, reply } => {
                 let call = self.calls.add(reply);
-                self.feed(Event::RunHere { call, spec });
+                self.feed(Event::RunHere { call, spec, is_short });
             }
             Command::Want { name, run, want, reply } => {
                 let call = self.calls.add(reply);

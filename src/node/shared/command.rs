@@ -27,7 +27,7 @@ pub(crate) enum Command {
     /// Resume a task that has slept in the store.
     Wake { spec: Spec, reply: oneshot::Sender<Result<RunId, CallError>> },
     /// Start a run on this node, whose poll has claimed it in the store.
-    RunHere { spec: Spec, reply: oneshot::Sender<Result<RunId, CallError>> },
+    RunHere { spec: Spec, is_short: bool, reply: oneshot::Sender<Result<RunId, CallError>> },
     /// Pause, resume, cancel.
     Want {
         name: Name,

@@ -205,6 +205,7 @@ fn controls_and_questions_are_read_and_written_alike() {
         checkpointed: false,
         pinned: false,
         in_ledger: false,
+        was_quiet: false,
         body: None,
     };
     let entries = [

@@ -523,6 +523,7 @@ fn tombstones_and_their_messages_are_read_and_written_alike() {
         checkpointed: false,
         pinned: false,
         in_ledger: false,
+        was_quiet: false,
         body: None,
     };
     let body = Some(Body {

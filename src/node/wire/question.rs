@@ -61,6 +61,9 @@ pub(crate) enum Question {
     // The following question goes only to nodes with `Feature::Dismissals`.
     /// Keep this record of a dismissal.
     Dismiss(Box<Tombstone>),
+    // The following question goes only to nodes with `Feature::QuietRuns`.
+    /// Publish your quiet run of this name, or all your quiet runs.
+    Reveal(Option<Name>),
     /// A question of a later build. Never sent.
     #[serde(skip_serializing)]
     Later,

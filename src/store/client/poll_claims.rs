@@ -10,16 +10,15 @@ use uuid::Uuid;
 use super::Client;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::lease::Epoch;
+use crate::rules::machine::QUIET;
 use crate::rules::rows::POLL_GRANT_TIMEOUT;
 use crate::rules::time::Time;
 use crate::store::{Change, Held, Write};
 
-/// A run that ends within this time is too short to matter for the balance between nodes.
-const SHORT: Duration = Duration::from_millis(100);
-/// The end of a short run lets a poll claim another run of its kind for this long.
-const CREDIT: Duration = Duration::from_millis(250);
+/// The end of a short run counts as recent for this long.
+const RECENT: Duration = Duration::from_millis(250);
 /// As many runs as one poll fetches at most.
-const MAX_CREDITS: usize = 256;
+const MAX_RECENT: usize = 256;
 
 #[derive(Default)]
 pub(super) struct PollClaims(Mutex<State>);
@@ -30,6 +29,8 @@ struct State {
     unused: BTreeMap<(Name, Uuid), (Epoch, Time)>,
     /// The times of the last ends of short runs, oldest first.
     short_ends: BTreeMap<Kind, VecDeque<Time>>,
+    /// The numbers of such ends that [`Client::short_ends`] has not reported.
+    unreported: BTreeMap<Kind, usize>,
 }
 
 /// A poll's claim has the lease 0, so any claim of a task replaces it.
@@ -93,20 +94,22 @@ impl Client {
     /// Notes the end of a run whose first step `began` on this node.
     pub(crate) fn note_end(&self, kind: &Kind, began: Time) {
         let now = self.clock.boot();
-        if now.since(began) < SHORT {
+        if now.since(began) < QUIET {
             let mut state = self.poll_claims();
             let ends = state.short_ends.entry(kind.clone()).or_default();
-            ends.drain(..(ends.len() + 1).saturating_sub(MAX_CREDITS));
+            ends.drain(..(ends.len() + 1).saturating_sub(MAX_RECENT));
             ends.push_back(now);
+            *state.unreported.entry(kind.clone()).or_default() += 1;
         }
     }
 
-    /// The short runs of a kind that have just ended, and that no claimed run has replaced.
-    pub(crate) fn short_ends(&self, kind: &Kind) -> usize {
+    /// The short runs of a kind that have just ended, and that no claimed run has replaced. Also returns
+    /// how many have ended since the last call.
+    pub(crate) fn short_ends(&self, kind: &Kind) -> (usize, usize) {
         let (now, mut state) = (self.clock.boot(), self.poll_claims());
-        let Some(ends) = state.short_ends.get_mut(kind) else { return 0 };
-        ends.drain(..ends.partition_point(|at| now.since(*at) >= CREDIT));
-        ends.len()
+        let Some(ends) = state.short_ends.get_mut(kind) else { return (0, 0) };
+        ends.drain(..ends.partition_point(|at| now.since(*at) >= RECENT));
+        (ends.len(), state.unreported.remove(kind).unwrap_or(0))
     }
 
     fn poll_claims(&self) -> MutexGuard<'_, State> {

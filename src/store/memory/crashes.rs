@@ -79,6 +79,13 @@ impl Row {
         }
     }
 
+    /// The session whose poll made the last claim of a run without a keeper, and that saved nothing.
+    pub(super) fn abandoned_by(&self) -> Option<&String> {
+        let (by, held) = self.owner.as_ref()?;
+        let is_unsaved = self.started && self.checkpoint.is_none() && !self.lease_is_void;
+        (self.was_claimed_by_poll && held.lease == 0 && is_unsaved).then_some(by)
+    }
+
     /// The run has a checkpoint of a later step.
     pub(super) fn forget_crashes(&mut self) {
         self.deaths = 0;

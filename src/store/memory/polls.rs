@@ -219,6 +219,9 @@ impl Tables {
             let waited = due_ms.map(|due| Duration::from_millis(self.now_ms.saturating_sub(due)));
             assigned.admitted.push(Admitted { key: row.key().cloned(), waited, epoch: None });
             assigned.woken.extend(row.sleep.map(|_| name.clone()));
+            assigned.abandoned.extend(
+                row.abandoned_by().filter(|by| *by != session).map(|by| (name.clone(), by.clone())),
+            );
             if let Some(limit) = row.how.limit.as_ref().filter(|_| !row.started) {
                 *started.entry(limit.key.clone()).or_default() += 1;
             }

@@ -19,11 +19,26 @@ use crate::machine::task::Task;
 use crate::machine::{Env, MAX_BURIED, Machine, TICK};
 use crate::message::{Answer, Past, Verdict};
 use crate::planted::{Bug, planted};
+use crate::time::Time;
 
 impl Task {
     /// Publishes a claim above everything seen of the name and asks about it.
     pub(crate) fn claim(&mut self, env: &mut Env, spec: Spec, cause: Cause, purpose: Purpose) {
-        let witnesses = (cause == Cause::Start).then(|| self.witnesses(env, &spec)).flatten();
+        self.claim_quietly(env, spec, (cause, purpose), None);
+    }
+
+    /// The same, but with `quiet_until` the claim is neither published nor asked about (Rule 30).
+    pub(super) fn claim_quietly(
+        &mut self,
+        env: &mut Env,
+        spec: Spec,
+        (cause, purpose): (Cause, Purpose),
+        quiet_until: Option<Time>,
+    ) {
+        let witnesses = match quiet_until {
+            Some(_) => Some(Default::default()),
+            None => (cause == Cause::Start).then(|| self.witnesses(env, &spec)).flatten(),
+        };
         let top = self.claims.top_of(spec.run);
         let mut prior = self.prior(spec.run, top);
         let (arrival, strikes, deaths);
@@ -40,7 +55,7 @@ impl Task {
                 prior.epoch = kept.and_then(|old| old.prior.epoch).or(prior.epoch);
                 prior.unseen = is_takeover(cause) && !self.has_witnessed(env);
                 arrival = self.arrival(env, spec.run, cause, purpose);
-                (strikes, deaths) = self.deaths_so_far(env, spec.run, cause);
+                (strikes, deaths) = self.deaths_so_far(env, &spec, cause);
             }
         }
         let draft = Claim {
@@ -89,7 +104,10 @@ impl Task {
             until,
         }));
         self.set_spec(spec.clone());
-        self.replace_local(env, Local { prior, ..Local::new(draft, spec, doing, arrival) });
+        self.replace_local(
+            env,
+            Local { prior, quiet_until, ..Local::new(draft, spec, doing, arrival) },
+        );
         let mut ask = witnesses.unwrap_or_else(|| env.members.asked().cloned().collect());
         ask.extend(self.askers.iter().cloned());
         if planted(Bug::Unsettled) || planted(Bug::TwoVotes) {
@@ -112,7 +130,9 @@ impl Task {
             env.numbers.holding.remove(old.draft.number);
             local.callers.extend(old.callers);
         }
-        env.push(Action::PublishSpec(local.spec.clone()));
+        if !local.is_quiet() {
+            env.push(Action::PublishSpec(local.spec.clone()));
+        }
         self.local = Some(Box::new(local));
         self.publish_desired(env);
         self.publish(env);
@@ -228,7 +248,7 @@ impl Task {
         }
         let nodes = local.callers.iter().filter_map(|caller| match caller {
             Caller::There(session, _) => Some(session.clone()),
-            Caller::Here(_) | Caller::Waking(_) | Caller::Claimed(_) => None,
+            Caller::Here(_) | Caller::Waking(_) | Caller::Claimed { .. } => None,
         });
         self.ask(env, nodes.collect::<Vec<_>>());
     }

@@ -4,19 +4,15 @@ use crate::compat::Feature;
 use crate::ids::Kind;
 use crate::machine::Machine;
 use crate::placement::{Candidate, Strategy, of_newest_revision};
-
-/// How many tasks a node may get ahead of its least loaded peer by the claims of one poll.
-const LEAD: u64 = 16;
+use crate::rows::Share;
 
 impl Machine {
-    /// The number of runs of a kind that the next poll may claim for this node. `short` runs of the
-    /// kind have just ended here, and as many may replace them. Those may turn out to be long, so
-    /// a poll claims at most 16, less the node's lead over its least loaded peer.
-    pub fn share_of_poll(&self, kind: &Kind, short: usize) -> usize {
+    /// The runs of a kind that the next poll may claim for this node.
+    pub fn share_of_poll(&self, kind: &Kind) -> Share {
         let env = &self.env;
         // An older node's pause reaches a task only by gossip, or by the task's own claim.
         if self.older_node(Feature::StoreCommands).is_some() {
-            return 0;
+            return Share::None;
         }
         let me = env.as_candidate(env.load_now());
         let peers = env.members.iter().filter(|(_, peer)| peer.is_up());
@@ -26,10 +22,10 @@ impl Machine {
         });
         let all: Vec<Candidate<'_>> = peers.chain([me]).collect();
         match &of_newest_revision(&all)[..] {
-            newest if newest.iter().all(|it| it.session != me.session) => 0,
+            newest if newest.iter().all(|it| it.session != me.session) => Share::None,
             // The function of `Strategy::Own` must see every start.
-            _ if matches!(env.config.strategy, Strategy::Own(_)) => 0,
-            [_] => usize::MAX,
+            _ if matches!(env.config.strategy, Strategy::Own(_)) => Share::None,
+            [_] => Share::All,
             newest if matches!(env.config.strategy, Strategy::LeastLoaded) => {
                 let in_my_terms = |other: &Candidate<'_>| {
                     u64::from(other.running()) * u64::from(me.max_running())
@@ -37,11 +33,9 @@ impl Machine {
                 };
                 let others = newest.iter().filter(|it| it.session != me.session);
                 let least = others.map(in_my_terms).min().unwrap_or(0);
-                // A peer's load is known late, so a high one allows no more than an equal one.
-                let ahead = u64::from(me.running()).saturating_sub(least);
-                short.min(LEAD.saturating_sub(ahead) as usize).max(usize::from(ahead == 0))
+                Share::Short { at_least: usize::from(u64::from(me.running()) <= least) }
             }
-            _ => 0,
+            _ => Share::None,
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::io::{CallError, Cause};
 use crate::machine::local::{Caller, Purpose};
 use crate::machine::run::confirm::Unconfirmed;
 use crate::machine::task::Task;
-use crate::machine::{Env, Machine};
+use crate::machine::{Env, Machine, QUIET};
 use crate::message::{Message, Refusal};
 use crate::placement::Candidate;
 use crate::record::{Load, NodeState, Versions};
@@ -229,7 +229,7 @@ impl Task {
 
     /// Finds a node for a new run.
     pub(crate) fn place(&mut self, env: &mut Env, spec: Spec, callers: Vec<Caller>) {
-        if matches!(callers[..], [Caller::Claimed(_)]) {
+        if matches!(callers[..], [Caller::Claimed { .. }]) {
             env.balance.placed.add(env.now.at, env.config.timing.convergence());
             return self.begin(env, spec, callers);
         }
@@ -446,7 +446,10 @@ impl Task {
         let refusal = match self.may_take(env, &spec, None) {
             _ if !self.admits(env) => Refusal::TooManyNames,
             true => {
-                self.claim(env, spec, Cause::Start, Purpose::Run);
+                let is_quiet = matches!(callers[..], [Caller::Claimed { is_short: true, .. }])
+                    && self.may_start_quietly(env);
+                let quiet_until = is_quiet.then(|| env.now.at + QUIET);
+                self.claim_quietly(env, spec, (Cause::Start, Purpose::Run), quiet_until);
                 self.edit(|local| local.callers.extend(callers));
                 return self.ask_callers(env);
             }
@@ -550,7 +553,7 @@ impl Env {
 
     pub(crate) fn reply_to(&mut self, caller: Caller, result: Result<RunId, CallError>) {
         match caller {
-            Caller::Here(call) | Caller::Waking(call) | Caller::Claimed(call) => {
+            Caller::Here(call) | Caller::Waking(call) | Caller::Claimed { call, .. } => {
                 self.out.replies.push((call, result));
             }
             Caller::There(session, call) => {

@@ -1,6 +1,7 @@
 //! The machine's archives: what goes in, what expires, and what peers and the disk get (Rule 32).
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use super::exchange::Exchange;
 use super::reminders::Reminders;
@@ -27,6 +28,9 @@ const MAX_KINDS: usize = 4096;
 /// A batch of tombstones is sent when its outputs and records have this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
 
+/// The shortest time between two batches with quiet runs, whose callers may wait for them.
+const BATCH_INTERVAL: Duration = Duration::from_millis(20);
+
 /// The state of Rule 32.
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone))]
@@ -47,6 +51,9 @@ pub(crate) struct Retired {
     kinds: BTreeSet<Kind>,
     /// Tombstones for the peers, with the time of their ends, and the bytes of their outputs.
     unsent: (Vec<(Time, Tombstone)>, usize),
+    /// When that batch is due, if it has a quiet run. Any other batch waits for the next tick.
+    pub send_at: Option<Time>,
+    sent_at: Time,
     has_warned: bool,
 }
 
@@ -66,6 +73,8 @@ impl Retired {
             reminders: Reminders::default(),
             written: (0, 0),
             unsent: (Vec::new(), 0),
+            send_at: None,
+            sent_at: now,
             has_warned: false,
         }
     }
@@ -125,11 +134,20 @@ impl Env {
 
     /// Sends a tombstone to all peers, with the next batch.
     pub(crate) fn announce_retired(&mut self, tombstone: Tombstone) {
+        if tombstone.was_quiet {
+            self.retired.send_at = Some(self.retired.sent_at + BATCH_INTERVAL);
+        }
         let (unsent, bytes) = &mut self.retired.unsent;
         let parts = tombstone.body.iter().flat_map(|body| [&body.output, &body.record]);
         *bytes += parts.flatten().map(|part| part.len()).sum::<usize>();
         unsent.push((self.now.at.back(tombstone.age), tombstone));
         if unsent.len() >= limits::LISTED || *bytes >= BATCH_BYTES || self.drain.is_some() {
+            self.send_retired();
+        }
+    }
+
+    pub(crate) fn send_due_tombstones(&mut self) {
+        if self.retired.send_at.is_some_and(|at| at <= self.now.at) {
             self.send_retired();
         }
     }
@@ -140,6 +158,7 @@ impl Env {
         if unsent.is_empty() {
             return;
         }
+        (self.retired.send_at, self.retired.sent_at) = (None, self.now.at);
         let aged = |(at, tombstone)| Tombstone { age: self.now.at.since(at), ..tombstone };
         let message = Message::Retired { tombstones: unsent.into_iter().map(aged).collect() };
         let peers = self

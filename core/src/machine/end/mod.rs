@@ -158,6 +158,9 @@ impl Task {
             _ => {}
         }
         let (phase, output, note) = match outcome {
+            Outcome::Done(output) if local.is_quiet() && env.allows_quiet_runs() => {
+                return self.finish_quietly(env, output);
+            }
             Outcome::Done(output) => (Phase::Finished, Some(output), String::new()),
             Outcome::Failed(error) => (Phase::Failed, last, error),
             Outcome::Cancelled => (Phase::Cancelled, None, String::new()),

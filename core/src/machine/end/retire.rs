@@ -10,6 +10,7 @@ use crate::compat::Feature;
 use crate::ids::{Name, RunId};
 use crate::io::Action;
 use crate::limits;
+use crate::machine::local::Local;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine, MachineConfig};
 use crate::mode::Mode;
@@ -18,7 +19,7 @@ use crate::time::Time;
 
 /// The tombstone of a ledger's run keeps an output of up to this many bytes, so that the nodes can
 /// store it again after a database failover.
-const CACHED_OUTPUT: usize = 1024;
+pub(crate) const CACHED_OUTPUT: usize = 1024;
 /// A child's tombstone keeps args of up to this many bytes, by which a fan-out finds the child.
 const CHILD_ARGS: usize = 512;
 
@@ -209,6 +210,7 @@ impl Task {
             checkpointed: claim.checkpointed,
             pinned,
             in_ledger,
+            was_quiet: local.is_quiet(),
             body: (!claim.expired).then_some(body),
         })
     }
@@ -260,7 +262,10 @@ impl Task {
             }
             if let Some(local) = self.local.take_if(|_| session == env.config.me) {
                 env.numbers.holding.remove(local.draft.number);
-                env.retract_later(&self.name);
+                // The retraction also frees the seat of a run that sleeps.
+                if !(local.is_quiet() && local.phase().is_terminal()) {
+                    env.retract_later(&self.name);
+                }
             }
         }
         let runs = self.held.keys().copied().chain(self.end.as_deref().map(|end| end.claim.run));
@@ -311,7 +316,10 @@ impl Task {
     /// of a later run than the tombstone's. Returns whether they were forgotten.
     pub(crate) fn forget_if_retired(&mut self, env: &mut Env, tombstone: &Tombstone) -> bool {
         let runs = [self.spec.as_ref().map(|it| it.run), self.desired.as_deref().map(|it| it.run)];
-        let is_retired = runs.iter().flatten().all(|run| run.number <= tombstone.run.number);
+        let is_retired = runs
+            .iter()
+            .flatten()
+            .all(|run| run.number <= tombstone.run.number && !tombstone.was_quiet_before(*run));
         if is_retired {
             // The spec is retracted with the claim.
             self.spec = None;
@@ -381,6 +389,14 @@ impl Machine {
             let task = self.tasks.get(&tombstone.name);
             let is_new = !task.is_some_and(|task| task.has_outlived(&tombstone))
                 && self.env.archive(&tombstone);
+            let is_repeated = || {
+                self.env
+                    .tombstone(&tombstone.name)
+                    .is_some_and(|it| it.run.uuid == tombstone.run.uuid)
+            };
+            if tombstone.was_quiet && (is_new || !is_repeated()) {
+                self.env.push(Action::RanQuietly(Box::new(tombstone.clone())));
+            }
             if task.is_some() {
                 known.push(tombstone);
             } else if is_new && self.env.has_children(&tombstone.name) {
@@ -400,7 +416,7 @@ impl Machine {
         while self.env.retired.retractions.front().is_some_and(|(due, _)| *due <= now || drains)
             && let Some((_, name)) = self.env.retired.retractions.pop_front()
         {
-            if self.tasks.local(&name).is_none() {
+            if self.tasks.local(&name).is_none_or(Local::is_quiet) {
                 self.env.push(Action::Retract(name.clone()));
                 self.env.push(Action::RetractSpec(name));
             }

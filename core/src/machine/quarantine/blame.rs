@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use super::trials::is_in_hand;
 use crate::branch::{Branches, Header};
-use crate::claim::{Claim, Cut, Failed, Phase};
+use crate::claim::{Claim, Cut, Failed, Phase, Spec};
 use crate::deaths::{Death, Deaths, STOPPED, SUSPECTS, process, revision};
 use crate::ids::{Name, RunId, SessionId};
 use crate::io::{Cause, Gone};
+use crate::lease::Epoch;
 use crate::machine::Env;
 use crate::machine::begin::recover::transfer_time;
 use crate::machine::doing::Doing;
@@ -36,11 +37,23 @@ pub(crate) struct Blame {
 
 impl Task {
     /// The count and the record of deaths for the next claim of a run: by its highest claim, or by the disk where there is none.
-    pub(crate) fn deaths_so_far(&self, env: &Env, run: RunId, cause: Cause) -> (u8, Deaths) {
-        if let Some(top) = self.claims.top_of(run) {
+    pub(crate) fn deaths_so_far(&self, env: &Env, spec: &Spec, cause: Cause) -> (u8, Deaths) {
+        if let Some(top) = self.claims.top_of(spec.run) {
             return self.deaths_after(env, top, cause);
         }
-        let deaths = self.deaths_on_disk(run);
+        let mut deaths = self.deaths_on_disk(spec.run);
+        // Only its row knows that a process has died with a quiet run.
+        let dead = spec.context.as_ref().and_then(|it| it.abandoned_by.as_deref());
+        if let Some(dead) = dead.filter(|_| cause == Cause::Start && deaths.is_empty()) {
+            deaths.add(Death {
+                epoch: Epoch(self.next_epoch(env).0.saturating_sub(1)),
+                node: dead.node.clone(),
+                lived: 0,
+                revision: env.revision_of(dead),
+                process: process(dead.nonce),
+                tried: false,
+            });
+        }
         (deaths.strikes(), deaths)
     }
 

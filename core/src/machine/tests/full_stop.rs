@@ -438,3 +438,20 @@ fn late_state_of_a_run_that_has_ended_meanwhile_is_reported() {
     let unmerged = it.world.nodes[&it.nodes[2]].machine.unmerged_states().unwrap();
     assert_eq!((unmerged.count, &unmerged.names[..]), (1, &[name("a")][..]));
 }
+
+#[test]
+fn new_name_waits_only_until_a_peer_has_reached_its_former_members() {
+    let mut it = Cluster::new(1, 2, Setup { orders_restarts: false, ..durable() });
+    it.nodes.iter().for_each(|node| it.world.crash(node));
+    it.world.run_for(S * 2);
+    it.boot(0);
+    // This node misses nobody itself.
+    let new = it.world.boot("new", it.setup.clone(), Disk::default());
+    it.world.give(&it.nodes[0], Event::Cordon(true));
+    it.world.run_until(S * 5, "up", |w| w.nodes[&new].machine.state() == NodeState::Up);
+    it.world.start(&new, "b");
+    it.world.run_for(S * 3);
+    assert!(it.world.claim_of(&new, "b").is_some() && it.world.running("b").is_empty());
+    it.boot(1);
+    it.world.run_until(S * 4, "b runs", |w| w.running("b").len() == 1);
+}

@@ -753,3 +753,24 @@ fn a_pause_that_reaches_the_target_of_a_move_late_does_not_undo_the_resume_after
     world.run_for(S * 5);
     assert_eq!(world.running("a").len(), 1);
 }
+
+#[test]
+fn task_that_arrived_paused_may_take_the_row_from_its_source_when_resumed() {
+    let setup = Setup { has_ledger: true, mode: crate::mode::Mode::External, ..Setup::default() };
+    let (mut world, source, others) = World::owned(7, 2, &setup);
+    let target = &others[0];
+    world.want(&source, "a", Want::Pause);
+    world.run_for(S * 2);
+    world.move_to(&source, "a", &target.node);
+    world.run_for(S * 25);
+    assert!(world.nodes[target].machine.claim_of(&source, &name("a")).is_none());
+    // After its first loop, the target has had the row itself.
+    for expected in [Some(&source), None] {
+        world.want(target, "a", Want::Run);
+        world.run_for(S * 2);
+        let own = world.nodes[target].machine.own(&name("a")).unwrap();
+        assert_eq!((&own.claim().phase, own.stopped_predecessor()), (&Phase::Running, expected));
+        world.want(target, "a", Want::Pause);
+        world.run_for(S * 2);
+    }
+}

@@ -394,3 +394,24 @@ fn row_overrules_only_a_peers_claim_that_has_not_changed() {
     assert!(survives(&others[0], Phase::Claimed));
     assert!(!survives(&others[0], Phase::Running));
 }
+
+/// The owner has stalled, and a peer has taken the task over and put it to sleep.
+#[test]
+fn loop_that_began_after_a_missed_sleep_steps_over_its_tombstone() {
+    for (age, began_later) in [(S * 5, true), (S, false)] {
+        let (mut world, owner, others) = World::owned(7, 3, &with_ledger());
+        world.run_for(S * 2);
+        let machine = &mut world.nodes.get_mut(&owner).unwrap().machine;
+        let own = machine.on(&name("a"), |task, env| task.tombstone(env).unwrap());
+        let (from, epoch) = (&others[0], own.epoch.next());
+        let sleep = Tombstone { session: from.clone(), epoch, phase: Phase::Released, age, ..own };
+        for at in [&others[1], &owner] {
+            let machine = &mut world.nodes.get_mut(at).unwrap().machine;
+            machine.on_tombstones(vec![sleep.clone()]);
+            machine.env.agenda.dirty.insert(name("a"));
+        }
+        world.run_for(S * 2);
+        let seen = world.nodes[&others[1]].machine.claim_of(&owner, &name("a"));
+        assert_eq!(seen.is_some_and(|it| it.epoch > epoch), began_later);
+    }
+}

@@ -88,6 +88,7 @@ impl Backend for LedgerBackend {
     }
 
     async fn start_child(&self, cx: &Cx, new: NewRun<'_>, spec: Spec) -> Result<TaskRef, RunError> {
+        cx.shared().reveal();
         // A store cancels a waiting child only if it has a record of the parent.
         if !(self.0.takes(&spec.kind) && self.0.takes(&cx.shared().spec.kind)) {
             return self.as_dyn().run(new, false, Nodes::all()).await;

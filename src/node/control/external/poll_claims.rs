@@ -22,7 +22,11 @@ impl Feeder {
             return Some(false);
         }
         if placement.may_use_grant(self.now(), self.board.registry.get(name).map(|it| it.facts())) {
-            let start = self.request(|reply| Command::RunHere { spec: spec.clone(), reply });
+            let start = self.request(|reply| Command::RunHere {
+                spec: spec.clone(),
+                is_short: placement.is_short(),
+                reply,
+            });
             let has_started = match timeout(POLL_GRANT_TIMEOUT, start).await {
                 Ok(answer) => answer?.is_ok_and(|it| it.uuid == run),
                 Err(_) => false,

@@ -85,6 +85,12 @@ impl Control {
                 self.feed(Event::Dismissed(*dismissal));
                 Reply::Done
             }
+            Question::Reveal(name) => {
+                self.feed(Event::Reveal(name));
+                // The runs must leave before the reply.
+                self.act();
+                Reply::Done
+            }
             Question::Later => return None,
         })
     }

@@ -13,7 +13,7 @@ use crate::rules::ids::Kind;
 use crate::rules::io::Gone;
 use crate::rules::machine::Own;
 use crate::rules::mode::Mode;
-use crate::rules::rows::{BEAT, Capacity, Cluster, Heard, KindCapacity};
+use crate::rules::rows::{BEAT, Capacity, Cluster, Heard, KindCapacity, Share};
 use crate::store::Session;
 use crate::store::client::{Client, session_text};
 
@@ -27,13 +27,14 @@ impl Control {
         let (machine, controls) = (&self.machine, self.board.controls.get());
         let (slots, kinds) = machine.room_in(Mode::External);
         let kinds = kinds.into_iter().map(|(kind, slots)| {
-            let short_ends = client.short_ends(&kind);
+            let (short_ends, new_short_ends) = client.short_ends(&kind);
             KindCapacity {
                 slots,
                 waiting_for_slot: self.runner.queued(&kind),
-                max_claims: match self.shedding.delays_starts() {
-                    true => 0,
-                    false => machine.share_of_poll(&kind, short_ends),
+                new_short_ends,
+                share: match self.shedding.delays_starts() {
+                    true => Share::None,
+                    false => machine.share_of_poll(&kind),
                 },
                 short_ends,
                 is_paused: controls.paused_kinds.contains_key(&kind),

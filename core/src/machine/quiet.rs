@@ -1,0 +1,108 @@
+//! A short job that a poll has claimed stays out of gossip, because its row has already decided (Rule 30).
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::doing::Doing;
+use super::end::retire::CACHED_OUTPUT;
+use super::local::Local;
+use super::phases::Last;
+use super::publish::CLAIMS_PER_MESSAGE;
+use super::task::Task;
+use super::{Env, Machine};
+use crate::claim::Phase;
+use crate::compat::Feature;
+use crate::ids::Name;
+use crate::io::{Action, Notice};
+use crate::record::NodeState;
+
+/// A quiet run enters gossip after this time. A push may delay any other claim as long.
+pub const QUIET: Duration = Duration::from_millis(100);
+
+impl Local {
+    /// Whether no peer has been told of this claim.
+    pub(crate) const fn is_quiet(&self) -> bool {
+        self.quiet_until.is_some()
+    }
+}
+
+impl Task {
+    /// Whether a new run of the name may stay out of gossip.
+    pub(crate) fn may_start_quietly(&self, env: &Env) -> bool {
+        !self.is_in_use()
+            && self.is_undisturbed(env)
+            && env.config.uses_ledger()
+            && !env.config.import.is_importing()
+            && env.allows_quiet_runs()
+    }
+
+    fn is_undisturbed(&self, env: &Env) -> bool {
+        env.said.state == NodeState::Up
+            && self.desired.is_none()
+            && self.askers.is_empty()
+            && self.claims.iter().all(|claim| claim.session == env.config.me)
+    }
+
+    /// Reveals a quiet run if its time is over, or if it does more than run. Call it after each change.
+    pub(crate) fn check_quiet(&mut self, env: &mut Env) {
+        let Some(local) = self.local.as_deref() else { return };
+        let Some(until) = local.quiet_until else { return };
+        // `Voting` waits for the data directory.
+        let only_runs =
+            matches!(local.doing, Doing::Settling(_) | Doing::Voting(_) | Doing::Running)
+                && local.latest.is_none()
+                && local.hand.is_none()
+                && local.draft.failed.is_none()
+                && !local.draft.waits;
+        match only_runs && env.now.at < until && self.is_undisturbed(env) {
+            true => env.alarm(&self.name, until),
+            false => self.reveal(env),
+        }
+    }
+
+    /// Publishes a quiet run. The questions bring it to the peers ahead of gossip, and make them
+    /// drop any tombstone that would hide it.
+    fn reveal(&mut self, env: &mut Env) {
+        let Some(local) = self.local.as_deref_mut().filter(|local| local.is_quiet()) else {
+            return;
+        };
+        local.quiet_until = None;
+        env.push(Action::PublishSpec(local.spec.clone()));
+        self.publish(env);
+        if let Some(local) = self.mine() {
+            env.members.live().for_each(|to| env.out.ask(to.clone(), local));
+        }
+    }
+
+    /// Replaces a quiet run by its tombstone. The store has the end, so no replica needs it.
+    pub(crate) fn finish_quietly(&mut self, env: &mut Env, output: Bytes) {
+        self.close(env, Last::FINISHED);
+        self.show(env);
+        env.tell(Notice::Ended { name: self.name.clone(), phase: Phase::Finished });
+        let Some(mut tombstone) = self.tombstone(env) else { return };
+        if let Some(body) = tombstone.body.as_mut().filter(|_| output.len() <= CACHED_OUTPUT) {
+            body.output = Some(output);
+        }
+        self.retire(env, tombstone);
+    }
+}
+
+impl Env {
+    /// An older node's watchers would miss a quiet run.
+    pub(crate) fn allows_quiet_runs(&self) -> bool {
+        self.members.all_support(Feature::QuietRuns)
+    }
+}
+
+impl Machine {
+    /// Reveals the quiet run of a name, or all quiet runs. No later message overtakes them.
+    pub(crate) fn on_reveal(&mut self, name: Option<&Name>) {
+        let is_quiet = |task: &Task| task.local.as_deref().is_some_and(Local::is_quiet);
+        match name {
+            Some(name) => self.on(name, Task::reveal),
+            None => self.tasks.each_of(&mut self.env, is_quiet, Task::reveal),
+        }
+        self.env.send_questions(CLAIMS_PER_MESSAGE);
+    }
+}

@@ -1,0 +1,98 @@
+//! Lets a node keep the short runs that it fetches, while long ones are still placed (Rule 30).
+//!
+//! Nobody knows in advance how long a run takes. So the end of a short run earns a *credit*, with
+//! which a poll claims another run of its kind. A long run uses a credit, and earns none.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::ids::Kind;
+use crate::time::Time;
+
+/// A kind keeps this many credits while the queue is empty, so a burst of long runs finds few.
+const IDLE_CREDITS: usize = 8;
+/// The same while the queue has a backlog.
+const MAX_CREDITS: usize = 128;
+/// The most short runs in one poll. The nodes then take turns, and a run ends before it is revealed.
+const BATCH: usize = 32;
+/// A node that has used its credits on a backlog waits this long for new ones.
+const PATIENCE: Duration = Duration::from_millis(50);
+/// A node expects further short runs for this long after it has fetched some.
+const BUSY: Duration = Duration::from_millis(250);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct ShortRuns {
+    credits: BTreeMap<Kind, usize>,
+    /// The last poll that asked for runs got all that it asked for.
+    pub(super) has_backlog: bool,
+    /// The last runs that were fetched, if most of them used credits.
+    last: Option<Batch>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Batch {
+    at: Time,
+    /// The credits that it used.
+    used: BTreeMap<Kind, usize>,
+}
+
+/// How many runs the next poll should fetch.
+pub(super) enum Pace {
+    AtMost(usize),
+    /// None. Ask again at this time, or when a run has ended.
+    Wait(Time),
+}
+
+impl ShortRuns {
+    pub(super) fn credits(&self, kind: &Kind) -> usize {
+        self.credits.get(kind).copied().unwrap_or(0)
+    }
+
+    /// Counts the ends of short runs. In a backlog each earns two credits, so that batches grow.
+    pub(super) fn earn(&mut self, kind: &Kind, ends: usize) {
+        let (each, most) = if self.has_backlog { (2, MAX_CREDITS) } else { (1, IDLE_CREDITS) };
+        if ends > 0 {
+            self.credits.insert(kind.clone(), most.min(self.credits(kind) + ends * each));
+        }
+    }
+
+    /// Takes the kind of each fetched run, or none if the poll has not claimed that run. Returns
+    /// for each whether it has used a credit.
+    pub(super) fn spend<'a>(
+        &mut self,
+        now: Time,
+        runs: impl Iterator<Item = Option<&'a Kind>>,
+    ) -> Vec<bool> {
+        let mut used = BTreeMap::new();
+        let mut spend = |kind: &Kind| {
+            *self.credits.get_mut(kind).filter(|it| **it > 0)? -= 1;
+            *used.entry(kind.clone()).or_default() += 1;
+            Some(())
+        };
+        let are_short: Vec<bool> = runs.map(|kind| kind.and_then(&mut spend).is_some()).collect();
+        if !self.has_backlog {
+            self.credits.values_mut().for_each(|it| *it = IDLE_CREDITS.min(*it));
+        }
+        if !are_short.is_empty() {
+            let is_short = used.values().sum::<usize>() * 2 > are_short.len();
+            self.last = is_short.then_some(Batch { at: now, used });
+        }
+        are_short
+    }
+
+    /// Limits a poll to the runs that it can claim. The limit is for all kinds together, because a
+    /// limit for one kind would give its slots to runs of a lower priority.
+    pub(super) fn pace(&self, now: Time, is_beat: bool) -> Pace {
+        let Some(Batch { at, used }) = &self.last else { return Pace::AtMost(usize::MAX) };
+        let credits: usize = used.keys().map(|kind| self.credits(kind)).sum();
+        let expects_credits = self.has_backlog && used.values().sum::<usize>() >= IDLE_CREDITS;
+        if credits < IDLE_CREDITS && expects_credits && now < *at + PATIENCE {
+            Pace::Wait(*at + PATIENCE)
+        } else if is_beat && now < *at + BUSY {
+            // A beat claims nothing.
+            Pace::Wait(now)
+        } else {
+            Pace::AtMost(credits.clamp(IDLE_CREDITS, BATCH))
+        }
+    }
+}
