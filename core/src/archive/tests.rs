@@ -180,3 +180,17 @@ fn records_of_flows_make_room_for_each_other_and_cost_no_name_its_tombstone() {
     archive.sweep(BUCKETS as usize);
     assert_eq!((archive.records.bytes, archive.counts().count()), (0, 0));
 }
+
+#[test]
+fn quiet_run_does_not_hide_the_next_run_of_a_node_that_lacked_its_tombstone() {
+    let first = Tombstone { in_ledger: true, was_quiet: true, ..tombstone(1) };
+    let second = Tombstone { run: tombstone(2).run, ..first.clone() };
+    assert!(!first.covers(&second.claim()) && !first.includes(second.run));
+    for order in [[&first, &second], [&second, &first]] {
+        let mut archive = archive(DEFAULT_BUDGET);
+        for it in order {
+            archive.insert(it);
+        }
+        assert_eq!(archive.get(&first.name).as_ref(), Some(&second));
+    }
+}

@@ -196,9 +196,13 @@ impl Reconciler {
         })
     }
 
-    fn max_claims(&self, KindCapacity { kind, share, .. }: &KindCapacity) -> usize {
+    fn max_claims(&self, KindCapacity { kind, share, slots, .. }: &KindCapacity) -> usize {
         match *share {
             Share::None => 0,
+            // The other runs of a batch need a write anyway.
+            Share::Short { .. } if self.short_runs.has_backlog && *slots > 1 => {
+                self.short_runs.credits(kind)
+            }
             Share::Short { at_least } => self.short_runs.credits(kind).max(at_least),
             Share::All => usize::MAX,
         }

@@ -108,3 +108,16 @@ async fn missing_standby_stops_claims_but_neither_heartbeats_nor_the_jobs_afterw
     assert_eq!(count.all().len() as i64, jobs);
     a.close().await;
 }
+
+#[needs::postgres]
+#[tokio::test]
+async fn poll_names_the_evicted_session_that_had_claimed_a_run() {
+    let server = Server::with(&["fsync=off"]).await;
+    let store = server.store().await;
+    claim_all(&store, "a").await;
+    sleep(Duration::from_millis(5)).await;
+    server.execute("select handover.start('t', 'k')").await;
+    claim_all(&store, "a").await;
+    let assigned = store.assign("b", &Poll { evict: vec!["a".into()], ..room(9) }).await.unwrap();
+    assert_eq!(assigned.abandoned, [(handover::Name::new("t").unwrap(), "a".to_owned())]);
+}

@@ -77,6 +77,9 @@ pub(crate) struct Settings {
     /// The number of jobs that the client submits. Children and runs of the schedule come on top.
     /// With 0, the workload has only its rooms and actors.
     pub(crate) jobs: u32,
+    /// Further jobs that end within 150 ms. With a store, they make runs start quietly.
+    #[serde(default)]
+    short_jobs: usize,
     /// `NodeBuilder::max_running` of each node.
     max_running: u32,
     /// `NodeBuilder::max_names` of each node. A low value makes ended tasks leave gossip early.
@@ -155,6 +158,8 @@ impl Workload {
         self.model().probes = Probes::draw(rng, end);
         self.model().sagas = Sagas::draw(rng, end);
         self.model().digests = Digests::draw(rng, end);
+        let short = plan::draw_short(rng, self.settings.short_jobs, end);
+        self.model().tasks.extend((self.settings.jobs as usize..).zip(short).map(task));
     }
 
     /// Gives a node the kinds, the slots and the queue of the workload.

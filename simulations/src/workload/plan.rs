@@ -147,6 +147,27 @@ pub(super) fn draw(rng: &mut SmallRng, count: usize, end: Nanos) -> Vec<Job> {
     jobs
 }
 
+/// Draws jobs that a poll can claim, in small bursts. Some get a command while they run.
+pub(super) fn draw_short(rng: &mut SmallRng, count: usize, end: Nanos) -> Vec<Job> {
+    let mut at = 0;
+    let draw = |number| {
+        if number % 4 == 0 {
+            at = rng.random_range(0..end);
+        }
+        let work = rng.random_ratio(1, 2).then(|| Action::Work { ms: rng.random_range(1..=150) });
+        let intervention = match rng.random_range(0..8) {
+            0 => Some(Intervention::Pause { after: 0, lasts: Some(5 * SECOND) }),
+            1 => Some(Intervention::Cancel { after: 0 }),
+            2 => Some(Intervention::Resubmit { after: 0 }),
+            _ => None,
+        };
+        let (script, queueing) =
+            (Script { actions: work.into_iter().collect() }, Some(Queueing::default()));
+        Job { at, script, queueing, intervention, ..Job::default() }
+    };
+    (0..count).map(draw).collect()
+}
+
 fn job(rng: &mut SmallRng, at: Nanos, may_stay: bool) -> Job {
     let stays = may_stay && rng.random_ratio(1, 4);
     let queueing = rng.random_ratio(3, 4).then(|| Queueing {

@@ -7,6 +7,7 @@ mod drains;
 mod listings;
 mod payloads;
 mod poll_claims;
+mod quiet_runs;
 mod reports;
 mod sharing;
 mod sleepers;

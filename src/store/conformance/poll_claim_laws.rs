@@ -53,5 +53,15 @@ pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
     ledger.assign("c", &evict).await?;
     let claim = Write { name: bench.name("second")?, run: NEW, change: case.fresh_claim() };
     let suspects = store.write_as("c", "r1", &[claim]).await?.suspects;
-    expect("a released claim counts as no crash", suspects, Vec::new())
+    expect("a released claim counts as no crash", suspects, Vec::new())?;
+
+    write("a", "fourth", Change::Enqueue(bench.work.clone(), Enqueue::default())).await?;
+    poll(false, 3, 3).await?;
+    let kinds = vec![(bench.work.kind.clone(), 4)];
+    let evict = Poll { evict: vec![session.into()], room: 4, kinds, ..Poll::default() };
+    // A ledger need not report any.
+    let mut abandoned = ledger.assign("c", &evict).await?.abandoned;
+    let expected = (bench.name("fourth")?, session.to_owned());
+    abandoned.retain(|it| *it != expected);
+    expect("only a poll's claim without a checkpoint is abandoned", abandoned, Vec::new())
 }

@@ -30,6 +30,8 @@ pub enum Plan {
     Listens,
     /// Works twice, and finishes.
     Finishes,
+    /// Finishes in its first step, so the next runs on its node start quietly.
+    Brief,
     /// Works twice, and fails, also after each retry.
     Fails,
     /// A flow that makes three steps with undos, and then sleeps until each next signal.

@@ -48,7 +48,7 @@ impl Task for Planned {
                 sleep(WORK).await;
                 Err(Error::fatal("as planned"))
             }
-            (Plan::Finishes, _) => {
+            (Plan::Finishes | Plan::Brief, _) => {
                 sleep(WORK).await;
                 finish(cx, state).await
             }

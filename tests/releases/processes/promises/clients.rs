@@ -132,6 +132,7 @@ impl Client {
 
     fn plan(&mut self, aim: Aim) -> Plan {
         match aim {
+            Aim::Start | Aim::Admission if self.dice.one_in(3) => Plan::Brief,
             Aim::Start | Aim::Admission | Aim::Move => {
                 self.dice.pick(&[Plan::Ticks, Plan::Listens])
             }

@@ -68,7 +68,7 @@ pub(super) fn task_runs_unless_stopped(
     let is_lifted = |pause: &Operation<'_>| {
         task.promised(Command::Resume).any(|it| it.sent > pause.answered && it.answered < settled)
     };
-    if matches!(task.plan, Plan::Finishes | Plan::Fails) {
+    if matches!(task.plan, Plan::Finishes | Plan::Fails | Plan::Brief) {
         return None;
     }
     let may_be_stopped = task.possible(Command::Cancel).any(|it| it.sent < settled)

@@ -1,0 +1,214 @@
+//! Short jobs that stay out of gossip, seen from a node that does not run them.
+
+use std::sync::atomic::Ordering;
+
+use futures_util::{FutureExt, StreamExt};
+
+use super::connection::Connection;
+use super::*;
+use crate::inspect::TaskQuery;
+use crate::registry::TaskEvent;
+
+const MS: Duration = Duration::from_millis(1);
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+enum Does {
+    Work { ms: u32 },
+    Answer,
+    Emit,
+    Save,
+    Fail,
+}
+
+/// Each step's task and node.
+type Starts = Arc<Mutex<Vec<(String, String)>>>;
+
+struct Job {
+    node: String,
+    starts: Starts,
+}
+
+impl Task for Job {
+    const KIND: &'static str = "job";
+    type Args = Does;
+    type State = bool;
+    type Output = u32;
+
+    async fn step(&self, cx: &mut Cx, does: &Does, is_saved: &mut bool) -> Result<Step<u32>> {
+        self.starts.lock().unwrap().push((cx.name().to_owned(), self.node.clone()));
+        match does {
+            Does::Work { ms } => {
+                sleep(MS * *ms).await;
+                return Ok(Step::Done(*ms));
+            }
+            Does::Answer => drop(cx.receive::<()>().await),
+            Does::Emit => _ = cx.emit(&1)?,
+            Does::Save if !*is_saved => {
+                *is_saved = true;
+                cx.checkpoint_now();
+                return Ok(Step::More);
+            }
+            Does::Save => {}
+            Does::Fail => return Err(Error::fatal("a bug")),
+        }
+        std::future::pending().await
+    }
+}
+
+struct Plant {
+    web: Node,
+    workers: Vec<Node>,
+    connection: Connection,
+    starts: Starts,
+}
+
+impl Plant {
+    /// Returns between two regular beats, after every worker has seen short jobs.
+    async fn new(workers: usize) -> Self {
+        let store = MemoryStore::with_clock(Arc::new(TokioClock));
+        let web = ready(builder("web", Seeds::None, Arc::default()).store(store.clone())).await;
+        let mut connection = Connection::to(&store);
+        connection.poll_delay = MS;
+        let mut plant = Self { web, workers: Vec::new(), connection, starts: Starts::default() };
+        for number in 0..workers {
+            let job = Job { node: format!("w{number}"), starts: plant.starts.clone() };
+            let node = builder(&job.node, seeds_of(Some(&plant.web)), Arc::default());
+            plant
+                .workers
+                .push(ready(node.max_running(100).store(plant.connection.clone()).task(job)).await);
+        }
+        sleep(MS * 2200).await;
+        for round in 0..3 {
+            plant.finish(&format!("warm/{round}"), workers * 8).await;
+        }
+        plant
+    }
+
+    async fn enqueue(&self, name: &str, does: Does) -> Handle<Job> {
+        self.web.enqueue::<Job>(name, does, Enqueue::default()).await.unwrap()
+    }
+
+    async fn finish(&self, prefix: &str, count: usize) {
+        let job = async |n| {
+            self.enqueue(&format!("{prefix}/{n}"), Does::Work { ms: 1 }).await.output().await
+        };
+        futures_util::future::try_join_all((0..count).map(job)).await.unwrap();
+    }
+
+    /// Returns shortly after the first step has begun.
+    async fn start(&self, name: &str, does: Does) -> Handle<Job> {
+        let handle = self.enqueue(name, does).await;
+        sleep(MS * 30).await;
+        assert!(!self.nodes_of(name).is_empty(), "{name} has not started");
+        handle
+    }
+
+    async fn start_quietly(&self, name: &str, ms: u32) -> Handle<Job> {
+        let handle = self.start(name, Does::Work { ms }).await;
+        assert_eq!(self.web.whereis(name), None);
+        handle
+    }
+
+    fn nodes_of(&self, name: &str) -> Vec<String> {
+        self.starts
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|it| it.0 == name)
+            .map(|it| it.1.clone())
+            .collect()
+    }
+
+    fn worker(&self, id: &str) -> &Node {
+        self.workers.iter().find(|it| it.session().node.as_str() == id).unwrap()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn peer_gets_the_output_and_both_events_of_a_run_that_was_never_in_gossip() {
+    let plant = Plant::new(2).await;
+    let watches: Vec<_> =
+        plant.workers.iter().chain([&plant.web]).map(|it| it.watch("t")).collect();
+    let handle = plant.start_quietly("t", 50).await;
+    assert_eq!(timeout(MS * 60, handle.output()).await.unwrap().unwrap(), 50);
+    assert_eq!(plant.web.list("t")[0].state, TaskState::Finished);
+    sleep(MS * 3000).await;
+    for mut watch in watches {
+        let events = Vec::from_iter(std::iter::from_fn(|| watch.next().now_or_never()?));
+        let [
+            TaskEvent::Started { node, .. },
+            TaskEvent::Finished { state: TaskState::Finished, .. },
+        ] = &events[..]
+        else {
+            panic!("{events:?}")
+        };
+        assert_eq!(plant.nodes_of("t"), [node.as_str()]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_enters_gossip_after_100_ms_or_when_it_does_more_than_work() {
+    let plant = Plant::new(1).await;
+    plant.start_quietly("long", 60_000).await;
+    sleep(MS * 90).await;
+    assert_eq!(plant.web.whereis("long").unwrap().state, TaskState::Running);
+    for does in [Does::Answer, Does::Emit, Does::Save, Does::Fail] {
+        let name = format!("{does:?}");
+        plant.start(&name, does).await;
+        assert!(plant.web.whereis(&name).is_some(), "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn console_shows_quiet_runs() {
+    let plant = Plant::new(1).await;
+    plant.start_quietly("t/1", 60_000).await;
+    assert_eq!(plant.web.task("t/1").info().await.unwrap().state, TaskState::Running);
+    plant.start_quietly("t/2", 60_000).await;
+    assert_eq!(plant.web.overview().await.unwrap().tasks["running"], 2);
+    plant.start_quietly("t/3", 60_000).await;
+    let query = TaskQuery { prefix: "t/".into(), ..TaskQuery::default() };
+    assert_eq!(plant.web.tasks(&query).await.unwrap().total, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancel_and_drain_reach_a_quiet_run() {
+    let plant = Plant::new(2).await;
+    let cancelled = plant.start_quietly("cancelled", 80).await;
+    cancelled.cancel().await.unwrap();
+    assert!(matches!(cancelled.output().await, Err(OutputError::Cancelled)));
+    let drained = plant.start_quietly("drained", 80).await;
+    plant.worker(&plant.nodes_of("drained")[0]).drain().await;
+    assert_eq!((drained.output().await.unwrap(), plant.nodes_of("drained").len()), (80, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn workers_keep_the_short_jobs_of_a_backlog_and_share_them() {
+    let plant = Plant::new(3).await;
+    plant.connection.claims.store(0, Ordering::Relaxed);
+    plant.starts.lock().unwrap().clear();
+    plant.finish("t", 900).await;
+    let written = plant.connection.claims.load(Ordering::Relaxed);
+    assert!(written < 45, "{written}");
+    for worker in ["w0", "w1", "w2"] {
+        let count = plant.starts.lock().unwrap().iter().filter(|it| it.1 == worker).count();
+        assert!((200..400).contains(&count), "{worker}: {count}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn poison_job_ends_three_processes_although_no_peer_saw_the_first() {
+    let plant = Plant::new(5).await;
+    plant.start_quietly("t", 3_600_000).await;
+    for crash in 0..3 {
+        let began = async {
+            while plant.nodes_of("t").len() <= crash {
+                sleep(MS * 5).await;
+            }
+        };
+        timeout(MS * 30_000, began).await.unwrap();
+        plant.worker(&plant.nodes_of("t")[crash]).close().await;
+    }
+    until_reason(&plant.web, "t", "quarantined").await;
+    assert_eq!(plant.nodes_of("t").len(), 3);
+}
