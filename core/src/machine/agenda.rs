@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::doing::Doing;
+use super::takeover::window::Window;
 use super::task::Task;
 use super::{Env, Machine, TICK};
 use crate::claim::{Claim, Phase};
@@ -28,6 +29,7 @@ pub(crate) struct Agenda {
     pub later: BTreeSet<Name>,
     /// Until then `later` waits for the takeover of many tasks.
     pub takeover_until: Time,
+    pub window: Window,
     pub alarms: BTreeSet<(Time, Name)>,
     pub alarm_of: BTreeMap<Name, Time>,
     /// When what this node holds is looked at because of who is there, and when at the latest.
@@ -182,6 +184,7 @@ impl Machine {
             self.env.agenda.later.extend(of_peers);
             let lasts = TICK.min(self.env.config.timing.takeover_delay);
             self.env.agenda.takeover_until = self.env.now.at + lasts;
+            self.env.agenda.window = Window::new(self.env.now.at + lasts / 2);
         }
         self.env.agenda.vacant.extend(names);
         self.env.touch_some();
@@ -294,9 +297,9 @@ impl Env {
 
     /// Looks at the next names of those that are looked at in portions.
     pub(crate) fn touch_some(&mut self) {
-        let Agenda { vacant, later, dirty, takeover_until, .. } = &mut self.agenda;
+        let Agenda { vacant, later, dirty, takeover_until, window, .. } = &mut self.agenda;
         let mut next_later = || (self.now.at >= *takeover_until).then(|| later.pop_first())?;
         let next = std::iter::from_fn(|| vacant.pop_first().or_else(&mut next_later));
-        dirty.extend(next.take(PORTION));
+        dirty.extend(next.take(PORTION.min(window.free(self.now.at))));
     }
 }

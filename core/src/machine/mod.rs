@@ -153,13 +153,15 @@ impl Machine {
     /// decide: what has been decided is to be carried out first, and what has happened is to be told.
     pub fn next_timeout(&self) -> Time {
         let has_later = !self.env.agenda.later.is_empty();
-        if !self.env.agenda.vacant.is_empty() || has_later && !self.is_taking_over() {
+        let (has_vacant, window) = (!self.env.agenda.vacant.is_empty(), &self.env.agenda.window);
+        if has_vacant && window.free(self.env.now.at) > 0 || has_later && !self.is_taking_over() {
             return self.env.now.at;
         }
         let tick = self.env.next_tick();
         let alarm = self.env.agenda.alarms.first().map(|(at, _)| *at);
         let later = has_later.then_some(self.env.agenda.takeover_until);
-        [alarm, later, self.env.retired.send_at, self.env.agenda.review.map(|(at, _)| at)]
+        let vacant = has_vacant.then_some(window.until);
+        [alarm, later, vacant, self.env.retired.send_at, self.env.agenda.review.map(|(at, _)| at)]
             .into_iter()
             .flatten()
             .fold(tick, Time::min)

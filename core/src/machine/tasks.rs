@@ -124,6 +124,7 @@ fn act_on<R>(task: &mut Task, env: &mut Env, act: impl FnOnce(&mut Task, &mut En
     task.shrink();
     task.count_end(env);
     task.count_in_flight(env);
+    task.count_open_claim(env);
     debug_assert_eq!(task.check(env), Ok(()), "{task:#?}");
     env.known.names = env.known.names + usize::from(task.is_known()) - usize::from(was_known);
     result

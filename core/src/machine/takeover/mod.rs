@@ -4,6 +4,7 @@ pub(crate) mod evidence;
 pub(crate) mod goodbyes;
 pub(crate) mod hearsay;
 pub(crate) mod reason;
+pub(crate) mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,0 +1,52 @@
+//! After a crash, a node claims a few tasks at first, and more as those start (Rule 13). Otherwise
+//! the first answers would wait behind all other claims.
+
+use std::collections::BTreeSet;
+
+use crate::ids::Name;
+use crate::machine::Env;
+use crate::machine::local::Local;
+use crate::machine::task::Task;
+use crate::time::Time;
+
+/// The claims that may be open at first. Each that completes allows one more.
+const FIRST: usize = 8;
+
+/// See the module.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Window {
+    /// The limit ends then. A silent peer must not delay the claims until second takers step in.
+    pub until: Time,
+    open: BTreeSet<Name>,
+    completed: usize,
+}
+
+impl Window {
+    pub(crate) fn new(until: Time) -> Self {
+        Self { until, ..Self::default() }
+    }
+
+    /// How many further names may be claimed now.
+    pub(crate) fn free(&self, now: Time) -> usize {
+        if now < self.until {
+            (FIRST + self.completed).saturating_sub(self.open.len())
+        } else {
+            usize::MAX
+        }
+    }
+}
+
+impl Task {
+    /// Call it after each change to the task.
+    pub(crate) fn count_open_claim(&self, env: &mut Env) {
+        let window = &mut env.agenda.window;
+        if env.now.at >= window.until {
+            return;
+        }
+        if self.local.as_deref().is_some_and(Local::is_claiming) {
+            window.open.insert(self.name.clone());
+        } else {
+            window.completed += usize::from(window.open.remove(&self.name));
+        }
+    }
+}
