@@ -24,6 +24,19 @@ impl Task {
         self.claims.iter().all(is_silent)
     }
 
+    /// Whether this node's loop began after a sleep whose tombstone covers its claim, as after a stall.
+    /// The store grants the row to such a loop, but the peers drop its claim as late gossip.
+    pub(crate) fn is_hidden_by_sleep(&self, env: &Env) -> bool {
+        let running = self.local.as_deref().filter(|local| matches!(local.doing, Doing::Running));
+        let Some(local) = running.filter(|_| self.is_in_ledger(env)) else { return false };
+        env.tombstone(&self.name).is_some_and(|sleep| {
+            sleep.phase == Phase::Released
+                && sleep.run.uuid == local.draft.run.uuid
+                && sleep.age > env.now.at.since(local.steps.since)
+                && sleep.covers(&local.claim())
+        })
+    }
+
     /// The store has the task, and its loop has ended. If anything else has happened to the task
     /// meanwhile, this is an ordinary stop, and the next claim takes the task from the store again.
     pub(crate) fn on_slept(
