@@ -1,7 +1,6 @@
 //! The index of what each session has published: the names that it claims, and which of its claims have stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 
 use super::claim::{Claim, Phase};
 use super::claims::{Claims, told_released};
@@ -15,24 +14,9 @@ pub struct Published {
     released: BTreeMap<SessionId, Released>,
 }
 
-/// The names a session has claims of, and which of them under each number: one, unless it errs.
-#[derive(Clone, Debug, Default, PartialEq)]
-struct Numbered {
-    names: BTreeSet<Name>,
-    numbers: BTreeMap<u64, Vec<Name>>,
-}
-
-impl Numbered {
-    /// Takes a claim's number out of the index.
-    fn forget(&mut self, claim: &Claim) {
-        if let Some(names) = self.numbers.get_mut(&claim.number) {
-            names.retain(|name| *name != claim.name);
-            if names.is_empty() {
-                self.numbers.remove(&claim.number);
-            }
-        }
-    }
-}
+/// The names that a session claims, each with the number of its claim. Two names have the same number
+/// only if the session errs. No name is `None`, which is the bound of a range.
+type Numbered = BTreeSet<(u64, Option<Name>)>;
 
 /// The claims of a session that have stopped, by number (Rule 2).
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -68,12 +52,9 @@ impl Published {
         }
         let published = self.by_session.entry(session).or_default();
         if let Some(old) = old {
-            published.forget(&old);
+            published.remove(&(old.number, Some(old.name)));
         }
-        published.names.insert(name.clone());
-        let numbered = published.numbers.entry(number).or_default();
-        numbered.reserve_exact(1);
-        numbered.push(name);
+        published.insert((number, Some(name)));
         true
     }
 
@@ -81,9 +62,8 @@ impl Published {
     pub fn remove(&mut self, claims: &mut Claims, session: &SessionId) -> Option<Claim> {
         let removed = claims.remove(session)?;
         if let Some(published) = self.by_session.get_mut(session) {
-            published.names.remove(&removed.name);
-            published.forget(&removed);
-            if published.names.is_empty() {
+            published.remove(&(removed.number, Some(removed.name.clone())));
+            if published.is_empty() {
                 self.by_session.remove(session);
             }
         }
@@ -119,10 +99,12 @@ impl Published {
         let Some(published) = self.by_session.get(session) else {
             return Vec::new();
         };
-        let numbers = &published.numbers;
-        let below = numbers.range((Bound::Excluded(risen.start), Bound::Included(risen.end)));
-        let single = news.iter().filter_map(|number| numbers.get_key_value(number));
-        below.chain(single).flat_map(|(_, names)| names.iter().cloned()).collect()
+        let from = |first: u64| published.range((first, None)..);
+        let below = from(risen.start)
+            .skip_while(|it| it.0 == risen.start)
+            .take_while(|it| it.0 <= risen.end);
+        let single = news.iter().flat_map(|number| from(*number).take_while(|it| it.0 == *number));
+        below.chain(single).filter_map(|(_, name)| name.clone()).collect()
     }
 
     /// What a session's header has said to have stopped: all up to a number, and single later ones.
@@ -149,10 +131,10 @@ impl Published {
 
     /// The names a session has claims of.
     pub fn names_of(&self, session: &SessionId) -> Vec<Name> {
-        self.by_session
-            .get(session)
-            .map(|published| published.names.iter().cloned().collect())
-            .unwrap_or_default()
+        let claims = self.by_session.get(session).into_iter().flatten();
+        let mut names: Vec<Name> = claims.filter_map(|(_, name)| name.clone()).collect();
+        names.sort_unstable();
+        names
     }
 
     /// How much is kept: sessions with claims, sessions' releases.

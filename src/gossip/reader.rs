@@ -82,7 +82,7 @@ impl Reader {
         let seen = match page {
             Page::Split => Seen { version, records: before },
             Page::Records(records) => {
-                let mut hashes = LiteMap::new();
+                let mut hashes = LiteMap::with_capacity(records.len());
                 for (name, record) in records {
                     if !key.prefix.covers(&name) || self.deeper(key, &name) {
                         continue;

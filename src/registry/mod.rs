@@ -1,5 +1,6 @@
 //! Names: who runs what, as far as this node knows. Lookups are answered from memory and never wait.
 
+mod compact;
 mod directory;
 mod entry;
 mod retired;
@@ -28,7 +29,8 @@ const SHARDS: usize = 16;
 #[derive(Debug)]
 pub(crate) struct Registry {
     /// Boxed: up to half of a hash map is empty.
-    entries: DashMap<Name, Box<Entry>, RandomState>,
+    entries: DashMap<Name, Box<compact::Compact>, RandomState>,
+    holders: Mutex<compact::Holders>,
     retired: retired::Retired,
     /// None once the node has closed, which ends the watchers' streams.
     changes: Mutex<Option<broadcast::Sender<Change>>>,
@@ -44,6 +46,7 @@ impl Registry {
                 RandomState::new(),
                 SHARDS,
             ),
+            holders: Mutex::default(),
             retired: retired::Retired::default(),
             changes: Mutex::new(Some(broadcast::channel(backlog.max(1)).0)),
             waiters: Waiters::new(),
@@ -56,7 +59,7 @@ impl Registry {
     }
 
     fn live(&self, name: &Name) -> Option<Entry> {
-        self.entries.get(name).map(|entry| Entry::clone(&entry))
+        self.entries.get(name).map(|entry| entry.unpack(name))
     }
 
     /// The tasks under a prefix that are in gossip or have left it lately, in the order of names.
@@ -74,8 +77,8 @@ impl Registry {
         let mut found: Vec<Entry> = self
             .entries
             .iter()
-            .filter(|entry| entry.name.as_str().starts_with(prefix))
-            .map(|entry| Entry::clone(&entry))
+            .filter(|entry| entry.key().as_str().starts_with(prefix))
+            .map(|entry| entry.unpack(entry.key()))
             .collect();
         found.sort_unstable_by(|a, b| a.name.as_str().cmp(b.name.as_str()));
         found
@@ -88,7 +91,7 @@ impl Registry {
 
     /// Reads every entry that is in gossip, in no order. The control loop may have to wait meanwhile: be quick.
     pub(crate) fn scan(&self, mut read: impl FnMut(&Entry)) {
-        self.entries.iter().for_each(|entry| read(&entry));
+        self.entries.iter().for_each(|entry| read(&entry.unpack(entry.key())));
     }
 
     /// The claim that owns a name has changed; `revision` is its node's, where known.
@@ -109,7 +112,7 @@ impl Registry {
                 self.retired.note(name);
                 self.entries.remove(name);
             }
-            Some(entry) => drop(self.entries.insert(name.clone(), Box::new(entry))),
+            Some(entry) => self.insert(entry),
             None => drop(self.entries.remove(name)),
         }
         self.tell(Change { name: name.clone(), event });
@@ -118,7 +121,7 @@ impl Registry {
     /// Something was found on this node's disk that nobody has been heard of yet.
     pub(crate) fn found(&self, entry: Entry) {
         let name = entry.name.clone();
-        self.entries.insert(name.clone(), Box::new(entry));
+        self.insert(entry);
         self.tell(Change { name, event: None });
     }
 
@@ -154,6 +157,12 @@ impl Registry {
     pub(crate) fn close(&self) {
         self.waiters.close();
         self.changes().take();
+    }
+
+    fn insert(&self, entry: Entry) {
+        let name = entry.name.clone();
+        let packed = self.holders.lock().unwrap_or_else(PoisonError::into_inner).pack(entry);
+        self.entries.insert(name, packed);
     }
 
     fn tell(&self, change: Change) {

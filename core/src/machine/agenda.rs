@@ -81,10 +81,10 @@ impl Task {
     fn is_in_good_hands(&self, env: &Env) -> bool {
         let has_no_part = self.local.is_none()
             && self.end.is_none()
-            && self.owed.is_none()
-            && self.forked.is_none()
-            && self.idle.is_none()
-            && self.free_since.is_none()
+            && self.rare.owed.is_none()
+            && self.rare.forked.is_none()
+            && self.rare.idle.is_none()
+            && self.rare.free_since.is_none()
             && self.calls.is_none()
             && !self.left_alone;
         if !has_no_part {

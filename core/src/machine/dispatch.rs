@@ -167,7 +167,7 @@ impl Machine {
                 self.on(&name, |task, _| task.on_recorded(epoch, record));
             }
             Event::LastProgress { name, run, progress } => {
-                self.on(&name, |task, _| task.last_progress = Some(Box::new((run, progress))));
+                self.on(&name, |task, _| task.rare.last_progress = Some(Box::new((run, progress))));
             }
             Event::Dismissed(it) | Event::FetchedTombstone(it) => self.on_tombstones(vec![it]),
             Event::Archived { number } => {

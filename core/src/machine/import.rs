@@ -215,7 +215,7 @@ impl Task {
             |it: Claim| (it.run, it.epoch, &it.phase) == (claim.run, claim.epoch, &claim.phase);
         if let Some(local) = self.local.as_deref_mut().filter(|local| is_same(local.claim())) {
             (local.is_imported, local.draft.terms.mode) = (true, Mode::External);
-            self.retiring = None;
+            self.rare.retiring = None;
             self.publish(env);
         }
         let archived = env.tombstone(&self.name).filter(|it| !it.in_ledger && is_same(it.claim()));

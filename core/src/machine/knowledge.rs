@@ -30,7 +30,7 @@ impl Task {
         if claim.session == env.config.me {
             return;
         }
-        self.askers.remove(&claim.session);
+        self.rare.askers.remove(&claim.session);
         self.merge(env, claim);
     }
 
@@ -112,7 +112,7 @@ impl Task {
         if dropped.phase != Phase::Superseded || known {
             return;
         }
-        let others = &mut self.other_specs;
+        let others = &mut self.rare.other_specs;
         others.remove(&run);
         if self.spec.as_ref().is_some_and(|spec| spec.run == run) {
             self.spec = None;
@@ -147,7 +147,7 @@ impl Task {
 
     fn set_aside(&mut self, spec: Spec) {
         let stands = self.standing_run();
-        let others = &mut self.other_specs;
+        let others = &mut self.rare.other_specs;
         others.insert(spec.run, spec);
         if others.len() > MAX_OTHER_SPECS
             && let Some(least) = others.keys().copied().find(|run| Some(*run) != stands)
@@ -169,6 +169,6 @@ impl Task {
     /// The spec of one run of a name, whichever others are known.
     pub(crate) fn spec_of(&self, run: RunId) -> Option<&Spec> {
         let newest = self.spec.as_ref().filter(|spec| spec.run == run);
-        newest.or_else(|| self.other_specs.get(&run))
+        newest.or_else(|| self.rare.other_specs.get(&run))
     }
 }

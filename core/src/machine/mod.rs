@@ -17,6 +17,7 @@ mod local;
 mod phases;
 mod publish;
 mod quiet;
+mod rare;
 mod slots;
 mod spread;
 mod status;

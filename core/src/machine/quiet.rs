@@ -40,7 +40,7 @@ impl Task {
     fn is_undisturbed(&self, env: &Env) -> bool {
         env.said.state == NodeState::Up
             && self.desired.is_none()
-            && self.askers.is_empty()
+            && self.rare.askers.is_empty()
             && self.claims.iter().all(|claim| claim.session == env.config.me)
     }
 

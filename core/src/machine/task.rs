@@ -2,27 +2,22 @@
 //!
 //! The votes that this node has given are the exception: `Voter` keeps them, also for names that have no record here.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use litemap::LiteMap;
 
 use super::Env;
 use super::begin::found::Found;
 use super::begin::start::Calls;
-use super::conflict::Owed;
 use super::end::outputs::End;
-use super::end::retire::{Counted, Retiring};
+use super::end::retire::Counted;
 use super::local::Local;
 use super::publish::Shown;
 use super::quarantine::Blame;
-use super::run::deliver::Gift;
-use super::run::keep::Written;
-use crate::branch::{Branches, Header, Position, Progress};
+use super::rare::Rare;
+use crate::branch::{Branches, Header, Position};
 use crate::claim::{Claim, Desired, Spec};
 use crate::claims::Claims;
-use crate::ids::{Name, RunId, SessionId};
+use crate::ids::{Name, RunId};
 use crate::planted::{Bug, planted};
-use crate::time::Time;
 
 /// See the module.
 #[derive(Debug)]
@@ -35,56 +30,24 @@ pub(crate) struct Task {
     pub local: Option<Box<Local>>,
     /// Of the newest run.
     pub spec: Option<Spec>,
-    /// Of other runs: the newest is not always the one that stands.
-    pub other_specs: BTreeMap<RunId, Spec>,
     /// The order of a user: a pause, say.
     pub desired: Option<Box<Desired>>,
-    /// The last commands that peers have sent here, so that a repetition is recognised.
-    pub answered: Box<[Desired]>,
     /// Checkpoints held here, of my own and as a replica.
     pub held: LiteMap<RunId, Branches>,
-    /// Checkpoints on their way to the store: held by nobody before they are there (C5). Until then the
-    /// store has those whose place they take.
-    pub writing: LiteMap<Written, Vec<Header>>,
-    /// Peers that wait for a checkpoint to be read from the store.
-    pub readers: BTreeSet<(Written, SessionId)>,
     /// A run that lies on a disk, until somebody has claimed it (Rule 14).
     pub found: Option<Box<Found>>,
     pub calls: Option<Box<Calls>>,
     pub blame: Blame,
     /// The terminal record held here.
     pub end: Option<Box<End>>,
-    /// This node publishes the end, and is about to retire it (Rule 32).
-    pub retiring: Option<Retiring>,
     /// The run was retired while a stale copy was active here.
     pub purge_when_stopped: bool,
-    /// See [`Event::LastProgress`](crate::io::Event::LastProgress).
-    pub last_progress: Option<Box<(RunId, Progress)>>,
     pub counted: Counted,
-    /// Runs kept here that another run has replaced, and since when (Rule 8).
-    pub outdated: LiteMap<RunId, Time>,
-    /// The branch that this node lost a conflict with (Rule 21).
-    pub owed: Option<Box<Owed>>,
-    /// The copy that this node gives to others while it drains (Rule 18).
-    pub relief: Option<Box<Gift>>,
-    /// It runs here, and a branch may be held that is not of its line: from when on to look at that (Rule 22).
-    pub forked: Option<Time>,
-    /// Whose branches were reconciled here, until that is in other hands.
-    pub reconciled: Option<BTreeSet<SessionId>>,
-    /// Since when nothing but its past is known.
-    pub idle: Option<Time>,
-    /// Sessions that asked about it, until their claim is visible or they are gone (Rule 13).
-    pub askers: BTreeSet<SessionId>,
-    /// This build could not read that run, with the version of the order that was known then.
-    pub unread_here: Option<Box<(RunId, u64)>>,
-    /// This node tried to take it and others came before it: until when it does not try again.
-    pub left_to_others: Option<Time>,
     /// It is vacant, and its owner's mode is unknown here.
     pub left_alone: bool,
-    /// When it was first seen free, if nobody holds it.
-    pub free_since: Option<Time>,
     /// The claim that lookups were last told of.
     pub shown: Option<Shown>,
+    pub rare: Rare,
 }
 
 impl Task {
@@ -94,32 +57,17 @@ impl Task {
             claims: Claims::default(),
             local: None,
             spec: None,
-            other_specs: BTreeMap::new(),
             desired: None,
-            answered: Box::default(),
             held: LiteMap::new(),
-            writing: LiteMap::new(),
-            readers: BTreeSet::new(),
             found: None,
             calls: None,
             blame: Blame::default(),
             end: None,
-            retiring: None,
             purge_when_stopped: false,
-            last_progress: None,
             counted: Counted::default(),
-            outdated: LiteMap::new(),
-            owed: None,
-            relief: None,
-            forked: None,
-            reconciled: None,
-            idle: None,
-            askers: BTreeSet::new(),
-            unread_here: None,
-            left_to_others: None,
             left_alone: false,
-            free_since: None,
             shown: None,
+            rare: Rare::default(),
         }
     }
 
@@ -209,12 +157,7 @@ impl Task {
     /// Frees what is empty: a set or a map keeps its room, and every node has a record of every task.
     pub(crate) fn shrink(&mut self) {
         self.calls.take_if(|calls| calls.is_empty());
-        if self.askers.is_empty() {
-            self.askers = BTreeSet::new();
-        }
-        if self.writing.is_empty() {
-            self.writing = LiteMap::new();
-        }
+        self.rare.shrink();
     }
 
     /// Whether there is nothing to remember.
@@ -222,14 +165,14 @@ impl Task {
         !self.is_in_use()
             && self.claims.epoch().is_none()
             && self.spec.is_none()
-            && self.other_specs.is_empty()
+            && self.rare.other_specs.is_empty()
             && self.desired.is_none()
-            && self.writing.is_empty()
-            && self.readers.is_empty()
+            && self.rare.writing.is_empty()
+            && self.rare.readers.is_empty()
             && self.calls.is_none()
-            && self.owed.is_none()
-            && self.askers.is_empty()
-            && self.unread_here.is_none()
+            && self.rare.owed.is_none()
+            && self.rare.askers.is_empty()
+            && self.rare.unread_here.is_none()
             && self.shown.is_none()
     }
 }

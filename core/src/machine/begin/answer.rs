@@ -78,7 +78,7 @@ impl Task {
 
     /// Remembers who asked about a name, and names the others who have.
     fn remember_asker(&mut self, env: &mut Env, claim: &Claim) -> Vec<SessionId> {
-        if self.askers.is_empty() && !env.has_room_beside(env.known.remembered) {
+        if self.rare.askers.is_empty() && !env.has_room_beside(env.known.remembered) {
             return Vec::new();
         }
         // Whoever is known here to hold a claim, too: it may be visible to me and not to the asker.
@@ -87,7 +87,7 @@ impl Task {
             .filter(|known| known.phase.is_held() && !env.is_void(known))
             .map(|known| known.session.clone())
             .collect();
-        let others = &mut self.askers;
+        let others = &mut self.rare.askers;
         others.insert(claim.session.clone());
         named.extend(others.iter().cloned());
         named.retain(|other| *other != claim.session && *other != env.config.me);

@@ -165,7 +165,7 @@ impl Task {
         self.thaw_run(env, run);
         // The finder may be no witness of the name, and must still be asked before a new run starts.
         if !self.is_in_use() && env.has_room_beside(env.known.remembered) {
-            self.askers.insert(from.clone());
+            self.rare.askers.insert(from.clone());
         }
         // An end or a newer owner is published: the finder's copy must not be born again.
         env.agenda.dirty.insert(self.name.clone());

@@ -130,7 +130,7 @@ impl Task {
                  states will be reconciled",
                 self.name, from.node
             )));
-            self.owed = Some(Box::new(Owed::new(mine, claim, env.now.at)));
+            self.rare.owed = Some(Box::new(Owed::new(mine, claim, env.now.at)));
             env.agenda.dirty.insert(self.name.clone());
         }
         self.drop_found(env);

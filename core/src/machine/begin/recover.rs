@@ -308,16 +308,16 @@ impl Task {
         let header = self.checkpoints(run).find(|held| held.key() == (position, writer)).cloned();
         // Silence makes the asker look elsewhere after its deadline; a bounded list of readers.
         if let Some(header) = header {
-            self.readers.insert((writing(&header), from.clone()));
+            self.rare.readers.insert((writing(&header), from.clone()));
             env.push(Action::Load { header });
         }
     }
 
     /// The peers that wait for a checkpoint, and do so no longer.
     fn take_readers(&mut self, header: &Header) -> Vec<SessionId> {
-        let readers = std::mem::take(&mut self.readers).into_iter();
+        let readers = std::mem::take(&mut self.rare.readers).into_iter();
         let (these, others): (BTreeSet<_>, _) = readers.partition(|(of, _)| *of == writing(header));
-        self.readers = others;
+        self.rare.readers = others;
         these.into_iter().map(|(_, reader)| reader).collect()
     }
 

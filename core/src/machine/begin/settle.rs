@@ -109,7 +109,7 @@ impl Task {
             Local { prior, quiet_until, ..Local::new(draft, spec, doing, arrival) },
         );
         let mut ask = witnesses.unwrap_or_else(|| env.members.asked().cloned().collect());
-        ask.extend(self.askers.iter().cloned());
+        ask.extend(self.rare.askers.iter().cloned());
         if planted(Bug::Unsettled) || planted(Bug::TwoVotes) {
             ask.clear();
         }
@@ -397,7 +397,7 @@ impl Task {
         self.close(env, Last::RELEASED);
         // What it steps back for may be gone, or not be heard of here, as soon as that: it does not ask without pause.
         let until = env.now.at + env.config.timing.gossip_interval;
-        self.left_to_others = Some(until);
+        self.rare.left_to_others = Some(until);
         // Another job has the name: this one has ended (Rule 8), and nobody takes it up again.
         if self.local.as_ref().is_some_and(|local| local.draft.run != run) {
             self.close(env, Last::SUPERSEDED);
@@ -463,7 +463,7 @@ impl Task {
     fn may_skip_unresponsive(&self, env: &Env, local: &Local, settling: &Settling) -> bool {
         let is_bystander = |peer: &SessionId| {
             env.unresponsive.contains(peer)
-                && !self.askers.contains(peer)
+                && !self.rare.askers.contains(peer)
                 && self.claims.get(peer).is_none()
         };
         let answered = settling.asked.difference(&settling.waiting);

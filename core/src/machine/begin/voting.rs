@@ -120,7 +120,7 @@ impl Task {
         let part = xxh3_64_with_seed(&epoch.0.to_le_bytes(), seed) % 1024;
         let delay = env.config.timing.takeover_delay;
         let until = env.now.at + delay + delay * 2 * part as u32 / 1024;
-        self.left_to_others = Some(until);
+        self.rare.left_to_others = Some(until);
         self.answer_callers(env, Ok(run));
         self.close(env, Last::RELEASED);
     }

@@ -29,7 +29,7 @@ impl Task {
         // Other nodes would answer with the previous run until gossip arrives, unless they read a ledger.
         let is_new = || {
             !self.is_in_use()
-                && self.askers.is_empty()
+                && self.rare.askers.is_empty()
                 && env.tombstone(&self.name).is_none_or(|tombstone| tombstone.in_ledger)
         };
         // Nodes conclude from a missing queue or inbox that nothing waits there.

@@ -131,9 +131,9 @@ impl Task {
         let heard = now + env.config.timing.convergence();
         local.outlives = (outlived && !copies).then(|| local.outlives.unwrap_or(heard));
         if let Some(due) = local.outlives {
-            self.forked.get_or_insert(due);
+            self.rare.forked.get_or_insert(due);
         }
-        if step_over && rivals.is_empty() {
+        if rivals.is_empty() && (step_over || self.is_hidden_by_sleep(env)) {
             self.remint(env);
         }
         for rival in rivals {
@@ -205,7 +205,7 @@ impl Task {
         let Some(claim) = self.local.as_deref().map(Local::claim) else { return };
         let Some(header) = branch else { return };
         let gift = Gift::new(header.clone(), [to.clone()], env.now.at);
-        self.owed = Some(Box::new(Owed { gift, claim, again: 0 }));
+        self.rare.owed = Some(Box::new(Owed { gift, claim, again: 0 }));
         match state {
             Some(state) => self.deliver_loaded(env, &header, &state),
             None => env.push(Action::Load { header }),
@@ -215,7 +215,7 @@ impl Task {
     /// A loser's branch: it goes to the next winner too, and stays until the run has ended or a
     /// winner's checkpoint contains it (Rule 21).
     pub(crate) fn look_owed(&mut self, env: &mut Env) {
-        let Some(Owed { gift, .. }) = self.owed.as_deref() else { return };
+        let Some(Owed { gift, .. }) = self.rare.owed.as_deref() else { return };
         let (run, here) = (gift.header.run, self.holds(&gift.header));
         match self.claims.owner().filter(|owner| owner.run == run) {
             Some(owner) if here && owner.session != env.config.me => {
@@ -227,7 +227,7 @@ impl Task {
             // In between owners.
             None if here && self.claims.last_run().is_none_or(|last| last <= run) => {}
             _ => {
-                self.owed = None;
+                self.rare.owed = None;
             }
         }
     }
@@ -237,7 +237,7 @@ impl Task {
         let (now, floor) = (env.now.at, env.config.timing.silence_floor);
         // A drain waits for it.
         let most = if env.drain.is_some() { 0 } else { MOST_DOUBLED };
-        let Some(owed) = self.owed.as_mut() else { return };
+        let Some(owed) = self.rare.owed.as_mut() else { return };
         let patience = |owed: &Owed| {
             let once = floor.max(transfer_time(owed.gift.header.len));
             once.saturating_mul(1 << owed.again.min(most))
@@ -257,7 +257,7 @@ impl Task {
     pub(crate) fn owes(&self, env: &Env) -> bool {
         // Nobody listens to who was superseded.
         let heard = !env.said.state.is_fenced();
-        let owed = self.owed.as_ref().filter(|_| heard);
+        let owed = self.rare.owed.as_ref().filter(|_| heard);
         owed.is_some_and(|owed| owed.gift.copies.silent().any(|to| !env.members.is_gone(to)))
     }
 }

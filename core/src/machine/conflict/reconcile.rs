@@ -45,11 +45,11 @@ impl Task {
     /// Checkpoints of a task that runs here which its own line does not contain, and whose writers no
     /// longer go on: it is stopped to take them in. So it is to go on as a run above a dead node's.
     pub(crate) fn look_branches(&mut self, env: &mut Env) {
-        let Some(from) = self.forked else { return };
+        let Some(from) = self.rare.forked else { return };
         let local = self.mine();
         let Some(local) = local else {
-            self.forked = None;
-            self.reconciled = None;
+            self.rare.forked = None;
+            self.rare.reconciled = None;
             return;
         };
         let busy = local.hand.is_some() || !local.rivals.is_empty() || env.drain.is_some();
@@ -71,13 +71,13 @@ impl Task {
         let has_epochs = next > local.draft.epoch && next.next() > next;
         if let Some(version) = unread.filter(|_| has_epochs) {
             let later = env.now.at + env.config.timing.silence_floor;
-            self.forked = Some(later);
+            self.rare.forked = Some(later);
             if self.offer_to_reader(env, version) {
                 return;
             }
             env.alarm(&self.name, later);
         } else if strays.is_empty() || !has_epochs {
-            self.forked = None;
+            self.rare.forked = None;
         }
         let whole =
             !paused && !strays.is_empty() && !strays.iter().any(|stray| self.goes_on(env, stray));
@@ -110,7 +110,7 @@ impl Task {
             return;
         };
         if self.besides(local).next().is_some() {
-            self.forked.get_or_insert(env.now.at);
+            self.rare.forked.get_or_insert(env.now.at);
         }
     }
 
@@ -250,7 +250,7 @@ impl Task {
                 }
             }
             let later = env.now.at + env.config.timing.silence_floor;
-            self.forked = Some(later);
+            self.rare.forked = Some(later);
             return;
         };
         if outlives {
@@ -284,8 +284,8 @@ impl Task {
         self.start(env, from);
         // What could not be read is left for later: the task is to get on meanwhile.
         let later = env.now.at + env.config.timing.silence_floor;
-        self.forked = (!self.strays().is_empty()).then_some(later);
-        self.reconciled = Some(losers);
+        self.rare.forked = (!self.strays().is_empty()).then_some(later);
+        self.rare.reconciled = Some(losers);
         if of > 1 {
             env.tell(Notice::Reconciled {
                 name: self.name.clone(),
@@ -337,7 +337,7 @@ impl Task {
     /// them is stored.
     fn forget_taken_in(&mut self, merged: &Header, branches: Vec<Header>) {
         let held = self.held.get_mut(&merged.run);
-        let (Some(held), Some(before)) = (held, self.writing.get_mut(&writing(merged))) else {
+        let (Some(held), Some(before)) = (held, self.rare.writing.get_mut(&writing(merged))) else {
             return;
         };
         let left_out = |b: &Header| b.run == merged.run && !merged.descends_from(b);
@@ -349,7 +349,7 @@ impl Task {
 
     /// What was reconciled is in other hands: those that lost keep their branches no longer.
     pub(crate) fn tell_reconciled(&mut self, env: &mut Env, header: &Header) {
-        let losers = self.reconciled.take().unwrap_or_default();
+        let losers = self.rare.reconciled.take().unwrap_or_default();
         // A replica has it, or is getting it, in place of its branch.
         let replicas = self.local.as_deref().map(|local| local.replicas.copies.to.clone());
         let replicas = replicas.unwrap_or_default();

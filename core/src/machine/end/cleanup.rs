@@ -424,12 +424,12 @@ impl Task {
 
     /// The checkpoints of a run that lost against another are kept for the retention (Rule 8).
     fn clean_replaced(&mut self, env: &mut Env, run: RunId) {
-        let since = *self.outdated.entry(run).or_insert(env.now.at);
+        let since = *self.rare.outdated.entry(run).or_insert(env.now.at);
         let due = since + self.retention(env);
         if env.now.at < due {
             return env.alarm(&self.name, due);
         }
-        self.outdated.remove(&run);
+        self.rare.outdated.remove(&run);
         self.held.remove(&run);
         self.discard(env, run);
     }
@@ -440,9 +440,9 @@ impl Task {
         let remembered = self.claims.epoch().is_some()
             || self.spec.is_some()
             || self.desired.is_some()
-            || !self.askers.is_empty();
+            || !self.rare.askers.is_empty();
         if self.is_in_use() || !remembered {
-            self.idle = None;
+            self.rare.idle = None;
             return;
         }
         let tombstone = env.tombstone(&self.name);
@@ -454,7 +454,7 @@ impl Task {
         let timing = &env.config.timing;
         let is_remembered = tombstone.is_some() || self.is_in_ledger(env) && env.may_retire();
         let memory = if is_remembered { timing.silence_floor } else { timing.tombstone_retention };
-        let due = *self.idle.get_or_insert(env.now.at) + memory;
+        let due = *self.rare.idle.get_or_insert(env.now.at) + memory;
         if env.now.at < due {
             // A node that is joining now may retire runs soon.
             let again = self.is_in_ledger(env).then(|| env.now.at + timing.silence_floor);
@@ -469,8 +469,8 @@ impl Task {
             env.numbers.holding.remove(local.draft.number);
             env.push(Action::Retract(self.name.clone()));
         }
-        self.other_specs.clear();
-        self.outdated.clear();
+        self.rare.other_specs.clear();
+        self.rare.outdated.clear();
         if self.spec.take().is_some() {
             env.push(Action::RetractSpec(self.name.clone()));
         }
@@ -480,11 +480,11 @@ impl Task {
         env.known.claims.forget(&mut self.claims);
         self.blame = Blame::default();
         self.held.clear();
-        self.askers.clear();
-        self.free_since = None;
+        self.rare.askers.clear();
+        self.rare.free_since = None;
         self.left_alone = false;
-        self.left_to_others = None;
-        self.unread_here = None;
-        self.idle = None;
+        self.rare.left_to_others = None;
+        self.rare.unread_here = None;
+        self.rare.idle = None;
     }
 }

@@ -63,7 +63,7 @@ impl Task {
     pub(crate) fn count_end(&mut self, env: &mut Env) {
         let has_end = self.claims.ended().is_some() || self.claims.is_empty() && self.end.is_some();
         let is_whole = self.end_copies().is_some()
-            && self.retiring.is_none()
+            && self.rare.retiring.is_none()
             && !self.is_in_ledger(env)
             && !self.is_failed_with_undos();
         let counted = Counted {
@@ -90,9 +90,9 @@ impl Task {
 
     /// Retires the end that this node publishes, when its time has come.
     pub(crate) fn look_retire(&mut self, env: &mut Env) {
-        let Some(at) = self.published_end() else { return self.retiring = None };
+        let Some(at) = self.published_end() else { return self.rare.retiring = None };
         let in_ledger = self.is_in_ledger(env);
-        if !(in_ledger || self.retiring.is_some()) || !env.may_retire() {
+        if !(in_ledger || self.rare.retiring.is_some()) || !env.may_retire() {
             return;
         }
         let (now, patience) = (env.now.at, env.config.timing.convergence());
@@ -101,7 +101,7 @@ impl Task {
         }
         let Some(end) = self.end.as_deref() else { return };
         let is_expired = now.since(at) >= self.retention(env) || end.claim.expired;
-        let due = match self.retiring {
+        let due = match self.rare.retiring {
             None if in_ledger => at + env.linger(),
             _ if is_expired => now,
             // A replica may still send the output.
@@ -116,7 +116,7 @@ impl Task {
             self.retire_end(env, None);
         } else {
             env.push(Action::LoadEnd { name: self.name.clone(), run: end.claim.run });
-            self.retiring = Some(Retiring::Loading(now));
+            self.rare.retiring = Some(Retiring::Loading(now));
             env.alarm_in(&self.name, patience);
         }
     }
@@ -142,7 +142,7 @@ impl Task {
             _ if claim.phase.is_held() || env.is_void(claim) => false,
             _ => !claim.beats(mine) || self.is_in_ledger(env),
         };
-        self.calls.is_none() && self.owed.is_none() && self.claims.iter().all(is_settled)
+        self.calls.is_none() && self.rare.owed.is_none() && self.claims.iter().all(is_settled)
     }
 
     /// Continues a retirement with the output that the checkpoint store has read.
@@ -152,7 +152,7 @@ impl Task {
         run: RunId,
         output: Option<Bytes>,
     ) {
-        let is_awaited = matches!(self.retiring, Some(Retiring::Loading(_)))
+        let is_awaited = matches!(self.rare.retiring, Some(Retiring::Loading(_)))
             && self.published_end().is_some()
             && self.end.as_deref().is_some_and(|end| end.claim.run == run);
         if !(is_awaited && env.may_retire() && self.is_ready_to_retire(env)) {
@@ -162,7 +162,9 @@ impl Task {
             output if self.is_in_ledger(env) => {
                 self.retire_end(env, output.filter(|it| it.len() <= CACHED_OUTPUT));
             }
-            Some(state) if state.len() > limits::OUTPUT => self.retiring = Some(Retiring::Large),
+            Some(state) if state.len() > limits::OUTPUT => {
+                self.rare.retiring = Some(Retiring::Large)
+            }
             output => self.retire_end(env, output),
         }
     }
@@ -182,7 +184,7 @@ impl Task {
     pub(crate) fn tombstone(&self, env: &Env) -> Option<Tombstone> {
         let local = self.local.as_deref()?;
         let (claim, in_ledger) = (local.claim(), self.is_in_ledger(env));
-        let last = self.last_progress.as_deref().filter(|(run, _)| *run == claim.run);
+        let last = self.rare.last_progress.as_deref().filter(|(run, _)| *run == claim.run);
         let progress = last.map(|(_, progress)| progress.clone());
         let progress = progress.or_else(|| local.latest.as_deref()?.progress.clone());
         let context = local.spec.context.clone().filter(|_| !in_ledger);
@@ -277,7 +279,7 @@ impl Task {
         }
         for run in runs {
             self.held.remove(&run);
-            self.outdated.remove(&run);
+            self.rare.outdated.remove(&run);
             if self.end.as_deref().is_some_and(|end| end.claim.run == run) {
                 self.drop_end(env);
             }
@@ -289,7 +291,8 @@ impl Task {
             self.discard(env, run);
         }
         if !self.is_in_use() {
-            (self.owed, self.relief, self.forked, self.reconciled) = (None, None, None, None);
+            (self.rare.owed, self.rare.relief, self.rare.forked, self.rare.reconciled) =
+                (None, None, None, None);
             env.cancel_alarm(&self.name);
             env.agenda.passed_over.remove(&self.name);
             env.ballots.forget(&self.name);
@@ -434,7 +437,7 @@ impl Machine {
         let surplus = self.env.retired.whole.len().saturating_sub(kept).min(PORTION);
         let oldest = self.env.retired.whole.iter().take(surplus);
         for name in oldest.map(|(_, name)| name.clone()).collect::<Vec<_>>() {
-            self.on(&name, |task, _| task.retiring = Some(Retiring::Due(now)));
+            self.on(&name, |task, _| task.rare.retiring = Some(Retiring::Due(now)));
             self.env.agenda.dirty.insert(name);
         }
     }

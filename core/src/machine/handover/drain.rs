@@ -245,7 +245,7 @@ impl Machine {
         self.review_copies();
         self.env.hand_archive_on();
         self.each(|task, env| {
-            if task.owed.is_some() {
+            if task.rare.owed.is_some() {
                 env.agenda.dirty.insert(task.name.clone());
             }
             // A move is for one node alone; from now on any will do.

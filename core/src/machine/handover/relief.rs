@@ -109,7 +109,8 @@ impl Task {
     /// Whether a replica of a released task stays. The claim names nodes, and no owner corrects it
     /// when one of them restarts without its copy.
     fn has_staying_replica(&self, env: &Env, released: &Claim) -> bool {
-        let since = self.free_since.unwrap_or(env.now.at).back(env.config.timing.convergence());
+        let since =
+            self.rare.free_since.unwrap_or(env.now.at).back(env.config.timing.convergence());
         let mut replicas = released.replicas.iter().filter(|node| **node != released.session.node);
         replicas.any(|node| {
             let sessions = env.members.iter().filter(|(session, peer)| {
@@ -189,7 +190,7 @@ impl Task {
         if let Some(drain) = env.drain.as_mut().filter(|_| !gift.copies.is_complete()) {
             drain.relief.giving.insert(self.name.clone());
             env.push(Action::Load { header: gift.header.clone() });
-            self.relief = Some(Box::new(gift));
+            self.rare.relief = Some(Box::new(gift));
         }
     }
 
@@ -219,7 +220,7 @@ impl Task {
         owner: &'a Claim,
         best: &'a Header,
     ) -> impl Iterator<Item = &'a SessionId> {
-        let gift = self.relief.iter().filter(move |gift| gift.header == *best);
+        let gift = self.rare.relief.iter().filter(move |gift| gift.header == *best);
         gift.flat_map(|gift| gift.copies.holders(best.position)).filter(|session| {
             env.members.get(session).is_some_and(|peer| env.may_add_copy(owner, session, peer))
         })
@@ -227,7 +228,7 @@ impl Task {
 
     /// Gives up on peers that have not answered in time: they may be dead.
     fn look_relief(&mut self, env: &mut Env) {
-        if let Some(Gift { header, copies }) = self.relief.as_deref() {
+        if let Some(Gift { header, copies }) = self.rare.relief.as_deref() {
             let slack = copies.silent().map(|to| env.slack_in_drain(to)).max().unwrap_or_default();
             if env.now.at < copies.sent + env.patience(transfer_time(header.len) + slack) {
                 return;
@@ -238,7 +239,7 @@ impl Task {
     }
 
     fn stop_giving(&mut self, env: &mut Env) {
-        self.relief.iter_mut().for_each(|gift| gift.copies.to.clear());
+        self.rare.relief.iter_mut().for_each(|gift| gift.copies.to.clear());
         if let Some(drain) = &mut env.drain {
             drain.relief.giving.remove(&self.name);
         }
@@ -254,7 +255,8 @@ impl Task {
         result: &Result<(), Rejection>,
     ) {
         let is_of = |gift: &Gift| (gift.header.run, gift.header.position) == (run, position);
-        let Some(drain) = env.drain.as_mut().filter(|_| self.relief.as_deref().is_some_and(is_of))
+        let Some(drain) =
+            env.drain.as_mut().filter(|_| self.rare.relief.as_deref().is_some_and(is_of))
         else {
             return;
         };

@@ -53,7 +53,7 @@ impl Task {
         let is_undisturbed = matches!(local.doing, Doing::Running | Doing::Stopping(Why::Release))
             && local.hand.is_none()
             && self.wanted() == Want::Run
-            && self.owed.is_none();
+            && self.rare.owed.is_none();
         if !(is_undisturbed && self.has_sole_claim(env) && env.may_retire()) {
             return self.on_stopped(env, epoch, sealed, None);
         }

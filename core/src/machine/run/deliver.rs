@@ -33,15 +33,16 @@ impl Gift {
 impl Task {
     /// Each gift with the claim that is sent along.
     fn gifts(&self) -> impl Iterator<Item = (&Gift, &Claim)> {
-        let relief = self.relief.as_deref().and_then(|gift| {
+        let relief = self.rare.relief.as_deref().and_then(|gift| {
             Some((gift, self.claims.owner().filter(|owner| owner.run == gift.header.run)?))
         });
-        relief.into_iter().chain(self.owed.iter().map(|owed| (&owed.gift, &owed.claim)))
+        relief.into_iter().chain(self.rare.owed.iter().map(|owed| (&owed.gift, &owed.claim)))
     }
 
     pub(crate) fn gifts_mut(&mut self) -> impl Iterator<Item = &mut Gift> {
-        let owed = self.owed.iter_mut().map(|owed| &mut owed.gift);
-        self.relief.as_deref_mut().into_iter().chain(owed)
+        let rare = &mut *self.rare;
+        let owed = rare.owed.iter_mut().map(|owed| &mut owed.gift);
+        rare.relief.as_deref_mut().into_iter().chain(owed)
     }
 
     /// Sends a checkpoint to all that are to get it, as soon as its bytes are here. A successful [`Action::Load`] ends in

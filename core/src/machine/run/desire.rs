@@ -123,7 +123,7 @@ impl Task {
             desired.run = local.draft.run;
         }
         let (run, version, want) = (desired.run, desired.version, desired.want);
-        let is_repeated = self.answered.contains(&desired);
+        let is_repeated = self.rare.answered.contains(&desired);
         self.learn_desired(env, desired.clone());
         // Whoever gave it had not heard of those before it: this one came later. Only its owner, which
         // answers all orders, can tell: to others it may have been long on its way.
@@ -133,8 +133,8 @@ impl Task {
         // The sender repeats a command whose answer is slow, and may get that answer meanwhile.
         let is_news = is_owner && !is_repeated;
         if is_news {
-            let earlier = self.answered.iter().take(MAX_ANSWERED - 1).cloned();
-            self.answered = [desired].into_iter().chain(earlier).collect();
+            let earlier = self.rare.answered.iter().take(MAX_ANSWERED - 1).cloned();
+            self.rare.answered = [desired].into_iter().chain(earlier).collect();
         }
         let stands = |known: &&Desired| {
             known.run == run && known.version >= version && known.writer != *from

@@ -75,7 +75,7 @@ impl Task {
         }
         match kept {
             // One that is still being written is answered when it is.
-            Admission::Known if self.writing.contains_key(&written) => {}
+            Admission::Known if self.rare.writing.contains_key(&written) => {}
             Admission::Known => env.send(from, reply(Ok(()))),
             Admission::Full => {
                 let why = "the node keeps too many unreconciled branches of this run".to_owned();
@@ -130,7 +130,7 @@ impl Task {
         let header_writer = header.writer.clone();
         if let Admission::Kept { superseded } = &admission {
             let run = header.run;
-            self.writing.insert(writing(&header), superseded.clone());
+            self.rare.writing.insert(writing(&header), superseded.clone());
             // The store drops its ancestors when it stores it.
             env.push(Action::Store { spec: spec.clone(), header, state, from });
             self.note_pins(env, run);
@@ -153,7 +153,7 @@ impl Task {
         let least = runs.keys().copied().find(|held| *held != stands);
         let Some(least) = least.filter(|least| *least < run || run == stands) else { return false };
         self.held.remove(&least);
-        self.outdated.remove(&least);
+        self.rare.outdated.remove(&least);
         self.discard(env, least);
         true
     }
@@ -161,7 +161,7 @@ impl Task {
     /// Whether this node's own store has a checkpoint.
     pub(crate) fn is_stored(&self, header: &Header) -> bool {
         // One that could not be written is not held.
-        self.holds(header) && !self.writing.contains_key(&writing(header))
+        self.holds(header) && !self.rare.writing.contains_key(&writing(header))
     }
 
     pub(crate) fn on_stored(
@@ -172,7 +172,7 @@ impl Task {
         error: Option<String>,
     ) {
         let (name, run, position) = (header.name.clone(), header.run, header.position);
-        let superseded = self.writing.remove(&writing(&header)).unwrap_or_default();
+        let superseded = self.rare.writing.remove(&writing(&header)).unwrap_or_default();
         if error.is_none() {
             // The store has dropped its ancestors, but not merged branches that its line does not name.
             let is_left = |old: &Header| !header.descends_from(old);
@@ -190,7 +190,7 @@ impl Task {
             let text = format!("a checkpoint of {name} could not be stored: {why}");
             env.tell(Notice::Unstored { text, elsewhere: false });
         }
-        if from.is_some() && self.forked.is_some() {
+        if from.is_some() && self.rare.forked.is_some() {
             env.agenda.dirty.insert(name.clone());
             // Its writer may be gone before it is taken in, and so may this node. A node that yields takes nothing in.
             let doing = self.local.as_deref().map(|local| &local.doing);
@@ -209,7 +209,7 @@ impl Task {
 
     /// Not stored is not held, nobody must rely on it; and what it took the place of still is.
     fn not_stored(&mut self, header: &Header, superseded: Vec<Header>) {
-        let mut later = self.writing.iter_mut().filter(|((of, ..), _)| *of == header.run);
+        let mut later = self.rare.writing.iter_mut().filter(|((of, ..), _)| *of == header.run);
         if let Some((_, before)) = later.find(|(_, before)| before.contains(header)) {
             before.retain(|old| old != header);
             return before.extend(superseded);

@@ -259,7 +259,7 @@ impl Task {
         let newest = self.newest_here(local);
         env.config.durable
             && mine
-            && newest.is_some_and(|newest| self.writing.contains_key(&writing(newest)))
+            && newest.is_some_and(|newest| self.rare.writing.contains_key(&writing(newest)))
             && env.holders(local) == 0
     }
 

@@ -27,7 +27,7 @@ impl Task {
     /// Whether this process remembers that it could not read a run: an owner of an older release does not
     /// pass on which builds could not, and would offer the run again and again.
     pub(crate) fn has_not_read(&self, spec: &Spec) -> bool {
-        let here = self.unread_here.as_deref();
+        let here = self.rare.unread_here.as_deref();
         here.is_some_and(|(run, heeded)| *run == spec.run && !self.is_resumed(spec, *heeded))
     }
 
@@ -55,7 +55,7 @@ impl Task {
         let run = local.draft.run;
         let heeded = known.filter(|known| known.run == run).map_or(0, |known| known.version);
         if !only_args && env.known.remembered < env.config.max_names {
-            self.unread_here = Some(Box::new((run, heeded)));
+            self.rare.unread_here = Some(Box::new((run, heeded)));
         }
         why
     }
@@ -91,7 +91,7 @@ impl Task {
             local.draft.unread.is_some() && self.is_resumed(&local.spec, local.draft.heeded);
         if tries_again && let Some(local) = &mut self.local {
             local.draft.unread = None;
-            self.unread_here = None;
+            self.rare.unread_here = None;
         }
         // A cancel is no consent to drop a field that an undo may need.
         tries_again && matches!(self.wanted(), Want::Run | Want::RetryUndo)

@@ -228,13 +228,13 @@ impl Machine {
 impl Task {
     /// Whether [`Task::peer_gone`] can change anything.
     fn depends_on_peers(&self) -> bool {
-        self.local.is_some() || self.end.is_some() || !self.askers.is_empty()
+        self.local.is_some() || self.end.is_some() || !self.rare.askers.is_empty()
     }
 
     /// A session is gone: nobody waits for what it was to say, and what it holds counts no more.
     pub(crate) fn peer_gone(&mut self, env: &mut Env, session: &SessionId) {
         self.ask_beyond_witnesses(env);
-        let mut is_awaited = self.askers.remove(session);
+        let mut is_awaited = self.rare.askers.remove(session);
         if self
             .end
             .as_mut()

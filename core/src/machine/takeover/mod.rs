@@ -85,7 +85,8 @@ impl Task {
         {
             return env.alarm(&self.name, until);
         }
-        if let Some(until) = self.left_to_others.as_ref().filter(|until| env.now.at < **until) {
+        if let Some(until) = self.rare.left_to_others.as_ref().filter(|until| env.now.at < **until)
+        {
             let until = *until;
             return env.alarm(&self.name, until);
         }
@@ -205,7 +206,7 @@ impl Task {
             return None;
         }
         // Records of what was before the last release are older than it.
-        let seen = self.free_since;
+        let seen = self.rare.free_since;
         let since = since.max(seen).unwrap_or(env.now.at);
         (top.phase != Phase::Superseded).then(|| (top.clone(), since, cause))
     }
@@ -240,9 +241,9 @@ impl Task {
         let free = self.claims.owner().is_some_and(|owner| owner.phase.is_free());
         if free {
             let now = env.now.at;
-            self.free_since.get_or_insert(now);
+            self.rare.free_since.get_or_insert(now);
         } else {
-            self.free_since = None;
+            self.rare.free_since = None;
         }
     }
 

@@ -57,6 +57,7 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
                 next_start: _,
                 review: _,
                 takeover_until: _,
+                window: _,
             },
         out: Outbox { actions, replies, asks },
         said: _,

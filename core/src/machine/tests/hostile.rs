@@ -470,7 +470,7 @@ fn names_sessions_and_askers_without_number_fill_no_memory() {
     let specs = count(|task| task.spec.is_some());
     assert!(specs <= 60, "{specs} specs");
     assert!(machine.view().len() <= 60, "{} names", machine.view().len());
-    let askers = count(|task| !task.askers.is_empty());
+    let askers = count(|task| !task.rare.askers.is_empty());
     assert!(askers <= 60, "{askers} askers");
     assert!(machine.env.members.iter().count() <= 4_096);
     let ends = count(|task| task.end.is_some());
@@ -582,7 +582,7 @@ fn invented_runs_of_a_name_push_out_nothing_of_the_run_that_stands() {
         let held = &task.held;
         assert!(held.len() <= 4, "{} runs", held.len());
         assert!(held.get(&claim.run).is_some_and(|branches| !branches.is_empty()));
-        assert!(task.other_specs.len() <= 4);
+        assert!(task.rare.other_specs.len() <= 4);
         assert!(task.spec_of(claim.run).is_some());
     }
 }
