@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::doing::Doing;
+use super::handover::postponed::Postponed;
 use super::takeover::window::Window;
 use super::task::Task;
 use super::{Env, Machine, TICK};
@@ -30,6 +31,7 @@ pub(crate) struct Agenda {
     /// Until then `later` waits for the takeover of many tasks.
     pub takeover_until: Time,
     pub window: Window,
+    pub postponed: Postponed,
     pub alarms: BTreeSet<(Time, Name)>,
     pub alarm_of: BTreeMap<Name, Time>,
     /// When what this node holds is looked at because of who is there, and when at the latest.

@@ -36,6 +36,9 @@ impl Machine {
             Event::Load { of, load } => {
                 if let Some(peer) = self.env.members.gossiped(&of, self.env.now.at) {
                     peer.placed.subtract_reported(peer.load, load, self.env.agenda.starts.len());
+                    if peer.drains.is_some() && load.running < peer.load.running {
+                        self.env.agenda.postponed.moved_at = self.env.now.at;
+                    }
                     if std::mem::replace(&mut peer.load, load).full != load.full {
                         self.env.review_later();
                     }

@@ -206,6 +206,7 @@ impl Machine {
         self.tick_boot();
         self.tick_drain();
         self.env.tick_pacing();
+        self.env.tick_postponed();
         self.tick_backpressure();
         self.tick_balance();
         self.tick_spreading();

@@ -163,7 +163,7 @@ impl Task {
                 self.retire_end(env, output.filter(|it| it.len() <= CACHED_OUTPUT));
             }
             Some(state) if state.len() > limits::OUTPUT => {
-                self.rare.retiring = Some(Retiring::Large)
+                self.rare.retiring = Some(Retiring::Large);
             }
             output => self.retire_end(env, output),
         }

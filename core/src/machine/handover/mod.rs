@@ -13,6 +13,7 @@ mod last_steps;
 pub(crate) mod newer_build;
 pub(crate) mod pacing;
 pub(crate) mod parting;
+pub(crate) mod postponed;
 pub(crate) mod rehearsal;
 pub(crate) mod relief;
 pub(crate) mod spreading;

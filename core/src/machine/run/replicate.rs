@@ -485,6 +485,10 @@ impl Task {
             env.agenda.later.insert(self.name.clone());
             return;
         }
+        if missing && self.postpone_copies(env, &targets) {
+            return;
+        }
+        let Some(local) = &mut self.local else { return };
         local.replicas.copies.to = targets;
         local.replicas.copies.expect(latest.position, env.now.at);
         let waits = local.replicas.copies.to.is_empty() && local.replicas.forced.is_some();

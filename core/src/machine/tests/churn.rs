@@ -58,6 +58,7 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
                 review: _,
                 takeover_until: _,
                 window: _,
+                postponed: _,
             },
         out: Outbox { actions, replies, asks },
         said: _,

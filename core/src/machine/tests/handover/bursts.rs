@@ -144,3 +144,32 @@ fn waiting_tasks_in_long_steps_do_not_delay_the_offers_of_others() {
     world.drain(&source, S * 25);
     assert_all_moved(&mut world, &source, S * 5);
 }
+
+#[test]
+fn tasks_move_first_and_the_drain_ends_when_its_copies_are_replaced() {
+    let setup = Setup { max_running: 1_000, replicas: 2, ..Setup::default() };
+    let (mut world, nodes) = World::cluster_of(1, 3, &setup);
+    (world.goal, world.step, world.max_events) = (u64::MAX, S * 6, 10_000_000);
+    let names: Vec<String> = (0..TASKS * 3).map(|task| format!("t{task}")).collect();
+    for name in &names {
+        world.start(&nodes[1], name);
+    }
+    world.run_for(MS * 6500);
+    world.drain(&nodes[0], S * 25);
+    world.record_messages = true;
+    let new = join(&mut world, "new", &setup);
+    world.run_for(MS * 1800);
+    assert_eq!(world.nodes[&new].machine.state(), crate::record::NodeState::Up);
+    let copies = |world: &World| {
+        world.sent.iter().filter(|(.., it)| matches!(it, Message::Checkpoint { .. })).count()
+    };
+    assert_eq!(copies(&world), 0);
+
+    world.run_for(S);
+    assert!(copies(&world) >= TASKS, "the drain only waits for steps");
+    world.run_until(S * 10, "drained", |world| world.nodes[&nodes[0]].drained.is_some());
+    for name in &names {
+        let replicas = &world.claim_of(&world.runner(name), name).unwrap().replicas;
+        assert!(replicas.len() == 2 && !replicas.contains(&nodes[0].node), "{name}: {replicas:?}");
+    }
+}

@@ -1,0 +1,73 @@
+//! While a node hands many tasks over, checkpoints stay on their present replicas (Rule 18). A
+//! draining replica keeps its copies until they are replaced, so no task has fewer copies meanwhile.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::pacing::IN_FLIGHT;
+use crate::ids::{Name, SessionId};
+use crate::machine::Env;
+use crate::machine::task::Task;
+use crate::members::Peer;
+use crate::time::Time;
+
+/// A drain that has moved no task for this long waits for steps, which leaves time for the copies.
+const STALLED: Duration = Duration::from_secs(2);
+
+/// See the module.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Postponed {
+    /// The tasks that want other replicas.
+    pub names: BTreeSet<Name>,
+    /// When the load of a draining node has last fallen.
+    pub moved_at: Time,
+}
+
+impl Task {
+    /// Postpones the copies for new replicas, if that is safe. Returns whether it did.
+    pub(crate) fn postpone_copies(&self, env: &mut Env, targets: &[SessionId]) -> bool {
+        let postpones = env.has_queued_handovers() && self.is_kept_as_well_as_by(env, targets);
+        if postpones {
+            env.agenda.postponed.names.insert(self.name.clone());
+        }
+        postpones
+    }
+
+    /// Whether the newest commit has as many holders as that, and those that stay cover each target.
+    fn is_kept_as_well_as_by(&self, env: &Env, targets: &[SessionId]) -> bool {
+        let Some(local) = self.local.as_deref().filter(|it| it.replicas.forced.is_none()) else {
+            return false;
+        };
+        let Some(latest) = &local.latest else { return false };
+        let holders = || {
+            local
+                .replicas
+                .copies
+                .holders(latest.position)
+                .filter(|it| env.members.is_heard(env.now.at, it))
+        };
+        let is_covered = |to| self.spread(env).covers(holders().filter(|it| env.stays(it)), to);
+        holders().count() >= targets.len() && targets.iter().all(is_covered)
+    }
+}
+
+impl Env {
+    /// Whether this node or a peer drains, and has more tasks left than it offers at once.
+    fn has_queued_handovers(&self) -> bool {
+        let is_moving =
+            |began: Time| self.now.at.since(began.max(self.agenda.postponed.moved_at)) < STALLED;
+        let has_queue = |peer: &Peer| {
+            peer.is_live()
+                && peer.load.running as usize > IN_FLIGHT
+                && peer.drains.is_some_and(is_moving)
+        };
+        (self.drain.is_some() && self.numbers.holding.running() > IN_FLIGHT)
+            || self.members.iter().any(|(_, peer)| has_queue(peer))
+    }
+
+    pub(crate) fn tick_postponed(&mut self) {
+        if !self.agenda.postponed.names.is_empty() && !self.has_queued_handovers() {
+            self.agenda.later.append(&mut self.agenda.postponed.names);
+        }
+    }
+}
