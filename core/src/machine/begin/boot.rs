@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use crate::ids::{NodeId, SessionId};
 use crate::io::Gone;
+use crate::machine::doing::Doing;
+use crate::machine::local::Local;
+use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::message::Past;
 use crate::record::NodeState;
@@ -20,6 +23,8 @@ pub(crate) struct Boot {
     heard_at: Time,
     up_since: Option<Time>,
     told: bool,
+    /// When the peers were last asked whether they still miss a node.
+    asked_at: Time,
 }
 
 impl Boot {
@@ -135,6 +140,7 @@ impl Machine {
                 }
             }
         }
+        self.renew_awaited_answers(up_since);
         if self.env.agenda.found.is_empty() {
             return;
         }
@@ -148,6 +154,32 @@ impl Machine {
         for name in self.env.agenda.found.clone() {
             self.on(&name, |task, env| task.claim_found(env, up_since));
         }
+    }
+
+    /// Asks again about the new names that wait only because a peer has missed a node. That node may
+    /// be back, and each such claim takes a slot.
+    fn renew_awaited_answers(&mut self, up_since: Time) {
+        let (now, timing, boot) = (self.env.now.at, &self.env.config.timing, &mut self.env.boot);
+        if boot.past(now, timing.boot_wait) != Past::Unknown
+            || now.since(boot.asked_at) < timing.gossip_interval
+        {
+            return;
+        }
+        boot.asked_at = now;
+        let end_of_wait = up_since + timing.boot_wait;
+        let is_settling = |task: &Task| task.local.as_deref().is_some_and(Local::is_settling);
+        self.tasks.each_of(&mut self.env, is_settling, |task, env| {
+            let Some(local) = task.local.as_deref_mut() else { return };
+            let Doing::Settling(settling) = &mut local.doing else { return };
+            let can_all_answer = !settling.asked.iter().any(|peer| env.members.is_gone(peer));
+            if settling.past == Past::Awaited && settling.waiting.is_empty() && can_all_answer {
+                settling.asked.extend(env.members.asked().cloned());
+                settling.waiting.clone_from(&settling.asked);
+                // A peer that does not answer may still miss a node.
+                (settling.past, settling.until) = (Past::Unknown, end_of_wait);
+                settling.asked.clone().into_iter().for_each(|to| env.out.ask(to, local));
+            }
+        });
     }
 }
 
