@@ -77,8 +77,16 @@ impl Registry {
         self.retired.archives.get().is_some_and(|archives| archives.is_dismissed(failure))
     }
 
+    /// Whether the tombstone of a name has an output.
+    pub(crate) fn has_archived_output(&self, name: &Name) -> bool {
+        self.retired.archives.get().and_then(|it| it.get(name)?.body?.output).is_some()
+    }
+
     /// Reports the start and the end of a peer's run that was never in gossip.
-    pub(crate) fn ran_quietly(&self, Tombstone { name, session, epoch, phase, .. }: Tombstone) {
+    pub(crate) fn ran_quietly(
+        &self,
+        Tombstone { name, session, epoch, phase, run, .. }: Tombstone,
+    ) {
         self.retired.note(&name);
         self.report(&name, TaskEvent::Started { name: name.clone(), node: session.node, epoch });
         if phase.is_terminal() {
@@ -86,6 +94,11 @@ impl Registry {
                 &name,
                 TaskEvent::Finished { name: name.clone(), state: TaskState::of(&phase) },
             );
+        }
+        // Events name no run, so the last one must be about the next run, if that was faster.
+        let next = self.live(&name).filter(|it| it.run.uuid > run.uuid);
+        if let Some(event) = super::watch::describe(None, next.as_ref()) {
+            self.report(&name, event);
         }
     }
 

@@ -194,6 +194,9 @@ impl Tombstone {
     /// Whether this tombstone takes the place of another one of its name. All nodes agree on that.
     pub(super) fn replaces(&self, old: &Self) -> bool {
         let key = |it: &Self| (it.run, it.phase.clone(), it.epoch);
+        if (self.was_quiet || old.was_quiet) && self.run.uuid != old.run.uuid {
+            return self.run.uuid > old.run.uuid;
+        }
         if old.predates(self.run) || self.predates(old.run) {
             return old.predates(self.run);
         }

@@ -25,6 +25,11 @@ impl Local {
     pub(crate) const fn is_quiet(&self) -> bool {
         self.quiet_until.is_some()
     }
+
+    /// Replicas keep an output that a tombstone cannot, because a follow-up may replace its row at once.
+    pub(crate) fn may_finish_quietly(&self, env: &Env, output: &Bytes) -> bool {
+        self.is_quiet() && output.len() <= CACHED_OUTPUT && env.allows_quiet_runs()
+    }
 }
 
 impl Task {
@@ -81,7 +86,7 @@ impl Task {
         self.show(env);
         env.tell(Notice::Ended { name: self.name.clone(), phase: Phase::Finished });
         let Some(mut tombstone) = self.tombstone(env) else { return };
-        if let Some(body) = tombstone.body.as_mut().filter(|_| output.len() <= CACHED_OUTPUT) {
+        if let Some(body) = &mut tombstone.body {
             body.output = Some(output);
         }
         self.retire(env, tombstone);
@@ -90,7 +95,7 @@ impl Task {
 
 impl Env {
     /// An older node's watchers would miss a quiet run.
-    pub(crate) fn allows_quiet_runs(&self) -> bool {
+    fn allows_quiet_runs(&self) -> bool {
         self.members.all_support(Feature::QuietRuns)
     }
 }

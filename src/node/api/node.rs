@@ -71,8 +71,8 @@ impl Node {
     /// from startup until the node has received its peers' records. To make sure that a task runs,
     /// call [`Node::run`], which joins the task if it exists.
     ///
-    /// With eight or more nodes, a task that another node has started can be missing for about
-    /// 100 ms. [`AnyTask::info`](crate::AnyTask::info) finds such a task.
+    /// With a store, or with eight or more nodes, a task that another node has started can be missing for
+    /// about 100 ms. [`AnyTask::info`](crate::AnyTask::info) finds such a task.
     pub fn whereis(&self, name: &str) -> Option<Entry> {
         self.registry().get(&Name::new(name).ok()?)
     }
@@ -85,6 +85,8 @@ impl Node {
     }
 
     /// Streams future events of the tasks whose names start with `prefix`.
+    ///
+    /// With a store, the start of a job that ends within 100 ms on another node may arrive with its end.
     ///
     /// The buffer is bounded. A reader that falls behind receives
     /// [`TaskEvent::Lagged`](crate::TaskEvent::Lagged) with a snapshot of the current entries. The

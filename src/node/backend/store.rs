@@ -135,7 +135,9 @@ async fn start_stored(
         it.is_undoing
             || (it.status.is_ended() && is_pending(&it.note) && store.client.keeps_undos())
     };
-    match backend.previous_run(&name, again).await? {
+    let previous = backend.previous_run(&name, again).await?;
+    let ended = previous.as_ref().map(|it| it.run);
+    match previous {
         // The store makes the new run a follow-up.
         Some(previous) if again && awaits_undo(&previous) => return enqueue(spec).await,
         Some(Summary { run, status, .. }) if again && status.is_ended() => {
@@ -162,6 +164,8 @@ async fn start_stored(
         Err(RunError::UnknownKind(_)) if soon_runs_unlinked(backend, &spec).await => {
             return enqueue(spec).await;
         }
+        // The node of a quiet run has yet to learn that the store has its end.
+        Ok(run) if Some(run.uuid) == ended => return enqueue(spec).await,
         placed => placed?,
     };
     // Also of a run that is joined: the call that started it may have failed right here.

@@ -158,7 +158,7 @@ impl Task {
             _ => {}
         }
         let (phase, output, note) = match outcome {
-            Outcome::Done(output) if local.is_quiet() && env.allows_quiet_runs() => {
+            Outcome::Done(output) if local.may_finish_quietly(env, &output) => {
                 return self.finish_quietly(env, output);
             }
             Outcome::Done(output) => (Phase::Finished, Some(output), String::new()),

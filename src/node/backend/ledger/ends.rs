@@ -6,7 +6,7 @@
 use std::future::pending;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use super::LedgerBackend;
@@ -15,6 +15,7 @@ use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::{NodeClosed, OutputError};
 use crate::registry::{Entry, TaskState};
 use crate::rules::ids::Name;
+use crate::rules::machine::QUIET;
 use crate::store::client::{Client, session_text};
 use crate::store::{Record, Stage, Status, Summary, Watched};
 use crate::waiters::Changes;
@@ -52,8 +53,12 @@ impl LedgerBackend {
             }
             let entry = task.node.registry().get(name);
             let has_ended = task.state().is_some_and(TaskState::is_ended);
-            // The nodes drop an output of the store when its run leaves gossip.
-            let is_whole = |it: &Entry| it.retired.is_none() || it.state != TaskState::Finished;
+            // The nodes drop a large output of the store when its run leaves gossip.
+            let is_whole = |it: &Entry| {
+                it.retired.is_none()
+                    || it.state != TaskState::Finished
+                    || task.node.registry().has_archived_output(name)
+            };
             let is_in_memory = has_ended && entry.as_ref().is_some_and(is_whole);
             // This node may have missed a retry of a failed run, so it keeps reading for a while.
             let may_be_retried = task.state() == Some(TaskState::Failed);
@@ -97,7 +102,8 @@ impl LedgerBackend {
                     }
                 }
                 Ok(Some(record)) if task.uuid().is_some_and(|run| run != record.run) => {
-                    let is_known = entry.is_some_and(|it| Some(it.run.uuid) == task.uuid());
+                    let is_known = entry.is_some_and(|it| Some(it.run.uuid) == task.uuid())
+                        || is_soon_known(task, &mut changes).await;
                     return if is_known { Ok(None) } else { Err(OutputError::Superseded) };
                 }
                 Ok(Some(record)) if matches!(record.stage, Stage::Ended(_)) => {
@@ -118,6 +124,15 @@ impl LedgerBackend {
             };
         }
     }
+}
+
+/// A follow-up can replace the row of a quiet run before that run's tombstone arrives.
+async fn is_soon_known(task: &TaskRef, changes: &mut Changes<'_>) -> bool {
+    let known = || task.node.registry().get(&task.name).map(|it| it.run.uuid);
+    let _ =
+        timeout(QUIET, async { while known() < task.uuid() && changes.next().await.is_ok() {} })
+            .await;
+    known() == task.uuid()
 }
 
 async fn until_inactive(task: &TaskRef, changes: &mut Changes<'_>) -> Result<(), NodeClosed> {

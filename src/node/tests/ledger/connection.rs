@@ -31,6 +31,8 @@ pub(crate) struct Connection {
     pub(super) session_delay: Duration,
     /// The time that a write is on its way.
     pub(crate) write_delay: Duration,
+    /// Delays the answers to writes by 80 ms.
+    pub(super) answers_late: Arc<AtomicBool>,
     /// The number of claims that were written.
     pub(super) claims: Arc<AtomicUsize>,
     /// Loses the answer to the next poll that claims a run.
@@ -53,6 +55,7 @@ impl Connection {
             write_delay,
             claims,
             loses_claim,
+            answers_late: Arc::default(),
             describes: Arc::default(),
             fails_describes: Arc::default(),
         }
@@ -85,7 +88,11 @@ impl Store for Connection {
         if !self.write_delay.is_zero() {
             sleep(self.write_delay).await;
         }
-        self.reach()?.write(session, writes).await
+        let answers = self.reach()?.write(session, writes).await;
+        if self.answers_late.load(Ordering::Relaxed) {
+            sleep(Duration::from_millis(80)).await;
+        }
+        answers
     }
 
     async fn poll(&self, session: &str, poll: &Poll) -> Result<Polled, StoreError> {

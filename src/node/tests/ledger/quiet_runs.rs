@@ -212,3 +212,27 @@ async fn poison_job_ends_three_processes_although_no_peer_saw_the_first() {
     until_reason(&plant.web, "t", "quarantined").await;
     assert_eq!(plant.nodes_of("t").len(), 3);
 }
+
+#[tokio::test(start_paused = true)]
+async fn rerun_does_not_join_a_run_whose_end_only_the_store_knows() {
+    let plant = Plant::new(1).await;
+    plant.connection.answers_late.store(true, Ordering::Relaxed);
+    assert_eq!(plant.start_quietly("t", 1).await.output().await.unwrap(), 1);
+    let next = plant.web.rerun::<Job>("t", Does::Work { ms: 2 }).await.unwrap();
+    assert_eq!(next.output().await.unwrap(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_jobs_among_short_ones_of_their_kind_are_spread() {
+    let plant = Plant::new(3).await;
+    let job = async |n| match n % 4 {
+        0 => plant.enqueue(&format!("long/{n}"), Does::Work { ms: 60_000 }).await,
+        _ => plant.enqueue(&format!("short/{n}"), Does::Work { ms: 1 }).await,
+    };
+    futures_util::future::join_all((0..480).map(job)).await;
+    sleep(MS * 1000).await;
+    for worker in ["w0", "w1", "w2"] {
+        let count = plant.web.list("long/").iter().filter(|it| it.node.as_str() == worker).count();
+        assert!((30..=50).contains(&count), "{worker}: {count}");
+    }
+}
