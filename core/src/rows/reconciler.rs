@@ -266,6 +266,7 @@ impl Reconciler {
         self.has_commands = answer.has_more_sleepers;
         self.has_more = poll.omits_kinds || answer.runs.len() >= poll.room;
         if poll.room > 0 {
+            self.short_runs.was_beat = poll.beat;
             self.short_runs.has_backlog = answer.runs.len() >= poll.room;
         }
         let mut next = answer.next;
@@ -281,8 +282,8 @@ impl Reconciler {
 
     fn on_fetched(&mut self, now: Time, fetched: Fetched, out: &mut Vec<Output>) {
         let Fetched { runs, sent, knows_controls, beat } = fetched;
-        let claimed = runs.iter().map(|it| it.grant.and(Some(&it.kind)));
-        let are_short = self.short_runs.spend(now, claimed);
+
+        let are_short = self.short_runs.spend(now, &runs);
         for (assignment, is_short) in runs.into_iter().zip(are_short) {
             if let Assignment { ref name, run, ref kind, grant: Some(epoch), .. } = assignment {
                 let kind = kind.clone();

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::Assignment;
 use crate::ids::Kind;
 use crate::time::Time;
 
@@ -25,7 +26,9 @@ pub(super) struct ShortRuns {
     credits: BTreeMap<Kind, usize>,
     /// The last poll that asked for runs got all that it asked for.
     pub(super) has_backlog: bool,
-    /// The last runs that were fetched, if most of them used credits.
+    /// That poll could claim nothing, so it says nothing about short runs.
+    pub(super) was_beat: bool,
+    /// The last runs that were fetched, if most were of kinds that used credits.
     last: Option<Batch>,
 }
 
@@ -53,28 +56,31 @@ impl ShortRuns {
         let (each, most) = if self.has_backlog { (2, MAX_CREDITS) } else { (1, IDLE_CREDITS) };
         if ends > 0 {
             self.credits.insert(kind.clone(), most.min(self.credits(kind) + ends * each));
+            if !self.has_backlog {
+                // The runs may have been placed here.
+                self.last.get_or_insert_with(|| Batch {
+                    at: Time::ZERO,
+                    used: [(kind.clone(), 0)].into(),
+                });
+            }
         }
     }
 
-    /// Takes the kind of each fetched run, or none if the poll has not claimed that run. Returns
-    /// for each whether it has used a credit.
-    pub(super) fn spend<'a>(
-        &mut self,
-        now: Time,
-        runs: impl Iterator<Item = Option<&'a Kind>>,
-    ) -> Vec<bool> {
+    /// Returns for each fetched run whether it has used a credit.
+    pub(super) fn spend(&mut self, now: Time, runs: &[Assignment]) -> Vec<bool> {
         let mut used = BTreeMap::new();
-        let mut spend = |kind: &Kind| {
-            *self.credits.get_mut(kind).filter(|it| **it > 0)? -= 1;
+        let mut spend = |Assignment { kind, grant, .. }: &Assignment| {
+            *self.credits.get_mut(kind).filter(|it| grant.is_some() && **it > 0)? -= 1;
             *used.entry(kind.clone()).or_default() += 1;
             Some(())
         };
-        let are_short: Vec<bool> = runs.map(|kind| kind.and_then(&mut spend).is_some()).collect();
+        let are_short = runs.iter().map(|run| spend(run).is_some()).collect();
         if !self.has_backlog {
             self.credits.values_mut().for_each(|it| *it = IDLE_CREDITS.min(*it));
         }
-        if !are_short.is_empty() {
-            let is_short = used.values().sum::<usize>() * 2 > are_short.len();
+        if !runs.is_empty() && !self.was_beat {
+            let is_short =
+                runs.iter().filter(|run| used.contains_key(&run.kind)).count() * 2 > runs.len();
             self.last = is_short.then_some(Batch { at: now, used });
         }
         are_short

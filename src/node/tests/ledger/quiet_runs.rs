@@ -174,7 +174,7 @@ async fn console_shows_quiet_runs() {
 #[tokio::test(start_paused = true)]
 async fn cancel_and_drain_reach_a_quiet_run() {
     let plant = Plant::new(2).await;
-    let cancelled = plant.start_quietly("cancelled", 80).await;
+    let cancelled = plant.start_quietly("cancelled", 600_000).await;
     cancelled.cancel().await.unwrap();
     assert!(matches!(cancelled.output().await, Err(OutputError::Cancelled)));
     let drained = plant.start_quietly("drained", 80).await;
