@@ -232,6 +232,9 @@ impl Task {
         if self.mine().is_none() || !is_stale(&env.config.me) {
             return self.purge(env, tombstone);
         }
+        if self.is_hidden_by_sleep(env) {
+            env.agenda.dirty.insert(self.name.clone());
+        }
         // The store stops a stale copy of its own runs.
         if !tombstone.in_ledger {
             self.thaw(env, tombstone);

@@ -97,7 +97,7 @@ impl Task {
             // Peers learn of the trial as they are asked: the task can end this process before gossip tells them.
             let purpose = if local.owes_trial() { Purpose::Trial } else { Purpose::Run };
             // Under a new epoch: one epoch never starts twice.
-            return self.claim(env, spec, Cause::Unparked, purpose);
+            return self.claim_kept(env, spec, purpose);
         }
         let why = self.why_kept(env, local);
         // Somebody has resumed it after builds could not read it, and another node has one of those.
@@ -111,7 +111,20 @@ impl Task {
     /// Claims a parked task again. A suspect that is not put on trial runs all the same.
     pub(crate) fn unpark_for(&mut self, env: &mut Env, spec: Spec, purpose: Purpose) {
         self.stop_waiting_for_retry(env, purpose);
+        self.claim_kept(env, spec, purpose);
+    }
+
+    /// Claims a kept task again. If it has had no loop here, the session that handed it over may still
+    /// have the store's grant, though gossip has long dropped that session's claim (Rule 30).
+    fn claim_kept(&mut self, env: &mut Env, spec: Spec, purpose: Purpose) {
+        let handed_over = self.local.as_deref().filter(|local| {
+            env.config.is_in_store(&spec.kind)
+                && local.steps.began.is_none()
+                && local.arrival.cause != Cause::Crash
+        });
+        let source = handed_over.and_then(|local| local.arrival.from.clone());
         self.claim(env, spec, Cause::Unparked, purpose);
+        self.edit(|local| local.arrival.from = local.arrival.from.take().or(source));
     }
 
     /// Whether a name is kept for want of its state, and nobody else has it.

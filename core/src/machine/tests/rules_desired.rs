@@ -759,9 +759,16 @@ fn task_that_arrived_paused_may_take_the_row_from_its_source_when_resumed() {
     let setup = Setup { has_ledger: true, mode: crate::mode::Mode::External, ..Setup::default() };
     let (mut world, source, others) = World::owned(7, 2, &setup);
     let target = &others[0];
-    world.want(&source, "a", Want::Pause);
-    world.run_for(S * 2);
+    world.goal = 100_000;
     world.move_to(&source, "a", &target.node);
+    let is_decided = |world: &World| {
+        world.claim_of(&source, "a").is_some_and(|it| matches!(it.phase, Phase::Transferred { .. }))
+    };
+    let deadline = world.now + S * 5;
+    while !is_decided(&world) && world.now < deadline {
+        world.run_for(MS / 20);
+    }
+    world.want(target, "a", Want::Pause);
     world.run_for(S * 25);
     assert!(world.nodes[target].machine.claim_of(&source, &name("a")).is_none());
     // After its first loop, the target has had the row itself.

@@ -408,7 +408,6 @@ fn loop_that_began_after_a_missed_sleep_steps_over_its_tombstone() {
         for at in [&others[1], &owner] {
             let machine = &mut world.nodes.get_mut(at).unwrap().machine;
             machine.on_tombstones(vec![sleep.clone()]);
-            machine.env.agenda.dirty.insert(name("a"));
         }
         world.run_for(S * 2);
         let seen = world.nodes[&others[1]].machine.claim_of(&owner, &name("a"));
