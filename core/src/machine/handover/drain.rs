@@ -14,7 +14,7 @@ use crate::machine::doing::{Doing, Why};
 use crate::machine::local::Local;
 use crate::machine::phases::Last;
 use crate::machine::task::Task;
-use crate::machine::{Env, Machine};
+use crate::machine::{Env, Machine, TICK};
 use crate::members::Peer;
 use crate::message::{Message, Refusal};
 use crate::mode::Mode;
@@ -36,6 +36,8 @@ pub(crate) struct Drain {
     left: Option<Name>,
     /// A name of which others still relied on a copy kept here when last looked at.
     relied_on: Option<Name>,
+    /// The next search for what is left begins no earlier.
+    next_search: Time,
     /// When a node of another revision has last taken a task from here.
     pub(crate) tried_by_others: Option<Time>,
     /// The peers that have answered a checkpoint since it began, and the time of their last answer.
@@ -64,6 +66,8 @@ const LAST_WAIT: Duration = Duration::from_millis(400);
 const WATCH: Duration = Duration::from_secs(1);
 /// How long a step may still take once the budget is spent.
 const LAST_GRACE: Duration = Duration::from_millis(100);
+/// A pass over more names takes much longer than an event.
+const MANY_NAMES: usize = 500;
 /// How long a goodbye waits for its acknowledgements.
 pub const GOODBYE: Duration = Duration::from_secs(1);
 
@@ -223,6 +227,7 @@ impl Machine {
             spares: false,
             left: None,
             relied_on: None,
+            next_search: self.env.now.at,
             tried_by_others: None,
             answered: BTreeMap::new(),
             unsaved: BTreeMap::new(),
@@ -297,7 +302,7 @@ impl Machine {
     /// Has the drain come to its end?
     pub(crate) fn drain_progress(&mut self) {
         let Some(drain) = &self.env.drain else { return };
-        if drain.told {
+        if drain.told || self.env.now.at < drain.next_search {
             return;
         }
         // A decision that a target which is there has not acknowledged is safe: it has the state.
@@ -321,6 +326,10 @@ impl Machine {
             return;
         }
         let is_hurried = drain.is_hurried();
+        // A search that finds nothing passes all tasks, and each replaced copy would begin another.
+        if self.env.known.names > MANY_NAMES {
+            self.env.search_again_in(TICK);
+        }
         if self.env.finish_own_tasks() && !is_hurried {
             return;
         }
@@ -345,7 +354,12 @@ impl Machine {
         }
         match relied_on {
             _ if told => self.env.push(Action::Drained),
-            Some(name) => self.on(&name, Task::take_up_released),
+            Some(name) => self.on(&name, |task, env| {
+                task.take_up_released(env);
+                if task.mine().is_some() {
+                    env.search_again_in(Duration::ZERO);
+                }
+            }),
             _ => {}
         }
     }
@@ -413,6 +427,10 @@ impl Machine {
 }
 
 impl Env {
+    fn search_again_in(&mut self, pause: Duration) {
+        self.drain.iter_mut().for_each(|drain| drain.next_search = self.now.at + pause);
+    }
+
     /// How long a step may take to its end where nobody else can go on with its task: the budget is its own.
     pub(crate) fn last_grace(&self) -> Duration {
         let left = self.drain.as_ref().map(|drain| drain.deadline.since(self.now.at));
