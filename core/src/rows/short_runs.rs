@@ -17,7 +17,7 @@ const MAX_CREDITS: usize = 128;
 /// The most short runs in one poll. The nodes then take turns, and a run ends before it is revealed.
 const BATCH: usize = 32;
 /// A node that has used its credits on a backlog waits this long for new ones.
-const PATIENCE: Duration = Duration::from_millis(50);
+const PATIENCE: Duration = Duration::from_millis(100);
 /// A node expects further short runs for this long after it has fetched some.
 const BUSY: Duration = Duration::from_millis(250);
 

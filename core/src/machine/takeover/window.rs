@@ -1,5 +1,5 @@
-//! After a crash, a node claims a few tasks at first, and more as those start (Rule 13). Otherwise
-//! the first answers would wait behind all other claims.
+//! After a crash, a node claims a few tasks at first, and the rest once one has started (Rule 13).
+//! Otherwise the first answers would wait behind all other claims.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::machine::local::Local;
 use crate::machine::task::Task;
 use crate::time::Time;
 
-/// The claims that may be open at first. Each that completes allows one more.
+/// The claims that may be open at first. A window that grew slowly would delay most tasks.
 const FIRST: usize = 8;
 
 /// See the module.
@@ -18,7 +18,6 @@ pub(crate) struct Window {
     /// The limit ends then. A silent peer must not delay the claims until second takers step in.
     pub until: Time,
     open: BTreeSet<Name>,
-    completed: usize,
 }
 
 impl Window {
@@ -28,11 +27,7 @@ impl Window {
 
     /// How many further names may be claimed now.
     pub(crate) fn free(&self, now: Time) -> usize {
-        if now < self.until {
-            (FIRST + self.completed).saturating_sub(self.open.len())
-        } else {
-            usize::MAX
-        }
+        if now < self.until { FIRST.saturating_sub(self.open.len()) } else { usize::MAX }
     }
 }
 
@@ -45,8 +40,8 @@ impl Task {
         }
         if self.local.as_deref().is_some_and(Local::is_claiming) {
             window.open.insert(self.name.clone());
-        } else {
-            window.completed += usize::from(window.open.remove(&self.name));
+        } else if window.open.contains(&self.name) {
+            *window = Window::default();
         }
     }
 }
