@@ -15,7 +15,6 @@ use crate::rules::time::Time;
 pub(crate) struct Receipt {
     pub(crate) received: Time,
     pub(crate) knows_controls: bool,
-
     pub(crate) decode: fn(Work, Name, uuid::Uuid) -> Result<Spec, String>,
 }
 

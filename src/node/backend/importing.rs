@@ -29,7 +29,7 @@ use crate::registry::Entry;
 use crate::rules::branch::Header;
 use crate::rules::claim::{Spec, Want};
 use crate::rules::controls::ControlChange;
-use crate::rules::ids::{Kind, Name};
+use crate::rules::ids::{Kind, Name, SessionId};
 use crate::rules::import::ImportStage;
 use crate::rules::inbox::StoredSignal;
 use crate::rules::rates::{Permits, Rate};
@@ -352,6 +352,10 @@ impl Backend for ImportingBackend {
 
     async fn row(&self, name: &Name) -> Option<Summary> {
         self.current().row(name).await
+    }
+
+    async fn fetch_quiet_runs(&self, only: Option<(SessionId, Name)>) {
+        self.current().fetch_quiet_runs(only).await;
     }
 
     async fn row_of_active(&self, name: &Name) -> Option<Summary> {

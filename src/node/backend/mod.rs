@@ -64,14 +64,13 @@ use crate::registry::{Entry, TaskState};
 use crate::rules::branch::{Header, Progress};
 use crate::rules::claim::{Spec, Want};
 use crate::rules::controls::ControlChange;
-use crate::rules::ids::{Kind, Name};
+use crate::rules::ids::{Kind, Name, SessionId};
 use crate::rules::import::ImportStage;
 use crate::rules::inbox::StoredSignal;
 use crate::rules::nodes::Nodes;
 use crate::rules::rates::{Permits, Rate};
 use crate::rules::timeline::{CommandLog, FlowRecord};
-use crate::store::client::Client;
-use crate::store::client::session_of;
+use crate::store::client::{Client, session_of};
 use crate::store::{ActiveRuns, Count, Enqueue, Filter, Listing, Record, Sample, Summary};
 use crate::task::Cx;
 use crate::task::codec::Limits;
@@ -394,6 +393,9 @@ pub(crate) trait Backend: AsBackend + Send + Sync + 'static {
         None
     }
 
+    /// Has the peers send their quiet runs (Rule 30): all of them, or only a name that a session has.
+    async fn fetch_quiet_runs(&self, _only: Option<(SessionId, Name)>) {}
+
     /// As [`Self::row`], for a task that a node has. Does not wait for a store that is unavailable.
     async fn row_of_active(&self, _name: &Name) -> Option<Summary> {
         None
@@ -474,7 +476,7 @@ impl dyn Backend {
             && row.status.state().is_none()
             && let Some(keeper) = row.session.as_deref().and_then(session_of)
         {
-            self.node().fetch_quiet_runs(Some((keeper, name.clone()))).await;
+            self.fetch_quiet_runs(Some((keeper, name.clone()))).await;
             if self.node().registry().get(name).is_some_and(|entry| entry.is_active()) {
                 return Ok(None);
             }

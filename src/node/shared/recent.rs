@@ -1,5 +1,5 @@
 //! In a large cluster, only a name's witnesses know a task when its `run` returns (Rule 13). Calls on
-//! the other nodes must not take such a task for missing, nor a quiet run (Rule 30).
+//! the other nodes must not take such a task for missing.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -8,12 +8,9 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::local::LocalNode;
-use crate::node::wire::question::Question;
 use crate::node::wire::{Answer, Query};
-use crate::rules::compat::Feature;
-use crate::rules::ids::{Kind, Name, RunId, SessionId};
+use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::limits;
-use crate::rules::machine::QUIET;
 use crate::task::yielding::answered;
 
 /// A push waits up to 100 ms, and a round of gossip replaces a lost push.
@@ -41,27 +38,6 @@ impl LocalNode {
         if self.may_have_witnesses() {
             answered(pin!(sleep(self.convergence))).await;
         }
-    }
-
-    /// Has peers send their quiet runs (Rule 30): all of them, or only a name that a session has.
-    pub(crate) async fn fetch_quiet_runs(&self, only: Option<(SessionId, Name)>) {
-        let (owner, name) = only.unzip();
-        let fetch = async {
-            let peers = self.read(|it| {
-                it.machine().config().has_ledger.then(|| it.sessions_with(Feature::QuietRuns))
-            });
-            let peers =
-                peers.await.ok()??.into_iter().filter(|it| {
-                    *it != self.session && owner.as_ref().is_none_or(|owner| owner == it)
-                });
-            self.inquire_all(Vec::from_iter(peers.map(|to| (to, Question::Reveal(name.clone())))))
-                .await
-                .ok()?;
-            // Lookups show the runs from the control loop's next turn on.
-            self.read(|_| ()).await.ok()
-        };
-        // A slower peer has revealed them by itself.
-        let _ = Box::pin(timeout(QUIET, fetch)).await;
     }
 
     /// The kind of a run that a call has joined. The machine may have joined it without its spec.

@@ -24,7 +24,7 @@ impl Node {
     /// # Errors
     /// Fails if the node was closed.
     pub async fn tasks(&self, query: &TaskQuery) -> Result<TaskPage, NodeClosed> {
-        self.local().fetch_quiet_runs(None).await;
+        self.backend().fetch_quiet_runs(None).await;
         let selection = Selection { query: query.clone(), ..Selection::default() };
         let limit = query.limit.min(TaskQuery::MAX_LIMIT);
         let end = query.offset.saturating_add(limit);

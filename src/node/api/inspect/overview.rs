@@ -26,7 +26,7 @@ impl Node {
     /// # Errors
     /// Fails if the node was closed.
     pub async fn overview(&self) -> Result<Overview, NodeClosed> {
-        self.local().fetch_quiet_runs(None).await;
+        self.backend().fetch_quiet_runs(None).await;
         let Roll { nodes, deploy, full, missed, twice } =
             self.local().read(|control| control.roll()).await?;
         let questions: Vec<_> = nodes.iter().map(|(to, _)| (to.clone(), Question::Brief)).collect();

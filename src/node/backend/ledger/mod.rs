@@ -5,6 +5,7 @@ mod commands;
 mod dismiss;
 mod ends;
 mod older;
+mod quiet;
 mod retry;
 mod sleepers;
 mod starts;
@@ -44,7 +45,7 @@ use crate::rules::claim::{Spec, Want};
 use crate::rules::compat::Feature;
 use crate::rules::controls::ControlChange;
 use crate::rules::family::split_position;
-use crate::rules::ids::{Kind, Name};
+use crate::rules::ids::{Kind, Name, SessionId};
 use crate::rules::inbox::StoredSignal;
 use crate::rules::nodes::Nodes;
 use crate::rules::rates::{Permits, Rate};
@@ -406,6 +407,10 @@ impl Backend for LedgerBackend {
 
     async fn row(&self, name: &Name) -> Option<Summary> {
         timeout(PATIENCE, self.0.client.describe(name)).await.ok()?.ok()?
+    }
+
+    async fn fetch_quiet_runs(&self, only: Option<(SessionId, Name)>) {
+        self.ask_for_quiet_runs(only).await;
     }
 
     async fn row_of_active(&self, name: &Name) -> Option<Summary> {
