@@ -154,7 +154,7 @@ impl Reconciler {
         let now = clocks.timer;
         self.subtract_placing(now, &mut capacity);
         let Capacity { slots, mut kinds, takes_sleepers, is_store_up } = capacity;
-        kinds.iter().for_each(|it| self.short_runs.earn(&it.kind, it.new_short_ends));
+        kinds.iter().for_each(|it| self.short_runs.earn(now, &it.kind, it.new_short_ends));
         // A ledger applies the pauses itself.
         kinds.retain(|it| self.settings.has_ledger || !it.is_paused);
         let unpaused = kinds.len();

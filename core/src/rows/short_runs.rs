@@ -12,24 +12,30 @@ use crate::time::Time;
 
 /// A kind keeps this many credits while the queue is empty, so a burst of long runs finds few.
 const IDLE_CREDITS: usize = 8;
-/// The same while the queue has a backlog.
-const MAX_CREDITS: usize = 128;
+/// The same while the queue has a backlog. One batch runs while a poll fetches the next.
+const MAX_CREDITS: usize = 2 * BATCH;
 /// The most short runs in one poll. The nodes then take turns, and a run ends before it is revealed.
 const BATCH: usize = 32;
 /// A node that has used its credits on a backlog waits this long for new ones.
 const PATIENCE: Duration = Duration::from_millis(100);
-/// A node expects further short runs for this long after it has fetched some.
+/// A node expects further short runs for this long after it has fetched some, or one has ended.
 const BUSY: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct ShortRuns {
-    credits: BTreeMap<Kind, usize>,
+    credits: BTreeMap<Kind, Credits>,
     /// The last poll that asked for runs got all that it asked for.
     pub(super) has_backlog: bool,
     /// That poll could claim nothing, so it says nothing about short runs.
     pub(super) was_beat: bool,
     /// The last runs that were fetched, if most were of kinds that used credits.
     last: Option<Batch>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Credits {
+    count: usize,
+    earned_at: Time,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -48,14 +54,19 @@ pub(super) enum Pace {
 
 impl ShortRuns {
     pub(super) fn credits(&self, kind: &Kind) -> usize {
-        self.credits.get(kind).copied().unwrap_or(0)
+        self.credits.get(kind).map_or(0, |it| it.count)
     }
 
     /// Counts the ends of short runs. In a backlog each earns two credits, so that batches grow.
-    pub(super) fn earn(&mut self, kind: &Kind, ends: usize) {
+    pub(super) fn earn(&mut self, now: Time, kind: &Kind, ends: usize) {
         let (each, most) = if self.has_backlog { (2, MAX_CREDITS) } else { (1, IDLE_CREDITS) };
+        // The next runs after a lull may be long. One of them does not upset the balance.
+        if let Some(old) = self.credits.get_mut(kind).filter(|it| now >= it.earned_at + BUSY) {
+            old.count = old.count.min(1);
+        }
         if ends > 0 {
-            self.credits.insert(kind.clone(), most.min(self.credits(kind) + ends * each));
+            let count = most.min(self.credits(kind) + ends * each);
+            self.credits.insert(kind.clone(), Credits { count, earned_at: now });
             if !self.has_backlog {
                 // The runs may have been placed here.
                 self.last.get_or_insert_with(|| Batch {
@@ -70,13 +81,13 @@ impl ShortRuns {
     pub(super) fn spend(&mut self, now: Time, runs: &[Assignment]) -> Vec<bool> {
         let mut used = BTreeMap::new();
         let mut spend = |Assignment { kind, grant, .. }: &Assignment| {
-            *self.credits.get_mut(kind).filter(|it| grant.is_some() && **it > 0)? -= 1;
+            self.credits.get_mut(kind).filter(|it| grant.is_some() && it.count > 0)?.count -= 1;
             *used.entry(kind.clone()).or_default() += 1;
             Some(())
         };
         let are_short = runs.iter().map(|run| spend(run).is_some()).collect();
         if !self.has_backlog {
-            self.credits.values_mut().for_each(|it| *it = IDLE_CREDITS.min(*it));
+            self.credits.values_mut().for_each(|it| it.count = it.count.min(IDLE_CREDITS));
         }
         if !runs.is_empty() && !self.was_beat {
             let is_short =

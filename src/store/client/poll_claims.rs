@@ -29,8 +29,8 @@ struct State {
     unused: BTreeMap<(Name, Uuid), (Epoch, Time)>,
     /// The times of the last ends of short runs, oldest first.
     short_ends: BTreeMap<Kind, VecDeque<Time>>,
-    /// The numbers of such ends that [`Client::short_ends`] has not reported.
-    unreported: BTreeMap<Kind, usize>,
+    /// The numbers of such ends that [`Client::short_ends`] has not reported, each with the time of the last.
+    unreported: BTreeMap<Kind, (usize, Time)>,
 }
 
 /// A poll's claim has the lease 0, so any claim of a task replaces it.
@@ -99,17 +99,20 @@ impl Client {
             let ends = state.short_ends.entry(kind.clone()).or_default();
             ends.drain(..(ends.len() + 1).saturating_sub(MAX_RECENT));
             ends.push_back(now);
-            *state.unreported.entry(kind.clone()).or_default() += 1;
+            let unreported = state.unreported.entry(kind.clone()).or_default();
+            *unreported = (unreported.0 + 1, now);
         }
     }
 
     /// The short runs of a kind that have just ended, and that no claimed run has replaced. Also returns
-    /// how many have ended since the last call.
+    /// how many have ended since the last call, unless none of those is recent.
     pub(crate) fn short_ends(&self, kind: &Kind) -> (usize, usize) {
         let (now, mut state) = (self.clock.boot(), self.poll_claims());
         let Some(ends) = state.short_ends.get_mut(kind) else { return (0, 0) };
         ends.drain(..ends.partition_point(|at| now.since(*at) >= RECENT));
-        (ends.len(), state.unreported.remove(kind).unwrap_or(0))
+        let recent = ends.len();
+        let unreported = state.unreported.remove(kind).filter(|(_, at)| now.since(*at) < RECENT);
+        (recent, unreported.map_or(0, |(count, _)| count))
     }
 
     fn poll_claims(&self) -> MutexGuard<'_, State> {

@@ -236,3 +236,16 @@ async fn long_jobs_among_short_ones_of_their_kind_are_spread() {
         assert!((30..=50).contains(&count), "{worker}: {count}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn few_long_jobs_are_spread_although_their_kind_was_short() {
+    let plant = Plant::new(3).await;
+    sleep(MS * 1000).await;
+    let job = async |n| plant.enqueue(&format!("long/{n}"), Does::Work { ms: 60_000 }).await;
+    futures_util::future::join_all((0..9).map(job)).await;
+    sleep(MS * 1000).await;
+    for worker in ["w0", "w1", "w2"] {
+        let count = plant.web.list("long/").iter().filter(|it| it.node.as_str() == worker).count();
+        assert!((2..=4).contains(&count), "{worker}: {count}");
+    }
+}
