@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use super::branch::Ancestor;
 use super::deaths::{self, Deaths, Standing};
@@ -513,7 +514,7 @@ pub struct Spec {
     pub context: Option<Box<RunContext>>,
 }
 
-/// The facts about a run on which no decision of the machine depends.
+/// The facts about a run that a node may lack without harm to the run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunContext {
     /// The key with which the run was enqueued.
@@ -534,6 +535,9 @@ pub struct RunContext {
     /// The session that the store evicted while it had its poll's claim of the run. 0.3.0 drops it.
     #[serde(rename = "d", default, skip_serializing_if = "Option::is_none")]
     pub abandoned_by: Option<Box<SessionId>>,
+    /// The run that this one has replaced in a ledger's row. 0.3.0 drops it.
+    #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
+    pub replaced: Option<Uuid>,
 }
 
 impl RunContext {

@@ -1258,13 +1258,15 @@ begin
         perform set_config('synchronous_commit', case when durability = 'off' then 'local' else durability end, true);
     end if;
     return query
-    select 'run', t.name collate "default", case when t.owner is null or (n.at > resumed_count and t.held) then t.number end, t.run, t.kind collate "default",
-        case when not t.is_large then t.args end, case when not t.is_large then t.args_json::text end, t.nodes, t.priority, t.retried,
+    select r.tag, t.name collate "default", case when t.owner is null or (n.at > resumed_count and t.held) then t.number end, r.run, t.kind collate "default",
+        case when r.has_args then t.args end, case when r.has_args then t.args_json::text end, t.nodes, t.priority, t.retried,
         t.limit_key collate "default",
         case when n.at > resumed_count then greatest(0, handover.unix_ms(clock_timestamp()) - handover.due_ms(t.queued_ms, t.run, t.not_before)) end,
         case when n.at > resumed_count and t.held and has_claimed then t.epoch end
     from unnest(names) with ordinality n (name, at),
-        lateral (select * from handover.tasks t where t.name = n.name collate "C" limit 1) t
+        lateral (select * from handover.tasks t where t.name = n.name collate "C" limit 1) t,
+        lateral (values ('run', t.run, not t.is_large), ('replaced', case when n.at > resumed_count then t.previous_run end, false)) r (tag, run, has_args)
+    where r.run is not null
     order by n.at;
 end $$;
 

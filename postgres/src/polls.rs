@@ -60,6 +60,11 @@ pub(crate) fn assigned(
                     assigned.abandoned.push((name, row.try_get("key_")?));
                 }
             }
+            "replaced" => {
+                if let Ok(name) = Name::new(row.try_get::<_, &str>("text_")?) {
+                    assigned.replaced.push((name, row.try_get("run_")?));
+                }
+            }
             "cancelled" => {
                 if let Ok(name) = Name::new(row.try_get::<_, &str>("text_")?) {
                     assigned.cancelled.push((name, row.try_get("run_")?));

@@ -44,6 +44,11 @@ impl Assigned {
             {
                 spec.context.get_or_insert_default().abandoned_by = session_of(by).map(Box::new);
             }
+            if let (Ok(spec), Some((_, previous))) =
+                (&mut spec, self.replaced.iter().find(|it| it.0 == name))
+            {
+                spec.context.get_or_insert_default().replaced = Some(*previous);
+            }
             Assignment {
                 kind,
                 spec,

@@ -583,6 +583,10 @@ pub struct Assigned {
     /// The assigned runs that still have a [poll's claim](Ledger::assign_and_claim) and no checkpoint,
     /// each with the other session that made the claim. The nodes count that as the run's first crash.
     pub abandoned: Vec<(Name, String)>,
+    /// The assigned runs that leave the queue and have replaced another run's record, each with that
+    /// run's id. A ledger whose [polls claim](Ledger::assign_and_claim) lists them, so that the nodes
+    /// do not take a short run and its follow-up for rivals.
+    pub replaced: Vec<(Name, Uuid)>,
     /// Runs that were cancelled while this session was their keeper. Each is reported once.
     pub cancelled: Vec<(Name, Uuid)>,
     /// The [versioned commands](Command::version) of runs that this session keeps: the new ones, those

@@ -11,7 +11,7 @@ use super::phases::Last;
 use super::publish::CLAIMS_PER_MESSAGE;
 use super::task::Task;
 use super::{Env, Machine};
-use crate::claim::Phase;
+use crate::claim::{Phase, Spec};
 use crate::compat::Feature;
 use crate::ids::Name;
 use crate::io::{Action, Notice};
@@ -34,12 +34,20 @@ impl Local {
 
 impl Task {
     /// Whether a new run of the name may stay out of gossip.
-    pub(crate) fn may_start_quietly(&self, env: &Env) -> bool {
+    pub(crate) fn may_start_quietly(&self, env: &Env, spec: &Spec) -> bool {
         !self.is_in_use()
+            && !self.may_miss_previous_run(env, spec)
             && self.is_undisturbed(env)
             && env.config.uses_ledger()
             && !env.config.import.is_importing()
             && env.allows_quiet_runs()
+    }
+
+    /// Whether the run before this one may still be quiet on a peer. If that peer revealed it later,
+    /// both runs would have one number, and the older would win (Rule 8).
+    pub(crate) fn may_miss_previous_run(&self, env: &Env, spec: &Spec) -> bool {
+        let replaced = spec.context.as_ref().and_then(|it| it.replaced);
+        replaced.is_some_and(|run| env.tombstone(&self.name).is_none_or(|it| it.run.uuid != run))
     }
 
     fn is_undisturbed(&self, env: &Env) -> bool {

@@ -121,3 +121,17 @@ async fn poll_names_the_evicted_session_that_had_claimed_a_run() {
     let assigned = store.assign("b", &Poll { evict: vec!["a".into()], ..room(9) }).await.unwrap();
     assert_eq!(assigned.abandoned, [(handover::Name::new("t").unwrap(), "a".to_owned())]);
 }
+
+#[needs::postgres]
+#[tokio::test]
+async fn poll_names_the_run_that_an_assigned_run_has_replaced() {
+    let server = Server::with(&["fsync=off"]).await;
+    let store = server.store().await;
+    server.execute("select handover.start('t', 'k'), handover.start('new', 'k')").await;
+    server.execute("select handover.cancel('t')").await;
+    let name = handover::Name::new("t").unwrap();
+    let cancelled = store.describe(&name).await.unwrap().unwrap().run;
+    server.execute("select handover.start('t', 'k', again => true)").await;
+    let assigned = store.assign("a", &room(9)).await.unwrap();
+    assert_eq!((assigned.polled.runs.len(), assigned.replaced), (2, vec![(name, cancelled)]));
+}

@@ -222,6 +222,8 @@ impl Tables {
             assigned.abandoned.extend(
                 row.abandoned_by().filter(|by| *by != session).map(|by| (name.clone(), by.clone())),
             );
+            let previous = row.previous.as_ref().filter(|_| !row.started);
+            assigned.replaced.extend(previous.map(|it| (name.clone(), it.run)));
             if let Some(limit) = row.how.limit.as_ref().filter(|_| !row.started) {
                 *started.entry(limit.key.clone()).or_default() += 1;
             }

@@ -447,7 +447,7 @@ impl Task {
             _ if !self.admits(env) => Refusal::TooManyNames,
             true => {
                 let is_quiet = matches!(callers[..], [Caller::Claimed { is_short: true, .. }])
-                    && self.may_start_quietly(env);
+                    && self.may_start_quietly(env, &spec);
                 let quiet_until = is_quiet.then(|| env.now.at + QUIET);
                 self.claim_quietly(env, spec, (Cause::Start, Purpose::Run), quiet_until);
                 self.edit(|local| local.callers.extend(callers));

@@ -30,6 +30,7 @@ impl Task {
         let is_new = || {
             !self.is_in_use()
                 && self.rare.askers.is_empty()
+                && !self.may_miss_previous_run(env, spec)
                 && env.tombstone(&self.name).is_none_or(|tombstone| tombstone.in_ledger)
         };
         // Nodes conclude from a missing queue or inbox that nothing waits there.

@@ -61,6 +61,11 @@ impl Connection {
         }
     }
 
+    /// A connection with the same delays and counters, which breaks separately.
+    pub(super) fn another(&self) -> Self {
+        Self { is_broken: Arc::default(), ..self.clone() }
+    }
+
     pub(crate) fn set_broken(&self, is_broken: bool) {
         self.is_broken.store(is_broken, Ordering::Relaxed);
     }

@@ -1,5 +1,6 @@
 //! Short jobs that stay out of gossip, seen from a node that does not run them.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use futures_util::{FutureExt, StreamExt};
@@ -59,6 +60,8 @@ struct Plant {
     web: Node,
     workers: Vec<Node>,
     connection: Connection,
+    /// The connection of each worker, by its id.
+    connections: BTreeMap<String, Connection>,
     starts: Starts,
 }
 
@@ -69,13 +72,14 @@ impl Plant {
         let web = ready(builder("web", Seeds::None, Arc::default()).store(store.clone())).await;
         let mut connection = Connection::to(&store);
         connection.poll_delay = MS;
-        let mut plant = Self { web, workers: Vec::new(), connection, starts: Starts::default() };
+        let (connections, starts) = Default::default();
+        let mut plant = Self { web, workers: Vec::new(), connection, connections, starts };
         for number in 0..workers {
             let job = Job { node: format!("w{number}"), starts: plant.starts.clone() };
             let node = builder(&job.node, seeds_of(Some(&plant.web)), Arc::default());
-            plant
-                .workers
-                .push(ready(node.max_running(100).store(plant.connection.clone()).task(job)).await);
+            let connection = plant.connection.another();
+            plant.connections.insert(job.node.clone(), connection.clone());
+            plant.workers.push(ready(node.max_running(100).store(connection).task(job)).await);
         }
         sleep(MS * 2200).await;
         for round in 0..3 {
@@ -248,4 +252,21 @@ async fn few_long_jobs_are_spread_although_their_kind_was_short() {
         let count = plant.web.list("long/").iter().filter(|it| it.node.as_str() == worker).count();
         assert!((2..=4).contains(&count), "{worker}: {count}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_that_is_revealed_after_its_end_is_no_rival_of_the_next_run() {
+    let plant = Plant::new(2).await;
+    let mut watch = plant.web.watch("t");
+    plant.connection.answers_late.store(true, Ordering::Relaxed);
+    plant.start_quietly("t", 25).await;
+    // The other worker gets the next run.
+    plant.connections[&plant.nodes_of("t")[0]].set_broken(true);
+    let again = Enqueue { again: true, ..Enqueue::default() };
+    let next = plant.web.enqueue::<Job>("t", Does::Work { ms: 500 }, again).await.unwrap();
+    assert_eq!(timeout(MS * 1500, next.output()).await.unwrap().unwrap(), 500);
+    let nodes = plant.nodes_of("t");
+    assert!(nodes.len() == 2 && nodes[0] != nodes[1], "{nodes:?}");
+    let events = Vec::from_iter(std::iter::from_fn(|| watch.next().now_or_never()?));
+    assert!(!events.iter().any(|it| matches!(it, TaskEvent::Conflict { .. })), "{events:?}");
 }
