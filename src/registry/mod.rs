@@ -130,6 +130,11 @@ impl Registry {
         self.tell(Change { name: name.clone(), event: Some(event) });
     }
 
+    /// Whether anything has [subscribed](Self::subscribe).
+    pub(crate) fn has_watchers(&self) -> bool {
+        self.changes().as_ref().is_some_and(|changes| changes.receiver_count() > 0)
+    }
+
     /// What becomes of names from now on; ended at once if the node has closed.
     pub(crate) fn subscribe(&self) -> broadcast::Receiver<Change> {
         match &*self.changes() {

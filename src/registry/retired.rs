@@ -6,7 +6,8 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use super::{Entry, Registry, TaskEvent, TaskState};
 use crate::clock::{SharedClock, ms};
 use crate::rules::archive::{Archive, BUCKETS, Failure, SharedArchives, Tombstone};
-use crate::rules::ids::{Kind, Name};
+use crate::rules::ids::{Kind, Name, NodeId};
+use crate::rules::lease::Epoch;
 
 /// The number of retired runs that `list` shows.
 const RECENT: usize = 10_000;
@@ -100,6 +101,13 @@ impl Registry {
         if let Some(event) = super::watch::describe(None, next.as_ref()) {
             self.report(&name, event);
         }
+    }
+
+    /// The same for a run that has finished, and whose tombstone was lost. Only that had its epoch.
+    pub(crate) fn finished_unseen(&self, name: &Name, node: &NodeId) {
+        let (node, state) = (node.clone(), TaskState::Finished);
+        self.report(name, TaskEvent::Started { name: name.clone(), node, epoch: Epoch(0) });
+        self.report(name, TaskEvent::Finished { name: name.clone(), state });
     }
 
     /// Reports the names that are forgotten with their tombstones.

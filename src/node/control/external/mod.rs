@@ -3,6 +3,7 @@
 mod commands;
 mod feeder;
 mod import;
+mod lost_ends;
 mod paused;
 mod poll_claims;
 mod reports;
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Notify, mpsc};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -47,6 +49,8 @@ pub(crate) struct Stored {
     relinked: BTreeSet<SessionId>,
     /// The tasks that have lost to another claim. Each stays until the first beat after it has stopped.
     losers: BTreeSet<Name>,
+    /// The searches for the ends that were lost with a peer.
+    lost_ends: JoinSet<()>,
     /// Leads the answers of writes back to the control loop.
     commands: mpsc::WeakSender<Command>,
     feeder: AbortOnDropHandle<()>,
@@ -91,6 +95,7 @@ impl Stored {
             ends_drain: false,
             relinked: BTreeSet::new(),
             losers: BTreeSet::new(),
+            lost_ends: JoinSet::new(),
             commands,
             feeder: AbortOnDropHandle::new(tokio::spawn(feeder.run(ended.unwrap_or_default()))),
             _reader: AbortOnDropHandle::new(tokio::spawn(async move { reader.read_all().await })),

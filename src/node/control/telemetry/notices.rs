@@ -219,6 +219,9 @@ impl Control {
         if why != Gone::Left {
             self.board.offices.report_casts_in_doubt(&peer);
         }
+        if listed && why != Gone::Left {
+            self.find_lost_ends(&peer);
+        }
         let (revision, tasks) =
             (self.machine.revision_of(&peer).map(str::to_owned), self.machine.held_by(&peer));
         match why {

@@ -270,3 +270,19 @@ async fn run_that_is_revealed_after_its_end_is_no_rival_of_the_next_run() {
     let events = Vec::from_iter(std::iter::from_fn(|| watch.next().now_or_never()?));
     assert!(!events.iter().any(|it| matches!(it, TaskEvent::Conflict { .. })), "{events:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn watcher_gets_both_events_of_a_run_whose_node_crashed_just_after_its_end() {
+    let plant = Plant::new(1).await;
+    sleep(MS * 50).await;
+    let mut watch = plant.web.watch("");
+    plant.connection.answers_late.store(true, Ordering::Relaxed);
+    plant.start_quietly("t", 1).await;
+    plant.worker("w0").close().await;
+    sleep(MS * 5000).await;
+    let events = Vec::from_iter(std::iter::from_fn(|| watch.next().now_or_never()?));
+    let starts = events.iter().filter(|it| matches!(it, TaskEvent::Started { .. }));
+    assert_eq!(starts.count(), 1, "the tombstones of the other runs had arrived: {events:?}");
+    let is_end = |it: &TaskEvent| matches!(it, TaskEvent::Finished { name, state: TaskState::Finished } if name.as_str() == "t");
+    assert_eq!(events.iter().filter(|it| is_end(it)).count(), 1, "{events:?}");
+}

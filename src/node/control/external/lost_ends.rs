@@ -1,0 +1,74 @@
+//! Gives watchers the ends of the quiet runs whose tombstones were lost with their node (Rule 30).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::clock::ms;
+use crate::node::control::Control;
+use crate::node::shared::board::Board;
+use crate::rules::compat::Feature;
+use crate::rules::ids::SessionId;
+use crate::rules::rows::BEAT;
+use crate::store::client::{Client, session_text};
+use crate::store::{Filter, Order, State};
+
+/// The lost ends are at most this far from the node's last heartbeat, also by the store's clock.
+const MARGIN: Duration = Duration::from_secs(2);
+const PAGE: usize = 1000;
+/// The most reads for one node, including those that fail.
+const MAX_READS: usize = 30;
+
+impl Control {
+    /// Looks for the last ends of a peer that is gone without a goodbye, if this node has watchers.
+    pub(crate) fn find_lost_ends(&mut self, session: &SessionId) {
+        let Some(stored) = self.external.as_mut().filter(|it| it.client.has_ledger()) else {
+            return;
+        };
+        let Some(peer) = self.machine.members().get(session) else { return };
+        if !(peer.supports(Feature::QuietRuns) && self.board.registry.has_watchers()) {
+            return;
+        }
+        let silent_for = self.clock.boot().since(peer.heartbeat);
+        let heard_ms = self.clock.wall_ms().saturating_sub(ms(silent_for));
+        let filter = Filter {
+            states: vec![State::Finished],
+            since_ms: Some(heard_ms.saturating_sub(ms(MARGIN))),
+            until_ms: Some(heard_ms.saturating_add(ms(MARGIN))),
+            order: Order::Time,
+            limit: PAGE,
+            ignores_total: true,
+            ..Filter::default()
+        };
+        while stored.lost_ends.try_join_next().is_some() {}
+        let (client, board) = (stored.client.clone(), self.board.clone());
+        stored.lost_ends.spawn(report_unknown(client, board, session.clone(), filter));
+    }
+}
+
+async fn report_unknown(
+    client: Arc<Client>,
+    board: Arc<Board>,
+    session: SessionId,
+    mut filter: Filter,
+) {
+    let owner = Some(session_text(&session));
+    // The node's last write may still commit, and the takeovers need the store first.
+    sleep(BEAT).await;
+    for _ in 0..MAX_READS {
+        let Ok(page) = client.list(&filter).await else {
+            sleep(BEAT).await;
+            continue;
+        };
+        for row in page.runs.iter().filter(|row| row.session == owner) {
+            if board.registry.get(&row.name).is_none_or(|known| known.run.uuid < row.run) {
+                board.registry.finished_unseen(&row.name, &session.node);
+            }
+        }
+        if page.runs.len() < PAGE {
+            return;
+        }
+        filter.offset += PAGE;
+    }
+}
