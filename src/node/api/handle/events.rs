@@ -147,6 +147,9 @@ impl<E> Subscription<E> {
 
     /// Returns the position after which the stream continues, also before its first item. `None`
     /// only while the task's events have not been found yet.
+    ///
+    /// A [`saved_only`](Subscribing::saved_only) subscription that began at the present returns the
+    /// position of a saved event. So its stream then also has the events that were still unsaved.
     pub fn position(&self) -> Option<EventPosition> {
         self.reader.position()
     }

@@ -173,7 +173,11 @@ impl Reader {
     /// Where the reader stands. It must be told from now on if that is rolled back.
     pub(crate) fn position(&self) -> Option<EventPosition> {
         let mut state = self.feed.buffer.lock();
-        let place = state.readers.get_mut(&self.round)?;
+        let State { log, saved, readers, .. } = &mut *state;
+        let place = readers.get_mut(&self.round)?;
+        if let Some(log) = log.as_ref().filter(|_| place.saved_only && !place.is_known) {
+            place.go_back_to_saved(log, *saved);
+        }
         place.is_known |= place.position.is_some();
         place.position
     }
@@ -238,6 +242,17 @@ impl Place {
     /// and crash before it reports that.
     fn is_behind(&self, log: Option<&Log>) -> bool {
         log.map_or(self.is_known, |log| self.position.is_some_and(|it| it.number() < log.last()))
+    }
+
+    /// A reader that begins at the present may stand behind unsaved events, which can be rolled back.
+    fn go_back_to_saved(&mut self, log: &Log, saved: u64) {
+        let Some(position) = self.position.as_mut().filter(|_| !self.is_done) else { return };
+        let number = match log.locate(*position) {
+            Located::Continues => position.number(),
+            Located::RolledBack(to) => to,
+            Located::Lagged(_) => return,
+        };
+        *position = log.position(number.min(saved));
     }
 
     /// Moves on by one item, but not beyond the event `last`.

@@ -85,6 +85,35 @@ async fn the_events_of_a_failed_step_are_rolled_back_and_never_saved() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_subscriber_of_saved_events_is_given_no_position_that_can_be_rolled_back() {
+    // The subscriber asks for its position during the step that fails, after it, or after the next one.
+    for (has_store, asks_after) in
+        [false, true].into_iter().flat_map(|it| [0, 1, 2].map(|n| (it, n)))
+    {
+        let hotel = Hotel::new(has_store).await;
+        let room = hotel.open(false).await;
+        let mut at_once = room.subscribe().await.unwrap();
+        write(&room, Ask::Write(1)).await;
+        let last_saved = take(&mut at_once, 1).await.1;
+        room.cast(Ask::Fail(2)).await.unwrap();
+        assert_eq!(take(&mut at_once, 1).await.0, [2]);
+        let mut saved = room.subscribe().saved_only().await.unwrap();
+        let check = |steps| {
+            if steps == asks_after {
+                assert_eq!(saved.position(), Some(last_saved));
+            }
+        };
+        check(0);
+        assert_eq!(next(&mut at_once).await, Some(Update::RolledBack { to: last_saved }));
+        check(1);
+        write(&room, Ask::Write(3)).await;
+        assert_eq!(take(&mut at_once, 1).await.0, [3]);
+        check(2);
+        assert_eq!(take(&mut saved, 1).await.0, [3]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_slow_subscriber_is_told_that_it_lags_and_delays_nobody() {
     let hotel = Hotel::new(false).await;
     let room = hotel.open(false).await;
