@@ -82,10 +82,14 @@ impl Plant {
             plant.workers.push(ready(node.max_running(100).store(connection).task(job)).await);
         }
         sleep(MS * 2200).await;
-        for round in 0..3 {
-            plant.finish(&format!("warm/{round}"), workers * 8).await;
-        }
+        plant.show_short_jobs("warm").await;
         plant
+    }
+
+    async fn show_short_jobs(&self, prefix: &str) {
+        for round in 0..3 {
+            self.finish(&format!("{prefix}/{round}"), self.workers.len() * 8).await;
+        }
     }
 
     async fn enqueue(&self, name: &str, does: Does) -> Handle<Job> {
@@ -273,6 +277,27 @@ async fn run_that_is_revealed_after_its_end_is_no_rival_of_the_next_run() {
     let nodes = plant.nodes_of("t");
     assert_eq!(nodes.len(), 2);
     assert_eq!(plant.web.whereis("t").unwrap().node.as_str(), nodes[1]);
+    let events = Vec::from_iter(std::iter::from_fn(|| watch.next().now_or_never()?));
+    assert!(!events.iter().any(|it| matches!(it, TaskEvent::Conflict { .. })), "{events:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_that_is_revealed_after_its_end_is_no_rival_of_a_rerun_in_a_large_cluster() {
+    let plant = Plant::new(9).await;
+    let mut watch = plant.web.watch("t");
+    // Only in a stable cluster does a start ask just its witnesses. Some names have the quiet run's node among them.
+    sleep(MS * 10_000).await;
+    for name in ["t0", "t1", "t2", "t3", "t4", "t5"] {
+        plant.show_short_jobs(&format!("before/{name}")).await;
+        plant.connection.answers_late.store(true, Ordering::Relaxed);
+        plant.start_quietly(name, 60).await;
+        sleep(MS * 40).await;
+        let next = plant.web.rerun::<Job>(name, Does::Work { ms: 500 }).await.unwrap();
+        plant.connection.answers_late.store(false, Ordering::Relaxed);
+        assert_eq!(timeout(MS * 1500, next.output()).await.unwrap().unwrap(), 500, "{name}");
+        sleep(MS * 2000).await;
+        assert_eq!(plant.nodes_of(name).len(), 2, "{name}");
+    }
     let events = Vec::from_iter(std::iter::from_fn(|| watch.next().now_or_never()?));
     assert!(!events.iter().any(|it| matches!(it, TaskEvent::Conflict { .. })), "{events:?}");
 }
