@@ -196,13 +196,16 @@ impl Model {
 
     /// A stream ends only with its run, or with its node.
     pub(super) fn follower_left(&mut self, name: &str, number: usize, by: &Life, has_ended: bool) {
+        let now = self.now();
         let Some(room) = self.rooms.open.get_mut(name) else { return };
         let is_closing = room.closing_since().is_some();
+        let excuse =
+            room.lost_run_excuse(&self.rooms.faults, room.followers[number].connected, now);
         let follower = &mut room.followers[number];
         follower.on = None;
         if has_ended && !self.rooms.leaving.contains(by) {
             follower.has_ended = is_closing;
-            self.findings.check(Invariant::W11, name, is_closing, || {
+            self.findings.check_unless(excuse, Invariant::W11, name, is_closing, || {
                 format!("goes on, and the stream of the follower {number} on {by} has ended")
             });
         }

@@ -132,6 +132,11 @@ impl Rooms {
 }
 
 impl Room {
+    /// A failover in this period may have lost the room's run, if that was still queued.
+    fn lost_run_excuse(&self, faults: &Faults, from: Nanos, to: Nanos) -> Option<Excuse> {
+        Excuse::RunLostInFailover.when(self.entries.is_empty() && faults.failover.overlap(from, to))
+    }
+
     /// The state whose last entry this is.
     fn state_at(&self, last: usize) -> Vec<usize> {
         let back = std::iter::successors(Some(last), |it| self.entries[*it].parent);

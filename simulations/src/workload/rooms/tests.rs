@@ -3,9 +3,10 @@
 use handover::MailError;
 use uuid::Uuid;
 
+use super::followers::Follower;
 use super::writes::{Sort, Write};
 use super::{Entry, Room};
-use crate::scenario::FaultKind::{self, Crash, Cut};
+use crate::scenario::FaultKind::{self, Crash, Cut, Failover};
 use crate::workload::tests::{History, node};
 
 const ROOM: &str = "room-000";
@@ -36,6 +37,27 @@ fn only_a_caller_that_may_be_cut_off_can_miss_the_last_answer() {
         let answer = Err(MailError::NotFound { name: ROOM.to_owned() });
         history.model.call_answered(ROOM, 0, &node(1), &answer);
         history.assert_verdict(is_allowed, "answers the call");
+    }
+}
+
+#[test]
+fn only_a_failover_can_lose_a_room_and_only_before_its_first_write() {
+    for (fault, has_run, is_allowed) in
+        [(Failover, false, true), (Failover, true, false), (Crash, false, false)]
+    {
+        let history = || {
+            let mut history = called(fault, Sort::Call, 1, 2);
+            let room = history.model.rooms.open.get_mut(ROOM).unwrap();
+            room.entries.retain(|_| has_run);
+            room.followers = Follower::of_each_sort();
+            history
+        };
+        let (mut of_caller, mut of_follower) = (history(), history());
+        let answer = Err(MailError::NotFound { name: ROOM.to_owned() });
+        of_caller.model.call_answered(ROOM, 0, &node(1), &answer);
+        of_caller.assert_verdict(is_allowed, "answers the call");
+        of_follower.model.follower_left(ROOM, 0, &node(1), true);
+        of_follower.assert_verdict(is_allowed, "the stream of the follower");
     }
 }
 

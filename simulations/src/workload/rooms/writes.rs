@@ -208,7 +208,7 @@ impl Model {
         Some(write.sort)
     }
 
-    /// A call fails only because its step has failed, or because its caller's node closes.
+    /// A call fails only because its step has failed, its caller's node closes, or its run is lost.
     pub(super) fn call_answered(
         &mut self,
         name: &str,
@@ -223,6 +223,8 @@ impl Model {
         let has_failed = room.has_failed(number);
         let was_remote = room.entries.iter().any(|it| it.write == number && it.by != *by);
         let may_be_cut_off = was_remote && self.health.is_partitioned;
+        let sent = room.writes[number].sent.map_or(now, |(_, last)| last);
+        let lost_run = room.lost_run_excuse(&self.rooms.faults, sent, now);
         let write = &mut room.writes[number];
         write.caller = None;
         let (is_right, excuse) = match answer {
@@ -234,7 +236,7 @@ impl Model {
                 (room.entries.get(*entry).is_some_and(|it| it.write == number), None)
             }
             Err(MailError::Ended { .. }) if has_failed => (true, None),
-            Err(_) => {
+            Err(error) => {
                 // Keys end with the run. Only its last node keeps the last answers.
                 let is_repeat = write.sent.is_some_and(|(first, last)| first < last);
                 let has_ended = write.sort == Sort::Close
@@ -243,10 +245,11 @@ impl Model {
                 if !has_ended {
                     write.repeat(now + SECOND);
                 }
-                (
-                    false,
-                    Excuse::NodeCloses.when(is_leaving).or(Excuse::RoomHasEnded.when(has_ended)),
-                )
+                let excuse = Excuse::NodeCloses
+                    .when(is_leaving)
+                    .or(Excuse::RoomHasEnded.when(has_ended))
+                    .or(lost_run.filter(|_| matches!(error, MailError::NotFound { .. })));
+                (false, excuse)
             }
         };
         self.findings.check_unless(excuse, Invariant::W10, name, is_right, || {
