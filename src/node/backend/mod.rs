@@ -123,6 +123,11 @@ impl Inner {
             && self.importing().is_none_or(|it| !it.import().stage().is_before_switch())
     }
 
+    /// Whether an import has switched the calls to the store at this time or later.
+    pub(crate) fn has_switched_since(&self, unix_ms: u64) -> bool {
+        self.importing().is_some_and(|it| it.import().state().switched_ms >= Some(unix_ms))
+    }
+
     /// Both backends of a node with a ledger.
     fn importing(&self) -> Option<&ImportingBackend> {
         match &self.backend {

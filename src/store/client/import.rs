@@ -22,6 +22,8 @@ pub(crate) struct Import {
 pub(crate) struct ImportState {
     /// The calls in flight that use the nodes' records.
     pub(crate) calls: usize,
+    /// The wall clock's time at which an import has switched the calls to the ledger.
+    pub(crate) switched_ms: Option<u64>,
     /// The cluster has used the store before, and has had a node without it since.
     pub(crate) is_return: bool,
     /// A peer without a store shares tasks with this node.

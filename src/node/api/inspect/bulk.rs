@@ -34,8 +34,9 @@ impl Node {
     /// # Errors
     /// The store or the queue did not answer, or the node is closed or has not joined its cluster
     /// within `call_timeout`. With a store, a retry fails
-    /// with [`RunError::OlderNode`] during a deploy from an older release. After an error, or if you
-    /// drop the future, some tasks may have changed. It is safe to repeat the call.
+    /// with [`RunError::OlderNode`] during a deploy from an older release. A retry, a dismissal or a
+    /// cancel fails with [`RunError::Refused`] if the cluster has switched to a store since it began.
+    /// After an error, or if you drop the future, some tasks may have changed. It is safe to repeat the call.
     ///
     /// ```
     /// # async fn example(node: handover::Node, midnight_unix_ms: u64) -> handover::Result<()> {
@@ -103,7 +104,8 @@ impl Node {
     /// then each batch's [`BulkProgress::next`], always with the same command and query.
     ///
     /// # Errors
-    /// The same as for [`Node::bulk`]. Repeat the call with the same cursor, on any node.
+    /// The same as for [`Node::bulk`]. Repeat the call with the same cursor, on any node. After a
+    /// switch to a store, begin again with [`Node::bulk_preview`].
     pub async fn bulk_batch(
         &self,
         command: BulkCommand,
@@ -111,6 +113,7 @@ impl Node {
         cursor: BulkCursor,
     ) -> Result<BulkProgress, RunError> {
         self.backend().check_bulk(command).await?;
+        let until_ms = cursor.until_ms;
         let (began, mut progress) =
             (Instant::now(), BulkProgress { next: Some(cursor), ..BulkProgress::default() });
         while let Some(cursor) = progress.next.take_if(|_| began.elapsed() < BATCH_TIME) {
@@ -126,6 +129,12 @@ impl Node {
             );
             // The command stands, even if this node has closed since.
             let _ = self.local().record(None, Happened::Ordered { order, node: None }).await;
+        }
+        // The row of an imported failure has the import's time, so the cursor leaves it out.
+        let needs_failures = !matches!(command, BulkCommand::Pause | BulkCommand::Resume);
+        if needs_failures && self.0.has_switched_since(until_ms) {
+            let why = "the cluster has switched to its store since this command began";
+            return Err(RunError::Refused(why.to_owned()));
         }
         Ok(progress)
     }

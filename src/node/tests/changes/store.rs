@@ -4,6 +4,7 @@ use super::traffic::{Does, NUMBER, Recorder, Traffic};
 use super::workload::{Order, Stage, after};
 use super::*;
 use crate::controls::Target;
+use crate::inspect::{BulkCommand, TaskQuery};
 use crate::rules::claim::Spec;
 use crate::rules::import::ImportStage;
 use crate::store::{Change, Enqueue, Filter, Ledger, MemoryStore, Status, Store, Work, Write};
@@ -477,7 +478,7 @@ async fn the_last_node_does_not_switch_to_the_store_once_it_has_released_its_tas
     let node = &cluster.nodes[0];
     assert!(node.drain().await.is_clean());
     sleep(40 * SECOND).await;
-    let cancelled = node.bulk(crate::inspect::BulkCommand::Cancel, &Default::default()).await;
+    let cancelled = node.bulk(BulkCommand::Cancel, &Default::default()).await;
     assert!(cancelled.is_err(), "the queued task is only on the disk: {cancelled:?}");
 }
 
@@ -498,4 +499,21 @@ async fn a_late_directory_does_not_import_a_pause_that_was_lifted_before_the_swi
     cluster.start(&["b"], &with_store).await;
     sleep(SOON).await;
     assert_eq!(cluster.nodes[0].task("order").why().await.unwrap().reason, "waits_for_signal");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_by_filter_that_began_before_the_switch_reports_no_false_success() {
+    let mut cluster = Cluster::new(&["a"], &Setup::memory()).await;
+    let task = cluster.nodes[0].run::<Order>("order", Stage::Failed).await.unwrap();
+    task.output().await.unwrap_err();
+    sleep(SECOND).await;
+    let all = TaskQuery::default();
+    let preview = cluster.nodes[0].bulk_preview(BulkCommand::Retry, &all).await.unwrap();
+    assert_eq!(preview.total, 1);
+    cluster.replace(&["b"], &Setup::memory().with_store(&new_store())).await;
+    cluster.until_stage(ImportStage::Done).await;
+    let node = &cluster.nodes[0];
+    let late = node.bulk_batch(BulkCommand::Retry, &all, preview.cursor).await;
+    assert!(matches!(late, Err(RunError::Refused(_))), "{late:?}");
+    assert_eq!(node.bulk(BulkCommand::Retry, &all).await.unwrap().changed, 1);
 }

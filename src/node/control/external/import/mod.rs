@@ -175,6 +175,9 @@ impl Control {
             if stage == ImportStage::Done {
                 import.state().staying.clear();
             }
+            if import.stage().is_before_switch() && !stage.is_before_switch() {
+                import.state().switched_ms = Some(self.clock.wall_ms());
+            }
             // The peers may be further than this node's disk knows, so calls wait until it has joined.
             let is_unsure = stage.is_importing() && self.machine.state() == NodeState::Joining;
             import.set_stage(if is_unsure { ImportStage::Closing } else { stage });
