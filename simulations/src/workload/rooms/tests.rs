@@ -1,5 +1,7 @@
 //! Scripted histories of one room.
 
+#![allow(clippy::unwrap_used)]
+
 use handover::MailError;
 use uuid::Uuid;
 
