@@ -10,11 +10,13 @@
 //! - `shared` joins the two sides: commands, the board, events and errors.
 //! - `wire` has the formats on links and in gossip.
 
+// First, so that rustdoc lists `Node::builder` before the methods in `api`.
+mod startup;
+
 mod api;
 mod backend;
 mod control;
 mod shared;
-mod startup;
 mod wire;
 
 pub(crate) use self::api::actors::ActorCall;

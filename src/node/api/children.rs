@@ -34,25 +34,8 @@ pub struct ChildError {
     pub why: OutputError,
 }
 
+/// # Child tasks
 impl Cx {
-    /// Returns the node that runs this step. Do not keep the node beyond the step, because every
-    /// clone keeps the node alive.
-    ///
-    /// Tasks started through the node are independent of this task. Use [`Cx::child`] to start
-    /// tasks that belong to this run.
-    ///
-    /// While this task is [leaving](Cx::leaving), some calls interrupt the step once they have
-    /// waited for 1 s. These calls are `run`, `enqueue`, [`Handle::output`], acquiring a lock, and
-    /// sending a message that no task has accepted yet. The next owner repeats the step, which does
-    /// not count as a failed attempt. To end the step yourself, `select!` between the call and
-    /// [`Cx::leaving`].
-    ///
-    /// # Errors
-    /// The node is closing.
-    pub fn node(&self) -> Result<Node> {
-        Ok(Node(Inner::of(self)?))
-    }
-
     /// Starts a child of this run, or joins the child that an earlier attempt started with the same
     /// `key`.
     ///
@@ -112,19 +95,6 @@ impl Cx {
         self.typed_child(Bond::Attached, key.as_ref(), &args, None).await
     }
 
-    /// Like [`Cx::child`], but the child keeps running when this task is cancelled. The child's
-    /// name is `PARENT+RUN/KEY`.
-    ///
-    /// # Errors
-    /// The same as for [`Cx::child`].
-    pub async fn detached_child<T: Job>(
-        &self,
-        key: impl AsRef<str>,
-        args: T::Args,
-    ) -> Result<Handle<T>> {
-        self.typed_child(Bond::Detached, key.as_ref(), &args, None).await
-    }
-
     /// Waits for the output of a child, or of any other task. Cancel-safe.
     ///
     /// While it waits, this task does not count against the `max_running` of the node or of its
@@ -156,6 +126,37 @@ impl Cx {
             self.note_failed_child(&name);
         }
         output.map_err(|why| ChildError { name, why }.into())
+    }
+
+    /// Like [`Cx::child`], but the child keeps running when this task is cancelled. The child's
+    /// name is `PARENT+RUN/KEY`.
+    ///
+    /// # Errors
+    /// The same as for [`Cx::child`].
+    pub async fn detached_child<T: Job>(
+        &self,
+        key: impl AsRef<str>,
+        args: T::Args,
+    ) -> Result<Handle<T>> {
+        self.typed_child(Bond::Detached, key.as_ref(), &args, None).await
+    }
+
+    /// Returns the node that runs this step. Do not keep the node beyond the step, because every
+    /// clone keeps the node alive.
+    ///
+    /// Tasks started through the node are independent of this task. Use [`Cx::child`] to start
+    /// tasks that belong to this run.
+    ///
+    /// While this task is [leaving](Cx::leaving), some calls interrupt the step once they have
+    /// waited for 1 s. These calls are `run`, `enqueue`, [`Handle::output`], acquiring a lock, and
+    /// sending a message that no task has accepted yet. The next owner repeats the step, which does
+    /// not count as a failed attempt. To end the step yourself, `select!` between the call and
+    /// [`Cx::leaving`].
+    ///
+    /// # Errors
+    /// The node is closing.
+    pub fn node(&self) -> Result<Node> {
+        Ok(Node(Inner::of(self)?))
     }
 
     /// Waits for the end of a child, without starting it. Returns `None` if it has never started.

@@ -1,4 +1,4 @@
-//! Stopping a node: the trigger, the drain, and the goodbye.
+//! The life of a service: readiness, the drain and its trigger, and the goodbye.
 
 use std::future::Future;
 use std::time::Duration;
@@ -43,28 +43,27 @@ impl Trigger for Signals {
     }
 }
 
+/// # Serve and shut down
 impl Node {
-    /// Returns a future that completes when your server should stop accepting connections.
+    /// Waits until [`Node::is_ready`] is true, which can take a minute. Cancel-safe.
     ///
-    /// The future completes [`NodeBuilder::accept_delay`](crate::NodeBuilder::accept_delay) (5 s by
-    /// default) after a drain begins, or when the node closes. The delay gives load balancers time
-    /// to stop sending traffic. The future does not keep the node alive.
+    /// Run this concurrently with [`Node::drain_on`], so that the process reacts to a stop signal
+    /// that arrives during the wait.
     ///
-    /// Use it as in `axum::serve(..).with_graceful_shutdown(node.stop_accepting())`.
-    pub fn stop_accepting(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
-        let mut views = self.local().board.views();
-        let delay = self.local().accept_delay;
-        async move {
-            let ended = match views.wait_for(|view| view.draining || view.closed).await {
-                Ok(view) => view.closed,
-                Err(_) => true,
-            };
-            if !ended {
-                // A node that closes meanwhile has nothing left to accept for.
-                let closed = views.wait_for(|view| view.closed);
-                let _ = timeout(delay, closed).await;
-            }
-        }
+    /// # Errors
+    /// The node is closed or draining, and will never become ready. In a step of a task, a drain
+    /// interrupts the step instead, which costs no attempt.
+    pub async fn wait_ready(&self) -> Result<(), NodeClosed> {
+        self.wait_for(1).await
+    }
+
+    /// Returns whether this node is ready for traffic.
+    ///
+    /// A ready node has joined its cluster and received its peers' records, or is deliberately
+    /// alone. It is neither draining nor self-fenced. Use this method for a readiness probe, never
+    /// for a liveness probe.
+    pub fn is_ready(&self) -> bool {
+        self.local().board.view().ready
     }
 
     /// Waits for the trigger, then hands over all tasks within the drain budget. The node continues
@@ -120,19 +119,27 @@ impl Node {
         }
     }
 
-    /// Hands over all tasks now, within the drain budget. A second call waits for the same drain,
-    /// or returns the report of the completed drain.
-    pub async fn drain(&self) -> DrainReport {
-        self.drain_on(std::future::ready(())).await
-    }
-
-    /// Makes the current drain stop waiting for steps to finish. Running steps are interrupted, and
-    /// their tasks are handed over with their last committed state.
+    /// Returns a future that completes when your server should stop accepting connections.
     ///
-    /// # Errors
-    /// The node is closed.
-    pub async fn hurry(&self) -> Result<(), NodeClosed> {
-        self.local().send(Command::Hurry { signal: None }).await
+    /// The future completes [`NodeBuilder::accept_delay`](crate::NodeBuilder::accept_delay) (5 s by
+    /// default) after a drain begins, or when the node closes. The delay gives load balancers time
+    /// to stop sending traffic. The future does not keep the node alive.
+    ///
+    /// Use it as in `axum::serve(..).with_graceful_shutdown(node.stop_accepting())`.
+    pub fn stop_accepting(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
+        let mut views = self.local().board.views();
+        let delay = self.local().accept_delay;
+        async move {
+            let ended = match views.wait_for(|view| view.draining || view.closed).await {
+                Ok(view) => view.closed,
+                Err(_) => true,
+            };
+            if !ended {
+                // A node that closes meanwhile has nothing left to accept for.
+                let closed = views.wait_for(|view| view.closed);
+                let _ = timeout(delay, closed).await;
+            }
+        }
     }
 
     /// Drains this node as [`Node::drain`] does, notifies its peers, and closes the node.
@@ -163,11 +170,9 @@ impl Node {
         Ok(())
     }
 
-    /// Closes the node at once without notifying its peers, to imitate a crash in tests. The peers
-    /// take over its tasks when they detect the failure.
-    pub async fn close(&self) {
-        // Closed already: nothing to ask for.
-        let _ = self.local().send(Command::Close).await;
-        self.local().running.join().await;
+    /// Hands over all tasks now, within the drain budget. A second call waits for the same drain,
+    /// or returns the report of the completed drain.
+    pub async fn drain(&self) -> DrainReport {
+        self.drain_on(std::future::ready(())).await
     }
 }

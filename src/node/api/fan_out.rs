@@ -22,6 +22,7 @@ use crate::{AnyTask, Handle};
 /// The time between two checks of a failed child whose result has not arrived.
 const CHECK_FAILED_EVERY: Duration = Duration::from_secs(1);
 
+/// # Many children
 impl Cx {
     /// Runs one [child](Cx::child) for each input, at most `at_once` at a time, and returns their
     /// outputs in the order of the inputs.

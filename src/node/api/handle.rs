@@ -1,16 +1,22 @@
 //! A task by name, from any node.
 
+// Rustdoc lists the methods of `Handle` in the order of these modules. Blank lines keep
+// rustfmt from sorting them.
+mod output;
+
 pub(crate) mod asks;
+
+mod signals;
+
 pub(crate) mod effects;
 mod events;
-mod messages;
 mod moves;
 mod progress;
-mod signals;
 
 use std::fmt;
 use std::marker::PhantomData;
 use std::pin::pin;
+use std::time::Duration;
 
 use futures_core::Stream;
 
@@ -18,14 +24,16 @@ pub use self::asks::Asking;
 pub use self::events::{Subscribing, Subscription, Update};
 pub use self::signals::Sending;
 use crate::node::Node;
+use crate::node::backend::messages::Errand;
 use crate::node::backend::task::TaskRef;
-use crate::node::shared::error::{HandleError, OutputError};
+use crate::node::shared::error::HandleError;
+use crate::node::shared::mail::{MailError, PATIENCE};
+use crate::post::{Body, Message};
 use crate::registry::{Entry, TaskState};
 use crate::rules::branch::Progress;
 use crate::rules::claim::Want;
 use crate::rules::ids::{InvalidName, Name, NodeId, RunId};
 use crate::task::Job;
-use crate::task::yielding::yielding;
 
 /// A reference to a named task, usable from any node. It reads the task's progress, state and
 /// output, and can pause or cancel the task.
@@ -75,33 +83,13 @@ impl<T> Handle<T> {
         self.task.as_ref().map_err(InvalidName::clone)
     }
 
-    /// Returns the task's name.
-    ///
-    /// # Errors
-    /// The handle was created with an invalid name.
-    pub fn name(&self) -> Result<Name, InvalidName> {
-        self.task().map(|task| task.name.clone())
+    fn recipient(&self) -> Result<&TaskRef, MailError> {
+        self.task().map_err(|_| MailError::NotFound { name: String::new() })
     }
+}
 
-    /// Returns the id of the handle's run, or `None` if the handle was created without one, as by
-    /// `get`.
-    pub const fn run(&self) -> Option<RunId> {
-        match &self.task {
-            Ok(task) => task.run,
-            Err(_) => None,
-        }
-    }
-
-    /// Returns this node's record of the task, including its owner. Reads from memory.
-    pub fn entry(&self) -> Option<Entry> {
-        self.task.as_ref().ok()?.entry()
-    }
-
-    /// Returns the task's lifecycle state as this node knows it, or `None` if the name is unknown.
-    pub fn state(&self) -> Option<TaskState> {
-        self.task.as_ref().ok()?.state()
-    }
-
+/// # Follow the progress
+impl<T> Handle<T> {
     /// Asks the task's owner for the task's progress.
     ///
     /// While the task is moving, the result is the progress at its last commit. After the task has
@@ -123,6 +111,11 @@ impl<T> Handle<T> {
         progress::changes(self.node.clone(), self.task.clone().ok())
     }
 
+    /// Returns the task's lifecycle state as this node knows it, or `None` if the name is unknown.
+    pub fn state(&self) -> Option<TaskState> {
+        self.task.as_ref().ok()?.state()
+    }
+
     /// Streams the task's current lifecycle state, and then each change. A slow reader skips
     /// intermediate states.
     ///
@@ -131,32 +124,26 @@ impl<T> Handle<T> {
     pub fn state_changes(&self) -> impl Stream<Item = TaskState> + Send + Unpin + use<T> {
         progress::states(self.node.clone(), self.task.clone().ok())
     }
+}
 
-    /// Waits for the run to end, and returns its output.
+/// # Control the task
+impl<T> Handle<T> {
+    /// Ends the run permanently after its current step. From then on, `pause` and `resume` fail
+    /// with [`HandleError::Cancelled`].
     ///
-    /// If the name is unknown, the call first waits long enough for gossip to deliver the name, or
-    /// for a newly started node to read it from disk.
+    /// A flow with [undos](crate::flow::Call::undo) runs them first, also if it sleeps, is paused or
+    /// has failed. The call does not wait for them; [`Handle::output`] does. If an undo gives up, the
+    /// run is parked until [`Handle::resume`] or [`Handle::cancel_without_undo`].
     ///
-    /// If the name's run has ended and the next run is queued, a handle by name waits for that run.
-    /// It gives the nodes' queue one second to say so. The handle from `enqueue` needs no such answer.
+    /// The cancel reaches the run's [children](crate::Cx::child) at any depth. So a failed run can be
+    /// cancelled too, while one of them has not ended or has failed with steps to undo. A child that
+    /// has finished runs no undo: give the parent's call an [`undo`](crate::flow::Call::undo) for it.
     ///
     /// # Errors
-    /// The run failed, was cancelled or was replaced; the task is unknown or of another kind; or
-    /// the output has expired. See [`OutputError`].
-    pub async fn output(&self) -> Result<T::Output, OutputError>
-    where
-        T: Job,
-    {
-        yielding(pin!(self.wait_for_output())).await
-    }
-
-    pub(super) async fn wait_for_output(&self) -> Result<T::Output, OutputError>
-    where
-        T: Job,
-    {
-        let output = self.node.backend().output(self.task()?).await?;
-        let decoded = self.node.local().kinds.decode_output(&output);
-        decoded.map_err(|error| OutputError::Unreadable(error.to_string()))
+    /// The same as for [`Handle::pause`], except that cancelling a cancelled run succeeds. With
+    /// Postgres, that also drops a run that was enqueued `again` since the first cancel.
+    pub async fn cancel(&self) -> Result<(), HandleError> {
+        self.node.backend().cancel(self.task()?, Want::Cancel).await
     }
 
     /// Stops the task after its current step, and keeps its state until [`Handle::resume`].
@@ -186,34 +173,6 @@ impl<T> Handle<T> {
     /// The same as for [`Handle::pause`].
     pub async fn resume(&self) -> Result<(), HandleError> {
         self.node.backend().command(self.task()?, Want::Run).await
-    }
-
-    /// Ends the run permanently after its current step. From then on, `pause` and `resume` fail
-    /// with [`HandleError::Cancelled`].
-    ///
-    /// A flow with [undos](crate::flow::Call::undo) runs them first, also if it sleeps, is paused or
-    /// has failed. The call does not wait for them; [`Handle::output`] does. If an undo gives up, the
-    /// run is parked until [`Handle::resume`] or [`Handle::cancel_without_undo`].
-    ///
-    /// The cancel reaches the run's [children](crate::Cx::child) at any depth. So a failed run can be
-    /// cancelled too, while one of them has not ended or has failed with steps to undo. A child that
-    /// has finished runs no undo: give the parent's call an [`undo`](crate::flow::Call::undo) for it.
-    ///
-    /// # Errors
-    /// The same as for [`Handle::pause`], except that cancelling a cancelled run succeeds. With
-    /// Postgres, that also drops a run that was enqueued `again` since the first cancel.
-    pub async fn cancel(&self) -> Result<(), HandleError> {
-        self.node.backend().cancel(self.task()?, Want::Cancel).await
-    }
-
-    /// Like [`Handle::cancel`], but the run ends without its remaining [undos](crate::flow::Call::undo).
-    /// Use it if an undo cannot succeed, or if you have undone the work by hand. The run's children
-    /// still undo their own work. With Postgres, the current step is dropped.
-    ///
-    /// # Errors
-    /// The same as for [`Handle::cancel`].
-    pub async fn cancel_without_undo(&self) -> Result<(), HandleError> {
-        self.node.backend().cancel(self.task()?, Want::CancelWithoutUndo).await
     }
 
     /// Continues a failed run from its last saved state. A run fails on a fatal error, or when it
@@ -247,7 +206,10 @@ impl<T> Handle<T> {
         }
         self.node.backend().retry(self.task()?, None).await
     }
+}
 
+/// # Repair and move
+impl<T> Handle<T> {
     /// Like [`Handle::retry`], but a [flow](crate::flow::Flow) first forgets the step with this name
     /// and all later ones. They run again with the same [keys](crate::flow::StepCx::key), also if
     /// they run [at most once](crate::flow::Call::at_most_once). After `Ok`, the steps are forgotten
@@ -284,6 +246,16 @@ impl<T> Handle<T> {
         self.node.backend().dismiss(self.task()?).await
     }
 
+    /// Like [`Handle::cancel`], but the run ends without its remaining [undos](crate::flow::Call::undo).
+    /// Use it if an undo cannot succeed, or if you have undone the work by hand. The run's children
+    /// still undo their own work. With Postgres, the current step is dropped.
+    ///
+    /// # Errors
+    /// The same as for [`Handle::cancel`].
+    pub async fn cancel_without_undo(&self) -> Result<(), HandleError> {
+        self.node.backend().cancel(self.task()?, Want::CancelWithoutUndo).await
+    }
+
     /// Moves the task to `node`, regardless of the placement strategy, and returns once it runs
     /// there.
     ///
@@ -296,5 +268,78 @@ impl<T> Handle<T> {
     /// `call_timeout`, and the task may still move afterwards.
     pub async fn move_to(&self, node: impl AsRef<str>) -> Result<(), HandleError> {
         moves::move_to(&self.node, self.task()?, NodeId::new(node)?).await
+    }
+}
+
+/// # Identify the task
+impl<T> Handle<T> {
+    /// Returns the task's name.
+    ///
+    /// # Errors
+    /// The handle was created with an invalid name.
+    pub fn name(&self) -> Result<Name, InvalidName> {
+        self.task().map(|task| task.name.clone())
+    }
+
+    /// Returns the id of the handle's run, or `None` if the handle was created without one, as by
+    /// `get`.
+    pub const fn run(&self) -> Option<RunId> {
+        match &self.task {
+            Ok(task) => task.run,
+            Err(_) => None,
+        }
+    }
+
+    /// Returns this node's record of the task, including its owner. Reads from memory.
+    pub fn entry(&self) -> Option<Entry> {
+        self.task.as_ref().ok()?.entry()
+    }
+}
+
+/// # Messages that a crash can lose
+impl<T: Job> Handle<T> {
+    /// Sends a message to the running task, and waits up to `patience` for the reply.
+    ///
+    /// The task must read its messages with [`Cx::receive`](crate::Cx::receive). The message waits
+    /// while the task is starting, moving or being taken over, and until the task first checks for
+    /// messages. It is handled at most once; [`Handle::ask`] repeats a call through a crash. A call ends a long [`Step::Wait`](crate::Step::Wait)
+    /// of a task that has looked for messages. The task needs a free slot to answer.
+    ///
+    /// # Errors
+    /// Each variant of [`MailError`] says whether the message was handled. `NotFound` is returned
+    /// at once if the task has ended, is paused or is quarantined. For an unknown name, it is
+    /// returned after the same wait as in [`Handle::output`].
+    pub async fn call<M: Message, R: Message>(
+        &self,
+        patience: Duration,
+        message: M,
+    ) -> Result<R, MailError> {
+        self.send(Errand::Call, patience, Body::new(message)).await
+    }
+
+    /// Like [`Handle::call`], but expects no reply and does not confirm that the task handled the
+    /// message.
+    ///
+    /// The call waits up to 5 s for the task to run. If the task is slow to read its messages, the
+    /// call waits as [`Names::cast`](crate::Names::cast) does.
+    ///
+    /// A cast wakes the task as a call does. If the task moves before it reads the cast, the cast
+    /// follows it, and the casts of one sender stay in order. A cast waits for up to ten minutes,
+    /// and only in memory: a crash of the node that holds it loses it.
+    ///
+    /// # Errors
+    /// See [`MailError`]. After an error, the message was not sent.
+    pub async fn cast<M: Message>(&self, message: M) -> Result<(), MailError> {
+        self.send(Errand::Cast, PATIENCE, Body::new(message)).await
+    }
+
+    async fn send<R: Message>(
+        &self,
+        errand: Errand<'_>,
+        patience: Duration,
+        body: Body,
+    ) -> Result<R, MailError> {
+        let sent = pin!(self.node.backend().send(self.recipient()?, errand, patience, body));
+        self.node.reporting_cycle(sent).await
     }
 }

@@ -1,21 +1,20 @@
-//! The node: its lookups, its state, and the commands about itself.
+//! The node: its lookups, its state, placement, and the commands about itself.
 
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
-use super::names::Names;
 use crate::node::Handle;
-use crate::node::backend::task::TaskRef;
 use crate::node::backend::{Backend, Inner};
 use crate::node::shared::board::View;
 use crate::node::shared::command::Command;
-use crate::node::shared::error::NodeClosed;
+use crate::node::shared::error::{NodeClosed, RunError};
 use crate::node::shared::event::Events;
 use crate::node::shared::local::LocalNode;
 use crate::node::shared::status::{PeerStatus, Status};
 use crate::registry::{Entry, Registry, Watch};
 use crate::rules::ids::{Name, SessionId};
+use crate::rules::nodes::Nodes;
 use crate::rules::placement::Rebalancing;
 use crate::rules::record::NodeState;
 use crate::task::Job;
@@ -54,14 +53,8 @@ impl fmt::Debug for Node {
     }
 }
 
+/// # Look up and watch
 impl Node {
-    /// Returns a handle to the current or future run with this name, without contacting any node.
-    /// If the name is invalid or the task is of another kind, the handle's methods report the
-    /// error.
-    pub fn get<T: Job>(&self, name: &str) -> Handle<T> {
-        Handle::new(self, Name::new(name).map(|name| TaskRef::named(self.local(), name)))
-    }
-
     /// Returns this node's record of where the named task is. Reads from memory and never waits.
     /// For registered names, use [`Node::names`] instead.
     ///
@@ -102,21 +95,16 @@ impl Node {
     pub fn events(&self) -> Events {
         self.local().board.events()
     }
+}
 
-    /// Like [`Node::events`], but streams only future events. The events since startup remain
-    /// available to the first caller of [`Node::events`].
-    pub fn later_events(&self) -> Events {
-        self.local().board.later_events()
-    }
-
-    /// Returns this node's session, which identifies the current lifetime of its process.
-    pub fn session(&self) -> &SessionId {
-        &self.local().session
-    }
-
-    /// Returns the address at which other nodes reach this node.
-    pub fn address(&self) -> SocketAddr {
-        self.local().address
+/// # Inspect this node
+impl Node {
+    /// Returns this node's full status, which can be serialized as JSON.
+    ///
+    /// # Errors
+    /// The node is closed.
+    pub async fn status(&self) -> Result<Status, NodeClosed> {
+        self.local().request(|reply| Command::Status { reply }).await
     }
 
     /// Returns this node's lifecycle state.
@@ -124,13 +112,29 @@ impl Node {
         self.local().board.view().state
     }
 
-    /// Returns whether this node is ready for traffic.
-    ///
-    /// A ready node has joined its cluster and received its peers' records, or is deliberately
-    /// alone. It is neither draining nor self-fenced. Use this method for a readiness probe, never
+    /// Returns the last known status of the other nodes. The list includes peers that are gone;
+    /// [`PeerStatus::gone`] marks them.
+    pub fn peers(&self) -> Vec<PeerStatus> {
+        self.local().board.view().peers.to_vec()
+    }
+
+    /// Returns the address at which other nodes reach this node.
+    pub fn address(&self) -> SocketAddr {
+        self.local().address
+    }
+
+    /// Returns this node's session, which identifies the current lifetime of its process.
+    pub fn session(&self) -> &SessionId {
+        &self.local().session
+    }
+
+    /// Checks that the node's own thread responds, without contacting other nodes. Use this method
     /// for a liveness probe.
-    pub fn is_ready(&self) -> bool {
-        self.local().board.view().ready
+    ///
+    /// # Errors
+    /// The node is closed.
+    pub async fn ping(&self) -> Result<(), NodeClosed> {
+        self.local().ping().await
     }
 
     /// Returns whether a platform that starts or replaces nodes one at a time may proceed to the
@@ -147,18 +151,6 @@ impl Node {
     pub fn may_next_start(&self) -> bool {
         let view = self.local().board.view();
         (view.ready && view.votes) || (view.lacks_nodes && !view.is_over())
-    }
-
-    /// Waits until [`Node::is_ready`] is true, which can take a minute. Cancel-safe.
-    ///
-    /// Run this concurrently with [`Node::drain_on`], so that the process reacts to a stop signal
-    /// that arrives during the wait.
-    ///
-    /// # Errors
-    /// The node is closed or draining, and will never become ready. In a step of a task, a drain
-    /// interrupts the step instead, which costs no attempt.
-    pub async fn wait_ready(&self) -> Result<(), NodeClosed> {
-        self.wait_for(1).await
     }
 
     /// Waits until this node is ready and knows at least `nodes` active nodes, including itself.
@@ -182,18 +174,41 @@ impl Node {
         Err(NodeClosed)
     }
 
-    /// Returns the last known status of the other nodes. The list includes peers that are gone;
-    /// [`PeerStatus::gone`] marks them.
-    pub fn peers(&self) -> Vec<PeerStatus> {
-        self.local().board.view().peers.to_vec()
+    /// Describes the guarantees of this node's configuration. See
+    /// [`NodeBuilder::explain`](crate::NodeBuilder::explain).
+    pub fn explain(&self) -> Vec<String> {
+        self.local().promises.sentences()
     }
+}
 
-    /// Returns this node's full status, which can be serialized as JSON.
+/// # Choose where tasks run
+impl Node {
+    /// Like [`Node::run`], but restricts the task to `nodes` for the whole run. If the call joins
+    /// an existing run, that run keeps its own restriction.
     ///
     /// # Errors
-    /// The node is closed.
-    pub async fn status(&self) -> Result<Status, NodeClosed> {
-        self.local().request(|reply| Command::Status { reply }).await
+    /// The same as for [`Node::run`].
+    pub async fn run_on<T: Job>(
+        &self,
+        name: impl AsRef<str>,
+        args: T::Args,
+        nodes: Nodes,
+    ) -> Result<Handle<T>, RunError> {
+        self.start::<T>(name.as_ref(), &args, false, nodes).await
+    }
+
+    /// Like [`Node::rerun`], but restricts the new run to `nodes`. The restriction of the previous
+    /// run does not carry over.
+    ///
+    /// # Errors
+    /// The same as for [`Node::run`].
+    pub async fn rerun_on<T: Job>(
+        &self,
+        name: impl AsRef<str>,
+        args: T::Args,
+        nodes: Nodes,
+    ) -> Result<Handle<T>, RunError> {
+        self.start::<T>(name.as_ref(), &args, true, nodes).await
     }
 
     /// Stops this node from accepting new tasks, which is useful at the start of a deploy.
@@ -228,20 +243,14 @@ impl Node {
     pub async fn rebalance(&self, how: Rebalancing) -> Result<(), NodeClosed> {
         self.local().send(Command::Rebalance(how)).await
     }
+}
 
-    /// Checks that the node's own thread responds, without contacting other nodes. Use this method
-    /// for a liveness probe.
-    ///
-    /// # Errors
-    /// The node is closed.
-    pub async fn ping(&self) -> Result<(), NodeClosed> {
-        self.local().ping().await
-    }
-
-    /// Describes the guarantees of this node's configuration. See
-    /// [`NodeBuilder::explain`](crate::NodeBuilder::explain).
-    pub fn explain(&self) -> Vec<String> {
-        self.local().promises.sentences()
+/// # For tools and tests
+impl Node {
+    /// Like [`Node::events`], but streams only future events. The events since startup remain
+    /// available to the first caller of [`Node::events`].
+    pub fn later_events(&self) -> Events {
+        self.local().board.later_events()
     }
 
     /// Returns a reference that does not keep the node alive.
@@ -249,9 +258,21 @@ impl Node {
         WeakNode(Arc::downgrade(&self.0))
     }
 
-    /// Returns the cluster-wide registry of names, groups, processes and locks.
-    pub fn names(&self) -> Names {
-        Names::common(self)
+    /// Makes the current drain stop waiting for steps to finish. Running steps are interrupted, and
+    /// their tasks are handed over with their last committed state.
+    ///
+    /// # Errors
+    /// The node is closed.
+    pub async fn hurry(&self) -> Result<(), NodeClosed> {
+        self.local().send(Command::Hurry { signal: None }).await
+    }
+
+    /// Closes the node at once without notifying its peers, to imitate a crash in tests. The peers
+    /// take over its tasks when they detect the failure.
+    pub async fn close(&self) {
+        // Closed already: nothing to ask for.
+        let _ = self.local().send(Command::Close).await;
+        self.local().running.join().await;
     }
 
     /// The runtime for work that several callers share. For the project's other crates.

@@ -10,6 +10,7 @@ use crate::rules::ids::Name;
 use crate::rules::limits;
 use crate::rules::rates::Rate;
 
+/// # Operators: pauses and rates
 impl Node {
     /// Pauses all present and future tasks of a kind or a key, in the whole cluster.
     ///

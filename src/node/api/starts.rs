@@ -1,12 +1,17 @@
-//! Starts and enqueues tasks.
+//! Starts, enqueues and finds tasks.
 
+use super::inspect::AnyTask;
+use super::names::Names;
 use crate::node::backend::starts::NewRun;
+use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::RunError;
 use crate::node::{Handle, Node};
+use crate::rules::ids::Name;
 use crate::rules::nodes::Nodes;
 use crate::store::Enqueue;
 use crate::task::Job;
 
+/// # Start and find tasks
 impl Node {
     /// Starts a task, or joins the existing run with this name. A run that has ended is also
     /// joined, for as long as it is retained.
@@ -33,51 +38,6 @@ impl Node {
         args: T::Args,
     ) -> Result<Handle<T>, RunError> {
         self.start::<T>(name.as_ref(), &args, false, Nodes::all()).await
-    }
-
-    /// Like [`Node::run`], but restricts the task to `nodes` for the whole run. If the call joins
-    /// an existing run, that run keeps its own restriction.
-    ///
-    /// # Errors
-    /// The same as for [`Node::run`].
-    pub async fn run_on<T: Job>(
-        &self,
-        name: impl AsRef<str>,
-        args: T::Args,
-        nodes: Nodes,
-    ) -> Result<Handle<T>, RunError> {
-        self.start::<T>(name.as_ref(), &args, false, nodes).await
-    }
-
-    /// Like [`Node::run`], but starts a new run if the last run with this name has ended.
-    ///
-    /// The new run uses these `args`, may be of another kind, and may be placed on any node. A run
-    /// that has not ended is joined, unless it was cancelled: the call then waits for its end.
-    /// A run has ended for all nodes' calls once any caller has its output, or the saved answer
-    /// of its last step.
-    ///
-    /// # Errors
-    /// The same as for [`Node::run`].
-    pub async fn rerun<T: Job>(
-        &self,
-        name: impl AsRef<str>,
-        args: T::Args,
-    ) -> Result<Handle<T>, RunError> {
-        self.start::<T>(name.as_ref(), &args, true, Nodes::all()).await
-    }
-
-    /// Like [`Node::rerun`], but restricts the new run to `nodes`. The restriction of the previous
-    /// run does not carry over.
-    ///
-    /// # Errors
-    /// The same as for [`Node::run`].
-    pub async fn rerun_on<T: Job>(
-        &self,
-        name: impl AsRef<str>,
-        args: T::Args,
-        nodes: Nodes,
-    ) -> Result<Handle<T>, RunError> {
-        self.start::<T>(name.as_ref(), &args, true, nodes).await
     }
 
     /// Adds a task to a queue, where it waits until its conditions are met and a node has capacity.
@@ -109,7 +69,42 @@ impl Node {
         Ok(Handle::new(self, Ok(task)))
     }
 
-    async fn start<T: Job>(
+    /// Like [`Node::run`], but starts a new run if the last run with this name has ended.
+    ///
+    /// The new run uses these `args`, may be of another kind, and may be placed on any node. A run
+    /// that has not ended is joined, unless it was cancelled: the call then waits for its end.
+    /// A run has ended for all nodes' calls once any caller has its output, or the saved answer
+    /// of its last step.
+    ///
+    /// # Errors
+    /// The same as for [`Node::run`].
+    pub async fn rerun<T: Job>(
+        &self,
+        name: impl AsRef<str>,
+        args: T::Args,
+    ) -> Result<Handle<T>, RunError> {
+        self.start::<T>(name.as_ref(), &args, true, Nodes::all()).await
+    }
+
+    /// Returns a handle to the current or future run with this name, without contacting any node.
+    /// If the name is invalid or the task is of another kind, the handle's methods report the
+    /// error.
+    pub fn get<T: Job>(&self, name: &str) -> Handle<T> {
+        Handle::new(self, Name::new(name).map(|name| TaskRef::named(self.local(), name)))
+    }
+
+    /// Returns an untyped handle to the task with this name. The call contacts no node. If the task
+    /// does not exist, the handle's methods return an error.
+    pub fn task(&self, name: impl AsRef<str>) -> AnyTask {
+        AnyTask { node: self.clone(), name: Name::new(name) }
+    }
+
+    /// Returns the cluster-wide registry of names, groups, processes and locks.
+    pub fn names(&self) -> Names {
+        Names::common(self)
+    }
+
+    pub(super) async fn start<T: Job>(
         &self,
         name: &str,
         args: &T::Args,

@@ -100,6 +100,7 @@ async fn hold_back(node: WeakNode, board: Arc<Board>, group: Group, default: Rat
     }
 }
 
+/// # Rates
 impl Cx {
     /// Waits until one call may be made under a rate that the whole cluster shares for `key`. Make
     /// the call right after this method returns. Pass the same rate wherever you use the key.

@@ -34,6 +34,7 @@ impl std::fmt::Debug for NodeBuilder {
     }
 }
 
+/// # Create a node
 impl Node {
     /// Returns a builder for a node of the named cluster. Nodes of different clusters never
     /// communicate.
@@ -47,6 +48,53 @@ impl Node {
     }
 }
 
+/// # Register tasks and start
+impl NodeBuilder {
+    /// Registers a kind of task, so that this node can run tasks of that kind.
+    pub fn task<J: Job>(mut self, task: J) -> Self {
+        if let Err(error) = self.0.kinds.register(task) {
+            self.0.bad_task.get_or_insert(error);
+        }
+        self
+    }
+
+    /// Declares that this process is the cluster's only node, as on a laptop or in a test.
+    /// [`start`](Self::start) then returns a ready node, unless that takes over 5 s.
+    ///
+    /// After a crash and a restart, it resumes the tasks of its store or data directory within a
+    /// second, because it waits neither for peers nor for the failure timeout of its predecessor.
+    ///
+    /// A second process fails to start if it has the same data directory. With a store, it also
+    /// fails if it has this setting, and the same cluster name, node id and temporary directory:
+    /// see [`StartError::AlreadyRunning`]. Any other process is an ordinary second node, and loses
+    /// no task to this one.
+    ///
+    /// The setting shortens `solo_after` and `gossip_interval` of the [timing](Self::timing).
+    pub fn single_process(mut self) -> Self {
+        self.0.is_single_process = true;
+        self
+    }
+
+    /// Opens the sockets and the data directory, and starts looking for peers.
+    ///
+    /// The call returns as soon as the node listens. Use [`Node::wait_ready`] to wait until it has
+    /// joined the cluster. Tasks run on the runtime on which you call this method.
+    ///
+    /// A [`single_process`](Self::single_process) is ready already. Under `start_paused`, the node
+    /// follows tokio's clock, or fails with [`StartError::PausedClock`].
+    ///
+    /// Unreachable seeds are not an error. The node reports them in an event and keeps trying.
+    ///
+    /// # Errors
+    /// See [`StartError`]. A failed start leaves nothing running. If you drop the future, anything
+    /// that it started shuts down by itself.
+    pub async fn start(self) -> Result<Node, StartError> {
+        let checked = self.0.check()?;
+        boot::start(checked).await
+    }
+}
+
+/// # Join a cluster
 impl NodeBuilder {
     /// Sets the node's id, which should stay the same across restarts. Default: the host name.
     ///
@@ -57,15 +105,293 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets labels that describe this node, such as its role or hardware. [`Node::run_on`] selects
-    /// nodes by label.
-    ///
-    /// A node has at most 64 labels. Each label has at most 64 bytes and no control characters.
-    pub fn labels<L: Into<String>>(mut self, labels: impl IntoIterator<Item = L>) -> Self {
-        self.0.labels = labels.into_iter().map(Into::into).collect();
+    /// Sets the `IP:PORT` to listen on, for both UDP and TCP. Default: a free port on loopback. Any
+    /// address other than loopback requires a [`NodeBuilder::key`].
+    pub fn listen(mut self, address: impl ToString) -> Self {
+        self.0.listen = address.to_string();
         self
     }
 
+    /// Sets where this node finds its first peers. Default: no seeds.
+    pub fn seeds(mut self, seeds: impl Into<Seeds>) -> Self {
+        self.0.seeds = seeds.into();
+        self
+    }
+
+    /// Sets the cluster's secret key. Without a key, the node listens only on loopback, where any
+    /// local process can join the cluster.
+    pub fn key(self, key: Key) -> Self {
+        self.keyring(key.into())
+    }
+}
+
+/// # Keep and queue tasks
+impl NodeBuilder {
+    /// Sets the database that assigns and keeps the tasks in [`Mode::External`]. The crate
+    /// `handover-postgres` provides a store.
+    ///
+    /// All nodes must use the same store. The node's mode becomes `External`, unless you choose
+    /// another with [`NodeBuilder::mode`].
+    pub fn store(mut self, store: impl Store) -> Self {
+        self.0.store = Some(Arc::new(store));
+        self
+    }
+
+    /// Sets a directory that belongs to this node alone and is kept across restarts. Default: none,
+    /// so everything is kept in memory.
+    ///
+    /// With data directories, checkpoints survive a stop of the whole cluster, and a restarted node
+    /// replaces its previous session at once.
+    #[cfg(feature = "redb")]
+    pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
+        self.0.data_dir = Some(path.into());
+        self
+    }
+
+    /// Enables [`Node::enqueue`] in a cluster without a store. Enable it on all nodes.
+    ///
+    /// The queue is the state of a built-in task, `handover.queue`, which does not count against
+    /// `max_running`. Like any task, the queue is replicated and moves during a deploy. It survives
+    /// a stop of all nodes only if they have data directories.
+    ///
+    /// The queue holds at most 50,000 tasks or 16 MiB of arguments. Saving new tasks copies the
+    /// whole queue, so enqueue many tasks concurrently, not one after another. During a network
+    /// partition, each side has its own copy of the queue and enforces limits separately. The
+    /// copies are merged when the partition heals.
+    pub fn queue(self) -> Self {
+        self.task(crate::node::backend::queue::Keeper)
+    }
+
+    /// Sets the number of slots: the maximum number of steps that run at once on this node. The
+    /// node accepts new tasks only while a slot is free. Default: 10,000.
+    ///
+    /// A task holds no slot while it sleeps, backs off, or waits for a message or a child. When it
+    /// wakes, it takes the next free slot, ahead of tasks that have not begun. A task that never
+    /// waits lets woken tasks go first between two of its steps. To limit tasks from their start to
+    /// their end, use [`Enqueue::limit`](crate::Enqueue::limit).
+    pub fn max_running(mut self, limit: u32) -> Self {
+        self.0.max_running = limit;
+        self
+    }
+}
+
+/// # Deploys
+impl NodeBuilder {
+    /// Sets how long a drain may take before the remaining tasks are released. Default: 25 s.
+    ///
+    /// Releasing takes up to 3 s more, so keep the budget at least 3 s below the time after which
+    /// the process is killed. With a budget of zero, tasks are released with their last committed
+    /// state.
+    pub fn drain_budget(mut self, budget: Duration) -> Self {
+        self.0.drain_budget = budget;
+        self
+    }
+
+    /// Sets the delay between the start of a drain and the completion of [`Node::stop_accepting`].
+    /// Default: 5 s.
+    pub fn accept_delay(mut self, delay: Duration) -> Self {
+        self.0.accept_delay = delay;
+        self
+    }
+
+    /// Sets the label that identifies this build. Labels are truncated to 1 KiB and compared only
+    /// for equality. Default: the environment variable `HANDOVER_REVISION`, or else a hash of the
+    /// executable.
+    pub fn revision(mut self, label: impl Into<String>) -> Self {
+        self.0.revision = Some(label.into());
+        self
+    }
+
+    /// Sets the number of the deploy that this process belongs to. Tasks are placed on the nodes
+    /// with the highest number. Default: the environment variable `HANDOVER_ROLLOUT`.
+    ///
+    /// Without numbers, tasks are placed on the revision that was deployed last according to the
+    /// nodes' clocks. That rule also handles a rollback correctly.
+    pub fn rollout(mut self, number: u64) -> Self {
+        self.0.rollout = Some(number);
+        self
+    }
+
+    /// Sets how many tasks with small states are handed over concurrently. The minimum is 1.
+    /// Default: 16. A drain whose handovers have queued for a second uses at least 128 slots.
+    /// With a store, eight tasks whose last steps took 500 ms or more share one slot.
+    ///
+    /// Transfers are limited by size: a new transfer starts while less than 16 MiB is in flight.
+    /// Each transfer counts as the size of its state plus 16 MiB divided by `slots`. A task keeps
+    /// running until its transfer starts. More slots shorten a drain over a slow network or to slow
+    /// disks, but lengthen each task's interruption.
+    pub fn transfer_slots(mut self, slots: usize) -> Self {
+        self.0.transfer_slots = slots;
+        self
+    }
+}
+
+/// # Crashes and partitions
+impl NodeBuilder {
+    /// Sets what the node does when it cannot tell a dead peer from a network partition. Use the
+    /// same mode on all nodes.
+    ///
+    /// A kind of task can override the mode with [`Task::mode`](crate::Task::mode). Default:
+    /// [`Mode::Available`], or [`Mode::External`] if the node has a [store](NodeBuilder::store).
+    pub fn mode(mut self, mode: Mode) -> Self {
+        self.0.chosen_mode = Some(mode);
+        self
+    }
+
+    /// Sets the ids of the nodes that vote in [`Mode::Quorum`]. Default: no voters.
+    ///
+    /// Give every node the same list, whatever its own mode. This node ignores the votes of nodes
+    /// that have a different list. Three voters tolerate one unavailable voter, and five tolerate
+    /// two. To change the list, add or remove one voter at a time, and update all nodes before the
+    /// next change.
+    ///
+    /// Set [`replicas`](Self::replicas) to at least the number of voters that may be unavailable at
+    /// once. Otherwise, the unavailable voters could hold every copy of a task's state.
+    pub fn voters<V: Into<String>>(mut self, nodes: impl IntoIterator<Item = V>) -> Self {
+        self.0.voters = nodes.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Sets how many other nodes keep a copy of each checkpoint, up to 64. Default: 2, so that two
+    /// of three nodes can die at once.
+    ///
+    /// A smaller cluster keeps as many copies as it can. With 0, only this node has the
+    /// checkpoints, in memory or in its data directory.
+    ///
+    /// Nodes that can run the task are preferred, then nodes with a data directory, then other
+    /// [zones](Self::zone) and [hosts](Self::host). A further node gets a copy if it adds a kind of
+    /// protection that those replicas lack, for example as the only node in another zone.
+    pub fn replicas(mut self, replicas: usize) -> Self {
+        self.0.replicas = replicas;
+        self
+    }
+
+    /// Sets how often a task's state is saved. Default: 1 s and 1 MiB.
+    ///
+    /// The state of the last completed step is saved once `interval` has passed since the task's last
+    /// checkpoint. `bytes` limits how much of a task's state is written per interval. For example,
+    /// a state of three times `bytes` is saved every three intervals.
+    pub fn checkpoint_every(mut self, interval: Duration, bytes: usize) -> Self {
+        self.0.checkpoint_interval = interval;
+        self.0.checkpoint_bytes = bytes;
+        self
+    }
+
+    /// Sets the node's timeouts and intervals. Use the same values on all nodes. Default:
+    /// [`Timing::of_mode`].
+    ///
+    /// ```
+    /// use handover::{Node, Timing};
+    /// use std::time::Duration;
+    ///
+    /// let mut timing = Timing::default();
+    /// timing.gossip_interval = Duration::from_millis(250);
+    /// timing.silence_floor = Duration::from_secs(4); // take over after 4 s of silence, not 10 s
+    /// timing.alone_after = Duration::from_secs(30); // a node without peers takes over after 30 s
+    /// timing.stop_grace = Duration::from_secs(2); // time to finish a step on pause or cancel
+    /// timing.check()?; // `start` runs the same check
+    /// let node = Node::builder("shop").timing(timing);
+    /// # Ok::<(), handover::InvalidTiming>(())
+    /// ```
+    pub fn timing(mut self, timing: Timing) -> Self {
+        self.0.timing = Some(timing);
+        self
+    }
+
+    /// Sets whether a peer is declared dead at once when its connections break and its address
+    /// refuses new ones. Default: on.
+    ///
+    /// With this setting off, the node always waits for the failure timeout (`silence_floor`). Turn
+    /// it off if a firewall, or a proxy that dies before the process, can refuse connections to a
+    /// live node.
+    pub fn known_dead(mut self, on: bool) -> Self {
+        self.0.known_dead = on;
+        self
+    }
+
+    /// Sets what happens to a task whose newest acknowledged checkpoint is lost. Default: the task
+    /// is parked.
+    ///
+    /// After a restart of all nodes, the default also waits for the nodes that stopped last. The
+    /// other choices wait for `boot_wait`, and then continue from the available states.
+    pub fn on_lost_state(mut self, choice: OnLostState) -> Self {
+        self.0.on_lost_state = choice;
+        self
+    }
+
+    /// Sets how long tasks in [`Mode::External`] keep starting steps while the store is
+    /// unavailable. Default: 60 s. Values under 3 s count as 3 s.
+    ///
+    /// After this time, the tasks pause until the store responds. If this node alone is isolated
+    /// from both the store and its peers, its tasks can run twice for this long. The store accepts
+    /// the writes of only one copy.
+    pub fn store_grace(mut self, grace: Duration) -> Self {
+        self.0.store_grace = grace.max(Duration::from_secs(3));
+        self
+    }
+
+    /// States that this node has no [store](Self::store) on purpose, although its cluster uses one or
+    /// has used one. Otherwise the first screen reports the missing store. The tasks in the store stay
+    /// there. See `docs/operations/changing.md`.
+    pub fn without_store(mut self) -> Self {
+        (self.0.store, self.0.has_left_store) = (None, true);
+        self
+    }
+
+    /// Sets whether to end the process, through [`NodeBuilder::last_resort`], when the tasks'
+    /// runtime is blocked. Default: off.
+    ///
+    /// The runtime counts as blocked when nothing has run on it for
+    /// [`Timing::silence_floor`](crate::Timing::silence_floor). This happens when all of its
+    /// threads are blocked, for example by steps without an `await`. The node's tasks then stall,
+    /// and no other node takes them over while the process lives.
+    ///
+    /// With either setting, a blocked node is not ready and reports why. The process is never ended
+    /// if its tasks would be lost, that is, if there is neither another node nor a data directory.
+    pub fn end_if_blocked(mut self, on: bool) -> Self {
+        self.0.end_if_blocked = on;
+        self
+    }
+
+    /// Sets the function that ends the process when a task in [`Mode::Quorum`] cannot be stopped.
+    /// Default: [`std::process::abort`]. The library ends a process in no other way.
+    ///
+    /// The node calls the function on its own thread in these cases:
+    ///
+    /// - The task still runs after its deadline to stop, and another node is about to start it. A
+    ///   blocking closure that does not return, or a step without an `await`, can cause this.
+    /// - The node's last clone was dropped or its own thread panicked, and such code still runs
+    ///   after half of [`Timing::silence_floor`](crate::Timing::silence_floor).
+    /// - [`NodeBuilder::end_if_blocked`] is on, and the runtime is blocked.
+    ///
+    /// If the function does not end the process, `Quorum` cannot guarantee that a task runs only
+    /// once at a time.
+    pub fn last_resort(mut self, end: impl Fn() + Send + Sync + 'static) -> Self {
+        self.0.last_resort = Arc::new(end);
+        self
+    }
+
+    /// Describes the guarantees of this configuration: how soon tasks are taken over, how long a
+    /// task can run twice, how much work a crash repeats, and which grace period the process needs.
+    /// Each returned string covers one topic. The wording may change between releases. The method
+    /// opens no socket and no file.
+    ///
+    /// ```
+    /// let promises = handover::Node::builder("shop").node_id("shop-0").explain()?;
+    /// assert!(promises.iter().any(|text| text.contains("within 13.2 s")));
+    /// # Ok::<(), handover::StartError>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Returns the error with which [`NodeBuilder::start`] would refuse these settings. `start` can
+    /// still fail for other reasons, such as a port that is in use.
+    pub fn explain(self) -> Result<Vec<String>, StartError> {
+        Ok(self.0.check()?.promises().sentences())
+    }
+}
+
+/// # Placement
+impl NodeBuilder {
     /// Names the node's zone: a group of machines that can fail together, such as an availability
     /// zone or a rack. Default: the environment variable `HANDOVER_ZONE`, or else no zone.
     ///
@@ -89,6 +415,15 @@ impl NodeBuilder {
         self
     }
 
+    /// Sets labels that describe this node, such as its role or hardware. [`Node::run_on`] selects
+    /// nodes by label.
+    ///
+    /// A node has at most 64 labels. Each label has at most 64 bytes and no control characters.
+    pub fn labels<L: Into<String>>(mut self, labels: impl IntoIterator<Item = L>) -> Self {
+        self.0.labels = labels.into_iter().map(Into::into).collect();
+        self
+    }
+
     /// Sets how this node chooses an owner for the tasks that it starts or hands over. Default: the
     /// least loaded node.
     pub fn strategy(mut self, strategy: Strategy) -> Self {
@@ -105,14 +440,10 @@ impl NodeBuilder {
         self.0.rebalancing = Some(how);
         self
     }
+}
 
-    /// Sets the `IP:PORT` to listen on, for both UDP and TCP. Default: a free port on loopback. Any
-    /// address other than loopback requires a [`NodeBuilder::key`].
-    pub fn listen(mut self, address: impl ToString) -> Self {
-        self.0.listen = address.to_string();
-        self
-    }
-
+/// # Addresses, keys and traffic
+impl NodeBuilder {
     /// Sets the `IP:PORT` at which other nodes reach this node.
     ///
     /// The default is the listen address. If the listen address is `0.0.0.0` or `[::]`, the default
@@ -141,277 +472,26 @@ impl NodeBuilder {
         self
     }
 
-    /// Limits the traffic that this node accepts from unauthenticated senders and sends to silent
-    /// peers. Default: [`NetworkLimits::default`].
-    pub fn network_limits(mut self, limits: NetworkLimits) -> Self {
-        self.0.network_limits = limits;
-        self
-    }
-
-    /// Sets where this node finds its first peers. Default: no seeds.
-    pub fn seeds(mut self, seeds: impl Into<Seeds>) -> Self {
-        self.0.seeds = seeds.into();
-        self
-    }
-
-    /// Sets the cluster's secret key. Without a key, the node listens only on loopback, where any
-    /// local process can join the cluster.
-    pub fn key(self, key: Key) -> Self {
-        self.keyring(key.into())
-    }
-
     /// Sets several keys, for use during a key rotation.
     pub fn keyring(mut self, keyring: Keyring) -> Self {
         self.0.keyring = Some(keyring);
         self
     }
 
-    /// Sets a directory that belongs to this node alone and is kept across restarts. Default: none,
-    /// so everything is kept in memory.
-    ///
-    /// With data directories, checkpoints survive a stop of the whole cluster, and a restarted node
-    /// replaces its previous session at once.
-    #[cfg(feature = "redb")]
-    pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
-        self.0.data_dir = Some(path.into());
+    /// Limits the traffic that this node accepts from unauthenticated senders and sends to silent
+    /// peers. Default: [`NetworkLimits::default`].
+    pub fn network_limits(mut self, limits: NetworkLimits) -> Self {
+        self.0.network_limits = limits;
         self
     }
+}
 
-    /// Declares that this process is the cluster's only node, as on a laptop or in a test.
-    /// [`start`](Self::start) then returns a ready node, unless that takes over 5 s.
-    ///
-    /// After a crash and a restart, it resumes the tasks of its store or data directory within a
-    /// second, because it waits neither for peers nor for the failure timeout of its predecessor.
-    ///
-    /// A second process fails to start if it has the same data directory. With a store, it also
-    /// fails if it has this setting, and the same cluster name, node id and temporary directory:
-    /// see [`StartError::AlreadyRunning`]. Any other process is an ordinary second node, and loses
-    /// no task to this one.
-    ///
-    /// The setting shortens `solo_after` and `gossip_interval` of the [timing](Self::timing).
-    pub fn single_process(mut self) -> Self {
-        self.0.is_single_process = true;
-        self
-    }
-
-    /// Registers a kind of task, so that this node can run tasks of that kind.
-    pub fn task<J: Job>(mut self, task: J) -> Self {
-        if let Err(error) = self.0.kinds.register(task) {
-            self.0.bad_task.get_or_insert(error);
-        }
-        self
-    }
-
-    /// Sets the label that identifies this build. Labels are truncated to 1 KiB and compared only
-    /// for equality. Default: the environment variable `HANDOVER_REVISION`, or else a hash of the
-    /// executable.
-    pub fn revision(mut self, label: impl Into<String>) -> Self {
-        self.0.revision = Some(label.into());
-        self
-    }
-
-    /// Sets the number of the deploy that this process belongs to. Tasks are placed on the nodes
-    /// with the highest number. Default: the environment variable `HANDOVER_ROLLOUT`.
-    ///
-    /// Without numbers, tasks are placed on the revision that was deployed last according to the
-    /// nodes' clocks. That rule also handles a rollback correctly.
-    pub fn rollout(mut self, number: u64) -> Self {
-        self.0.rollout = Some(number);
-        self
-    }
-
-    /// Sets the node's timeouts and intervals. Use the same values on all nodes. Default:
-    /// [`Timing::of_mode`].
-    ///
-    /// ```
-    /// use handover::{Node, Timing};
-    /// use std::time::Duration;
-    ///
-    /// let mut timing = Timing::default();
-    /// timing.gossip_interval = Duration::from_millis(250);
-    /// timing.silence_floor = Duration::from_secs(4); // take over after 4 s of silence, not 10 s
-    /// timing.alone_after = Duration::from_secs(30); // a node without peers takes over after 30 s
-    /// timing.stop_grace = Duration::from_secs(2); // time to finish a step on pause or cancel
-    /// timing.check()?; // `start` runs the same check
-    /// let node = Node::builder("shop").timing(timing);
-    /// # Ok::<(), handover::InvalidTiming>(())
-    /// ```
-    pub fn timing(mut self, timing: Timing) -> Self {
-        self.0.timing = Some(timing);
-        self
-    }
-
-    /// Sets what the node does when it cannot tell a dead peer from a network partition. Use the
-    /// same mode on all nodes.
-    ///
-    /// A kind of task can override the mode with [`Task::mode`](crate::Task::mode). Default:
-    /// [`Mode::Available`], or [`Mode::External`] if the node has a [store](NodeBuilder::store).
-    pub fn mode(mut self, mode: Mode) -> Self {
-        self.0.chosen_mode = Some(mode);
-        self
-    }
-
-    /// Sets the database that assigns and keeps the tasks in [`Mode::External`]. The crate
-    /// `handover-postgres` provides a store.
-    ///
-    /// All nodes must use the same store. The node's mode becomes `External`, unless you choose
-    /// another with [`NodeBuilder::mode`].
-    pub fn store(mut self, store: impl Store) -> Self {
-        self.0.store = Some(Arc::new(store));
-        self
-    }
-
-    /// Enables [`Node::enqueue`] in a cluster without a store. Enable it on all nodes.
-    ///
-    /// The queue is the state of a built-in task, `handover.queue`, which does not count against
-    /// `max_running`. Like any task, the queue is replicated and moves during a deploy. It survives
-    /// a stop of all nodes only if they have data directories.
-    ///
-    /// The queue holds at most 50,000 tasks or 16 MiB of arguments. Saving new tasks copies the
-    /// whole queue, so enqueue many tasks concurrently, not one after another. During a network
-    /// partition, each side has its own copy of the queue and enforces limits separately. The
-    /// copies are merged when the partition heals.
-    pub fn queue(self) -> Self {
-        self.task(crate::node::backend::queue::Keeper)
-    }
-
-    /// Sets how long tasks in [`Mode::External`] keep starting steps while the store is
-    /// unavailable. Default: 60 s. Values under 3 s count as 3 s.
-    ///
-    /// After this time, the tasks pause until the store responds. If this node alone is isolated
-    /// from both the store and its peers, its tasks can run twice for this long. The store accepts
-    /// the writes of only one copy.
-    pub fn store_grace(mut self, grace: Duration) -> Self {
-        self.0.store_grace = grace.max(Duration::from_secs(3));
-        self
-    }
-
-    /// States that this node has no [store](Self::store) on purpose, although its cluster uses one or
-    /// has used one. Otherwise the first screen reports the missing store. The tasks in the store stay
-    /// there. See `docs/operations/changing.md`.
-    pub fn without_store(mut self) -> Self {
-        (self.0.store, self.0.has_left_store) = (None, true);
-        self
-    }
-
-    /// Sets the ids of the nodes that vote in [`Mode::Quorum`]. Default: no voters.
-    ///
-    /// Give every node the same list, whatever its own mode. This node ignores the votes of nodes
-    /// that have a different list. Three voters tolerate one unavailable voter, and five tolerate
-    /// two. To change the list, add or remove one voter at a time, and update all nodes before the
-    /// next change.
-    ///
-    /// Set [`replicas`](Self::replicas) to at least the number of voters that may be unavailable at
-    /// once. Otherwise, the unavailable voters could hold every copy of a task's state.
-    pub fn voters<V: Into<String>>(mut self, nodes: impl IntoIterator<Item = V>) -> Self {
-        self.0.voters = nodes.into_iter().map(Into::into).collect();
-        self
-    }
-
-    /// Sets the function that ends the process when a task in [`Mode::Quorum`] cannot be stopped.
-    /// Default: [`std::process::abort`]. The library ends a process in no other way.
-    ///
-    /// The node calls the function on its own thread in these cases:
-    ///
-    /// - The task still runs after its deadline to stop, and another node is about to start it. A
-    ///   blocking closure that does not return, or a step without an `await`, can cause this.
-    /// - The node's last clone was dropped or its own thread panicked, and such code still runs
-    ///   after half of [`Timing::silence_floor`](crate::Timing::silence_floor).
-    /// - [`NodeBuilder::end_if_blocked`] is on, and the runtime is blocked.
-    ///
-    /// If the function does not end the process, `Quorum` cannot guarantee that a task runs only
-    /// once at a time.
-    pub fn last_resort(mut self, end: impl Fn() + Send + Sync + 'static) -> Self {
-        self.0.last_resort = Arc::new(end);
-        self
-    }
-
-    /// Sets whether to end the process, through [`NodeBuilder::last_resort`], when the tasks'
-    /// runtime is blocked. Default: off.
-    ///
-    /// The runtime counts as blocked when nothing has run on it for
-    /// [`Timing::silence_floor`](crate::Timing::silence_floor). This happens when all of its
-    /// threads are blocked, for example by steps without an `await`. The node's tasks then stall,
-    /// and no other node takes them over while the process lives.
-    ///
-    /// With either setting, a blocked node is not ready and reports why. The process is never ended
-    /// if its tasks would be lost, that is, if there is neither another node nor a data directory.
-    pub fn end_if_blocked(mut self, on: bool) -> Self {
-        self.0.end_if_blocked = on;
-        self
-    }
-
-    /// Sets how many other nodes keep a copy of each checkpoint, up to 64. Default: 2, so that two
-    /// of three nodes can die at once.
-    ///
-    /// A smaller cluster keeps as many copies as it can. With 0, only this node has the
-    /// checkpoints, in memory or in its data directory.
-    ///
-    /// Nodes that can run the task are preferred, then nodes with a data directory, then other
-    /// [zones](Self::zone) and [hosts](Self::host). A further node gets a copy if it adds a kind of
-    /// protection that those replicas lack, for example as the only node in another zone.
-    pub fn replicas(mut self, replicas: usize) -> Self {
-        self.0.replicas = replicas;
-        self
-    }
-
-    /// Sets how long a drain may take before the remaining tasks are released. Default: 25 s.
-    ///
-    /// Releasing takes up to 3 s more, so keep the budget at least 3 s below the time after which
-    /// the process is killed. With a budget of zero, tasks are released with their last committed
-    /// state.
-    pub fn drain_budget(mut self, budget: Duration) -> Self {
-        self.0.drain_budget = budget;
-        self
-    }
-
-    /// Sets the delay between the start of a drain and the completion of [`Node::stop_accepting`].
-    /// Default: 5 s.
-    pub fn accept_delay(mut self, delay: Duration) -> Self {
-        self.0.accept_delay = delay;
-        self
-    }
-
+/// # Limits
+impl NodeBuilder {
     /// Sets how long `run`, `pause`, `resume` and `cancel` wait for other nodes. The minimum is
     /// 1 ms. Default: 30 s.
     pub fn call_timeout(mut self, limit: Duration) -> Self {
         self.0.call_timeout = limit.max(Duration::from_millis(1));
-        self
-    }
-
-    /// Sets the number of slots: the maximum number of steps that run at once on this node. The
-    /// node accepts new tasks only while a slot is free. Default: 10,000.
-    ///
-    /// A task holds no slot while it sleeps, backs off, or waits for a message or a child. When it
-    /// wakes, it takes the next free slot, ahead of tasks that have not begun. A task that never
-    /// waits lets woken tasks go first between two of its steps. To limit tasks from their start to
-    /// their end, use [`Enqueue::limit`](crate::Enqueue::limit).
-    pub fn max_running(mut self, limit: u32) -> Self {
-        self.0.max_running = limit;
-        self
-    }
-
-    /// Sets how many tasks with small states are handed over concurrently. The minimum is 1.
-    /// Default: 16. A drain whose handovers have queued for a second uses at least 128 slots.
-    /// With a store, eight tasks whose last steps took 500 ms or more share one slot.
-    ///
-    /// Transfers are limited by size: a new transfer starts while less than 16 MiB is in flight.
-    /// Each transfer counts as the size of its state plus 16 MiB divided by `slots`. A task keeps
-    /// running until its transfer starts. More slots shorten a drain over a slow network or to slow
-    /// disks, but lengthen each task's interruption.
-    pub fn transfer_slots(mut self, slots: usize) -> Self {
-        self.0.transfer_slots = slots;
-        self
-    }
-
-    /// Sets how often a task's state is saved. Default: 1 s and 1 MiB.
-    ///
-    /// The state of the last completed step is saved once `interval` has passed since the task's last
-    /// checkpoint. `bytes` limits how much of a task's state is written per interval. For example,
-    /// a state of three times `bytes` is saved every three intervals.
-    pub fn checkpoint_every(mut self, interval: Duration, bytes: usize) -> Self {
-        self.0.checkpoint_interval = interval;
-        self.0.checkpoint_bytes = bytes;
         self
     }
 
@@ -453,17 +533,6 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets whether a peer is declared dead at once when its connections break and its address
-    /// refuses new ones. Default: on.
-    ///
-    /// With this setting off, the node always waits for the failure timeout (`silence_floor`). Turn
-    /// it off if a firewall, or a proxy that dies before the process, can refuse connections to a
-    /// live node.
-    pub fn known_dead(mut self, on: bool) -> Self {
-        self.0.known_dead = on;
-        self
-    }
-
     /// Sets how many events a reader of [`Node::events`], [`Node::watch`] or
     /// [`Names::watch`](crate::Names::watch) may fall behind, from 1 to 1,048,576. Default: 4,096.
     ///
@@ -472,17 +541,10 @@ impl NodeBuilder {
         self.0.event_backlog = events.clamp(1, 1 << 20);
         self
     }
+}
 
-    /// Sets what happens to a task whose newest acknowledged checkpoint is lost. Default: the task
-    /// is parked.
-    ///
-    /// After a restart of all nodes, the default also waits for the nodes that stopped last. The
-    /// other choices wait for `boot_wait`, and then continue from the available states.
-    pub fn on_lost_state(mut self, choice: OnLostState) -> Self {
-        self.0.on_lost_state = choice;
-        self
-    }
-
+/// # Simulations
+impl NodeBuilder {
     /// Replaces the system's network, for simulations.
     pub fn network(mut self, network: Arc<dyn Network>) -> Self {
         self.0.network = network;
@@ -499,41 +561,5 @@ impl NodeBuilder {
     pub fn executor(mut self, executor: Executor) -> Self {
         self.0.executor = executor;
         self
-    }
-
-    /// Describes the guarantees of this configuration: how soon tasks are taken over, how long a
-    /// task can run twice, how much work a crash repeats, and which grace period the process needs.
-    /// Each returned string covers one topic. The wording may change between releases. The method
-    /// opens no socket and no file.
-    ///
-    /// ```
-    /// let promises = handover::Node::builder("shop").node_id("shop-0").explain()?;
-    /// assert!(promises.iter().any(|text| text.contains("within 13.2 s")));
-    /// # Ok::<(), handover::StartError>(())
-    /// ```
-    ///
-    /// # Errors
-    /// Returns the error with which [`NodeBuilder::start`] would refuse these settings. `start` can
-    /// still fail for other reasons, such as a port that is in use.
-    pub fn explain(self) -> Result<Vec<String>, StartError> {
-        Ok(self.0.check()?.promises().sentences())
-    }
-
-    /// Opens the sockets and the data directory, and starts looking for peers.
-    ///
-    /// The call returns as soon as the node listens. Use [`Node::wait_ready`] to wait until it has
-    /// joined the cluster. Tasks run on the runtime on which you call this method.
-    ///
-    /// A [`single_process`](Self::single_process) is ready already. Under `start_paused`, the node
-    /// follows tokio's clock, or fails with [`StartError::PausedClock`].
-    ///
-    /// Unreachable seeds are not an error. The node reports them in an event and keeps trying.
-    ///
-    /// # Errors
-    /// See [`StartError`]. A failed start leaves nothing running. If you drop the future, anything
-    /// that it started shuts down by itself.
-    pub async fn start(self) -> Result<Node, StartError> {
-        let checked = self.0.check()?;
-        boot::start(checked).await
     }
 }

@@ -41,6 +41,7 @@ pub struct Asking<T, R> {
     answer: PhantomData<fn() -> R>,
 }
 
+/// # Ask for an answer
 impl<T> Handle<T> {
     /// Calls the task as [`Handle::call`] does, and repeats the call if its node crashes or its
     /// link breaks. The task's state has the call's effect once.

@@ -72,6 +72,7 @@ pub struct Subscription<E> {
     event: PhantomData<fn() -> E>,
 }
 
+/// # Subscribe to events
 impl<T> Handle<T> {
     /// Subscribes to the events that the task [emits](crate::Cx::emit), wherever it runs.
     ///

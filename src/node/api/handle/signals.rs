@@ -134,6 +134,7 @@ impl<T> fmt::Debug for Sending<T> {
     }
 }
 
+/// # Send a signal
 impl<T> Handle<T> {
     /// Sends a durable signal to the task's run. The signal waits until the task reads it, also
     /// while the task is queued, busy, paused, moving or failed.

@@ -28,15 +28,7 @@ const HOPS: usize = 3;
 #[derive(Clone, Debug)]
 pub struct AnyTask {
     pub(crate) node: Node,
-    name: Result<Name, InvalidName>,
-}
-
-impl Node {
-    /// Returns an untyped handle to the task with this name. The call contacts no node. If the task
-    /// does not exist, the handle's methods return an error.
-    pub fn task(&self, name: impl AsRef<str>) -> AnyTask {
-        AnyTask { node: self.clone(), name: Name::new(name) }
-    }
+    pub(in crate::node::api) name: Result<Name, InvalidName>,
 }
 
 impl AnyTask {

@@ -24,6 +24,7 @@ const SAMPLE: usize = 10;
 /// A batch begins no further work after this time.
 const BATCH_TIME: Duration = Duration::from_millis(500);
 
+/// # Operators: commands by filter
 impl Node {
     /// Retries, dismisses, cancels, pauses or resumes all tasks that match the query's filters. The
     /// query's order, offset and limit are ignored. Tasks that are created, or that fail, after the

@@ -11,6 +11,7 @@ use tokio_stream::wrappers::errors::BroadcastStreamRecvError;
 use crate::inspect::{Happening, History, HistoryQuery};
 use crate::node::{Node, NodeClosed};
 
+/// # Operators: history
 impl Node {
     /// Returns the conflicts, moves, crashes, drains, failures and commands of the whole cluster,
     /// from this node's memory.

@@ -13,6 +13,7 @@ use crate::registry::TaskState;
 use crate::rules::ids::Kind;
 use crate::store::{Count, Sample, State, Stats};
 
+/// # Operators: trends
 impl Node {
     /// The counts of the store or the queue, with a bounded number of kinds.
     pub(in crate::node) fn with_bounded_kinds(&self, counts: &[Count]) -> Vec<Count> {

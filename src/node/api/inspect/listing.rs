@@ -14,6 +14,7 @@ use crate::rules::family::{self, Parent};
 use crate::rules::ids::{Kind, Name, SessionId};
 use crate::store::{Filter, Listing, State};
 
+/// # Operators: listings
 impl Node {
     /// Returns one page of the cluster's tasks, with details from their owners. The list includes
     /// the tasks that wait or have ended in the store or the queue, if those answer. The method

@@ -1,5 +1,11 @@
 //! The operator's calls: they ask all nodes and the backend, and put the answers together.
 
+// Rustdoc lists the methods of `Node` in the order of these modules. Blank lines keep
+// rustfmt from sorting them.
+mod overview;
+
+mod listing;
+
 mod any_task;
 mod bulk;
 mod cycles;
@@ -7,8 +13,6 @@ mod data;
 mod history;
 pub(super) mod inactive;
 mod kinds;
-mod listing;
-mod overview;
 mod retry_advice;
 mod schedules;
 mod selection;

@@ -18,6 +18,7 @@ use crate::registry::TaskState;
 use crate::rules::ids::SessionId;
 use crate::store::{Count, State};
 
+/// # Operators: overview
 impl Node {
     /// Returns the problems that need an operator, and the state of each node. The method asks
     /// every node once, and also the store or the queue. It waits at most two seconds. The size of the result does not grow with the

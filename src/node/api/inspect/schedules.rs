@@ -28,6 +28,7 @@ pub trait ScheduleSource: std::fmt::Debug + Send + Sync {
     ) -> BoxFuture<'a, Result<Option<Name>, RunError>>;
 }
 
+/// # Operators: schedules
 impl Node {
     /// Describes the schedules that `Schedules::start` of `handover-schedule` has started on this
     /// node, by name. The call lists each schedule's runs once. Cancel-safe.

@@ -7,6 +7,7 @@ use crate::node::wire::question::{HOLDS, NodeOrder, Question, Reply};
 use crate::node::{Node, NodeClosed};
 use crate::rules::ids::{NodeId, SessionId};
 
+/// # Operators: stopping nodes
 impl Node {
     /// Checks whether the given node may be stopped now, using a dry run of its drain. The verdict
     /// `Yes` reserves the next stop for that node for one minute, or until the node drains or is
