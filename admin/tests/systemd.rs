@@ -314,7 +314,7 @@ fn nothing_is_told_without_a_socket_or_with_a_malformed_variable() {
 fn the_deploying_page_states_the_extension_as_it_is() {
     let seconds = EXTEND.split_once('=').unwrap().1.parse::<u64>().unwrap() / 1_000_000;
     assert!(
-        include_str!("../../docs/operations/platforms.md")
+        include_str!("../../docs/operations/deploying.md")
             .contains(&format!("{seconds} s from now"))
     );
 }

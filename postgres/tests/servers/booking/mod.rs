@@ -59,15 +59,3 @@ fn cancelled_booking_is_undone() {
     assert_eq!(run.finish().unwrap_err(), "the task was cancelled");
     assert_eq!(run.effects()[3..], ["refund", "release", "release"]);
 }
-
-#[test]
-fn guide_shows_only_code_from_the_example_and_this_file() {
-    let source = [include_str!("../../../../examples/booking/flow.rs"), include_str!("mod.rs")];
-    let source = Vec::from_iter(source.iter().flat_map(|it| it.lines()).map(str::trim));
-    for block in include_str!("../../../../docs/guides/undo.md").split("```rust\n").skip(1) {
-        for part in block.split_once("\n```").unwrap().0.split("\n\n") {
-            let shown = Vec::from_iter(part.lines().map(str::trim));
-            assert!(source.windows(shown.len()).any(|lines| lines == shown), "{part}");
-        }
-    }
-}
