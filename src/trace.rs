@@ -1,8 +1,55 @@
 //! Carries the W3C trace context of a caller into the spans of a task, on any node.
 //!
-//! With the feature `opentelemetry`, the library reads and sets that context through
-//! `tracing-opentelemetry` 0.34, and needs no setup. For any other version, implement [`Bridge`]
-//! and call [`set_bridge`]. `docs/operations/tracing.md` lists the spans.
+//! A task remembers the span that requested it, as a W3C trace context. The task's spans are
+//! children of that span on every node, also after a week in the queue or a sleep in the store.
+//! `handover show` and the console show the trace id.
+//!
+//! # Set up
+//!
+//! Enable the feature `opentelemetry` of `handover`, and add the layer of `tracing-opentelemetry`
+//! 0.34 to your subscriber as usual. The layer's filter must allow the target `handover::task` at
+//! the level `info`.
+//!
+//! With any other version of `tracing-opentelemetry`, the feature finds no context. Leave it off,
+//! and pass your own implementation of [`Bridge`] to [`set_bridge`]. `src/trace/otel.rs` is a
+//! complete example.
+//!
+//! # Where the context comes from
+//!
+//! | request | context |
+//! |---|---|
+//! | `run`, `enqueue`, `Handle::signal`, and the functions of `handover-postgres` | the current span |
+//! | a child | the current span in its parent's step |
+//! | `handover.start`, `handover.follow_up` and `handover.signal` in SQL | the last call of `handover.set_trace` in the transaction |
+//! | a schedule | none |
+//!
+//! ```sql
+//! begin;
+//! select handover.set_trace('00-5d1e0c7a9b3f4e62a8c41f0b7d2e9a36-7c3b19e5f04d8a21-01');  -- traceparent, and optionally tracestate
+//! select handover.start('import/7', 'import');
+//! commit;
+//! ```
+//!
+//! If the layer filters the current span out, its nearest exported ancestor applies, or else
+//! OpenTelemetry's current context.
+//!
+//! A call that joins an existing run does not change that run's context. An invalid `traceparent`
+//! is ignored. A `tracestate` over 512 bytes is dropped, and baggage is not carried.
+//!
+//! # Spans
+//!
+//! | span | covers | parent |
+//! |---|---|---|
+//! | `task` | one stay of the task on one node, until it moves, sleeps in the store or ends | the requesting span |
+//! | `step` | one attempt at a flow's `step`, `child` or `children`, unless the step is `cheap` or the run has no context | `task` |
+//! | `signal` | the moment at which the task reads a signal. The span and the reader's span have links to each other's traces. | the sender's span |
+//!
+//! Your own spans in a step are children of `step` or `task`. A plain task gets no span for each
+//! step, because it may take millions of steps.
+//!
+//! An exporter sends a span when the span ends. So a long task's inner spans arrive before their
+//! parent, and a crash loses the open `task` span. The trace id connects the remaining spans. The
+//! sampling decision of the request applies to its tasks.
 
 #[cfg(feature = "opentelemetry")]
 mod otel;

@@ -1,7 +1,7 @@
 //! An axum router for inspecting and controlling a [handover] cluster. The router serves a JSON
 //! API, an event stream, Prometheus metrics, health probes and a web page. Any node answers for the
-//! whole cluster. `docs/reference/routes.md` lists the routes. The `handover` command-line
-//! program is a client of these routes.
+//! whole cluster. The `handover` command-line program is a client of its [routes](#routes).
+//! `docs/operations/operating.md` is the guide to both.
 //!
 //! ```no_run
 //! # async fn example(node: handover::Node) -> handover::Result<()> {
@@ -23,6 +23,76 @@
 //! let app = app.merge(admin.router_at("/admin")?);
 //! # Ok(()) }
 //! ```
+//!
+//! # Routes
+//!
+//! Pass parameters in the query string, even for POST, and a [token](Admin) as
+//! `Authorization: Bearer TOKEN`. [`handover::inspect`] documents the response types, and
+//! `docs/reference/limits.md` has the router's limits.
+//!
+//! | route | parameters | response |
+//! |---|---|---|
+//! | `GET /api/overview` | | `Overview` |
+//! | `GET /api/tasks` | FILTER, `sort` (`name`, `kind`, `state`, `node`, `started`, `time`), `descending=true`, `offset`, `limit` (default 100, maximum 1,000) | `TaskPage` |
+//! | `GET /api/tasks/retry`, `dismiss`, `cancel`, `pause`, `resume` | FILTER | `BulkPreview`: a dry run, with the first `cursor` |
+//! | `POST /api/tasks/retry`, `dismiss`, `cancel`, `pause`, `resume` | the same FILTER, `cursor` | `BulkProgress` of one batch. Repeat with its `next` as the cursor, on any node, until `next` is null. |
+//! | `GET /api/task` | `name` | `TaskInfo`, with a flow's `timeline` |
+//! | `GET /api/task/data` | `name` | `TaskData`, after the service's hook. No other route has the results of a flow's steps. |
+//! | `POST /api/task/pause`, `resume`, `cancel`, `cancel-without-undo`, `retry`, `dismiss`, `move` | `name`; `move` also needs `to` (a node); `retry` may have `from` (a step) | `TaskInfo`, which may not yet show the command's effect |
+//! | `POST /api/task/signal` | `name`, `signal`, optionally `key`; the body is the value as JSON | Confirms that the signal is stored. |
+//! | `GET /api/controls` | | `handover::controls::Controls`: all pauses and rates |
+//! | `POST /api/controls/pause`, `resume` | `kind` or `key`; `pause` also takes `reason` | `Controls` |
+//! | `POST /api/controls/rate` | `key`, `rate` (such as `10/s`, or `off`) | `Controls` |
+//! | `GET /api/trends` | `window` (`hour`, the default, or `day`) | `Trends` |
+//! | `GET /api/schedules` | | `{"schedules": [ScheduleInfo]}`. To pause a schedule, pause its `task_name`. |
+//! | `POST /api/schedule/run` | `name` | `{"run": NAME}` |
+//! | `GET /api/node/can-stop`, `POST /api/node/can-stop` | `node` | `StopCheck`. If a POST returns "yes", checks for other nodes return "wait". A GET has no such effect. |
+//! | `POST /api/node/cordon`, `uncordon`, `drain`, `stop-waiting` | `node` | Confirms only that the node received the command. |
+//! | `GET /api/history` | `since` (seconds), `task`, `node`, `conflicts=true`, `limit` (default 200, maximum 10,000) | `History` |
+//! | `GET /api/events` | | Server-sent events of four types: `happening`, `task`, `node` and `lagged`. `happening` carries a history entry. `task` and `node` carry a `TaskEvent` and a `NodeEvent`. `lagged` means that events were dropped, so reload your data. |
+//! | `GET /api/explain`, `GET /api/rights` | | This node's guarantees (`explain`), or the caller's permissions (`rights`): `read`, `change` and `data`, and whether the service shows task data at all (`data_enabled`). |
+//! | `GET /metrics` | | Metrics as Prometheus text. Requires read access. |
+//! | `GET /live`, `GET /ready` | | `/live` returns 200 while the library's background thread responds. `/ready` returns 200 while the node is ready. Neither route needs a token, and `/live` contacts no peer. |
+//!
+//! A FILTER is any of `prefix`, `kind`, `key`, `state`, `rest` (`awake`, `sleeping`, `held`),
+//! `node`, `failing=true`, `since_unix_ms`, `until_unix_ms` and `folded=true` (no attached
+//! children). The states `running` and `waiting` include sleeping and held tasks, unless you add
+//! `rest=awake`. An empty parameter counts as absent, except that the bulk routes refuse it. They
+//! also refuse `limit` and `offset`.
+//!
+//! # Errors
+//!
+//! Errors have the body `{"error": WORD, "message": TEXT}`:
+//!
+//! | status | words |
+//! |---|---|
+//! | 400 | `bad_request` |
+//! | 401 | `no_token`, `wrong_token` |
+//! | 403 | `read_only`, `not_loopback`, `cross_origin`, `data_off`, `no_data_right` |
+//! | 404 | `unknown_task`, `unknown_node`, `unknown_schedule`, `not_found` |
+//! | 405 | `bad_method` |
+//! | 409 | `refused`, `inbox_full` |
+//! | 429 | `busy` |
+//! | 500 | `redaction_failed` |
+//! | 503 | `not_ready`, `unavailable`, `store_unavailable` |
+//! | 504 | `timed_out` |
+//!
+//! # The page
+//!
+//! The page refreshes every 2 s and on events. If its node does not answer, the page turns grey and
+//! shows the age of its data. It keeps your token in the tab's `sessionStorage`, loads no external
+//! resources, and is tested only in Chromium.
+//!
+//! | address | content |
+//! |---|---|
+//! | `#/` | The same summary as `handover status`. |
+//! | `#/tasks?prefix=import/&failing=true` | Tasks by filter. Commands apply to all matching tasks, after a dry run. |
+//! | `#/task?name=import/8812` | The output of `handover why`, and the task's steps, parent, children and moves, with buttons for its commands. |
+//! | `#/kinds` | Each kind's counts and charts. |
+//! | `#/keys` | The keys that are paused, have a rate, or have calls waiting. |
+//! | `#/schedules` | Each schedule's next and last run. |
+//! | `#/node?id=shop-1` | A preview of the node's drain, or a real drain's progress and result, with buttons to cordon and drain. |
+//! | `#/history?conflicts=true` | Moves, crashes, drains, failures, commands and conflicts. |
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 
@@ -57,6 +127,16 @@ pub use self::prometheus::{RecorderInstalled, record_metrics};
 /// Without tokens, the router answers only loopback requests that no proxy has forwarded, and gives
 /// them full access. Once any token is configured, every API request needs a token, even from
 /// loopback. `/live`, `/ready` and the web page's static files never need a token.
+///
+/// | configured tokens | reads (GET) | changes (POST) |
+/// |---|---|---|
+/// | none | from loopback only | from loopback only, except cross-origin browser requests |
+/// | read token only | with the read token | never |
+/// | change token, or both | with either token | with the change token |
+///
+/// Use tokens behind any proxy or sidecar, which can make remote requests look local. Without
+/// tokens, the router logs a warning. It also refuses a `Host` that is not loopback, and changes
+/// over HTTP/1.0, which nginx uses by default.
 #[must_use = "the routes are made by `router()`"]
 pub struct Admin {
     node: WeakNode,
@@ -127,7 +207,8 @@ impl Admin {
 
     /// Lets operators see the arguments, output and state of tasks as JSON. This is off by default,
     /// because they may hold secrets. If the router has any token, a request needs the
-    /// [data token](Admin::data_token). Each read is logged, without the values.
+    /// [data token](Admin::data_token). Each read is logged under `handover::admin`, with the
+    /// task's name and the client's address, but without the values.
     ///
     /// `redact` edits the data before it leaves this node, and must not block. If it panics, the
     /// request fails, and the answer has neither the data nor the panic's message. The process's

@@ -60,6 +60,49 @@ pub struct RecorderInstalled;
 /// [`Admin::metrics`](crate::Admin::metrics). Call this function before the node starts. The
 /// recorder takes a sample for every step, even if no client reads the metrics.
 ///
+/// Any other recorder of the `metrics` facade, such as StatsD, also receives the node's metrics if
+/// you install it before the start. `docs/reference/metrics.md` lists them.
+///
+/// # How moves are measured
+///
+/// - `handover_move_gap_seconds`: For `drain` (including rollbacks), from the task's stop until the
+///   old node learns that it has resumed. For `released`, from the time that the new node learns of
+///   the release. For `crash`, from the old node's last heartbeat or closed connection, which can
+///   be one gossip interval too early.
+/// - `handover_work_redone_ratio`: For `drain` and `released`, the old node reports it, and it is 0
+///   unless a step was interrupted. For `crash`, it covers the time from the last checkpoint to the
+///   last heartbeat (up to one gossip interval too much), and is 1 without a replicated checkpoint.
+/// - `handover_overlap_seconds`: The losing node measures from the second copy's start, or if that
+///   is unknown, only from the conflict's discovery.
+///
+/// # Why messages are dropped
+///
+/// | `why` of `handover_mail_dropped_total` | meaning |
+/// |---|---|
+/// | `full` | A mailbox or a queue was full, also in `try_publish`. |
+/// | `unknown` | Nobody has the name, a task never read its cast, or the step that read it was rolled back. |
+/// | `refused` | The message had the wrong type, or was too large. |
+/// | `expired` | Its caller had timed out. |
+/// | `failed` | Its step or handler failed. |
+/// | `link` | There was no connection. After a crash or a broken link, this counts the casts that may be lost. |
+/// | `undecodable` | The message could not be decoded. |
+///
+/// # Why datagrams are rejected
+///
+/// `handover_gossip_rejected_total` has these values of `reason`:
+///
+/// - **Not authenticated:** `short` (too few bytes), `version` (unknown format), `key` (unknown
+///   key), `seal` (the datagram is forged, corrupt, or from another cluster).
+/// - **Stale:** `replayed` (repeated or too old), `own` (the datagram claims to come from this
+///   process), `misdirected` (a reply meant for another process), `unverified` (the sender has not
+///   yet acknowledged this node). A few `misdirected` and `unverified` datagrams are normal after a
+///   restart.
+/// - **Invalid:** `malformed`, `implausible` (a node's heartbeat counter or start time is too far
+///   ahead), `advertised` (an address outside `advertised_within`), `limit` (the gossip lists too
+///   many processes or entries).
+/// - **Overload:** `rate` (the source exceeded its rate limit), `busy` (gossip is behind, and the
+///   data will be resent).
+///
 /// # Errors
 /// Fails if another recorder is already installed.
 ///

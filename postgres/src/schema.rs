@@ -9,6 +9,24 @@ use crate::Error;
 ///
 /// [`Postgres::connect`](crate::Postgres::connect) applies the missing migrations. For your own
 /// migration tool, prefer [`Schema::migrations`].
+///
+/// Each version keeps the previous version's functions, and gives existing roles the rights that
+/// their calls now need. If your build is too old for the schema, `connect` returns
+/// [`Error::NewerSchema`].
+///
+/// A migration locks `handover.tasks`. Versions 3 and 4 hold that lock for a moment, whatever the
+/// table's size. Version 2 holds it while it builds indexes: the nodes see an outage, and
+/// transactions that start a task wait. Before it takes the lock, a migration lets other statements
+/// pass while it waits:
+///
+/// | for | at most |
+/// |---|---|
+/// | autovacuum, which Postgres cancels | `deadlock_timeout` |
+/// | a manual `VACUUM`, or one that prevents wraparound | 5 minutes |
+/// | open transactions that have used the table, such as a `pg_dump` | 20 s |
+///
+/// It then fails, and names the server processes. `transaction_timeout` does not apply to a
+/// migration, and with `connect` neither does `statement_timeout`.
 pub const MIGRATIONS: &[&str] = &[
     include_str!("../sql/1.sql"),
     include_str!("../sql/2.sql"),
@@ -21,6 +39,37 @@ const DEFAULT: &str = "handover";
 const CREATE: &str = "create schema if not exists handover;";
 
 /// The Postgres schema that holds one cluster's tables and functions. Default: `handover`.
+///
+/// Two clusters can share a database if each has its own schema. Pass it to the store and to each
+/// [`Call`](crate::Call):
+///
+/// ```no_run
+/// # use handover_postgres::{Call, Error, Postgres, Schema, Settings};
+/// # async fn example(url: &str, tx: &tokio_postgres::Transaction<'_>) -> Result<(), Error> {
+/// let schema = Schema::new("billing")?;
+/// let store = Postgres::builder(Settings::parse(url)?).schema(schema.clone()).connect().await?;
+/// Call::cancel("invoice/7")?.in_schema(&schema).run(tx).await?;
+/// # Ok(()) }
+/// ```
+///
+/// # Tables
+///
+/// `docs/reference/sql.md` describes the table `tasks`. A child's row stays there while its parent
+/// has not ended, or has failed and is retained, and for up to a day longer.
+///
+/// | table | content | size |
+/// |---|---|---|
+/// | `signals` | unread signals, the keys of read ones, and for `serializable` senders one row of bookkeeping | limited for each run |
+/// | `follow_ups` | runs that wait for their name's present run to end | at most a row for each name |
+/// | `controls` | pauses of kinds and keys, and rates; ended pauses, whose topic begins with `ended/` | limited for the cluster |
+/// | `undo_queue` | cancelled runs whose undos wait for their turn | a row for each such run |
+/// | `retentions` | the retentions that cancels use | a row for each kind that a node has registered |
+/// | `start_turns` | the last start of each key with a rate | a row for each rate |
+/// | `call_turns` | the last permit of each key of `Cx::throttle` | each new key deletes up to 20 unused keys |
+/// | `samples` | the numbers behind the charts | a row for each kind and minute, for 25 hours |
+/// | `deltas` | checkpoints over 4 KiB that change only in part; the task's column `state` is then empty | deleted with the state |
+///
+/// The remaining tables are the store's own bookkeeping.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Schema(Arc<str>);
 

@@ -42,6 +42,29 @@ use crate::{Error, Settings, controls, counts, listing, polls, reads, samples, s
 /// notifications. It opens up to three more when they are first needed: for permits, for an
 /// operator's commands, and for counting a large table. Load on your service's connection pool
 /// therefore cannot delay a checkpoint. The store reconnects after any error.
+///
+/// # Load
+///
+/// The store's own statements run at `read committed`, whatever the server's default is.
+/// `docs/operations/postgres.md` describes the polls and the writes.
+///
+/// - **Reads.** A node batches concurrent reads, and the permits of `Cx::throttle`, into statements
+///   of up to 256 tasks or keys.
+/// - **Waiters.** A caller of `output`, or a parent, that waits for longer than a moment updates
+///   the task's row once. A poll then reports the end. Until then the node reads the row every five
+///   minutes, and after an outage.
+/// - **Notifications.** Transactions that send a `NOTIFY` commit one at a time. So starts send at
+///   most one in 20 ms, and the nodes poll again for the others. If such a commit takes over half a
+///   second, its task can start up to a second late.
+/// - **Concurrency limits.** A poll that starts a limited task takes an advisory lock (class
+///   1751215716), and counts the key's started tasks, including sleepers. That reads up to
+///   `limit_max` rows, so a limit of many thousands slows such polls. A key without a limit is not
+///   counted.
+/// - **Counts.** Beyond the limits of exact counts in `docs/reference/limits.md`, one node counts
+///   for all, during at most 2 % to 5 % of the time and after a bulk command. The count of 100,000
+///   waiting tasks is then several seconds old. That of finished tasks can be a minute old, or
+///   older with over ten million rows. A node reuses a slow listing for up to a minute.
+/// - **Deletions.** Each node deletes up to 10,000 expired rows a second.
 pub struct Postgres {
     dialer: Dialer,
     listener: Option<Dialer>,
@@ -115,6 +138,10 @@ impl Postgres {
     /// a pooler in transaction mode, pass the URL of the server itself. A URL without a password
     /// uses the store's current password, and a URL without TLS parameters uses the store's. With
     /// `None`, the node does not listen, and finds new tasks by polling within a second.
+    ///
+    /// PgBouncer's transaction mode works, because handover uses no prepared statements, session
+    /// locks or session settings. `LISTEN` does not work in that mode. A node detects such a pooler
+    /// with one brief extra connection, logs that once, and then only polls.
     ///
     /// # Errors
     /// The URL is invalid.

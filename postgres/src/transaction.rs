@@ -80,6 +80,9 @@ pub async fn enqueue_many<T: Job>(
 /// To start the task if it does not exist, call [`start`] first, in the same transaction. If another
 /// open transaction has sent the same key, this call waits for that transaction to end.
 ///
+/// At `serializable`, transactions that signal the same task can abort each other. They count an
+/// inbox less often, so together with other senders they can fill it to twice its limit.
+///
 /// # Errors
 /// Returns [`Error::Signal`], or an error of the database. The database refuses signals while a
 /// node that knows only version 1 of the schema is running.
@@ -99,6 +102,20 @@ pub async fn signal<V: Serialize>(
 /// The call does not wait for the task's [fenced](fence) transaction, which fails to commit instead.
 /// It waits for another transaction that has cancelled the same task, so cancel several tasks in a
 /// fixed order.
+///
+/// If you start the name again, the new run is a follow-up until the fenced transaction has ended.
+/// Each cancelled row is kept for its kind's retention.
+///
+/// The nodes drop the running steps at once, whereas `Handle::cancel` gives the task's own step
+/// time to end (`stop_grace`). A child that another transaction has locked is cancelled by the
+/// first poll after that transaction. At `serializable`, and at `repeatable read` if a child has
+/// changed since your snapshot, the first poll after your commit cancels the children. A failed
+/// task is cancelled too, if that reaches a descendant.
+///
+/// A flow with undos does not end yet: its step may finish, and a node then undoes its work. That
+/// also applies to a flow that has failed before its steps were undone, for which `cancel` returns
+/// true. The SQL function `cancel_without_undo` ends such a flow at once. Its children still undo
+/// their work, and a run that has been enqueued since an earlier cancel starts.
 ///
 /// # Errors
 /// The name is invalid, or the database returns an error. At `repeatable read` and `serializable`,

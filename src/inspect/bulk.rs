@@ -11,11 +11,15 @@ use crate::rules::ids::Name;
 
 /// A command for [`Node::bulk`](crate::Node::bulk). Each command selects only the tasks that it can
 /// change, and never the library's own tasks, such as the queue and schedules.
+///
+/// With Postgres, the command finds each task exactly once, even if the task wakes or moves
+/// meanwhile. A cancel takes the queued tasks first, so that freed slots start none of them. A
+/// paused task keeps its place in the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum BulkCommand {
-    /// Retries failed tasks.
+    /// Retries failed tasks, including dismissed ones.
     Retry,
     /// Cancels tasks that have not ended, or have failed with undos pending, with their children.
     /// Also cancels the failed tasks that have such a descendant.

@@ -13,6 +13,8 @@ const MAX_DEPTH: usize = 200;
 /// A task's own data, which may hold secrets. See [`AnyTask::data`](crate::AnyTask::data).
 ///
 /// Binary values appear as `"<12 bytes>"`, except that 16 bytes appear as a UUID.
+///
+/// Without a store, a finished [`Task`](crate::Task) keeps only its output.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TaskData {

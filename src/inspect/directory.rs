@@ -22,6 +22,17 @@ use crate::rules::stored::{Running, StoredEnd, StoredRun};
 /// The call blocks until the whole checkpoint file has been read and checked. If the file's
 /// structure is damaged, the recoverable rows are held in memory during the call.
 ///
+/// The result says whether a restart would resume each run. It cannot show whether another node has
+/// since taken over or finished a run. Copy a data directory with `cp -p`, because a file's
+/// timestamp records when the node was last alive.
+///
+/// # A renamed checkpoint file
+///
+/// If a process dies twice in a row while it opens its checkpoint file, the next process renames
+/// the file, emits `Damaged`, and starts without checkpoints. Copies on other nodes are unaffected.
+/// If a liveness probe or a memory limit caused both deaths, the file is intact: stop the node, and
+/// rename `checkpoints.redb.corrupt-N` to `checkpoints.redb`.
+///
 /// # Errors
 /// See [`ReadDirectoryError`]. Damaged checkpoints do not cause an error; [`Directory::damage`]
 /// lists them.

@@ -179,6 +179,10 @@ impl Default for HistoryQuery {
 }
 
 /// The result of a [`HistoryQuery`].
+///
+/// Every node keeps 48 hours of history in memory, and copies it to joining nodes. A conflict is
+/// recorded only after its two nodes reconnect, so the history misses the conflicts of a node that
+/// never does.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct History {

@@ -12,6 +12,9 @@ use crate::store::Stats;
 
 /// The tasks of one kind in the whole cluster. Tasks on a node that did not answer are missing. A
 /// large store's numbers can be up to a minute old.
+///
+/// The table of kinds omits the library's own tasks, such as the queue and schedules, which the
+/// overview's summary line counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -85,6 +88,8 @@ pub enum Window {
 }
 
 /// Throughput, failures, waiting time and backlog over time.
+///
+/// The waiting time runs from the moment at which a task is due until it leaves the queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Trends {

@@ -18,6 +18,24 @@
 //! milliseconds since the Unix epoch. Text fields are meant for display, and their wording may
 //! change between releases. They can contain task names and error messages from your code, so
 //! escape them before you put them into HTML.
+//!
+//! [`Why`] lists the codes for the states of tasks and nodes, and [`Obstacle`] those that keep a
+//! node from stopping.
+//!
+//! # Why a task was taken over
+//!
+//! These values appear in the event `StartReason`, in `handover_start_reasons_total`, and in the
+//! field `why` of the log line `taken over`.
+//!
+//! | `reason` | what happened | what to do |
+//! |---|---|---|
+//! | `died` | The owner's process ended, and its host refuses connections. | Check that process's exit code and log. |
+//! | `silent` | The owner sent no heartbeat within the failure timeout. | Check the owner's host and network. If the owner was suspended, it emits `StoodStill`. |
+//! | `drain_cut` | The owner died or became unreachable during its drain. | Allow more time before SIGKILL. |
+//! | `unstoppable` | The task's code did not stop when asked. | See the event `Unstoppable`. |
+//! | `fenced` | The owner became isolated and stopped its tasks. | Check the owner's network. |
+//! | `replaced` | A newer process with the same node id replaced the owner. | Nothing, if the restart was intended. |
+//! | `resumed` | An operator or a program resumed the task. | Nothing. |
 
 pub(crate) mod bulk;
 pub(crate) mod data;

@@ -6,6 +6,11 @@ use super::TaskInfo;
 use crate::rules::ids::{Kind, Name};
 
 /// One schedule of the crate `handover-schedule`.
+///
+/// A node lists the schedules on which it has called `Schedules::start`.
+/// [`Node::run_schedule`](crate::Node::run_schedule) starts an extra run whose occurrence is the
+/// present second, even if the schedule is paused. When you resume a schedule, or the kind of its
+/// runs, its `Missed` policy decides about the occurrences during the pause.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ScheduleInfo {

@@ -72,10 +72,27 @@ impl later::Public for Verdict {
 }
 
 /// A reason not to stop a node.
+///
+/// `handover can-stop` reports these. While another node is joining, each "no" of the first three
+/// rows is a "wait".
+///
+/// | obstacle | verdict | meaning |
+/// |---|---|---|
+/// | `last_node` | no | No other node would remain. Tasks and results would be lost, or left on this node's disk. |
+/// | `no_taker` | no | A running task would be parked (not run), because no other node could take it. The other nodes are full, cordoned, or lack the task's kind, label or state version. The check assumes that all nodes have the same `Task::max_running` limits. |
+/// | `voters` | no | The remaining voters would not form a majority. |
+/// | `long_step` | wait | A step has run longer than a drain waits (`drain_budget`), or the steps of its task or its kind usually do. The check ignores steps that wait in `cx.leaving`, `cx.receive` or `cx.wait`. |
+/// | `other_draining` | wait | Another node is still draining. |
+/// | `promised` | wait | `can-stop` recently approved stopping another node, which must stop first. |
+/// | `young_voter` | wait | A voter that is needed for a majority has just started, and cannot vote yet. |
+/// | `minority` | wait | The node cannot reach a majority of the cluster. Stopping is unsafe, because a node across the partition might also be stopping. |
+/// | `unconfirmed` | wait | A live peer has not answered the check. |
+/// | `draining` | wait or no | The node is already draining ("wait"), or its finished drain left tasks behind ("no"). |
+/// | `unanswered` | unknown | The node that you want to stop could not be asked. |
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Obstacle {
-    /// A machine-readable code, such as `no_taker`. `docs/reference/reasons.md` lists the codes.
+    /// A machine-readable code, such as `no_taker`. [`Obstacle`] lists the codes.
     pub reason: String,
     /// The severity of the obstacle.
     #[serde(deserialize_with = "later::known")]

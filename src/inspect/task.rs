@@ -76,7 +76,8 @@ pub enum Rest {
     /// needs no slot.
     Sleeping,
     /// The task has started, and waits because its kind or key is [paused](crate::Node::pause_all).
-    /// Without a store, a retried task that waits for its key's limit or rate is held too.
+    /// Without a store, a retried or cancelled task that waits for its key's limit or rate is held
+    /// too.
     Held,
 }
 
@@ -207,10 +208,120 @@ impl TaskInfo {
 }
 
 /// An explanation of the state of a task or a node, with advice for the operator.
+///
+/// The codes below appear as `reason` in the admin API, and in `handover why` and `handover status`
+/// with `--json`. Scripts can match on them.
+///
+/// # Tasks that need nothing
+///
+/// | reason | meaning |
+/// |---|---|
+/// | `running` | A step is running or about to run. |
+/// | `sleeping` | The task sleeps after `Step::Wait`. |
+/// | `retry_after` | The step returned `Error::retry_after`, and repeats after that delay. |
+/// | `waits_for_message` | The step listens for a message, and may be doing other work too. Such a step is never reported as hung. |
+/// | `waits_for_signal` | The task waits for a signal. |
+/// | `waits_for_answer` | The step has called another task. Run `handover why` for that task. |
+/// | `waits_for_child` | The step waits for a child. Run `handover why CHILD`. |
+/// | `waits_for_slot` | The task is ready to continue, but running steps hold all slots of its node or kind. |
+/// | `waits_for_room` | The task or its child cannot start until a node has capacity. Raise `max_running`, or add a node. |
+/// | `waits_for_time`, `waits_for_limit` | The enqueued task waits for its start time, or for its concurrency limit. A retried child waits for the bound of its fan-out. |
+/// | `waits_for_rate` | The task waits under the rate of a key, to start or in `Cx::throttle`. |
+/// | `waits_for_turn` | The enqueued task may start, after the tasks ahead of it. |
+/// | `all_paused` | The task's kind or key is paused, until `handover resume-kind` or `resume-key`. |
+/// | `in_store` | The store has assigned the task to a node, and gossip has not reported it, or this node has no link to that node. If that node is gone, the task resumes once the node is declared dead. |
+/// | `waits_for_store` | The task waits for the store to confirm its owner, or to save its result or a `checkpoint_now`. Or the store has been unreachable for `store_grace`. |
+/// | `stands_by` | The store assigned the task to an unreachable node, so this node's copy waits. Check the network. |
+/// | `unheard` | The task waits until peers acknowledge its node's heartbeats. Check the network. |
+/// | `brake` | Takeovers are delayed, because many nodes became unreachable at once. Check the network. |
+/// | `overloaded` | The next step waits, because its node is overloaded, or its drain is short of time. |
+/// | `unanswered` | The task was last seen running, but its node did not answer. Ask that node directly. |
+/// | `runtime_blocked` | Other code blocks all threads of the task's node. Restart that process. |
+/// | `pausing`, `resuming`, `cancelling` | The command is pending until the current step ends. A flow is also `cancelling` while it undoes its work. |
+/// | `paused` | The task is paused until `handover resume`. |
+/// | `moving` | The task is moving to another node. |
+/// | `conflict` | The task is stopping, because another copy of it was found. |
+/// | `starting` | The task's node is fetching the checkpoint, or waiting for replies from peers. |
+/// | `stored` | A restarted node found the task on its disk, and is asking peers for newer checkpoints. |
+/// | `released`, `stopped` | The task has stopped. Any node may resume a `released` task. A `stopped` task is about to move or end. |
+/// | `finished`, `cancelled`, `superseded` | The run has ended. |
+/// | `dismissed` | The run has failed, and an operator has given up on it. It can still be retried. |
+///
+/// # Tasks that need an operator
+///
+/// `handover status` flags these tasks at once, unless a delay is stated, and
+/// `handover tasks --failing` lists them. For `failing`, `step_timed_out` and `child_failed`, the
+/// delay is 60 s of failures or 10 attempts. A failed run is flagged from its failure until you
+/// dismiss it, or its state expires.
+///
+/// | reason | meaning | what to do |
+/// |---|---|---|
+/// | `failing` | The step returns errors or panics, and is being retried. | Fix the cause. Meanwhile, pause the task to save its attempts. |
+/// | `step_timed_out` | The step keeps exceeding `Task::timeout`. | Find what the step waits for, or raise the timeout. |
+/// | `failed` | The run had a fatal error, or ran out of attempts. | Fix the cause, then run `handover retry`, for some flows with `--from`. To give up, run `handover dismiss`. |
+/// | `run_timed_out` | The run exceeded `Task::run_timeout`. | `handover retry` resumes the run without a time limit. |
+/// | `child_failed` | A child failed or was cancelled. | Retry the parent if that has failed, and otherwise the child. If the child was cancelled or has expired, cancel and restart the parent. |
+/// | `call_cycle` | Tasks wait for each other's answers. The log and `why` name them; listings show `step_hangs`. | Let one of them send without waiting. |
+/// | `work_failing` | An actor's alarm, start or message keeps failing. It is flagged after five attempts. | Fix the cause. The actor answers meanwhile. |
+/// | `step_hangs` | A step has taken ten times its usual duration, and at least 10 s. For a task's first step on a node, the threshold is `drain_budget`. | Find what the step waits for. To repeat the step, pause and resume the task. For an undo, `handover resume` drops it after `stop_grace`, and repeats it with the same key. |
+/// | `blocking` | The task has run for seconds without an `await`. | Kill the process, and move the work into `Cx::blocking`. |
+/// | `unstoppable` | The task's code did not return after a stop request or a timeout. | Kill the process, and make `Cx::blocking` closures check `Cx::stopping`. |
+/// | `unreplicated` | No replica has acknowledged a `checkpoint_now`, and the step has taken 10 s longer than usual. | Check the other nodes' connections and disks. |
+/// | `takeover` | The task has had no live owner for 30 s. | Check `handover status`. |
+/// | `alone` | The task's owner is unreachable, and the node that you asked is itself isolated. | Fix the network, or ask another node. |
+/// | `fenced` | The node that you asked reaches too few peers to run the task. | Restore nodes, or fix the network. |
+/// | `no_votes` | In the mode `quorum`, no majority of the voters has approved the task's owner. | Bring the voters back, and give all nodes the same `voters`. |
+/// | `full` | Every node that could run the task is at capacity. | Raise `max_running`, or add a node. |
+/// | `no_matching_node`, `no_kind` | No node has the label or id that the task requires, or registers its kind. | Start such a node, or finish removing the kind or the queue (`docs/operations/changing.md`). |
+/// | `none_up` | Every node that could run the task is cordoned, starting, stopping or partitioned. | Uncordon or add a node. |
+/// | `other_mode` | The task waits in the store, but the nodes run its kind in another mode than `external`. | Change the kind's mode, or cancel the task. |
+/// | `too_many_names` | The nodes already track `max_names` unfinished tasks. | Raise `max_names` on every node. |
+/// | `more_kinds` | Further tasks have failed or have no node, and the overview had no room or time for an example. | Run `handover tasks --failing`. |
+/// | `no_reader`, `unreadable` | No node supports the task's state version, or decoding its state or arguments failed. | Roll back, or deploy a compatible build. For a flow, mark the changed step (`docs/guides/changing-state.md`). |
+/// | `inbox_full` | The task waits for a signal, and signals that it does not read have filled its inbox. | Stop sending them, or deploy a build that reads them. |
+/// | `unreadable_signal` | The value of the awaited signal does not fit its type. | Send a correct value under a new key. |
+/// | `waits_for_node` | After a full stop, the task or node waits for a node that may have newer states. | Start that node with its data directory. If that is lost, run `handover stop-waiting`. |
+/// | `state_lost` | No reachable node has the task's newest checkpoint. | Bring such a node back. Or `handover resume` continues from an older checkpoint, or from the beginning. |
+/// | `parked` | The task cannot run, for example because its state is too large. | Fix the cause that `handover why` prints, then run `handover resume`. |
+/// | `undo_failed` | An undo keeps failing, or has given up. The run is still cancelling. | Fix the cause, then run `handover resume`. A retry, a restart of its node, or with Postgres another cancel also tries the undo again. Or give up with `handover cancel --without-undo`. |
+/// | `on_trial` | The task is a suspected poison task, and suspects are retried one at a time. It is flagged after a minute, or at once if only one node remains. | Add a node, or resume the task. If it is not parked, pause it first. |
+/// | `quarantined` | The task repeatedly crashed its process, so no node runs it. | Deploy a fix, or cancel the task. |
+///
+/// # Problems of nodes and of the cluster
+///
+/// `handover status` flags all of these.
+///
+/// | reason | meaning | what to do |
+/// |---|---|---|
+/// | `runtime_blocked` | Code blocks all threads of the node's runtime. | Restart the process, and move the work into `Cx::blocking`. |
+/// | `runtime_lost`, `gossip_ended` | The node's Tokio runtime for tasks has shut down, or the node has stopped gossiping. | Restart the process. |
+/// | `overloaded` | The node handles its own events late, and may delay steps and starts. | Check its CPU limit and the load of its machine, or lower `max_running`. |
+/// | `other_voters` | This node's `voters` setting differs from that of a voting node. | Give all nodes the same `voters`. |
+/// | `same_id` | Two live processes share a node id. | Give each node a unique `node_id`. |
+/// | `too_many_names` | The node tracks too many unfinished tasks (`max_names`), so it cannot start new ones. | Raise `max_names`. |
+/// | `joining` | A starting node is still waiting for known peers to answer. This is flagged after twice the sum of `solo_after` and `boot_wait` (30 s by default). | Start those peers, or fix the network. |
+/// | `fenced` | The node stopped its tasks, because it reaches too few peers. | Restore nodes, or fix the network. |
+/// | `cut_off` | No peer acknowledges the node's heartbeats. | Check its network, and ask another node. |
+/// | `silent` | Peers receive no heartbeats from the node, because of a partition, a lost host or a frozen process. The problem clears when the node returns, or its peers drop it from their member lists. | Fix its network, or restart its process. |
+/// | `stranger` | The node cannot read gossip from a sender with a different cluster key, cluster name or format. The problem clears 25 s after the last such report. | Give all nodes the same key and cluster name. |
+/// | `no_seed` | No seed has answered, and the node has found no peer. | Check the seeds, key and cluster name. |
+/// | `unlinked` | The node reaches a peer over UDP but not TCP. | Open the TCP port, or correct `advertise`. |
+/// | `disk` | A write to the data directory failed. The problem clears once all tasks are saved and no write has failed for 25 s. | Free space, or replace the disk. |
+/// | `damage` | The node found corruption in its data directory. The problem is shown for an hour. | Check the disk. |
+/// | `store_away` | The external store is unavailable. | Restore the database. |
+/// | `directory_missing` | The node stopped last, and has returned without its data directory. | Restart it on that directory. If that is lost, run `handover stop-waiting`. |
+/// | `state_not_merged` | After a full stop, the node returned too late for some of its states. The problem is shown for an hour. | Repeat the starts, commands and signals that only that node accepted. |
+/// | `store_missing` | The node has no store, but its cluster has used one. | Restore the setting, or confirm the change with `NodeBuilder::without_store`. |
+/// | `import_stalled` | The import into the store has made no progress for 10 minutes, or has kept calls waiting for 30 s. | Look at the node or task that it names. |
+/// | `started_without_store` | These tasks were started while the store was missing, and have rows now. Shown for an hour. | Check their effects for repeats. |
+/// | `displaced_by_store` | The same, but the store had other runs of these names, which continue instead. | Check their effects for repeats. |
+/// | `uncounted` | The store did not count its tasks in time, so the overview may miss failed tasks. | Ask again, and check the database's load. |
+/// | `cluster_full` | Every available node is at capacity. | Raise `max_running`, or add a node. |
+/// | `all_cordoned` | Every remaining node is cordoned, so none accepts tasks. | Run `handover uncordon`. |
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Why {
-    /// A machine-readable code, such as `failing`. `docs/reference/reasons.md` lists the codes.
+    /// A machine-readable code, such as `failing`. [`Why`] lists the codes.
     /// Later releases may add more.
     pub reason: String,
     /// One sentence without its subject, such as "is paused, and keeps its state".

@@ -14,6 +14,31 @@ use crate::rules::{later, limits};
 /// The record is bounded. It has the first 8 and the last 32 steps. Of those in between it has up
 /// to 24: failed steps first, then undos, then steps that were retried. It has the last 16 commands.
 /// It holds no results and no values of signals, which [`AnyTask::data`](crate::AnyTask::data) returns.
+///
+/// That data has only the last round of a loop. Everyone with the read token sees the timeline's
+/// names, times and errors.
+///
+/// The console and `handover show NAME` display the timeline. With `--json`, it is `task.timeline`.
+///
+/// ```text
+/// TIME (UTC)           WHAT     NAME      TOOK    OUTCOME
+/// 2026-03-02 09:14:07  step     hotel     212 ms  done
+/// 2026-03-02 09:14:07  step     charge    1 s     done, 3 attempts; last error: the bank is busy
+/// 2026-03-02 09:14:09  signal   approval  52 min  interrupted
+/// 2026-03-02 10:06:31  command  cancel
+/// 2026-03-02 10:06:31  undo     charge    340 ms  done
+/// 2026-03-02 10:06:31  undo     hotel     95 ms   done
+/// ```
+///
+/// # Where the record is
+///
+/// The record travels with the checkpoints, so a crash or a cancel in SQL loses what happened after
+/// the last one.
+///
+/// With Postgres, the record is in the run's row. Without a store, the nodes keep it with the run's
+/// end, and in their data directories. It then survives deploys and crashes as an output does. The
+/// nodes' memory for records is limited, and the oldest record makes room first. Only the number of
+/// its steps stays.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -62,20 +87,20 @@ pub struct TimelineEntry {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum TimelineKind {
-    /// A step, or all items of `all`.
+    /// A step, or all items of `all`. The error of `all` is the last error of any item.
     #[default]
     Step,
     /// A sleep.
     Sleep,
     /// A wait for a signal.
     Signal,
-    /// One child or many.
+    /// One child or many. A child flow has a timeline of its own.
     Child,
     /// The undo of a step.
     Undo,
     /// An error that no call has caused: the flow's function has returned it, or the run's time is over.
     Error,
-    /// A pause, resume, retry or cancel.
+    /// A pause, resume, retry or cancel. Pauses of the run's kind or key are not listed.
     Command,
 }
 
@@ -91,9 +116,9 @@ pub enum TimelineOutcome {
     /// The call has succeeded. A command is always done.
     #[default]
     Done,
-    /// The call has not ended yet.
+    /// The call has not ended yet. The program and the console say "current".
     Open,
-    /// The call has failed for good.
+    /// The call has failed for good. After a retry it has a second entry.
     Failed,
     /// The call has reached its deadline, and `or_none` has returned `None`. This is no failure.
     Expired,

@@ -64,7 +64,7 @@ fn not_found() -> ApiError {
     ApiError::new(
         StatusCode::NOT_FOUND,
         "not_found",
-        "there is no such route: docs/reference/routes.md lists them",
+        "there is no such route: the documentation of handover-admin lists them",
     )
 }
 

@@ -29,7 +29,7 @@ const STATES: [&str; 17] = [
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Filter {
-    /// Only tasks that need an operator, or whose last attempt failed
+    /// Only tasks that need an operator, or whose last attempt failed, except dismissed ones
     #[arg(long)]
     pub(crate) failing: bool,
     /// Only tasks of this kind

@@ -31,22 +31,49 @@ Examples:
 Environment:
   HANDOVER_URL     Same as --url: the admin router's address, with its mount
                    path. Addresses in a comma-separated list are tried in turn.
-                   A command that may have reached one is never sent to another
+                   A command that may have reached one is never sent to another,
+                   unless it selects by filter
   HANDOVER_TOKEN   The router's read token, or its change token to make changes,
                    or its data token to see task data
   TZ               The zone of the times that you type; the output is in UTC
   NO_COLOR         No colours, even on a terminal
   COLUMNS          The width to wrap at
-  HTTPS_PROXY, HTTP_PROXY, ALL_PROXY, NO_PROXY   Never used for loopback
+  HTTPS_PROXY, HTTP_PROXY, ALL_PROXY, NO_PROXY   Never used for loopback. NO_PROXY
+                   lists hosts, domains and networks
+
+Connections:
+  HTTPS trusts only the built-in public root certificates. The program follows
+  no redirects, and never prints the token. A token file may use CRLF, a byte
+  order mark or UTF-16.
+
+Durations and times:
+  A duration needs a unit: 500ms, 90s, 1h30m, 2d. A time is 2h or 30min (ago),
+  today, yesterday, 'yesterday 22:00', 22:00 (the most recent), 2026-12-27,
+  '2026-12-27 22:00' or RFC 3339. A day stands for its beginning. A time is
+  local, unless it ends in an offset or UTC.
+
+Selecting by filter:
+  pause, resume, cancel, retry and dismiss first print the number of matching
+  tasks and ten of them. On a terminal they then ask. In a script or with --json
+  they need --yes. An empty value is refused. After a transient error, a batch
+  is repeated up to seven times in about half a minute.
+
+Output:
+  --json prints one line for each named task. A command by filter prints the
+  fields total, changed, failed and errors. An error has the fields error (one
+  word) and message. Piped rows are not wrapped. A closed pipe ends --watch and
+  events without changing the exit code.
 
 Exit codes:
   0   Done, or yes
-  1   The command was refused, or another error occurred
+  1   The command was refused or declined, failed for a task of a filter,
+      or met another error
   2   The command line or the environment is wrong
-  3   An operator should act: --check found a problem, a drain left
-      tasks behind, or a data directory is damaged
+  3   An operator should act: --check found a problem, a drain parked tasks or
+      left them behind, the draining node died, or a data directory is damaged
   4   No such task, node or schedule
-  5   The outcome is unknown: the command may have been carried out
+  5   The outcome is unknown: the command may have been carried out, or the
+      watched drain may have ended
   69  No handover admin answers, or its release is too old for the command
   75  Not now: the node should not be stopped
   77  The token is missing, wrong, or lacks the right; or task data is off
@@ -168,7 +195,11 @@ Example:
         node: NodeId,
     },
     /// After a full restart, continue without the nodes that stopped last
-    #[command(after_help = "Example:\n  handover stop-waiting shop-1")]
+    #[command(after_help = "\
+The waiting node and its peers continue from older states.
+
+Example:
+  handover stop-waiting shop-1")]
     StopWaiting {
         /// Any node that waits, or the only missing node
         #[arg(value_parser = node)]
@@ -194,6 +225,7 @@ Examples:
     /// Print events as they happen, until interrupted
     #[command(after_help = "\
 When the node stops, the command reconnects, to the next --url if there is one.
+It marks where events may be missing.
 The command exits if no node answers for a minute, or for --timeout.
 
 Example:
@@ -264,6 +296,7 @@ Examples:
     /// Pause all present and future tasks of a kind, in the whole cluster
     #[command(after_help = "\
 Queued tasks stay queued, and running tasks stop after their current step.
+An unknown kind causes a warning.
 
 Example:
   handover pause-kind import --reason 'the supplier is down'")]
@@ -283,7 +316,10 @@ Example:
         kind: Kind,
     },
     /// Pause all tasks and throttled calls of a key, in the whole cluster
-    #[command(after_help = "Example:\n  handover pause-key customer/7 --reason 'migration'")]
+    #[command(after_help = "An unknown key causes a warning.
+
+Example:
+  handover pause-key customer/7 --reason 'migration'")]
     PauseKey {
         /// The key
         #[arg(value_parser = name)]
@@ -373,7 +409,8 @@ Examples:
     /// Read the data directory of a stopped node; changes nothing
     #[command(after_help = "\
 The command needs no cluster, and no write permission. It exits with 3 if it finds
-damage.
+damage. It lists the runs, and says whether a restart would resume them. It refuses
+a directory that is in use.
 
 Example:
   handover dir /var/lib/shop")]

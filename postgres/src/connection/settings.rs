@@ -58,6 +58,88 @@ const IMPLIED: [(&str, &[&str]); 7] = [
 const PATIENCE_AMONG_HOSTS: Duration = Duration::from_secs(2);
 
 /// How to reach a database: its hosts, the credentials and the use of TLS.
+///
+/// # URLs
+///
+/// [`Settings::parse`] reads a URL, or `key=value` pairs, as `psql` does. Surrounding quotes, a
+/// line break and a leading `psql` are ignored. Write `@` in a password as `%40`, and `%` as `%25`.
+///
+/// | parameters | meaning |
+/// |---|---|
+/// | `host`, `hostaddr`, `port`, `dbname`, `user`, `password`, `options`, `application_name` | As in libpq. A host can be the folder of a Unix socket. |
+/// | `sslmode`, `sslrootcert`, `sslcert`, `sslkey`, `sslnegotiation`, `channel_binding` | See [TLS](#tls). |
+/// | `connect_timeout` | Seconds for one host's whole handshake. The default is 30 with one host, and 2 with several. |
+/// | `keepalives`, `keepalives_idle`, `keepalives_interval`, `keepalives_count` | As in libpq. You rarely need them: a node pings its idle connections every 2 s, so NAT gateways keep them. |
+/// | `target_session_attrs` | May be `any`, `primary` or `read-write`. The store always connects to the primary. |
+/// | `gssencmode` | May be `disable` or `prefer`. GSSAPI is never used. |
+/// | `load_balance_hosts` | Has no effect, because there is one primary. |
+/// | `pgbouncer=true` | The node does not [listen](crate::Postgres::listen_at). |
+///
+/// You can share a URL with other tools:
+///
+/// | tool | translated | ignored |
+/// |---|---|---|
+/// | sqlx | `ssl-mode`, `ssl-root-cert`, `ssl-ca`, `ssl-cert`, `ssl-key`, `options[NAME]` | `statement-cache-capacity` |
+/// | Prisma | `sslaccept=strict` means `verify-full`. An `sslcert` without a key is the server's authority. | `schema`, `connection_limit`, `pool_timeout`, `socket_timeout`, and its other settings for pools and caches |
+/// | Supabase | | `supa`, `workaround`, `pool_mode` |
+/// | node-postgres, pgx, Rails, JDBC | `sslmode=no-verify` and `ssl=true` mean `sslmode=require`. Unlike in JDBC and node-postgres, `ssl=true` checks no certificate, and logs a warning: write `sslmode=verify-full`. | the usual settings for pools and prepared statements |
+///
+/// `schema` does not choose handover's [`Schema`](crate::Schema). Any other parameter is refused by
+/// name, so that a misspelled protection is noticed.
+///
+/// Omitted parameters come from `PGHOST`, `PGHOSTADDR`, `PGPORT`, `PGDATABASE`, `PGUSER`,
+/// `PGPASSWORD`, `PGOPTIONS`, `PGAPPNAME`, `PGCONNECT_TIMEOUT`, `PGSSLMODE`, `PGSSLROOTCERT`,
+/// `PGSSLCERT`, `PGSSLKEY`, `PGSSLNEGOTIATION`, `PGCHANNELBINDING`, `PGGSSENCMODE` and
+/// `PGREQUIRESSL`. Protections that handover lacks are refused: `PGSSLCRL`, `PGSSLCRLDIR`,
+/// `PGREQUIREAUTH`, `PGREQUIREPEER`, and a `PGSSLMINPROTOCOLVERSION` above `TLSv1.2`. The files
+/// `.pgpass`, `pg_service.conf` and `root.crl` are not read, so `PGSERVICE` is refused too.
+///
+/// # TLS
+///
+/// | `sslmode` | encrypted | checks of the server's certificate |
+/// |---|---|---|
+/// | `disable` | no | none |
+/// | `allow` | if the server refuses plaintext | as for `require` |
+/// | `prefer` (default) | if the server offers TLS; after a failed handshake, no, with a warning | as for `require` |
+/// | `require` | yes | none, or as for `verify-ca` if the file `sslrootcert` exists |
+/// | `verify-ca` | yes | It is one of the certificates in `sslrootcert`, or is issued by one. |
+/// | `verify-full` | yes | As for `verify-ca`, and it names the host. |
+///
+/// Only `verify-full`, `verify-ca` with a private authority, or `channel_binding=require` protects
+/// against an attacker on the network. `sslrootcert` is a PEM file or `system`. Its default is
+/// `~/.postgresql/root.crt`; without that file, `verify-full` uses the system's authorities.
+/// Self-signed certificates work, and so do certificates with only a common name. A certificate of
+/// X.509 version 1 must be signed directly by a certificate in `sslrootcert`. If an authority has
+/// name constraints, the server's certificate needs a subject alternative name.
+///
+/// `sslcert` and `sslkey` name a client certificate and its unencrypted key, in PEM. A certificate
+/// that does not exist is ignored. All files are read for each new connection, so a renewal needs
+/// no restart. TLS comes from rustls, which supports TLS 1.2 and 1.3, but no P-521 or RSA-PSS keys.
+/// To use another library, pass its connector to
+/// [`Postgres::connect_with`](crate::Postgres::connect_with).
+///
+/// # Several hosts
+///
+/// For failover, list all hosts in the URL, or use an address that follows the primary. A name with
+/// several addresses counts as one host.
+///
+/// A node skips hosts that are read-only or do not answer within `connect_timeout`. It tries the
+/// last good host first, and hosts that have failed last. A starting node asks all hosts at once,
+/// so a host that hangs delays the start by `connect_timeout`.
+///
+/// # Managed services
+///
+/// No test runs against a managed service. The tests use Postgres 15 and PgBouncer 1.18 on
+/// loopback, and `.ci/long` adds Postgres 13 and 18.
+///
+/// | service | from its documentation, not tested | tested on a local server |
+/// |---|---|---|
+/// | Amazon RDS | Use `sslmode=verify-full` with Amazon's bundle as `sslrootcert`. IAM tokens expire after 15 minutes. | a private authority; a password from a callback |
+/// | Aurora | As for RDS. `pg_current_wal_lsn()` fails unless `wal_level` is `logical`; in that case, run `handover.ignore_timeline()`. | a server that refuses that function |
+/// | Cloud SQL | Use the Auth Proxy, or `sslmode=verify-ca` with the instance's authority and a client certificate. | `verify-ca`; client certificates |
+/// | Neon | The timeline is always 1. Hosts with `-pooler` in their name are PgBouncer in transaction mode. Polling keeps the database from scaling to zero. | a server with the setting `neon.timeline_id`; `channel_binding=require` |
+/// | Supabase | Port 6543 is a pooler in transaction mode. Give `listen_at` an address with port 5432. | detection of PgBouncer, but not of Supabase's own pooler |
+/// | Patroni | List all members in the URL. | promotion, a host that hangs, an old primary that returns, a missing synchronous standby |
 #[derive(Clone)]
 pub struct Settings {
     config: Config,
@@ -86,8 +168,7 @@ impl Settings {
     /// Reads a connection string as `psql` does: a URL such as
     /// `postgres://user:password@host/database?sslmode=require`, or `key=value` pairs. Environment
     /// variables such as `PGPASSWORD` and `PGSSLMODE` supply what the string omits.
-    /// `docs/guides/postgres-connections.md` lists the parameters, including those of sqlx, Prisma
-    /// and Supabase.
+    /// [`Settings`] lists the parameters, including those of sqlx, Prisma and Supabase.
     ///
     /// # Errors
     /// The string is malformed, or has a parameter that is invalid or unsupported.
