@@ -37,6 +37,7 @@ impl Task for PayBack {
     ) -> Result<Step<()>> {
         // A real service would take a connection from its pool here.
         let mut db = self.database.connect().await?;
+        // ANCHOR: once
         let tx = db.transaction().await?;
         handover_postgres::fence(&tx, cx).await?;
         let record = "insert into instalments values ($1, $2, $3) on conflict (key) do nothing";
@@ -45,6 +46,7 @@ impl Task for PayBack {
             tx.execute("update loans set owed = owed - $1 where id = $2", &[&CENTS, &loan]).await?;
         }
         tx.commit().await?;
+        // ANCHOR_END: once
         *paid += 1;
         println!("instalment {paid} of {all}");
         Ok(if *paid < all { Step::Wait(Duration::from_millis(100)) } else { Step::Done(()) })

@@ -5,8 +5,10 @@
 use std::env;
 use std::time::Duration;
 
+// ANCHOR: imports
 use handover::{Cx, Node, Result, Seeds, Step, Task, signal};
 use handover_postgres::{Postgres, Settings};
+// ANCHOR_END: imports
 
 struct Count;
 
@@ -28,6 +30,7 @@ impl Task for Count {
 async fn main() -> Result<()> {
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let url = env::var("DATABASE_URL").map_err(|_| handover::Error::fatal("set DATABASE_URL"))?;
+    // ANCHOR: setup
     let store = Postgres::connect(&url).await?; // creates the schema `handover`
     let node = Node::builder("demo").store(store).seeds(Seeds::Store).task(Count).start().await?;
     let mut db = Settings::parse(&url)?.connect().await?; // or sqlx, Diesel or SeaORM
@@ -36,4 +39,5 @@ async fn main() -> Result<()> {
     tx.commit().await?;
     node.drain_on(signal::term_or_int()).await; // the task resumes at the next start
     Ok(node.leave().await?)
+    // ANCHOR_END: setup
 }

@@ -12,8 +12,10 @@ async fn with_sqlx(url: &str, call: &Call, commits: bool) -> Result<bool> {
     use sqlx::Connection;
 
     let mut db = sqlx::PgConnection::connect(url).await?;
+    // ANCHOR: sqlx
     let mut tx = db.begin().await?;
     let done = call.run_sqlx(&mut *tx).await?;
+    // ANCHOR_END: sqlx
     if commits {
         tx.commit().await?
     } else {
