@@ -7,13 +7,27 @@
 //! # Ok(()) }
 //! ```
 //!
+//! Then add these lines to the unit:
+//!
+//! ```ini
+//! [Service]
+//! Type=notify
+//! WatchdogSec=30
+//! ```
+//!
 //! | message | when |
 //! |---|---|
 //! | `READY=1` | once [`Node::may_next_start`] is true, so `systemctl restart` returns when the next host may restart |
 //! | `STATUS=` | whenever the status changes; the status says what the node waits for, or "handing over 12 of 40" |
-//! | `STOPPING=1` | when the drain begins |
-//! | `EXTEND_TIMEOUT_USEC=` | whenever more tasks have left the node; moves the deadline to 30 s from now |
+//! | `STOPPING=1` | when the drain begins, even without a stop signal; `TimeoutStopSec` starts counting |
+//! | `EXTEND_TIMEOUT_USEC=` | whenever more tasks have left the node; postpones SIGKILL until at least 30 s from now, but does not extend `drain_budget` |
 //! | `WATCHDOG=1` | at half of `WatchdogSec`, while your runtime and the node's control loop both respond, regardless of the peers |
+//!
+//! In the modes `lonely` and `quorum`, a new cluster's first node waits indefinitely for peers. So
+//! set `TimeoutStartSec=infinity`, and start each host with `systemctl start --no-block`.
+//!
+//! Exit soon after [`Node::leave`], or the watchdog kills the process. A wrapper script must `exec`
+//! the service, because systemd accepts notifications only from the main process.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;

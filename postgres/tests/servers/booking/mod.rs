@@ -12,6 +12,7 @@ use handover::testing::{Effects, Trial};
 use self::agency::Agency;
 use self::flow::{APPROVED, Booking, DAY};
 
+// ANCHOR: trial
 struct Fake(Effects);
 
 impl Agency for Fake {
@@ -41,6 +42,7 @@ fn booking_survives_every_fault_and_leaves_nothing_booked() {
     let report = trial().signal_after(DAY, APPROVED, true).assert_survives();
     assert_eq!(report.undisturbed.output, Ok(Some((7, 7))));
 }
+// ANCHOR_END: trial
 
 #[test]
 fn booking_that_is_declined_or_gets_no_answer_is_undone() {
