@@ -77,6 +77,8 @@ impl Error {
     /// and a resume, the delay continues. Only [`Task::run_timeout`](crate::Task::run_timeout) limits
     /// how long a task can repeat a step this way.
     ///
+    /// A crash can lose a delay of under 10 s.
+    ///
     /// ```
     /// # use handover::{Error, Result};
     /// # use std::time::Duration;
@@ -126,7 +128,7 @@ impl Error {
 
     /// Creates a fatal error, which fails the run without another attempt.
     ///
-    /// The last state is kept for [`Timing::retention`](crate::Timing::retention). After you have
+    /// The last state is kept for [`Task::retention`](crate::Task::retention). After you have
     /// fixed the cause, [`Handle::retry`](crate::Handle::retry) resumes from that state.
     pub fn fatal(message: impl Into<String>) -> Self {
         Self::new(Class::Fatal, message.into())
@@ -192,7 +194,7 @@ impl Error {
     }
 
     /// Returns whether this is the error with which [`RunCx::checkpoint`](crate::RunCx::checkpoint)
-    /// reports that the task is being handed over.
+    /// or [another wait](crate::Cx#waits-in-a-drain) reports that the task must move or stop.
     pub fn is_moved(&self) -> bool {
         self.class == Class::Moved
     }

@@ -96,6 +96,26 @@ struct Schedule {
 
 /// A service's schedules. This type is also the kind of task that runs the schedules, so register
 /// it with `NodeBuilder::task`.
+///
+/// # Changing or removing a schedule
+/// A changed expression or time zone takes effect once the schedule's task moves to a node of the
+/// new build. A rollback restores the old one in the same way. No earlier time of the new
+/// expression counts as missed. A time that matches both expressions starts its run even during the
+/// deploy.
+///
+/// The task of a removed schedule ends after about 10 s, unless another node still has the
+/// schedule. If you add it back later, it begins with its next occurrence. When you remove your
+/// last schedule, register `Schedules::default()` for one more deploy, because a task needs a node
+/// that runs its kind.
+///
+/// # Clocks
+/// A schedule reads its node's wall clock at least every 30 s. A move to a node whose clock differs
+/// acts like a jump of the clock.
+///
+/// - After a jump forward, the skipped times count as [missed](Missed). If the clock is then
+///   corrected, the schedule follows the true time, and repeats no occurrence.
+/// - After a jump back, no run is repeated. A time that never had a run starts one, even if that
+///   time is earlier than the schedule itself.
 #[derive(Clone, Default)]
 pub struct Schedules(BTreeMap<String, Schedule>);
 
@@ -103,6 +123,9 @@ impl Schedules {
     /// Adds a schedule that starts a task of kind `T` at each occurrence of `times`. The function
     /// `args` builds the task's arguments from the time of the occurrence. If all nodes are full,
     /// the run waits. A run starts even if the previous run has not ended.
+    ///
+    /// If the expression has no future occurrence, the schedule logs a warning, and idles until you
+    /// cancel or change it. In the mode `available`, both sides of a partition may start the run.
     ///
     /// # Errors
     /// The name is already in use, contains control characters, or is longer than 234 bytes.

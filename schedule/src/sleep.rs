@@ -24,6 +24,9 @@ impl Times {
     /// The flow stores the call as a [loop](FlowCx::repeat) called `name`. Not cancel-safe, like
     /// every call of a flow.
     ///
+    /// To change such a schedule, cancel the flow, and `rerun` it with the new expression. Also
+    /// call [`Times::new`] before you start the flow, so that its user learns of a mistake at once.
+    ///
     /// # Errors
     /// Returns a fatal error if the expression matches no future time.
     ///

@@ -35,6 +35,9 @@ pub enum Missed {
 /// 1st and on every Monday. A step value restarts with each hour, day or month, so `*/90 * * * *`
 /// runs hourly. [`Schedules::start`](crate::Schedules::start) logs a warning about such a step
 /// value.
+///
+/// To run on the month's first Monday, write `0 9 * * MON#1`, or `0 9 1-7 * +MON`, where `+` means
+/// that both fields must match. `0 0 31 * *` skips the shorter months: write `L` for the last day.
 #[derive(Clone, Debug)]
 pub struct Times {
     expression: Expression,
@@ -54,7 +57,7 @@ pub(crate) struct Expression {
 impl Times {
     /// Parses a cron expression for a time zone such as `Europe/Berlin` or `UTC`. The expression
     /// has five fields (minute, hour, day, month, weekday), has six fields with seconds first, or
-    /// is an alias such as `@daily`.
+    /// is an alias such as `@daily`. A seventh field adds the year.
     ///
     /// # Errors
     /// The expression cannot be parsed or never matches, or the time zone is unknown.

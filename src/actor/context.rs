@@ -71,6 +71,8 @@ impl<A: Actor> ActorCx<A> {
 
     /// Returns the node that runs the handler. Each `ask` that the handler awaits takes effect once,
     /// even if the handler is repeated. It is not undone if the handler fails.
+    ///
+    /// Two actors that ask each other wait until one times out. So prefer [`ActorCx::send`].
     pub const fn node(&self) -> &Node {
         &self.node
     }

@@ -84,6 +84,9 @@ impl<A: Actor> ActorRef<A> {
     /// With the [position](Change::position) of an earlier item, from any node, the stream resumes
     /// after that item if it can. It begins when it is first polled, and waits while the actor is
     /// unavailable. It ends when the actor or this node closes, and at once for an invalid id.
+    ///
+    /// The call does not create the actor. A snapshot is the whole state, so remove any secrets
+    /// before you pass it on.
     pub fn follow(&self, after: Option<EventPosition>) -> Following<A> {
         let stage = after.filter(|it| it.number() > 0).map_or(Stage::Snapshot, Stage::Resume);
         let follower = Follower { actor: self.clone(), stage, pause: Duration::ZERO };

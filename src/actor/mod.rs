@@ -94,6 +94,10 @@ use crate::task::{Branch, Reconciled, Retry};
 ///
 /// The value that implements this trait is shared by all actors of the kind on a node, so it holds
 /// clients and settings. Implement [`Handler`] for each message.
+///
+/// A pause of the actor's task holds its alarm. A cancel drops the starts and messages that the
+/// actor has not delivered. A deploy can add a type of message: the actor then
+/// [moves to the newer build](crate::Cx::try_receive).
 pub trait Actor: Sized + Send + Sync + 'static {
     /// See [`Task::KIND`](crate::Task::KIND).
     const KIND: &'static str;
@@ -209,6 +213,10 @@ pub trait Handler<M: Message>: Actor {
     /// Handles a message in one transaction. The answer, the events and the work for others leave
     /// when the new state is saved. After a crash before that, the handler runs again.
     ///
+    /// A refusal inside the answer is no error, so it keeps the handler's changes. The state, the
+    /// alarm, the starts and the messages are as safe as a
+    /// [saved answer](crate::names::Request::answer_when_saved).
+    ///
     /// # Errors
     /// Any error or panic rolls back this message alone, and its caller gets
     /// [`MailError::Failed`](crate::errors::MailError::Failed).
@@ -220,6 +228,7 @@ pub trait Handler<M: Message>: Actor {
     ) -> impl Future<Output = Result<Self::Answer>> + Send;
 }
 
+/// # Actors
 impl NodeBuilder {
     /// Registers a kind of [actor](crate::actor), so that this node can run actors of that kind.
     pub fn actor<A: Actor>(self, actor: A) -> Self {
@@ -227,6 +236,7 @@ impl NodeBuilder {
     }
 }
 
+/// # Actors
 impl Node {
     /// Returns a reference to the [actor](crate::actor) of this kind with this id, which need not
     /// exist. This node need not register the kind. `KIND/id` must be a valid name of a task.

@@ -30,6 +30,9 @@ impl FlowCx {
     /// has failed for good, no further item begins, and the call fails. To continue instead, use
     /// [`FlowCx::all_results`].
     ///
+    /// The counts of attempts and their delays survive a move. A retry of the run continues with
+    /// the items that have not finished.
+    ///
     /// ```
     /// # use handover::prelude::*;
     /// # async fn invite(_: u64, _: String) -> Result<bool> { Ok(true) }

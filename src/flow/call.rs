@@ -113,6 +113,8 @@ impl Options {
 ///
 /// Not cancel-safe: a flow that drops an unfinished call and continues is parked. Use
 /// [`Call::timeout`] or [`Call::within`] instead of `select!`.
+///
+/// Do not wrap a call in `tokio::time::timeout` either. Such a timer cannot wake a sleeping flow.
 #[must_use = "a step of a flow runs only when you `await` it"]
 pub struct Call<'a, T, K> {
     pub(super) engine: &'a Arc<Engine>,
@@ -169,6 +171,8 @@ impl<'a, T: 'a, K> Call<'a, T, K> {
     /// Marks a step that is new in this build. A flow that has already passed this point skips the
     /// step, and gets `None`. After a rollback, the previous build ignores the step. Remove the
     /// mark when all runs from before the deploy have ended.
+    ///
+    /// To insert a loop, put it into a child, and mark the call of [`FlowCx::child`].
     pub fn added(mut self) -> Call<'a, Option<T>, K> {
         self.options.is_added = true;
         self.none_if(|error| error.downcast_ref::<Skipped>().is_some())
@@ -216,6 +220,10 @@ impl<T> Call<'_, T, kind::Step> {
     /// Any error reaches the function at once. If the step was interrupted, or the run is retried
     /// after the step's error, the error is [`StepErrorKind::OutcomeUnknown`]. Handle it in the
     /// function. Without a store, both sides of a network partition can still run the step.
+    ///
+    /// If the run has failed here, check whether the step had its effect. If not,
+    /// [retry from the step](crate::Handle::retry_from). The pause of a kind or key holds no call
+    /// inside such a step, because a deploy or a crash would then fail it.
     pub const fn at_most_once(mut self) -> Self {
         self.options.repetition = Repetition::Never;
         self
@@ -225,6 +233,13 @@ impl<T> Call<'_, T, kind::Step> {
 impl<'a, T: 'a> Call<'a, T, kind::Signal> {
     /// Fails with [`StepErrorKind::TimedOut`] if no signal has come this long after the flow first
     /// reached the call. With zero, the call only looks into the inbox.
+    ///
+    /// The deadline limits the wait, and does not reject late signals. A flow that is paused or
+    /// busy at its deadline still reads a signal that arrives before it continues. If lateness
+    /// matters, put the time into the value.
+    ///
+    /// If the run has failed at the deadline, a plain retry only looks into the inbox again. Send
+    /// the signal first, or [retry from this step](crate::Handle::retry_from) to wait again.
     pub const fn within(mut self, limit: Duration) -> Self {
         self.options.deadline = Some(Deadline::After(limit));
         self

@@ -58,6 +58,9 @@ impl FlowCx {
 
     /// Like [`FlowCx::children`], but continues after a child has failed or was cancelled. Returns
     /// each child's output or error, in the order of the inputs.
+    ///
+    /// The errors are stored like results, so a retry of the run does not repeat their children.
+    /// [Retry from this step](crate::Handle::retry_from) to run them again.
     pub fn children_results<T: Job>(
         &mut self,
         name: impl AsRef<str>,

@@ -12,6 +12,9 @@ use crate::task::Cx;
 ///
 /// Each call has a name, which may occur only once in the function or the round. You can pass the
 /// context to your own async functions. It has no clock: read [`Cx::now`] inside a step.
+///
+/// A flow that uses a name twice is parked. Use [`FlowCx::all`] or [`FlowCx::repeat`], or put an id
+/// into the name.
 pub struct FlowCx {
     pub(super) engine: Arc<Engine>,
     /// The path of the round, with a closing slash; empty outside loops.

@@ -9,6 +9,9 @@ use crate::error::Error;
 ///
 /// If the function continues with another call, the error is stored like a result. So only the text
 /// of the original error is available. To branch on details, return them from the step as a value.
+///
+/// A step whose error is stored runs again only after
+/// [`Handle::retry_from`](crate::Handle::retry_from).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("step \"{step}\": {message}")]
 #[non_exhaustive]

@@ -44,6 +44,10 @@ impl FlowCx {
     /// put consecutive steps into a join. The steps run on this node, in the flow's one slot. Not
     /// cancel-safe, like a [`Call`].
     ///
+    /// The closure returns a tuple of two to eight calls, without awaiting them. To run two
+    /// sequences of steps at once, make each a flow, and join two calls of [`JoinCx::child`]. A
+    /// retry of the run continues with the calls that have not finished.
+    ///
     /// # Errors
     /// Once a call has failed for good, no further attempt begins. The join waits for the attempts
     /// that are running, and returns the error of the first call that has failed. Children keep

@@ -31,8 +31,8 @@
 //! A flow is registered, started and controlled like any [`Task`]. Its state is one checkpoint with
 //! the results of its steps, by name. To resume, a node calls the function from the top, and
 //! finished steps return their stored results. So the code between steps repeats: put every effect,
-//! clock reading and random number into a step. `docs/guides/flows.md` in the repository has the
-//! rules for loops, errors and deploys. A step can name its [undo](Call::undo), which runs if the
+//! clock reading and random number into a step. `docs/guides/flows.md` is the guide, and [`Flow`]
+//! has the rules for deploys. A step can name its [undo](Call::undo), which runs if the
 //! flow is cancelled, or calls [`FlowCx::undo_and_finish`].
 //!
 //! To handle each member of a collection, use [`FlowCx::all`] or [`FlowCx::children`]. They match
@@ -103,6 +103,26 @@ use crate::task::erased::Erased;
 use crate::task::{Cx, Retry, Step, Task};
 
 /// A kind of task that is written as one function with named steps. See the [module](self).
+///
+/// # Changing a flow
+/// Running flows move to each new build. You can change the code inside a step, or append steps,
+/// without a marker. Other changes need [`Call::was`], [`Call::added`] or [`FlowCx::retired`]. A
+/// new field of a result needs `#[serde(default)]`.
+///
+/// If you forget a marker, no step repeats and no run fails. A new build must ask for every stored
+/// step before it runs anything new. Otherwise the flow moves to a build that fits, or is parked,
+/// and `handover why` names the step. Deploy the marker or roll back, and the flow continues.
+/// `handover resume` makes the build ignore the unknown steps, so a renamed step then runs again
+/// under a new key.
+///
+/// - The executable that wrote a state may ask in any order. So a loop of steps over a `HashSet`
+///   survives errors, crashes and cancels. A deploy in its middle parks the flow until you resume
+///   it.
+/// - A sleeping flow notices a changed or retired wait when it moves, or soon after the deploy if
+///   it sleeps in a store. A wait that has begun keeps its deadline, or its lack of one.
+/// - A rollback parks flows that have begun a new step without `added`, or have passed a retired
+///   step.
+/// - A [`Task`] cannot become a flow under the same `KIND` while it has runs.
 pub trait Flow: Send + Sync + 'static {
     /// See [`Task::KIND`].
     const KIND: &'static str;
@@ -130,6 +150,15 @@ pub trait Flow: Send + Sync + 'static {
     /// its [undos](Call::undo), and fails for good. Default: `false`, so that a failed run keeps
     /// its work for [`Handle::retry`](crate::Handle::retry), and only a cancel undoes it.
     /// For an end that needs no operator, call [`FlowCx::undo_and_finish`] instead.
+    ///
+    /// The default keeps an outage from costing a customer the booking. [`Error::downcast_ref`]
+    /// tells errors apart. It gives a [`StepError`] for a failed step or an expired wait, and your
+    /// own type after `Err(Declined).fatal()`. A run that is undone cannot be retried.
+    ///
+    /// A failed run whose steps are not undone never expires, and cannot be dismissed. Without
+    /// Postgres, it stays in every node's memory. A new run of its name first has it undone, and it
+    /// then ends as cancelled. With Postgres, `rerun` returns the handle of a follow-up. Otherwise
+    /// the call waits, and fails with `RunError::Undoing` if the undos need an operator.
     fn is_final(&self, error: &Error) -> bool {
         let _ = error;
         false

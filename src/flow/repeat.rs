@@ -50,6 +50,9 @@ impl FlowCx {
     /// The flow stores only that value and the steps of the present round. So its state does not
     /// grow, and it resumes in the present round.
     ///
+    /// Loops can be nested. Each commit encodes all rounds that have an [undo](super::Call::undo),
+    /// so give thousands of such items to `all`.
+    ///
     /// ```
     /// use std::ops::ControlFlow::{Break, Continue};
     /// # use handover::prelude::*;

@@ -51,6 +51,10 @@ impl FlowCx {
     /// After a retryable error, a panic or a timeout, the function is dropped, and is called again
     /// after the delay of the [retry policy](Call::retry). The call returns an error only after a
     /// fatal error or the last attempt.
+    ///
+    /// A move carries all results, so return ids instead of large documents. As in JSON,
+    /// `Some(None)` is read back as `None`. Without a store, both sides of a partition can run the
+    /// same steps, with the same keys.
     pub fn step<'a, T, Fut>(
         &'a mut self,
         name: impl AsRef<str>,
@@ -96,6 +100,22 @@ impl StepCx {
     /// The flow can move at this call, and the step is then dropped. So a step that calls this
     /// method regularly may last for longer than the drain budget. Partial results are committed
     /// once per `checkpoint_every`, and a new one resets the count of failed attempts.
+    ///
+    /// ```
+    /// # use handover::prelude::*;
+    /// # async fn copy_page(_after: u64) -> Result<Option<u64>> { Ok(None) }
+    /// async fn export(f: &mut FlowCx) -> Result<u64> {
+    ///     let export = f.step("export", |mut s| async move {
+    ///         let mut cursor = s.resumed().await.unwrap_or(0);
+    ///         while let Some(last) = copy_page(cursor).await? {
+    ///             cursor = last;
+    ///             s.checkpoint(&cursor).await; // the flow can move here
+    ///         }
+    ///         Ok(cursor)
+    ///     });
+    ///     export.await
+    /// }
+    /// ```
     pub fn checkpoint<P: Storable>(
         &mut self,
         partial: &P,

@@ -86,6 +86,48 @@ impl<'a, T: Send + 'a, K> Call<'a, T, K> {
     ///     f.step("charge", |s| charge(s.key())).undo(|s, _| refund(s.step_key(), s.key())).await
     /// }
     /// ```
+    ///
+    /// # Writing an undo
+    /// An undo can borrow from the flow, but cannot make calls on `f`. It has the flow's retry
+    /// policy and timeout, whatever options its step has. A step without an undo is left as it is,
+    /// so put such steps last.
+    ///
+    /// If there is no result and the service cancels only by its own id, repeat the step's request
+    /// with `step_key`. The service returns its first answer, or books now. Either way you have an
+    /// id to cancel.
+    ///
+    /// The request of a dropped step can reach a slow service after its undo. If the service is
+    /// yours, let it remember the keys that it has released, and refuse them later.
+    ///
+    /// # When undos begin
+    /// `cancel` returns before the undos have run, and `output` returns after them. The run is
+    /// `cancelling` meanwhile. The present step gets [`stop_grace`](crate::Timing::stop_grace) to
+    /// finish, and is then dropped. No pause holds an undo. Otherwise the run waits as a new run
+    /// does:
+    ///
+    /// - A run that had failed waits for a place under its key's limit. Any other run still has its
+    ///   place. Both keep it until they end, also while an undo needs an operator.
+    /// - Runs begin their undos at the rate of their key.
+    /// - Undos and queued tasks get free slots by priority. With Postgres, a run that is on a node
+    ///   at its cancel takes that node's next slot.
+    ///
+    /// # Children
+    /// Before its first undo, a flow cancels its running children, and waits until they have undone
+    /// their own steps. A finished child undoes nothing, so give the call of [`FlowCx::child`] an
+    /// undo too. That undo gets the output of a finished child. With `None`, the child has not
+    /// finished, and its own undos have run.
+    ///
+    /// The cancel of a parent without any undo reaches its children too, but does not wait for
+    /// them. If such a parent fails or times out, a retry continues the family, and a cancel has
+    /// the children undone.
+    ///
+    /// # Failures and deploys
+    /// An undo that fails for good stops the remaining undos. An operator then resumes the run, or
+    /// cancels it without undoing.
+    ///
+    /// You can add an undo in any deploy. It applies to a running flow once the new build has
+    /// passed that step again, as it does when the flow wakes. A build that lacks a needed undo
+    /// parks the run, and `resume` does not skip it. To drop an undo, leave its body empty.
     pub fn undo<Fut>(mut self, undo: impl FnOnce(StepCx, Option<T>) -> Fut + Send + 'a) -> Self
     where
         Fut: Future<Output = Result<()>> + Send + 'a,

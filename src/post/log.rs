@@ -23,6 +23,9 @@ const MOST: (usize, usize) = (16_384, 32 << 20);
 ///
 /// Its text, which `Display` writes and `FromStr` and serde read, fits into a URL or an HTTP header
 /// such as `Last-Event-ID`. It is valid on every node.
+///
+/// Keep the whole position, and not only its number. The rest tells the library whether that event
+/// was rolled back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct EventPosition {
     number: u64,

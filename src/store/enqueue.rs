@@ -9,6 +9,10 @@ use crate::rules::ids::{InvalidName, Name};
 /// By default, tasks start in the order in which they were enqueued, as soon as a node has
 /// capacity.
 ///
+/// [Children](crate::Cx::child) start before other tasks of their priority. A task that waits for
+/// its start time, a suitable node, or its key's limit, pause or rate does not delay the tasks
+/// behind it.
+///
 /// ```
 /// use handover::Enqueue;
 /// use std::time::Duration;
@@ -65,8 +69,11 @@ impl Enqueue {
     }
 
     /// Sets a concurrency limit. The task starts only while fewer than `max` tasks with this key
-    /// have started and not ended, including paused tasks. A `max` of 0 counts as 1. A task has at
-    /// most one limit, so a later call replaces the earlier limit.
+    /// have started and not ended, including sleeping and paused tasks. A `max` of 0 counts as 1.
+    /// A task has at most one limit, so a later call replaces the earlier limit.
+    ///
+    /// The limit holds for the whole cluster. Without a store, each side of a partition has the
+    /// whole limit. [`Node::run`](crate::Node::run) ignores limits.
     ///
     /// # Errors
     /// The key is not valid as a task name.
@@ -79,6 +86,8 @@ impl Enqueue {
     /// [pause](crate::Node::pause_all) the key or [set its rate](crate::Node::set_rate). The key of
     /// [`Enqueue::limit`] serves the same purpose, and each of the two calls replaces the other.
     ///
+    /// A key is case-sensitive, and can group tasks of different kinds. Children do not inherit it.
+    ///
     /// # Errors
     /// The key is not valid as a task name.
     pub fn key(self, key: impl AsRef<str>) -> Result<Self, InvalidName> {
@@ -87,6 +96,8 @@ impl Enqueue {
 
     /// Starts a new run if the name's previous run has ended, as
     /// [`Node::rerun`](crate::Node::rerun) does.
+    ///
+    /// If that run was cancelled and is still in its last step, the new run waits for that step.
     pub const fn again(mut self) -> Self {
         self.again = true;
         self
@@ -99,6 +110,8 @@ impl Enqueue {
     /// or fails. Further calls until then join that follow-up, and replace its arguments and
     /// options. Cancelling the current run also drops its follow-up. A run that has not started is
     /// joined, and a run that has ended is replaced, as with [`Enqueue::again`].
+    ///
+    /// A queued run that the call joins keeps its own arguments.
     pub const fn follow_up(mut self) -> Self {
         (self.again, self.follow_up) = (true, true);
         self

@@ -7,6 +7,11 @@
 //!
 //! The store has one record for each task name. Gossip decides which node should try to run a task,
 //! and the record decides which node is allowed to run it.
+//!
+//! To keep sleeping and ended tasks out of the nodes' memory, also implement [`Ledger`], and return
+//! it from [`Store::ledger`]. The suite then tests the ledger too. Override the methods whose names
+//! end in `_many` to serve a burst of reads with few requests. `MemoryStore` can also replace the
+//! database in your own tests.
 
 pub(crate) mod client;
 pub mod conformance;

@@ -117,6 +117,60 @@ pub(crate) use self::task_loop::{Past, RetryQueue};
 ///     }
 /// }
 /// ```
+///
+/// # Failures
+/// [`Task::step`] says what an error or a panic does. `handover why NAME` explains any other stall.
+///
+/// | the step | result | remedy |
+/// |---|---|---|
+/// | waits forever | `handover status` lists the task. | Set [`Task::timeout`]. To repeat the step now, pause and resume the task. |
+/// | outlasts the drain budget | Each deploy interrupts and repeats the step, and `DrainReport::cut` lists it. The third time in a row logs a warning. | Shorten the step, or raise `drain_budget` and your platform's grace period. |
+/// | never awaits | The log names the task after a few seconds. A cancel cannot stop the step, and causes the event `Unstoppable`. | Use [`Cx::blocking`]. |
+/// | blocks all threads of the runtime, together with other steps | All tasks on the node stall. The node becomes unready after `silence_floor`. It still sends heartbeats, so no peer takes over. | Use [`Cx::blocking`], or set [`end_if_blocked`](crate::NodeBuilder::end_if_blocked). That exit counts as no crash for the node's other tasks. |
+///
+/// # Poison tasks
+/// A poison task crashes its whole process, for example through a native library, memory
+/// exhaustion, or a panic with `panic = "abort"`. The library usually finds it after three to five
+/// crashes, and *quarantines* it. The task keeps its state, but does not run until you resume it or
+/// deploy a new [revision](crate::NodeBuilder::revision). A new revision never ends a pause.
+///
+/// The library cannot see which task caused a crash, so it raises the *crash count* of every task
+/// on that node. The count resets once the task has run for a few seconds and written a checkpoint.
+///
+/// | crash count | result |
+/// |---|---|
+/// | 1 | The task resumes on another node. |
+/// | 2 or 3 | The task is a *suspect*. Suspects get an isolated retry, one at a time, each for twice as long as it ran before the crash. After 30 s, a waiting suspect resumes without one. |
+/// | 4 | The task waits for its isolated retry without a time limit. `handover why` reports `on_trial`. |
+/// | any, with a crash during its isolated retry | The task is quarantined. The other suspects resume within 5 s. |
+///
+/// Three crashes suffice if at most 50 tasks are suspects, and the task always crashes at about the
+/// same moment of its first second.
+///
+/// Postgres also counts crashes, for a cluster that crashes as a whole and for nodes without links.
+/// It quarantines a task after five crashes without a checkpoint, and gives each new revision five
+/// more. A node tries the database's suspects 16 at a time after two crashes, 4 at a time after
+/// three, and alone after four.
+///
+/// **Start background work with [`Cx::blocking`] or [`Cx::spawn`].** After a task's first crash
+/// (its second, in the database's count), no crash counts against it during a wait of a second or
+/// more. The waits are `Cx::receive`, `Cx::wait`, `Step::Wait`, `Handle::output`, `Names::lock` and
+/// the delay before a retry. So a task that waits while its work crashes in tokio's
+/// `spawn_blocking` is never quarantined.
+///
+/// During a rollout, the last old node delays its exit for a second if it has no data directory. If
+/// the new build crashes in that second, the old node takes the tasks back.
+///
+/// The search is a heuristic, which Rule 28 of `docs/internals/protocol.md` describes. It has these
+/// limits:
+///
+/// | problem | cause | remedy |
+/// |---|---|---|
+/// | More than five processes crash. | There are several poison tasks, or a task takes over twice as long to crash as last time. | Roll back, or pause the tasks. |
+/// | The task is never quarantined. | It leaks memory slowly, and its checkpoints reset its count. Or it sends SIGTERM to its process, which looks like a deploy. | Pause the task. From the fifth crash on, the log names the likeliest tasks. |
+/// | A healthy task is quarantined. | Something else killed or crashed the process during its isolated retry. | Resume the task. It resumes by itself 10 s after the real poison task is quarantined. |
+/// | Other tasks lose their state. | All nodes crash, as can happen to two nodes, or to three with two poison tasks. Or three nodes crash before new copies exist. | Use data directories or Postgres. |
+/// | A suspect does not run. | The last of three or more nodes may have the only copy of every state. Without a data directory or a store, it runs no suspect that has crashed after similar running times. | Start another node, or resume the task and accept the risk. |
 pub trait Task: Send + Sync + 'static {
     /// The name of this kind of task. It must be unique among a node's kinds and the same on all
     /// nodes. It may have at most 64 bytes, and no control characters.
@@ -124,6 +178,33 @@ pub trait Task: Send + Sync + 'static {
 
     /// The version of the state format that this build writes. Raise it when older builds can no
     /// longer read the state. Adding a field with a default needs no new version.
+    ///
+    /// Also raise it if one release removes a field and adds an unrelated one, which otherwise
+    /// looks like a rename. `docs/guides/changing-state.md` has the steps for each change.
+    ///
+    /// # Incompatible changes
+    /// A task continues on a node whose build can read its state and arguments. If no such node is
+    /// left, the task is parked after about 10 s. It resumes by itself when you roll back or fix
+    /// the build. The event `Parked` and the task's note name the field and the expected type. They
+    /// never quote a value, because values may be secrets.
+    ///
+    /// A build also refuses a state from which it would silently lose data:
+    ///
+    /// - The state has an unknown field, and lacks a field that has a default, as after a rename.
+    ///   Add `#[serde(alias = "old_name")]`. After a rollback, tasks that have saved the new name
+    ///   wait for a build that knows it.
+    /// - The state has an unknown variant, which `#[serde(other)]` would replace.
+    ///
+    /// [`Handle::resume`](crate::Handle::resume) accepts that loss. These mistakes lose a field's
+    /// value without being detected:
+    ///
+    /// - renaming a field that has `skip_serializing_if`, or whose struct has a flattened map
+    /// - renaming an optional field of arguments that SQL gave as JSON
+    /// - adding `skip_deserializing` to a field
+    ///
+    /// Give each build its own [revision](crate::NodeBuilder::revision). If builds share one, a
+    /// rename is detected only in states of up to 16 KiB, and you must resume parked tasks after a
+    /// rollback.
     const STATE_VERSION: u32 = 1;
 
     /// The oldest state version that [`Task::upgrade`] accepts. Default: [`Task::STATE_VERSION`].
@@ -134,6 +215,10 @@ pub trait Task: Send + Sync + 'static {
 
     /// The arguments with which a run starts. They are gossiped to every node, so they are limited
     /// to 4 KiB when encoded, or 1 MiB with a [store](crate::NodeBuilder::store).
+    ///
+    /// A run that has no state yet fails if no connected node can decode its arguments. So deploy
+    /// the nodes before the code that sends them new arguments, or retry the failed runs
+    /// afterwards.
     type Args: Serialize + DeserializeOwned + Send + Sync;
 
     /// The data that one step passes to the next, and that a checkpoint saves.
@@ -145,6 +230,19 @@ pub trait Task: Send + Sync + 'static {
     /// state that has reached half of the limit. A task whose state exceeds the limit is parked
     /// with the last state that fit. To continue, deploy a build that stores less and `resume` the
     /// task.
+    ///
+    /// # Types that cannot read what they write
+    /// Inside `tag`, `untagged` and `flatten`, serde reads no 128-bit integer. Nor does it read a
+    /// type that has a binary form besides its text, such as those of `bitflags`. Store those as
+    /// texts. `Uuid`, `IpAddr` and `SocketAddr` work. So do the other addresses of `std::net`,
+    /// unless their place also accepts any text.
+    ///
+    /// | such a value in | result |
+    /// |---|---|
+    /// | a state, or a step's result | The task keeps running, and a warning names the type. Fix the type before the task moves or repeats a step. |
+    /// | arguments | They are sent as JSON if that can be read. Otherwise the start is refused. |
+    /// | a signal | It is sent as JSON, unless it has bytes, numbers as keys, or other parts that JSON changes. If it cannot be read, `handover why` says so. |
+    /// | an output, a message or an event | Its reader gets an error with the field and the cause. |
     type State: Default + Serialize + DeserializeOwned + Send;
 
     /// The result of a finished run. The limit is 64 KiB when encoded, or 1 MiB with a
@@ -165,7 +263,7 @@ pub trait Task: Send + Sync + 'static {
     ///
     /// The run fails after a fatal error, or when the attempts that [`Task::retry`] allows are used
     /// up. The state from before the failed step is kept for
-    /// [`Timing::retention`](crate::Timing::retention), and [`Handle::retry`](crate::Handle::retry)
+    /// [`Task::retention`], and [`Handle::retry`](crate::Handle::retry)
     /// resumes from that state.
     fn step(
         &self,
@@ -198,6 +296,9 @@ pub trait Task: Send + Sync + 'static {
     /// When the limit is reached, the step is dropped and the run fails with "the run timed out". A
     /// parked task fails when it resumes. The state is kept as after any failure.
     /// [`Handle::retry`](crate::Handle::retry) lifts the limit for the rest of the run.
+    ///
+    /// A flow with [undos](crate::flow::Call::undo) runs them at the limit, and cannot be retried.
+    /// To store its start time, a run with a limit writes one extra checkpoint in its first step.
     fn run_timeout(&self) -> Option<Duration> {
         None
     }
@@ -207,6 +308,10 @@ pub trait Task: Send + Sync + 'static {
     ///
     /// The default, `None`, means [`Timing::retention`](crate::Timing::retention), or seven days
     /// with a [store](crate::NodeBuilder::store). A store keeps an ended run for at least an hour.
+    ///
+    /// A node that lacks the kind learns its retention from its peers. A store learns it from the
+    /// last node that has started with the kind. Without a store, nodes forget ended runs early if
+    /// they exceed [`max_ended_bytes`](crate::NodeBuilder::max_ended_bytes).
     fn retention(&self) -> Option<Duration> {
         None
     }
@@ -250,7 +355,7 @@ pub trait Task: Send + Sync + 'static {
     ///     type State = Bytes;
     ///
     ///     fn upgrade(&self, _from: u32, state: &[u8]) -> Result<Bytes> {
-    ///         let old: Megabytes = handover::decode(state)?;
+    ///         let old: Megabytes = handover::tasks::decode(state)?;
     ///         Ok(Bytes { read: old.read_mb << 20 })
     ///     }
     ///     # async fn step(&self, _: &mut Cx, _: &(), _: &mut Bytes) -> Result<Step<()>> { Ok(Step::Done(())) }
@@ -293,13 +398,13 @@ pub trait Task: Send + Sync + 'static {
     ///     type State = Bytes;
     ///
     ///     fn upgrade(&self, _from: u32, state: &[u8]) -> Result<Bytes> {
-    ///         let old: Megabytes = handover::decode(state)?;
+    ///         let old: Megabytes = handover::tasks::decode(state)?;
     ///         Ok(Bytes { read: old.read_mb << 20 })
     ///     }
     ///
     ///     fn downgrade(&self, _to: u32, state: &Bytes) -> Result<Option<Vec<u8>>> {
     ///         // After a rollback, the bytes beyond the last whole megabyte are read again.
-    ///         handover::encode(&Megabytes { read_mb: state.read >> 20 }).map(Some)
+    ///         handover::tasks::encode(&Megabytes { read_mb: state.read >> 20 }).map(Some)
     ///     }
     ///     # async fn step(&self, _: &mut Cx, _: &(), _: &mut Bytes) -> Result<Step<()>> { Ok(Step::Done(())) }
     /// }
@@ -320,6 +425,8 @@ pub trait Task: Send + Sync + 'static {
     ///
     /// The default is [`Reconciled::MoreProgress`], which discards the other branch's state but
     /// does not undo its effects. Merge the states if you need the work of both branches.
+    ///
+    /// In [`Mode::External`], this method is not called, and the state in the store wins.
     ///
     /// # Errors
     /// After an error or a panic, the branch with more progress wins, as by default.
@@ -413,8 +520,8 @@ pub enum Step<O> {
     ///
     /// The wait is part of the checkpoint. It lasts through handovers, crashes, a pause, and a
     /// restart of all nodes that have a store or data directories. The next node waits for the rest
-    /// by the wall clock, and never for longer than the whole delay. A node of release 466079c or
-    /// older does not know of the wait, and calls the step at once.
+    /// by the wall clock, and never for longer than the whole delay. A node of version 0.1.0
+    /// does not know of the wait, and calls the step at once.
     ///
     /// A call or a cast ends a wait of 10 s or more, if the step that
     /// returned the wait has looked for messages with [`Cx::try_receive`] or [`Cx::receive`]. Such
@@ -425,6 +532,9 @@ pub enum Step<O> {
     /// A sleeping task writes no checkpoint, so each build that is deployed meanwhile must read
     /// the state's version. To repeat the same step later, return
     /// [`Error::retry_after`](crate::Error::retry_after).
+    ///
+    /// With Postgres, a task leaves the nodes' memory during a wait of 10 s or more. When it is
+    /// due, it starts before new work.
     Wait(Duration),
 }
 

@@ -31,7 +31,7 @@ use super::{Task, decode};
 /// # }
 /// // #[test]
 /// fn states_of_released_builds_are_read() {
-///     handover::assert_resumable(&Copy, "tests/states/copy");
+///     handover::tasks::assert_resumable(&Copy, "tests/states/copy");
 /// }
 /// ```
 #[track_caller]

@@ -34,8 +34,13 @@ use crate::rules::record::Versions;
 /// The code between two checkpoints has the same guarantees as one step of a `Task`. The method
 /// `run` is called again after every failure and every move, and must resume from [`RunCx::state`].
 ///
+/// Only a checkpoint saves the state. So call [`RunCx::checkpoint`] after each change, also after
+/// one that a [message](Cx::receive) has caused. To test a run, pass `Running(MyRun)` to
+/// `testing::Trial`.
+///
 /// ```
-/// use handover::{Result, Run, RunCx};
+/// use handover::tasks::{Run, RunCx, Running};
+/// use handover::{Node, Result};
 ///
 /// struct Import;
 ///
@@ -54,6 +59,11 @@ use crate::rules::record::Versions;
 ///         }
 ///         Ok(next)
 ///     }
+/// }
+///
+/// async fn import() -> Result<u64> {
+///     let node = Node::builder("shop").single_process().task(Running(Import)).start().await?;
+///     Ok(node.run::<Running<Import>>("import/42", 1000).await?.output().await?)
 /// }
 /// ```
 pub trait Run: Send + Sync + 'static {
@@ -237,8 +247,9 @@ impl<S: Serialize + Send> RunCx<S> {
     }
 
     /// Like [`RunCx::checkpoint`], but commits regardless of the commit interval. Returns only
-    /// after a replica has acknowledged the checkpoint, unless no peer could be a replica. Call it
-    /// before an effect that cannot be undone.
+    /// after a replica has acknowledged the checkpoint, unless no peer could be a replica. In
+    /// [`Mode::External`], the store must acknowledge it. Call it before an effect that cannot be
+    /// undone.
     ///
     /// # Errors
     /// The same as for [`RunCx::checkpoint`].

@@ -42,6 +42,25 @@
 //! write a plain `#[test]`, and replace network calls by fakes. A task can start, enqueue, call,
 //! signal, cancel and wait for other tasks. An enqueued task starts at once. Names, locks and the
 //! other calls of a node fail with `NodeClosed`.
+//!
+//! Read the time with [`Cx::now`](crate::Cx::now), because `SystemTime::now` and threads do not
+//! follow the virtual clock. Concurrency limits and `idle_after` have no effect. Callers reach only
+//! the newer of two copies, so a trial loses no saved answer in a partition.
+//!
+//! # Random ids
+//! A flow may generate an id in a step of its own, and use it in later steps and in its output. The
+//! trial fails if an id can change after its use. That happens if the flow generates it between
+//! steps, in the step that sends it, or in a `cheap` step that is lost with its use. Let a fake
+//! derive its own ids from the idempotency key.
+//!
+//! Without a store, both sides of a partition can generate an id each, which the trial does not
+//! report. So prefer [`StepCx::key`](crate::flow::StepCx::key) as an idempotency key.
+//!
+//! # With a real node
+//! In a `#[tokio::test]`, [`single_process`](crate::NodeBuilder::single_process) gives you a ready
+//! node. With `start_paused = true`, the node follows tokio's clock. It still runs all its timers,
+//! so use a trial for waits of days. A node with a store, a data directory or seeds needs a real
+//! clock, and fails with `StartError::PausedClock`.
 
 mod actors;
 mod bench;

@@ -27,6 +27,8 @@ impl<J: Job> Trial<J> {
     ///
     /// Every run must give the same [answers](super::Outcome::answers). To find a change that a
     /// crash loses after its answer, let the last call read the state.
+    ///
+    /// Order counts in a list, but not in a `HashSet` or a `HashMap`.
     #[track_caller]
     pub fn ask_after<M: Serialize>(mut self, delay: Duration, message: M) -> Self {
         self.setup.calls.push((delay, required(codec::encode(&message, MAX_BODY))));

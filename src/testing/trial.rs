@@ -222,6 +222,8 @@ impl<J: Job> Trial<J> {
     }
 
     /// Accepts that a rollback parks the task. The trial then deploys the new build again.
+    ///
+    /// A flow needs this after you append or retire a step.
     pub const fn may_park_in_rollback(mut self) -> Self {
         self.setup.may_park_in_rollback = true;
         self
