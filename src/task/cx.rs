@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use serde::Serialize;
 use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
@@ -26,9 +27,10 @@ use super::rate_waits::RateWaits;
 use super::signals::{Inboxes, Reader};
 use super::slots::{Slots, Urgency};
 use crate::clock::SharedClock;
+use crate::codec;
 use crate::error::{Error, Result};
 use crate::planted::{Bug, planted};
-use crate::post::{AttemptId, Inbox};
+use crate::post::{AttemptId, EventPosition, Inbox, MAX_BODY};
 use crate::rules::aside;
 use crate::rules::branch::Progress;
 use crate::rules::claim::Spec;
@@ -41,6 +43,40 @@ use crate::rules::time::Time;
 
 /// The context of a step: the task's identity, progress reports, fencing token, messages and
 /// background work.
+///
+/// Most steps need only [`progress`](Cx::progress), [`emit`](Cx::emit),
+/// [`effect_key`](Cx::effect_key), [`fence`](Cx::fence), [`blocking`](Cx::blocking) and
+/// [`child`](Cx::child).
+///
+/// # Slots
+/// A running step holds one of the slots of [`max_running`](crate::NodeBuilder::max_running).
+///
+/// | the task waits in | it gives up its slot |
+/// |---|---|
+/// | `Step::Wait`, `Error::retry_after`, the delay before a retry | at once |
+/// | `receive`, `signal`, `wait`, or `child` in a full cluster | at once |
+/// | an `ask` or a `call` | after 20 ms, or at once if another task needs a slot |
+/// | `output`, `lock`, `run`, `enqueue` or another library call | after 1 s |
+/// | anything else, such as `tokio::time::sleep` or a request to a server | never |
+///
+/// A task that wakes takes its node's next free slot, ahead of tasks that have not begun. Busy
+/// tasks let it go first between two of their steps, so keep steps short. The time without a slot
+/// does not count against the step's timeout. A task needs no slot to stop or move, and a task that
+/// mostly waits can move to a full node.
+///
+/// # Waits in a drain
+/// A drain, a move, a pause or a cancel interrupts most waits. The interrupted step repeats from
+/// its beginning, and uses up no attempt. So wait in another step than the one that does long work.
+///
+/// | the task waits in | when the task must leave its node |
+/// |---|---|
+/// | `Step::Wait`, the delay before a retry, the wait for a slot | The task leaves at once. |
+/// | `child`, `wait`, `fan_out`, `signal`, `RunCx::checkpoint` | The call returns an error for which [`Error::is_moved`] is true. Propagate it with `?`. |
+/// | `receive` | The call returns `None`. |
+/// | `run`, `rerun`, `enqueue`, `lock`, `visible_to`; a handle's `output` and commands; a message that its receiver has not accepted; in a drain, `wait_ready` and `wait_for` | The step is dropped once the call has waited for 1 s. |
+/// | a `call` whose message is on its way | The call continues, because a repeated step would deliver the message twice. |
+/// | any code inside `blocking` or `spawn`, your code inside `with_lock`, a long loop of quick calls | The code continues. Check [`Cx::stopping`]. |
+/// | a stream such as `watch`, or `Held::lost` | The wait continues, because the step may be doing other work too. `select!` it with [`Cx::leaving`]. |
 pub struct Cx {
     shared: Arc<Shared>,
     turn: Turn,
@@ -218,34 +254,8 @@ pub(crate) struct Turn {
     pub(crate) attempt: u32,
 }
 
+/// # Progress and events
 impl Cx {
-    /// The maximum length of a [note](Cx::note), in bytes.
-    pub const MAX_NOTE: usize = 256;
-
-    /// Returns the name under which the task was started.
-    pub fn name(&self) -> &str {
-        aside::first_name(&self.shared.spec.name, self.run())
-    }
-
-    /// Returns the id of the current run. Its UUID stays the same when the task moves.
-    pub fn run(&self) -> RunId {
-        self.shared.spec.run
-    }
-
-    /// Returns the number of this attempt: 1, plus the number of consecutive failures since the
-    /// task last made progress.
-    pub fn attempt(&self) -> u32 {
-        self.turn.attempt
-    }
-
-    /// Returns this node's wall-clock time, in whole milliseconds. Unlike [`SystemTime::now`], it
-    /// follows the clock that a simulation gives the node.
-    ///
-    /// The clock can be set back or forward, and the task's next node may have a different time.
-    pub fn now(&self) -> SystemTime {
-        UNIX_EPOCH + Duration::from_millis(self.wall_ms())
-    }
-
     /// Reports the task's progress, in units of your choice. Pass 0 as `total` if the total is
     /// unknown. Every node can read the progress. It does not affect how the task runs, except that
     /// [`Reconciled::MoreProgress`](crate::Reconciled::MoreProgress) compares it.
@@ -265,49 +275,36 @@ impl Cx {
         self.lock().get_or_insert_default().note = text;
     }
 
-    /// Returns whether this node is draining, that is, handing its tasks over. A long step can then
-    /// return [`Step::More`](crate::Step::More) early.
-    pub fn draining(&self) -> bool {
-        self.shared.drain.borrow().is_some()
-    }
-
-    /// Returns the remaining drain budget, or `None` if the node is not draining.
-    pub fn drain_deadline(&self) -> Option<Duration> {
-        let deadline = (*self.shared.drain.borrow())?;
-        Some(deadline.since(self.shared.clock.boot()))
-    }
-
-    /// Waits until this task must move to another node, or stop for another reason. A step that is
-    /// waiting for something else should then return [`Step::More`](crate::Step::More), or it
-    /// delays the drain. Cancel-safe.
+    /// Sends an event to the task's [subscribers](crate::Handle::subscribe), and returns its
+    /// position. This method never waits, however slow they are.
     ///
-    /// When many tasks move at once, each task keeps working until its turn to move. This method
-    /// returns when that turn comes, and at the latest when half of the remaining drain budget is
-    /// spent.
-    pub async fn leaving(&self) {
-        self.shared.leaving().await;
-    }
-
-    /// Returns a token that is cancelled when this task must move to another node, or stop for
-    /// another reason. Unlike [`Cx::leaving`], the token does not wait for the task's turn to move.
+    /// The event belongs to the present step. It is saved with that step's state, and it is rolled
+    /// back if the step fails, is dropped, or is lost in a crash. In a [`Run`](crate::Run), emit it
+    /// before the `checkpoint` that has the change.
     ///
-    /// A closure in [`Cx::blocking`] should check the token regularly and return early, because
-    /// nothing else can stop the closure. A drain waits for the closure, and drops its step when
-    /// the drain budget is spent.
-    pub fn stopping(&self) -> CancellationToken {
-        self.shared.stopping.clone()
-    }
-
-    /// Returns the fencing token of the lease under which this step runs. Send the token with each
-    /// write, so that the receiver can refuse a previous owner of the task.
+    /// The repeated step emits its events again. A flow that catches a step's error keeps that
+    /// step's events. The saved events of concurrent steps keep their order, so they wait for
+    /// earlier events of unfinished steps.
     ///
-    /// Read the token in every step, because a task's epoch can rise while the task keeps running.
-    /// In [`Mode::External`](crate::Mode::External), the store assigns the token's epoch.
-    pub fn fence(&self) -> Fence {
-        let Turn { lease, token, .. } = &self.turn;
-        Fence::of(token.unwrap_or(lease.epoch), &lease.session)
+    /// Events are no history, because a task keeps only
+    /// [the latest](crate::events::Subscribing::after). Put the data that a late reader needs into
+    /// the state or the output.
+    ///
+    /// # Errors
+    /// A fatal error if the event cannot be encoded, or takes more than 16 MiB.
+    pub fn emit<E: Serialize + ?Sized>(&self, event: &E) -> Result<EventPosition> {
+        let refused = |error| Error::fatal(format!("an event cannot be emitted: {error}"));
+        let event = codec::encode_message(event, MAX_BODY).map_err(refused)?;
+        self.shared().reveal();
+        Ok(self.shared().inbox.desk().emit(event, self.concurrent))
     }
 
+    /// The maximum length of a [note](Cx::note), in bytes.
+    pub const MAX_NOTE: usize = 256;
+}
+
+/// # Effects
+impl Cx {
     /// Returns the idempotency key for an effect that must not happen twice. The key has 32
     /// hexadecimal digits, and depends only on this run and the label `effect/instance`.
     ///
@@ -323,6 +320,18 @@ impl Cx {
     /// [`Node::run`](crate::Node::run) after the previous run's retention has expired. For an
     /// effect that must happen once across runs, use an id from your own data as the key.
     ///
+    /// Each child and each scheduled run has its own keys, which stay the same if the step that
+    /// started it repeats. During a partition, each side can start its own run of a new task, with
+    /// different keys.
+    ///
+    /// Send the same request under the same key. A request such as "all unpaid invoices" can change
+    /// between attempts. Save the list in the state, call [`Cx::checkpoint_now`], and send the
+    /// request in the next step.
+    ///
+    /// The older method `idempotency_key` still works, but its keys depend on the step's number,
+    /// which is not stable. The two methods never return the same key. So when you switch, keep the
+    /// older method for any effect that a running task may already have tried.
+    ///
     /// ```
     /// # use handover::{Cx, Result, Step};
     /// # async fn charge(_key: &str, _cents: u64) -> Result<()> { Ok(()) }
@@ -337,6 +346,35 @@ impl Cx {
         // No step has this number, so no key of `idempotency_key` equals one of these.
         let step = if planted(Bug::KeyFromStep) { self.turn.seq } else { u64::MAX };
         self.key(step, &format!("{effect}/{instance}"))
+    }
+
+    /// Returns the fencing token of the lease under which this step runs. Send the token with each
+    /// write, so that the receiver can refuse a previous owner of the task.
+    ///
+    /// Read the token in every step, because a task's epoch can rise while the task keeps running.
+    /// In [`Mode::External`](crate::Mode::External), the store assigns the token's epoch.
+    ///
+    /// The receiver must compare the session too, as [`Fence::accepted_over`] does, because both
+    /// sides of a partition can choose the same epoch. On a new node, write the token to a row
+    /// before you read that row. Otherwise the previous owner can write in between.
+    ///
+    /// A token does not detect a repeated step, whose token is valid. Use [`Cx::effect_key`] for
+    /// that. `docs/guides/fencing.md` has the SQL.
+    pub fn fence(&self) -> Fence {
+        let Turn { lease, token, .. } = &self.turn;
+        Fence::of(token.unwrap_or(lease.epoch), &lease.session)
+    }
+
+    /// Requests a checkpoint at the end of this step, regardless of the commit interval. Use it in
+    /// the step before an effect that cannot be undone.
+    ///
+    /// If this step returns `Ok`, the next step begins only after a replica has acknowledged the
+    /// checkpoint, unless no peer could be a replica. In [`Mode::External`](crate::Mode::External),
+    /// the store must acknowledge the checkpoint.
+    ///
+    /// This method returns at once. It has no effect if the step fails.
+    pub fn checkpoint_now(&mut self) {
+        self.force = true;
     }
 
     /// Returns a key of 32 hexadecimal digits that depends on this run, the step number and
@@ -358,9 +396,7 @@ impl Cx {
     /// - [`Task::reconcile`](crate::Task::reconcile) merges two states, which counts as a step.
     ///
     /// A step that is repeated from the state right before it keeps its key, on any node.
-    ///
-    /// This method and `effect_key` never return the same key. When you switch to `effect_key`,
-    /// keep using this method for any effect that a running task may already have tried.
+    #[cfg_attr(not(api_check), doc(hidden))]
     pub fn idempotency_key(&self, label: &str) -> String {
         self.shared.uses_step_number.store(true, std::sync::atomic::Ordering::Relaxed);
         self.key(self.turn.seq, label)
@@ -377,19 +413,37 @@ impl Cx {
         hash.update(label);
         hash.finalize()[..16].iter().map(|byte| format!("{byte:02x}")).collect()
     }
+}
 
-    /// Requests a checkpoint at the end of this step, regardless of the commit interval. Use it in
-    /// the step before an effect that cannot be undone.
-    ///
-    /// If this step returns `Ok`, the next step begins only after a replica has acknowledged the
-    /// checkpoint, unless no peer could be a replica. In [`Mode::External`](crate::Mode::External),
-    /// the store must acknowledge the checkpoint.
-    ///
-    /// This method returns at once. It has no effect if the step fails.
-    pub fn checkpoint_now(&mut self) {
-        self.force = true;
+/// # Identity and time
+impl Cx {
+    /// Returns the name under which the task was started.
+    pub fn name(&self) -> &str {
+        aside::first_name(&self.shared.spec.name, self.run())
     }
 
+    /// Returns this node's wall-clock time, in whole milliseconds. Unlike [`SystemTime::now`], it
+    /// follows the clock that a simulation gives the node.
+    ///
+    /// The clock can be set back or forward, and the task's next node may have a different time.
+    pub fn now(&self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_millis(self.wall_ms())
+    }
+
+    /// Returns the number of this attempt: 1, plus the number of consecutive failures since the
+    /// task last made progress.
+    pub fn attempt(&self) -> u32 {
+        self.turn.attempt
+    }
+
+    /// Returns the id of the current run. Its UUID stays the same when the task moves.
+    pub fn run(&self) -> RunId {
+        self.shared.spec.run
+    }
+}
+
+/// # Blocking and background work
+impl Cx {
     /// Runs a blocking or CPU-heavy closure on the runtime's blocking threads.
     ///
     /// The closure starts at once, and the step is not complete until the closure has returned. The
@@ -439,7 +493,45 @@ impl Cx {
         let run = shared.polls.watch(run.in_current_span());
         Tracked(shared.tracker.spawn_on(run, &shared.handle))
     }
+}
 
+/// # Ending a long step early
+impl Cx {
+    /// Waits until this task must move to another node, or stop for another reason. A step that is
+    /// waiting for something else should then return [`Step::More`](crate::Step::More), or it
+    /// delays the drain. Cancel-safe.
+    ///
+    /// When many tasks move at once, each task keeps working until its turn to move. This method
+    /// returns when that turn comes, and at the latest when half of the remaining drain budget is
+    /// spent.
+    pub async fn leaving(&self) {
+        self.shared.leaving().await;
+    }
+
+    /// Returns a token that is cancelled when this task must move to another node, or stop for
+    /// another reason. Unlike [`Cx::leaving`], the token does not wait for the task's turn to move.
+    ///
+    /// A closure in [`Cx::blocking`] should check the token regularly and return early, because
+    /// nothing else can stop the closure. A drain waits for the closure, and drops its step when
+    /// the drain budget is spent.
+    pub fn stopping(&self) -> CancellationToken {
+        self.shared.stopping.clone()
+    }
+
+    /// Returns whether this node is draining, that is, handing its tasks over. A long step can then
+    /// return [`Step::More`](crate::Step::More) early.
+    pub fn draining(&self) -> bool {
+        self.shared.drain.borrow().is_some()
+    }
+
+    /// Returns the remaining drain budget, or `None` if the node is not draining.
+    pub fn drain_deadline(&self) -> Option<Duration> {
+        let deadline = (*self.shared.drain.borrow())?;
+        Some(deadline.since(self.shared.clock.boot()))
+    }
+}
+
+impl Cx {
     pub(crate) fn new(shared: Arc<Shared>, lease: Lease, seq: u64) -> Self {
         // Closed from the start: waiting then means "until empty", which is what is wanted.
         shared.tracker.close();

@@ -1,24 +1,27 @@
-//! The methods with which a step receives messages and emits events.
+//! The methods with which a step receives messages.
 
 use std::time::SystemTime;
 
-use serde::Serialize;
 use tokio::time::Instant;
 
 use super::{Cx, Wait};
-use crate::codec;
-use crate::error::{Error, Result};
-use crate::post::{Body, EventPosition, MAX_BODY, Message, Open, Request, Until};
+use crate::post::{Body, EventPosition, Message, Open, Request, Until};
 use crate::rules::branch;
 
+/// # Messages
+///
+/// If a task mainly serves calls, write an [actor](crate::actor) instead.
 impl Cx {
-    /// Returns the next message sent to this task with [`Handle::call`](crate::Handle::call) or
-    /// [`Handle::cast`](crate::Handle::cast), or `None` if no message is waiting.
+    /// Returns the next message sent to this task with [`Handle::ask`](crate::Handle::ask),
+    /// [`call`](crate::Handle::call) or [`cast`](crate::Handle::cast), or `None` if none is waiting.
     ///
     /// The node accepts calls for the task from the first call of this method until the task leaves
     /// the node. Outside that period, a call waits on the caller's node. Unread casts follow the
     /// task. A call whose timeout has passed is skipped. A message that does not have the type `M`
     /// is refused, unless its sender has a newer build: the task then moves to a newer build first.
+    ///
+    /// Such a message waits for up to 60 s. It is refused if the task is pinned, or if no newer
+    /// node can take the task. So deploy workers before the nodes that only call them.
     pub fn try_receive<M: Message>(&self) -> Option<Request<M>> {
         self.shared().reveal();
         self.shared().inbox.try_receive(Body::open)
@@ -38,7 +41,40 @@ impl Cx {
     /// While the task's kind or key is paused, the messages stay in the mailbox.
     ///
     /// If the step fails while its last message is an unanswered call, only that call fails. The
-    /// next step begins at once, and no attempt is used up. A fatal error still ends the run.
+    /// next step begins at once, and no attempt is used up. A fatal error still ends the run, and
+    /// [`Error::retry_after`](crate::Error::retry_after) still delays the next step.
+    ///
+    /// After `None`, a [`Run`](crate::Run) calls `checkpoint` instead of returning. Work that a
+    /// step only `select!`s with this call needs a slot only while it is being polled.
+    ///
+    /// ```
+    /// use handover::prelude::*;
+    ///
+    /// struct Total;
+    ///
+    /// impl Task for Total {
+    ///     const KIND: &'static str = "total";
+    ///     type Args = ();
+    ///     type State = u64;
+    ///     type Output = ();
+    ///
+    ///     async fn step(&self, cx: &mut Cx, _: &(), total: &mut u64) -> Result<Step<()>> {
+    ///         if let Some(request) = cx.receive::<u64>().await {
+    ///             *total += request.message;
+    ///             request.answer_when_saved(*total);
+    ///         }
+    ///         Ok(Step::More)
+    ///     }
+    /// }
+    ///
+    /// #[tokio::main]
+    /// async fn main() -> Result<()> {
+    ///     let node = Node::builder("shop").single_process().task(Total).start().await?;
+    ///     let total: u64 = node.run::<Total>("visits", ()).await?.ask(2_u64).await?;
+    ///     assert_eq!(total, 2);
+    ///     Ok(())
+    /// }
+    /// ```
     pub async fn receive<M: Message>(&self) -> Option<Request<M>> {
         self.receive_with(Body::open, Until::default()).await
     }
@@ -77,22 +113,6 @@ impl Cx {
                 },
             }
         }
-    }
-
-    /// Sends an event to the task's [subscribers](crate::Handle::subscribe), and returns its
-    /// position. This method never waits, however slow they are.
-    ///
-    /// The event belongs to the present step. It is saved with that step's state, and it is rolled
-    /// back if the step fails, is dropped, or is lost in a crash. In a [`Run`](crate::Run), emit it
-    /// before the `checkpoint` that has the change.
-    ///
-    /// # Errors
-    /// A fatal error if the event cannot be encoded, or takes more than 16 MiB.
-    pub fn emit<E: Serialize + ?Sized>(&self, event: &E) -> Result<EventPosition> {
-        let refused = |error| Error::fatal(format!("an event cannot be emitted: {error}"));
-        let event = codec::encode_message(event, MAX_BODY).map_err(refused)?;
-        self.shared().reveal();
-        Ok(self.shared().inbox.desk().emit(event, self.concurrent))
     }
 
     /// Returns the position of the run's last event. Send it with a copy of the state, so that the

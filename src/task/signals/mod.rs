@@ -37,6 +37,37 @@ use crate::rules::inbox::{MAX_SIGNAL_BYTES, StoredSignal};
 /// const APPROVED: Signal<bool> = Signal::new("approved");
 /// assert_eq!(APPROVED.of(7).name(), "approved/7");
 /// ```
+///
+/// # Guarantees
+/// A signal waits in its run's inbox, also while the task is queued, busy, paused, moving or
+/// failed. It enters the task's state once. Signals of one name are read in the order of their
+/// arrival. Only signals from [`or_follow_up`](crate::tasks::Sending::or_follow_up) reach the
+/// name's next run.
+///
+/// | | with Postgres | without a store |
+/// |---|---|---|
+/// | A signal is safe when | its transaction has committed | a second node has it, if the cluster has one |
+/// | While all nodes are down | signals are accepted and kept | no signal can be sent, and only data directories keep earlier signals |
+/// | During a partition | nothing changes for nodes that reach the database | each side that may run tasks accepts signals, once it has taken the inbox over |
+/// | Cost | a row for each signal | the task `handover.inbox/RUN` from the run's first signal to its end, and another for `or_follow_up`; they take no slot, but count against `max_names` |
+///
+/// When a partition without a store heals, the inboxes are merged. The last 32 signals that only
+/// the discarded copy has read are delivered again. If both sides *started* the name, the signals
+/// of the losing run are lost with it.
+///
+/// A database failover without synchronous replication can lose the newest signals. A kind that
+/// leaves [`Mode::External`](crate::Mode::External) leaves its unread signals behind.
+///
+/// # Unread signals
+/// If a run ends with unread signals, a node logs a warning and counts them in
+/// `handover_unread_signals_total`. `handover why` and `TaskInfo::unread_signals` show their number
+/// until the run is replaced.
+///
+/// Signals that a task never reads fill its inbox, and `handover why` reports `inbox_full`. A full
+/// inbox still takes one signal of each of 64 further names, so the awaited signal gets through.
+///
+/// A value that was sent as JSON is checked only when the task reads it. If `handover why` reports
+/// `unreadable_signal`, send a correct value under a new key.
 pub struct Signal<T> {
     name: Cow<'static, str>,
     value: PhantomData<fn(T) -> T>,
@@ -199,6 +230,9 @@ impl<T> fmt::Debug for FirstOf<T> {
     }
 }
 
+/// # Signals
+///
+/// A flow uses [`FlowCx::signal`](crate::flow::FlowCx::signal) instead.
 impl Cx {
     /// Reads the oldest unread signal of this name, or of [several](FirstOf), if there is one.
     ///
