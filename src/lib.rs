@@ -1,121 +1,138 @@
 //! Long-running tasks that survive deploys and crashes.
 //!
-//! Each process of your service embeds a [`Node`]. The nodes find each other by gossip, and every
-//! node learns which node runs each named task. A node that shuts down hands its tasks over with
-//! their state. When a node dies, other nodes resume its tasks from their last replicated
-//! checkpoints.
+//! Each process of your service embeds a [`Node`]. A node that shuts down hands its tasks over to
+//! other nodes, with their state. When a node dies, the others resume its tasks from their last
+//! checkpoints. That needs no database. With a [store](NodeBuilder::store) such as Postgres, tasks
+//! also survive the loss of all nodes.
 //!
-//! The nodes can do this without a database. With a [store](NodeBuilder::store) such as Postgres,
-//! the database assigns the tasks and keeps their state, so that tasks survive the loss of all
-//! nodes.
+//! There are three kinds of work: tasks, flows and actors. The examples below use one node. The
+//! tutorial, `docs/tutorial.md`, takes a cluster through a deploy and a crash.
 //!
-//! You implement [`Task`]: one step of the work, and the state that is carried from step to step.
-//! The library calls the step in a loop. It saves and replicates the state, retries failed steps,
-//! and moves the task between two steps. The tutorial, `docs/tutorial.md` in the repository, takes
-//! a task through a deploy and a crash.
+//! # A task repeats a step
+//!
+//! Use a [`Task`] for long work with a position, such as an import. The library calls your step in
+//! a loop, saves the state, and moves the task between two steps.
 //!
 //! ```
-//! use std::time::Duration;
-//!
 //! use handover::prelude::*;
-//! use serde::{Deserialize, Serialize};
 //!
-//! /// Adds up the numbers below a bound.
-//! struct Sum;
+//! struct Count;
 //!
-//! #[derive(Default, Serialize, Deserialize)]
-//! #[serde(default)] // lets older and newer builds read each other's state
-//! struct Position {
-//!     next: u64,
-//!     sum: u64,
-//! }
-//!
-//! impl Task for Sum {
-//!     const KIND: &'static str = "sum";
+//! impl Task for Count {
+//!     const KIND: &'static str = "count";
 //!     type Args = u64;
-//!     type State = Position; // the checkpoint
+//!     type State = u64; // the checkpoint
 //!     type Output = u64;
 //!
-//!     async fn step(&self, cx: &mut Cx, bound: &u64, at: &mut Position) -> Result<Step<u64>> {
-//!         let end = (at.next + 1000).min(*bound);
-//!         at.sum += (at.next..end).sum::<u64>();
-//!         at.next = end;
-//!         cx.progress(end, *bound);
-//!         Ok(if end == *bound { Step::Done(at.sum) } else { Step::More })
+//!     async fn step(&self, _: &mut Cx, limit: &u64, n: &mut u64) -> Result<Step<u64>> {
+//!         *n += 1;
+//!         Ok(if *n < *limit { Step::More } else { Step::Done(*n) })
 //!     }
 //! }
 //!
-//! #[tokio::main]
-//! async fn main() -> Result<()> {
-//!     // Without seeds, this node forms its own cluster. Without a key, it listens on loopback.
-//!     let node = Node::builder("shop")
-//!         .node_id("shop-0")
-//!         .task(Sum)
-//!         .drain_budget(Duration::from_secs(25))
-//!         # .timing({
-//!         #     let mut timing = handover::Timing::default();
-//!         #     timing.solo_after = Duration::from_millis(100);
-//!         #     timing
-//!         # })
-//!         .start()
-//!         .await?;
-//!     node.wait_ready().await?;
-//!
-//!     // Works on any node: starts the task, or joins the existing run with this name.
-//!     let sum = node.run::<Sum>("sum/1", 10_000).await?;
-//!     assert_eq!(sum.output().await?, 49_995_000);
-//!
-//!     // A service would wait for SIGTERM: node.drain_on(handover::signal::term_or_int()).await
-//!     let report = node.drain().await;
-//!     node.leave().await?;
-//!     assert!(report.is_clean());
-//!     Ok(())
-//! }
+//! # #[tokio::main] async fn main() -> Result<()> {
+//! let node = Node::builder("shop").single_process().task(Count).start().await?;
+//! let count = node.run::<Count>("sheep", 100).await?;
+//! assert_eq!(count.output().await?, 100);
+//! # Ok(node.leave().await?) }
 //! ```
 //!
-//! # Three ways to start a task
+//! # A flow is a function with named steps
 //!
-//! - [`Node::run`] starts a task at once, and fails if every node is full.
-//! - [`Node::enqueue`] lets a task wait for capacity and for the conditions in [`Enqueue`]. It
-//!   needs a [store](NodeBuilder::store) or the nodes' own [queue](NodeBuilder::queue).
-//! - [`Cx::child`] starts a child task from a step, and [`Cx::wait`] waits for the child's output.
+//! Use a [`Flow`](flow::Flow) for a process with several stages, such as an order. A flow stores
+//! each step's result. It can sleep, wait for signals, and [undo](flow::Call::undo) its steps.
 //!
-//! # Guarantees and limits
+//! ```
+//! use handover::prelude::*;
+//! # async fn charge(_cents: u64, _key: String) -> Result<()> { Ok(()) }
 //!
-//! Once the nodes have been able to reach each other for a few seconds, each task runs on at most
-//! one node at a time. A node can die or drain without losing its tasks, provided that another node
-//! is alive. The registry is eventually consistent, so work can be repeated in three cases:
+//! const APPROVED: Signal<bool> = Signal::new("approved");
 //!
-//! - During a network partition, and for a few seconds afterwards, a task can run on both sides. A
-//!   very slow network has the same effect. The [`Mode`] decides how far this is allowed.
-//! - A process that was suspended can finish a step that another node has already started again.
-//! - After a crash, the steps since the last replicated checkpoint run again.
+//! struct Order;
 //!
-//! Protect external effects with a position from the task's state, an idempotency key
-//! ([`Cx::effect_key`]) or a fencing token ([`Cx::fence`]). `docs/guides/fencing.md` shows how, and
-//! `docs/duplicate-windows.md` says how long a task can run twice.
+//! impl Flow for Order {
+//!     const KIND: &'static str = "order";
+//!     type Args = u64;
+//!     type Output = bool;
 //!
-//! # Where to look
+//!     async fn run(&self, f: &mut FlowCx, cents: &u64) -> Result<bool> {
+//!         let is_approved = f.signal("approval", APPROVED).await?;
+//!         if is_approved {
+//!             f.step("charge", |s| charge(*cents, s.key())).await?;
+//!         }
+//!         Ok(is_approved)
+//!     }
+//! }
 //!
-//! - [`prelude`]: the items that most services import.
-//! - [`Node`] and [`NodeBuilder`]: start, find and watch tasks; shut down; all settings.
-//! - [`Task`], [`Cx`] and [`Handle`]: write a task, and control it from any node.
-//! - [`flow`]: write a task as one function with named steps, sleeps and signals.
-//! - [`actor`]: a named state with typed handlers, an alarm and followers.
-//! - `testing`, with the feature of that name: test your tasks against deploys and crashes.
-//! - [`tasks`]: signals, tasks with their own loop, fencing tokens, progress and identifiers.
-//! - [`nodes`]: the identifiers, status and keys of nodes.
-//! - [`placement`]: where tasks run, and whether they move when nodes join.
-//! - [`names`]: names, groups, processes and locks, which end with their node.
-//! - [`events`]: streams of events about nodes and tasks.
-//! - [`errors`]: the error type of each operation.
-//! - [`store`]: the interface to a database.
-//! - [`inspect`]: examine and control a cluster as an operator.
-//! - [`controls`]: pause a kind or a key, and limit a rate, in the whole cluster.
-//! - [`trace`]: carry a trace context from a request into its tasks.
-//! - [`signal`]: SIGTERM and SIGINT. The library installs a signal handler only on request, and
-//!   ends the process only as described at [`NodeBuilder::last_resort`].
-//! - [`net`] and [`clock`]: network limits, and a replaceable network and clock for simulations.
+//! # #[tokio::main] async fn main() -> Result<()> {
+//! let node = Node::builder("shop").single_process().task(Order).start().await?;
+//! let order = node.run::<Order>("order/42", 2500).await?;
+//! order.signal(APPROVED, true).await?;
+//! assert!(order.output().await?);
+//! # Ok(node.leave().await?) }
+//! ```
+//!
+//! # An actor answers messages
+//!
+//! Use an [`Actor`](actor::Actor) for a state that many callers share, such as an auction. The
+//! first message creates the actor. Each answer leaves when the state is saved.
+//!
+//! ```
+//! use handover::actor::{Actor, ActorCx, Handler};
+//! use handover::prelude::*;
+//!
+//! struct Auction;
+//!
+//! #[derive(serde::Serialize, serde::Deserialize)]
+//! struct Bid(u64);
+//!
+//! impl Actor for Auction {
+//!     const KIND: &'static str = "auction";
+//!     type State = u64; // the best bid
+//!     type Event = ();
+//!     type Messages = (Bid,);
+//! }
+//!
+//! impl Handler<Bid> for Auction {
+//!     const NAME: &'static str = "bid";
+//!     type Answer = u64;
+//!
+//!     async fn handle(&self, _: &mut ActorCx<Self>, best: &mut u64, bid: Bid) -> Result<u64> {
+//!         *best = bid.0.max(*best);
+//!         Ok(*best)
+//!     }
+//! }
+//!
+//! # #[tokio::main] async fn main() -> Result<()> {
+//! let node = Node::builder("shop").single_process().actor(Auction).start().await?;
+//! assert_eq!(node.actor::<Auction>("vase").ask(Bid(700)).await?, 700);
+//! # Ok(node.leave().await?) }
+//! ```
+//!
+//! # Eight calls
+//!
+//! | call | what it does |
+//! |---|---|
+//! | [`run`](Node::run) | Starts a task or flow now, or joins the run with that name. |
+//! | [`enqueue`](Node::enqueue) | Lets it wait for its time, its limit and a free node. |
+//! | [`child`](Cx::child) | Starts it from a task, or [from a flow](flow::FlowCx::child). |
+//! | [`ask`](actor::ActorRef::ask) | Gets an answer from an actor, or [from a task](Handle::ask). |
+//! | [`signal`](Handle::signal) | Sends a durable message, which waits until it is read. |
+//! | [`output`](Handle::output) | Waits for the result. |
+//! | [`subscribe`](Handle::subscribe) | Streams the events that a task emits. |
+//! | [`why`](tasks::AnyTask::why) | Explains what a task is doing or waiting for. |
+//!
+//! A service ends with [`Node::drain_on`], which hands its tasks over at a stop signal.
+//!
+//! # Work can repeat
+//!
+//! After a crash, the steps since the last checkpoint run again. During a network partition, or
+//! after a process was suspended, a task can run on two nodes at once. The [`Mode`] limits that,
+//! and `docs/duplicate-windows.md` says for how long it lasts.
+//!
+//! Protect external effects with an idempotency key ([`Cx::effect_key`]) or a fencing token
+//! ([`Cx::fence`]), as `docs/guides/fencing.md` shows. The module `testing`, with the feature of
+//! that name, tests your code against these faults.
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 
