@@ -5,6 +5,9 @@ use std::fmt;
 use sha2::{Digest, Sha256};
 
 /// A 256-bit secret that all nodes of a cluster share, to authenticate and encrypt their traffic.
+///
+/// Any node with the key may join, and can claim or stop any task. Generate a secret for
+/// [`Key::from_secret`] with `handover keygen` or `openssl rand -base64 32`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key([u8; 32]);
 

@@ -234,20 +234,20 @@ pub struct Header {
     pub hash: u128,
     /// Progress when it was written.
     pub progress: Option<Progress>,
-    /// None if a node of 466079c or older wrote or copied it. Read it with [`Header::run_start`].
+    /// None if a node of 0.1.0 wrote or copied it. Read it with [`Header::run_start`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<RunStart>,
-    /// The wait before the next step. A node of 466079c or older drops it.
+    /// The wait before the next step. A node of 0.1.0 drops it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait: Option<Wait>,
     /// The `Step::Wait` in which the run has failed. A retry ignores it, and a revoked failure continues it (Rule 9).
     /// A node of 0.2.0 or older drops it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_wait: Option<Wait>,
-    /// The signals that the state has read or waits for. A node of 466079c or older drops them.
+    /// The signals that the state has read or waits for. A node of 0.1.0 drops them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signals: Option<Arc<Marks>>,
-    /// A flow's last steps. A node of 466079c or older drops them.
+    /// A flow's last steps. A node of 0.1.0 drops them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trail: Option<Arc<Trail>>,
     /// Set once the run has started a child. A node of 0.2.0 or older drops it.

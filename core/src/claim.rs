@@ -509,7 +509,7 @@ pub struct Spec {
     /// Where, if not anywhere.
     #[serde(rename = "o", default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<Box<Nodes>>,
-    /// The run's key and trace, if it has either. A node of 466079c drops both.
+    /// The run's key and trace, if it has either. A node of 0.1.0 drops both.
     #[serde(rename = "x", default, skip_serializing_if = "Option::is_none")]
     pub context: Option<Box<RunContext>>,
 }

@@ -325,7 +325,7 @@ impl fmt::Debug for Registered {
 pub enum NameEvent {
     /// A free name was registered.
     Registered(Registered),
-    /// The holder updated the name's metadata.
+    /// The holder changed the metadata, got a higher fencing token, or registered the name again.
     Updated(Registered),
     /// The name passed to another session.
     Moved {
@@ -344,7 +344,7 @@ pub enum NameEvent {
     },
     /// The name is free, because its holder released it.
     Released(Registered),
-    /// The name is free, because its holder is gone.
+    /// The name is free, because its holder is gone or has left the name's scope.
     HolderGone {
         /// The registration that ended.
         was: Registered,
@@ -427,8 +427,8 @@ impl NameWatch {
         Self { directory, prefix, changes, missed, snapshot: None }
     }
 
-    /// What has happened since the last time: waits for one event, and takes along those that are there by then, up to
-    /// `most` in all. None once the node has closed. Cancel-safe.
+    /// Waits for an event, and returns it with those that have arrived by then, up to `most` in
+    /// all. Returns `None` once the node has closed. Cancel-safe.
     pub async fn batch(&mut self, most: usize) -> Option<Vec<NameEvent>> {
         let mut events = vec![self.next().await?];
         while events.len() < most

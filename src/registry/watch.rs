@@ -60,15 +60,15 @@ pub enum TaskEvent {
         /// A human-readable description of what the task needs in order to continue.
         needs: String,
     },
-    /// The task's run ended.
+    /// The run finished, failed, was cancelled, or was replaced by another run.
     Finished {
         /// The task.
         name: Name,
         /// The final state: finished, failed, cancelled or superseded.
         state: TaskState,
     },
-    /// Two nodes held the task at once, and one of them has stopped its copy. Every node that is
-    /// connected to the losing node emits this event.
+    /// Two nodes held the task at once, and one of them has stopped its copy. Every peer that the
+    /// losing node reaches within a minute emits this event.
     Conflict {
         /// The task.
         name: Name,

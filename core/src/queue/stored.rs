@@ -1,6 +1,6 @@
 //! The queue in a checkpoint.
 //!
-//! A rollback to 466079c drops the fields that this release does not know, such as trace contexts. So
+//! A rollback to 0.1.0 drops the fields that this release does not know, such as trace contexts. So
 //! that they survive, priorities and follow-ups are stored under reserved limit keys.
 //! That release keeps such an entry until its run ends, and otherwise ignores it.
 

@@ -53,8 +53,12 @@ impl Cx {
     /// the same way as [`Cx::wait`] waits for an output. For many children, use [`Cx::fan_out`].
     /// While this task's kind or key is paused, the call waits in that way too, and starts nothing.
     ///
-    /// Nodes of the first release treat children as ordinary tasks. They neither cancel a child
-    /// with its parent nor keep its result longer.
+    /// A queued child has no concurrency limit, and is cancelled with its parent. Its handle's
+    /// `state` is `None`, and it can be paused only with Postgres. A store queues a child only if
+    /// it has a [`Ledger`](crate::store::Ledger), and both kinds use the mode `External`.
+    ///
+    /// Nodes of the first release of 0.1.0 treat children as ordinary tasks. They neither cancel a
+    /// child with its parent nor keep its result longer.
     ///
     /// # Errors
     /// Returns a fatal error if the child's name would exceed 255 bytes, or if `key` contains a

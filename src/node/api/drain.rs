@@ -62,6 +62,9 @@ impl Node {
     /// A ready node has joined its cluster and received its peers' records, or is deliberately
     /// alone. It is neither draining nor self-fenced. Use this method for a readiness probe, never
     /// for a liveness probe.
+    ///
+    /// A node is also unready while the tasks' runtime is blocked. A node whose seeds or key are
+    /// wrong can still [become ready](crate::Seeds), as a cluster of its own.
     pub fn is_ready(&self) -> bool {
         self.local().board.view().ready
     }
@@ -75,6 +78,15 @@ impl Node {
     ///
     /// Dropping the future before the trigger fires has no effect. If you drop it later, the drain
     /// continues and you receive no report.
+    ///
+    /// Tasks move a few at a time, and the others keep working and answering calls. A task starts
+    /// another step only if its longest step so far would end before half of the
+    /// [budget](crate::NodeBuilder::drain_budget) has passed. A suspended peer can delay the drain
+    /// until it is declared dead. If the process is killed while it drains, its remaining tasks
+    /// resume elsewhere after the failure timeout.
+    ///
+    /// A caller of a task needs its own node, so let your HTTP server finish between this call and
+    /// [`Node::leave`]. `docs/operations/deploying.md` has a complete service.
     pub async fn drain_on(&self, trigger: impl Trigger) -> DrainReport {
         let mut signals = trigger.signals().fuse();
         let mut views = self.local().board.views();

@@ -39,6 +39,10 @@ impl Cx {
     ///
     /// This task waits as in [`Cx::wait`]. Cancel-safe: children that have started keep running.
     ///
+    /// This task keeps all inputs and outputs in memory, and a repeated step reads each of them
+    /// again. For more than some ten thousand inputs, give each child a batch. Or fan out one page
+    /// of inputs in each step, with the page's number in the key.
+    ///
     /// # Errors
     /// Returns a retryable [`ChildError`] as soon as a child fails or is cancelled, and starts no
     /// further children. Children that have started keep running. If you retry the failed child,
@@ -88,6 +92,8 @@ impl Cx {
     ///
     /// A retried child waits for a place within the bound. If the call has not returned yet, it waits
     /// for that child, and returns the new result.
+    ///
+    /// With Postgres, the bound shows as a concurrency limit with the key `PARENT~RUN/KEY`.
     ///
     /// # Errors
     /// The same as for [`Cx::child`] and [`Cx::wait`], except for a child that failed or was

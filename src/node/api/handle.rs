@@ -101,6 +101,9 @@ impl<T> Handle<T> {
     ///
     /// Returns `None` if the name is unknown, the task is still queued, the run was replaced, this
     /// node is closed, or neither the owner nor the store responded within a few seconds.
+    ///
+    /// Progress from the store lags by [`checkpoint_every`](crate::NodeBuilder::checkpoint_every).
+    /// A finished task keeps it. Of cancelled tasks, only flows do.
     pub async fn progress(&self) -> Option<Progress> {
         progress::current(&self.node, self.task.as_ref().ok()?).await
     }
@@ -153,6 +156,9 @@ impl<T> Handle<T> {
     /// task's owner has it, and so does a second node if there is one. If the owner is unreachable
     /// then, the call waits for the node that takes the task over.
     ///
+    /// The step is interrupted after [`stop_grace`](crate::Timing::stop_grace). The module
+    /// [`controls`](crate::controls) says what a pause does to each call and timeout.
+    ///
     /// # Errors
     /// The name is unknown or belongs to another kind; the run has ended, was replaced or was
     /// cancelled; or the node is closed. After [`HandleError::TimedOut`], the command may still
@@ -185,7 +191,7 @@ impl<T> Handle<T> {
     ///
     /// The last state is kept for [`Timing::retention`](crate::Timing::retention), even while nodes
     /// are replaced. You can therefore fix the code, deploy it, and then retry. A run that failed
-    /// on a node of the first release has no last state.
+    /// on a node of the first release of 0.1.0 has no last state.
     ///
     /// With a store, the state is kept for as long as the run's record, by default seven days.
     /// An enqueued run waits for the limit and the rate of its key again.
@@ -194,6 +200,19 @@ impl<T> Handle<T> {
     /// children, except those whose failure the run has handled. Without a store, each generation
     /// then takes a few gossip rounds. If you drop the future, only some of these tasks may have been
     /// retried, and you can repeat the call.
+    ///
+    /// Retrying only a child leaves a failed parent failed. A parent has handled a child's failure
+    /// in these cases:
+    ///
+    /// - A flow has continued after the error of `child` or `children`, or `children_results` has
+    ///   returned. [`Handle::retry_from`] runs such children again.
+    /// - A task's step has caught the error of `wait` and has succeeded, or `fan_out_results` has
+    ///   returned. The child whose error has failed the parent is always retried, even a detached
+    ///   one, with the rest of its fan-out.
+    ///
+    /// The retried run has no [`run_timeout`](crate::Task::run_timeout). After a missed signal
+    /// deadline, a flow only looks into its inbox again. So send the signal first, or retry from
+    /// that step to wait again.
     ///
     /// # Errors
     /// The same as for [`Handle::pause`]. A run that finished successfully cannot be retried, nor
@@ -218,9 +237,11 @@ impl<T> Handle<T> {
     /// - A step of a loop's present round is `pages#3/copy`, or just `copy`. The name of the loop
     ///   starts the loop again. A renamed step has both of its names.
     /// - In a join, the other calls keep their results, and run again only if they have none.
+    /// - In a forgotten `all`, all items run again.
     /// - A forgotten sleep or wait begins again, with a new deadline, and needs a new signal.
     /// - A child keeps its name, so a finished child returns its output again. A failed one is retried.
-    /// - A forgotten step is still [undone](crate::flow::Call::undo) after a cancel.
+    /// - A forgotten step is still [undone](crate::flow::Call::undo) after a cancel. If it has run
+    ///   again with another result, the undo runs for each result, with the same key.
     ///
     /// # Errors
     /// The same as for [`Handle::retry`]. Returns [`HandleError::UnknownStep`] unless the run has
@@ -305,6 +326,9 @@ impl<T: Job> Handle<T> {
     /// messages. It is handled at most once; [`Handle::ask`] repeats a call through a crash. A call ends a long [`Step::Wait`](crate::Step::Wait)
     /// of a task that has looked for messages. The task needs a free slot to answer.
     ///
+    /// A call is never begun after its time limit. If the task's node crashes, the call fails, and
+    /// may have been handled. [`Request`](crate::names::Request) describes calls during a deploy.
+    ///
     /// # Errors
     /// Each variant of [`MailError`] says whether the message was handled. `NotFound` is returned
     /// at once if the task has ended, is paused or is quarantined. For an unknown name, it is
@@ -326,6 +350,16 @@ impl<T: Job> Handle<T> {
     /// A cast wakes the task as a call does. If the task moves before it reads the cast, the cast
     /// follows it, and the casts of one sender stay in order. A cast waits for up to ten minutes,
     /// and only in memory: a crash of the node that holds it loses it.
+    ///
+    /// After 2 s, later messages may overtake a cast that is still following its task. A broken
+    /// link loses the casts on their way, and the sender logs how many may be lost. An accepted
+    /// cast is also dropped, counted and logged in these cases:
+    ///
+    /// - The step that has read it fails, or does not end within a move's `stop_grace`. With
+    ///   [`lazy_encoding`](crate::Task::lazy_encoding), that also holds for the later steps until a
+    ///   checkpoint.
+    /// - The run ends first.
+    /// - The node that holds the cast stops before the task runs again.
     ///
     /// # Errors
     /// See [`MailError`]. After an error, the message was not sent.

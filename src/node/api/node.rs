@@ -28,6 +28,13 @@ use crate::task::yielding::yield_if_draining;
 ///
 /// No method panics. You can cancel any method by dropping its future, but a request that was
 /// already sent may still take effect.
+///
+/// Use a node in this order:
+///
+/// 1. Configure it with [`Node::builder`], start it, and await [`Node::wait_ready`].
+/// 2. Start tasks and flows with [`Node::run`] or [`Node::enqueue`]. Reach them from any node with
+///    [`Node::get`], and reach actors with [`Node::actor`].
+/// 3. Shut it down with [`Node::drain_on`], and then [`Node::leave`].
 #[derive(Clone)]
 pub struct Node(pub(crate) Arc<Inner>);
 
@@ -66,6 +73,9 @@ impl Node {
     ///
     /// With a store, or with eight or more nodes, a task that another node has started can be missing for
     /// about 100 ms. [`AnyTask::info`](crate::AnyTask::info) finds such a task.
+    ///
+    /// A task that sleeps in the store, or has ended there, is found only while this node caches
+    /// it. Nodes that share only Postgres do not see each other's tasks here.
     pub fn whereis(&self, name: &str) -> Option<Entry> {
         self.registry().get(&Name::new(name).ok()?)
     }
@@ -100,6 +110,9 @@ impl Node {
 /// # Inspect this node
 impl Node {
     /// Returns this node's full status, which can be serialized as JSON.
+    ///
+    /// In JSON, a session is `{"node", "nonce"}`, a run is `{"number", "uuid"}`, and states are in
+    /// snake_case.
     ///
     /// # Errors
     /// The node is closed.

@@ -24,6 +24,8 @@ impl Node {
     /// a store or data directories through a restart of all nodes. If you drop the future, the
     /// pause may still apply.
     ///
+    /// The module [`controls`](crate::controls) says what a pause does to each call and timeout.
+    ///
     /// # Errors
     /// See [`ControlError`].
     ///
@@ -60,6 +62,10 @@ impl Node {
     /// Tasks that were enqueued with the [key](crate::Enqueue::key) start at this rate. The rate
     /// also replaces the rate that code passes to [`Cx::throttle`](crate::Cx::throttle) for the key.
     /// Starts and calls are counted separately.
+    ///
+    /// The retry of a failed task is a new start, and so are the undos of a cancelled flow. A
+    /// repeated step is not, so use `throttle` to protect a provider. Without a store, a move of
+    /// the queue can allow one extra start for each key.
     ///
     /// # Errors
     /// See [`ControlError`].

@@ -28,6 +28,18 @@ impl Node {
     /// error is guaranteed only once this node knows the run. Simultaneous calls on several nodes
     /// can all return the single run that was started.
     ///
+    /// After the [retention](crate::Task::retention), the same name starts the work again. So if
+    /// your service calls `run` whenever it starts, record the work's completion in your database,
+    /// and check that record first.
+    ///
+    /// The call ignores concurrency limits, and fails if every node is full. To let the task wait
+    /// instead, use [`Node::enqueue`]. Two cases depend on the store:
+    ///
+    /// | case | with a store | without a store |
+    /// |---|---|---|
+    /// | The name has a queued task. | The call joins that task. | The call starts a run, which replaces the queued task. |
+    /// | The `args` exceed 4 KiB. | With Postgres they may have 1 MiB, and the task is queued if all nodes are full. | The call is refused. |
+    ///
     /// # Errors
     /// See [`RunError`]. After any error except `TimedOut`, `Store`, `Superseded` and `Closed`,
     /// nothing was started. If you drop the future, the task may still start; calling again joins
@@ -76,6 +88,10 @@ impl Node {
     /// A run has ended for all nodes' calls once any caller has its output, or the saved answer
     /// of its last step.
     ///
+    /// A failed flow with pending [undos](crate::flow::Call::undo) is undone first. With Postgres,
+    /// the call returns the handle of a follow-up. Otherwise it waits, and fails with
+    /// [`RunError::Undoing`] if the undos need an operator.
+    ///
     /// # Errors
     /// The same as for [`Node::run`].
     pub async fn rerun<T: Job>(
@@ -95,6 +111,8 @@ impl Node {
 
     /// Returns an untyped handle to the task with this name. The call contacts no node. If the task
     /// does not exist, the handle's methods return an error.
+    ///
+    /// `node.task(name).why().await` [explains](AnyTask::why) what a task is waiting for.
     pub fn task(&self, name: impl AsRef<str>) -> AnyTask {
         AnyTask { node: self.clone(), name: Name::new(name) }
     }

@@ -117,6 +117,22 @@ impl Cx {
     /// task keeps its slot: set [`Task::max_running`](crate::Task::max_running) to leave slots for
     /// other kinds. In `handover::testing`, the method returns at once. Cancel-safe.
     ///
+    /// A move can end the wait, and the next node then repeats the step. So call `throttle` before
+    /// the step's effects, and outside a step that runs at most once.
+    ///
+    /// # Turns
+    /// Turns are spread evenly, and a busy node gets those that idle nodes do not use. A call that
+    /// cannot use its turn within 100 ms waits for another, so at `10/s` no second has more than 11
+    /// calls. A call costs at most one round trip.
+    ///
+    /// A task with the key gives up its slot after 100 ms, unless it is the only one on its node
+    /// that keeps using the key. Once the waiting tasks of a kind and key would fill a node's
+    /// slots, no more of them start.
+    ///
+    /// With Postgres, the database gives out the turns, and a failover may repeat the last ones
+    /// once. Without a store, the oldest reachable node does. When that node changes, calls pause
+    /// for up to 1.1 s, and each key can get one extra call.
+    ///
     /// # Errors
     /// Returns a fatal error if the key is not valid as a task name. If the task must move or stop
     /// after it has waited for a second, the error is the same as that of [`Cx::wait`].

@@ -343,6 +343,18 @@ pub enum HandleError {
     )]
     Gone,
     /// A retry would run nothing, and the task would fail again. The task was not retried.
+    ///
+    /// A retry by filter counts such a run as failed. The remedy is often
+    /// [`retry_from`](crate::Handle::retry_from):
+    ///
+    /// | the run | what to do |
+    /// |---|---|
+    /// | continued after a step's error, and then returned that error | Retry from that step. |
+    /// | did the same, but returned an error of its own | Retry from that step. After a deploy, a plain retry is accepted too. |
+    /// | failed in a step that runs at most once | If the step had no effect, retry from it. If the outcome was unknown, you can instead deploy code that handles this error, and retry. |
+    /// | failed through a child for which one of these holds | Retry the child from its step, and then the parent. |
+    /// | waits for a child that was cancelled or has undone its work | Start a new run, or deploy code that handles the child's error. |
+    /// | has undone its work | Start a new run, because the old keys would return the results that were undone. |
     #[error("a retry would run nothing, because {cause}: {}", retry_advice(task, step.as_deref()))]
     #[non_exhaustive]
     NothingToRetry {

@@ -85,19 +85,25 @@ pub enum NodeEvent {
         replicas: usize,
     },
     /// A task is parked, because no node can run it at present.
+    ///
+    /// Start a node that provides what `why` names. If that is a revision, that build cannot read
+    /// the state, and the task resumes on a compatible build.
     Parked {
         /// The task.
         name: Name,
         /// The reason why the task is parked.
         why: String,
     },
-    /// A task is quarantined as a poison task, because it made no progress in three takeovers in a
-    /// row. It waits for `resume` or a new revision.
+    /// A [poison task](crate::Task#poison-tasks) is quarantined, and waits for `resume` or a new
+    /// revision. The log and the task's note name the step and the crashes.
     Quarantined {
         /// The task.
         name: Name,
     },
     /// A task cannot be stopped, and is therefore not released.
+    ///
+    /// Look for a blocking closure that never returns, or a step without an `await`. After this
+    /// process exits, the task is taken over as from a lost host.
     Unstoppable {
         /// The task.
         name: Name,
@@ -119,7 +125,8 @@ pub enum NodeEvent {
         /// The session whose copy has stopped.
         stopped: SessionId,
         /// How long both copies ran, measured by the loser from the later start until its own stop.
-        /// Zero if one of the nodes held the task without running it.
+        /// Zero if one of the nodes held the task without running it. Too low if the other copy
+        /// ended over a minute before the discovery.
         overlap: Duration,
     },
     /// The task's [`reconcile`](crate::Task::reconcile) has combined its diverged branches into one
@@ -130,14 +137,16 @@ pub enum NodeEvent {
         /// The number of branches that were combined.
         branches: usize,
     },
-    /// A task's newest checkpoint could not be retrieved.
+    /// No reachable node had a task's newest checkpoint, so
+    /// [`on_lost_state`](crate::NodeBuilder::on_lost_state) applies.
     StateLost {
         /// The task.
         name: Name,
         /// The action that the node took instead.
         what: String,
     },
-    /// A copy of an already finished run had started again, and was stopped.
+    /// A copy of a finished run had started again, as from an outdated data directory, and was
+    /// stopped.
     Reborn {
         /// The task.
         name: Name,
@@ -148,6 +157,9 @@ pub enum NodeEvent {
         pause: Duration,
     },
     /// A file in the data directory was damaged. The node uses the intact data before the damage.
+    ///
+    /// A checkpoint file is also set aside if two processes in a row have died while opening it.
+    /// Check the disk.
     Damaged {
         /// A description of the damage, and of the data that is used instead.
         what: String,
@@ -180,7 +192,7 @@ pub enum NodeEvent {
         /// The address at which the peer should be reachable.
         address: SocketAddr,
     },
-    /// Gossip stopped unexpectedly and was restarted.
+    /// Gossip stopped unexpectedly and was restarted. Please report this as a bug.
     GossipRestarted {
         /// The reason why gossip stopped.
         why: String,
@@ -188,7 +200,8 @@ pub enum NodeEvent {
     /// The runtime on which this node's tasks ran has shut down. The node hands its tasks over with
     /// their last committed state, and accepts no more tasks. Call `leave`.
     RuntimeLost,
-    /// A problem that needs an operator's attention.
+    /// Any other problem that needs an operator. Examples are failed writes (at most every 10 s),
+    /// and a state that has reached half its size limit or cannot be deserialized.
     Warning {
         /// A description of the problem.
         text: String,
@@ -208,6 +221,8 @@ pub enum NodeEvent {
     /// nodes are alive, they start the same tasks
     /// [`Timing::silence_floor`](crate::Timing::silence_floor) after the partition began, and can
     /// acquire this node's locks. The duplicates last until the partition heals.
+    ///
+    /// Stop this node if duplicates are harmful.
     CutOff {
         /// The nodes that do not respond, excluding nodes that have left or are known to be dead.
         missed: Vec<NodeId>,
@@ -235,6 +250,9 @@ pub enum NodeEvent {
         reason: StartReason,
     },
     /// This node's drain interrupted a step. The task's next owner repeats the step.
+    ///
+    /// The third time in a row logs a warning. Shorten the step, or raise `drain_budget` and the
+    /// platform's grace period.
     StepCut {
         /// The task.
         name: Name,

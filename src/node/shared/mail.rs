@@ -80,6 +80,9 @@ impl Way<'_> {
 }
 
 /// The reason why a message was not sent or received no reply.
+///
+/// Each message that a node drops or refuses raises `handover_mail_dropped_total`. The node also
+/// logs a warning, at most once a second for each reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MailError {

@@ -22,6 +22,23 @@ use crate::store::Store;
 use crate::task::Job;
 
 /// The settings of a node. Call [`NodeBuilder::start`] to start the node.
+///
+/// Most services need only the methods down to [Deploys](#deploys). Each method states its default,
+/// and [`NodeBuilder::explain`] describes what the settings guarantee.
+///
+/// ```no_run
+/// # async fn example(import: impl handover::Task, secret: &str) -> handover::Result<()> {
+/// use handover::{Key, Node, Seeds};
+///
+/// let node = Node::builder("shop")
+///     .task(import)
+///     .listen("0.0.0.0:7946")
+///     .seeds(Seeds::Dns("shop-headless:7946".into()))
+///     .key(Key::from_secret(secret)?)
+///     .start()
+///     .await?;
+/// # Ok(()) }
+/// ```
 #[must_use = "a node starts with `start().await`"]
 pub struct NodeBuilder(pub(crate) Settings);
 
@@ -70,6 +87,12 @@ impl NodeBuilder {
     /// no task to this one.
     ///
     /// The setting shortens `solo_after` and `gossip_interval` of the [timing](Self::timing).
+    /// It shortens no failure timeout: a file lock proves that the previous process is dead. With a
+    /// store, the file is in `TMPDIR`. Without that file, as after a reboot or in a new container,
+    /// the restart takes as long as it does without this setting.
+    ///
+    /// A kill looks like a crash. With a data directory, three kills in a row, each within about
+    /// two seconds of the start, can [quarantine](crate::Task#poison-tasks) a task.
     pub fn single_process(mut self) -> Self {
         self.0.is_single_process = true;
         self
@@ -99,7 +122,8 @@ impl NodeBuilder {
     /// Sets the node's id, which should stay the same across restarts. Default: the host name.
     ///
     /// The id has at most 64 bytes and no control characters. Do not give two running processes the
-    /// same id. The cluster distinguishes them by their sessions, but an operator cannot.
+    /// same id. The cluster distinguishes them by their sessions, but an operator cannot. So set
+    /// the id if two nodes share a host.
     pub fn node_id(mut self, id: impl Into<String>) -> Self {
         self.0.node_id = Some(id.into());
         self
@@ -132,6 +156,25 @@ impl NodeBuilder {
     ///
     /// All nodes must use the same store. The node's mode becomes `External`, unless you choose
     /// another with [`NodeBuilder::mode`].
+    ///
+    /// # Adding a store to a running cluster
+    /// `docs/operations/changing.md` has the steps. Once every node has the store, the nodes import
+    /// their runs. Starts, commands and signals wait while the paused, failed and queued tasks are
+    /// copied. If the database or a node fails, the import continues later. A node without a data
+    /// directory delays its drain for the import, by up to half of `drain_budget`.
+    ///
+    /// - An imported run's end and retention count from the import.
+    /// - Its timeline lacks its earlier commands. A cancelled flow loses its timeline.
+    /// - A run that started under a release before 0.4.0 gets the priority 0.
+    /// - A data directory that returns after the import brings back any rate that was removed
+    ///   since.
+    ///
+    /// # If a deploy forgets the store
+    /// A node that learns of the store from a peer or from its disk reports `store_missing`. It
+    /// ignores the store's pauses and rates, and its parents start their finished children again.
+    /// Restore the setting, and the rows continue. Tasks that were started meanwhile are imported,
+    /// and `handover status` names them for an hour. If such a name has an unfinished run in the
+    /// store, that run continues instead.
     pub fn store(mut self, store: impl Store) -> Self {
         self.0.store = Some(Arc::new(store));
         self
@@ -142,6 +185,27 @@ impl NodeBuilder {
     ///
     /// With data directories, checkpoints survive a stop of the whole cluster, and a restarted node
     /// replaces its previous session at once.
+    ///
+    /// If only some nodes have a directory, stop those nodes last. Otherwise a restart of the
+    /// cluster resumes the tasks from the time at which the last of them left.
+    ///
+    /// This method needs the default feature `redb`.
+    ///
+    /// # After a stop of all nodes
+    /// Without a store, the restarted nodes wait for each other, depending on how they stopped:
+    ///
+    /// - One after another: no task resumes or starts until the last node returns with its
+    ///   directory. A second stop signal, or the end of `drain_budget`, has the same result.
+    /// - Together: tasks resume after at most `boot_wait`. New tasks wait while more than
+    ///   `replicas` nodes are absent, because those nodes may have the only copies of a name.
+    /// - In a crash: the nodes wait for each other for at most `boot_wait`.
+    ///
+    /// A waiting node is ready. Starts, signals, calls and `output` wait, and commands to tasks are
+    /// refused. For ten minutes after the restart, each returning node gets its share of the tasks.
+    /// A node that has missed a whole period of operation cannot know that: start it after the
+    /// others, or empty its directory.
+    ///
+    /// If a node is gone for good, [`StopWaiting`](crate::nodes::NodeOrder::StopWaiting) ends the wait.
     #[cfg(feature = "redb")]
     pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
         self.0.data_dir = Some(path.into());
@@ -158,6 +222,12 @@ impl NodeBuilder {
     /// whole queue, so enqueue many tasks concurrently, not one after another. During a network
     /// partition, each side has its own copy of the queue and enforces limits separately. The
     /// copies are merged when the partition heals.
+    /// So both sides may start the same task, and the cancellations of both sides apply. A retried
+    /// task does not return to the queue. It waits on a node for its key's limit and rate, ahead of
+    /// queued tasks.
+    ///
+    /// If the last node with this setting stops, the others keep `handover.queue` parked. The
+    /// queued tasks continue when such a node returns. [`Node::can_stop`] refuses that stop.
     pub fn queue(self) -> Self {
         self.task(crate::node::backend::queue::Keeper)
     }
@@ -182,6 +252,11 @@ impl NodeBuilder {
     /// Releasing takes up to 3 s more, so keep the budget at least 3 s below the time after which
     /// the process is killed. With a budget of zero, tasks are released with their last committed
     /// state.
+    ///
+    /// A drain that runs short of time begins no further step, and sends each task's last state to
+    /// a replica before it hands over more tasks. It does so if handovers still queue after half of
+    /// the budget, or are behind schedule in its last `stop_grace`. A [lack of processor
+    /// time](crate::nodes#overload) lengthens a drain.
     pub fn drain_budget(mut self, budget: Duration) -> Self {
         self.0.drain_budget = budget;
         self
@@ -197,6 +272,8 @@ impl NodeBuilder {
     /// Sets the label that identifies this build. Labels are truncated to 1 KiB and compared only
     /// for equality. Default: the environment variable `HANDOVER_REVISION`, or else a hash of the
     /// executable.
+    ///
+    /// Give each build its own label. Hashing a debug build takes some seconds.
     pub fn revision(mut self, label: impl Into<String>) -> Self {
         self.0.revision = Some(label.into());
         self
@@ -258,9 +335,8 @@ impl NodeBuilder {
     /// A smaller cluster keeps as many copies as it can. With 0, only this node has the
     /// checkpoints, in memory or in its data directory.
     ///
-    /// Nodes that can run the task are preferred, then nodes with a data directory, then other
-    /// [zones](Self::zone) and [hosts](Self::host). A further node gets a copy if it adds a kind of
-    /// protection that those replicas lack, for example as the only node in another zone.
+    /// The module [`placement`](crate::placement#where-copies-are-kept) says which nodes get the
+    /// copies.
     pub fn replicas(mut self, replicas: usize) -> Self {
         self.0.replicas = replicas;
         self
@@ -314,6 +390,7 @@ impl NodeBuilder {
     ///
     /// After a restart of all nodes, the default also waits for the nodes that stopped last. The
     /// other choices wait for `boot_wait`, and then continue from the available states.
+    /// `data_dir` describes that wait.
     pub fn on_lost_state(mut self, choice: OnLostState) -> Self {
         self.0.on_lost_state = choice;
         self
@@ -348,6 +425,8 @@ impl NodeBuilder {
     ///
     /// With either setting, a blocked node is not ready and reports why. The process is never ended
     /// if its tasks would be lost, that is, if there is neither another node nor a data directory.
+    ///
+    /// Turn the setting on if your platform restarts crashed processes.
     pub fn end_if_blocked(mut self, on: bool) -> Self {
         self.0.end_if_blocked = on;
         self
@@ -490,6 +569,8 @@ impl NodeBuilder {
 impl NodeBuilder {
     /// Sets how long `run`, `pause`, `resume` and `cancel` wait for other nodes. The minimum is
     /// 1 ms. Default: 30 s.
+    ///
+    /// A command waits at most 2.5 times [`Timing::silence_floor`] for its task's owner.
     pub fn call_timeout(mut self, limit: Duration) -> Self {
         self.0.call_timeout = limit.max(Duration::from_millis(1));
         self
@@ -501,6 +582,8 @@ impl NodeBuilder {
     /// At the limit, the node starts no task with a new name, and refuses to keep new names for
     /// other nodes. Ended tasks count only while the cluster has a node of a release without
     /// [`NodeBuilder::max_ended_bytes`].
+    ///
+    /// Tasks that are queued, or that sleep in the store, do not count.
     pub fn max_names(mut self, limit: usize) -> Self {
         self.0.max_names = limit;
         self
@@ -518,6 +601,10 @@ impl NodeBuilder {
     ///
     /// The [timelines](crate::inspect::Timeline) of ended flows take up to an eighth of the limit on top
     /// of it. Beyond that, the node drops the oldest timelines, and keeps the ends.
+    ///
+    /// The early forgetting includes the results of children. To avoid it, raise the limit on every
+    /// node, shorten the two periods, or use a store. A new node receives the records from its
+    /// peers, and a data directory keeps them through a restart.
     pub fn max_ended_bytes(mut self, limit: usize) -> Self {
         self.0.max_ended_bytes = limit;
         self

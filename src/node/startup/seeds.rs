@@ -18,6 +18,13 @@ use crate::store::client::Client;
 
 /// The addresses at which a node finds its first peers. One responding seed is enough, because the
 /// node learns of the other peers by gossip.
+///
+/// If no address or DNS seed answers, the node forms its own cluster after
+/// [`alone_after`](crate::Timing::alone_after) (60 s), **even if its seeds or its key are wrong**.
+/// If all its tasks use the mode `Lonely` or `Quorum`, it stays unready instead.
+///
+/// Nodes find each other only if they have the same key and cluster name, and their port is open
+/// for both UDP and TCP. Behind NAT, set [`advertise`](crate::NodeBuilder::advertise).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Seeds {

@@ -146,6 +146,12 @@ pub enum NodeOrder {
     /// After a restart of all nodes, the node and its peers continue without the nodes that stopped
     /// last. Tasks then resume from older states. The command does nothing unless the node waits.
     /// If only one node is missing, the command also takes that node's id.
+    ///
+    /// `NodeBuilder::data_dir` describes the wait.
+    ///
+    /// After this command, each task that may be out of date is reported as `StateLost`. If the
+    /// missing node returns, its states are reconciled as after a partition. That is impossible for
+    /// a run that has ended, started afresh or been imported into a store meanwhile.
     StopWaiting,
     /// A command from a newer release. This release does not execute it.
     #[doc(hidden)]

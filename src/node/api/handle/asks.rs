@@ -43,8 +43,12 @@ pub struct Asking<T, R> {
 
 /// # Ask for an answer
 impl<T> Handle<T> {
-    /// Calls the task as [`Handle::call`] does, and repeats the call if its node crashes or its
-    /// link breaks. The task's state has the call's effect once.
+    /// Sends a message to the running task, and returns its answer. The library repeats the call if
+    /// the task's node crashes or its link breaks, and the task's state has the call's effect once.
+    ///
+    /// The task reads the message with [`Cx::receive`](crate::Cx::receive). The call waits for up
+    /// to [30 s](Asking::timeout), also while the task starts, moves or recovers. For an actor, use
+    /// [`ActorRef::ask`](crate::actor::ActorRef::ask).
     ///
     /// The call has a key, which the task's checkpoints keep together with the first answer. A
     /// repetition gets that answer. Only if the state has lost the call too does the task handle
@@ -81,6 +85,10 @@ impl<T, R> Asking<T, R> {
     ///
     /// A run remembers its last 1,024 keys, and up to 256 KiB of their answers. For a key without
     /// its answer, the call fails with [`MailError::AnswerForgotten`].
+    ///
+    /// Only its last node has the keys of an ended run. A node keeps those of 4,096 runs, or 32
+    /// MiB. Without the key, a repeated call fails with [`MailError::Ended`] or
+    /// [`MailError::Unreachable`].
     pub fn key(self, key: impl AsRef<str>) -> Self {
         Self { key: Some(key.as_ref().to_owned()), ..self }
     }

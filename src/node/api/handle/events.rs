@@ -66,6 +66,11 @@ pub struct Subscribing<E> {
 /// One case spans two runs: without a store, each side of a partition can start its own run of a name,
 /// and one of them loses. A subscription by name then gets [`Update::Lagged`] and, if the winner has
 /// not ended, that run's events from number 1.
+/// The subscriber must then discard the losing run's events. A stream from that run's own handle
+/// ends instead.
+///
+/// A failure ends the stream too, so subscribe again after [`Handle::retry`]. The steps that
+/// [`Handle::retry_from`] repeats emit their events again.
 #[must_use = "a stream does nothing unless you poll it"]
 pub struct Subscription<E> {
     reader: Reader,
@@ -83,6 +88,10 @@ impl<T> Handle<T> {
     ///
     /// A slow subscriber delays nobody. It gets [`Update::Lagged`] once it is 16,384 events or
     /// 32 MiB behind.
+    ///
+    /// A node fetches each event once for all its subscribers, so give each client a subscription
+    /// of its own. Between nodes that share only Postgres, only saved events come, up to 8 s late.
+    /// The stream then ends with [`Update::Lagged`] instead of the run's last events.
     ///
     /// # Errors
     /// [`MailError::NotFound`] if the name is invalid.
@@ -110,6 +119,9 @@ impl<E> Subscribing<E> {
     /// Delivers each event only when the state of its step is saved, as for
     /// [`Request::answer_when_saved`](crate::Request::answer_when_saved). By default, events come
     /// at once, and may be [rolled back](Update::RolledBack).
+    ///
+    /// Use saved events for facts, and the default for output that a screen can take back. In a
+    /// flow with concurrent steps, a saved event waits for the earlier events of unfinished steps.
     pub const fn saved_only(mut self) -> Self {
         self.saved_only = true;
         self
@@ -119,6 +131,14 @@ impl<E> Subscribing<E> {
     ///
     /// A run's backlog has its last 1,024 events, with up to 256 KiB. For an older position, or one
     /// of another run, the stream begins with [`Update::Lagged`].
+    ///
+    /// After the run's end, the backlog is only in the memory of its last node. A run that was
+    /// cancelled while it slept in the store has none. So keep anything that a late reader needs in
+    /// the state or the output.
+    ///
+    /// For server-sent events, send the position's text as the `id`, and pass the parsed
+    /// `Last-Event-ID` here. To begin with a snapshot, answer a call with the state and
+    /// [`Cx::event_position`](crate::Cx::event_position), and subscribe after that position.
     pub fn after(self, position: impl Into<Option<EventPosition>>) -> Self {
         Self { after: position.into(), ..self }
     }

@@ -43,6 +43,9 @@ impl<T> Sending<T> {
     /// Makes a repetition harmless: a signal is ignored if the run has received one with the same
     /// name and key. A run remembers the keys of its unread signals and of the last 1,000 that it
     /// has read, also after its end, for its retention.
+    ///
+    /// Always set a key if you retry, because the signal may have been stored despite
+    /// [`SignalError::TimedOut`].
     pub fn key(self, key: impl AsRef<str>) -> Self {
         Self { signal: self.signal.and_then(|signal| with_key(signal, key.as_ref())), ..self }
     }
@@ -73,11 +76,21 @@ impl<T> Sending<T> {
     ///   `args` of the oldest signal.
     /// - A failed run is kept as `NAME.failed-TAG`, with the signals that it has read. Retry or dismiss
     ///   it there. A flow with undos is undone first, and can then only be inspected and dismissed.
-    /// - A run that was started for its signals and reads none of them starts no further run.
+    /// - A run that was started for its signals and reads none of them starts no further run. The
+    ///   signals wait for the name's next run until the retention ends.
     /// - A cancel drops the signals that were sent before it. Later ones start the next run.
     ///
     /// Signals that stay unread are [reported](crate::inspect::TaskInfo::unread_signals). The `args`
     /// may have up to 4 KiB. The call fails with [`SignalError::OlderNode`] beside a node of 0.2.0.
+    ///
+    /// # A failed run that is set aside
+    /// The run needs an operator until it is retried or dismissed, or its retention ends. Without a
+    /// store, the retention starts again. A failure that was already dismissed is only replaced.
+    ///
+    /// After a retry, the run continues beside the name's present run. It keeps its idempotency
+    /// keys and its children, and its code still sees the old name. It gets only the signals that
+    /// are sent to its new name. A run whose name exceeds 239 bytes is kept under a shortened name,
+    /// and cannot be retried.
     pub fn or_follow_up(self, args: T::Args) -> Self
     where
         T: Job,
@@ -142,6 +155,8 @@ impl<T> Handle<T> {
     /// The call returns once the store has the signal. Without a store, it returns once a second
     /// node has the signal, if there is one. The value may have up to 48 KiB. If you drop the
     /// future, the signal may have been stored.
+    ///
+    /// A run can end without reading a signal that it has accepted. [`Signal`] has the guarantees.
     ///
     /// # Errors
     /// See [`SignalError`].

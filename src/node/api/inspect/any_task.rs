@@ -229,6 +229,9 @@ impl AnyTask {
     /// Sends a signal with an optional [key](crate::tasks::Sending::key). The task reads the value
     /// as `serde_json` would. See [`Handle::signal`].
     ///
+    /// The value is checked only when the task reads it. A value that does not fit stays unread,
+    /// and [`AnyTask::why`] reports `unreadable_signal`. Send a correct value under a new key.
+    ///
     /// # Errors
     /// The same as for [`Handle::signal`].
     pub async fn signal(

@@ -15,7 +15,7 @@ impl Node {
     /// the call. You may repeat the call for the node that has the reservation.
     ///
     /// The verdict is `Wait` if another node sends heartbeats but does not answer within one
-    /// second. Nodes that run the first release of this library are not asked, and the verdict for
+    /// second. Nodes that run the first release of 0.1.0 are not asked, and the verdict for
     /// such a node is `Unknown`. If two live processes share the id, the check applies to the older
     /// process. The dry run calls a custom [`Strategy::own`](crate::Strategy::own) for each task.
     /// The method is cancel-safe; at worst, other nodes wait for one minute.

@@ -98,6 +98,8 @@ impl Names {
     ///
     /// Each message is sent as by [`Names::cast`], so the call waits for slow members, unlike
     /// [`Names::try_publish`]. The count includes members on other nodes that handle no messages.
+    ///
+    /// A large message crosses the network once for each node, however many members are there.
     pub async fn publish<M: Message + Clone>(&self, group: &str, message: M) -> usize {
         let members = self.members(group);
         let is_remote = |member: &Registered| member.session() != self.me();

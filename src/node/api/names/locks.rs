@@ -33,6 +33,9 @@ impl Names {
     /// To protect an effect that must not happen twice, send the fencing token ([`Held::token`]) to
     /// a receiver that checks it.
     ///
+    /// If all kinds of task on the holder's node use `Lonely` or `Quorum`, even a crash frees the
+    /// lock only after the failure timeout.
+    ///
     /// # Errors
     /// The name is invalid or belongs to a group; this node has reached `max_registrations`; or
     /// this node is not ready or is closed.

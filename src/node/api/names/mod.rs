@@ -38,6 +38,9 @@ const AT_ONCE: usize = 4096;
 /// network, another node's registration arrives within a millisecond, or within a few milliseconds
 /// during a burst of changes. Cloning is cheap.
 ///
+/// During a network partition, each side can have its own holder of a name: see [`Held::lost`].
+/// Nodes that share only Postgres each have their own names and locks.
+///
 /// ```no_run
 /// # async fn example(node: handover::Node) -> handover::Result<()> {
 /// let names = node.names();
