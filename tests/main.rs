@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod auction;
+mod blocks;
 mod chat;
 mod documents;
 mod guides;
