@@ -56,9 +56,11 @@ fn setting(name: &str) -> Result<String> {
     var(name).map_err(|error| Error::retry(format!("{name}: {error}")))
 }
 
+// ANCHOR: main
 #[tokio::main]
 async fn main() -> Result<()> {
-    let told = signal::term_or_int(); // first, to catch a signal that arrives during startup
+    let stop = signal::term_or_int(); // first, to catch a signal that arrives during startup
+    tracing_subscriber::fmt::init(); // the library logs only through `tracing`
     let (http, gossip) = (TcpListener::bind(setting("HTTP")?).await?, setting("GOSSIP")?);
     let id = var("NODE").unwrap_or_else(|_| gossip.clone()); // must not change on restart
     let mut node = Node::builder("sheep").node_id(id).listen(gossip).task(Count);
@@ -78,8 +80,9 @@ async fn main() -> Result<()> {
         .with_state(node.clone());
     let server = axum::serve(http, app);
     let server = tokio::spawn(server.with_graceful_shutdown(node.stop_accepting()).into_future());
-    let report = node.drain_on(told).await; // hands the tasks over while HTTP still serves
+    let report = node.drain_on(stop).await; // hands the tasks over while HTTP still serves
     let _ = tokio::time::timeout(Duration::from_secs(10), server).await; // open requests finish
     node.leave().await.unwrap_or_else(|error| eprintln!("{error}"));
     std::process::exit(report.code().into()) // also ends blocking closures that never return
 }
+// ANCHOR_END: main

@@ -2,6 +2,7 @@
 //!
 //! Usage: `tutorial NODE_ID ADDRESS [SEED]`
 
+// ANCHOR: task
 use std::fs::File;
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -40,7 +41,9 @@ impl Task for Billing {
         Ok(if invoice < *count { Step::More } else { Step::Done(books.cents) })
     }
 }
+// ANCHOR_END: task
 
+// ANCHOR: ledger
 /// Appends the line `INVOICE EPOCH SESSION`, unless the token is stale or the invoice is there.
 fn write_to_ledger(invoice: u64, token: &Fence) -> Result<()> {
     let mut file = File::options().create(true).read(true).append(true).open("ledger.txt")?;
@@ -61,7 +64,9 @@ fn write_to_ledger(invoice: u64, token: &Fence) -> Result<()> {
     let line = format!("{invoice} {} {}\n", token.epoch.0, token.session);
     Ok(file.write_all(line.as_bytes())?)
 }
+// ANCHOR_END: ledger
 
+// ANCHOR: main
 #[tokio::main]
 async fn main() -> Result<()> {
     let mut args = env::args().skip(1);
@@ -82,3 +87,4 @@ async fn main() -> Result<()> {
     println!("tasks handed over: {}", report.moved);
     Ok(node.leave().await?)
 }
+// ANCHOR_END: main

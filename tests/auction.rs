@@ -25,6 +25,7 @@ fn bid(bidder: &str, cents: u64) -> Bid {
     Bid { bidder: bidder.to_owned(), cents }
 }
 
+// ANCHOR: trial
 #[test]
 fn highest_bid_is_charged_once() {
     let trial = ActorTrial::new(|_| Auction(HOUR), "vase")
@@ -42,6 +43,7 @@ fn highest_bid_is_charged_once() {
     let report = trial.then_wait(HOUR).assert_survives(); // with a fault at every await
     assert_eq!(report.undisturbed.effects, ["charge b 700", "ship to b"]);
 }
+// ANCHOR_END: trial
 
 async fn request(address: &str, method: &str, header: &str, body: &str) -> BufReader<TcpStream> {
     let (mut stream, len) = (TcpStream::connect(address).await.unwrap(), body.len());

@@ -1,16 +1,13 @@
-//! The code in the guides to flows, signals, actors and testing is built, and does what the guides say.
+//! The code of the guides to flows and testing, and trials of a task that answers calls.
 
 #![cfg(feature = "testing")]
 #![allow(clippy::unwrap_used, dead_code)]
 
-use std::ops::ControlFlow::{Break, Continue};
-use std::time::Duration;
-use std::time::SystemTime;
-
-use handover::Retry;
-use handover::prelude::*;
-use handover::testing::{Effects, Trial};
 use serde::{Deserialize, Serialize};
+
+// ANCHOR: order
+use handover::prelude::*;
+use std::time::Duration;
 
 const APPROVED: Signal<bool> = Signal::new("approved");
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -37,77 +34,30 @@ impl<S: Shop> Flow for Order<S> {
         Ok(true)
     }
 }
+// ANCHOR_END: order
 
 async fn start<MyShop: Shop>(shop: MyShop) -> Result<bool> {
+    // ANCHOR: start
     let node = Node::builder("shop").task(Order(shop)).start().await?;
     node.wait_ready().await?;
     let order = node.run::<Order<MyShop>>("order/42", 2500).await?;
     order.signal(APPROVED, true).await?;
     let is_delivered = order.output().await?;
+    // ANCHOR_END: start
     Ok(is_delivered)
 }
 
 async fn send<MyShop: Shop>(node: &Node, event_id: &str) -> Result<()> {
+    // ANCHOR: signal
     node.get::<Order<MyShop>>("order/42").signal(APPROVED, true).key(event_id).await?;
+    // ANCHOR_END: signal
     Ok(())
-}
-
-async fn first_of_two(f: &mut FlowCx) -> Result<bool> {
-    const PAID: Signal<u64> = Signal::new("paid");
-    const DECLINED: Signal<String> = Signal::new("declined");
-    let payment = f.signal("payment", PAID.map(Ok).or(DECLINED.map(Err))).within(DAY).await?;
-    Ok(payment.is_ok())
-}
-
-const EVENT: Signal<u64> = Signal::new("event");
-const QUIET: Duration = Duration::from_secs(600);
-
-struct Digest;
-
-impl Flow for Digest {
-    const KIND: &'static str = "digest";
-    type Args = ();
-    type Output = ();
-
-    async fn run(&self, f: &mut FlowCx, (): &()) -> Result<()> {
-        let first = f.signal("first", EVENT).await?;
-        let rounds = f.repeat("more", vec![first]).run(async |mut f, mut events| {
-            let next = f.signal("next", EVENT).within(QUIET).or_none().await?;
-            let Some(event) = next else { return Ok(Break(events)) };
-            events.push(event);
-            Ok(Continue(events))
-        });
-        let events = rounds.await?;
-        f.step("mail", |s| mail(&events, s.key())).await
-    }
-}
-
-async fn mail(_events: &[u64], _key: String) -> Result<()> {
-    Ok(())
-}
-
-async fn send_event(node: &Node, event_id: &str) -> Result<()> {
-    node.get::<Digest>("digest/ann").signal(EVENT, 7).key(event_id).or_follow_up(()).await?;
-    Ok(())
-}
-
-async fn cart(f: &mut FlowCx) -> Result<Option<u64>> {
-    const ADD: Signal<u64> = Signal::new("add");
-    const CHECKOUT: Signal<()> = Signal::new("checkout");
-    let change = f.signal("next", ADD.map(Some).or(CHECKOUT.map(|()| None))).await?;
-    Ok(change)
-}
-
-async fn step(cx: &mut Cx, deadline: &mut Option<SystemTime>) -> Result<Step<bool>> {
-    let deadline = *deadline.get_or_insert(cx.now() + DAY); // part of the task's state
-    Ok(match (cx.try_signal(APPROVED).await?, deadline.duration_since(cx.now())) {
-        (Some(answer), _) => Step::Done(answer),
-        (None, Ok(left)) if !left.is_zero() => Step::Wait(left), // the signal ends this wait
-        (None, _) => Step::Done(false),
-    })
 }
 
 async fn copy_all(f: &mut FlowCx, copy_page: fn(u64) -> Page) -> Result<u64> {
+    // ANCHOR: repeat
+    use std::ops::ControlFlow::{Break, Continue};
+
     let pages = f.repeat("pages", 0).run(async |mut f, cursor| {
         match f.step("copy", |_| copy_page(cursor)).await? {
             Some(last) => Ok(Continue(last)),
@@ -115,46 +65,25 @@ async fn copy_all(f: &mut FlowCx, copy_page: fn(u64) -> Page) -> Result<u64> {
         }
     });
     let last = pages.await?;
+    // ANCHOR_END: repeat
     Ok(last)
 }
 
 type Page = std::future::Ready<Result<Option<u64>>>;
 
-async fn export(f: &mut FlowCx, copy_page: fn(u64) -> Page) -> Result<u64> {
-    let export = f.step("export", |mut s| async move {
-        let mut cursor = s.resumed().await.unwrap_or(0);
-        while let Some(last) = copy_page(cursor).await? {
-            cursor = last;
-            s.checkpoint(&cursor).await; // the flow can move here
-        }
-        Ok(cursor)
-    });
-    let last = export.await?;
-    Ok(last)
-}
-
-async fn check_out(f: &mut FlowCx, cart: u64) -> Result<(u64, String)> {
-    const MINUTE: Duration = Duration::from_secs(60);
-    let (quote, look_up) = (async |_| Ok(0), async |_| Ok(String::new()));
-    let both = f.join(|f| {
-        let price = f.step("price", |_| quote(cart));
-        let address = f.step("address", |_| look_up(cart)).timeout(MINUTE);
-        (price, address)
-    });
-    let (price, address) = both.await?;
-    Ok((price, address))
-}
-
 async fn invite_all(
     f: &mut FlowCx,
     users: Vec<u64>,
     invite: fn(u64, String) -> Page,
-) -> Result<usize> {
-    let sent = f.all_results("invite", 8, users, |s, user| invite(user, s.key()));
-    let results = sent.retry(Retry::default().attempts(3)).await?;
-    let bounced = results.iter().filter(|result| result.is_err()).count();
-    Ok(bounced)
+) -> Result<()> {
+    // ANCHOR: all
+    f.all("invite", 8, users, |s, user| invite(user, s.key())).await?; // eight at a time
+    // ANCHOR_END: all
+    Ok(())
 }
+
+// ANCHOR: trial
+use handover::testing::{Effects, Trial};
 
 struct Fake(Effects);
 
@@ -174,7 +103,9 @@ fn order_survives_every_fault() {
     let report = trial.signal_after(DAY, APPROVED, true).assert_survives();
     assert_eq!(report.undisturbed.effects, ["charge 2500", "mail"]);
 }
+// ANCHOR_END: trial
 
+// ANCHOR: steps
 #[test]
 fn mail_follows_a_day_after_the_charge() {
     let mut run = Trial::new(|effects| Order(Fake(effects)), 2500).start();
@@ -186,6 +117,7 @@ fn mail_follows_a_day_after_the_charge() {
     assert_eq!(run.finish(), Ok(true));
     assert_eq!(run.elapsed().as_secs() / 3600, 24);
 }
+// ANCHOR_END: steps
 
 #[derive(Serialize, Deserialize)]
 enum Call {
@@ -246,32 +178,4 @@ fn repeated_key_adds_one_line() {
     run.crash();
     assert_eq!(run.ask_with_key("id-7", Call::Say("hello".into())), Ok(1));
     assert_eq!(run.updates(&mut lines).len(), 1);
-}
-
-#[test]
-fn guides_show_only_code_that_is_built() {
-    let source: Vec<&str> = concat!(
-        include_str!("guides.rs"),
-        include_str!("auction.rs"),
-        include_str!("../examples/auction/auction.rs"),
-        include_str!("../examples/auction/web.rs")
-    )
-    .lines()
-    .map(str::trim)
-    .collect();
-    for page in [
-        include_str!("../docs/guides/concurrency.md"),
-        include_str!("../docs/guides/flows.md"),
-        include_str!("../docs/guides/following.md"),
-        include_str!("../docs/guides/actors.md"),
-        include_str!("../docs/guides/signals.md"),
-        include_str!("../docs/guides/testing.md"),
-    ] {
-        for block in page.split("```rust\n").skip(1) {
-            for part in block.split_once("\n```").unwrap().0.split("\n\n") {
-                let shown: Vec<&str> = part.lines().map(str::trim).collect();
-                assert!(source.windows(shown.len()).any(|lines| lines == shown), "{part}");
-            }
-        }
-    }
 }

@@ -1,93 +1,20 @@
-//! The pages show code that is built, and their lists are complete.
+//! The lists in the pages are complete, and the manifests fit the example.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+// Users have copied this code from the manuals of earlier releases.
 #[path = "fixtures/snippets.rs"]
 #[allow(dead_code, reason = "compiled, not run")]
 mod snippets;
 
 const README: &str = include_str!("../README.md");
-const DEPLOYING: &str = concat!(
-    include_str!("../docs/operations/deploying.md"),
-    include_str!("../docs/operations/placement.md"),
-    include_str!("../docs/reference/settings.md"),
-);
-const NAMES: &str =
-    concat!(include_str!("../docs/guides/names.md"), include_str!("../docs/guides/messages.md"));
-const EVENTS: &str = include_str!("../docs/reference/events.md");
+const EVENTS: &str = include_str!("../src/public.rs");
 const METRICS: &str = include_str!("../docs/reference/metrics.md");
-const QUICKSTART: &str = include_str!("../examples/quickstart.rs");
 const SERVICE: &str = include_str!("../examples/service.rs");
-const SNIPPETS: &str = include_str!("fixtures/snippets.rs");
-
-/// The Rust code that a page shows.
-fn blocks(page: &'static str) -> Vec<&'static str> {
-    let after = page.split("```rust\n").skip(1);
-    // A block ends with the first line that is a fence; fences in comments are not.
-    after.map(|rest| rest.split("\n```\n").next().expect("a closing fence")).collect()
-}
-
-/// Whether the lines of a block follow each other in a source, however far they are indented there.
-fn is_in(source: &[&str], block: &str) -> bool {
-    let shown: Vec<&str> = block.lines().map(str::trim).collect();
-    source.windows(shown.len()).any(|lines| lines == shown)
-}
-
-#[test]
-fn the_readmes_program_is_the_example_that_is_built() {
-    let (_header, program) = QUICKSTART.split_once("\n\n").unwrap();
-    assert_eq!(blocks(README), [program.trim_end()]);
-}
-
-#[test]
-fn the_postgres_guide_begins_with_a_short_part_of_an_example() {
-    let block = blocks(include_str!("../docs/guides/postgres.md"))[0];
-    let example = include_str!("../postgres/examples/postgres_quickstart.rs");
-    assert!(is_in(&example.lines().map(str::trim).collect::<Vec<_>>(), block), "{block}");
-    assert!(block.lines().count() <= 10);
-}
 
 #[test]
 fn a_reader_of_the_readme_is_soon_done() {
     assert!(README.lines().count() <= 120);
-}
-
-/// In the documentation of the library an example is a test.
-#[test]
-fn the_timing_and_the_names_of_the_pages_are_those_of_the_documentation() {
-    for (page, source) in [
-        (DEPLOYING, include_str!("../src/node/startup/builder.rs")),
-        (NAMES, include_str!("../src/node/api/names/mod.rs")),
-    ] {
-        let documented: Vec<&str> = source
-            .lines()
-            .filter_map(|l| l.trim_start().strip_prefix("/// "))
-            .map(str::trim)
-            .collect();
-        let shown = blocks(page).into_iter().filter(|block| is_in(&documented, block));
-        assert_eq!(shown.count(), 1, "{documented:#?}");
-    }
-}
-
-#[test]
-fn whatever_else_the_pages_show_is_part_of_something_that_is_built() {
-    let sources =
-        [SERVICE, SNIPPETS].map(|source| source.lines().map(str::trim).collect::<Vec<_>>());
-    for (page, elsewhere) in [(DEPLOYING, 1), (NAMES, 1)] {
-        let blocks = blocks(page);
-        let unknown: Vec<&&str> =
-            blocks.iter().filter(|block| !sources.iter().any(|s| is_in(s, block))).collect();
-        assert!(blocks.len() > 4, "{blocks:#?}");
-        assert_eq!(unknown.len(), elsewhere, "besides that of the documentation: {unknown:#?}");
-    }
-}
-
-#[test]
-fn the_service_takes_as_many_lines_as_is_said() {
-    let code = SERVICE.lines().map(str::trim);
-    let code = code.filter(|line| !line.is_empty() && !line.starts_with("//"));
-    assert_eq!(code.count(), 65);
-    assert!(DEPLOYING.contains("sixty-five lines of code"));
 }
 
 /// The manifests run the example as it is.
@@ -120,40 +47,6 @@ fn the_manifests_fit_the_service() {
     assert!(
         set.contains("VOTERS, value: \"sheep-0,sheep-1,sheep-2\"") && set.contains("replicas: 3")
     );
-}
-
-/// The variants of a public enumeration.
-fn variants<'a>(source: &'a str, name: &str) -> Vec<&'a str> {
-    let (_, body) = source.split_once(&format!("pub enum {name} {{\n")).unwrap();
-    let (body, _) = body.split_once("\n}\n").unwrap();
-    let variant = |line: &'a str| {
-        let line = line.strip_prefix("    ")?;
-        line.starts_with(char::is_uppercase).then(|| line.trim_end_matches([' ', '{', ',']))
-    };
-    body.lines().filter_map(variant).collect()
-}
-
-/// The names in the first column of the table that has this heading.
-fn listed(heading: &str) -> Vec<&'static str> {
-    let (_, table) = EVENTS.split_once(&format!("| `{heading}` |")).unwrap();
-    let rows = table.lines().skip(2).take_while(|line| line.starts_with('|'));
-    rows.flat_map(|row| row.split('|').nth(1).unwrap().split(", "))
-        .map(|name| name.trim().trim_matches('`'))
-        .collect()
-}
-
-#[test]
-fn every_event_is_described() {
-    for (name, source) in [
-        ("NodeEvent", include_str!("../src/node/shared/event.rs")),
-        ("TaskEvent", include_str!("../src/registry/watch.rs")),
-    ] {
-        let (mut variants, mut listed) = (variants(source, name), listed(name));
-        assert!(variants.len() > 5, "{variants:?}");
-        variants.sort_unstable();
-        listed.sort_unstable();
-        assert_eq!(listed, variants, "{name} in docs/reference/events.md");
-    }
 }
 
 /// Every Rust file below a folder.

@@ -21,7 +21,8 @@ fn the_pages_rust_blocks_add_up_to_the_example() {
     let blocks = PAGE.split("```rust\n").skip(1);
     let blocks: Vec<&str> = blocks.map(|rest| rest.split_once("```").unwrap().0).collect();
     let (_header, program) = EXAMPLE.split_once("\n\n").unwrap();
-    assert_eq!(blocks.join("\n"), program);
+    let lines = program.split_inclusive('\n').filter(|line| !line.starts_with("// ANCHOR"));
+    assert_eq!(blocks.join("\n"), lines.collect::<String>());
 }
 
 #[tokio::test]

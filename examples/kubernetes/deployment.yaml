@@ -35,7 +35,7 @@ spec:
     metadata:
       labels: {app: sheep}
     spec:
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: 60   # the time to shut down, including any preStop hook
       topologySpreadConstraints:   # copies can only spread over zones and hosts that have pods
       - topologyKey: topology.kubernetes.io/zone
         maxSkew: 1
@@ -51,13 +51,14 @@ spec:
       - name: sheep
         image: sheep:1
         resources:
-          requests: {cpu: "1", memory: 256Mi}   # adjust both to your tasks
+          requests: {cpu: "1", memory: 256Mi}   # adjust both to your tasks, and avoid a CPU limit
         env:
         - {name: HTTP, value: "0.0.0.0:8080"}
         - {name: GOSSIP, value: "0.0.0.0:7946"}
         - {name: SEED, value: "sheep-nodes:7946"}
         - {name: NODE, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         - {name: HANDOVER_HOST, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+        # Before Kubernetes 1.35, run one Deployment for each zone, with a nodeSelector and a fixed value.
         - name: HANDOVER_ZONE   # Kubernetes 1.35 and later copy this label from the pod's host
           valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
         - {name: CLUSTER_KEY, valueFrom: {secretKeyRef: {name: sheep, key: cluster-key}}}

@@ -64,6 +64,7 @@ spec:
         - {name: http, containerPort: 8080}
         - {name: gossip, containerPort: 7946, protocol: UDP}
         - {name: links, containerPort: 7946, protocol: TCP}
+        # Not /ready, which needs a majority: the second pod is created only when the first passes.
         readinessProbe:   # succeeds when the next voter may start or restart: 15 s after this pod started
           httpGet: {path: /next, port: http}
           periodSeconds: 2

@@ -1,4 +1,4 @@
-//! The Postgres figures in docs/reference/performance.md and docs/reference/large-workloads.md.
+//! The Postgres figures in docs/reference/performance.md.
 //! The role must be allowed to create and drop databases called `bench_*`.
 //!
 //! ```text

@@ -6,10 +6,7 @@ use crate::node::shared::drain::WIND_UP;
 use crate::rules::machine::GOODBYE;
 use crate::rules::mode::Mode;
 
-const PAGE: &str = concat!(
-    include_str!("../../../docs/operations/deploying.md"),
-    include_str!("../../../docs/operations/platforms.md"),
-);
+const PAGE: &str = include_str!("../../../docs/operations/deploying.md");
 const SERVICE: &str = include_str!("../../../examples/service.rs");
 const DEPLOYMENT: &str = include_str!("../../../examples/kubernetes/deployment.yaml");
 const STATEFUL_SET: &str = include_str!("../../../examples/kubernetes/statefulset.yaml");

@@ -101,7 +101,7 @@ async fn cancelled_task_that_the_other_side_of_a_partition_started_is_cancelled_
     tokio::join!(a.close(), b.close());
 }
 
-/// `WAITING=10000` is the figure in docs/reference/large-workloads.md.
+/// `WAITING=10000` times a long queue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_of_many_runs_once_and_an_empty_queue_is_no_loss() {
     let many: u32 = std::env::var("WAITING").map_or(300, |many| many.parse().unwrap());

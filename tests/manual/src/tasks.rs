@@ -1,0 +1,65 @@
+//! The code of docs/guides/tasks.md.
+
+// ANCHOR: task
+use futures_util::StreamExt;
+use handover::events::Update;
+use handover::prelude::*;
+use serde::{Deserialize, Serialize};
+
+struct Import; // put your clients and connection pools here
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)] // lets a later build add fields
+struct Position {
+    rows: u64,
+}
+
+impl Task for Import {
+    const KIND: &'static str = "import";
+    type Args = u64; // the number of rows
+    type State = Position;
+    type Output = u64;
+
+    async fn step(&self, cx: &mut Cx, total: &u64, at: &mut Position) -> Result<Step<u64>> {
+        let end = (at.rows + 100).min(*total);
+        upsert_rows(at.rows..end).await?; // your work, which must be safe to repeat
+        at.rows = end;
+        cx.progress(end, *total); // for the console
+        cx.emit(&end)?; // for subscribers
+        Ok(if end < *total { Step::More } else { Step::Done(end) })
+    }
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let node = Node::builder("shop").single_process().task(Import).start().await?;
+    let import = node.run::<Import>("import/42", 1000).await?;
+
+    let mut updates = import.subscribe::<u64>().await?;
+    while let Some(update) = updates.next().await {
+        if let Update::Event { event: rows, .. } = update {
+            println!("{rows} rows so far");
+        }
+    }
+    assert_eq!(import.output().await?, 1000);
+    Ok(node.leave().await?)
+}
+// ANCHOR_END: task
+
+async fn upsert_rows(_: std::ops::Range<u64>) -> Result<()> {
+    tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    Ok(())
+}
+
+async fn explain(node: &Node) -> Result<()> {
+    // ANCHOR: why
+    let why = node.task("import/42").why().await?;
+    println!("import/42 {}", why.text); // "import/42 is paused, and keeps its state"
+    // ANCHOR_END: why
+    Ok(())
+}
+
+#[test]
+fn import_runs_to_its_end() -> Result<()> {
+    main()
+}
