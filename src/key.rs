@@ -8,6 +8,10 @@ use sha2::{Digest, Sha256};
 ///
 /// Any node with the key may join, and can claim or stop any task. Generate a secret for
 /// [`Key::from_secret`] with `handover keygen` or `openssl rand -base64 32`.
+///
+/// Give each cluster its own key or name, also in parallel tests. Different seeds do not keep
+/// clusters apart: nodes contact a crashed peer's address for a day, and another cluster may reuse
+/// it. The clusters then merge, and of two tasks with one name only one survives.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key([u8; 32]);
 

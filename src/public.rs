@@ -40,8 +40,7 @@ pub mod tasks {
 ///   their speed.
 /// - A slow replica receives only the newest checkpoint of each task, and receives it late. If the
 ///   owner crashes meanwhile, the task can repeat more than `checkpoint_every` of work.
-/// - A drain takes longer. Allow about 1 ms of processor time for each task, and 10 ms for each MiB
-///   of state. For 1,000 small tasks at 100 millicores, that is 10 s of `drain_budget`.
+/// - A drain takes longer. `docs/operations/sizing.md` says how much time to allow.
 pub mod nodes {
     pub use crate::key::Keyring;
     pub use crate::node::{

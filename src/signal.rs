@@ -30,6 +30,8 @@ pub enum Signal {
 /// Several unread signals of the same type count as one. Call this function before you start the
 /// node, so that a signal during startup also leads to a drain.
 ///
+/// A container's main process ignores SIGTERM until it installs a handler.
+///
 /// If a handler cannot be installed, the error is logged and its signal is never delivered. That
 /// signal then terminates the process, and the tasks recover as after a crash.
 ///

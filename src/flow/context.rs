@@ -15,6 +15,8 @@ use crate::task::Cx;
 ///
 /// A flow that uses a name twice is parked. Use [`FlowCx::all`] or [`FlowCx::repeat`], or put an id
 /// into the name.
+///
+/// A position in a `HashSet` is no id, because the order changes when the flow resumes.
 pub struct FlowCx {
     pub(super) engine: Arc<Engine>,
     /// The path of the round, with a closing slash; empty outside loops.

@@ -157,8 +157,7 @@ pub trait Flow: Send + Sync + 'static {
     ///
     /// A failed run whose steps are not undone never expires, and cannot be dismissed. Without
     /// Postgres, it stays in every node's memory. A new run of its name first has it undone, and it
-    /// then ends as cancelled. With Postgres, `rerun` returns the handle of a follow-up. Otherwise
-    /// the call waits, and fails with `RunError::Undoing` if the undos need an operator.
+    /// then ends as cancelled. See [`Node::rerun`](crate::Node::rerun).
     fn is_final(&self, error: &Error) -> bool {
         let _ = error;
         false

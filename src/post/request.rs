@@ -64,21 +64,8 @@ impl<M> Request<M> {
     ///
     /// If the step fails, the caller gets [`MailError::Ended`](crate::errors::MailError::Ended).
     ///
-    /// # What a saved answer means
-    /// In the table, *kept* means that the task continues with every change for which a saved
-    /// answer has left.
-    ///
-    /// | situation | `available` | `lonely` | `quorum` | `external` |
-    /// |---|---|---|---|---|
-    /// | A deploy, or the owner crashes | kept | kept | kept | kept |
-    /// | The owner and the replica crash at once | The task is parked until the state returns. | as in `available` | as in `available` | kept |
-    /// | The owner wakes from a stall, after a takeover | Kept. The replicas report the takeover, so the old copy's saved answers never leave. | Kept. The old copy stops as it wakes. | as in `lonely` | Kept. The store refuses the old copy's commits. |
-    /// | There is no peer, or `replicas(0)` | Answers leave when this node has the state. Only a data directory keeps it through a crash. | The same, but a survivor of crashes stops its tasks. | The same, but nothing runs without a majority of the voters. | kept |
-    /// | A partition isolates the owner | Kept for 60 s (`alone_after`), while its answers wait for a replica. Then it answers alone, as in the next row. | Kept. The owner stops. | as in `lonely` | Kept. A node answers only while it reaches the store and owns the task. |
-    /// | A partition leaves a replica on the owner's side | Each side may run a copy, and answer. One side's changes are **lost**, unless [`reconcile`](crate::Task::reconcile) merges them. | as in `available` | Kept on the majority's side. A minority answers for 5 s more, and those changes can be **lost**. | as in the previous row |
-    ///
-    /// If no partition may lose an answered change, use `external`, or `quorum` with three nodes. A
-    /// failover of Postgres keeps saved answers only with synchronous replication.
+    /// A partition can lose a saved answer, depending on the mode. See "What a saved answer means"
+    /// in `docs/reference/guarantees.md`.
     pub fn answer_when_saved<R: Message>(self, answer: R) {
         self.settle(answer, Release::WhenSaved);
     }

@@ -64,6 +64,8 @@ use crate::rules::time::Time;
 /// does not count against the step's timeout. A task needs no slot to stop or move, and a task that
 /// mostly waits can move to a full node.
 ///
+/// A step keeps its slot while work from [`Cx::spawn`] or [`Cx::blocking`] runs.
+///
 /// # Waits in a drain
 /// A drain, a move, a pause or a cancel interrupts most waits. The interrupted step repeats from
 /// its beginning, and uses up no attempt. So wait in another step than the one that does long work.

@@ -210,9 +210,8 @@ impl<T> Handle<T> {
     ///   returned. The child whose error has failed the parent is always retried, even a detached
     ///   one, with the rest of its fan-out.
     ///
-    /// The retried run has no [`run_timeout`](crate::Task::run_timeout). After a missed signal
-    /// deadline, a flow only looks into its inbox again. So send the signal first, or retry from
-    /// that step to wait again.
+    /// The retried run has no [`run_timeout`](crate::Task::run_timeout). For a missed signal
+    /// deadline, see [`Call::within`](crate::flow::Call::within).
     ///
     /// # Errors
     /// The same as for [`Handle::pause`]. A run that finished successfully cannot be retried, nor

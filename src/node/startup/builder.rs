@@ -205,6 +205,8 @@ impl NodeBuilder {
     /// A node that has missed a whole period of operation cannot know that: start it after the
     /// others, or empty its directory.
     ///
+    /// Keep the calls that wait out of your readiness check, or an ordered start cannot continue.
+    ///
     /// If a node is gone for good, [`StopWaiting`](crate::nodes::NodeOrder::StopWaiting) ends the wait.
     #[cfg(feature = "redb")]
     pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {

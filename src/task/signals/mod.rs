@@ -65,9 +65,6 @@ use crate::rules::inbox::{MAX_SIGNAL_BYTES, StoredSignal};
 ///
 /// Signals that a task never reads fill its inbox, and `handover why` reports `inbox_full`. A full
 /// inbox still takes one signal of each of 64 further names, so the awaited signal gets through.
-///
-/// A value that was sent as JSON is checked only when the task reads it. If `handover why` reports
-/// `unreadable_signal`, send a correct value under a new key.
 pub struct Signal<T> {
     name: Cow<'static, str>,
     value: PhantomData<fn(T) -> T>,

@@ -72,6 +72,10 @@ impl<T> Sending<T> {
     /// these `args`. That holds whether the name has no run, a run in its last step, or an ended run.
     /// Such signals are read once and in order, and their [keys](Sending::key) hold from run to run.
     ///
+    /// For a digest, let a flow read signals in a loop until none has come for a while, and then
+    /// send its mail. To debounce, keep only the last signal. A cart leaves that loop at the
+    /// checkout, and a later item begins the next cart.
+    ///
     /// - When a run finishes or fails with such signals unread, the next run replaces it, with the
     ///   `args` of the oldest signal.
     /// - A failed run is kept as `NAME.failed-TAG`, with the signals that it has read. Retry or dismiss

@@ -32,9 +32,6 @@ impl Node {
     ///
     /// For a dry run, use [`Node::bulk_preview`]. To show progress, use [`Node::bulk_batch`].
     ///
-    /// With Postgres, the command finds each task exactly once, even if the task wakes or moves
-    /// meanwhile. A cancel takes queued tasks first, so that freed slots start none of them.
-    ///
     /// # Errors
     /// The store or the queue did not answer, or the node is closed or has not joined its cluster
     /// within `call_timeout`. With a store, a retry fails
