@@ -47,7 +47,10 @@ mod tests {
     /// The row, mode and text of each cell in the tables that have a column for each mode.
     fn documented() -> BTreeSet<[String; 3]> {
         let columns = |line: &'static str| line.trim_matches('|').split('|').map(str::trim);
-        let blocks = include_str!("../../../docs/reference/guarantees.md").split("\n\n");
+        let sections = include_str!("../../../docs/reference/guarantees.md").split("\n## ");
+        // A promise measures where tasks run, and cannot state what happens to an answer.
+        let sections = sections.filter(|it| !it.starts_with("What a saved answer means"));
+        let blocks = sections.flat_map(|section| section.split("\n\n"));
         let mut cells = BTreeSet::new();
         for table in blocks.filter(|block| block.starts_with('|')) {
             let modes = columns(table.lines().next().unwrap()).map(|it| it.split('`').nth(1));

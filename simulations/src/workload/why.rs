@@ -1,4 +1,4 @@
-//! `why` names the true reason. The words are those of `docs/reference/reasons.md`.
+//! `why` names the true reason.
 
 use handover::HandleError;
 use handover::inspect::TaskInfo;
