@@ -36,7 +36,7 @@ macro_rules! short_runs {
         #[test]
         #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: runs a simulation")]
         fn $name() {
-            assert_passes(concat!("run ", $arguments, " --seeds 1..1"));
+            assert_passes(concat!("run ", $arguments, " --seeds 1..1 --details"));
         }
     )*};
 }
@@ -56,19 +56,19 @@ short_runs! {
 #[test]
 #[ignore = "slow unless optimised: .ci/full simulations"]
 fn every_scenario_passes() {
-    assert_passes("run --seeds 1..2");
+    assert_passes("run --seeds 1..2 --details");
 }
 
 #[test]
 #[ignore = "slow unless optimised: .ci/full simulations"]
 fn random_faults_pass_under_more_seeds() {
-    assert_passes("run minutes --seeds 3..10");
+    assert_passes("run minutes --seeds 3..10 --details");
 }
 
 #[test]
 #[ignore = "slow unless optimised: .ci/full simulations"]
 fn workload_passes_with_enough_nodes_for_starts_to_ask_only_their_witnesses() {
-    assert_passes("run workload --nodes 9 --seeds 1..1");
+    assert_passes("run workload --nodes 9 --seeds 1..1 --details");
 }
 
 /// A second process has other addresses and other static values, which must not change a run.

@@ -20,6 +20,7 @@ mod machine;
 mod names;
 mod observer;
 mod panics;
+mod pictures;
 mod planted;
 mod releases;
 mod report;
@@ -46,8 +47,8 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, Subcommand};
 
-use crate::report::Report;
 use crate::report::html::Section;
+use crate::report::{Detail, Report};
 use crate::scenario::Scenario;
 
 /// Runs whole clusters of handover nodes in a deterministic world.
@@ -78,6 +79,9 @@ enum Command {
         /// Writes a page for a browser there: who ran what when, beside the faults, and all figures.
         #[arg(long, value_name = "PATH")]
         html: Option<PathBuf>,
+        /// Also prints all figures, their bounds, and how often each invariant was checked.
+        #[arg(long)]
+        details: bool,
     },
     /// Lists the scenarios that come with the program.
     List,
@@ -95,6 +99,8 @@ enum Command {
     },
     /// Generates the tables of `docs/duplicate-windows.md` and `docs/internals/measurements.md`.
     Windows,
+    /// Draws the timelines in `docs/pictures` from simulated runs.
+    Pictures,
     /// Runs what a report is about again, and says what has changed; fails if something takes longer now.
     Compare {
         /// What `run --json` wrote.
@@ -170,7 +176,8 @@ fn obey(command: Command, out: &mut impl Write) -> Result<bool> {
             }
             Ok(true)
         }
-        Command::Run { scenarios, seeds, size, jobs, json, html } => {
+        Command::Run { scenarios, seeds, size, jobs, json, html, details } => {
+            let detail = if details { Detail::Full } else { Detail::Brief };
             let mut sections = Vec::new();
             // After each: it may take hours, and must not be lost in the end.
             let save = |sections: &[Section]| -> Result<()> {
@@ -188,7 +195,7 @@ fn obey(command: Command, out: &mut impl Write) -> Result<bool> {
             for (number, scenario) in scenarios.iter().enumerate() {
                 let place = (number + 1, scenarios.len());
                 let section = runs::report(scenario, seeds.clone(), jobs, place);
-                write!(out, "{}", report::describe(&section.report, true))?;
+                writeln!(out, "{}", report::describe(&section.report, detail))?;
                 sections.push(section);
                 save(&sections)?;
             }
@@ -205,9 +212,9 @@ fn obey(command: Command, out: &mut impl Write) -> Result<bool> {
                 let begun = Instant::now();
                 let outcome = world::run(&scenario, seed);
                 let (fingerprint, events) = (outcome.fingerprint, outcome.events);
-                writeln!(out, "fingerprint {fingerprint:016x} of {events} events")?;
                 let report = Report::new(&scenario, &[outcome], begun.elapsed());
-                write!(out, "{}", report::describe(&report, false))?;
+                write!(out, "{}", report::describe(&report, Detail::Figures))?;
+                writeln!(out, "fingerprint {fingerprint:016x} of {events} events")?;
                 well &= report.is_well(false);
             }
             Ok(well)
@@ -216,6 +223,7 @@ fn obey(command: Command, out: &mut impl Write) -> Result<bool> {
             windows::Figures::load()?.write_pages()?;
             Ok(true)
         }
+        Command::Pictures => pictures::write().map(|()| true),
         Command::Compare { baseline, tolerance, jobs } => {
             let (mut well, mut all) = (true, Vec::new());
             for before in report::load(&baseline)? {
@@ -230,7 +238,7 @@ fn obey(command: Command, out: &mut impl Write) -> Result<bool> {
                 let (text, none_longer) = report::compare(before, &now, tolerance);
                 write!(out, "{text}")?;
                 if !now.is_well(true) {
-                    write!(out, "{}", report::describe(&now, true))?;
+                    write!(out, "{}", report::describe(&now, Detail::Full))?;
                 }
                 well &= none_longer && now.is_well(true);
             }

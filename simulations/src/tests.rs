@@ -156,7 +156,7 @@ fn a_run_is_compared_with_an_earlier_one() {
     let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     let (cut, json, html) = (path("cut.toml"), path("before.json"), path("before.html"));
     fs::write(&cut, CUT).unwrap();
-    let files = ["--json", &json, "--html", &html];
+    let files = ["--json", &json, "--html", &html, "--details"];
     let arguments = [&["run", &cut, "--seeds", "1..1", "--nodes", "4"], &files[..]].concat();
     let (said, code) = program(&arguments);
     assert_eq!(code, ExitCode::SUCCESS, "{said}");

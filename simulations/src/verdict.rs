@@ -33,6 +33,7 @@ mod v3;
 mod v5;
 mod v6;
 mod v7;
+mod work;
 mod x2;
 mod x4;
 mod x5;
@@ -47,6 +48,7 @@ pub(crate) use self::excuses::{Excuse, Excused};
 pub(crate) use self::invariants::Invariant;
 use self::reach::Heard;
 pub(crate) use self::reach::{Reach, Window};
+pub(crate) use self::work::Work;
 use crate::fabric::{Nanos, Nobody, nanos};
 use crate::host::Told;
 use crate::observer::{Life, Record, Span};
@@ -298,6 +300,7 @@ pub(crate) struct Verdict {
     /// The longest that any of them may have.
     pub(crate) after_heal_bound: Nanos,
     pub(crate) gaps: Vec<Gap>,
+    pub(crate) work: Work,
     /// How often each invariant had something to hold of.
     pub(crate) checks: BTreeMap<Invariant, u64>,
     /// The cases that are not among the `checks`, because a rule was waived.
@@ -398,6 +401,7 @@ pub(crate) fn judge(
     x4::judge(&mut verdict, circumstances);
     x5::judge(&mut verdict, circumstances);
     x7::judge(&mut verdict, circumstances);
+    verdict.work = Work::measure(record, &verdict.overlaps, circumstances);
     verdict
 }
 

@@ -309,7 +309,7 @@ fn a_run_that_finds_something_exits_with_1_and_says_how_to_replay_it() {
 
     let short = text.replace("planted = 'secret-cut'\n", "").replace("lasts = 40", "lasts = 4");
     std::fs::write(path, short).unwrap();
-    let (said, code) = program(&["run", path, "--seeds", "3..3"]);
+    let (said, code) = program(&["run", path, "--seeds", "3..3", "--details"]);
     assert!(!said.contains("FAILED"), "{said}");
     // The cut is over before anybody is missed.
     assert!(said.contains("NEVER CHECKED: L7"), "{said}");

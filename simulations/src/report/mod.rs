@@ -1,9 +1,12 @@
 //! What came of a scenario's runs: for people to read, and for the next run to be compared with.
 
+mod answers;
 mod compare;
 mod durations;
 pub(crate) mod html;
 mod spread;
+#[cfg(all(test, target_os = "linux"))]
+mod tests;
 mod text;
 
 use std::collections::BTreeMap;
@@ -19,9 +22,9 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::compare::compare;
 use self::durations::Durations;
 pub(crate) use self::spread::Spread;
-pub(crate) use self::text::describe;
+pub(crate) use self::text::{Detail, describe};
 use crate::scenario::Scenario;
-use crate::verdict::{Excused, Invariant, Overlap};
+use crate::verdict::{Excused, Invariant, Overlap, Work};
 use crate::world::Outcome;
 
 /// Of one scenario.
@@ -73,6 +76,9 @@ pub(crate) struct Report {
     #[serde(default)]
     pub(crate) excused: BTreeMap<String, Excused>,
     pub(crate) failures: Vec<Failure>,
+    /// Only the text has these figures.
+    #[serde(skip)]
+    work: Work,
 }
 
 /// A seed under which something was violated.
@@ -135,6 +141,7 @@ impl Report {
             excused: sum(outcomes, |run| {
                 run.verdict.excused.iter().map(|(why, cases)| (why.to_string(), *cases)).collect()
             }),
+            work: outcomes.iter().map(|run| run.verdict.work).fold(Work::default(), Work::merge),
             failures: failed
                 .map(|run| Failure {
                     seed: run.seed,
@@ -168,12 +175,21 @@ fn sum<T: AddAssign + Default>(
     sums
 }
 
-/// What came of all scenarios, in a few lines.
+/// A number with its noun, as in "1 task" and "2 tasks".
+pub(crate) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// What came of all scenarios, in a few lines. `.ci/long` reads them.
 pub(crate) fn summary(reports: &[&Report]) -> String {
     let runs: u64 = reports.iter().map(|report| report.runs).sum();
     let hours: f64 = reports.iter().map(|report| report.simulated_s).sum::<f64>() / 3600.0;
-    let mut text =
-        format!("{} scenarios, {runs} runs, {hours:.1} simulated hours: ", reports.len());
+    let time = match hours < 1.0 {
+        true => format!("{:.1} simulated minutes", hours * 60.0),
+        false => format!("{hours:.1} simulated hours"),
+    };
+    let scenarios = counted(reports.len() as u64, "scenario");
+    let mut text = format!("{scenarios}, {}, {time}: ", counted(runs, "run"));
     let of = |is: fn(&Report) -> bool| -> Vec<&str> {
         reports.iter().filter(|report| is(report)).map(|report| report.scenario.as_str()).collect()
     };
@@ -183,7 +199,11 @@ pub(crate) fn summary(reports: &[&Report]) -> String {
         [] => "nothing was violated\n",
         _ => "FAILED\n",
     };
-    for (what, which) in [("violated in", failed), ("something never checked in", unchecked)] {
+    let unexercised = match failed.as_slice() {
+        [] => "exit code 1, because some checks were not exercised in",
+        _ => "some checks were not exercised in",
+    };
+    for (what, which) in [("violated in", failed), (unexercised, unchecked)] {
         if !which.is_empty() {
             text += &format!("  {what} {}\n", which.join(", "));
         }

@@ -3,21 +3,40 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use super::Report;
-use crate::verdict::Excused;
+use super::answers::answers;
+use super::{Report, counted};
+use crate::verdict::{Excused, Invariant};
 
 /// How many violations of one seed are shown; a broken rule is usually broken often.
 const SHOWN: usize = 5;
 
+/// How much a report says between its answers and its violations.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Detail {
+    /// Only a note, if some invariants were not exercised.
+    Brief,
+    /// All figures. A single seed need not exercise every invariant.
+    Figures,
+    /// All figures, and each invariant that was not exercised.
+    Full,
+}
+
 /// A scenario's runs, as text.
-pub(crate) fn describe(report: &Report, thorough: bool) -> String {
+pub(crate) fn describe(report: &Report, detail: Detail) -> String {
+    let middle = match detail {
+        Detail::Brief => unexercised_note(report),
+        Detail::Figures => figures(report),
+        Detail::Full => figures(report) + &unexercised_list(report),
+    };
+    answers(report) + &middle + &failures(report)
+}
+
+fn figures(report: &Report) -> String {
     let mut text = String::new();
     let _ = writeln!(
         text,
-        "{}: {} seeds, {:.2} simulated hours of {} nodes and {} tasks in {:.1} s \
+        "  simulated     {:.2} hours of {} nodes and {} tasks in {:.1} s \
          ({:.0} x real time, {:.0} x per core)",
-        report.scenario,
-        report.runs,
         report.simulated_s / 3600.0,
         report.nodes,
         report.tasks,
@@ -56,14 +75,47 @@ pub(crate) fn describe(report: &Report, thorough: bool) -> String {
     for (excuse, Excused { cases, broken }) in &report.excused {
         line(&mut text, "excused", &format!("{excuse:<40} {cases:>9} times, {broken} seen broken"));
     }
-    if thorough {
-        for invariant in report.never_checked() {
-            let _ = writeln!(
-                text,
-                "  NEVER CHECKED: {invariant}. Other seeds, more of them, longer tasks, or some that start later? If its faults are to do no harm, `nobody_missed = true`."
-            );
-        }
+    text
+}
+
+fn unexercised_note(report: &Report) -> String {
+    let count = report.never_checked().count() as u64;
+    if count == 0 || !report.failures.is_empty() {
+        return String::new();
     }
+    let checks = counted(count, "check");
+    format!(
+        "  The faults did not exercise {checks}; `--details` says which.\n  {}\n",
+        advice(report)
+    )
+}
+
+fn unexercised_list(report: &Report) -> String {
+    let mut text = String::new();
+    for invariant in report.never_checked() {
+        let _ = writeln!(text, "  NEVER CHECKED: {invariant}");
+    }
+    if !text.is_empty() {
+        let _ = writeln!(text, "  {}", advice(report));
+    }
+    text
+}
+
+fn advice(report: &Report) -> &'static str {
+    use Invariant::{F1, F2, F4, L7, S2, S7, V3};
+    // `nobody_missed` waives only the checks that need a long partition.
+    let are_waived =
+        report.never_checked().all(|it| matches!(it, F1 | F2 | F4 | L7 | S2 | S7 | V3));
+    match are_waived && report.overlaps.count == 0 {
+        true => {
+            "If the faults are meant to be harmless, put `nobody_missed = true` at the top of the file."
+        }
+        false => "Try more seeds, longer faults, or tasks that run during the faults.",
+    }
+}
+
+fn failures(report: &Report) -> String {
+    let mut text = String::new();
     for failure in &report.failures {
         let _ = writeln!(text, "  seed {} FAILED:", failure.seed);
         for violation in failure.violations.iter().take(SHOWN) {

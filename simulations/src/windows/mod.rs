@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use handover::{Mode, Pace, Timing};
 use serde::Deserialize;
 
-use self::situations::{ALL, Figure, Measured, Window};
+use self::situations::{ALL, Figure, Measured, Situation, Window};
 use crate::report::{self, Report, Spread};
 
 /// What was measured on real kernels, as their tests write it.
@@ -41,7 +41,7 @@ pub(crate) struct Figures {
     real: Vec<Real>,
 }
 
-fn docs() -> PathBuf {
+pub(crate) fn docs() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs")
 }
 
@@ -68,14 +68,24 @@ impl Figures {
 
     /// Returns the path of each page, and its text with freshly generated tables.
     fn pages(&self) -> Result<[(PathBuf, String); 2]> {
-        let page = |file: &str, mark: &str, table: String| -> Result<(PathBuf, String)> {
+        let page = |file: &str, tables: &[(&str, String)]| -> Result<(PathBuf, String)> {
             let path = docs().join(file);
-            let text = replace(&read(&path)?, mark, &table)?;
+            let mut text = read(&path)?;
+            for (mark, table) in tables {
+                text = replace(&text, mark, table)?;
+            }
             Ok((path, text))
         };
+        let (common, rare): (Vec<_>, Vec<_>) = ALL.iter().partition(|it| it.is_common);
         Ok([
-            page("duplicate-windows.md", "what happens", what_happens())?,
-            page("internals/measurements.md", "what was measured", self.what_was_measured())?,
+            page("duplicate-windows.md", &[("what happens", what_happens(&common))])?,
+            page(
+                "internals/measurements.md",
+                &[
+                    ("rare events", what_happens(&rare)),
+                    ("what was measured", self.what_was_measured()),
+                ],
+            )?,
         ])
     }
 
@@ -159,32 +169,34 @@ fn spread(scenario: &str, of: Milliseconds) -> String {
     }
 }
 
-fn what_happens() -> String {
+fn what_happens(situations: &[&Situation]) -> String {
     let mut text = String::new();
     for (mode, about) in [
         (Mode::Available, "`available` is the default mode. Its failure timeout is 10 s."),
-        (Mode::Lonely, "Events that are not listed have the same outcome as in `available`."),
+        (Mode::Lonely, "The other rows of the table for `available` also apply here."),
         (
             Mode::Quorum,
-            "The failure timeout is 15 s in this mode. Events that are not listed have the same outcome as in `available`.",
+            "The failure timeout is 15 s in this mode. The other rows of the table for `available` also apply here.",
         ),
     ] {
         let (timing, pace) = (Timing::of_mode(mode), Pace::default());
         let _ = writeln!(
             text,
-            "### `{mode}`\n\n{about}\n\n| event | what happens | longest time running twice | longest time not running |\n|---|---|---|---|"
+            "### `{mode}`\n\n{about}\n\n| event | longest duplicate | longest pause | what happens |\n|---|---|---|---|"
         );
-        for situation in ALL {
+        for situation in situations {
             let Some(outcome) = situation.outcome(mode) else { continue };
             let [twice, nowhere] = [&outcome.twice, &outcome.nowhere].map(|window| match window {
                 Window::None => "-".to_owned(),
+                // The manual explains the formulas of the common events once, below its tables.
+                Window::For(_, value) if situation.is_common => duration(value(&timing, &pace)),
                 Window::For(formula, value) => {
                     format!("**{}** ({formula})", duration(value(&timing, &pace)))
                 }
                 Window::Depends(formula) => (*formula).to_owned(),
             });
             let _ =
-                writeln!(text, "| {} | {} | {twice} | {nowhere} |", situation.name, outcome.what);
+                writeln!(text, "| {} | {twice} | {nowhere} | {} |", situation.name, outcome.what);
         }
         text.push('\n');
     }
@@ -193,7 +205,7 @@ fn what_happens() -> String {
 }
 
 /// To three digits.
-fn duration(of: Duration) -> String {
+pub(crate) fn duration(of: Duration) -> String {
     match of.as_secs_f64() {
         0.0 => "0".into(),
         seconds if seconds < 0.001 => "under 1 ms".into(),

@@ -7,6 +7,8 @@ use handover::{Mode, Pace, Timing};
 /// A row of the page.
 pub(super) struct Situation {
     pub(super) name: &'static str,
+    /// The manual lists the common events, and `docs/internals/measurements.md` the others.
+    pub(super) is_common: bool,
     pub(super) available: Outcome,
     /// None where it is as in `available`.
     pub(super) lonely: Option<Outcome>,
@@ -114,6 +116,7 @@ const fn nowhere(mode: Mode, simulated: Option<&'static str>) -> Measured {
 pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "A node joins",
+        is_common: false,
         available: costs_nothing("No task moves. The new node can receive tasks that start later."),
         lonely: None,
         quorum: None,
@@ -121,6 +124,7 @@ pub(super) const ALL: &[Situation] = &[
     },
     Situation {
         name: "SIGTERM",
+        is_common: true,
         available: Outcome {
             what: "The node hands each task over between two steps. If the process is killed during shutdown, its remaining tasks resume elsewhere after the failure timeout.",
             twice: Window::None,
@@ -141,6 +145,7 @@ pub(super) const ALL: &[Situation] = &[
     },
     Situation {
         name: "SIGKILL",
+        is_common: true,
         available: Outcome {
             what: "The kernel refuses connections to the dead process. Once two peers see a refusal, the dead node's tasks are taken over.",
             twice: Window::None,
@@ -164,6 +169,7 @@ pub(super) const ALL: &[Situation] = &[
     },
     Situation {
         name: "A machine loses power",
+        is_common: true,
         available: Outcome {
             what: "The node is declared dead after the failure timeout. If only one node survives, it waits 60 s (`alone_after`) before taking tasks over.",
             twice: Window::None,
@@ -187,8 +193,9 @@ pub(super) const ALL: &[Situation] = &[
     },
     Situation {
         name: "Most machines fail at once",
+        is_common: false,
         available: Outcome {
-            what: "If most nodes (at least three) fail, the survivors suspect a network fault. They delay the takeover by three extra failure timeouts. A task that [lost all replicas](reference/guarantees.md#when-state-can-be-lost) does not run until a replica returns or an operator resumes the task.",
+            what: "If most nodes (at least three) fail, the survivors suspect a network fault. They delay the takeover by three extra failure timeouts. A task that [lost all replicas](../reference/guarantees.md#when-state-can-be-lost) does not run until a replica returns or an operator resumes the task.",
             twice: Window::None,
             nowhere: BRAKE,
         },
@@ -205,6 +212,7 @@ pub(super) const ALL: &[Situation] = &[
     },
     Situation {
         name: "The network splits in two",
+        is_common: true,
         available: Outcome {
             what: "Each side declares the other dead. Each side then runs the tasks for which it has a checkpoint, and parks (does not run) the rest. If most nodes (at least three) are unreachable, a side delays its takeover by three extra failure timeouts. A new task that is started on both sides runs twice immediately.",
             twice: CUT,
@@ -225,6 +233,7 @@ pub(super) const ALL: &[Situation] = &[
     },
     Situation {
         name: "A firewall rejects connections",
+        is_common: false,
         available: Outcome {
             what: "A node assumes that a peer refusing connections has died, and immediately takes over that peer's tasks. `known_dead(false)` prevents that assumption, but a killed process is then noticed only after the failure timeout.",
             twice: REFUSED,
@@ -249,13 +258,14 @@ pub(super) const ALL: &[Situation] = &[
     },
     Situation {
         name: "One node is isolated, or cannot send",
+        is_common: true,
         available: Outcome {
             what: "The peers take over the node's tasks after the failure timeout. The isolated node keeps running its tasks until the network recovers.",
             twice: CUT,
             nowhere: Window::None,
         },
         lonely: Some(Outcome {
-            what: "No peer acknowledges the node's heartbeats, so the node stops its own tasks (self-fencing).",
+            what: "No peer acknowledges the node's heartbeats, so the node stops its own tasks. Steps under 2.5 s end before the takeover.",
             twice: UNHEARD,
             nowhere: SILENCE,
         }),
@@ -273,8 +283,9 @@ pub(super) const ALL: &[Situation] = &[
     },
     Situation {
         name: "One node cannot receive",
+        is_common: false,
         available: Outcome {
-            what: "The peers still get the node's heartbeats, so they do not take over. After 60 s without messages (`alone_after`), the node starts duplicates of its peers' tasks from the checkpoints that it holds. A two-node cluster [can wait less](reference/guarantees.md#two-nodes).",
+            what: "The peers still get the node's heartbeats, so they do not take over. After 60 s without messages (`alone_after`), the node starts duplicates of its peers' tasks from the checkpoints that it holds. A two-node cluster [can wait less](../reference/guarantees.md#two-nodes).",
             twice: DEAF,
             nowhere: Window::None,
         },
@@ -297,6 +308,7 @@ pub(super) const ALL: &[Situation] = &[
     },
     Situation {
         name: "The link between two nodes fails",
+        is_common: false,
         available: costs_nothing("Other nodes relay the messages around the failed link."),
         lonely: None,
         quorum: None,
@@ -304,8 +316,9 @@ pub(super) const ALL: &[Situation] = &[
     },
     Situation {
         name: "A link flaps",
+        is_common: false,
         available: costs_nothing(
-            "Outages under 8 s have no effect. For longer outages, see *One node is isolated* above.",
+            "Outages under 8 s have no effect. A longer outage counts as an isolated node.",
         ),
         lonely: Some(Outcome {
             what: "Outages under 4.5 s have no effect. In a longer outage, the disconnected node stops its own tasks.",
@@ -326,6 +339,7 @@ pub(super) const ALL: &[Situation] = &[
     },
     Situation {
         name: "A process stalls (SIGSTOP)",
+        is_common: true,
         available: Outcome {
             what: "Stalls under 8.5 s have no effect. During a longer stall, the peers take the tasks over. On waking, the process stops each task after its current step.",
             twice: STEP,
@@ -350,6 +364,7 @@ pub(super) const ALL: &[Situation] = &[
     },
     Situation {
         name: "A host is suspended",
+        is_common: false,
         available: Outcome {
             what: "A suspended host behaves like a stalled process, because the node's clock includes the suspended time.",
             twice: STEP,
@@ -369,6 +384,7 @@ pub(super) const ALL: &[Situation] = &[
     },
     Situation {
         name: "A virtual machine and its clocks are paused",
+        is_common: false,
         available: Outcome {
             what: "The peers take over the paused node's tasks. The woken node cannot detect the pause, so it runs duplicates until a peer reports the takeover.",
             twice: HEAL,
@@ -388,6 +404,7 @@ pub(super) const ALL: &[Situation] = &[
     },
     Situation {
         name: "All nodes restart",
+        is_common: true,
         available: Outcome {
             what: "Tasks resume from the data directories once all nodes are back, or after waiting 10 s (`boot_wait`) for missing nodes.",
             twice: Window::None,
@@ -407,6 +424,7 @@ pub(super) const ALL: &[Situation] = &[
     },
     Situation {
         name: "Two processes share a node id",
+        is_common: false,
         available: costs_nothing(
             "Both processes join the cluster and log a warning. Each task runs on only one of them.",
         ),
@@ -420,6 +438,7 @@ pub(super) const ALL: &[Situation] = &[
     },
     Situation {
         name: "A partition heals",
+        is_common: true,
         available: Outcome {
             what: "If a task ran on both sides, all nodes pick the same copy to continue. The losing copy stops after its current step, and `Task::reconcile` chooses or merges the two copies' states.",
             twice: HEAL,
