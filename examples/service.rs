@@ -7,11 +7,16 @@
 //! curl 127.0.0.1:8002/count/sheep
 //! ```
 
-use axum::extract::{Path, State};
-use axum::{Json, Router, http::StatusCode, routing};
-use handover::{Cx, Error, Key, Mode, Node, Progress, Result, Seeds, Step, Task, Timing, signal};
+// ANCHOR: imports
+use axum::{Router, routing};
+use handover::{Error, Key, Seeds, prelude::*, signal};
 use std::{env::var, time::Duration};
 use tokio::net::TcpListener;
+// ANCHOR_END: imports
+
+use axum::extract::{Path, State};
+use axum::{Json, http::StatusCode};
+use handover::{Mode, NodeBuilder, Timing, tasks::Progress};
 
 struct Count;
 
@@ -52,11 +57,18 @@ async fn next(State(node): State<Node>) -> StatusCode {
     if node.may_next_start() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
 }
 
+/// Chooses the mode `quorum` if the variable `VOTERS` is set.
+fn with_voters(node: NodeBuilder) -> NodeBuilder {
+    let Ok(voters) = var("VOTERS") else { return node };
+    let voters = voters.split(',').map(str::trim);
+    node.mode(Mode::Quorum).voters(voters).timing(Timing::of_mode(Mode::Quorum))
+}
+
+// ANCHOR: main
 fn setting(name: &str) -> Result<String> {
     var(name).map_err(|error| Error::retry(format!("{name}: {error}")))
 }
 
-// ANCHOR: main
 #[tokio::main]
 async fn main() -> Result<()> {
     let stop = signal::term_or_int(); // first, to catch a signal that arrives during startup
@@ -67,11 +79,7 @@ async fn main() -> Result<()> {
     if let Ok(secret) = var("CLUSTER_KEY") {
         node = node.key(Key::from_secret(&secret)?); // the same on every node
     }
-    if let Ok(voters) = var("VOTERS") {
-        let voters = voters.split(',').map(str::trim);
-        node = node.mode(Mode::Quorum).voters(voters).timing(Timing::of_mode(Mode::Quorum));
-    }
-    let node = node.seeds(var("SEED").map_or(Seeds::None, Seeds::Dns)).start().await?;
+    let node = with_voters(node).seeds(var("SEED").map_or(Seeds::None, Seeds::Dns)).start().await?;
     let app = Router::new()
         .route("/count/{id}/{n}", routing::post(start))
         .route("/count/{id}", routing::get(progress))

@@ -1,4 +1,4 @@
-//! The figures under "Bursts" in docs/reference/performance.md: one node, whose database answers
+//! Bursts of concurrent calls (`TASKS` sets their number): one node, whose database answers
 //! 2 ms late. Starts a server of its own.
 //!
 //! ```text

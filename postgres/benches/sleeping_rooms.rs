@@ -1,5 +1,5 @@
-//! The memory of three nodes while a million rooms sleep in Postgres, for "Tasks that serve" in
-//! docs/reference/performance.md. Starts a server of its own, and needs Linux.
+//! The memory of three nodes while a million rooms sleep in Postgres.
+//! Starts a server of its own, and needs Linux.
 //!
 //! ```text
 //! cargo bench -p handover-postgres --bench sleeping_rooms

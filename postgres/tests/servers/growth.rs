@@ -1,5 +1,4 @@
 //! The bytes that flows write to the WAL and send over links, by their number of steps.
-//! `docs/reference/performance.md` quotes the output.
 
 #![allow(deprecated, reason = "`Repeat::round` must keep working")]
 

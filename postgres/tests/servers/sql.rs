@@ -283,7 +283,7 @@ async fn nodes_that_poll_at_once_keep_a_limit() {
     }
 }
 
-/// `BACKLOG=1000000` is the figure in docs/reference/performance.md.
+/// `BACKLOG=1000000` times a million queued rows.
 #[needs::postgres]
 #[tokio::test]
 async fn a_backlog_that_cannot_start_does_not_slow_a_poll_down() {

@@ -51,6 +51,29 @@ async fn upsert_rows(_: std::ops::Range<u64>) -> Result<()> {
     Ok(())
 }
 
+// ANCHOR: browser
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{IntoResponse, Response};
+use handover::errors::HandleError;
+
+async fn watch(node: State<Node>, Path(id): Path<u64>) -> Response {
+    let name = format!("import/{id}");
+    if let Err(HandleError::Unknown) = node.task(&name).info().await {
+        return StatusCode::NOT_FOUND.into_response();
+    }
+    let import = node.get::<Import>(&name);
+    let progress = import.progress_stream().map(|it| Event::default().json_data(it));
+    let end = futures_util::stream::once(async move {
+        let result = import.output().await.map_err(|error| error.to_string());
+        Event::default().event("end").json_data(result)
+    });
+    let events = progress.chain(end).take_until(node.stop_accepting());
+    Sse::new(events).keep_alive(KeepAlive::new()).into_response()
+}
+// ANCHOR_END: browser
+
 async fn explain(node: &Node) -> Result<()> {
     // ANCHOR: why
     let why = node.task("import/42").why().await?;
@@ -62,4 +85,18 @@ async fn explain(node: &Node) -> Result<()> {
 #[test]
 fn import_runs_to_its_end() -> Result<()> {
     main()
+}
+
+#[tokio::test]
+async fn browser_gets_the_progress_and_the_end() -> Result<()> {
+    let node = Node::builder("shop").single_process().task(Import).start().await?;
+    assert_eq!(watch(State(node.clone()), Path(7)).await.status(), StatusCode::NOT_FOUND);
+    node.run::<Import>("import/7", 1000).await?;
+    for stage in ["running", "finished"] {
+        let body = watch(State(node.clone()), Path(7)).await.into_body();
+        let text = String::from_utf8(axum::body::to_bytes(body, 1 << 20).await?.into())?;
+        assert!(text.contains(r#""done":1000"#), "{stage}: {text}");
+        assert!(text.ends_with("event: end\ndata: {\"Ok\":1000}\n\n"), "{stage}: {text}");
+    }
+    Ok(node.leave().await?)
 }
