@@ -143,6 +143,9 @@ pub enum NodeOrder {
     /// The node drains, as on SIGTERM. Its [`Node::drain_on`](crate::Node::drain_on) returns the
     /// report, after which most programs leave the cluster and exit. A drain cannot be undone.
     Drain,
+    /// A command from a newer release. This release does not execute it.
+    #[doc(hidden)]
+    Later,
     /// After a restart of all nodes, the node and its peers continue without the nodes that stopped
     /// last. Tasks then resume from older states. The command does nothing unless the node waits.
     /// If only one node is missing, the command also takes that node's id.
@@ -153,9 +156,6 @@ pub enum NodeOrder {
     /// missing node returns, its states are reconciled as after a partition. That is impossible for
     /// a run that has ended, started afresh or been imported into a store meanwhile.
     StopWaiting,
-    /// A command from a newer release. This release does not execute it.
-    #[doc(hidden)]
-    Later,
 }
 
 grows!(NodeOrder, "later");
