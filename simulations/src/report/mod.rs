@@ -180,7 +180,7 @@ pub(crate) fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// What came of all scenarios, in a few lines. `.ci/long` reads them.
+/// Summarises all scenarios in a few lines. `.ci/long` reads them.
 pub(crate) fn summary(reports: &[&Report]) -> String {
     let runs: u64 = reports.iter().map(|report| report.runs).sum();
     let hours: f64 = reports.iter().map(|report| report.simulated_s).sum::<f64>() / 3600.0;
