@@ -153,7 +153,7 @@ pub mod placement {
 /// | `wait`, `receive`, `signal` or `throttle` inside a step | The pause of a kind or key holds the step in that call, without a slot. The pause of one task ends the call, as a move does. | The step continues, or repeats. |
 /// | an `at_most_once` step that has begun | The pause of a kind or key holds none of its calls, because a deploy or a crash would then fail it. A paused key of `throttle` still gives no turn. | |
 /// | a step's timeout | The time in a held call or at a partial result does not count. | The step has the time that it had left. |
-/// | `run_timeout` | The clock stands still, also while the task sleeps. | The run has the time that it had left. |
+/// | `run_timeout` | The clock stops, also while the task sleeps. | The run has the time that it had left. |
 /// | a sleep, a retry delay | The time keeps running. | The task waits for the rest, if any, and keeps its count of attempts. |
 /// | a signal, and its deadline (`within`) | Signals are accepted. The deadline keeps running. | The task reads its signal, even after the deadline. It times out only if there is none. |
 /// | `ask`, `call`, `cast` | No message is handled, so a call fails or times out. | A held task handles the messages that are still in its memory. A paused task gets the casts that it had not read, if the pause was shorter than ten minutes. |

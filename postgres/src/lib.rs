@@ -29,6 +29,7 @@
 //!
 //! - a task that waits for a child, or in `Cx::receive` without `idle_after`
 //! - a task that was paused while it ran
+//! - a flow that has begun its undos
 //!
 //! # Short jobs
 //!
@@ -76,7 +77,7 @@
 //! | A drain's report | Tasks count as moved. | Tasks count as `parked`. |
 //! | An outage of the database | Running tasks can still move, and take commands. | Tasks stay where they are. Only a task's own node can give it a command. |
 //! | Placement | Tasks go to the least loaded node, or to the nodes of `run_on`. | Workers take a burst in growing rounds, 50 ms apart, so each gets a share. A busy worker waits up to 50 ms for less busy ones. Both need notifications, which a pooler can lack. `run_on` chooses only among linked nodes. |
-//! | `call`, `cast` | They reach the task. | They fail as `ask` does. |
+//! | `ask`, `call`, `cast` | They reach the task. | They fail with `MailError::NoLink`, unless the task is on the caller's node. |
 //! | `move_to`, `handover drain`, `cordon`, `can-stop` | They reach any node. | They are refused, and the error names the node. Ask that node directly. |
 //! | A poison task | It is quarantined after three to five crashes. | It is quarantined after five. |
 //! | `whereis`, `list`, `watch`, `Handle::state`, `state_changes`, the history, the progress in `handover tasks` | They cover the cluster. | They cover only this node. No node counts the crash of another. |

@@ -24,8 +24,8 @@
 //!
 //! # Why a task was taken over
 //!
-//! These values appear in the event `StartReason`, in `handover_start_reasons_total`, and in the
-//! field `why` of the log line `taken over`.
+//! These are the values of `StartReason`, and the labels of `handover_start_reasons_total`. The
+//! field `why` of the log line `taken over` gives the reason as a sentence.
 //!
 //! | `reason` | what happened | what to do |
 //! |---|---|---|

@@ -56,6 +56,7 @@ use crate::rules::time::Time;
 /// | `Step::Wait`, `Error::retry_after`, the delay before a retry | at once |
 /// | `receive`, `signal`, `wait`, or `child` in a full cluster | at once |
 /// | an `ask` or a `call` | after 20 ms, or at once if another task needs a slot |
+/// | [`throttle`](Cx::throttle) | after 100 ms if the task was enqueued with that key, unless it is the key's only user on its node; otherwise never |
 /// | `output`, `lock`, `run`, `enqueue` or another library call | after 1 s |
 /// | anything else, such as `tokio::time::sleep` or a request to a server | never |
 ///
@@ -79,6 +80,9 @@ use crate::rules::time::Time;
 /// | a `call` whose message is on its way | The call continues, because a repeated step would deliver the message twice. |
 /// | any code inside `blocking` or `spawn`, your code inside `with_lock`, a long loop of quick calls | The code continues. Check [`Cx::stopping`]. |
 /// | a stream such as `watch`, or `Held::lost` | The wait continues, because the step may be doing other work too. `select!` it with [`Cx::leaving`]. |
+///
+/// In a move, a step that has an unanswered call, or has read a cast, first gets `stop_grace` to
+/// finish.
 pub struct Cx {
     shared: Arc<Shared>,
     turn: Turn,

@@ -154,9 +154,9 @@ pub(crate) use self::task_loop::{Past, RetryQueue};
 ///
 /// **Start background work with [`Cx::blocking`] or [`Cx::spawn`].** After a task's first crash
 /// (its second, in the database's count), no crash counts against it during a wait of a second or
-/// more. The waits are `Cx::receive`, `Cx::wait`, `Step::Wait`, `Handle::output`, `Names::lock` and
-/// the delay before a retry. So a task that waits while its work crashes in tokio's
-/// `spawn_blocking` is never quarantined.
+/// more. The waits are `Step::Wait`, the delay before a retry, and calls of the library such as
+/// `Cx::receive`, `Cx::signal`, `Cx::wait`, `Handle::output` and `Names::lock`. So a task that
+/// waits while its work crashes in tokio's `spawn_blocking` is never quarantined.
 ///
 /// During a rollout, the last old node delays its exit for a second if it has no data directory. If
 /// the new build crashes in that second, the old node takes the tasks back.
@@ -291,7 +291,7 @@ pub trait Task: Send + Sync + 'static {
     ///
     /// The timer starts with the run's first step, so time spent in a [queue](crate::Node::enqueue)
     /// does not count. It follows the nodes' wall clocks, and keeps running through moves and
-    /// restarts. It stands still while the task, its kind or its key is paused.
+    /// restarts. It stops while the task, its kind or its key is paused.
     ///
     /// When the limit is reached, the step is dropped and the run fails with "the run timed out". A
     /// parked task fails when it resumes. The state is kept as after any failure.

@@ -80,10 +80,12 @@ impl Node {
     /// continues and you receive no report.
     ///
     /// Tasks move a few at a time, and the others keep working and answering calls. A task starts
-    /// another step only if its longest step so far would end before half of the
-    /// [budget](crate::NodeBuilder::drain_budget) has passed. A suspended peer can delay the drain
-    /// until it is declared dead. If the process is killed while it drains, its remaining tasks
-    /// resume elsewhere after the failure timeout.
+    /// another step only if its longest step so far took under 100 ms, or would end before half of
+    /// the [budget](crate::NodeBuilder::drain_budget) has passed. After the tasks have left, the
+    /// call waits up to 3 s for their unread casts to follow them.
+    ///
+    /// A suspended peer can delay the drain until it is declared dead. If the process is killed
+    /// while it drains, its remaining tasks resume elsewhere after the failure timeout.
     ///
     /// A caller of a task needs its own node, so let your HTTP server finish between this call and
     /// [`Node::leave`]. `docs/operations/deploying.md` has a complete service.
@@ -157,9 +159,8 @@ impl Node {
     /// Drains this node as [`Node::drain`] does, notifies its peers, and closes the node.
     ///
     /// After the drain, the notification takes at most 1 s, and a busy disk can add up to 10 s. The
-    /// node's address is free when the call returns. The process keeps running. Do not return this
-    /// method's error from `main` with `?`, because the process would then not exit with
-    /// [`DrainReport::code`].
+    /// node's address is free when the call returns. The process keeps running. A service that
+    /// exits with [`DrainReport::code`] should log this method's error instead of returning it.
     ///
     /// # Errors
     /// After [`LeaveError::Unstoppable`], the node remains a member, because its peers would

@@ -189,9 +189,9 @@ impl<T> Handle<T> {
     /// returns when the run is about to continue, on this node if possible. If another caller has
     /// already retried the run, the call changes nothing.
     ///
-    /// The last state is kept for [`Timing::retention`](crate::Timing::retention), even while nodes
-    /// are replaced. You can therefore fix the code, deploy it, and then retry. A run that failed
-    /// on a node of the first release of 0.1.0 has no last state.
+    /// The last state is kept for [`Task::retention`](crate::Task::retention), even while nodes are
+    /// replaced. You can therefore fix the code, deploy it, and then retry. A run that failed on a
+    /// node of the first release of 0.1.0 has no last state.
     ///
     /// With a store, the state is kept for as long as the run's record, by default seven days.
     /// An enqueued run waits for the limit and the rate of its key again.

@@ -38,7 +38,7 @@ impl Node {
     /// | case | with a store | without a store |
     /// |---|---|---|
     /// | The name has a queued task. | The call joins that task. | The call starts a run, which replaces the queued task. |
-    /// | The `args` exceed 4 KiB. | With Postgres they may have 1 MiB, and the task is queued if all nodes are full. | The call is refused. |
+    /// | The `args` exceed 4 KiB. | With Postgres they may have 1 MiB. The call then enqueues the task. | The call is refused. |
     ///
     /// # Errors
     /// See [`RunError`]. After any error except `TimedOut`, `Store`, `Superseded` and `Closed`,
