@@ -82,6 +82,11 @@ impl Peer {
 }
 
 impl Members {
+    /// Whether a session is known to have a feature.
+    pub(crate) fn supports(&self, session: &SessionId, feature: Feature) -> bool {
+        self.get(session).is_some_and(|peer| peer.supports(feature))
+    }
+
     /// Whether every peer that is not gone is known to have a feature.
     pub fn all_support(&self, feature: Feature) -> bool {
         self.without(feature).next().is_none()

@@ -10,6 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::archive::Tombstone;
 use super::branch::{Header, Position};
 use super::claim::{Claim, Desired, Spec};
+use super::compat::Feature;
 use super::deaths::Deaths;
 use super::ids::{Kind, Name, RunId, SessionId};
 use super::io::{Cause, Gone};
@@ -402,6 +403,18 @@ impl Message {
     /// Whether others may be reached by another way once it is taken in.
     pub const fn may_reroute(&self) -> bool {
         matches!(self, Self::Relay { .. } | Self::Hearsay { .. })
+    }
+
+    /// The feature that a node needs to decode the message, also as its relay.
+    pub(crate) const fn feature(&self) -> Option<Feature> {
+        match self {
+            Self::Restart { .. } => Some(Feature::Restarts),
+            Self::Retired { .. }
+            | Self::ArchiveOffer
+            | Self::ArchivePull { .. }
+            | Self::ArchivePage { .. } => Some(Feature::Retirement),
+            _ => None,
+        }
     }
 
     /// Whether a third node may pass it on. Nothing binds what is relayed to its writer but the word of

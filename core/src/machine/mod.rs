@@ -280,8 +280,11 @@ impl Env {
             true => None,
             // Who is known to have a link to it, or else anybody.
             false => {
-                let anybody = || self.members.live().find(|v| *v != to && self.is_linked(v));
-                self.relay_to(to).or_else(anybody).cloned()
+                let others = self.members.live().filter(|v| *v != to && self.is_linked(v));
+                let reads = |via: &&SessionId| {
+                    message.feature().is_none_or(|it| self.members.supports(via, it))
+                };
+                self.relay_to(to).into_iter().chain(others).find(reads).cloned()
             }
         };
         if let Some(via) = via {

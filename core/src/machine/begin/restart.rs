@@ -252,10 +252,11 @@ impl Env {
     }
 
     pub(crate) fn send_restart_status(&mut self) {
+        let can_relay = |via| self.members.supports(via, Feature::Restarts);
         let due = self.members.iter().filter(|(session, peer)| {
             peer.supports(Feature::Restarts)
                 && !self.restart.told.contains(session)
-                && (peer.linked || self.relay_to(session).is_some())
+                && (peer.linked || self.relay_to(session).is_some_and(can_relay))
         });
         for to in due.map(|(session, _)| session.clone()).collect::<Vec<_>>() {
             let spreads_for = self.spreads_for();

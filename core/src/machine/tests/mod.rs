@@ -15,6 +15,7 @@ mod isolation;
 mod many_names;
 mod model;
 mod model_check;
+mod older_relay;
 mod overload;
 mod regressions;
 mod rules_asked;
