@@ -10,6 +10,7 @@ use uuid::Uuid;
 use crate::node::shared::command::Command;
 use crate::node::shared::error::{HandleError, NodeClosed};
 use crate::node::shared::local::LocalNode;
+use crate::node::wire::question::{Question, Reply};
 use crate::node::wire::{Answer, Query};
 use crate::registry::{Entry, TaskState};
 use crate::rules::branch::Header;
@@ -123,6 +124,49 @@ impl TaskRef {
             Some(run) if entry.run.uuid != run.uuid => TaskState::Superseded,
             _ => entry.state,
         })
+    }
+
+    /// Gives gossip time to bring an end that the run's node has already. The caller may know of it:
+    /// `info` asks that node. Without an answer from that node, the record stays as it is.
+    pub(crate) async fn catch_up(&self) {
+        for _ in 0..ATTEMPTS {
+            let Some(entry) = self.active() else { return };
+            if self.await_news(&entry).await != Ok(true) {
+                return;
+            }
+        }
+    }
+
+    /// Returns false if the run's node confirms the active `entry`. Otherwise waits until gossip has changed it.
+    pub(super) async fn await_news(&self, entry: &Entry) -> Result<bool, HandleError> {
+        if self.goes_on(entry).await? {
+            return Ok(false);
+        }
+        let registry = self.node.registry();
+        let mut changes = registry.changes_of(&self.name);
+        let is_same = |it: Entry| (it.state, it.epoch) == (entry.state, entry.epoch);
+        let changed = async {
+            while registry.get(&self.name).is_some_and(is_same) && changes.next().await.is_ok() {}
+        };
+        timeout(self.node.hearsay(), changed).await.map_err(|_| HandleError::TimedOut)?;
+        Ok(true)
+    }
+
+    /// Whether the run's node confirms that it has the run, and that the run has not ended. A node that
+    /// has just joined may know only an earlier owner, or have no link to the owner yet.
+    async fn goes_on(&self, entry: &Entry) -> Result<bool, HandleError> {
+        // The node has an output or a last state before it publishes the end.
+        let query = Query::Output { name: self.name.clone(), run: entry.run };
+        let output = self.node.call(|reply| Command::Ask { query, attempt: 0, reply }).await?;
+        if output.ok_or(HandleError::TimedOut)?.is_some() {
+            return Ok(false);
+        }
+        let question = (entry.session.clone(), Question::Tasks(vec![entry.name.clone()]));
+        let Some(Ok(Reply::Tasks(tasks))) = self.node.inquire_all(vec![question]).await?.pop()
+        else {
+            return Ok(false);
+        };
+        Ok(tasks.iter().any(|it| it.node == entry.node && !it.state.is_ended()))
     }
 
     /// What a failed run goes on from: none if nobody answers who has it, and nothing if it had no state yet.

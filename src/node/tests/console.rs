@@ -3,6 +3,7 @@
 mod bad_args;
 mod bulk;
 mod dismiss;
+mod late_gossip;
 mod pauses;
 mod rates;
 mod views;

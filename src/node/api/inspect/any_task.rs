@@ -251,6 +251,7 @@ impl AnyTask {
     /// The same as for [`Handle::retry`]. Also returns [`HandleError::Refused`] if the task is
     /// running or waiting.
     pub async fn retry(&self) -> Result<(), HandleError> {
+        self.task()?.catch_up().await;
         let doing =
             match self.node.backend().inactive(&self.name.clone()?).await?.map(|it| it.status) {
                 Some(status) if status.state() == Some(State::Waiting) => Some("waiting"),

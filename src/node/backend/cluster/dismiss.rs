@@ -19,6 +19,7 @@ const DISK_POLL: Duration = Duration::from_millis(5);
 
 pub(crate) async fn dismiss(backend: &dyn Backend, task: &TaskRef) -> Result<(), HandleError> {
     task.until_found().await?;
+    task.catch_up().await;
     let node = &task.node;
     if let Some(summary) = backend.inactive(&task.name).await? {
         if !task.means(summary.run) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use uuid::Uuid;
 
 use crate::node::backend::Backend;
@@ -12,8 +12,6 @@ use crate::node::backend::task::{ATTEMPTS, RETRY, TaskRef, command_result};
 use crate::node::shared::command::{Command, Continuation};
 use crate::node::shared::error::HandleError;
 use crate::node::shared::local::LocalNode;
-use crate::node::wire::Query;
-use crate::node::wire::question::{Question, Reply};
 use crate::registry::{Entry, TaskState};
 use crate::rules::branch::Header;
 use crate::rules::ids::Name;
@@ -25,7 +23,6 @@ pub(crate) async fn failure(backend: &dyn Backend, task: &TaskRef) -> Result<Fou
     task.until_found().await?;
     let name = task.name.clone();
     task.check_kind().await?;
-    let mut changes = task.node.registry().changes_of(&task.name);
     for attempt in 0..ATTEMPTS {
         let entry = task.node.registry().get(&name).ok_or(HandleError::Unknown)?;
         let run = entry.run;
@@ -49,19 +46,7 @@ pub(crate) async fn failure(backend: &dyn Backend, task: &TaskRef) -> Result<Fou
                 sleep(RETRY).await;
                 continue;
             }
-            // The caller may know of a failure that gossip has not brought to this node yet.
-            _ if !goes_on(task, &entry).await? => {
-                let registry = task.node.registry();
-                let shown = async {
-                    while registry
-                        .get(&name)
-                        .is_some_and(|it| (it.state, it.epoch) == (entry.state, entry.epoch))
-                        && changes.next().await.is_ok()
-                    {}
-                };
-                timeout(task.node.hearsay(), shown).await.map_err(|_| HandleError::TimedOut)?;
-                continue;
-            }
+            _ if task.await_news(&entry).await? => continue,
             // It goes on: somebody else has retried it.
             _ => return Ok(Found::Continues),
         }
@@ -102,22 +87,6 @@ pub(crate) fn failed_children(node: &LocalNode) -> BTreeSet<String> {
         registry.scan_archived(|it, state, _| add(&it.name, state));
     }
     names
-}
-
-/// Whether the run's node confirms that it has the run, and that the run has not ended. A node that
-/// has just joined may know only an earlier owner, or have no link to the owner yet.
-async fn goes_on(task: &TaskRef, entry: &Entry) -> Result<bool, HandleError> {
-    // The node has an output or a last state before it publishes the end.
-    let query = Query::Output { name: task.name.clone(), run: entry.run };
-    let output = task.node.call(|reply| Command::Ask { query, attempt: 0, reply }).await?;
-    if output.ok_or(HandleError::TimedOut)?.is_some() {
-        return Ok(false);
-    }
-    let question = (entry.session.clone(), Question::Tasks(vec![entry.name.clone()]));
-    let Some(Ok(Reply::Tasks(tasks))) = task.node.inquire_all(vec![question]).await?.pop() else {
-        return Ok(false);
-    };
-    Ok(tasks.iter().any(|it| it.node == entry.node && !it.state.is_ended()))
 }
 
 /// Whether the store has this run as failed. False without the store's answer.

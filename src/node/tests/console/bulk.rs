@@ -1,5 +1,3 @@
-use futures_util::future::{join_all, try_join_all};
-
 use super::*;
 use crate::inspect::BulkCommand::{self, Cancel, Pause, Resume, Retry};
 
@@ -31,40 +29,6 @@ async fn retries_once_each_task_that_failed_since_a_time() {
             command(it, Retry, &tonight, 41).await;
         }
         it.until_counts(|counts| (counts.failed, counts.finished) == (3, 43)).await;
-    })
-    .await;
-}
-
-#[tokio::test(start_paused = true)]
-#[ignore = "slow"]
-async fn retries_a_failure_that_gossip_has_yet_to_bring() {
-    with_both(async |it| {
-        // Replicas learn of a failure at once.
-        for _ in 0..3 {
-            it.add().await;
-        }
-        // A node's first change is pushed at once, and the next ones wait.
-        let name = |n: u64| format!("t/{n:02}");
-        let enqueue = |n: u64| {
-            let failing = Order { fails: true, work_ms: 3000 + n * 7, ..Order::default() };
-            it.node().enqueue::<Import>(name(n), failing, Enqueue::default())
-        };
-        try_join_all((0..24).map(enqueue)).await.unwrap();
-        let retry_at_a_late_node = async |n| {
-            let knows = |node: &Node| {
-                node.whereis(&name(n)).is_some_and(|it| it.state == TaskState::Failed)
-            };
-            while !it.nodes.iter().any(knows) {
-                sleep(Duration::from_millis(1)).await;
-            }
-            sleep(Duration::from_millis(2)).await;
-            let Some(late) = it.nodes.iter().find(|node| !knows(node)) else { return false };
-            let query = TaskQuery { prefix: name(n), ..imports() };
-            assert_eq!(late.bulk(Retry, &query).await.unwrap().changed, 1, "{n}");
-            true
-        };
-        let had_late_node = join_all((0..24).map(retry_at_a_late_node)).await;
-        assert!(had_late_node.contains(&true) || it.store.is_some());
     })
     .await;
 }
