@@ -358,8 +358,7 @@ impl Control {
 
     /// Says of each peer that is heard and not linked that it cannot be worked with.
     fn report_unlinked(&mut self, now: Time) {
-        for (peer, address) in self.peers.unlinked(now, self.silence_floor, self.machine.members())
-        {
+        for (peer, address) in self.peers.unlinked(self.silence_floor, self.machine.members()) {
             if let Some(unsaid) = self.telemetry.log.unlinked.speak(now) {
                 tracing::warn!(target: "handover::link", unsaid, "{peer} is reachable over UDP but cannot be reached over TCP at {address}: check that the port is open for TCP and that `advertise` is correct; an overloaded machine can also cause this temporarily");
             }

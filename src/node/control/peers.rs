@@ -209,11 +209,13 @@ impl Peers {
     /// reached: each once, until a link has stood.
     pub(crate) fn unlinked(
         &mut self,
-        now: Time,
         patience: Duration,
         members: &Members,
     ) -> Vec<(SessionId, SocketAddr)> {
-        let late = |peer: &Route| peer.unlinked.is_some_and(|since| now.since(since) > patience);
+        // Up to its last datagram: a dead peer has no link either.
+        let late = |peer: &Route| {
+            peer.unlinked.zip(peer.alive).is_some_and(|(first, last)| last.since(first) > patience)
+        };
         let is_there = |session| members.get(session).is_some_and(Peer::is_present);
         let untold = self
             .all
@@ -372,37 +374,40 @@ mod tests {
         let (mut there, mut away) = (nobody(), nobody());
         tell(&mut there, 1, None);
         tell(&mut away, 1, Some(Gone::Silent));
-        let told = |peers: &mut Peers, second| peers.unlinked(at(second), floor, &there);
+        let told = |peers: &mut Peers| peers.unlinked(floor, &there);
         let hear = |peers: &mut Peers, seconds: std::ops::Range<u64>| {
             for second in seconds {
                 peers.heard(&one, address, at(second));
             }
         };
-        hear(&mut peers, 0..12);
-        assert_eq!(peers.unlinked(at(11), floor, &nobody()), [], "it is not there yet");
-        assert_eq!(peers.unlinked(at(11), floor, &away), [], "or not any more");
-        assert_eq!(told(&mut peers, 10), [], "not for longer than that");
-        assert_eq!(told(&mut peers, 11), [(one.clone(), address)]);
-        assert_eq!(told(&mut peers, 100), [], "once");
+        hear(&mut peers, 0..11);
+        assert_eq!(told(&mut peers), [], "not for longer than that, and perhaps dead since");
+        hear(&mut peers, 11..12);
+        assert_eq!(peers.unlinked(floor, &nobody()), [], "it is not there yet");
+        assert_eq!(peers.unlinked(floor, &away), [], "or not any more");
+        assert_eq!(told(&mut peers), [(one.clone(), address)]);
+        hear(&mut peers, 12..100);
+        assert_eq!(told(&mut peers), [], "once");
 
         // A link stands, and breaks.
         peers.link_up(&one, Some(address));
         hear(&mut peers, 100..150);
-        assert_eq!(told(&mut peers, 150), []);
+        assert_eq!(told(&mut peers), []);
         peers.link_down(&one, at(150));
         hear(&mut peers, 151..162);
-        assert_eq!(told(&mut peers, 161), []);
-        assert_eq!(told(&mut peers, 162), [(one.clone(), address)]);
+        assert_eq!(told(&mut peers), []);
+        hear(&mut peers, 162..163);
+        assert_eq!(told(&mut peers), [(one.clone(), address)]);
 
         // Who was away is given as long again.
         peers.link_up(&one, Some(address));
         peers.link_down(&one, at(170));
         hear(&mut peers, 170..172);
         peers.gone(&one, Gone::Silent);
-        assert_eq!(told(&mut peers, 190), []);
-        hear(&mut peers, 190..191);
-        assert_eq!(told(&mut peers, 200), []);
-        assert_eq!(told(&mut peers, 201), [(one.clone(), address)]);
+        hear(&mut peers, 190..201);
+        assert_eq!(told(&mut peers), []);
+        hear(&mut peers, 201..202);
+        assert_eq!(told(&mut peers), [(one.clone(), address)]);
     }
 
     #[test]
