@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use handover::testing::{Effects, Trial};
+use observer::child::Watched;
 
 use self::flow::{APPROVED, Onboard};
 use crate::examples::start_example;
@@ -42,6 +43,15 @@ fn onboarding_without_an_approval_is_refunded() {
     assert!(run.effects().last().unwrap().starts_with("refund"));
 }
 
+/// Waits until one of the nodes has begun the onboarding, and returns that node first.
+async fn owner_first(mut one: Watched, mut other: Watched) -> (Watched, Watched) {
+    let is_one = tokio::select! {
+        line = one.line_with("account") => line.map(|_| true),
+        line = other.line_with("account") => line.map(|_| false),
+    };
+    if is_one.unwrap() { (one, other) } else { (other, one) }
+}
+
 #[needs::postgres]
 #[tokio::test]
 async fn onboarding_charges_and_mails_once_through_a_kill_a_deploy_and_an_outage() {
@@ -54,10 +64,10 @@ async fn onboarding_charges_and_mails_once_through_a_kill_a_deploy_and_an_outage
     let has = async |row| {
         server.number(&format!("select count(*) from handover.tasks where {row}")).await == 1
     };
-    let mut first = node("1").await;
+    // Both run before the kill. The death of a peer without a link is noticed only after `alone_after`.
+    let (one, other) = (node("1").await, node("1").await);
     server.execute("select handover.start('onboard/1', 'onboard', '\"a@example.com\"')").await;
-    first.line_with("account").await.unwrap();
-    let mut second = start_example("onboarding", &server, &[]);
+    let (mut first, mut second) = owner_first(one, other).await;
     let charge = first.line_with("charge").await.unwrap();
     let mut said = first.stop(rustix::process::Signal::KILL).await.unwrap();
     assert_eq!(
