@@ -16,6 +16,7 @@ const RELEASED: &[&str] = &[
     "cd3fa2e0b96e315e10a495b08325c2224b595d69b10dcea7c8e34271956c1cd6",
     "357394590cdc91a635741c86fae95e2e200a2372392edeef8bb5e67a7d308ab4",
     "9068dbacea7a6ea9ed886656995767514922be2e60901027bf0bdaa67e5f37e7",
+    "52125675227e3aff88949ee80d3a65055c16653c8a0f418fedbfc65980ea9011",
 ];
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/sql");
 pub(crate) const HELP: &str = "see \"Changing the SQL\" in CONTRIBUTING.md";
