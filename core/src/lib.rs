@@ -49,6 +49,7 @@ pub mod reconcile;
 pub mod record;
 pub mod restart;
 pub mod rows;
+pub mod seeds;
 pub mod stored;
 pub mod time;
 pub mod timeline;

@@ -181,4 +181,22 @@ pub struct Load {
     /// The number of things that the node's stage still waits for.
     #[serde(default, skip_serializing_if = "is_default")]
     pub import_left: u32,
+    /// How far the node is with its service's own readiness check (Rule 45).
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub check: Check,
 }
+
+/// The state of a service's own readiness check.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self", rename_all = "snake_case")]
+pub enum Check {
+    /// The check has passed, or the service has none.
+    #[default]
+    Passed,
+    /// The node takes only new runs, and only those that no checked node can run.
+    Pending,
+    /// The check may be waiting for a task, so the node takes any that no checked node can run.
+    Overdue,
+}
+
+later::grows!(Check, "pending");

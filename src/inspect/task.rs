@@ -299,6 +299,8 @@ impl TaskInfo {
 /// | `other_voters` | This node's `voters` setting differs from that of a voting node. | Give all nodes the same `voters`. |
 /// | `same_id` | Two live processes share a node id. | Give each node a unique `node_id`. |
 /// | `too_many_names` | The node tracks too many unfinished tasks (`max_names`), so it cannot start new ones. | Raise `max_names`. |
+/// | `cluster_not_met` | The node has met neither a running node nor a majority of its seeds, so it starts nothing. | Fix what it names. If no other node is running, run `handover stop-waiting`. |
+/// | `check_not_passed` | The service's own `ready_check` has not passed. It needs you after 30 s. | Fix the check's error, or undo the rollout. |
 /// | `joining` | A starting node is still waiting for known peers to answer. This is flagged after twice the sum of `solo_after` and `boot_wait` (30 s by default). | Start those peers, or fix the network. |
 /// | `fenced` | The node stopped its tasks, because it reaches too few peers. | Restore nodes, or fix the network. |
 /// | `cut_off` | No peer acknowledges the node's heartbeats. | Check its network, and ask another node. |

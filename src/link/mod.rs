@@ -11,6 +11,7 @@ mod handshake;
 mod listener;
 mod outbox;
 mod peer;
+mod probe;
 mod report;
 mod room;
 mod seal;
@@ -36,6 +37,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use self::frame::Class;
 pub(crate) use self::outbox::SendError;
+pub(crate) use self::probe::Prober;
 pub(crate) use self::room::Payload;
 
 use self::handshake::{Candidate, Local};

@@ -194,9 +194,10 @@ Example:
         #[arg(value_parser = node)]
         node: NodeId,
     },
-    /// After a full restart, continue without the nodes that stopped last
+    /// Let a waiting node continue without the nodes that are missing
     #[command(after_help = "\
-The waiting node and its peers continue from older states.
+After a full restart, the node and its peers continue from older states. A node that has not met
+its cluster starts without it: send the command to that node, and only if no other node runs.
 
 Example:
   handover stop-waiting shop-1")]

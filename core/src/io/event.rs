@@ -14,6 +14,7 @@ use crate::message::Message;
 use crate::placement::Rebalancing;
 use crate::reconcile::Side;
 use crate::record::{Load, NodeRecord, NodeState};
+use crate::seeds::SeedAnswer;
 use crate::time::Time;
 use crate::timeline::FlowRecord;
 
@@ -223,8 +224,12 @@ pub enum Event {
     Rebalance(Rebalancing),
     /// The user stops taking new tasks, or takes them again.
     Cordon(bool),
-    /// The user continues without the nodes that a full restart waits for (Rule 14).
+    /// The user continues without the nodes that a full restart (Rule 14) or a start (Rule 44) waits for.
     StopWaiting,
+    /// The latest answers of all the addresses that the seeds list (Rule 44).
+    Seeds(Vec<SeedAnswer>),
+    /// The service's own readiness check has passed (Rule 45).
+    CheckPassed,
     /// Nothing runs any more where tasks would run here, since the code of these does not return; or, with none, something
     /// does again.
     Blocked(Option<Vec<Name>>),

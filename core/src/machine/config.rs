@@ -27,6 +27,17 @@ pub enum OnLostState {
     UseOlder,
 }
 
+/// The rules that keep a bad rollout from losing tasks. All are off for a program that sets none.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RolloutRules {
+    /// The node is not up until it has met its cluster (Rule 44).
+    pub waits_for_cluster: bool,
+    /// The service has a readiness check of its own (Rule 45).
+    pub has_check: bool,
+    /// A drain that would lose tasks waits for another node (Rule 46).
+    pub waits_for_successor: bool,
+}
+
 /// What the machine must know before it starts.
 #[derive(Clone, Debug)]
 pub struct MachineConfig {
@@ -46,6 +57,8 @@ pub struct MachineConfig {
     pub replicas: usize,
     /// Whether any seed is configured.
     pub seeds: bool,
+    /// How strictly the node starts and stops.
+    pub rollout: RolloutRules,
     /// The sessions the data directory remembers.
     pub members: Vec<SessionId>,
     /// The data directory's record of the last stop.

@@ -7,6 +7,7 @@ use crate::claim::Want;
 use crate::ids::SessionId;
 use crate::io::{Action, Event, Gone, Notice};
 use crate::message::Message;
+use crate::record::Check;
 
 impl Machine {
     pub(crate) fn dispatch(&mut self, event: Event) {
@@ -39,7 +40,8 @@ impl Machine {
                     if peer.drains.is_some() && load.running < peer.load.running {
                         self.env.agenda.postponed.moved_at = self.env.now.at;
                     }
-                    if std::mem::replace(&mut peer.load, load).full != load.full {
+                    let before = std::mem::replace(&mut peer.load, load);
+                    if (before.full, before.check) != (load.full, load.check) {
                         self.env.review_later();
                     }
                 }
@@ -97,7 +99,10 @@ impl Machine {
             }
             Event::Rebalance(how) => self.env.on_rebalance(how),
             Event::Cordon(on) => self.on_cordon(on),
+            Event::StopWaiting if self.awaits_cluster() => self.start_without_cluster(),
             Event::StopWaiting => self.env.stop_waiting(),
+            Event::Seeds(answers) => self.env.boot.seeds = answers,
+            Event::CheckPassed => self.set_check(Check::Passed),
             Event::Blocked(by) => {
                 self.env.pulse.blocked_by = by;
                 // This process may end next, and others are to know whom to blame.

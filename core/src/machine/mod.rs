@@ -42,7 +42,7 @@ use std::time::Duration;
 
 pub use begin::last_run::{Intent, LastRun};
 pub use begin::late::UnmergedStates;
-pub use config::{MachineConfig, OnLostState};
+pub use config::{MachineConfig, OnLostState, RolloutRules};
 use env::Env;
 pub use handover::drain::GOODBYE;
 pub use handover::newer_build::NewerBuild;
@@ -98,6 +98,7 @@ impl Task {
             && !env.fencing.is_fenced(env.config.mode_of(&spec.kind))
             && self.can_run_on(&env.as_candidate(env.said.load), spec, state_version)
             && !self.has_not_read(spec)
+            && self.is_allowed_by(env, env.boot.check, spec, state_version)
     }
 }
 
@@ -199,6 +200,7 @@ impl Machine {
         self.tick_standstill(last);
         self.env.known.crowded &= self.names() >= self.env.config.max_names / 10 * 9;
         self.tick_join();
+        self.tick_check();
         self.env.tick_stability();
         self.tick_unresponsive();
         self.report_unclaimed();

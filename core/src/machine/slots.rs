@@ -78,7 +78,8 @@ impl Env {
     pub(crate) fn load_now(&self) -> Load {
         let running = u32::try_from(self.numbers.holding.running()).unwrap_or(u32::MAX);
         let full = self.pulse.blocked_by.is_some() || self.free_slots() == 0;
-        Load { running, full, import: self.config.import, import_left: self.import_left() }
+        let (import, import_left) = (self.config.import, self.import_left());
+        Load { running, full, import, import_left, check: self.boot.check }
     }
 
     pub(crate) fn free_slots(&self) -> usize {

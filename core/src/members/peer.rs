@@ -6,7 +6,7 @@ use crate::ids::{Name, SessionId};
 use crate::io::Gone;
 use crate::lease::Epoch;
 use crate::placement::Placed;
-use crate::record::{Load, NodeRecord, NodeState};
+use crate::record::{Check, Load, NodeRecord, NodeState};
 use crate::time::Time;
 use crate::votes::Echoes;
 
@@ -168,6 +168,22 @@ impl Peer {
     /// May be given tasks.
     pub fn is_up(&self) -> bool {
         self.is_live() && self.state == NodeState::Up
+    }
+
+    /// Whether its service has passed its own readiness check, or has none.
+    pub fn is_checked(&self) -> bool {
+        self.load.check == Check::Passed
+    }
+
+    /// Whether this node has met the peer, and the peer has been up.
+    pub(crate) fn is_established(&self) -> bool {
+        let was_up = match self.state {
+            NodeState::Joining | NodeState::Leaving => false,
+            // A node that is stopped while it joins also drains, but it runs nothing.
+            NodeState::Draining => self.load.running > 0,
+            _ => true,
+        };
+        was_up && self.gone.is_none() && self.was_met() && !self.may_be_recorded()
     }
 
     /// May be given what others are to keep for it: a cordoned node takes no tasks, and stays.

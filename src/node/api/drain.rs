@@ -45,7 +45,8 @@ impl Trigger for Signals {
 
 /// # Serve and shut down
 impl Node {
-    /// Waits until [`Node::is_ready`] is true, which can take a minute. Cancel-safe.
+    /// Waits until [`Node::is_ready`] is true, which can take a minute. Cancel-safe. It does not
+    /// wait for a [`ready_check`](crate::NodeBuilder::ready_check), which may need your first tasks.
     ///
     /// Run this concurrently with [`Node::drain_on`], so that the process reacts to a stop signal
     /// that arrives during the wait.
@@ -63,10 +64,12 @@ impl Node {
     /// alone. It is neither draining nor self-fenced. Use this method for a readiness probe, never
     /// for a liveness probe.
     ///
-    /// A node is also unready while the tasks' runtime is blocked. A node whose seeds or key are
-    /// wrong can still [become ready](crate::Seeds), as a cluster of its own.
+    /// A node is also unready while the tasks' runtime is blocked, and until its
+    /// [`ready_check`](crate::NodeBuilder::ready_check) has passed. Without
+    /// [`wait_for_cluster`](crate::NodeBuilder::wait_for_cluster), a node whose seeds or key are
+    /// wrong becomes ready as a cluster of its own.
     pub fn is_ready(&self) -> bool {
-        self.local().board.view().ready
+        self.local().board.view().serves()
     }
 
     /// Waits for the trigger, then hands over all tasks within the drain budget. The node continues
@@ -185,6 +188,9 @@ impl Node {
 
     /// Hands over all tasks now, within the drain budget. A second call waits for the same drain,
     /// or returns the report of the completed drain.
+    ///
+    /// After [`Node::leave`] the report is final, so take the exit code from it: a node that came
+    /// late may have saved tasks that the first report lists as abandoned.
     pub async fn drain(&self) -> DrainReport {
         self.drain_on(std::future::ready(())).await
     }

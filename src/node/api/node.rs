@@ -163,7 +163,9 @@ impl Node {
     /// a name that resolves to all nodes, ready or not, including this one.
     pub fn may_next_start(&self) -> bool {
         let view = self.local().board.view();
-        (view.ready && view.votes) || (view.lacks_nodes && !view.is_over())
+        // A node that is up waits for no further node, but for its check.
+        let is_held_by_check = view.ready && view.is_unchecked;
+        (view.serves() && view.votes) || (view.lacks_nodes && !view.is_over() && !is_held_by_check)
     }
 
     /// Waits until this node is ready and knows at least `nodes` active nodes, including itself.

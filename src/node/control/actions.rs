@@ -217,6 +217,7 @@ impl Control {
             }
             Action::Drained => self.on_drained(),
             Action::Stays { running } => {
+                self.close_drain_report();
                 let replies = std::mem::take(&mut self.shutdown.goodbye);
                 tokio::spawn(async move {
                     tokio::time::sleep(LAST_WORDS).await;
@@ -227,6 +228,7 @@ impl Control {
                 });
             }
             Action::Left { heard, told } => {
+                self.close_drain_report();
                 let goodbye = Goodbye { heard, told };
                 self.board.left(goodbye);
                 for reply in self.shutdown.goodbye.drain(..) {

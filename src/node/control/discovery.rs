@@ -6,12 +6,35 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Control;
 use crate::node::shared::event::NodeEvent;
+use crate::rules::io::Event;
+use crate::rules::record::NodeState;
+use crate::rules::seeds::SeedAnswer;
 use crate::rules::time::Time;
 
 pub(crate) struct Discovery {
     pub(crate) named: Named,
     pub(crate) unanswered: Option<Unanswered>,
+    /// The latest round of `surveying`.
+    pub(crate) survey: Vec<SurveyedSeed>,
+    /// Probes the seeds while the node waits for its cluster.
+    pub(crate) surveying: Option<AbortOnDropHandle<()>>,
     pub(crate) _resolving: Option<AbortOnDropHandle<()>>,
+}
+
+/// News of the seeds.
+#[derive(Debug)]
+pub(crate) enum Found {
+    /// The current addresses, from DNS or the store.
+    Addresses(Vec<SocketAddr>),
+    Survey(Vec<SurveyedSeed>),
+}
+
+/// One entry of the seeds, and its answer.
+#[derive(Debug)]
+pub(crate) struct SurveyedSeed {
+    /// The address, or the name that has none.
+    pub(crate) listed: Result<SocketAddr, String>,
+    pub(crate) answer: SeedAnswer,
 }
 
 /// Seeds at which no node has answered so far.
@@ -23,8 +46,20 @@ pub(crate) struct Unanswered {
 }
 
 impl Control {
+    pub(crate) fn on_seeds(&mut self, found: Found) {
+        match found {
+            Found::Addresses(addresses) => self.on_addresses(addresses),
+            Found::Survey(survey) if self.machine.state() == NodeState::Joining => {
+                self.on_addresses(survey.iter().filter_map(|it| it.listed.clone().ok()).collect());
+                self.feed(Event::Seeds(survey.iter().map(|it| it.answer.clone()).collect()));
+                self.discovery.survey = survey;
+            }
+            Found::Survey(_) => {}
+        }
+    }
+
     /// A name stands for other addresses than before: nodes that came since may know nobody else.
-    pub(crate) fn on_seeds(&mut self, addresses: Vec<SocketAddr>) {
+    fn on_addresses(&mut self, addresses: Vec<SocketAddr>) {
         self.discovery.named.addresses = addresses;
         for address in &self.discovery.named.addresses {
             if *address != self.address && !self.peers.is_at(*address) {
@@ -35,6 +70,11 @@ impl Control {
 
     /// Warns once that no seed answers. Gossip keeps trying the seeds.
     pub(crate) fn report_seeds(&mut self, now: Time) {
+        if self.machine.state() != NodeState::Joining && self.discovery.surveying.take().is_some() {
+            // A single replica is alone on purpose.
+            self.discovery.unanswered = None;
+            self.inspection.symptoms.seeds = None;
+        }
         if let Some(unanswered) = self.discovery.unanswered.take_if(|seeds| now >= seeds.until)
             && self.peers.is_empty()
         {

@@ -61,6 +61,8 @@ pub(crate) struct Draining {
     cut: BTreeMap<Name, CutStep>,
     waiting: Vec<oneshot::Sender<DrainReport>>,
     report: Option<DrainReport>,
+    /// The report is final.
+    is_closed: bool,
 }
 
 impl Draining {
@@ -76,6 +78,7 @@ impl Draining {
             cut: BTreeMap::new(),
             waiting: Vec::new(),
             report: None,
+            is_closed: false,
         }
     }
 
@@ -185,15 +188,39 @@ impl Draining {
         &mut self,
         now: Time,
         own: &BTreeMap<Name, Claim>,
-        Keepers { unsaved, stored, in_store, linked, elsewhere, unrunnable, failed }: &Keepers,
+        keepers: &Keepers,
         abort: Option<Signal>,
     ) -> &DrainReport {
-        let mut report = DrainReport {
+        self.report.insert(DrainReport {
             elapsed: now.since(self.begun),
             forced: abort.or(self.forced),
             cut: self.cut.values().cloned().collect(),
-            ..DrainReport::default()
-        };
+            ..self.count_fates(own, keepers)
+        })
+    }
+
+    /// Removes the tasks that were saved after the drain's end from the abandoned ones. Adds none,
+    /// because a peer that has taken a task answers for it. None if the report is missing or final.
+    pub(crate) fn close(
+        &mut self,
+        own: &BTreeMap<Name, Claim>,
+        keepers: &Keepers,
+    ) -> Option<&DrainReport> {
+        let still_abandoned = self.count_fates(own, keepers).abandoned;
+        let report = self.report.as_mut().filter(|_| !self.is_closed)?;
+        self.is_closed = true;
+        let before = report.abandoned.len();
+        report.abandoned.retain(|name| still_abandoned.binary_search(name).is_ok());
+        report.released += before - report.abandoned.len();
+        Some(report)
+    }
+
+    fn count_fates(
+        &self,
+        own: &BTreeMap<Name, Claim>,
+        Keepers { unsaved, stored, in_store, linked, elsewhere, unrunnable, failed }: &Keepers,
+    ) -> DrainReport {
+        let mut report = DrainReport::default();
         let mut abandoned = failed.clone();
         for (name, fate) in &self.fates {
             // A claim that still holds the name is more than what was once reported of it.
@@ -265,7 +292,17 @@ impl Draining {
             }
         }
         report.abandoned = abandoned.into_iter().collect();
-        self.report.insert(report)
+        report
+    }
+}
+
+/// The first names, because log collectors split or drop very long lines.
+pub(crate) fn names_for_log(names: &[Name]) -> String {
+    const MAX_NAMES: usize = 200;
+    let named: Vec<&str> = names.iter().take(MAX_NAMES).map(Name::as_str).collect();
+    match names.len() - named.len() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
     }
 }
 

@@ -1,11 +1,11 @@
 //! The queues of the control loop: the order in which they are served, and how long events wait (Rule 37).
 
 use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
 
+use super::discovery::Found;
 use super::pending::Pending;
 use super::task_events::TaskEvents;
 use crate::checkpoint::Answer;
@@ -35,8 +35,7 @@ pub(in crate::node) struct Inputs {
     pub(in crate::node) links: mpsc::Receiver<LinkEvent>,
     pub(in crate::node) runner: mpsc::Receiver<Event>,
     pub(in crate::node) store: mpsc::Receiver<Answer<Pending>>,
-    /// The current addresses of the seeds' DNS name.
-    pub(in crate::node) seeds: mpsc::Receiver<Vec<SocketAddr>>,
+    pub(in crate::node) seeds: mpsc::Receiver<Found>,
 }
 
 /// One event of any source.
@@ -51,7 +50,7 @@ pub(super) enum Input {
     Link(LinkEvent),
     Runner(Box<Event>),
     Store(Box<Answer<Pending>>),
-    Seeds(Vec<SocketAddr>),
+    Seeds(Found),
     /// All handles are gone.
     Deserted,
     /// The tasks' runtime is gone.

@@ -20,6 +20,7 @@ pub(super) mod peers;
 pub(super) mod pending;
 pub(super) mod queries;
 mod reach;
+pub(super) mod readiness;
 mod reads;
 pub(super) mod registrations;
 mod requests;
@@ -52,6 +53,7 @@ use self::pauses::Exchange;
 use self::peers::Peers;
 use self::pending::Pending;
 use self::queries::Queries;
+use self::readiness::Readiness;
 use self::registrations::Registrations;
 use self::shedding::Shedding;
 use self::telemetry::Telemetry;
@@ -101,6 +103,7 @@ pub(super) struct Control {
 
     // The state of the concerns beside tasks.
     pub(super) discovery: Discovery,
+    pub(super) readiness: Readiness,
     pub(super) names: Registrations,
     /// The external store, if the node has one.
     pub(super) external: Option<Stored>,
@@ -233,7 +236,7 @@ impl Control {
             event = inputs.gossip.recv(), if !self.mute && !has_backlog => {
                 event.map_or(Input::Mute, Input::Gossip)
             }
-            Some(addresses) = inputs.seeds.recv() => Input::Seeds(addresses),
+            Some(found) = inputs.seeds.recv() => Input::Seeds(found),
             () = self.runner.lost(), if !self.runtime.is_lost => Input::Lost,
             () = async { self.runner.freed().await; yield_now().await }, if is_full => Input::Time,
             // There may be a million, of which each turn takes some.
@@ -253,7 +256,7 @@ impl Control {
             Input::Link(event) => self.on_link(event),
             Input::Runner(event) => self.on_runner(*event),
             Input::Store(answer) => self.on_store(*answer),
-            Input::Seeds(addresses) => self.on_seeds(addresses),
+            Input::Seeds(found) => self.on_seeds(found),
             Input::Deserted => {
                 tracing::warn!(target: "handover::node", "the last handle was dropped without `leave`: the node ends as if it had crashed");
                 self.shutdown.ending = Some(Ending::Deserted);
@@ -330,6 +333,7 @@ impl Control {
                 self.mark_waiting(capacity::MARKS);
             }
             self.report_unlinked(now);
+            self.report_unreadiness(now);
             self.checkpoints.disk.save_members(
                 self.gossip.address_book(),
                 now,

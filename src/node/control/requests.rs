@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::draining::{Draining, Keepers};
+use super::draining::{Draining, Keepers, names_for_log};
 use super::pending::{Pending, Whom};
 use super::queries::{Asker, Handle};
 use super::shedding::Start;
@@ -22,6 +22,7 @@ use crate::node::wire::{Answer, Query, Wire};
 use crate::registry::{Entry, TaskState};
 use crate::rules::archive::Body;
 use crate::rules::branch::{Header, Progress};
+use crate::rules::claim::Claim;
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
 use crate::rules::io::{Action, CallError, Event};
 use crate::rules::machine::Own;
@@ -75,6 +76,7 @@ impl Control {
             Command::Rebalance(how) => self.feed(Event::Rebalance(how)),
             Command::Ask { query, attempt, reply } => self.ask(query, attempt, reply),
             Command::Names(scope, wish) => self.on_wish(scope, wish),
+            Command::Checked(outcome) => self.on_checked(outcome),
             Command::Cordon(on) => self.feed(Event::Cordon(on)),
             Command::Drain { budget, reply } => self.drain(budget, reply),
             Command::Hurry { signal } => self.hurry(signal),
@@ -331,7 +333,60 @@ impl Control {
                 self.carry_out(action);
             }
         }
-        let now = self.clock.boot();
+        let (now, (own, keepers)) = (self.clock.boot(), self.own_claims_and_keepers());
+        let Some(draining) = self.shutdown.draining.as_mut() else {
+            return;
+        };
+        let report = draining.finish(now, &own, &keepers, abort);
+        metrics::drained(report);
+        tracing::info!(
+            target: "handover::drain",
+            session = %self.me,
+            moved = report.moved,
+            parked = report.parked,
+            only_on_disk = report.only_on_disk,
+            released = report.released,
+            ended = report.ended,
+            unstoppable = report.unstoppable.len(),
+            abandoned = report.abandoned.len(),
+            cut = report.cut.len(),
+            elapsed = ?report.elapsed,
+            outcome = report.outcome(),
+            "drained"
+        );
+        if !report.abandoned.is_empty() {
+            // The process may be killed before it leaves.
+            let tasks = names_for_log(&report.abandoned);
+            tracing::warn!(target: "handover::drain", tasks, "these tasks are not handed over, and are lost unless a node takes them before this one leaves");
+        }
+        self.board.drained(report.clone());
+        let drained = Happened::Drained {
+            moved: report.moved + report.released,
+            parked: report.parked,
+            cut: report.cut.len(),
+            left: report.unstoppable.len() + report.abandoned.len(),
+            elapsed_ms: ms(report.elapsed),
+        };
+        self.board.show_drain(draining.progress(now));
+        draining.tell();
+        // Before the goodbye, which follows at once.
+        self.record(None, drained);
+        self.send_history();
+    }
+
+    /// Makes the report final, because this node does no more for its tasks, and names the lost ones.
+    pub(crate) fn close_drain_report(&mut self) {
+        let (own, keepers) = self.own_claims_and_keepers();
+        let closed = self.shutdown.draining.as_mut().and_then(|it| it.close(&own, &keepers));
+        let Some(report) = closed else { return };
+        if !report.abandoned.is_empty() {
+            let (count, tasks) = (report.abandoned.len(), names_for_log(&report.abandoned));
+            tracing::error!(target: "handover::drain", count, tasks, "work is lost: no other node, disk or store has the last state of these tasks");
+        }
+        self.board.drained(report.clone());
+    }
+
+    fn own_claims_and_keepers(&self) -> (BTreeMap<Name, Claim>, Keepers) {
         let linked = self
             .peers
             .staying(self.machine.members())
@@ -355,40 +410,7 @@ impl Control {
         let in_store = in_store.map(name).collect();
         let unsaved = self.machine.unsaved().cloned().collect();
         let failed = self.machine.failures_only_in_memory();
-        let keepers = Keepers { unsaved, stored, in_store, linked, elsewhere, unrunnable, failed };
-        let Some(draining) = self.shutdown.draining.as_mut() else {
-            return;
-        };
-        let report = draining.finish(now, &own, &keepers, abort);
-        metrics::drained(report);
-        tracing::info!(
-            target: "handover::drain",
-            session = %self.me,
-            moved = report.moved,
-            parked = report.parked,
-            only_on_disk = report.only_on_disk,
-            released = report.released,
-            ended = report.ended,
-            unstoppable = report.unstoppable.len(),
-            abandoned = report.abandoned.len(),
-            cut = report.cut.len(),
-            elapsed = ?report.elapsed,
-            outcome = report.outcome(),
-            "drained"
-        );
-        self.board.drained(report.clone());
-        let drained = Happened::Drained {
-            moved: report.moved + report.released,
-            parked: report.parked,
-            cut: report.cut.len(),
-            left: report.unstoppable.len() + report.abandoned.len(),
-            elapsed_ms: ms(report.elapsed),
-        };
-        self.board.show_drain(draining.progress(now));
-        draining.tell();
-        // Before the goodbye, which follows at once.
-        self.record(None, drained);
-        self.send_history();
+        (own, Keepers { unsaved, stored, in_store, linked, elsewhere, unrunnable, failed })
     }
 
     fn status(&self) -> Status {
@@ -411,7 +433,7 @@ impl Control {
             address: self.address,
             revision: self.revision.clone(),
             state: view.state,
-            ready: view.ready,
+            ready: view.serves(),
             fenced: self.fenced.clone(),
             blocked: self.runtime.is_blocked,
             peers: self.peers.shown(self.machine.members()),

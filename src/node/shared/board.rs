@@ -35,6 +35,8 @@ pub(crate) struct View {
     pub(crate) state: NodeState,
     /// Joined, with peers or alone on purpose, and not on the way out.
     pub(crate) ready: bool,
+    /// The service's own check has yet to pass.
+    pub(crate) is_unchecked: bool,
     /// Not ready, for want of nodes that do not exist yet.
     pub(crate) lacks_nodes: bool,
     /// It votes, or is no voter.
@@ -54,6 +56,11 @@ pub(crate) struct View {
 }
 
 impl View {
+    /// Whether the node is ready for traffic.
+    pub(crate) const fn serves(&self) -> bool {
+        self.ready && !self.is_unchecked
+    }
+
     /// The kinds that the linked peers run.
     pub(crate) fn hosted_kinds(&self) -> BTreeSet<Kind> {
         let hosts = self.peers.iter().filter(|it| it.linked && it.takes_part());
@@ -106,7 +113,7 @@ pub(crate) struct Board {
     /// How far the drain is.
     drain: Mutex<Option<DrainProgress>>,
     /// How the drain went, also when the loop has ended.
-    report: OnceLock<DrainReport>,
+    report: Mutex<Option<DrainReport>>,
     /// How the goodbye went, likewise.
     goodbye: OnceLock<Goodbye>,
 }
@@ -146,6 +153,7 @@ impl Board {
             view: watch::Sender::new(View {
                 state: NodeState::Joining,
                 ready: false,
+                is_unchecked: false,
                 lacks_nodes: false,
                 votes: true,
                 resuming: false,
@@ -163,7 +171,7 @@ impl Board {
                 backlog,
             })),
             drain: Mutex::new(None),
-            report: OnceLock::new(),
+            report: Mutex::default(),
             goodbye: OnceLock::new(),
         }
     }
@@ -193,13 +201,13 @@ impl Board {
 
     /// There is one drain in a node's life.
     pub(crate) fn drained(&self, report: DrainReport) {
-        let _ = self.report.set(report);
+        *self.report.lock().unwrap_or_else(PoisonError::into_inner) = Some(report);
     }
 
     /// How the drain went; that nothing is known of it, where there was none.
     pub(crate) fn report(&self) -> DrainReport {
         let unknown = || DrainReport { unknown: true, ..DrainReport::default() };
-        self.report.get().cloned().unwrap_or_else(unknown)
+        self.report.lock().unwrap_or_else(PoisonError::into_inner).clone().unwrap_or_else(unknown)
     }
 
     /// There is one goodbye that is heard.

@@ -24,6 +24,8 @@ use crate::signal::Signal;
 pub(crate) enum Command {
     /// Start a task, or join its run.
     Run { spec: Spec, again: bool, reply: oneshot::Sender<Result<RunId, CallError>> },
+    /// The outcome of one call of the service's own readiness check.
+    Checked(Result<(), String>),
     /// Resume a task that has slept in the store.
     Wake { spec: Spec, reply: oneshot::Sender<Result<RunId, CallError>> },
     /// Start a run on this node, whose poll has claimed it in the store.

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::config::Config;
 use super::revision;
 use super::seeds::{Seeds, announce};
+use super::survey::Survey;
 use crate::clock;
 use crate::gossip::{Gossip, GossipConfig, GossipError, GossipEvent, GossipLimits};
 use crate::link::{LinkConfig, LinkError, LinkEvent, LinkLimits, Links};
@@ -25,12 +26,13 @@ use crate::node::backend::queue::Keeper;
 use crate::node::control::blocking::Runtime;
 use crate::node::control::calls::Calls;
 use crate::node::control::checkpoints::Checkpoints;
-use crate::node::control::discovery::{Discovery, Named, Unanswered};
+use crate::node::control::discovery::{Discovery, Found, Named, Unanswered};
 use crate::node::control::disk::{self, Disk};
 use crate::node::control::external::Stored;
 use crate::node::control::inspect::Inspection;
 use crate::node::control::peers::Peers;
 use crate::node::control::queries::Queries;
+use crate::node::control::readiness::Readiness;
 use crate::node::control::registrations::Registrations;
 use crate::node::control::telemetry::Telemetry;
 use crate::node::control::{Closing, Control, Inputs, Shutdown};
@@ -102,6 +104,11 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
     let joins_within = if settings.seeds.any() { JOINS_WITHIN } else { Duration::ZERO };
     let kinds = Arc::new(std::mem::take(&mut settings.kinds));
     let board = Arc::new(Board::new(settings.event_backlog));
+    let ready_check = settings.ready_check.clone();
+    board.update(|view| {
+        view.is_unchecked = ready_check.is_some();
+        view.is_unchecked
+    });
     let (commands, queue) = mpsc::channel(COMMANDS);
     let (cluster, clock) = (settings.cluster.clone(), settings.clock.clone());
     let (drain_budget, accept_delay) = (settings.drain_budget, settings.accept_delay);
@@ -167,6 +174,9 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
     tokio::spawn(crate::node::backend::casts::forward_casts(Arc::downgrade(&inner), board));
     let node = Node(inner);
     tokio::spawn(crate::node::api::gauge::gauge(node.downgrade()));
+    if let Some(check) = ready_check {
+        super::check::spawn(&node, check);
+    }
     if is_alone {
         // A node that waits for former peers or for voters must still start, to say so.
         let _ = tokio::time::timeout(READY_TIMEOUT, node.wait_ready()).await;
@@ -278,10 +288,14 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
             timing.solo_after = Duration::ZERO;
         }
         // The control loop probes them.
-        let _ = found_seeds.try_send(listed.addresses.clone());
+        let _ = found_seeds.try_send(Found::Addresses(listed.addresses.clone()));
         (seeds, resolving) = (listed.addresses, Some(listed.announcing));
     }
-    drop(found_seeds);
+    let rollout_rules = settings.rollout_rules();
+    let surveying = rollout_rules.waits_for_cluster.then(|| {
+        let (seeds, store) = (settings.seeds.clone(), client.clone());
+        Survey { seeds, network, store, prober: sockets.links.prober() }.spawn(found_seeds)
+    });
 
     let record = NodeRecord {
         address,
@@ -333,6 +347,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
             voters: config.voters.clone(),
             replicas: settings.replicas,
             seeds: settings.seeds.any(),
+            rollout: rollout_rules,
             members: disk.members.iter().map(|(session, _)| session.clone()).collect(),
             last_stop: disk.keep.last_stop(),
             boot: disk.offers,
@@ -398,6 +413,8 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
             addresses: seeds,
             needs: if config.voters.is_empty() { 1 } else { config.voters.quorum() - 1 },
         },
+        survey: Vec::new(),
+        surveying,
         _resolving: resolving,
     };
     let mut control = Control {
@@ -415,6 +432,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         links: sockets.links,
         runner,
         discovery,
+        readiness: Readiness::new(now),
         names,
         external: stored,
         has_left_store: settings.has_left_store,

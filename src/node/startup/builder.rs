@@ -249,6 +249,70 @@ impl NodeBuilder {
 
 /// # Deploys
 impl NodeBuilder {
+    /// Sets whether a node with [seeds](Self::seeds) stays unready, and starts nothing, until it has
+    /// met its cluster. Default: on with [`Node::from_env`], and otherwise off.
+    ///
+    /// A rollout with a wrong key, cluster name or port then halts, and the old nodes keep the
+    /// tasks. The node logs why it waits. It is up as soon as one of these holds:
+    ///
+    /// - It has met a node that is up.
+    /// - It has met more than half of the listed nodes, counting itself, and no listed address
+    ///   fails the handshake. So a single replica is up once its seeds list it alone, except in a
+    ///   mode that needs a peer.
+    /// - An operator runs `handover stop-waiting NODE` against it, for example because the other
+    ///   listed hosts are lost.
+    ///
+    /// | seeds | the listed nodes |
+    /// |---|---|
+    /// | a DNS name | its addresses, which must include the nodes that are not ready yet |
+    /// | a list | its entries; a name without an address counts as one absent node |
+    /// | [`Seeds::Store`] | the nodes that have polled the store in the last 5 s |
+    ///
+    /// The rule cannot see a cluster that the seeds do not list, as with another headless Service,
+    /// another database, or one virtual address for all nodes. Nor can it tell old nodes on another
+    /// port or behind a firewall from dead ones, so those must not be outnumbered by new nodes.
+    pub fn wait_for_cluster(mut self, on: bool) -> Self {
+        self.0.waits_for_cluster = on;
+        self
+    }
+
+    /// Sets whether a draining node with [seeds](Self::seeds) waits for another node if its tasks
+    /// would be lost. Default: on with [`Node::from_env`], and otherwise off.
+    ///
+    /// The node keeps running the tasks for its whole [`drain_budget`](Self::drain_budget), and
+    /// hands them to the first node that joins. It also waits for the sake of paused, queued and
+    /// failed tasks, but not for those that a store, a disk or a remaining peer keeps. A second stop
+    /// signal ends the wait.
+    pub fn wait_for_successor(mut self, on: bool) -> Self {
+        self.0.waits_for_successor = on;
+        self
+    }
+
+    /// Sets the service's own readiness check, such as a query to its database. Default: none.
+    ///
+    /// The node calls `check` once it has joined its cluster, and repeats it with pauses of up to
+    /// 2 s until it passes once. Until then, [`Node::is_ready`] is false, and tasks go to the nodes
+    /// that have passed. The log has the check's last error. A panic counts as a failure, a call
+    /// has no time limit, and a drain drops the call.
+    ///
+    /// The check may start a task and wait for it. So that this cannot block a first start, an
+    /// unchecked node takes a task that no checked node can run: at once if [`Node::run`] starts
+    /// it, and otherwise after half of [`Timing::alone_after`] (30 s).
+    ///
+    /// ```
+    /// let node = handover::Node::builder("shop").ready_check(|_node| async {
+    ///     tokio::net::TcpStream::connect("payments:443").await?;
+    ///     Ok(())
+    /// });
+    /// ```
+    pub fn ready_check<F>(mut self, check: impl Fn(Node) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = crate::Result<()>> + Send + 'static,
+    {
+        self.0.ready_check = Some(Arc::new(move |node| Box::pin(check(node))));
+        self
+    }
+
     /// Sets how long a drain may take before the remaining tasks are released. Default: 25 s.
     ///
     /// Releasing takes up to 3 s more, so keep the budget at least 3 s below the time after which

@@ -2,6 +2,7 @@
 
 pub(super) mod boot;
 pub(super) mod builder;
+mod check;
 mod config;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod detached;
@@ -11,3 +12,4 @@ pub(super) mod revision;
 pub(super) mod seeds;
 mod settings;
 mod single;
+mod survey;

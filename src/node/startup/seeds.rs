@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::net::Network;
+use crate::node::control::discovery::Found;
 use crate::node::shared::error::StartError;
 use crate::store::StoreError;
 use crate::store::client::Client;
@@ -21,7 +22,9 @@ use crate::store::client::Client;
 ///
 /// If no address or DNS seed answers, the node forms its own cluster after
 /// [`alone_after`](crate::Timing::alone_after) (60 s), **even if its seeds or its key are wrong**.
-/// If all its tasks use the mode `Lonely` or `Quorum`, it stays unready instead.
+/// If all its tasks use the mode `Lonely` or `Quorum`, it stays unready instead. With
+/// [`wait_for_cluster`](crate::NodeBuilder::wait_for_cluster), the rule of that setting replaces
+/// all the waits on this page.
 ///
 /// Nodes find each other only if they have the same key and cluster name, and their port is open
 /// for both UDP and TCP. Behind NAT, set [`advertise`](crate::NodeBuilder::advertise).
@@ -126,7 +129,7 @@ impl Seeds {
     pub(crate) fn keep_resolving(
         &self,
         network: Arc<dyn Network>,
-        found: mpsc::Sender<Vec<SocketAddr>>,
+        found: mpsc::Sender<Found>,
     ) -> Option<AbortOnDropHandle<()>> {
         let Self::Dns(text) = self else {
             return None;
@@ -151,7 +154,7 @@ pub(crate) struct Listed {
 pub(crate) async fn announce(
     client: Arc<Client>,
     own: SocketAddr,
-    found: mpsc::Sender<Vec<SocketAddr>>,
+    found: mpsc::Sender<Found>,
 ) -> Result<Listed, StoreError> {
     let mut others = client.announce(own).await?;
     // That session has ended, because this node has its address.
@@ -166,7 +169,7 @@ pub(crate) async fn announce(
 
 /// Calls `look` at growing intervals, with the length of the next pause.
 fn keep_looking<F: Future<Output = Vec<SocketAddr>> + Send>(
-    found: mpsc::Sender<Vec<SocketAddr>>,
+    found: mpsc::Sender<Found>,
     look: impl Fn(Duration) -> F + Send + 'static,
 ) -> AbortOnDropHandle<()> {
     AbortOnDropHandle::new(tokio::spawn(async move {
@@ -175,14 +178,14 @@ fn keep_looking<F: Future<Output = Vec<SocketAddr>> + Send>(
             sleep(pause).await;
             pause = (pause * 2).min(Seeds::RESOLVE_EVERY);
             let addresses = look(pause).await;
-            if !addresses.is_empty() && found.send(addresses).await.is_err() {
+            if !addresses.is_empty() && found.send(Found::Addresses(addresses)).await.is_err() {
                 return;
             }
         }
     }))
 }
 
-fn names(text: &str) -> impl Iterator<Item = &str> {
+pub(super) fn names(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| c == ',' || c.is_whitespace()).filter(|name| !name.is_empty())
 }
 

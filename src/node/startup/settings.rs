@@ -4,13 +4,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::check::ReadyCheck;
 use super::seeds::Seeds;
 use crate::clock::{SharedClock, SystemClock};
 use crate::key::Keyring;
 use crate::net::{Network, NetworkLimits, SystemNetwork};
 use crate::node::control::LastResort;
 use crate::node::shared::executor::Executor;
-use crate::rules::machine::OnLostState;
+use crate::rules::machine::{OnLostState, RolloutRules};
 use crate::rules::mode::Mode;
 use crate::rules::placement::{Rebalancing, Strategy};
 use crate::rules::timing::Timing;
@@ -24,6 +25,9 @@ pub(crate) struct Settings {
     pub(crate) listen: String,
     pub(crate) advertise: Option<String>,
     pub(crate) seeds: Seeds,
+    pub(crate) waits_for_cluster: bool,
+    pub(crate) waits_for_successor: bool,
+    pub(crate) ready_check: Option<ReadyCheck>,
     pub(crate) keyring: Option<Keyring>,
     pub(crate) data_dir: Option<PathBuf>,
     pub(crate) kinds: Kinds,
@@ -76,6 +80,9 @@ impl Settings {
             listen: "127.0.0.1:0".into(),
             advertise: None,
             seeds: Seeds::None,
+            waits_for_cluster: false,
+            waits_for_successor: false,
+            ready_check: None,
             keyring: None,
             data_dir: None,
             kinds: Kinds::default(),
@@ -116,6 +123,16 @@ impl Settings {
             clock: Arc::new(SystemClock),
             has_own_clock: false,
             executor: Executor::default(),
+        }
+    }
+
+    /// Without seeds, a node has no cluster to wait for, and no successor would find it.
+    pub(crate) fn rollout_rules(&self) -> RolloutRules {
+        let has_seeds = self.seeds.any() || self.seeds == Seeds::Store;
+        RolloutRules {
+            waits_for_cluster: self.waits_for_cluster && has_seeds,
+            has_check: self.ready_check.is_some(),
+            waits_for_successor: self.waits_for_successor && has_seeds,
         }
     }
 

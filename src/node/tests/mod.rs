@@ -71,6 +71,7 @@ mod released;
 mod releases;
 mod retired;
 mod retries;
+mod rollouts;
 mod run_lifetime;
 mod seeds;
 mod serving;

@@ -10,11 +10,15 @@ use crate::rules::mode::Mode;
 
 /// The network in memory, with a name service of its own.
 #[derive(Clone, Debug, Default)]
-struct Names {
+pub(super) struct Names {
     addresses: Arc<Mutex<Vec<SocketAddr>>>,
 }
 
 impl Names {
+    pub(super) fn add(&self, address: SocketAddr) {
+        self.addresses.lock().unwrap().push(address);
+    }
+
     fn stand_for(&self, addresses: &[SocketAddr]) {
         *self.addresses.lock().unwrap() = addresses.to_vec();
     }

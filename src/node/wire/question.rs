@@ -150,7 +150,8 @@ pub enum NodeOrder {
     /// last. Tasks then resume from older states. The command does nothing unless the node waits.
     /// If only one node is missing, the command also takes that node's id.
     ///
-    /// `NodeBuilder::data_dir` describes the wait.
+    /// `NodeBuilder::data_dir` describes the wait. A node that has not met its cluster
+    /// (`NodeBuilder::wait_for_cluster`) only starts without it, and may then need the command again.
     ///
     /// After this command, each task that may be out of date is reported as `StateLost`. If the
     /// missing node returns, its states are reconciled as after a partition. That is impossible for

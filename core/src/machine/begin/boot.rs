@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::ids::{NodeId, SessionId};
-use crate::io::Gone;
+use crate::io::{Gone, Notice};
 use crate::machine::doing::Doing;
 use crate::machine::local::Local;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::message::Past;
-use crate::record::NodeState;
+use crate::record::{Check, NodeState};
+use crate::seeds::{self, SeedAnswer};
 use crate::time::Time;
 
 #[derive(Clone, Debug, Default)]
@@ -25,6 +26,9 @@ pub(crate) struct Boot {
     told: bool,
     /// When the peers were last asked whether they still miss a node.
     asked_at: Time,
+    /// The latest answers of the seeds, while the node waits for its cluster.
+    pub(crate) seeds: Vec<SeedAnswer>,
+    pub(crate) check: Check,
 }
 
 impl Boot {
@@ -69,6 +73,9 @@ impl Boot {
 
 impl Machine {
     pub(crate) fn load_boot(&mut self) {
+        if self.env.config.rollout.has_check {
+            self.env.boot.check = Check::Pending;
+        }
         let me = &self.env.config.me;
         let (own, others): (Vec<_>, Vec<_>) =
             self.env.config.members.iter().cloned().partition(|session| session.node == me.node);
@@ -93,7 +100,7 @@ impl Machine {
 
     /// Joining: when does this node know enough to be up?
     pub(crate) fn tick_join(&mut self) {
-        if self.env.said.state != NodeState::Joining {
+        if self.env.said.state != NodeState::Joining || self.awaits_cluster() {
             return;
         }
         let now = self.env.now.at;
@@ -108,6 +115,9 @@ impl Machine {
             self.env.members.is_connected(now)
                 && others.all(|(_, peer)| peer.caught_up || mute(peer.direct.min(peer.heartbeat)))
                 && waited >= timing.gossip_interval
+        } else if self.env.config.rollout.waits_for_cluster {
+            // The seeds list this node alone.
+            true
         } else {
             match self.env.config.seeds {
                 // Who would stop at once does not begin.
@@ -117,16 +127,42 @@ impl Machine {
         };
         drop(others);
         if up {
-            self.env.boot.up_since = Some(now);
-            self.env.boot.heard_at = now;
-            self.set_state(if self.env.boot.cordoned {
-                NodeState::Cordoned
-            } else {
-                NodeState::Up
-            });
-            let ends = self.tasks.iter().filter(|task| task.end.is_some());
-            self.env.agenda.dirty.extend(ends.map(|task| task.name.clone()));
+            self.come_up();
         }
+    }
+
+    fn come_up(&mut self) {
+        let (now, boot) = (self.env.now.at, &mut self.env.boot);
+        (boot.up_since, boot.heard_at, boot.seeds) = (Some(now), now, Vec::new());
+        let state = if boot.cordoned { NodeState::Cordoned } else { NodeState::Up };
+        self.set_state(state);
+        let ends = self.tasks.iter().filter(|task| task.end.is_some());
+        self.env.agenda.dirty.extend(ends.map(|task| task.name.clone()));
+    }
+
+    /// Whether this node may neither join nor found a cluster yet (Rule 44).
+    pub fn awaits_cluster(&self) -> bool {
+        let Env { config, members, boot, fencing, said, .. } = &self.env;
+        if !config.rollout.waits_for_cluster || said.state != NodeState::Joining {
+            return false;
+        }
+        let has_met = |session: &SessionId| {
+            members.get(session).is_some_and(|it| it.caught_up && it.gone.is_none())
+        };
+        let is_alone = !members.iter().any(|(_, peer)| peer.gone.is_none());
+        // The modes that fence promise not to run alone, unless this node is the only voter.
+        let is_only_voter = config.voters.quorum() == 1 && config.voters.contains(&config.me.node);
+        let may_found = seeds::may_found(&boot.seeds, has_met)
+            && (!is_alone || fencing.goes_on_alone() || is_only_voter);
+        !may_found && !members.iter().any(|(_, peer)| peer.is_established())
+    }
+
+    /// The operator states that the nodes which this node has not met run no tasks.
+    pub(crate) fn start_without_cluster(&mut self) {
+        let text = "this node starts without the nodes that it has not met, as an operator has \
+                    ordered: if they are running, tasks can run twice";
+        self.env.tell(Notice::Warning(text.to_owned()));
+        self.come_up();
     }
 
     /// Settles what was found on disk, once everybody who may know better has been heard.

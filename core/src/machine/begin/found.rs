@@ -15,7 +15,7 @@ use crate::machine::{Env, Machine};
 use crate::message::Message;
 use crate::placement;
 use crate::planted::{Bug, planted};
-use crate::record::{NodeState, Versions};
+use crate::record::{Check, NodeState, Versions};
 use crate::stored::{StoredEnd, StoredRun};
 use crate::time::Time;
 
@@ -233,6 +233,7 @@ impl Task {
         let version = self.held_version(spec.run);
         let purpose = match self.may_take(env, &spec, version) {
             true => Purpose::Run,
+            false if env.boot.check == Check::Pending && !drains => return,
             // Only this node knows of it, perhaps: it keeps the name for a node that can run it.
             false if drains || waited >= turn + timing.silence_floor => Purpose::Custody,
             // This node is full. Its peers can take the run only once it is claimed.

@@ -15,7 +15,7 @@ impl Machine {
             return Share::None;
         }
         let me = env.as_candidate(env.load_now());
-        let peers = env.members.iter().filter(|(_, peer)| peer.is_up());
+        let peers = env.members.iter().filter(|(_, peer)| peer.is_up() && peer.is_checked());
         let peers = peers.filter_map(|(session, peer)| {
             let record = peer.record.as_ref().filter(|it| it.kinds.contains_key(kind))?;
             Some(Candidate { session, record, load: peer.load })

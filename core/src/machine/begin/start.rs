@@ -379,6 +379,7 @@ impl Task {
                 Some(Candidate { session, record: peer.record.as_ref()?, load })
             })
             .filter(|candidate| self.can_run_on(candidate, spec, state_version))
+            .filter(|candidate| self.is_allowed_by(env, candidate.load.check, spec, state_version))
             .collect();
         if self.may_take(env, spec, state_version) && !tried.contains(&env.config.me) {
             let load = env.load_now();

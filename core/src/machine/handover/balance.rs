@@ -126,6 +126,9 @@ impl Task {
         };
         let has_kind = candidate.record.kinds.contains_key(&spec.kind);
         match self.can_run_on(&candidate, spec, version) {
+            true if !self.is_allowed_by(env, candidate.load.check, spec, version) => {
+                Some(Refusal::NotUp)
+            }
             true => (candidate.load.full && self.needs_slot(spec)).then_some(Refusal::Full),
             false if has_kind && !candidate.suits(spec) => Some(Refusal::Excluded),
             false => Some(Refusal::Incompatible),

@@ -48,6 +48,8 @@ pub(crate) struct Drain {
     pub(crate) silent: BTreeSet<SessionId>,
     /// The library's own tasks that keep running for the last steps of other tasks.
     pub(super) serving: BTreeSet<Name>,
+    /// The log says that the drain waits for a successor.
+    pub(super) has_reported_wait: bool,
     pub(crate) relief: Relief,
     pub(crate) pacing: Pacing,
 }
@@ -233,6 +235,7 @@ impl Machine {
             unsaved: BTreeMap::new(),
             silent: BTreeSet::new(),
             serving: BTreeSet::new(),
+            has_reported_wait: false,
             relief: Relief::default(),
             pacing: Pacing::default(),
         });
@@ -332,6 +335,9 @@ impl Machine {
         }
         if self.env.finish_own_tasks() && !is_hurried {
             return;
+        }
+        if self.awaits_successor_for_failures() {
+            return self.env.search_again_in(TICK);
         }
         let Some(drain) = &self.env.drain else { return };
         // Nobody takes a copy from a node that has lost its right to speak.

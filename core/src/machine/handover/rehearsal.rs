@@ -112,7 +112,7 @@ impl Machine {
 
     fn takers(&self) -> Takers<'_> {
         let env = &self.env;
-        let up = env.members.iter().filter(|(_, peer)| peer.is_up());
+        let up = env.members.iter().filter(|(_, peer)| peer.is_up() && peer.is_checked());
         let nodes = up.filter_map(|(session, peer)| {
             Some(Candidate { session, record: peer.record.as_ref()?, load: peer.load })
         });

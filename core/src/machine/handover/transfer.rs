@@ -221,7 +221,7 @@ impl Task {
         }
     }
 
-    /// Whether a node that is joining, or is about to be heard, may take what this one drains, and there is time to
+    /// Whether a node that is joining, is unchecked, or is about to be heard, may take what this one drains, and there is time to
     /// wait for that: where a whole service is replaced at once there is nobody else. It is looked for again.
     pub(crate) fn expects_taker(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return false };
@@ -234,10 +234,12 @@ impl Task {
                     version,
                 )
             };
-            peer.joins() && peer.record.as_ref().is_none_or(able)
+            let is_unchecked = peer.is_up() && !peer.is_checked();
+            (peer.joins() || is_unchecked) && peer.record.as_ref().is_none_or(able)
         };
-        let expects =
+        let is_near =
             env.has_time_to_drain() && (env.members.iter().any(joins) || env.expects_joiners());
+        let expects = is_near || env.awaits_successor_for(local);
         if expects {
             env.alarm_in(&self.name, RESEND.min(env.config.timing.gossip_interval));
         }

@@ -17,7 +17,7 @@ use crate::machine::task::Task;
 use crate::machine::{Env, MAX_BURIED, Machine, TICK};
 use crate::mode::Mode;
 use crate::placement;
-use crate::record::{NodeRecord, NodeState};
+use crate::record::{Check, NodeRecord, NodeState};
 use crate::time::Time;
 
 /// Sessions whose claims are void here (Rule 24).
@@ -43,7 +43,7 @@ impl Task {
         if env.said.state == NodeState::Cordoned {
             return self.tell_unclaimed(env);
         }
-        if env.said.state != NodeState::Up {
+        if env.said.state != NodeState::Up || env.boot.check == Check::Pending {
             return;
         }
         if self.mine().is_some() {

@@ -167,6 +167,7 @@ pub(super) fn machine(me: usize, knows: &[Knows], timing: Timing, mode: Mode) ->
     let record = record(&voters);
     let config = MachineConfig {
         import: Default::default(),
+        rollout: Default::default(),
         me: session(me),
         record: record.clone(),
         timing,

@@ -3,7 +3,7 @@
 mod observing;
 mod placing;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -11,6 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
+use self::observing::SharedKinds;
 use crate::clock::SharedClock;
 use crate::error::one_line;
 use crate::node::control::Control;
@@ -19,7 +20,6 @@ use crate::node::shared::command::Command;
 use crate::node::shared::control_loop::{ControlLoop, Read};
 use crate::node::shared::records::ended;
 use crate::registry::TaskState;
-use crate::rules::ids::Kind;
 use crate::rules::rows::{self, Clocks, Cluster, Input, Output, Reconciler, Settings};
 use crate::rules::time::Time;
 use crate::store::client::{self, Client};
@@ -54,7 +54,7 @@ struct Driver<'a> {
 }
 
 impl Driver<'_> {
-    async fn run(mut self, shared_kinds: watch::Receiver<BTreeSet<Kind>>) -> Option<()> {
+    async fn run(mut self, shared_kinds: watch::Receiver<SharedKinds>) -> Option<()> {
         let feeder = self.feeder;
         let mut views = feeder.board.views();
         loop {
@@ -202,7 +202,7 @@ impl Feeder {
             pauses_review: None,
             claims_review: None,
         };
-        let (found, shared_kinds) = watch::channel(BTreeSet::new());
+        let (found, shared_kinds) = watch::channel(SharedKinds::new());
         tokio::select! {
             biased;
             _ = driver.run(shared_kinds) => {}

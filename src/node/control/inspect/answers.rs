@@ -276,7 +276,7 @@ impl Control {
         troubles.truncate(Overview::MAX_TROUBLES);
         let check = self.check_stop(Depth::Verdict);
         let report = NodeReport {
-            ready: self.board.view().ready,
+            ready: self.board.view().serves(),
             up_ms: ms(now.since(self.inspection.symptoms.started)),
             longest_step: longest,
             drain: self.shutdown.draining.as_ref().map(|draining| draining.progress(now)),

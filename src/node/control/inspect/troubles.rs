@@ -29,7 +29,7 @@ pub(in crate::node) struct Symptoms {
     pub(super) cut_off: Option<Vec<NodeId>>,
     stranger: Option<(Time, SocketAddr, String)>,
     /// The seeds that did not answer.
-    seeds: Option<String>,
+    pub(in crate::node) seeds: Option<String>,
     unstored: Option<(Time, String)>,
     damage: Option<(Time, String)>,
 }
@@ -69,6 +69,7 @@ impl Control {
         // Wrong settings can be the cause of what looks like a fault of the network.
         let troubles = [
             self.of_process(),
+            vec![self.why_unready()],
             self.of_settings(),
             self.of_network(),
             self.of_disk(),
@@ -160,15 +161,16 @@ impl Control {
             let text = format!("cannot read the datagrams from {from}: their sender {cause}");
             Why::urgent("stranger", text, advice)
         });
-        let seeds = symptoms.seeds.as_ref().map(|tried| {
-            let text = format!("is alone: no seed answers ({tried})");
-            Why::urgent(
-                "no_seed",
-                text,
-                "check the seed addresses, the cluster key and the cluster name; seeds do not \
+        let seeds =
+            symptoms.seeds.as_ref().filter(|_| !self.machine.awaits_cluster()).map(|tried| {
+                let text = format!("is alone: no seed answers ({tried})");
+                Why::urgent(
+                    "no_seed",
+                    text,
+                    "check the seed addresses, the cluster key and the cluster name; seeds do not \
                  answer a node with a different key or name",
-            )
-        });
+                )
+            });
         let unlinked = self.peers.told_unlinked(self.machine.members());
         let unlinked = (!unlinked.is_empty()).then(|| {
             let text = format!(
@@ -236,6 +238,7 @@ impl Control {
         let is_late = age > (config.timing.solo_after + config.timing.boot_wait) * 2;
         let joining = self.machine.state() == NodeState::Joining
             && is_late
+            && !self.machine.awaits_cluster()
             && self.inspection.symptoms.seeds.is_none();
         let joining = joining.then(|| {
             let text = format!(

@@ -38,8 +38,8 @@ impl World {
             self.trip(session, &action);
             if let Some((actions, digest)) = &mut self.decided {
                 let line = format!("{} {session} {action:?}", self.now);
-                // These fields of a load have their defaults in a world without an import.
-                let line = line.replace(", import: Unknown, import_left: 0", "");
+                // These fields of a load have their defaults in a world without an import or a check.
+                let line = line.replace(", import: Unknown, import_left: 0, check: Passed", "");
                 (*actions, *digest) = (*actions + 1, xxh3_64_with_seed(line.as_bytes(), *digest));
                 if self.record_messages {
                     eprintln!("{line}");

@@ -176,6 +176,7 @@ impl World {
         }
         let config = MachineConfig {
             import: Default::default(),
+            rollout: Default::default(),
             me: session.clone(),
             record: record.clone(),
             timing: setup.timing.clone(),

@@ -1,6 +1,6 @@
 //! Gathers the facts about this node and its peers that the reconciler asks for.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -13,19 +13,24 @@ use crate::rules::ids::Kind;
 use crate::rules::io::Gone;
 use crate::rules::machine::Own;
 use crate::rules::mode::Mode;
+use crate::rules::record::Check;
 use crate::rules::rows::{BEAT, Capacity, Cluster, Heard, KindCapacity, Share};
 use crate::store::Session;
 use crate::store::client::{Client, session_text};
 
+/// The kinds that workers without a link run, and whether one of them has a free slot.
+pub(super) type SharedKinds = BTreeMap<Kind, bool>;
+
 impl Control {
-    pub(super) fn capacity_for_rows(
-        &mut self,
-        client: &Client,
-        shared: &BTreeSet<Kind>,
-    ) -> Capacity {
+    pub(super) fn capacity_for_rows(&mut self, client: &Client, shared: &SharedKinds) -> Capacity {
         self.count_idle();
         let (machine, controls) = (&self.machine, self.board.controls.get());
-        let (slots, kinds) = machine.room_in(Mode::External);
+        let (slots, mut kinds) = machine.room_in(Mode::External);
+        // An unchecked worker polls for no kind, so one that does may have passed its check (Rule 45).
+        let is_checked = machine.check() == Check::Passed;
+        kinds.retain(|(kind, _)| {
+            machine.may_fetch(kind) && (is_checked || !shared.contains_key(kind))
+        });
         let kinds = kinds.into_iter().map(|(kind, slots)| {
             let (short_ends, new_short_ends) = client.short_ends(&kind);
             KindCapacity {
@@ -38,7 +43,7 @@ impl Control {
                 },
                 short_ends,
                 is_paused: controls.paused_kinds.contains_key(&kind),
-                is_shared: shared.contains(&kind),
+                is_shared: shared.get(&kind) == Some(&true),
                 kind,
             }
         });
@@ -82,8 +87,8 @@ impl Control {
 }
 
 impl Feeder {
-    /// Publishes the kinds for which a worker without a link has a free slot, for ever.
-    pub(super) async fn find_shared_kinds(&self, shared: watch::Sender<BTreeSet<Kind>>) {
+    /// Publishes the kinds of the workers without a link, for ever.
+    pub(super) async fn find_shared_kinds(&self, shared: watch::Sender<SharedKinds>) {
         let sights = self.client.sights();
         loop {
             sleep(BEAT).await;
@@ -94,10 +99,12 @@ impl Feeder {
             let is_unlinked = |it: &Session| {
                 it.silent_for < SILENT && !sights.borrow().present.contains(&it.name)
             };
-            let kinds = sessions.into_iter().filter(is_unlinked).flat_map(|it| it.kinds);
-            shared.send_replace(
-                kinds.filter_map(|(kind, has_slot)| has_slot.then_some(kind)).collect(),
-            );
+            let mut kinds = SharedKinds::new();
+            for (kind, has_slot) in sessions.into_iter().filter(is_unlinked).flat_map(|it| it.kinds)
+            {
+                *kinds.entry(kind).or_default() |= has_slot;
+            }
+            shared.send_replace(kinds);
         }
     }
 }

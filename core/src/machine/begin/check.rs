@@ -1,0 +1,81 @@
+//! A node whose service has not passed its own readiness check is the last resort for a task (Rule 45).
+//!
+//! The check may wait for a task. So the node is not simply cordoned: it takes the tasks that no
+//! checked node can run.
+
+use crate::claim::Spec;
+use crate::ids::Kind;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::placement::Candidate;
+use crate::record::{Check, NodeState};
+
+impl Task {
+    /// Whether a node in this state of its check may get the task.
+    pub(crate) fn is_allowed_by(
+        &self,
+        env: &Env,
+        check: Check,
+        spec: &Spec,
+        version: Option<u32>,
+    ) -> bool {
+        let is_last_resort =
+            || !env.checked_nodes().any(|node| self.can_run_on(&node, spec, version));
+        match check {
+            Check::Passed => true,
+            Check::Pending => version.is_none() && self.is_new(env, spec) && is_last_resort(),
+            Check::Overdue => is_last_resort(),
+        }
+    }
+
+    /// Whether no other process has had the run.
+    fn is_new(&self, env: &Env, spec: &Spec) -> bool {
+        let mut claims = self.claims.iter().filter(|claim| claim.run == spec.run);
+        self.found_first().is_none() && claims.all(|claim| claim.session == env.config.me)
+    }
+}
+
+impl Env {
+    /// The nodes that have passed their check and stay, including this one.
+    fn checked_nodes(&self) -> impl Iterator<Item = Candidate<'_>> {
+        let peers = self.members.iter().filter(|(_, peer)| peer.keeps());
+        let peers = peers.filter_map(|(session, peer)| {
+            Some(Candidate { session, record: peer.record.as_ref()?, load: peer.load })
+        });
+        let stays = matches!(self.said.state, NodeState::Up | NodeState::Cordoned);
+        let me = stays.then(|| self.as_candidate(self.load_now()));
+        peers.chain(me).filter(|node| node.load.check == Check::Passed)
+    }
+}
+
+impl Machine {
+    /// How far this node is with its service's own check.
+    pub const fn check(&self) -> Check {
+        self.env.boot.check
+    }
+
+    /// Whether this node's check allows it to fetch tasks of a kind from the store.
+    pub fn may_fetch(&self, kind: &Kind) -> bool {
+        let has_kind = |node: Candidate<'_>| node.record.kinds.contains_key(kind);
+        match self.check() {
+            Check::Passed => true,
+            Check::Pending => false,
+            Check::Overdue => !self.env.checked_nodes().any(has_kind),
+        }
+    }
+
+    pub(crate) fn tick_check(&mut self) {
+        let (now, limit) = (self.env.now.at, self.env.config.timing.alone_after / 2);
+        let is_due = self.env.boot.up_since().is_some_and(|up| now.since(up) >= limit);
+        if is_due && self.check() == Check::Pending {
+            self.set_check(Check::Overdue);
+        }
+    }
+
+    pub(crate) fn set_check(&mut self, check: Check) {
+        self.env.boot.check = check;
+        self.env.publish_header();
+        self.env.review_later();
+        self.env.agenda.later.extend(self.tasks.claimed().cloned());
+    }
+}

@@ -1,0 +1,52 @@
+//! The last node keeps running the tasks that would end with it, until a successor comes or the
+//! drain's budget is spent (Rule 46).
+
+use crate::io::Notice;
+use crate::machine::local::Local;
+use crate::machine::{Env, Machine};
+use crate::queue;
+
+impl Env {
+    /// Whether the drain may still wait, and no disk or peer would keep what this node has.
+    fn lacks_successor(&self) -> bool {
+        self.config.rollout.waits_for_successor
+            && !self.config.durable
+            && self.drain.as_ref().is_some_and(|drain| !drain.is_hurried())
+            && !self.members.iter().map(|(_, peer)| peer).any(self.outlasting())
+    }
+
+    /// Whether the drain waits because this task would be lost.
+    pub(super) fn awaits_successor_for(&mut self, local: &Local) -> bool {
+        let progress = local.latest.as_deref().and_then(|header| header.progress.as_ref());
+        let is_empty_queue =
+            local.spec.kind.as_str() == queue::KIND && progress.is_none_or(|it| it.total == 0);
+        let waits =
+            self.lacks_successor() && !is_empty_queue && !self.config.is_in_store(&local.spec.kind);
+        if waits {
+            self.report_wait_for_successor();
+        }
+        waits
+    }
+
+    fn report_wait_for_successor(&mut self) {
+        let Some(drain) = &mut self.drain else { return };
+        if !std::mem::replace(&mut drain.has_reported_wait, true) {
+            let left = drain.time_left(self.now.at).as_secs_f64();
+            self.tell(Notice::Warning(format!(
+                "no other node can take this node's tasks, so it keeps them for up to {left:.0} s \
+                 and waits for a successor; a second stop signal ends the wait, and loses them"
+            )));
+        }
+    }
+}
+
+impl Machine {
+    /// Whether the drain waits because failed runs would be lost, which an operator may want to retry.
+    pub(super) fn awaits_successor_for_failures(&mut self) -> bool {
+        let waits = self.env.lacks_successor() && !self.failures_only_in_memory().is_empty();
+        if waits {
+            self.env.report_wait_for_successor();
+        }
+        waits
+    }
+}

@@ -1,0 +1,92 @@
+//! While a node waits for its cluster, it asks every listed address who listens there (Rule 44).
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::seeds::{Seeds, names};
+use crate::link::Prober;
+use crate::net::Network;
+use crate::node::control::discovery::{Found, SurveyedSeed};
+use crate::rules::seeds::SeedAnswer;
+use crate::store::client::Client;
+
+/// The pause before the first round. Most nodes have joined by then, and need no survey.
+const FIRST_PAUSE: Duration = Duration::from_millis(500);
+/// The longest pause between two rounds, and so the delay after DNS lists a single replica.
+const MAX_PAUSE: Duration = Duration::from_secs(2);
+const CONCURRENT_PROBES: usize = 32;
+
+/// One entry of the seeds: an address, or the description of a source that gave none.
+type Listed = Result<SocketAddr, String>;
+
+pub(super) struct Survey {
+    pub(super) seeds: Seeds,
+    pub(super) network: Arc<dyn Network>,
+    pub(super) store: Option<Arc<Client>>,
+    pub(super) prober: Prober,
+}
+
+impl Survey {
+    /// Sends the result of each round, until the handle is dropped.
+    pub(super) fn spawn(self, found: mpsc::Sender<Found>) -> AbortOnDropHandle<()> {
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            let mut pause = FIRST_PAUSE;
+            loop {
+                sleep(pause).await;
+                pause = (pause * 2).min(MAX_PAUSE);
+                let probes = stream::iter(self.list().await).map(|listed| self.probe(listed));
+                let round = probes.buffered(CONCURRENT_PROBES).collect().await;
+                if found.send(Found::Survey(round)).await.is_err() {
+                    return;
+                }
+            }
+        }))
+    }
+
+    async fn probe(&self, listed: Listed) -> SurveyedSeed {
+        let answer = match listed {
+            Ok(address) => self.prober.probe(address).await,
+            Err(_) => SeedAnswer::Unresolved,
+        };
+        SurveyedSeed { listed, answer }
+    }
+
+    async fn list(&self) -> Vec<Listed> {
+        let own = self.prober.own_address();
+        let mut listed = match (&self.seeds, &self.store) {
+            (Seeds::Addresses(addresses), _) => addresses.iter().copied().map(Ok).collect(),
+            (Seeds::Dns(text), _) => {
+                join_all(names(text).map(|name| self.resolve(name))).await.concat()
+            }
+            (Seeds::Store, Some(store)) => match store.announce(own).await {
+                Ok(others) => others.into_iter().flatten().chain([own]).map(Ok).collect(),
+                Err(_) => vec![Err("the store".to_owned())],
+            },
+            _ => Vec::new(),
+        };
+        listed.sort_unstable();
+        listed.dedup();
+        listed
+    }
+
+    async fn resolve(&self, name: &str) -> Vec<Listed> {
+        let found = timeout(Seeds::RESOLVE_EVERY, self.network.resolve(name)).await;
+        let mut addresses = found.ok().and_then(Result::ok).unwrap_or_default();
+        // A name with both families lists each node twice, and the node may listen on only one.
+        let is_own_family = |it: &SocketAddr| it.is_ipv4() == self.prober.own_address().is_ipv4();
+        if addresses.iter().any(is_own_family) {
+            addresses.retain(is_own_family);
+        }
+        match addresses.is_empty() {
+            true => vec![Err(name.to_owned())],
+            false => addresses.into_iter().map(Ok).collect(),
+        }
+    }
+}
