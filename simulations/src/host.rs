@@ -130,8 +130,11 @@ pub(crate) struct Site {
     known_dead: bool,
     drain_budget: Duration,
     may_abandon: bool,
+    strict_rollouts: bool,
     /// Addresses of the nodes that are there at the start.
     pub(crate) seeds: Vec<Ipv4Addr>,
+    /// Under `strict_rollouts`, strangers also list each other, as DNS would.
+    stranger_seeds: Vec<Ipv4Addr>,
     /// Where the machines have their disks, if they have any.
     disks: Option<PathBuf>,
     /// The machines whose nodes nobody of ours may know.
@@ -169,9 +172,11 @@ impl Site {
         fabric: Arc<Fabric>,
         [observer, holders]: [Arc<Observer>; 2],
         scenario: &Scenario,
-        seeds: Vec<Ipv4Addr>,
+        addresses: &BTreeMap<String, Ipv4Addr>,
         disks: Option<PathBuf>,
     ) -> Self {
+        let address_of = |host: String| addresses.get(&host).copied();
+        let first_hosts = (1..=scenario.nodes).map(|number| format!("n{number}"));
         let workload = |settings| Arc::new(Workload::new(settings, scenario, fabric.clone()));
         Self {
             workload: scenario.workload.map(workload),
@@ -187,7 +192,9 @@ impl Site {
             known_dead: scenario.known_dead,
             drain_budget: Duration::from_secs(scenario.drain_budget_s),
             may_abandon: scenario.may_abandon,
-            seeds,
+            strict_rollouts: scenario.strict_rollouts,
+            seeds: first_hosts.filter_map(address_of).collect(),
+            stranger_seeds: scenario.strangers().into_iter().filter_map(address_of).collect(),
             disks,
             layout: scenario.layout.clone(),
             strangers: scenario.strangers(),
@@ -313,8 +320,9 @@ pub(crate) async fn process(site: Arc<Site>, host: String, address: Ipv4Addr) {
 }
 
 async fn start(site: &Arc<Site>, life: &Life, address: Ipv4Addr) -> Result<Node, StartError> {
-    let seeds: Vec<SocketAddr> =
-        site.seeds.iter().map(|seed| SocketAddr::new((*seed).into(), PORT)).collect();
+    let is_surge = site.strict_rollouts && site.strangers.contains(&life.host);
+    let seeds = site.seeds.iter().chain(site.stranger_seeds.iter().filter(|_| is_surge));
+    let seeds: Vec<SocketAddr> = seeds.map(|seed| SocketAddr::new((*seed).into(), PORT)).collect();
     let shared = site.seeds.first().filter(|_| site.planted == Some(Planted::SharedAddress));
     let address = shared.copied().unwrap_or(address);
     let mut setup = site.setup(&life.host);
@@ -351,9 +359,18 @@ async fn start(site: &Arc<Site>, life: &Life, address: Ipv4Addr) -> Result<Node,
             .store_grace(Duration::from_secs(site.database.wire().grace_s)),
         _ => node,
     };
+    let node = match setup.check_s.map(Duration::from_secs) {
+        Some(takes) => node.ready_check(move |_| async move {
+            sleep(takes).await;
+            Ok(())
+        }),
+        None => node,
+    };
     node.node_id(setup.id.as_deref().unwrap_or(&life.host))
         .listen(SocketAddr::new(address.into(), PORT))
         .seeds(seeds)
+        .wait_for_cluster(site.strict_rollouts)
+        .wait_for_successor(site.strict_rollouts)
         .keyring(Keyring::new(first, keys.collect()))
         .revision(setup.revision.as_deref().unwrap_or("simulated"))
         .timing(setup.timing.unwrap_or_default().changing(site.timing.clone()))
@@ -433,6 +450,9 @@ async fn tell(site: Arc<Site>, node: Node, life: Life) {
         return;
     }
     site.told().ready.insert(life.clone());
+    if site.strict_rollouts && site.strangers.contains(&life.host) {
+        site.told().intruders.push(format!("{life} is ready, but has not met the cluster"));
+    }
     loop {
         // It takes a while where there are many, and nobody asks before.
         if site.told().mended {

@@ -181,11 +181,8 @@ impl<'a> World<'a> {
             .zip(1u32..)
             .map(|(name, number)| (name, Ipv4Addr::from_bits(0x0a00_0000 + number)))
             .collect();
-        let seeds = (1..=scenario.nodes)
-            .filter_map(|number| addresses.get(&format!("n{number}")).copied())
-            .collect();
         let observers = [observer.clone(), holders.clone()];
-        let site = Arc::new(Site::new(fabric.clone(), observers, scenario, seeds, disks));
+        let site = Arc::new(Site::new(fabric.clone(), observers, scenario, &addresses, disks));
         Self {
             scenario,
             seed,

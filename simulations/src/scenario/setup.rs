@@ -24,6 +24,8 @@ pub(crate) struct Setup {
     pub(crate) state_version: Option<u32>,
     /// The fields of the tasks' state.
     pub(crate) fields: Option<Fields>,
+    /// The seconds that its own readiness check takes.
+    pub(crate) check_s: Option<u64>,
     /// Durations that differ from the scenario's.
     pub(crate) timing: Option<Symbols>,
 }
@@ -41,6 +43,7 @@ impl Setup {
             revision: or(&change.revision, &self.revision),
             state_version: or(&change.state_version, &self.state_version),
             fields: or(&change.fields, &self.fields),
+            check_s: or(&change.check_s, &self.check_s),
             timing: or(&change.timing, &self.timing),
         }
     }
