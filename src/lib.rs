@@ -182,9 +182,9 @@ pub use handover_core::planted;
 
 pub use self::error::{Classify, Error, Result};
 pub use self::key::Key;
-#[doc(hidden)]
-pub use self::node::ScheduleSource;
 pub use self::node::{DrainReport, Handle, Node, NodeBuilder, Seeds};
+#[doc(hidden)]
+pub use self::node::{ScheduleSource, for_admin};
 pub use self::public::{controls, errors, events, names, nodes, placement, prelude, tasks};
 #[doc(inline)]
 pub use self::rules::{mode::Mode, timing::Timing};

@@ -46,6 +46,7 @@ pub use self::shared::status::{KindStatus, PeerStatus, RunningTask, Status};
 pub use self::startup::builder::NodeBuilder;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use self::startup::detached;
+pub use self::startup::environment::for_admin;
 pub use self::startup::seeds::Seeds;
 pub use self::wire::question::NodeOrder;
 

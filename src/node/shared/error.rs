@@ -174,6 +174,18 @@ pub enum StartError {
          time out at once: remove `start_paused`, or start the node without them"
     )]
     PausedClock,
+    /// A variable of [`Node::from_env`](crate::Node::from_env) is invalid or missing, or its value
+    /// does not work. The error contains no key, token or database URL.
+    #[error("{name} {problem}")]
+    #[non_exhaustive]
+    Variable {
+        /// The variable's name.
+        name: &'static str,
+        /// What is wrong and what is expected, as the rest of a sentence.
+        problem: String,
+        /// The error that the same setting gives without the variable, if the value is well-formed.
+        cause: Option<Box<Self>>,
+    },
 }
 
 /// The reason why `run`, `rerun`, `enqueue` or one of their variants returned no handle.

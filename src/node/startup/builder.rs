@@ -111,9 +111,10 @@ impl NodeBuilder {
     /// # Errors
     /// See [`StartError`]. A failed start leaves nothing running. If you drop the future, anything
     /// that it started shuts down by itself.
-    pub async fn start(self) -> Result<Node, StartError> {
-        let checked = self.0.check()?;
-        boot::start(checked).await
+    pub async fn start(mut self) -> Result<Node, StartError> {
+        let origins = self.0.apply_environment()?;
+        let checked = self.0.check().map_err(|error| origins.blame(error))?;
+        boot::start(checked).await.map_err(|error| origins.blame(error))
     }
 }
 
@@ -138,7 +139,7 @@ impl NodeBuilder {
 
     /// Sets where this node finds its first peers. Default: no seeds.
     pub fn seeds(mut self, seeds: impl Into<Seeds>) -> Self {
-        self.0.seeds = seeds.into();
+        (self.0.seeds, self.0.has_own_seeds) = (seeds.into(), true);
         self
     }
 
@@ -267,7 +268,7 @@ impl NodeBuilder {
     /// Sets the delay between the start of a drain and the completion of [`Node::stop_accepting`].
     /// Default: 5 s.
     pub fn accept_delay(mut self, delay: Duration) -> Self {
-        self.0.accept_delay = delay;
+        (self.0.accept_delay, self.0.has_own_accept_delay) = (delay, true);
         self
     }
 
@@ -466,8 +467,9 @@ impl NodeBuilder {
     /// # Errors
     /// Returns the error with which [`NodeBuilder::start`] would refuse these settings. `start` can
     /// still fail for other reasons, such as a port that is in use.
-    pub fn explain(self) -> Result<Vec<String>, StartError> {
-        Ok(self.0.check()?.promises().sentences())
+    pub fn explain(mut self) -> Result<Vec<String>, StartError> {
+        let origins = self.0.apply_environment()?;
+        Ok(self.0.check().map_err(|error| origins.blame(error))?.promises().sentences())
     }
 }
 

@@ -181,7 +181,7 @@ fn parse_network(text: &str) -> Result<IpNet, StartError> {
     })
 }
 
-fn host_name() -> Result<NodeId, StartError> {
+pub(super) fn host_name() -> Result<NodeId, StartError> {
     let name = rustix::system::uname();
     let name = name.nodename().to_string_lossy();
     NodeId::new(name.as_ref()).map_err(|error| StartError::NoHostName(error.to_string()))

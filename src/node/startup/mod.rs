@@ -5,6 +5,7 @@ pub(super) mod builder;
 mod config;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod detached;
+pub(super) mod environment;
 mod location;
 mod paused;
 pub(super) mod revision;

@@ -217,7 +217,7 @@ async fn resolve(name: &str, network: &dyn Network) -> Vec<SocketAddr> {
 }
 
 /// Whether a text can be `HOST:PORT`.
-fn check_name(name: &str) -> Result<(), &'static str> {
+pub(super) fn check_name(name: &str) -> Result<(), &'static str> {
     let (host, port) = name.rsplit_once(':').ok_or("it has no port")?;
     if host.is_empty() || host.len() > 255 {
         return Err("its host is empty or longer than 255 bytes");

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::environment::Environment;
 use super::seeds::Seeds;
 use crate::clock::{SharedClock, SystemClock};
 use crate::key::Keyring;
@@ -17,6 +18,9 @@ use crate::rules::timing::Timing;
 use crate::store::Store;
 use crate::task::{Kinds, RegisterError};
 
+/// A free port on loopback.
+pub(super) const DEFAULT_LISTEN: &str = "127.0.0.1:0";
+
 /// What a user says of a node, unchecked.
 pub(crate) struct Settings {
     pub(crate) cluster: String,
@@ -24,6 +28,7 @@ pub(crate) struct Settings {
     pub(crate) listen: String,
     pub(crate) advertise: Option<String>,
     pub(crate) seeds: Seeds,
+    pub(crate) has_own_seeds: bool,
     pub(crate) keyring: Option<Keyring>,
     pub(crate) data_dir: Option<PathBuf>,
     pub(crate) kinds: Kinds,
@@ -43,6 +48,7 @@ pub(crate) struct Settings {
     pub(crate) replicas: usize,
     pub(crate) drain_budget: Duration,
     pub(crate) accept_delay: Duration,
+    pub(crate) has_own_accept_delay: bool,
     pub(crate) call_timeout: Duration,
     pub(crate) max_running: u32,
     pub(crate) transfer_slots: usize,
@@ -66,6 +72,8 @@ pub(crate) struct Settings {
     pub(crate) clock: SharedClock,
     pub(crate) has_own_clock: bool,
     pub(crate) executor: Executor,
+    /// None unless the builder comes from `Node::from_env`.
+    pub(super) environment: Option<Box<Environment>>,
 }
 
 impl Settings {
@@ -73,9 +81,10 @@ impl Settings {
         Self {
             cluster,
             node_id: None,
-            listen: "127.0.0.1:0".into(),
+            listen: DEFAULT_LISTEN.into(),
             advertise: None,
             seeds: Seeds::None,
+            has_own_seeds: false,
             keyring: None,
             data_dir: None,
             kinds: Kinds::default(),
@@ -93,6 +102,7 @@ impl Settings {
             replicas: 2,
             drain_budget: Duration::from_secs(25),
             accept_delay: Duration::from_secs(5),
+            has_own_accept_delay: false,
             call_timeout: Duration::from_secs(30),
             max_running: 10_000,
             transfer_slots: crate::rules::window::SLOTS,
@@ -116,6 +126,7 @@ impl Settings {
             clock: Arc::new(SystemClock),
             has_own_clock: false,
             executor: Executor::default(),
+            environment: None,
         }
     }
 

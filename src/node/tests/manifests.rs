@@ -7,7 +7,7 @@ use crate::rules::machine::GOODBYE;
 use crate::rules::mode::Mode;
 
 const PAGE: &str = include_str!("../../../docs/operations/deploying.md");
-const SERVICE: &str = include_str!("../../../examples/service.rs");
+const SERVICE: &str = include_str!("../../../examples/service/src/main.rs");
 const DEPLOYMENT: &str = include_str!("../../../examples/kubernetes/deployment.yaml");
 const STATEFUL_SET: &str = include_str!("../../../examples/kubernetes/statefulset.yaml");
 

@@ -1,0 +1,61 @@
+//! What `handover_admin::run` needs of the environment. This is not part of the API, but a patch
+//! release must keep it, because the two crates can be updated separately.
+
+use std::sync::Arc;
+
+use super::Environment;
+pub use super::values::{Variables, invalid};
+use crate::node::shared::error::StartError;
+use crate::node::startup::builder::NodeBuilder;
+use crate::node::startup::settings::Settings;
+use crate::store::MemoryStore;
+
+/// The variable of [`database_url`].
+pub const DATABASE_URL: &str = super::DATABASE_URL;
+
+/// Returns the URL to connect to, unless the builder has a store already or refuses one.
+pub fn database_url(builder: &NodeBuilder) -> Option<&str> {
+    builder.0.missing_database(builder.0.environment.as_ref()?)
+}
+
+/// Keeps the default accept delay of a lone node, because it may be behind a load balancer.
+pub fn keep_accept_delay(builder: &mut NodeBuilder) {
+    builder.0.has_own_accept_delay = true;
+}
+
+/// Checks the variables as `start` will once the database is connected, which can take a minute.
+///
+/// # Errors
+/// [`StartError::Variable`]. `start` reports all other errors.
+pub fn check_before_connecting(builder: &mut NodeBuilder) -> Result<(), StartError> {
+    let settings = &mut builder.0;
+    let Some(environment) = &mut settings.environment else { return Ok(()) };
+    if let Some(error) = environment.error.take() {
+        return Err(error);
+    }
+    let environment = Environment {
+        error: None,
+        database_url: None,
+        seeds: environment.seeds.clone(),
+        listen: environment.listen.clone(),
+        advertise: environment.advertise.clone(),
+        data_dir: None,
+    };
+    let rehearsal = Settings {
+        environment: Some(Box::new(environment)),
+        store: Some(Arc::new(MemoryStore::default())),
+        node_id: settings.node_id.clone(),
+        listen: settings.listen.clone(),
+        advertise: settings.advertise.clone(),
+        seeds: settings.seeds.clone(),
+        has_own_seeds: settings.has_own_seeds,
+        keyring: settings.keyring.clone(),
+        chosen_mode: settings.chosen_mode,
+        voters: settings.voters.clone(),
+        ..Settings::new(settings.cluster.clone())
+    };
+    match NodeBuilder(rehearsal).explain() {
+        Err(error @ StartError::Variable { .. }) => Err(error),
+        _ => Ok(()),
+    }
+}
