@@ -10,7 +10,7 @@ mod snippets;
 const README: &str = include_str!("../README.md");
 const EVENTS: &str = include_str!("../src/public.rs");
 const METRICS: &str = include_str!("../docs/reference/metrics.md");
-const SERVICE: &str = include_str!("../examples/service.rs");
+const SERVICE: &str = include_str!("../examples/service/src/main.rs");
 
 #[test]
 fn a_reader_of_the_readme_is_soon_done() {

@@ -62,13 +62,16 @@ impl Tokens {
         if tokens.data.is_some() && [tokens.read, tokens.change].contains(&tokens.data) {
             return Err(SetupError::SharedDataToken);
         }
-        if tokens.is_empty() {
+        Ok(tokens)
+    }
+
+    pub(crate) fn warn_if_empty(&self, settings: &str) {
+        if self.is_empty() {
             tracing::warn!(
                 target: "handover::admin",
-                "the admin router has no tokens, so every request from this host may change tasks; behind a proxy or sidecar, that can include every visitor: set `Admin::read_token` and `Admin::change_token`"
+                "the admin router has no tokens, so every request from this host may change tasks; behind a proxy or sidecar, that can include every visitor: set {settings}"
             );
         }
-        Ok(tokens)
     }
 
     const fn is_empty(&self) -> bool {
@@ -145,7 +148,8 @@ fn from_loopback(request: &Request) -> Result<(), ApiError> {
     };
     let message = format!(
         "without a token the router answers on loopback only, and {cause} configure tokens \
-         (`Admin::read_token`, `Admin::change_token`)"
+         (`Admin::read_token`, `Admin::change_token`; with `run`, HANDOVER_READ_TOKEN and \
+         HANDOVER_CHANGE_TOKEN)"
     );
     Err(ApiError::new(StatusCode::FORBIDDEN, "not_loopback", message))
 }

@@ -3,6 +3,9 @@
 //! whole cluster. The `handover` command-line program is a client of its [routes](#routes).
 //! `docs/operations/operating.md` is the guide to both.
 //!
+//! [`run()`] is a service's whole `main`: it serves this router beside your own, and drains on
+//! SIGTERM. To serve the router yourself:
+//!
 //! ```no_run
 //! # async fn example(node: handover::Node) -> handover::Result<()> {
 //! use handover_admin::Admin;
@@ -104,6 +107,7 @@ mod load;
 mod page;
 mod probes;
 mod prometheus;
+mod run;
 pub mod systemd;
 
 use std::fmt;
@@ -121,6 +125,7 @@ use self::api::data::Redact;
 use self::error::ApiError;
 pub use self::error::SetupError;
 pub use self::prometheus::{RecorderInstalled, record_metrics};
+pub use self::run::run;
 
 /// A builder for the admin router of one node.
 ///
@@ -241,13 +246,19 @@ impl Admin {
     /// # Errors
     /// Fails if a token is too short or has invalid characters, or if two tokens are equal.
     pub fn router<S: Clone + Send + Sync + 'static>(self) -> Result<Router<S>, SetupError> {
+        let tokens = Tokens::new(
+            self.read_token.as_deref(),
+            self.change_token.as_deref(),
+            self.data_token.as_deref(),
+        )?;
+        tokens.warn_if_empty("`Admin::read_token` and `Admin::change_token`");
+        Ok(self.router_with(tokens))
+    }
+
+    fn router_with<S: Clone + Send + Sync + 'static>(self, tokens: Tokens) -> Router<S> {
         let shared = Arc::new(Shared {
             node: self.node,
-            tokens: Tokens::new(
-                self.read_token.as_deref(),
-                self.change_token.as_deref(),
-                self.data_token.as_deref(),
-            )?,
+            tokens,
             redact: self.redact,
             load: load::Load::default(),
             events: events::Hub::default(),
@@ -258,7 +269,7 @@ impl Admin {
             .nest("/api", api::routes().route("/events", get(events::stream)))
             .route("/metrics", get(prometheus::text))
             .layer(guard);
-        Ok(guarded.merge(probes::routes()).merge(page::routes()).with_state(shared))
+        guarded.merge(probes::routes()).merge(page::routes()).with_state(shared)
     }
 
     /// Builds the router under a path such as `/admin`, so that you can merge it with your own

@@ -7,6 +7,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
+use handover::Node;
 use tokio::time::timeout;
 
 use crate::Shared;
@@ -18,11 +19,15 @@ pub(crate) fn routes() -> Router<Arc<Shared>> {
     Router::new().route("/live", get(live)).route("/ready", get(ready))
 }
 
-/// Asks no peer: a platform that restarted nodes for the network's faults would turn a cut into an outage.
 async fn live(State(shared): State<Arc<Shared>>) -> (StatusCode, &'static str) {
-    let Ok(node) = shared.node() else {
-        return (StatusCode::SERVICE_UNAVAILABLE, "the node has shut down\n");
-    };
+    match shared.node() {
+        Ok(node) => liveness(&node).await,
+        Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "the node has shut down\n"),
+    }
+}
+
+/// Asks no peer: a platform that restarted nodes for the network's faults would turn a cut into an outage.
+pub(crate) async fn liveness(node: &Node) -> (StatusCode, &'static str) {
     match timeout(PATIENCE, node.ping()).await {
         Ok(Ok(())) => (StatusCode::OK, "live\n"),
         Ok(Err(_)) => (StatusCode::SERVICE_UNAVAILABLE, "the node has shut down\n"),

@@ -125,7 +125,7 @@ impl Notifier {
         tokio::spawn(async move { tokio::join!(self.report(&node), self.feed(&node)) });
     }
 
-    fn from_env() -> Result<Option<Self>, NotifyError> {
+    pub(crate) fn from_env() -> Result<Option<Self>, NotifyError> {
         let Some(socket) = variable("NOTIFY_SOCKET") else { return Ok(None) };
         // A child inherits the variables of the process that systemd watches.
         let is_watched = number("WATCHDOG_PID")?.is_none_or(|pid| pid == u64::from(process::id()));

@@ -1,22 +1,20 @@
 //! An HTTP service whose long-running work survives its deploys and crashes.
 //!
 //! ```text
-//! HTTP=127.0.0.1:8001 GOSSIP=127.0.0.1:7001 cargo run -p handover --example service
-//! HTTP=127.0.0.1:8002 GOSSIP=127.0.0.1:7002 SEED=127.0.0.1:7001 cargo run -p handover --example service
-//! curl -X POST 127.0.0.1:8001/count/sheep/600
-//! curl 127.0.0.1:8002/count/sheep
+//! cargo run -p sheep
+//! curl -X POST 127.0.0.1:8080/count/sheep/600
+//! curl 127.0.0.1:8080/count/sheep
 //! ```
+//!
+//! docs/operations/deploying.md has the variables for a cluster.
 
-// ANCHOR: imports
-use axum::{Router, routing};
-use handover::{Error, Key, Seeds, prelude::*, signal};
-use std::{env::var, time::Duration};
-use tokio::net::TcpListener;
-// ANCHOR_END: imports
+use std::time::Duration;
 
 use axum::extract::{Path, State};
-use axum::{Json, http::StatusCode};
-use handover::{Mode, NodeBuilder, Timing, tasks::Progress};
+use axum::routing::{get, post};
+use axum::{Json, Router, http::StatusCode};
+use handover::{prelude::*, tasks::Progress};
+use tokio::{net::TcpStream, time::timeout};
 
 struct Count;
 
@@ -48,49 +46,26 @@ async fn progress(State(node): State<Node>, Path(id): Path<String>) -> Json<Opti
     Json(node.get::<Count>(&format!("count/{id}")).progress().await)
 }
 
-async fn ready(State(node): State<Node>) -> StatusCode {
-    if node.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
-}
-
-/// The readiness probe for a platform that starts or replaces nodes one at a time.
-async fn next(State(node): State<Node>) -> StatusCode {
-    if node.may_next_start() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
-}
-
-/// Chooses the mode `quorum` if the variable `VOTERS` is set.
-fn with_voters(node: NodeBuilder) -> NodeBuilder {
-    let Ok(voters) = var("VOTERS") else { return node };
-    let voters = voters.split(',').map(str::trim);
-    node.mode(Mode::Quorum).voters(voters).timing(Timing::of_mode(Mode::Quorum))
+/// The service's own check: if `UPSTREAM` names a `HOST:PORT`, it must accept a connection.
+#[allow(dead_code)]
+async fn upstream_answers() -> Result<()> {
+    let upstream = std::env::var("UPSTREAM").unwrap_or_default();
+    if !upstream.trim().is_empty() {
+        timeout(Duration::from_secs(2), TcpStream::connect(upstream.trim())).await??;
+    }
+    Ok(())
 }
 
 // ANCHOR: main
-fn setting(name: &str) -> Result<String> {
-    var(name).map_err(|error| Error::retry(format!("{name}: {error}")))
-}
-
 #[tokio::main]
-async fn main() -> Result<()> {
-    let stop = signal::term_or_int(); // first, to catch a signal that arrives during startup
-    tracing_subscriber::fmt::init(); // the library logs only through `tracing`
-    let (http, gossip) = (TcpListener::bind(setting("HTTP")?).await?, setting("GOSSIP")?);
-    let id = var("NODE").unwrap_or_else(|_| gossip.clone()); // must not change on restart
-    let mut node = Node::builder("sheep").node_id(id).listen(gossip).task(Count);
-    if let Ok(secret) = var("CLUSTER_KEY") {
-        node = node.key(Key::from_secret(&secret)?); // the same on every node
-    }
-    let node = with_voters(node).seeds(var("SEED").map_or(Seeds::None, Seeds::Dns)).start().await?;
-    let app = Router::new()
-        .route("/count/{id}/{n}", routing::post(start))
-        .route("/count/{id}", routing::get(progress))
-        .route("/ready", routing::get(ready))
-        .route("/next", routing::get(next))
-        .with_state(node.clone());
-    let server = axum::serve(http, app);
-    let server = tokio::spawn(server.with_graceful_shutdown(node.stop_accepting()).into_future());
-    let report = node.drain_on(stop).await; // hands the tasks over while HTTP still serves
-    let _ = tokio::time::timeout(Duration::from_secs(10), server).await; // open requests finish
-    node.leave().await.unwrap_or_else(|error| eprintln!("{error}"));
-    std::process::exit(report.code().into()) // also ends blocking closures that never return
+async fn main() {
+    let node = Node::from_env("sheep").task(Count);
+    handover_admin::run(node, |node| {
+        Router::new()
+            .route("/count/{id}/{n}", post(start))
+            .route("/count/{id}", get(progress))
+            .with_state(node)
+    })
+    .await
 }
 // ANCHOR_END: main
