@@ -1,4 +1,5 @@
-# Three replicas of examples/service.rs. Generate the cluster key first:
+# Three replicas of examples/service, whose tasks are only in memory: they survive as long as one pod
+# runs. For production, prefer postgres.yaml. Generate the cluster key first:
 #   kubectl create secret generic sheep --from-literal=cluster-key="$(openssl rand -base64 32)"
 apiVersion: v1
 kind: Service
@@ -6,7 +7,7 @@ metadata:
   name: sheep-nodes
 spec:
   clusterIP: None                  # headless: DNS returns the address of every pod
-  publishNotReadyAddresses: true   # otherwise pods that start together first form separate clusters
+  publishNotReadyAddresses: true   # pods must find each other before they are ready
   selector: {app: sheep}
   ports:
   - {name: gossip, port: 7946, protocol: UDP}
@@ -27,6 +28,7 @@ metadata:
   name: sheep
 spec:
   replicas: 3
+  minReadySeconds: 40   # a build that crashes within this time replaces no old pod
   strategy:
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}   # a new pod joins before an old pod stops
   selector:
@@ -35,7 +37,7 @@ spec:
     metadata:
       labels: {app: sheep}
     spec:
-      terminationGracePeriodSeconds: 60   # the time to shut down, including any preStop hook
+      terminationGracePeriodSeconds: 60   # the drain budget, and 15 s to finish; add any preStop hook
       topologySpreadConstraints:   # copies can only spread over zones and hosts that have pods
       - topologyKey: topology.kubernetes.io/zone
         maxSkew: 1
@@ -50,23 +52,28 @@ spec:
       containers:
       - name: sheep
         image: sheep:1
+        terminationMessagePolicy: FallbackToLogsOnError   # `kubectl describe` shows why it ended
         resources:
           requests: {cpu: "1", memory: 256Mi}   # adjust both to your tasks, and avoid a CPU limit
         env:
-        - {name: HTTP, value: "0.0.0.0:8080"}
-        - {name: GOSSIP, value: "0.0.0.0:7946"}
-        - {name: SEED, value: "sheep-nodes:7946"}
-        - {name: NODE, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+        - {name: HANDOVER_HTTP, value: "0.0.0.0:8080"}
+        - {name: HANDOVER_LISTEN, value: "0.0.0.0:7946"}
+        - {name: HANDOVER_ADVERTISE, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+        - {name: HANDOVER_SEEDS, value: "sheep-nodes:7946"}
+        - {name: HANDOVER_DRAIN_BUDGET, value: "45"}   # how long a pod waits for a successor
+        - {name: HANDOVER_NODE_ID, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         - {name: HANDOVER_HOST, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         # Before Kubernetes 1.35, run one Deployment for each zone, with a nodeSelector and a fixed value.
         - name: HANDOVER_ZONE   # Kubernetes 1.35 and later copy this label from the pod's host
           valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
-        - {name: CLUSTER_KEY, valueFrom: {secretKeyRef: {name: sheep, key: cluster-key}}}
+        - {name: HANDOVER_KEY, valueFrom: {secretKeyRef: {name: sheep, key: cluster-key}}}
+        - name: HANDOVER_SECOND_KEY   # in the Secret only while you rotate the key
+          valueFrom: {secretKeyRef: {name: sheep, key: second-key, optional: true}}
         ports:
         - {name: http, containerPort: 8080}
         - {name: gossip, containerPort: 7946, protocol: UDP}
         - {name: links, containerPort: 7946, protocol: TCP}
-        readinessProbe:   # an old pod stops only after a new pod has joined the cluster
+        readinessProbe:   # a pod that has not met its cluster is unready, which halts the rollout
           httpGet: {path: /ready, port: http}
           periodSeconds: 2
 ---
