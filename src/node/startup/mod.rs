@@ -6,6 +6,7 @@ mod check;
 mod config;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod detached;
+pub(super) mod environment;
 mod location;
 mod paused;
 pub(super) mod revision;
