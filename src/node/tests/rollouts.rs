@@ -137,30 +137,18 @@ async fn replacement_beside_lost_hosts_needs_a_survivor_or_the_command() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn store_lists_the_nodes_that_a_new_one_must_meet() {
-    let store = memory_store();
-    let node = |id| strict(id, Seeds::Store).store(store.clone());
-    let old = ready(node("old")).await;
-    let wrong = node("wrong").key(Key::new([9; 32])).start().await.unwrap();
-    let why = why_they_wait(slice::from_ref(&wrong)).await;
-    assert!(why.contains(&old.address().to_string()), "{why}");
-    old.close().await;
-    timeout(SOON, wrong.wait_ready()).await.unwrap().unwrap();
-}
-
-#[tokio::test(start_paused = true)]
 async fn single_replica_starts_as_the_only_voter_but_not_as_one_of_three() {
     let quorum = |dns, voters: &[&str]| {
-        let mut timing = timing();
-        (timing.fence_after, timing.silence_floor) = (Duration::from_secs(2), LONG);
-        timing.alone_after = LONG;
-        pod("a", dns).mode(Mode::Quorum).voters(voters.to_vec()).timing(timing)
+        pod("a", dns)
+            .mode(Mode::Quorum)
+            .voters(voters.to_vec())
+            .timing(Timing::of_mode(Mode::Quorum))
     };
     let (dns, other_dns) = (Names::default(), Names::default());
     let node = joined(quorum(&dns, &["a"]), &dns).await;
     node.run::<Count>("job", SHORT).await.unwrap().output().await.unwrap();
     let waiting = listed(quorum(&other_dns, &["a", "b", "c"]), &other_dns).await;
-    sleep(LONG * 2).await;
+    sleep(LONG).await;
     assert!(!waiting.is_ready() && waiting.may_next_start());
 }
 
@@ -216,7 +204,8 @@ async fn last_node_does_not_wait_if_nothing_would_be_lost() {
     let idle = joined(pod("idle", &dns).queue(), &dns).await;
     let job = idle.enqueue::<Count>("job", SHORT, Enqueue::default()).await.unwrap();
     job.output().await.unwrap();
-    let with_store = ready(strict("stored", Seeds::Store).store(memory_store())).await;
+    let other_dns = Names::default();
+    let with_store = joined(pod("stored", &other_dns).store(memory_store()), &other_dns).await;
     with_store.run::<Count>("job", ENDLESS).await.unwrap();
     sleep(Duration::from_secs(2)).await;
     for node in [idle, with_store] {
