@@ -10,11 +10,33 @@ mod snippets;
 const README: &str = include_str!("../README.md");
 const EVENTS: &str = include_str!("../src/public.rs");
 const METRICS: &str = include_str!("../docs/reference/metrics.md");
-const SERVICE: &str = include_str!("../examples/service/src/main.rs");
+/// The code that reads variables.
+const ENTRY: [&str; 2] = [
+    include_str!("../src/node/startup/environment.rs"),
+    include_str!("../admin/src/run/settings.rs"),
+];
+const PROBES: &str = include_str!("../admin/src/run/front.rs");
 
 #[test]
 fn a_reader_of_the_readme_is_soon_done() {
     assert!(README.lines().count() <= 120);
+}
+
+/// A misspelt variable would be ignored.
+#[test]
+fn manifests_and_pages_name_only_variables_that_are_read() {
+    let pages = [
+        include_str!("../examples/kubernetes/deployment.yaml"),
+        include_str!("../examples/kubernetes/statefulset.yaml"),
+        include_str!("../examples/kubernetes/postgres.yaml"),
+        include_str!("../docs/operations/deploying.md"),
+        include_str!("../docs/operations/changing.md"),
+    ];
+    let words =
+        pages.iter().flat_map(|page| page.split(|c: char| !c.is_alphanumeric() && c != '_'));
+    for name in words.filter(|word| word.starts_with("HANDOVER_")) {
+        assert!(ENTRY.iter().any(|code| code.contains(&format!("\"{name}\""))), "{name}");
+    }
 }
 
 /// The manifests run the example as it is.
@@ -22,27 +44,21 @@ fn a_reader_of_the_readme_is_soon_done() {
 fn the_manifests_fit_the_service() {
     let deployment = include_str!("../examples/kubernetes/deployment.yaml");
     let set = include_str!("../examples/kubernetes/statefulset.yaml");
-    for manifest in [deployment, set] {
-        let value = |key: &str| -> &str {
-            let (_, rest) = manifest.split_once(&format!("{key}: ")).expect(key);
-            rest.split([',', '}', ' ', '\n']).next().unwrap()
-        };
-        for line in manifest.lines().filter_map(|line| line.trim().strip_prefix("- {name: ")) {
-            let name = line.split(',').next().unwrap();
-            let is_variable = name.chars().all(|c| c.is_ascii_uppercase() || c == '_');
-            let library = include_str!("../src/node/startup/location.rs");
-            let is_read = SERVICE.contains(&format!("(\"{name}\")"))
-                || library.contains(&format!("\"{name}\""));
-            assert!(!is_variable || is_read, "{name}");
-        }
-        let probe = value("httpGet: {path");
-        assert!(SERVICE.contains(&format!(".route(\"{probe}\", ")), "{probe}");
-        assert_eq!(value("publishNotReadyAddresses"), "true");
-        assert!(value("name: SEED, value").contains(&format!("{}:7946", value("  name"))));
+    let postgres = include_str!("../examples/kubernetes/postgres.yaml");
+    let value = |manifest: &'static str, key: &str| {
+        let (_, rest) = manifest.split_once(&format!("{key}: ")).expect(key);
+        rest.split([',', '}', ' ', '\n']).next().unwrap()
+    };
+    // The first voter alone is never ready, so the StatefulSet asks `/next`.
+    for (manifest, probe) in [(deployment, "/ready"), (set, "/next"), (postgres, "/ready")] {
+        assert_eq!(value(manifest, "httpGet: {path"), probe);
+        assert!(PROBES.contains(&format!(".route(\"{probe}\", ")), "{probe}");
     }
-    // The first voter alone is never ready, and Kubernetes would create no second one.
-    assert!(set.contains("path: /next") && SERVICE.contains("node.may_next_start()"));
-    assert!(deployment.contains("path: /ready") && SERVICE.contains("node.is_ready()"));
+    for manifest in [deployment, set] {
+        assert_eq!(value(manifest, "publishNotReadyAddresses"), "true");
+        let headless = format!("{}:7946", value(manifest, "  name"));
+        assert!(value(manifest, "HANDOVER_SEEDS, value").contains(&headless));
+    }
     assert!(deployment.contains("rollingUpdate: {maxSurge: 1, maxUnavailable: 0}"));
     assert!(
         set.contains("VOTERS, value: \"sheep-0,sheep-1,sheep-2\"") && set.contains("replicas: 3")

@@ -88,7 +88,7 @@ impl Node {
     /// while it drains, its remaining tasks resume elsewhere after the failure timeout.
     ///
     /// A caller of a task needs its own node, so let your HTTP server finish between this call and
-    /// [`Node::leave`]. `docs/operations/deploying.md` has a complete service.
+    /// [`Node::leave`]. `handover_admin::run` does all of that.
     pub async fn drain_on(&self, trigger: impl Trigger) -> DrainReport {
         let mut signals = trigger.signals().fuse();
         let mut views = self.local().board.views();

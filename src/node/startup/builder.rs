@@ -54,7 +54,7 @@ impl std::fmt::Debug for NodeBuilder {
 /// # Create a node
 impl Node {
     /// Returns a builder for a node of the named cluster. Nodes of different clusters never
-    /// communicate.
+    /// communicate. [`Node::from_env`] also reads the settings from the environment.
     ///
     /// Give each cluster its own name or [key](NodeBuilder::key), including the clusters of tests
     /// that run in parallel. A node keeps probing the address of a dead peer. If another cluster

@@ -7,9 +7,10 @@ use crate::rules::machine::GOODBYE;
 use crate::rules::mode::Mode;
 
 const PAGE: &str = include_str!("../../../docs/operations/deploying.md");
-const SERVICE: &str = include_str!("../../../examples/service/src/main.rs");
+const RUN: &str = include_str!("../../../admin/src/run/settings.rs");
 const DEPLOYMENT: &str = include_str!("../../../examples/kubernetes/deployment.yaml");
 const STATEFUL_SET: &str = include_str!("../../../examples/kubernetes/statefulset.yaml");
+const POSTGRES: &str = include_str!("../../../examples/kubernetes/postgres.yaml");
 
 fn seconds_after(words: &str, text: &str) -> Duration {
     let (_, rest) = text.split_once(words).expect(words);
@@ -17,15 +18,27 @@ fn seconds_after(words: &str, text: &str) -> Duration {
     Duration::from_secs(digits.parse().expect(words))
 }
 
+/// The longest time from SIGTERM to the exit. Open requests finish during the drain.
+fn time_to_stop(drain_budget: Duration) -> Duration {
+    let grace = seconds_after("REQUEST_GRACE: Duration = Duration::from_secs(", RUN);
+    let requests = Node::builder("sheep").0.accept_delay + grace;
+    // The disk is waited for twice: to take what is left, and to close.
+    (drain_budget + WIND_UP).max(requests) + GOODBYE + FLUSH * 2
+}
+
+#[test]
+fn every_manifest_allows_the_time_that_its_budget_needs() {
+    for manifest in [DEPLOYMENT, STATEFUL_SET, POSTGRES] {
+        let needed = time_to_stop(seconds_after("HANDOVER_DRAIN_BUDGET, value: \"", manifest));
+        assert!(seconds_after("terminationGracePeriodSeconds: ", manifest) > needed);
+    }
+}
+
 #[test]
 fn every_platform_allows_the_time_that_the_service_needs_to_stop() {
-    let requests = seconds_after("timeout(Duration::from_secs(", SERVICE);
-    // The disk is waited for twice: to take what is left, and to close.
-    let needed = Node::builder("sheep").0.drain_budget + WIND_UP + requests + GOODBYE + FLUSH * 2;
-    assert_eq!(seconds_after("The example needs ", PAGE), needed);
+    let needed = time_to_stop(Node::builder("sheep").0.drain_budget);
+    assert_eq!(seconds_after("A node needs ", PAGE), needed);
     for (setting, text) in [
-        ("terminationGracePeriodSeconds: ", DEPLOYMENT),
-        ("terminationGracePeriodSeconds: ", STATEFUL_SET),
         ("TimeoutStopSec=", PAGE),
         ("docker stop -t ", PAGE),
         ("stop_grace_period: ", PAGE),

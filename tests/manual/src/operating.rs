@@ -11,12 +11,7 @@ async fn serve_on_loopback(node: Node) -> Result<()> {
     Ok(())
 }
 
-fn with_tokens(node: Node) -> Result<handover_admin::Admin> {
-    // ANCHOR: tokens
-    let admin = handover_admin::Admin::new(&node)
-        .read_token(std::env::var("READ_TOKEN")?)
-        .change_token(std::env::var("CHANGE_TOKEN")?);
-    // ANCHOR_END: tokens
+fn with_data(admin: handover_admin::Admin) -> Result<handover_admin::Admin> {
     // ANCHOR: data
     let admin = admin
         .data_token(std::env::var("DATA_TOKEN")?)
