@@ -47,7 +47,6 @@ async fn progress(State(node): State<Node>, Path(id): Path<String>) -> Json<Opti
 }
 
 /// The service's own check: if `UPSTREAM` names a `HOST:PORT`, it must accept a connection.
-#[allow(dead_code)]
 async fn upstream_answers() -> Result<()> {
     let upstream = std::env::var("UPSTREAM").unwrap_or_default();
     if !upstream.trim().is_empty() {
@@ -59,7 +58,7 @@ async fn upstream_answers() -> Result<()> {
 // ANCHOR: main
 #[tokio::main]
 async fn main() {
-    let node = Node::from_env("sheep").task(Count);
+    let node = Node::from_env("sheep").task(Count).ready_check(|_node| upstream_answers());
     handover_admin::run(node, |node| {
         Router::new()
             .route("/count/{id}/{n}", post(start))

@@ -79,6 +79,9 @@ impl Node {
     /// whose copy of the secret differs by quotes, a byte order mark or a line ending.
     ///
     /// # Defaults
+    /// [`wait_for_cluster`](NodeBuilder::wait_for_cluster) and
+    /// [`wait_for_successor`](NodeBuilder::wait_for_successor) are on.
+    ///
     /// Without a listen address, seeds, voters and a store, the node is a
     /// [`single_process`](NodeBuilder::single_process) without an accept delay: it is ready at once,
     /// and stops at once.
@@ -108,6 +111,7 @@ impl Node {
 
 fn from_variables(cluster: String, variables: Variables<'_>) -> NodeBuilder {
     let mut settings = Settings::new(cluster);
+    (settings.waits_for_cluster, settings.waits_for_successor) = (true, true);
     let mut environment = Environment::default();
     environment.error = read_names(variables, &mut settings)
         .and_then(|()| environment.read_network(variables, &mut settings))
