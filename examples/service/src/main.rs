@@ -65,6 +65,6 @@ async fn main() {
             .route("/count/{id}", get(progress))
             .with_state(node)
     })
-    .await
+    .await;
 }
 // ANCHOR_END: main

@@ -22,8 +22,9 @@ const CHANGE_TOKEN: &str = "hunter2-may-also-change";
 fn on_a_laptop_the_node_serves_everything_and_stops_at_once() {
     // At most one of them gets the console's default port.
     let nodes = [(); 2].map(|()| Process::sheep(&[("HANDOVER_CONSOLE", "")]));
-    for mut node in nodes {
+    for node in nodes {
         assert_eq!(node.http("GET /count/a"), (200, "null".into()));
+        let mut node = node.ready();
         for probe in ["GET /ready", "GET /next", "GET /live"] {
             assert_eq!((node.http(probe).0, node.console(probe, &[]).0), (200, 200), "{probe}");
         }
@@ -73,6 +74,18 @@ fn a_node_whose_seed_is_silent_says_that_it_is_joining() {
     assert_eq!(node.http("GET /count/a").0, 200);
     assert_eq!(node.http("GET /ready"), (503, "not ready: joining its cluster\n".into()));
     assert_eq!(node.http("GET /live").0, 200);
+}
+
+#[test]
+fn the_node_is_unready_until_its_upstream_answers() {
+    let upstream = format!("127.0.0.1:{}", postgres::free_port());
+    let node = Process::sheep(&[("UPSTREAM", &upstream)]);
+    assert_eq!(node.http("GET /count/a").0, 200);
+    for (status, why) in ["GET /ready", "GET /next"].map(|probe| node.http(probe)) {
+        assert!(status == 503 && why.contains("own check"), "{why}");
+    }
+    let _upstream = TcpListener::bind(upstream).unwrap();
+    node.ready();
 }
 
 #[test]

@@ -29,7 +29,7 @@ async fn service() {
     handover_admin::run(Node::from_env("own"), |_| {
         Router::new().route("/ready", get("own")).route("/sleep/{s}", get(sleep)).fallback(peer)
     })
-    .await
+    .await;
 }
 
 fn spawn(variables: &[(&str, &str)]) -> Process {
