@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use handover::store::conformance;
-use handover::{Enqueue, Node, Seeds, Timing};
+use handover::{Enqueue, Key, Node, Seeds, Timing};
 use handover_postgres::{Call, Error, MIGRATIONS, Postgres, Schema, Settings};
 
 use crate::cluster::{Count, Order, ready, soon};
@@ -96,6 +96,27 @@ async fn nodes_find_each_other_through_the_store() {
     }
     start("d").await.close().await;
     assert!(count.without_store("e").seeds(Seeds::Store).start().await.is_err());
+}
+
+#[needs::postgres]
+#[tokio::test(flavor = "multi_thread")]
+async fn node_with_a_wrong_key_waits_while_the_store_lists_another() {
+    let (server, count) = (Server::new().await, Count::default());
+    let node = async |id, key| {
+        let node = count.builder(id, &server.url()).await.key(Key::new([key; 32]));
+        node.seeds(Seeds::Store).wait_for_cluster(true)
+    };
+    let old = ready(node("old", 1).await, None).await;
+    let new = node("new", 2).await.start().await.unwrap();
+    let blames_handshake = async || {
+        let troubles = new.overview().await.unwrap().troubles;
+        troubles.iter().any(|it| it.why.text.contains("the handshake fails"))
+    };
+    until("it says why it waits", blames_handshake).await;
+    assert!(!new.is_ready());
+    old.leave().await.unwrap();
+    until("it is listed alone", async || new.is_ready()).await;
+    new.leave().await.unwrap();
 }
 
 #[needs::postgres]

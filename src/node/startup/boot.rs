@@ -294,7 +294,8 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
     let rollout_rules = settings.rollout_rules();
     let surveying = rollout_rules.waits_for_cluster.then(|| {
         let (seeds, store) = (settings.seeds.clone(), client.clone());
-        Survey { seeds, network, store, prober: sockets.links.prober() }.spawn(found_seeds)
+        let (prober, solo_after) = (sockets.links.prober(), config.timing.solo_after);
+        Survey { seeds, network, store, prober, solo_after }.spawn(found_seeds)
     });
 
     let record = NodeRecord {

@@ -31,16 +31,20 @@ pub(super) struct Survey {
     pub(super) network: Arc<dyn Network>,
     pub(super) store: Option<Arc<Client>>,
     pub(super) prober: Prober,
+    /// See `Timing::solo_after`.
+    pub(super) solo_after: Duration,
 }
 
 impl Survey {
     /// Sends the result of each round, until the handle is dropped.
     pub(super) fn spawn(self, found: mpsc::Sender<Found>) -> AbortOnDropHandle<()> {
         AbortOnDropHandle::new(tokio::spawn(async move {
-            let mut pause = FIRST_PAUSE;
+            // A first node that lists only itself may have restarted, and its peers will find it.
+            let has_one_seed = matches!(&self.seeds, Seeds::Addresses(all) if all.len() == 1);
+            let mut pause = if has_one_seed { self.solo_after } else { FIRST_PAUSE };
             loop {
                 sleep(pause).await;
-                pause = (pause * 2).min(MAX_PAUSE);
+                pause = (pause * 2).clamp(FIRST_PAUSE, MAX_PAUSE);
                 let probes = stream::iter(self.list().await).map(|listed| self.probe(listed));
                 let round = probes.buffered(CONCURRENT_PROBES).collect().await;
                 if found.send(Found::Survey(round)).await.is_err() {

@@ -126,6 +126,19 @@ async fn first_start_needs_a_majority_of_a_list() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn restarted_first_node_that_lists_only_itself_rejoins_its_peers() {
+    let mut patient = timing();
+    patient.solo_after = Duration::from_secs(5);
+    let first = || strict("a", unused(21).into()).listen(unused(21)).timing(patient.clone());
+    let a = ready(first()).await;
+    let b = ready(strict("b", a.address().into())).await;
+    a.close().await;
+    b.run::<Count>("job", ENDLESS).await.unwrap();
+    sleep(LONG).await;
+    assert!(ready(first()).await.whereis("job").is_some());
+}
+
+#[tokio::test(start_paused = true)]
 async fn replacement_beside_lost_hosts_needs_a_survivor_or_the_command() {
     let dns = Names::default();
     (11..=14).for_each(|port| dns.add(unused(port)));
