@@ -13,6 +13,8 @@ pub const SECOND: &str = "466079c";
 pub const THIRD: &str = "5d8bce0";
 /// The fourth release, 0.3.0.
 pub const FOURTH: &str = "91730a90";
+/// The fifth release, 0.4.0.
+pub const FIFTH: &str = "62782459";
 
 /// The files of a data directory.
 const FILES: [&str; 2] = ["identity", "checkpoints.redb"];

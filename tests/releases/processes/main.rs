@@ -7,6 +7,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 #![allow(unreachable_pub, reason = "a program has no callers")]
 
+mod fifth;
 mod fixtures;
 mod flags;
 mod fourth;

@@ -18,7 +18,7 @@ use crate::superset::Match;
 use crate::support::Build;
 use crate::talk::Talker;
 use crate::workers::{SCHEDULE, Workers};
-use crate::{fourth, third, written};
+use crate::{fifth, fourth, third, written};
 
 /// The inputs of a recording. A replay takes its steps from the recording.
 ///
@@ -104,6 +104,12 @@ const STEPS: &[&str] = &[
     "handover show trip/failed",
     "handover dismiss --prefix failed --dry-run",
     "handover retry trip/failed --from unknown",
+    "GET /api/task?name=account/open",
+    "GET /api/task/data?name=account/open as DATA_TOKEN",
+    "handover why account/closed",
+    "POST /api/node/stop-waiting?node=n2",
+    "POST /api/node/stop-waiting?node=unknown",
+    "handover stop-waiting n2",
     "!POST /api/task/retry?name=trip/failed&from=charge",
     "GET /api/task?name=trip/failed",
     "!handover retry trip/failed --from hotel",
@@ -233,6 +239,9 @@ impl Session {
         }
         if workers.has_fourth() {
             fourth::fill_idle(&mut first).await;
+        }
+        if workers.has_fifth() {
+            fifth::fill_idle(&mut first).await;
         }
         first.ask(Work::Run("retrying".into(), Script::Retrying)).await.unwrap();
         let events = send(&address, "GET /api/events", CHANGE_TOKEN).await;

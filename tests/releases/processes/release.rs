@@ -8,15 +8,16 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, Result, anyhow, ensure};
 
-use crate::fixtures::{FOURTH, SECOND, THIRD};
+use crate::fixtures::{FIFTH, FOURTH, SECOND, THIRD};
 use crate::support::{Build, example};
 
 /// All releases, the oldest first.
-pub static RELEASES: [Release; 4] = [
+pub static RELEASES: [Release; 5] = [
     Release::new("97261d2", false),
     Release::new(SECOND, true),
     Release::new(THIRD, true),
     Release::new(FOURTH, true),
+    Release::new(FIFTH, true),
 ];
 
 pub struct Release {

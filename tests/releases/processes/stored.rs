@@ -9,7 +9,7 @@ use crate::postgres::{Server, until};
 use crate::support::Build;
 use crate::talk::Talker;
 use crate::workers::{SCHEDULE, Workers, assert_output};
-use crate::{assert_understood, fourth, third, written};
+use crate::{assert_understood, fifth, fourth, third, written};
 
 /// The delay of the task that is not due when the node is killed, and is due when it restarts.
 const OVERDUE_SECONDS: u64 = 20;
@@ -24,6 +24,7 @@ pub async fn record(workers: Workers, old: Build, name: &str) {
     workers.fill(&mut node).await;
     if workers.database.is_some() {
         third::fill_database(&workers, &mut node).await;
+        fifth::fill_database(&workers, &mut node, &old).await;
     }
     workers.next_effect("tick").await;
     let schedule = node.ask(Work::RunId(SCHEDULE.into())).await.unwrap();
@@ -43,6 +44,7 @@ pub async fn record(workers: Workers, old: Build, name: &str) {
         Some(server) => {
             server.execute(r#"select handover.start('from-sql', 'scripted', '"quick"')"#).await;
             third::fill_by_sql(server).await;
+            fifth::fill_by_sql(server).await;
             fixtures::write(&format!("{name}/dump.sql"), dump(server));
         }
         None => fixtures::pack_directory(&workers.place.path().join("n1"), name),
@@ -90,12 +92,22 @@ pub async fn database_opens(release: &'static str, server: Server, today: Build)
              where quarantine = 'crashes' and paused and crashed_revisions = array['{release}']"
         );
         assert_eq!(server.number(&quarantined).await, 1);
+        // Only a claim ends the quarantine, and the row is not due in the first hour of a recording.
+        let due = "update handover.tasks set wake_at = least(wake_at, now()) \
+                   where name = 'quarantined'";
+        server.execute(due).await;
+    }
+    if workers.has_fifth() {
+        fifth::assert_rows(workers.database.as_ref().unwrap()).await;
     }
     let mut node = workers.start("n2", &today, &[], &["--schedule"]).await;
     assert_resumes(&workers, &mut node, &format!("{release}/postgres"), &today).await;
     assert_output(&mut node, "from-sql", "today to today").await;
     if workers.has_third() {
         third::finish_database(&workers, &mut node).await;
+    }
+    if workers.has_fifth() {
+        fifth::finish_database(&workers, &mut node).await;
     }
 }
 

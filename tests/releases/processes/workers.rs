@@ -2,13 +2,13 @@
 
 use std::fs;
 
-use crate::fixtures::{SECOND, THIRD};
+use crate::fixtures::{FOURTH, SECOND, THIRD};
 use crate::orders::{Script, Wait, Work};
 use crate::postgres::{Server, until};
 use crate::release::Builds;
 use crate::support::Build;
 use crate::talk::{Place, Talker};
-use crate::{assert_understood, fourth, third, written};
+use crate::{assert_understood, fifth, fourth, third, written};
 
 pub const SCHEDULE: &str = "schedule/tick";
 
@@ -34,6 +34,11 @@ impl Workers {
     /// Whether all nodes have the features of [`fourth`].
     pub fn has_fourth(&self) -> bool {
         self.has_third() && self.release != THIRD
+    }
+
+    /// Whether all nodes have the features of [`fifth`].
+    pub fn has_fifth(&self) -> bool {
+        self.has_fourth() && self.release != FOURTH
     }
 
     pub async fn start(
@@ -87,6 +92,9 @@ impl Workers {
         if self.has_fourth() {
             fourth::fill(self, node).await;
         }
+        if self.has_fifth() {
+            fifth::fill(self, node).await;
+        }
     }
 
     /// The tasks of [`Self::fill`] are in their stages.
@@ -97,6 +105,9 @@ impl Workers {
         }
         if self.has_fourth() {
             fourth::assert_filled(node).await;
+        }
+        if self.has_fifth() {
+            fifth::assert_filled(node).await;
         }
     }
 
@@ -154,6 +165,9 @@ impl Workers {
         }
         if self.has_fourth() {
             fourth::finish(self, node, began).await;
+        }
+        if self.has_fifth() {
+            fifth::finish(self, node, began, ends).await;
         }
     }
 }

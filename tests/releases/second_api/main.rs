@@ -14,6 +14,9 @@
 mod shapes;
 
 mod crates;
+#[cfg(feature = "fifth")]
+#[path = "../fifth_api/mod.rs"]
+mod fifth_api;
 #[cfg(feature = "fourth")]
 #[path = "../fourth_api/mod.rs"]
 mod fourth_api;

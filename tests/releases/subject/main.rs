@@ -1,5 +1,5 @@
 //! The node that the tests in `processes/promises` put under faults. It is also built with the
-//! crates of 5d8bce0 and 91730a90: what came with the latter is behind the feature `fourth`.
+//! crates of each release since 5d8bce0: later calls are behind the features `fourth` and `fifth`.
 
 #![allow(unreachable_pub, reason = "a program has no callers")]
 

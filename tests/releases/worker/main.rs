@@ -1,9 +1,11 @@
 //! A node with a queue or Postgres, a schedule and the admin router. `tests/releases` builds this
 //! program with today's crates and with those of 466079c: use nothing that came later, except
-//! behind the features `third` and `fourth`.
+//! behind the features `third`, `fourth` and `fifth`.
 
 #![allow(unreachable_pub, reason = "a program has no callers")]
 
+#[cfg(feature = "fifth")]
+mod fifth;
 #[cfg(feature = "fourth")]
 mod fourth;
 mod orders;
@@ -147,6 +149,11 @@ async fn start(options: &Options, schedules: &Schedules) -> anyhow::Result<Node>
     if let Some(unix_ms) = options.clock {
         node = node.clock(Arc::new(ClockFrom(unix_ms, Instant::now())));
     }
+    #[cfg(feature = "fifth")]
+    let node = node
+        .actor(fifth::Account(shared.clone()))
+        .task(fifth::Feed)
+        .task(fifth::Checkout { shared: shared.clone(), revision: options.revision.clone() });
     #[cfg(feature = "fourth")]
     let node = node
         .zone("zone-a")
@@ -199,6 +206,8 @@ impl Worker {
             Work::Third(work) => return self.obey_third(work).await,
             #[cfg(feature = "fourth")]
             Work::Fourth(work) => return self.obey_fourth(work).await,
+            #[cfg(feature = "fifth")]
+            Work::Fifth(work) => return self.obey_fifth(work).await,
         }
         Ok(String::new())
     }

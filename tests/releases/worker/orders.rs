@@ -61,6 +61,8 @@ pub enum Work {
     Third(ThirdWork),
     #[cfg(feature = "fourth")]
     Fourth(FourthWork),
+    #[cfg(feature = "fifth")]
+    Fifth(FifthWork),
 }
 
 /// A command that needs 5d8bce0 or later.
@@ -140,6 +142,43 @@ pub enum Trip {
     FailsInUndo,
     /// Returns the value of the signal `note`.
     ReadsNote,
+}
+
+/// A command that needs 62782459 or later.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum FifthWork {
+    /// Asks the account with this id, and returns all of its notes. The note is also the call's key.
+    Tell { id: String, note: String, then: Then, reopens: bool },
+    /// Returns the notes in an account's saved state.
+    Notes(String),
+    /// Lets the feed emit so many events. The number is also the call's key.
+    Publish(usize),
+    /// Returns so many of the feed's first events, as the number that begins each.
+    Published(usize),
+    /// Starts a flow that undoes its steps and then finishes.
+    CheckOut(String),
+    /// Waits for that flow's output.
+    Output(String),
+    /// Returns the names of the tasks with this prefix.
+    Find(String),
+}
+
+/// What an account does after it has added a note.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Then {
+    Nothing,
+    /// Sets the alarm to a century from now.
+    SetLateAlarm,
+    /// Fails unless an alarm is set.
+    RequireAlarm,
+    /// Sets the alarm to now. It logs its idempotency key, and needs the open gate.
+    Ring,
+    /// Logs its idempotency key, and fails unless the gate is open.
+    RequireGate,
+    /// Sends the account `receiver` a note that needs the open gate, and another note.
+    Send,
+    Close,
 }
 
 /// The admin router's token with all rights.

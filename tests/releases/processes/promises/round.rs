@@ -17,9 +17,8 @@ use super::faults::Faults;
 use super::history::{Entry, What};
 use super::protocol::{AUCTION, Answer, BOOKING, Call, SLEEP};
 use super::{SHOWN, Topology};
-use crate::fixtures::THIRD;
+use crate::fixtures::{FOURTH, THIRD};
 use crate::postgres::Server;
-use crate::release::RELEASES;
 use crate::support::Build;
 
 /// The time in which transitions and faults fall. A planned change doubles it.
@@ -59,8 +58,8 @@ pub async fn run(topology: Topology, builds: &[Build], seed: u64, folder: &Path)
         cluster.log(What::Upgraded);
         start_newer_clients(&mut root, &mut clients, storm);
     }
-    // No release has actors, and messages need links.
-    if builds.iter().all(|it| !RELEASES.iter().any(|old| old.commit == it.revision))
+    // Those releases have no actors, and messages need links.
+    if builds.iter().all(|it| ![THIRD, FOURTH].contains(&it.revision))
         && topology != Topology::OnlyPostgres
     {
         start_auctions(&mut root, &mut clients, storm);
