@@ -80,6 +80,9 @@ spec:
         readinessProbe:   # succeeds when the next voter may start or restart: 15 s after this pod started
           httpGet: {path: /next, port: http}
           periodSeconds: 2
+          # Before Kubernetes 1.34, a parallel rollout ignores minReadySeconds. There, enable the
+          # next line instead. It also keeps each pod of a first start unready for that long.
+          # initialDelaySeconds: 40
   volumeClaimTemplates:
   - metadata: {name: data}
     spec:
