@@ -2,12 +2,15 @@
 
 pub(super) mod boot;
 pub(super) mod builder;
+mod check;
 mod config;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod detached;
+pub(super) mod environment;
 mod location;
 mod paused;
 pub(super) mod revision;
 pub(super) mod seeds;
 mod settings;
 mod single;
+mod survey;
