@@ -21,6 +21,7 @@ Situation = Callable[[Service], None]
 # Longer than the minute after which a node without the strict rules starts alone.
 HALT_SECONDS = 70
 NOT_MET = "WARN.*has not met its cluster"
+HANDSHAKE_FAILS = "the handshake fails, as it does with another key or cluster name"
 LOST_WORK = 75
 
 
@@ -101,7 +102,7 @@ def new_key_in_surge(service: Service) -> None:
 def _roll_out_new_key(service: Service, old: list[Pod], strangers: int, staying: int) -> None:
     service.set_secret({"cluster-key": secrets.token_hex(32)})
     service.kubectl("rollout", "restart", service.workload)
-    _expect_halt(service, old, "key", strangers, staying)
+    _expect_halt(service, old, HANDSHAKE_FAILS, strangers, staying)
     service.set_secret({"cluster-key": service.key})
     service.undo()
 
@@ -110,7 +111,7 @@ def new_name(service: Service) -> None:
     """A rollout with another cluster name halts, and says why."""
     old = service.install(manifest("deployment"))
     service.kubectl("set", "env", service.workload, "HANDOVER_CLUSTER=flock")
-    _expect_halt(service, old, "name")
+    _expect_halt(service, old, HANDSHAKE_FAILS)
     service.undo()
 
 
@@ -118,7 +119,7 @@ def new_port(service: Service) -> None:
     """A rollout with another port halts, and says why."""
     old = service.install(manifest("deployment"))
     service.apply(manifest("deployment", {"7946": "7947"}))
-    _expect_halt(service, old, ":7947")
+    _expect_halt(service, old, r"nothing listens at [\d.]+:7947")
     service.apply(manifest("deployment"))
     service.wait_for_rollout()
 
@@ -128,7 +129,7 @@ def dns_away(service: Service) -> None:
     old = service.install(manifest("deployment"))
     service.kubelet.use_name_server(BLACK_HOLE)
     service.set_image("sheep:2")
-    _expect_halt(service, old, "sheep-nodes")
+    _expect_halt(service, old, "no address is known from sheep-nodes")
     service.kubelet.use_name_server(GATEWAY)
     service.wait_for_rollout()
     _check_image(service, "sheep:2")
