@@ -4,6 +4,8 @@
 mod buffered;
 pub(crate) mod json;
 mod mismatch;
+#[cfg(test)]
+mod released;
 mod sample;
 #[cfg(any(test, feature = "testing"))]
 mod sorted;

@@ -16,13 +16,18 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::checkpoint::testing::{name, run, session};
 use crate::fuzz::survives;
 use crate::msgpack;
+use crate::rules::archive::Tombstone;
 use crate::rules::branch::{Trail, TrailStep};
-use crate::rules::claim::{Backoff, Failed};
+use crate::rules::claim::{Backoff, Failed, Phase};
 use crate::rules::controls::{ControlChange, Settings, Target};
 use crate::rules::ids::{Kind, Name};
+use crate::rules::lease::Epoch;
+use crate::rules::machine::LastRun;
 use crate::rules::rates::Rate;
+use crate::rules::restart::StopRecord;
 use crate::rules::timeline::{CallKind, CommandLog, FlowRecord};
 use crate::rules::trace::TraceContext;
 
@@ -159,4 +164,42 @@ pub(crate) fn flow_record() -> FlowRecord {
     commands.push("cancel", 6);
     commands.left_out = 2;
     FlowRecord { trail: trail.into(), commands, results: "r".into(), evicted: None }
+}
+
+/// The order of stops in the recordings, with every field.
+pub(crate) fn stop_record() -> StopRecord {
+    StopRecord {
+        origin: Some(uuid::Uuid::from_u128(9)),
+        is_planned: true,
+        successors: [session("b").node].into(),
+        companions: [session("c").node].into(),
+        skipped: [session("d").node].into(),
+        kinds_in_store: [Kind::new("k").unwrap()].into(),
+    }
+}
+
+/// A name's last run in the recordings.
+pub(crate) fn last_run() -> LastRun {
+    parse(serde_json::json!({
+        "run": run(1), "epoch": 3, "is_over": true, "is_expired": false, "kind": "k",
+    }))
+}
+
+/// The tombstone of a run that was never in gossip.
+pub(crate) fn quiet_tombstone() -> Tombstone {
+    Tombstone {
+        name: name("t"),
+        run: run(1),
+        kind: Kind::new("k").unwrap(),
+        phase: Phase::Finished,
+        epoch: Epoch(3),
+        session: session("a"),
+        age: Duration::from_millis(1500),
+        retention: Duration::from_secs(60),
+        checkpointed: false,
+        pinned: false,
+        in_ledger: true,
+        was_quiet: true,
+        body: None,
+    }
 }

@@ -70,6 +70,8 @@ mod follow;
 mod messages;
 mod outbox;
 mod reference;
+#[cfg(test)]
+mod released;
 mod stored;
 
 use std::fmt::Display;

@@ -9,6 +9,7 @@ use serde_json::json;
 use super::journal::{EntryKind, Journal, Stage};
 use super::{StepError, StepErrorKind};
 use crate::released::{parse, round_trip};
+use crate::task::inputs::Fingerprint;
 use crate::task::undo::{UndoCause, UndoState};
 
 #[test]
@@ -74,5 +75,46 @@ fn undos_of_the_fourth_release_keep_their_order() {
             journal.end_undo(path);
         }
         assert_eq!(journal.undo_state(), UndoState::Done(cause));
+    }
+}
+
+#[test]
+fn inputs_and_output_of_the_fifth_release_keep_their_meaning() {
+    let inputs = [Fingerprint::of(&json!({"page": 1, "tags": ["a"]})), Fingerprint::of(&"b")];
+    let inputs = json!({"children": {"f": inputs}, "waived": {"f": [], "w": true}});
+    let [journal] = round_trip::<Journal, 1>("62782459/flow_states", || {
+        let journal = json!({
+            "flow": {}, "created": 4, "inputs": inputs, "output": [7], "misordered": "loop#2",
+            "writer": [9, 4],
+        });
+        [("with_all_fields", parse(journal))]
+    });
+    assert_eq!(json!(journal.inputs), inputs);
+    assert_eq!(journal.output.as_deref(), Some(&[7][..]));
+    assert_eq!(journal.misordered.as_deref(), Some("loop#2"));
+}
+
+/// A later build may find other pieces, but must apply these.
+#[test]
+fn earlier_rounds_of_the_fifth_release_are_restored_from_deltas() {
+    let round = |number: u64| {
+        let value = (0..number).flat_map(|it| it.pow(5).to_be_bytes());
+        Stage::Round(number, value.collect())
+    };
+    let [mut journal] = round_trip::<Journal, 1>("62782459/flow_rounds", || {
+        let mut journal = Journal::default();
+        journal.create("loop", EntryKind::Repeat, round(200), false);
+        for number in 200..203 {
+            let step = format!("loop#{number}/step");
+            journal.create(&step, EntryKind::Step, Stage::Done(Bytes::from_static(&[7])), false);
+            journal.mark_undo(&step);
+            journal.advance("loop", round(number + 1));
+        }
+        [("two_deltas", journal)]
+    });
+    assert!(matches!(journal.stage("loop#200"), Some(Stage::Round(_, value)) if value[0] == 0xc1));
+    for number in 200..203 {
+        let restored = journal.past_round("loop", &format!("loop#{number}/step")).unwrap();
+        assert_eq!(format!("{:?}", restored.unwrap()), format!("{:?}", round(number)));
     }
 }

@@ -150,6 +150,12 @@ fn identity_files_of_the_first_release_are_read_and_written_alike() {
     crate::released::check("identities_with_later_fields", [("of_a", later)], write, read);
     let controls = Identity { settings: crate::released::settings(), ..identity.clone() };
     crate::released::check("5d8bce0/identities", [("with_controls", controls)], write, read);
+    let stopped = Identity {
+        last_stop: crate::released::stop_record(),
+        import: Some(crate::rules::import::ImportStage::Copying),
+        ..identity.clone()
+    };
+    crate::released::check("62782459/identities", [("with_stop_and_import", stopped)], write, read);
     crate::released::check("identities", [("of_a", identity)], write, read);
     // A checksum guards the rest.
     let body = |file: Vec<u8>| FORMAT.open(&file).unwrap().1.to_vec();

@@ -4,6 +4,9 @@
 //! with the newest state and keys: an earlier row if those are unchanged, or else a row without the
 //! backlog of events. Opening and closing the file turn all patches into whole rows.
 
+#[cfg(test)]
+mod released;
+
 use std::collections::BTreeSet;
 
 use bytes::Bytes;

@@ -11,7 +11,9 @@ use super::rows::{Record, Row, Table, long_key, open_output, seal_output};
 use super::{Op, tombstones};
 use crate::checkpoint::envelope;
 use crate::checkpoint::testing::{end, header, name, run, session, spec};
-use crate::released::{check, check_wire, failed_attempts, flow_record, recorded, trace};
+use crate::released::{
+    check, check_wire, failed_attempts, flow_record, quiet_tombstone, recorded, trace,
+};
 use crate::rules::archive::{Archive, Body, Change, Tombstone};
 use crate::rules::branch::Progress;
 use crate::rules::claim::{Cut, Phase, RunContext};
@@ -148,4 +150,9 @@ fn timelines_and_backoffs_of_the_fourth_release_are_read_and_written_alike() {
         |it| it.seal().unwrap(),
         open,
     );
+}
+
+#[test]
+fn quiet_tombstones_of_the_fifth_release_are_read_and_written_alike() {
+    check("62782459/rows_tombstones", [("quiet", quiet_tombstone())], |it| put(it).1, read);
 }

@@ -47,6 +47,7 @@ mod failing;
 mod families;
 mod fan_out;
 mod fencing;
+mod fifth_release;
 mod forwarding;
 mod fourth_release;
 #[cfg(feature = "redb")]

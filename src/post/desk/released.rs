@@ -1,4 +1,4 @@
-//! Keyed calls and events, on links and in checkpoints, as 91730a90 wrote them: see [`crate::released`].
+//! Keyed calls and events, on links and in checkpoints, as releases wrote them: see [`crate::released`].
 
 #![allow(clippy::unwrap_used)]
 
@@ -8,13 +8,13 @@ use uuid::Uuid;
 
 use super::attachment::{Attachment, Contents};
 use super::keys::Outcome;
-use super::{Batch, Fetch};
+use super::{Batch, Fetch, Receipts};
 use crate::checkpoint::envelope;
 use crate::checkpoint::testing::{header, name};
 use crate::msgpack;
 use crate::post::letter::{Letter, Purpose, Ticket, Undelivered};
 use crate::post::log::{Log, Page};
-use crate::released::{check, check_wire, parse};
+use crate::released::{check, check_wire, parse, round_trip};
 use crate::rules::lease::Epoch;
 use crate::rules::names::Scope;
 
@@ -90,4 +90,41 @@ fn keys_and_events_of_the_fourth_release_are_found_in_both_places() {
             attachment
         },
     );
+}
+
+#[test]
+fn letters_of_the_fifth_release_are_read_and_written_alike() {
+    let lasting = Letter::Post {
+        to: name("t"),
+        body: "b".into(),
+        call: Some(1),
+        number: None,
+        from: None,
+        purpose: Some(Purpose::Keyed(Ticket::lasting("key"))),
+        left_ms: Some(1500),
+    };
+    let refusal = |why| Letter::Reply { call: 1, result: Err(why) };
+    let letters = [
+        ("lasting_with_deadline", lasting),
+        ("reply_expired", refusal(Undelivered::Expired)),
+        ("reply_failed", refusal(Undelivered::Failed("why".into()))),
+        ("reply_closed", refusal(Undelivered::Closed)),
+    ];
+    check_wire("62782459/letters", letters.map(|(label, letter)| (label, (Scope::All, letter))));
+}
+
+#[test]
+fn tentative_events_and_receipts_of_the_fifth_release_keep_their_meaning() {
+    let contents = Contents { events: page(), tentative: vec![6, 7], ..Contents::default() };
+    check_wire("62782459/attachments", [("with_tentative_events", contents)]);
+
+    let [complete, partial] = round_trip::<Receipts, 2>("62782459/receipts", || {
+        let records = [(7_u128, true, None::<()>, Outcome::Answered("a".into()))];
+        let receipts =
+            |is_complete| msgpack::decode(&msgpack::encode(&(&records, is_complete)).unwrap());
+        [("complete", receipts(true).unwrap()), ("partial", receipts(false).unwrap())]
+    });
+    assert_eq!(complete.answer(7), Ok("a".into()));
+    assert_eq!(complete.answer(8), Err(Undelivered::Unknown));
+    assert_eq!(partial.answer(8), Err(Undelivered::Ended));
 }

@@ -12,7 +12,7 @@ use super::listing::{Page, Query};
 use super::messages::{Child, Follow, Found};
 use super::*;
 use crate::checkpoint::testing::{name, spec};
-use crate::released::{round_trip, trace};
+use crate::released::{last_run, round_trip, trace};
 use crate::rules::claim::RunContext;
 use crate::rules::queue::{Queue, Seen};
 use crate::store::{End, Limit, Stage, Waits};
@@ -195,4 +195,20 @@ fn queue_messages_of_the_fourth_release_keep_their_meaning() {
         let reply = |names| from_value(json!({"names": names, "last": run()})).unwrap();
         [("named", reply(Some(["t"]))), ("forgotten", reply(None))]
     });
+}
+
+#[test]
+fn queue_messages_of_the_fifth_release_keep_their_meaning() {
+    let [undo, add] = round_trip("62782459/queue_requests", || {
+        let read = || Ask::read(name("t"), None);
+        let mut first = waiter("t", 0, 0, None);
+        first.mark_as_first_run();
+        [
+            ("undo", Ask { undo: Some(-5), ..read() }),
+            ("first_run", Ask { add: Some((first, false)), last: Some(last_run()), ..read() }),
+        ]
+    });
+    assert_eq!((undo.undo, add.last), (Some(-5), Some(last_run())));
+    let (first, _) = add.add.unwrap();
+    assert!(first.joins_retained_run() && !first.joins_any_run());
 }
