@@ -14,17 +14,21 @@ use crate::checkpoint::Reduced;
 use crate::msgpack;
 use crate::post::log::Page;
 use crate::rules::branch::Header;
+use crate::rules::limits;
 
 const MAGIC: [u8; 4] = *b"HOA1";
 /// The bytes that follow an attachment behind a state.
 pub(super) const FOOTER: usize = 4 + 8 + MAGIC.len();
 /// A header at rest has at most 64 KiB. This leaves a margin for the fields that change later.
 const MAX_HEADER: usize = 56 << 10;
+/// The checkpoint's size bounds its lists. They use `limits::list`, which does not trust a stated length.
+const ANY_LEN: usize = usize::MAX;
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Contents {
     #[serde(rename = "k", skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "limits::list::<_, _, ANY_LEN>")]
     pub(super) keys: Vec<Record>,
     #[serde(rename = "e")]
     pub(super) events: Page,
@@ -39,6 +43,7 @@ pub(super) struct Contents {
     pub(super) confirmed: u64,
     /// The numbers of the events whose concurrent steps have not finished, in order.
     #[serde(rename = "t", skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "limits::list::<_, _, ANY_LEN>")]
     pub(super) tentative: Vec<u64>,
 }
 
