@@ -11,9 +11,10 @@ use crate::machine::local::{Caller, Purpose};
 use crate::machine::run::confirm::Unconfirmed;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine, QUIET};
+use crate::members::Peer;
 use crate::message::{Message, Refusal};
 use crate::placement::Candidate;
-use crate::record::{Load, NodeState, Versions};
+use crate::record::{Check, Load, NodeState, Versions};
 use crate::time::Time;
 
 /// The calls of users that wait for something other than this node's own claim of the task.
@@ -522,12 +523,16 @@ impl Env {
             true => NodeState::Fencing,
             false => self.said.state,
         };
+        // An unchecked node has refused for another reason than its capacity (Rule 45).
+        let state = if self.boot.check == Check::Passed { state } else { NodeState::Joining };
         let me = suits(&self.config.me, &self.config.record).then_some(state);
         let there = || self.members.iter().filter(|(_, peer)| peer.gone.is_none());
         let able = there().filter(|(session, peer)| {
             peer.record.as_ref().is_some_and(|record| suits(session, record))
         });
-        let states: Vec<NodeState> = able.map(|(_, peer)| peer.state).chain(me).collect();
+        let state_of =
+            |peer: &Peer| if peer.is_checked() { peer.state } else { NodeState::Joining };
+        let states: Vec<NodeState> = able.map(|(_, peer)| state_of(peer)).chain(me).collect();
         let unknown = there().any(|(_, peer)| peer.record.is_none());
         match states.as_slice() {
             [] if !unknown => self.why_unsuited(spec, version),
