@@ -47,8 +47,8 @@ class Observer:
         self._lock = threading.Lock()
         self._previous_round: dict[tuple[str, Pod], Sighting] = {}
         self._latest: dict[str, Sighting] = {}
-        # The first violation of each task.
-        self._violations: dict[str, str] = {}
+        # The details of the first violation of each kind, by task.
+        self._violations: dict[tuple[str, str], str] = {}
         self.pods_with_tasks: set[Pod] = set()
         # Without a crash, no count may ever go back.
         self.repeatable_steps = 0
@@ -64,7 +64,7 @@ class Observer:
             for task in {it.task for it in advanced}:
                 pods = [it.pod.name for it in advanced if it.task == task]
                 if len(pods) > 1:
-                    self._violations.setdefault(task, f"ran on {' and '.join(pods)} at once")
+                    self._violations.setdefault((task, "ran twice"), f"on {' and '.join(pods)}")
             self._previous_round = {(it.task, it.pod): it for it in seen}
             with self._log.open("a") as log:
                 counts = (f"{it.task}@{it.pod.name}={it.count}" for it in seen)
@@ -87,7 +87,7 @@ class Observer:
 
     def violations(self) -> list[str]:
         with self._lock:
-            found = [f"{task} {what}" for task, what in sorted(self._violations.items())]
+            found = [f"{task} {kind} {how}" for (task, kind), how in self._violations.items()]
         # The nodes also report overlaps that are too short for two rounds.
         for pod in self._pods():
             lines = pod.log.read_text(errors="replace").splitlines()
@@ -101,11 +101,11 @@ class Observer:
     def _compare_with_latest(self, sighting: Sighting) -> None:
         latest = self._latest.get(sighting.task, sighting)
         if sighting.run != latest.run:
-            self._violations.setdefault(sighting.task, f"began again on {sighting.pod.name}")
+            self._violations.setdefault((sighting.task, "began again"), f"on {sighting.pod.name}")
         elif sighting.count < latest.count - self.repeatable_steps:
             self._violations.setdefault(
-                sighting.task,
-                f"went back from {latest.count} on {latest.pod.name}"
+                (sighting.task, "went back"),
+                f"from {latest.count} on {latest.pod.name}"
                 f" to {sighting.count} on {sighting.pod.name}",
             )
         self._latest[sighting.task] = sighting

@@ -14,8 +14,9 @@ from .control_plane import ApiError, ControlPlane, Json, timestamp
 from .network import PodNetwork, request
 
 TICK_SECONDS = 0.2
-# Between the scheduling of a pod and the start of its container.
-PULL_SECONDS = 3
+# Between the scheduling of a pod and the start of its container. It exceeds the 5 s for which
+# every stopping node stays, so that tasks survive only if their node waits for a successor.
+PULL_SECONDS = 10
 MIN_GRACE_SECONDS = 2
 FIRST_BACKOFF_SECONDS = 10
 MAX_BACKOFF_SECONDS = 300
