@@ -5,6 +5,18 @@
 apiVersion: v1
 kind: Service
 metadata:
+  name: sheep-nodes
+spec:
+  clusterIP: None                  # headless: DNS returns the address of every pod
+  publishNotReadyAddresses: true   # pods must find each other before they are ready
+  selector: {app: sheep}
+  ports:
+  - {name: gossip, port: 7946, protocol: UDP}
+  - {name: links, port: 7946, protocol: TCP}
+---
+apiVersion: v1
+kind: Service
+metadata:
   name: sheep
 spec:
   selector: {app: sheep}
@@ -48,7 +60,7 @@ spec:
         - {name: HANDOVER_HTTP, value: "0.0.0.0:8080"}
         - {name: HANDOVER_LISTEN, value: "0.0.0.0:7946"}
         - {name: HANDOVER_ADVERTISE, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
-        - {name: HANDOVER_SEEDS, value: store}   # pods find each other in the database, without DNS
+        - {name: HANDOVER_SEEDS, value: "sheep-nodes:7946"}   # also finds pods that have no database yet
         - {name: HANDOVER_DATABASE_URL, valueFrom: {secretKeyRef: {name: sheep, key: database-url}}}
         - {name: HANDOVER_DRAIN_BUDGET, value: "45"}   # how long running steps may take to end
         - {name: HANDOVER_NODE_ID, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
