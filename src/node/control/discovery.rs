@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Control;
@@ -18,6 +19,8 @@ pub(crate) struct Discovery {
     pub(crate) survey: Vec<SurveyedSeed>,
     /// Probes the seeds while the node waits for its cluster.
     pub(crate) surveying: Option<AbortOnDropHandle<()>>,
+    /// Tells `surveying` who sends datagrams that cannot be decrypted.
+    pub(crate) last_stranger: watch::Sender<Option<SocketAddr>>,
     pub(crate) _resolving: Option<AbortOnDropHandle<()>>,
 }
 

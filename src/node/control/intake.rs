@@ -58,6 +58,7 @@ impl Control {
             }
             GossipEvent::Stranger { from, why } => {
                 tracing::warn!(target: "handover::gossip", %from, why, "received datagrams that cannot be decrypted");
+                self.discovery.last_stranger.send_replace(Some(from));
                 self.announce(NodeEvent::Stranger { from, why: why.to_owned() });
             }
             GossipEvent::Unanswered { by } => self.warn(format!(

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
@@ -292,10 +292,11 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         (seeds, resolving) = (listed.addresses, Some(listed.announcing));
     }
     let rollout_rules = settings.rollout_rules();
+    let (last_stranger, stranger) = watch::channel(None);
     let surveying = rollout_rules.waits_for_cluster.then(|| {
         let (seeds, store) = (settings.seeds.clone(), client.clone());
         let (prober, solo_after) = (sockets.links.prober(), config.timing.solo_after);
-        Survey { seeds, network, store, prober, solo_after }.spawn(found_seeds)
+        Survey { seeds, network, store, prober, solo_after, stranger }.spawn(found_seeds)
     });
 
     let record = NodeRecord {
@@ -416,6 +417,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         },
         survey: Vec::new(),
         surveying,
+        last_stranger,
         _resolving: resolving,
     };
     let mut control = Control {

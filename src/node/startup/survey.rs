@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -33,6 +33,8 @@ pub(super) struct Survey {
     pub(super) prober: Prober,
     /// See `Timing::solo_after`.
     pub(super) solo_after: Duration,
+    /// The last sender of datagrams that this node could not decrypt.
+    pub(super) stranger: watch::Receiver<Option<SocketAddr>>,
 }
 
 impl Survey {
@@ -46,7 +48,10 @@ impl Survey {
                 sleep(pause).await;
                 pause = (pause * 2).clamp(FIRST_PAUSE, MAX_PAUSE);
                 let probes = stream::iter(self.list().await).map(|listed| self.probe(listed));
-                let round = probes.buffered(CONCURRENT_PROBES).collect().await;
+                let mut round: Vec<_> = probes.buffered(CONCURRENT_PROBES).collect().await;
+                if has_one_seed {
+                    round.extend(self.probe_stranger(&round).await);
+                }
                 if found.send(Found::Survey(round)).await.is_err() {
                     return;
                 }
@@ -55,11 +60,25 @@ impl Survey {
     }
 
     async fn probe(&self, listed: Listed) -> SurveyedSeed {
-        let answer = match listed {
-            Ok(address) => self.prober.probe(address).await,
-            Err(_) => SeedAnswer::Unresolved,
+        let Ok(address) = listed else {
+            return SurveyedSeed { listed, answer: SeedAnswer::Unresolved };
+        };
+        // Debian's /etc/hosts gives the host's own name the address 127.0.1.1.
+        let own = self.prober.own_address();
+        let is_own_name =
+            address.ip().is_loopback() && !own.ip().is_loopback() && address.port() == own.port();
+        let answer = match self.prober.probe(address).await {
+            SeedAnswer::Refused if is_own_name => SeedAnswer::Own,
+            answer => answer,
         };
         SurveyedSeed { listed, answer }
+    }
+
+    /// The nodes that have joined through this one are not listed, but they keep sending to it.
+    async fn probe_stranger(&self, round: &[SurveyedSeed]) -> Option<SurveyedSeed> {
+        let address = *self.stranger.borrow();
+        let unlisted = address.filter(|at| round.iter().all(|seed| seed.listed != Ok(*at)))?;
+        Some(self.probe(Ok(unlisted)).await).filter(|seed| seed.answer == SeedAnswer::Stranger)
     }
 
     async fn list(&self) -> Vec<Listed> {

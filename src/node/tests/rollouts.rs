@@ -135,7 +135,21 @@ async fn restarted_first_node_that_lists_only_itself_rejoins_its_peers() {
     a.close().await;
     b.run::<Count>("job", ENDLESS).await.unwrap();
     sleep(LONG).await;
-    assert!(ready(first()).await.whereis("job").is_some());
+    let a = ready(first()).await;
+    assert!(a.whereis("job").is_some());
+
+    a.close().await;
+    let wrong = first().key(Key::new([9; 32])).start().await.unwrap();
+    let why = why_they_wait(slice::from_ref(&wrong)).await;
+    assert!(why.contains(&b.address().to_string()), "{why}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn own_name_counts_although_the_hosts_file_makes_it_loopback() {
+    let dns = Names::default();
+    dns.add(([127, 0, 1, 1], 31).into());
+    let node = pod("a", &dns).listen(unused(31)).advertise("10.9.0.1:31");
+    ready(node).await;
 }
 
 #[tokio::test(start_paused = true)]

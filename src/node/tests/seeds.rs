@@ -35,6 +35,10 @@ impl Network for Names {
     }
 
     async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
+        // The network in memory looks only at ports. Here, no node listens on this address.
+        if address.ip() == std::net::Ipv4Addr::new(127, 0, 1, 1) {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
         MemoryNetwork.connect(address).await
     }
 
