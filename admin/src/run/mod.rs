@@ -77,6 +77,14 @@ const SAME_SIGNAL: Duration = Duration::from_secs(1);
 /// node has no accept delay if it serves only loopback. The console answers until the process exits
 /// with [`DrainReport::code`]. No destructor runs.
 ///
+/// | phase | default limit |
+/// |---|---|
+/// | The node becomes unready, and each task moves at the end of a step. | 25 s (`HANDOVER_DRAIN_BUDGET`) |
+/// | Meanwhile, after the accept delay, open requests finish. | 10 s (`HANDOVER_REQUEST_GRACE`) |
+/// | Unfinished steps are interrupted. Their new owners repeat them. | 3 s |
+/// | The node tells its peers that it is leaving. | 1 s |
+/// | A node with a data directory finishes its writes. | 10 s |
+///
 /// A startup error, or the names of lost tasks, also go to `/dev/termination-log` if that file
 /// exists, so that `kubectl describe pod` shows them.
 ///

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use handover::errors::StartError;
-use handover::for_admin::{Variables, invalid};
+use handover::for_admin::{Variables, invalid, is_node_variable};
 use tokio::net::TcpListener;
 
 use crate::SetupError;
@@ -15,6 +15,9 @@ const HTTP: &str = "HANDOVER_HTTP";
 const CONSOLE: &str = "HANDOVER_CONSOLE";
 const READ_TOKEN: &str = "HANDOVER_READ_TOKEN";
 const CHANGE_TOKEN: &str = "HANDOVER_CHANGE_TOKEN";
+const GRACE: &str = "HANDOVER_REQUEST_GRACE";
+/// The program `handover` reads these, and may run in the same container.
+const OF_THE_PROGRAM: [&str; 2] = ["HANDOVER_URL", "HANDOVER_TOKEN"];
 
 const HTTP_PORT: u16 = 8080;
 /// Where the program `handover` looks by default.
@@ -38,6 +41,7 @@ pub(super) struct Endpoint {
 
 impl Settings {
     pub(super) fn read() -> Result<Self, StartError> {
+        warn_of_unknown_variables();
         let variables = Variables::PROCESS;
         let console = variables.address(CONSOLE, CONSOLE_PORT)?;
         Ok(Self {
@@ -48,8 +52,22 @@ impl Settings {
                 may_move: console.is_none(),
             },
             tokens: tokens(variables)?,
-            request_grace: variables.duration("HANDOVER_REQUEST_GRACE")?.unwrap_or(REQUEST_GRACE),
+            request_grace: variables.duration(GRACE)?.unwrap_or(REQUEST_GRACE),
         })
+    }
+}
+
+/// A misspelt name would leave a node without its seeds or its data directory. This is no error,
+/// because a rollback keeps the variables of a newer release.
+fn warn_of_unknown_variables() {
+    let is_known = |name: &str| {
+        [HTTP, CONSOLE, READ_TOKEN, CHANGE_TOKEN, GRACE].contains(&name)
+            || OF_THE_PROGRAM.contains(&name)
+            || is_node_variable(name)
+    };
+    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    for name in names.filter(|name| name.starts_with("HANDOVER_") && !is_known(name)) {
+        tracing::warn!(target: "handover::admin", name, "this variable is unknown, and is ignored: check its spelling");
     }
 }
 

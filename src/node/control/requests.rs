@@ -381,7 +381,7 @@ impl Control {
         let Some(report) = closed else { return };
         if !report.abandoned.is_empty() {
             let (count, tasks) = (report.abandoned.len(), names_for_log(&report.abandoned));
-            tracing::error!(target: "handover::drain", count, tasks, "work is lost: no other node, disk or store has the last state of these tasks");
+            tracing::error!(target: "handover::drain", count, tasks, "work is lost: no other node, disk or store has the last state of these tasks, so they resume from an older state or not at all");
         }
         self.board.drained(report.clone());
     }

@@ -95,8 +95,8 @@ impl Node {
     /// the first bad value, even if a later call overrides it, and in these cases:
     ///
     /// - `HANDOVER_DATABASE_URL` is set, and the node has no store.
-    /// - `HANDOVER_LISTEN` is beyond loopback, and the node has no seeds. A first node may list
-    ///   itself.
+    /// - `HANDOVER_LISTEN` is beyond loopback, and the node has no seeds. List all nodes, including
+    ///   this one.
     /// - `HANDOVER_SEEDS` names another host, and the node has no listen address.
     ///
     /// ```no_run
@@ -180,7 +180,7 @@ impl Environment {
         settings: &mut Settings,
     ) -> Result<(), StartError> {
         self.database_url = variables.text(DATABASE_URL)?;
-        self.data_dir = variables.text(DATA_DIR)?.map(PathBuf::from);
+        self.data_dir = variables.parse(DATA_DIR, values::path)?;
         if self.data_dir.is_some() && !cfg!(feature = "redb") {
             let problem = "is set, but this build has no data directories: enable the feature \
                            `redb` of handover";

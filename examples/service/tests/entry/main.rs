@@ -119,6 +119,16 @@ fn a_bad_value_names_its_variable_and_shows_no_secret() {
 }
 
 #[test]
+fn a_misspelt_variable_is_named_in_a_warning() {
+    let mut node = Process::sheep(&[("HANDOVER_DATADIR", "hunter2")]).ready();
+    assert_eq!(node.stop_at_once(Signal::INT), 0);
+    let output = node.output();
+    let warnings: Vec<&str> = output.lines().filter(|line| line.contains("is unknown")).collect();
+    assert!(matches!(warnings[..], [line] if line.contains("HANDOVER_DATADIR")), "{output}");
+    assert!(!output.contains("hunter2"));
+}
+
+#[test]
 fn only_an_explicit_level_hides_warnings() {
     // Each process ends at the refused connection, after its warning and one line of information.
     let url = format!("postgres://shop@127.0.0.1:{}/shop", postgres::free_port());

@@ -36,7 +36,7 @@ impl Settings {
         if origins.listen && !listen.ip().is_loopback() && !has_seeds && self.keyring.is_some() {
             let problem = format!(
                 "is not set, so this node on {listen} would form a cluster of its own: list the \
-                 nodes' names or addresses; a first node may list itself"
+                 names or addresses of all nodes, including this one"
             );
             return Err(invalid(SEEDS, problem));
         }

@@ -1,6 +1,7 @@
 //! What `handover_admin::run` needs of the environment. This is not part of the API, but a patch
 //! release must keep it, because the two crates can be updated separately.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use super::Environment;
@@ -12,6 +13,17 @@ use crate::store::MemoryStore;
 
 /// The variable of [`database_url`].
 pub const DATABASE_URL: &str = super::DATABASE_URL;
+
+/// Returns whether `Node::from_env` reads a variable.
+pub fn is_node_variable(name: &str) -> bool {
+    let is_read = Cell::new(false);
+    let lookup = |asked: &str| {
+        is_read.set(is_read.get() || asked == name);
+        None
+    };
+    drop(super::from_variables(String::new(), Variables(&lookup)));
+    is_read.get()
+}
 
 /// Returns the URL to connect to, unless the builder has a store already or refuses one.
 pub fn database_url(builder: &NodeBuilder) -> Option<&str> {

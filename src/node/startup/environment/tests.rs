@@ -279,3 +279,14 @@ async fn a_value_that_fails_only_at_the_start_names_its_variable() {
         assert!(is_named, "{error}");
     }
 }
+
+#[test]
+fn unexpanded_home_directory_is_refused() {
+    assert_eq!(blamed(builder(&[(DATA_DIR, "~/sheep")])), DATA_DIR);
+}
+
+#[test]
+fn misspelt_names_are_told_from_those_that_are_read() {
+    let names = [SEEDS, SECOND_KEY, "HANDOVER_CALL_TIMEOUT", "HANDOVER_SEED", "HANDOVER_DATADIR"];
+    assert_eq!(names.map(for_admin::is_node_variable), [true, true, true, false, false]);
+}

@@ -6,6 +6,7 @@
 use std::ffi::OsString;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -174,6 +175,12 @@ fn sum_of_parts(mut text: &str) -> Option<f64> {
         text = rest;
     }
     Some(seconds)
+}
+
+/// Only a shell expands `~`. The node would create a folder of that name.
+pub(super) fn path(text: &str) -> Result<PathBuf, &'static str> {
+    let path = Some(PathBuf::from(text)).filter(|path| !path.starts_with("~"));
+    path.ok_or("write the whole path instead of `~`")
 }
 
 pub(super) fn mode(text: &str) -> Result<Mode, &'static str> {
