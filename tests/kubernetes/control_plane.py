@@ -85,15 +85,18 @@ class ControlPlane:
 
     def watch(self, path: str) -> Iterator[tuple[str, Json]]:
         """Yields each change of a collection, as its type and the object."""
-        version = ""
+        # Without a version, the server first waits for its cache to reach etcd's newest revision.
+        # With this etcd, the cache of a collection that seldom changes may never do so.
+        version = "0"
         while True:
             connection = self._connect(timeout=None)
             self._send(connection, "GET", f"{path}?watch=1&resourceVersion={version}", None)
             for line in connection.getresponse():
                 event = json.loads(line)
-                version = event["object"]["metadata"].get("resourceVersion", "")
-                if event["type"] != "ERROR":
-                    yield event["type"], event["object"]
+                if event.get("type", "ERROR") == "ERROR":
+                    raise RuntimeError(f"the watch of {path} has failed: {event}")
+                version = event["object"]["metadata"]["resourceVersion"]
+                yield event["type"], event["object"]
             connection.close()
             time.sleep(1)
 

@@ -120,8 +120,7 @@ def new_port(service: Service) -> None:
     old = service.install(manifest("deployment"))
     service.apply(manifest("deployment", {"7946": "7947"}))
     _expect_halt(service, old, r"nothing listens at [\d.]+:7947")
-    service.apply(manifest("deployment"))
-    service.wait_for_rollout()
+    service.undo()
 
 
 def dns_away(service: Service) -> None:
