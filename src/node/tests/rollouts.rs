@@ -201,6 +201,33 @@ async fn last_node_runs_its_tasks_until_a_late_successor_takes_them() {
     timeout(BUDGET * 2, new.get::<Count>("queued").output()).await.unwrap().unwrap();
 }
 
+/// The second drain begins in each stage of the first one's handovers.
+#[tokio::test(start_paused = true)]
+async fn tasks_keep_running_if_their_target_drains_during_the_handover() {
+    const QUICK: CountTo = CountTo { end: u64::MAX, pause_ms: 10 };
+    let names: Vec<String> = (0..12).map(|number| format!("job/{number}")).collect();
+    for delay_ms in [2, 6, 10, 14] {
+        let dns = Names::default();
+        let (a, b) = (joined(pod("a", &dns), &dns).await, joined(pod("b", &dns), &dns).await);
+        for name in &names {
+            a.run::<Count>(name, QUICK).await.unwrap();
+            sleep(Duration::from_millis(1)).await;
+        }
+        spawn_drain(&a);
+        sleep(Duration::from_millis(delay_ms)).await;
+        spawn_drain(&b);
+        sleep(Duration::from_secs(2)).await;
+        for name in &names {
+            let owner = if runs_on(&a, name) { &a } else { &b };
+            let before = done(owner, name).await;
+            sleep(Duration::from_millis(30)).await;
+            assert!(done(owner, name).await > before, "{name} has stopped, at {delay_ms} ms");
+        }
+        a.close().await;
+        b.close().await;
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn last_node_waits_its_whole_budget_and_names_the_lost_tasks() {
     let (file, _listening) = log_of_this_thread();

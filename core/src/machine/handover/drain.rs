@@ -103,6 +103,9 @@ impl Drain {
 impl Task {
     /// Begins to move one name; also whatever comes to rest here while the node drains.
     pub(crate) fn drain_one(&mut self, env: &mut Env) {
+        if self.resume_for_lack_of_successor(env) {
+            return;
+        }
         let grace = env.last_grace();
         let Some(local) = &self.local else { return };
         match &local.doing {

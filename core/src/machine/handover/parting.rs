@@ -26,7 +26,7 @@ impl Task {
         if self.local.as_deref().is_some_and(|local| env.is_fenced_off(local)) {
             return self.release(env);
         }
-        if self.awaits_joiners(env) {
+        if self.resume_for_lack_of_successor(env) || self.awaits_joiners(env) {
             return;
         }
         let targets = self.replica_targets(env);

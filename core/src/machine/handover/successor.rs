@@ -1,10 +1,35 @@
 //! The last node keeps running the tasks that would end with it, until a successor comes or the
 //! drain's budget is spent (Rule 46).
 
-use crate::io::Notice;
-use crate::machine::local::Local;
+use crate::claim::Phase;
+use crate::io::{Cause, Notice};
+use crate::machine::doing::Doing;
+use crate::machine::local::{Local, Purpose};
+use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::queue;
+
+impl Task {
+    /// Resumes a task that has stopped for a peer which then began to drain too. Returns whether it did.
+    pub(super) fn resume_for_lack_of_successor(&mut self, env: &mut Env) -> bool {
+        let Some(local) = self.local.as_deref() else { return false };
+        let has_stopped_in_vain = local.hand.is_none()
+            && match (&local.doing, local.phase()) {
+                (Doing::Kept(_), phase) => !phase.is_kept(),
+                // A target that is gone may have started it.
+                (Doing::Moving { .. }, Phase::Transferred { to, .. }) => !env.members.is_gone(to),
+                _ => false,
+            };
+        let resumes = has_stopped_in_vain
+            && !env.is_fenced_off(local)
+            && self.can_run_on(&env.as_candidate(env.said.load), &local.spec, local.version())
+            && env.awaits_successor_for(local);
+        if resumes {
+            self.claim_again(env, Cause::Unparked, Purpose::Run);
+        }
+        resumes
+    }
+}
 
 impl Env {
     /// Whether the drain may still wait, and no disk or peer would keep what this node has.
