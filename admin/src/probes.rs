@@ -26,7 +26,7 @@ async fn live(State(shared): State<Arc<Shared>>) -> (StatusCode, &'static str) {
     }
 }
 
-/// Asks no peer: a platform that restarted nodes for the network's faults would turn a cut into an outage.
+/// Asks no peer: a platform that restarted nodes for the network's faults would turn a partition into an outage.
 pub(crate) async fn liveness(node: &Node) -> (StatusCode, &'static str) {
     match timeout(PATIENCE, node.ping()).await {
         Ok(Ok(())) => (StatusCode::OK, "live\n"),

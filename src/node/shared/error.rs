@@ -181,7 +181,7 @@ pub enum StartError {
     Variable {
         /// The variable's name.
         name: &'static str,
-        /// What is wrong and what is expected, as the rest of a sentence.
+        /// The fault and the expected value, as the rest of a sentence.
         problem: String,
         /// The error that the same setting gives without the variable, if the value is well-formed.
         cause: Option<Box<Self>>,

@@ -108,7 +108,7 @@ async fn majority_of_new_nodes_with_a_wrong_key_founds_no_cluster() {
     assert!(why.contains("handshake fails") && why.contains(&old.address().to_string()), "{why}");
     assert!(fs::read_to_string(file.path()).unwrap().contains("has not met its cluster"));
 
-    // A stranger that is told to stop is no running cluster.
+    // A draining stranger is no running cluster.
     new.pop().unwrap().drain().await;
     why_they_wait(&new).await;
     // The strangers do not keep out a node with the right key.
