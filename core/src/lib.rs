@@ -14,6 +14,7 @@ compile_error!(
 
 pub mod archive;
 pub mod aside;
+pub mod backoff;
 pub mod branch;
 pub mod claim;
 pub mod claims;

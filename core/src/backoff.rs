@@ -1,0 +1,54 @@
+//! Exponential backoff, for every loop that repeats a request or polls.
+
+use std::time::Duration;
+
+/// A delay that doubles each time it is used, up to a maximum. It has no jitter, and the caller does the waiting.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Backoff {
+    first: Duration,
+    max: Duration,
+    next: Duration,
+}
+
+impl Backoff {
+    /// Begins at `first`, even if that exceeds `max`.
+    pub const fn new(first: Duration, max: Duration) -> Self {
+        Self { first, max, next: first }
+    }
+
+    /// Returns the delay before the next attempt, and doubles the one after it.
+    pub fn next_delay(&mut self) -> Duration {
+        let delay = self.next;
+        self.next = delay.saturating_mul(2).min(self.max);
+        delay
+    }
+
+    /// The delay that [`Self::next_delay`] would return.
+    pub const fn peek(&self) -> Duration {
+        self.next
+    }
+
+    /// Begins again at the first delay, usually after a success.
+    pub fn reset(&mut self) {
+        self.next = self.first;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_delay_doubles_up_to_the_maximum_and_begins_again_after_a_reset() {
+        let mut backoff = Backoff::new(Duration::from_millis(30), Duration::from_millis(100));
+        assert_eq!([(); 4].map(|()| backoff.next_delay().as_millis()), [30, 60, 100, 100]);
+        backoff.reset();
+        assert_eq!(backoff.peek(), Duration::from_millis(30));
+    }
+
+    #[test]
+    fn a_delay_without_a_maximum_does_not_overflow() {
+        let mut backoff = Backoff::new(Duration::from_secs(1), Duration::MAX);
+        assert_eq!((0..100).map(|_| backoff.next_delay()).last(), Some(Duration::MAX));
+    }
+}
