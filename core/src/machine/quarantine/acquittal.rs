@@ -1,5 +1,5 @@
-//! Consequences for other tasks once a task is held back (Rule 28): suspects go on without a trial, and a task that was
-//! held back in its place is tried again.
+//! What a quarantine means for other tasks (Rule 28): suspects resume without an isolated retry, and a task that may
+//! have been quarantined by mistake is retried.
 
 use crate::claim::Phase;
 use crate::deaths::{Deaths, SUSPECTS};
@@ -11,7 +11,7 @@ use crate::machine::{Env, Machine};
 use crate::time::Time;
 
 impl Machine {
-    /// Compares the deaths of the tasks that are kept here with those of the tasks that are held back anywhere.
+    /// Compares the crashes of this node's suspects and quarantined tasks with those of all confirmed poison tasks.
     pub(super) fn acquit(&mut self) {
         let found = self.found_killers();
         for name in self.env.trials.held_back.clone().into_keys() {
@@ -21,8 +21,8 @@ impl Machine {
         self.clear_suspects(&killers);
     }
 
-    /// The deaths of each task that is held back beyond doubt, and since when it is held back. A task in doubt explains
-    /// nothing: if it is innocent, the killer that it shared its processes with would go free.
+    /// Returns the crash record and the quarantine time of each confirmed poison task. A quarantined task that may be
+    /// innocent is left out, because its record could clear the real poison task.
     fn found_killers(&mut self) -> Vec<(Deaths, Time)> {
         let mut all = Vec::new();
         self.env.trials.held_back.retain(|name, since| {
@@ -36,14 +36,14 @@ impl Machine {
         all.iter().filter(|(deaths, _)| !is_doubted(deaths)).cloned().collect()
     }
 
-    /// Lets the suspects go on whose deaths the killers explain.
+    /// Resumes the suspects whose crashes the poison tasks explain.
     fn clear_suspects(&mut self, killers: &[&Deaths]) {
-        // A second killer among them would end two more processes at once: without a disk a third has to be there.
+        // A second poison task among the suspects would crash two more processes. Without a disk, a third must survive.
         let is_safe = self.env.config.durable || self.env.others_there() >= usize::from(SUSPECTS);
         if killers.is_empty() || self.env.trials.waiting.is_empty() || !is_safe {
             return;
         }
-        // A single death that no killer explains means that there may be another killer.
+        // One unexplained crash means that there may be another poison task.
         let is_explained = |task: &Task| {
             let blamed = task.claims.owner().filter(|owner| owner.strikes > 0);
             blamed.is_none_or(|owner| killers.iter().any(|by| owner.deaths.are_explained_by(by)))
@@ -57,12 +57,12 @@ impl Machine {
 }
 
 impl Task {
-    /// Gives a task that is held back here a new trial, if one of the killers ran beside its last trial.
+    /// Gives a task that is quarantined here another isolated retry, if a poison task ran beside its last one.
     fn try_again(&mut self, env: &mut Env, killers: &[(Deaths, Time)]) {
         let Some(local) = &self.local else { return };
         let deaths = &local.draft.deaths;
         let is_doubted = killers.iter().any(|(killer, since)| {
-            // Until then that task may turn out to be innocent itself, and the new trial to cost a process for nothing.
+            // The other task may still turn out to be innocent, and then the retry would crash a process for nothing.
             let is_settled = env.now.at.since(*since) >= env.config.timing.silence_floor;
             deaths.are_doubted_by(killer) && (is_settled || deaths.are_explained_by(killer))
         });
@@ -75,18 +75,18 @@ impl Task {
         }
     }
 
-    /// Lets a suspect that waits here go on without a trial.
+    /// Lets a suspect that is parked here resume without an isolated retry.
     fn clear(&mut self, env: &mut Env, killers: &[&Deaths]) {
         let is_suspect = self.is_suspect(env);
         let Some(local) = self.local.as_deref_mut() else { return };
-        // Without a disk, quick trials are worth their time: they find a second killer for one process.
+        // Without a disk, quick isolated retries get time first: they find a second poison task with only one crash.
         let since = local.parking.as_ref().and_then(|parking| parking.since);
         let has_waited = since
             .is_some_and(|since| env.now.at.since(since) >= env.config.timing.silence_floor / 2);
         if !(is_suspect && (env.config.durable || has_waited)) {
             return;
         }
-        // A task that ran beside the trial may be the true killer: only a commit ends its count.
+        // A task that ran beside the failed retry may be the real poison task, so only a commit resets its count.
         if killers.iter().any(|by| local.draft.deaths.share_last_of(by)) {
             local.draft.deaths.clear(local.draft.epoch.next());
         } else {

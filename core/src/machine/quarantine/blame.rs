@@ -1,4 +1,4 @@
-//! The count of deaths against a task (Rule 28), from this node's own sight, from a witness, or from the disk.
+//! Counts the crashes against a task (Rule 28), from this node's observations, a witness's report or the disk.
 
 use std::time::Duration;
 
@@ -20,29 +20,30 @@ use crate::planted::{Bug, planted};
 use crate::stored::{Running, StoredDeaths, StoredRun};
 use crate::time::Time;
 
-/// The part of a task's record that deaths are counted by.
+/// The part of a task's record that is used to count crashes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Blame {
-    /// When its owner on another node began, or last committed, as far as heard here.
+    /// When the owner on another node started the task or last committed, as far as this node knows.
     pub(super) heard: Option<Time>,
-    /// When the trial of a suspect that waits here must have ended.
+    /// The time by which the isolated retry of a suspect that is parked here must have ended.
     pub(super) deadline: Option<Time>,
-    /// The deaths of a run that this node's disk told of when it started.
+    /// The run's crashes, as read from the data directory at startup.
     stored: Option<Box<(RunId, Deaths)>>,
-    /// The step of a run that the process before this one had cut off.
+    /// The step that a drain of this node's previous process interrupted.
     pub(crate) cut: Option<Box<(RunId, Cut)>>,
-    /// The attempts at a run that failed in the process before this one.
+    /// The run's failed attempts in this node's previous process.
     pub(crate) failed: Option<Box<(RunId, Failed)>>,
 }
 
 impl Task {
-    /// The count and the record of deaths for the next claim of a run: by its highest claim, or by the disk where there is none.
+    /// Returns the crash count and the crash record for a run's next claim. They come from its highest claim, or from
+    /// the disk if there is no claim.
     pub(crate) fn deaths_so_far(&self, env: &Env, spec: &Spec, cause: Cause) -> (u8, Deaths) {
         if let Some(top) = self.claims.top_of(spec.run) {
             return self.deaths_after(env, top, cause);
         }
         let mut deaths = self.deaths_on_disk(spec.run);
-        // Only its row knows that a process has died with a quiet run.
+        // A quiet run has no claim in gossip, so only its row shows that its process died.
         let dead = spec.context.as_ref().and_then(|it| it.abandoned_by.as_deref());
         if let Some(dead) = dead.filter(|_| cause == Cause::Start && deaths.is_empty()) {
             deaths.add(Death {
@@ -57,35 +58,36 @@ impl Task {
         (deaths.strikes(), deaths)
     }
 
-    /// How many processes have died with a run, and what is known of them, for the next claim above `top`.
+    /// Returns the crash count and the crash record for the next claim above `top`.
     pub(crate) fn deaths_after(&self, env: &Env, top: &Claim, cause: Cause) -> (u8, Deaths) {
-        // The source of an undecided handover had the task in hand until it died.
+        // In an undecided handover, the source was the node that ran the task.
         let source = match &top.phase {
             Phase::Incoming { from } if top.session == env.config.me => self.claims.get(from),
             _ => None,
         };
         let top = source.unwrap_or(top);
         let mut deaths = Deaths::default();
-        // A build that lists no deaths drops those that it was told of.
+        // Join all claims, because an older release drops the list of crashes from its own.
         let same = self.claims.iter().filter(|claim| claim.run == top.run);
         same.for_each(|claim| deaths.join(&claim.deaths));
         if top.strikes == 0 && deaths.count() > 0 {
             deaths.pass(top.epoch, Some(env.revision_of(&top.session)));
         }
         let mut deaths = deaths.tried(false);
-        // A node that drains takes the name up as well, to keep it for others.
+        // A draining node also claims a dead owner's task, but with the cause `Drain`.
         let has_died = cause == Cause::Crash || cause == Cause::Drain && env.has_died(&top.session);
         let mut strikes = top.strikes;
         if has_died && env.blames(top) {
             deaths.add(self.death(env, top, deaths.longest()));
             strikes = strikes.saturating_add(1);
         }
-        // Its source can have given it to a second node while others took it over from the first: each knows of one death.
+        // A handover and a takeover can put the task on two nodes at once. If both die, no one claim lists both
+        // crashes.
         let others = self.claims.iter().filter(|claim| claim.run == top.run);
         for claim in others.filter(|claim| claim.session != top.session) {
             let is_new = !deaths.lists(process(claim.session.nonce));
             if is_new && env.has_died(&claim.session) && env.blames(claim) {
-                // Gossip alone may still show a trial that was over.
+                // For a session known only from gossip, the claim may show an isolated retry that had already ended.
                 let was_met = env.members.get(&claim.session).is_some_and(Peer::was_met);
                 let death = self.death(env, claim, deaths.longest());
                 deaths.add(Death { tried: death.tried && was_met, ..death });
@@ -94,8 +96,8 @@ impl Task {
         (strikes.max(deaths.count()), deaths)
     }
 
-    /// This node's count of the deaths, for a claimant that knows them only from gossip. Gossip does not say how long a step
-    /// ran, and lacks the last moments of a process.
+    /// Reports the crashes that this node witnessed, for a claimant that knows them only from gossip. Gossip does not
+    /// show how long a step ran, and misses the last moments of a process.
     pub(crate) fn testimony(&self, env: &Env, asker: &Claim) -> Option<Testimony> {
         let top = self.claims.top_of(asker.run)?;
         let gone = env.members.get(&top.session)?.gone;
@@ -105,8 +107,8 @@ impl Task {
         Some(Testimony { strikes, deaths })
     }
 
-    /// Whether the process that died with a task was of a revision under which the task had not got through a step: a
-    /// deploy may have broken it.
+    /// Whether the last crash was on a revision under which the task has completed no step, so that a deploy may have
+    /// broken the task.
     pub(super) fn is_untried(&self, local: &Local) -> bool {
         let died = local.draft.deaths.last_revision().filter(|_| local.draft.strikes > 0);
         let held = self.held.get(&local.draft.run).into_iter().flat_map(Branches::iter);
@@ -115,7 +117,7 @@ impl Task {
         writers.peek().is_some() && died.is_some_and(|died| writers.all(|writer| writer != died))
     }
 
-    /// The deaths on the disk of a run that nobody has begun again since all nodes were restarted.
+    /// Returns the crashes that the disk lists for a run, unless a node has started the run since.
     pub(crate) fn deaths_on_disk(&self, run: RunId) -> Deaths {
         let begun = |claim: &Claim| claim.run == run && claim.phase.has_begun();
         let stored = self.blame.stored.as_deref().filter(|(of, _)| *of == run);
@@ -123,7 +125,7 @@ impl Task {
         stored.map(|(_, deaths)| deaths.clone()).unwrap_or_default()
     }
 
-    /// Takes in what the disk tells of the deaths of a run, that of the process before this one among them.
+    /// Loads a run's crash record from the disk, and adds the crash of this node's previous process if it ran the task.
     pub(crate) fn load_deaths(&mut self, env: &Env, run: &StoredRun, on_trial: Option<&Name>) {
         if let Some(cut) = run.deaths.cut.filter(|_| run.end.is_none()) {
             self.blame.cut = Some(Box::new((run.spec.run, cut)));
@@ -147,8 +149,8 @@ impl Task {
         }
     }
 
-    /// The record of the death of a claim's session. The task had lived for `longest` in a process before that, in
-    /// milliseconds.
+    /// Builds the record for the crash of a claim's session. `longest` is the task's longest lifetime in its earlier
+    /// crashes, in milliseconds.
     fn death(&self, env: &Env, Claim { session, epoch, .. }: &Claim, longest: u64) -> Death {
         let now = env.now.at;
         let lived = env.died_at(session).unwrap_or(now).since(self.blame.heard.unwrap_or(now));
@@ -157,7 +159,8 @@ impl Task {
         Death {
             epoch: *epoch,
             node: session.node.clone(),
-            // A node that has joined since cannot tell how long it was: as long as before, perhaps.
+            // A node that joined after the step began cannot measure the lifetime, so it assumes the longest earlier
+            // one.
             lived: if self.has_witnessed(env) { lived } else { lived.max(longest) },
             revision: env.revision_of(session),
             process: process(session.nonce),
@@ -166,12 +169,12 @@ impl Task {
         }
     }
 
-    /// Whether this node was up when the owner began, or last committed.
+    /// Whether this node was already up when the owner started the task or last committed.
     pub(crate) fn has_witnessed(&self, env: &Env) -> bool {
         self.blame.heard.zip(env.boot.up_since()).is_some_and(|(heard, up)| heard > up)
     }
 
-    /// The disk knows of a task, or does not take it.
+    /// Lets a task start or wake once the write of its run record has succeeded or failed.
     pub(crate) fn noted(&mut self, env: &mut Env) {
         let waits = |local: &&mut Local| matches!(local.doing, Doing::Voting(_));
         if let Some(local) = self.local.as_deref_mut().filter(waits) {
@@ -181,8 +184,8 @@ impl Task {
         self.wake_if_alone(env);
     }
 
-    /// Clears the deaths of a task that ended a step after them and was handed over. A task that serves messages in one
-    /// long step never commits otherwise, and would collect the crashes of months.
+    /// Resets the crash count of a task that was handed over with a state written after its last crash. A task that
+    /// serves messages in one long step never commits otherwise, and would collect the crashes of months.
     pub(super) fn forgive_after_handover(&mut self) {
         let Some(local) = self.local.as_deref_mut() else { return };
         let Some(state) = local.latest.as_deref() else { return };
@@ -196,7 +199,7 @@ impl Task {
 }
 
 impl Env {
-    /// The process before this one, if it died while it had this run in hand.
+    /// Returns the record of this node's previous process, if that process died while it ran this run.
     fn died_with<'a>(&self, run: &'a StoredRun) -> Option<&'a Running> {
         let before = self.config.record.succeeds;
         let running = run.deaths.running.as_ref().filter(|ran| Some(ran.nonce) == before)?;
@@ -204,14 +207,14 @@ impl Env {
         (run.end.is_none() && !run.checkpoints.iter().any(later)).then_some(running)
     }
 
-    /// The task that was on trial when the process before this one died.
+    /// Returns the task that was in an isolated retry when this node's previous process died.
     pub(crate) fn died_on_trial(&self, runs: &[StoredRun]) -> Option<Name> {
         let tried =
             |run: &&StoredRun| run.deaths.known.is_on_trial() && self.died_with(run).is_some();
         runs.iter().find(tried).map(|run| run.spec.name.clone())
     }
 
-    /// The record of a task's deaths for the next process of this node.
+    /// Returns the crash record to write to the disk, for this node's next process.
     pub(crate) fn deaths_to_store(&self, local: &Local) -> StoredDeaths {
         let is_stopped =
             self.drain.as_ref().is_some_and(|drain| drain.lasts(self.now.at) >= STOPPED);
@@ -232,12 +235,12 @@ impl Env {
         StoredDeaths { known: local.draft.deaths.clone(), running, cut: local.draft.cut, failed }
     }
 
-    /// After how long a commit of so many bytes shows that a task does not end its process.
+    /// How long the task must have run before a commit of `len` bytes shows that it no longer crashes its process.
     pub(crate) fn proof(&self, local: &Local, len: u64) -> Duration {
         local.draft.deaths.proof(transfer_time(len), revision(&self.config.record.revision))
     }
 
-    /// Whether a task may start as far as the disk is concerned: if this process dies at once, somebody is to know why.
+    /// Whether an immediate crash would be counted against the task. Until then, a node with a disk does not start it.
     pub(crate) fn is_noted(&self, local: &Local) -> bool {
         let known_elsewhere = local.draft.strikes == 0 && self.others_there() > 0;
         !self.config.durable || local.steps.noted || known_elsewhere
@@ -249,7 +252,8 @@ impl Env {
         let on_trial = self.trials.others.get(session).is_some_and(|(_, tried)| tried != name);
         let blocking = self.members.get(session).map(|peer| &peer.blocking);
         let others_block = blocking.is_some_and(|by| !by.is_empty() && !by.contains(name));
-        // A suspect waits for its own trial. Any other task runs beside the trial, and may be a second killer.
+        // A waiting suspect is not running. Any other task runs beside the isolated retry, and may be a second poison
+        // task.
         let waits = on_trial && claim.strikes >= SUSPECTS && claim.phase != Phase::Running;
         let is_innocent = (waits || others_block) && !planted(Bug::AllBlamed);
         is_in_hand(&claim.phase)
@@ -258,14 +262,14 @@ impl Env {
             && !planted(Bug::DeathsUncounted)
     }
 
-    /// Whether somebody ended a process that had been told to stop, and was not done in time.
+    /// Whether the process was killed because its drain took too long, which is not the fault of its tasks.
     fn was_stopped(&self, session: &SessionId) -> bool {
         let died = self.died_at(session).unwrap_or(self.now.at);
         let told = self.members.get(session).and_then(|peer| peer.drains);
         told.is_some_and(|told| died.since(told) >= STOPPED)
     }
 
-    /// When a session that is gone was last there, for all that is known.
+    /// The last time at which a session that is gone was known to be alive.
     pub(super) fn died_at(&self, session: &SessionId) -> Option<Time> {
         let peer = self.members.get(session)?;
         match peer.gone? {

@@ -1,9 +1,9 @@
-//! Processes that died while they had a task in a step, and what follows for the task (Rule 28).
+//! The record of the processes that died while a task was in a step (Rule 28).
 //!
-//! A node that takes a task over from a dead process cannot tell whether the task crashed that process or was a bystander.
-//! So each death counts against every task that was not known to wait. A task with [`SUSPECTS`] deaths is retried in
-//! isolation, *on trial*. If that process dies too, the task on trial is quarantined. That death also counts against the
-//! tasks that ran beside the trial: if one of them is quarantined later, the first task is tried again.
+//! A node that takes a task over from a dead process cannot tell whether the task crashed that process or was a
+//! bystander. So each death counts against every task that was not known to wait. A task with [`SUSPECTS`] deaths gets
+//! an isolated retry. If that process dies too, the retried task is quarantined. That death also counts against the
+//! tasks that ran beside the retry: if one of them is quarantined later, the first task is retried again.
 
 use std::time::Duration;
 
@@ -15,16 +15,16 @@ use crate::ids::NodeId;
 use crate::lease::Epoch;
 use crate::limits;
 
-/// From this many deaths on a task is a suspect.
+/// The number of deaths that makes a task a suspect.
 pub const SUSPECTS: u8 = 2;
-/// From this many deaths on, a suspect waits for its trial without a time limit. The next death quarantines it.
+/// With this many deaths, a suspect waits for its isolated retry without a time limit. The next death quarantines it.
 pub const LIKELY_POISON: u8 = 4;
 /// A process that dies so long after it was told to stop was ended for that: no platform is known that gives it less time.
 pub const STOPPED: Duration = Duration::from_secs(4);
 /// Others can hear so much later that a process has a task, and take that for the time that it lived less.
 const LATE: Duration = Duration::from_millis(100);
-/// One task may take so many times as long to end one process as another. A task that had lived for longer than that was
-/// more likely a bystander, whose long trial would keep the other suspects waiting.
+/// An isolated retry ignores earlier lifetimes above this multiple of the last one. In those crashes the task was more
+/// likely a bystander, and a long retry would keep the other suspects waiting.
 const SPREAD: u32 = 5;
 /// A trial takes so long at most: no step is known to take longer, and a peer may err.
 const LONGEST_TRIAL: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -32,40 +32,40 @@ const LONGEST_TRIAL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// A process that died while it had the task in a step.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Death {
-    /// Under which epoch it had the task.
+    /// The epoch under which the process had the task.
     #[serde(rename = "e")]
     pub epoch: Epoch,
-    /// Where.
+    /// The node whose process died.
     #[serde(rename = "n")]
     pub node: NodeId,
-    /// How long the step had run, in milliseconds, for all that others heard.
+    /// How long the step had run, in milliseconds, as other nodes observed it.
     #[serde(rename = "l", default)]
     pub lived: u64,
-    /// Its revision, as [`revision`] tells them apart; 0 if that is not known.
+    /// The hash of the process's revision, from [`revision`]; 0 if unknown.
     #[serde(rename = "r", default, skip_serializing_if = "is_default")]
     pub revision: u64,
-    /// Which process, as [`process`] tells them apart; 0 if that is not known.
+    /// The hash of the process, from [`process`]; 0 if unknown.
     #[serde(rename = "i", default, skip_serializing_if = "is_default")]
     pub process: u32,
-    /// The task was on trial there.
+    /// The task was in an isolated retry in that process.
     #[serde(rename = "t", default, skip_serializing_if = "is_default")]
     pub tried: bool,
 }
 
-/// A revision that a task has ended processes of, or was there when they ended, before it got on with another revision:
-/// that shows nothing of this one.
+/// Remembers a task's crashes under one revision after it has made progress under another revision. That progress does
+/// not show that the first revision is safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
-    /// Which, as [`revision`] tells them apart.
+    /// The hash of the revision, from [`revision`].
     #[serde(rename = "r")]
     revision: u64,
-    /// Under which epoch the last of them died.
+    /// The epoch of the last crash under this revision.
     #[serde(rename = "e")]
     died: Epoch,
-    /// How long the step had run then at most, in milliseconds.
+    /// The longest time that the step had run before such a crash, in milliseconds.
     #[serde(rename = "l")]
     lived: u64,
-    /// The task has got past that on the same revision, under this epoch.
+    /// The epoch under which the task got past those crashes on this same revision.
     #[serde(rename = "p")]
     passed: Epoch,
 }
@@ -76,41 +76,41 @@ impl Mark {
     }
 }
 
-/// Tells revisions apart in a few bytes.
+/// Hashes a revision's label, to keep claims small.
 pub fn revision(label: &str) -> u64 {
     xxh3_64(label.as_bytes())
 }
 
-/// Tells processes apart in a few bytes.
+/// Hashes a process's nonce, to keep claims small.
 pub fn process(nonce: Uuid) -> u32 {
     let [a, b, c, d, ..] = xxh3_64(nonce.as_bytes()).to_le_bytes();
     u32::from_le_bytes([a, b, c, d])
 }
 
-/// The consequence for a task of the deaths that are known.
+/// How a task is treated, given its known deaths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// It runs like any other.
+    /// The task runs like any other.
     Free,
-    /// It runs on trial.
+    /// The task needs an isolated retry.
     Suspect,
-    /// Its process died in a trial: it waits for an order, or for another revision.
+    /// The task's process died during its isolated retry. The task waits for `resume`, or for another revision.
     HeldBack,
 }
 
-/// The deaths that count against a task. A join: of two records of a run both say nothing wrong.
+/// The deaths that count against a task. Two records of one run can be merged in any order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deaths {
-    /// The task has got past all that ended processes under lower epochs.
+    /// The task has got past all crashes under lower epochs, so they are dropped.
     #[serde(rename = "p", default, skip_serializing_if = "is_default")]
     passed: Epoch,
-    /// Deaths under lower epochs count no longer, and are listed only to explain those of other tasks.
+    /// Deaths under lower epochs no longer count, and are listed only to explain the deaths of other tasks.
     #[serde(rename = "r", default, skip_serializing_if = "is_default")]
     reopened: Epoch,
-    /// The task has had its trial for the deaths under lower epochs, or has resumed without a trial. They still count.
+    /// The task has had or skipped its isolated retry for the deaths under lower epochs. They still count.
     #[serde(rename = "c", default, skip_serializing_if = "is_default")]
     cleared: Epoch,
-    /// Ascending.
+    /// Sorted by epoch, oldest first.
     #[serde(
         rename = "d",
         default,
@@ -118,7 +118,7 @@ pub struct Deaths {
         deserialize_with = "limits::list::<_, _, { Deaths::MAX }>"
     )]
     list: Vec<Death>,
-    /// By revision.
+    /// At most one entry for each revision.
     #[serde(
         rename = "m",
         default,
@@ -126,15 +126,15 @@ pub struct Deaths {
         deserialize_with = "limits::list::<_, _, { Deaths::MAX_MARKS }>"
     )]
     marks: Vec<Mark>,
-    /// The session that claims the task now has it on trial.
+    /// The session that claims the task runs it as an isolated retry.
     #[serde(rename = "t", default, skip_serializing_if = "is_default")]
     on_trial: bool,
-    /// How many there were in the life of the run, also those that it has got past.
+    /// The number of deaths since the run began, including those that the task has got past.
     #[serde(rename = "a", default, skip_serializing_if = "is_default")]
     all: u16,
 }
 
-/// For how long a process may have lived with a task if others saw it live for `lived` milliseconds.
+/// The upper bound of a lifetime that other nodes observed as `lived` milliseconds.
 fn at_most(lived: u64) -> Duration {
     Duration::from_millis(lived).saturating_add(LATE).min(LONGEST_TRIAL / 2)
 }
@@ -144,33 +144,33 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl Deaths {
-    /// Bound on the deaths remembered, the newest ones.
+    /// Only this many deaths are listed: the newest.
     pub const MAX: usize = 8;
-    /// Bound on the revisions remembered.
+    /// The most revisions whose crashes are remembered.
     pub const MAX_MARKS: usize = 4;
 
-    /// Whether there is nothing to say.
+    /// Whether the record equals the default, and can be left out of a claim.
     pub fn is_empty(&self) -> bool {
         is_default(self)
     }
 
-    /// How many count.
+    /// The number of listed deaths that count against the task.
     pub fn count(&self) -> u8 {
         u8::try_from(self.counting().count()).unwrap_or(u8::MAX)
     }
 
-    /// The count for a claim that knows these deaths from a disk, which keeps no count. A task that was to be tried again
-    /// stays a suspect.
+    /// The crash count for a claim whose record comes from a disk, which stores no count. A task that awaits a retry
+    /// after its quarantine stays a suspect.
     pub fn strikes(&self) -> u8 {
         if self.is_reopened() { SUSPECTS } else { self.count() }
     }
 
-    /// Whether the task was held back, is to be tried again, and has neither passed nor ended a process since.
+    /// Whether the task was let out of quarantine for another isolated retry, and has neither passed nor crashed since.
     pub fn is_reopened(&self) -> bool {
         self.list.last().is_some_and(|last| last.epoch < self.reopened)
     }
 
-    /// Whether deaths are listed from before the task was last held back.
+    /// Whether deaths from before the task's last quarantine are listed.
     pub fn has_uncounted(&self) -> bool {
         self.list.first().is_some_and(|first| first.epoch < self.reopened)
     }
@@ -179,18 +179,18 @@ impl Deaths {
         self.list.iter().filter(|death| death.epoch >= self.reopened)
     }
 
-    /// How many processes died with the task since its run began, whatever it got past.
+    /// The number of deaths since the run began, including those that the task has got past.
     pub const fn all(&self) -> u16 {
         self.all
     }
 
-    /// Whether whoever claims the task has it on trial.
+    /// Whether the task's claimant runs it as an isolated retry.
     pub const fn is_on_trial(&self) -> bool {
         self.on_trial
     }
 
-    /// The consequence on nodes of a revision, where `count` processes have died: builds that list no deaths count them all
-    /// the same. What has ended processes of one revision may be mended in another.
+    /// How nodes of `revision` treat the task, since another revision may have fixed the crash. `count` is the claim's
+    /// crash count, which also includes crashes that older releases counted without listing them.
     pub fn standing(&self, count: u8, revision: u64) -> Standing {
         let had_it = || self.counting().any(|death| [0, revision].contains(&death.revision));
         match self.counting().last() {
@@ -201,7 +201,7 @@ impl Deaths {
         }
     }
 
-    /// Lets the task run without a trial, on any node, until a process dies with it under `epoch` or a later one.
+    /// Lets the task run on any node without an isolated retry, until a process dies with it under `epoch` or later.
     pub fn clear(&mut self, epoch: Epoch) {
         self.join(&Self { cleared: epoch, ..Self::default() });
     }
@@ -212,7 +212,7 @@ impl Deaths {
             && self.list.last().is_none_or(|last| last.epoch < self.cleared)
     }
 
-    /// Whether a process has died during a trial of the task.
+    /// Whether a process has died during an isolated retry of the task.
     pub fn has_failed_trial(&self) -> bool {
         self.is_reopened() || self.list.iter().any(|death| death.tried)
     }
@@ -233,19 +233,19 @@ impl Deaths {
         count.max(self.count()).saturating_add(u8::from(self.mark(revision).is_some()))
     }
 
-    /// Whether processes of a revision have died with the task, and it has not got on with that revision since.
+    /// Returns the remembered crashes under a revision, unless the task has since made progress under that revision.
     pub fn mark(&self, revision: u64) -> Option<&Mark> {
         self.marks.iter().find(|mark| mark.revision == revision && mark.died >= mark.passed)
     }
 
-    /// One more process has died with the task.
+    /// Records a death. A second report of the same death is merged with the first.
     pub fn add(&mut self, death: Death) {
         let is_same = |known: &Death| (known.epoch, &known.node) == (death.epoch, &death.node);
         self.all = self.all.saturating_add(u16::from(!self.list.iter().any(is_same)));
         self.join(&Self { list: vec![death], ..Self::default() });
     }
 
-    /// Takes in what somebody else knows. Who has the task on trial only its claimant says.
+    /// Merges another node's record. `Deaths::on_trial` is not merged, because only the claimant sets it.
     pub fn join(&mut self, other: &Self) {
         self.passed = self.passed.max(other.passed);
         self.reopened = self.reopened.max(other.reopened);
@@ -256,10 +256,10 @@ impl Deaths {
         let passed = self.passed;
         self.list.retain(|death| death.epoch >= passed);
         self.list.sort();
-        // Each observer of one death saw something else.
+        // Observers of one death measure different lifetimes. Keep the longest.
         self.list.reverse();
         self.list.dedup_by(|a, b| (a.epoch, &a.node) == (b.epoch, &b.node));
-        // Or heard of it under an earlier epoch.
+        // Observers may also have seen one process under different epochs. Keep the latest.
         let mut processes = Vec::with_capacity(self.list.len());
         self.list.retain(|death| {
             let is_new = death.process == 0 || !processes.contains(&death.process);
@@ -287,8 +287,8 @@ impl Deaths {
         self.marks.drain(..surplus);
     }
 
-    /// The task has got past what ended processes before it ran under this epoch, on nodes of a revision; on those of any
-    /// with none, as where somebody says so.
+    /// Drops the deaths before `epoch`, because the task has made progress under `revision`. Crashes under other
+    /// revisions are remembered. `None`, as for a `resume`, forgives all revisions.
     pub fn pass(&mut self, epoch: Epoch, revision: Option<u64>) {
         let before = |death: &&Death| {
             death.epoch < epoch && ![0, revision.unwrap_or(0)].contains(&death.revision)
@@ -311,44 +311,44 @@ impl Deaths {
         self.on_trial = false;
     }
 
-    /// The task that is held back under this epoch gets another trial. Its deaths count no longer, but stay listed: they
-    /// explain those of its neighbours if it fails again.
+    /// Gives a task that is quarantined under `epoch` another isolated retry. Its deaths no longer count, but stay
+    /// listed to explain its neighbours' deaths if it crashes again.
     pub fn reopen(&mut self, epoch: Epoch) {
         self.reopened = self.reopened.max(epoch);
         self.marks.iter_mut().for_each(|mark| mark.passed = mark.passed.max(epoch));
     }
 
-    /// How long the task is expected to take to end a process, in milliseconds. Another task may have cut a trial short
-    /// that is repeated.
+    /// How long the task is expected to run before it crashes its process, in milliseconds. After a quarantine this is
+    /// the longest lifetime, because another task may have caused the last crash early.
     fn lived(&self) -> Option<u64> {
         let last = self.list.last()?;
         Some(if self.is_reopened() { self.longest() } else { last.lived })
     }
 
-    /// Whether the task is on trial with whoever claims it from now on.
+    /// Sets whether the task's next claimant runs it as an isolated retry.
     #[must_use]
     pub fn tried(mut self, on_trial: bool) -> Self {
         self.on_trial = on_trial;
         self
     }
 
-    /// A trial that the process has survived for so long is over, whether or not a step has ended.
+    /// How long the process must survive for an isolated retry to pass, whether or not a step has ended.
     pub fn trial(&self) -> Duration {
-        // A build that lists no deaths has had it since: then the marks alone tell of them.
+        // If an older release has dropped the list of deaths, only the entries by revision remain.
         let marked = || self.marks.iter().map(|mark| mark.lived).max().unwrap_or(0);
         let last = at_most(self.lived().unwrap_or_else(marked));
         let earlier = self.list.iter().map(|death| at_most(death.lived));
         earlier.filter(|lived| *lived <= last * SPREAD).fold(last, Duration::max) * 2
     }
 
-    /// A trial is not begun if less time than this is left for it.
+    /// An isolated retry does not begin if less time than this is left for it.
     pub fn shortest_trial(&self) -> Duration {
         at_most(self.lived().unwrap_or_default()) * 2
     }
 
-    /// After how long a commit shows that the task is past what ended the last process: a quarter more than that process
-    /// had lived, since the task first does steps again that nobody had been told of, and can be slower this time. On trial
-    /// it is twice that time. Commits are not held back for longer than `held_back`.
+    /// How long the task must have run before a commit shows that it is past its last crash, capped at `cap`. That is
+    /// 1.25 times its last lifetime, since the task first repeats uncommitted steps and can be slower this time. In an
+    /// isolated retry it is twice the lifetime.
     pub fn proof(&self, held_back: Duration, revision: u64) -> Duration {
         let marked = self.mark(revision).map_or(0, |mark| mark.lived);
         let lived = self.lived().unwrap_or(0).max(marked);
@@ -356,7 +356,7 @@ impl Deaths {
         proof.min(held_back)
     }
 
-    /// Whether every death that is listed came before a state of this epoch.
+    /// Whether deaths are listed, and all of them came before `epoch`.
     pub fn precede(&self, epoch: Epoch) -> bool {
         self.list.last().is_some_and(|last| last.epoch < epoch)
     }
@@ -366,35 +366,35 @@ impl Deaths {
         self.list.last().map(|last| last.revision).filter(|revision| *revision != 0)
     }
 
-    /// Whether a task that was held back was in all these processes as well: then it has ended them.
+    /// Whether a quarantined task was in every one of these processes too, and so is taken to have crashed them.
     pub fn are_explained_by(&self, held_back: &Self) -> bool {
         let ended = held_back.list.last().is_some_and(|last| last.tried);
         ended && self.list.iter().all(|death| held_back.lists(death.process))
     }
 
-    /// Whether a task that was held back later ran beside the trial that this task is held back for: either may have
-    /// ended that process.
+    /// Whether a task that was quarantined later ran beside this task's failed isolated retry. Either of them may have
+    /// caused that crash.
     pub fn are_doubted_by(&self, held_back: &Self) -> bool {
         let ended = held_back.list.last().is_some_and(|last| last.tried);
         ended && held_back.share_last_of(self) && !self.share_last_of(held_back)
     }
 
-    /// Whether the last process that died with another task is among these.
+    /// Whether this record lists the last death of `other`.
     pub fn share_last_of(&self, other: &Self) -> bool {
         other.list.last().is_some_and(|last| self.lists(last.process))
     }
 
-    /// Whether the death of a process is among these.
+    /// Whether this record lists the death of a process.
     pub fn lists(&self, process: u32) -> bool {
         process != 0 && self.list.iter().any(|death| death.process == process)
     }
 
-    /// How long any of them had lived with the task, in milliseconds.
+    /// The task's longest lifetime in any listed crash, in milliseconds.
     pub fn longest(&self) -> u64 {
         self.list.iter().map(|death| death.lived).max().unwrap_or_default()
     }
 
-    /// Where processes died, and after how long, for people.
+    /// Lists the node and the lifetime of each counted death, for messages to operators.
     pub fn told(&self) -> String {
         let told = self.counting().map(|death| {
             let Death { node, lived, .. } = death;

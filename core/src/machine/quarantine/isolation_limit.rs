@@ -1,4 +1,4 @@
-//! Suspects resume within 30 s of the crash, whether or not they have had their trial (Rule 28).
+//! Suspects resume within 30 s of the crash, whether or not they have had their isolated retry (Rule 28).
 
 use std::time::Duration;
 
@@ -12,12 +12,12 @@ use crate::planted::{Bug, planted};
 const ISOLATION: Duration = Duration::from_secs(29);
 
 impl Task {
-    /// Whether a suspect resumes without a trial, because the trial would not end in time. Otherwise sets an alarm for
-    /// that moment.
+    /// Whether a suspect resumes without an isolated retry, because the retry would not end in time. Otherwise sets an
+    /// alarm for the last moment at which the retry can start.
     pub(super) fn is_out_of_time(&mut self, env: &mut Env) -> bool {
         let Some(local) = self.local.as_deref() else { return false };
         let deaths = &local.draft.deaths;
-        // To lose the only copy of every task's state is worse than a wait, which the operator sees.
+        // Losing the only copy of every task's state is worse than a wait, which the operator can see.
         let is_too_risky = env.is_last_copy() && deaths.look_alike();
         if is_too_risky || local.draft.is_likely_poison() || planted(Bug::BystandersWait) {
             self.blame.deadline = None;
@@ -26,7 +26,7 @@ impl Task {
         let now = env.now.at;
         let crashed = local.arrival.from.as_ref().and_then(|from| env.died_at(from));
         let past = crashed.map_or(Duration::ZERO, |crashed| now.since(crashed));
-        // A takeover after silence is late, and still leaves time to find a task that crashes at once.
+        // A takeover after silence comes late, so leave some time to find a task that crashes at once.
         let left = ISOLATION.saturating_sub(past).max(ISOLATION / 3);
         let last_start =
             self.blame.deadline.get_or_insert(now + left).back(deaths.shortest_trial());
@@ -36,7 +36,7 @@ impl Task {
         now >= last_start
     }
 
-    /// Whether a task that leaves a wait is on trial, as it would be after a start.
+    /// Whether a task that wakes from a wait needs an isolated retry, as it would after a start.
     pub(super) fn needs_trial_when_awake(&self) -> bool {
         self.local.as_deref().is_some_and(|local| {
             let claim = &local.draft;

@@ -1,12 +1,12 @@
 //! Poison tasks: tasks that crash their process (Rule 28).
 //!
-//! A crash counts against each task that was in a step (`blame`, `waits`). Tasks with repeated
-//! crashes are suspects, and get an isolated retry, which the code calls a trial (`trials`,
-//! `overlap`, `isolation_limit`). A task that crashes its process there is quarantined, and the
-//! other suspects resume (`acquittal`). `deaths` is the record that travels in a claim.
+//! A crash counts against each task that was in a step (`blame`, `waits`). A task with repeated crashes is a suspect,
+//! and gets an isolated retry (`trials`, `overlap`, `isolation_limit`). If the process crashes during that retry, the
+//! task is quarantined, and the other suspects resume (`acquittal`). `Standing` lists these states, and `deaths` is the
+//! crash record that travels in a claim.
 //!
-//! The state of the rule is private to this folder. The other rules decide through the methods
-//! below. They count crashes through the `pub(crate)` methods of `blame`, and report waits to `waits`.
+//! Start at `Task::isolate_instead`. The rule's state is private to this folder: other rules use the methods below,
+//! count crashes through `blame`, and report waits to `waits`.
 
 mod acquittal;
 mod blame;
@@ -41,7 +41,7 @@ impl Task {
                 self.keep_as(env, Still::QUARANTINED, String::new());
                 return true;
             }
-            // One that only stood still here, to be reconciled, had been in a step until then, and this process lives.
+            // A suspect that stopped only to be reconciled has already run here without crashing this process.
             Standing::Suspect if !has_run && self.waits_for_trial(env) => return true,
             _ => {}
         }
@@ -71,7 +71,7 @@ impl Task {
         env.tell(Notice::Quarantined { name: self.name.clone(), why });
     }
 
-    /// The time for which a task waited for the store does not show that the task is harmless.
+    /// Restarts the task's running time, because the wait for the store's grant does not show that it is harmless.
     pub(super) fn on_granted(&mut self, env: &Env) {
         self.edit(|local| local.steps.since = env.now.at);
     }
@@ -91,7 +91,7 @@ impl Task {
         waits
     }
 
-    /// Takes a task that resumes off the queue. A suspect that skips its retry is cleared.
+    /// Takes a resuming task off the queue of suspects. A suspect that skips its retry needs none until its next crash.
     pub(super) fn stop_waiting_for_retry(&mut self, env: &mut Env, purpose: Purpose) {
         env.trials.waiting.remove(&self.name);
         if purpose == Purpose::Run && self.is_suspect(env) {
@@ -123,14 +123,14 @@ impl Machine {
 }
 
 impl Blame {
-    /// The owner on another node has committed, and began its present step at this time.
+    /// Records when the present step began, on a commit from the owner on another node.
     pub(super) const fn on_commit(&mut self, step_began: Time) {
         self.heard = Some(step_began);
     }
 }
 
 impl Trials {
-    /// The task in the isolated retry on this node has committed.
+    /// Lets the next suspect start, because the task in the isolated retry on this node has committed.
     pub(super) const fn on_passed(&mut self) {
         self.due = true;
     }

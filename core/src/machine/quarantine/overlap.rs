@@ -1,7 +1,8 @@
-//! Overlapping trials, when there are too many suspects to try one after the other in time (Rule 28).
+//! Overlaps isolated retries when there are too many suspects to retry one after the other in time (Rule 28).
 //!
-//! A poison task that restarts from the same checkpoint crashes after about the same time. So suspects start at staggered
-//! times, and the trial passes to the suspect whose crash is expected soonest. One task is on trial at any moment.
+//! A poison task that restarts from the same checkpoint crashes after about the same time. So suspects start at
+//! staggered times, and the isolated retry passes to the suspect whose crash is expected soonest. Only one task's claim
+//! is marked as an isolated retry at any moment.
 
 use std::time::Duration;
 
@@ -16,8 +17,8 @@ use crate::time::Time;
 const MIN_SPACING: Duration = Duration::from_millis(300);
 
 impl Machine {
-    /// Starts the next suspect before the present trial has ended, if the suspects that wait would otherwise run out of
-    /// time.
+    /// Starts the next suspect before the present isolated retry has ended, if the waiting suspects would otherwise run
+    /// out of time.
     pub(super) fn overlap_trial(&mut self) {
         let Some(previous) = self.env.trials.expected else { return };
         let Some(name) = self.next_suspect() else { return };
@@ -45,7 +46,7 @@ impl Machine {
         }
     }
 
-    /// Passes the trial to the suspect that started early, when its turn has come.
+    /// Passes the isolated retry to the suspect that started early, when its turn has come.
     pub(super) fn pass_trial_on(&mut self) {
         while let Some((name, turn)) = self.env.trials.early.front().cloned() {
             if self.env.now.at < turn {
@@ -71,7 +72,7 @@ impl Task {
 }
 
 impl Env {
-    /// Has [`Machine::pass_trial_on`] called if it is this task's turn.
+    /// Schedules [`Machine::pass_trial_on`] if this task is the next to take over the isolated retry.
     pub(super) fn note_turn(&mut self, name: &Name) {
         let next: Option<&(Name, Time)> = self.trials.early.front();
         match next.filter(|(next, _)| next == name) {

@@ -1,4 +1,4 @@
-//! Trials (Rule 28): which suspect runs next, and which task is held back.
+//! Isolated retries (Rule 28): which suspect runs next, and when a quarantined task is retried.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -16,36 +16,36 @@ use crate::members::Peer;
 use crate::record::NodeState;
 use crate::time::Time;
 
-/// From so many deaths on a person is told which task was there most often.
+/// At this many deaths in a run's life, and at each doubling, the log names the tasks with the most deaths.
 const OFTEN: u16 = 5;
-/// And at most so many are named.
+/// That warning is left out if it would name more tasks than this.
 const SUSPECTED: usize = 3;
 
-/// What this node knows of trials.
+/// The isolated retries on this node and its peers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Trials {
-    /// What other sessions have on trial, or had when they died, with the number of that claim.
+    /// The task that each peer is retrying in isolation, or was retrying when it died, with the number of its claim.
     pub(super) others: BTreeMap<SessionId, (u64, Name)>,
-    /// One is over: it is the next one's turn.
+    /// An isolated retry has ended, so the next one can start.
     pub(super) due: bool,
-    /// The task that this node has on trial, as of the last tick.
+    /// The task in the isolated retry on this node, as of the last tick.
     pub(super) mine: Option<Name>,
     /// When the suspect that started last would crash this process, if the next suspect may overlap with it.
     pub(super) expected: Option<Time>,
-    /// Suspects that started before the present trial has ended, and when each takes the trial over.
+    /// Suspects that started before the present retry ended, and when each takes the isolated retry over.
     pub(super) early: VecDeque<(Name, Time)>,
-    /// Suspects kept here.
+    /// The suspects that are parked here until their isolated retry.
     pub(super) waiting: BTreeSet<Name>,
-    /// Tasks that were held back, here or elsewhere, and since when that is known here. Some may have gone on since.
+    /// Quarantined tasks on any node, and when this node learned of each. Some may have resumed since.
     pub(super) held_back: BTreeMap<Name, Time>,
-    /// No other node is there, and a person was told that suspects wait for one.
+    /// This is the last node, and the log has said that suspects wait for another one.
     stands_still: bool,
-    /// The most processes that have died with a task which started here since the last tick.
+    /// The highest death count that is due for a warning, among the tasks that started here since the last tick.
     often: Option<u16>,
 }
 
 impl Trials {
-    /// Takes in a session's newest claim of a name.
+    /// Records whether a peer's newest claim is quarantined or in an isolated retry.
     fn learn(&mut self, claim: &Claim, now: Time) {
         let Claim { name, session, number, .. } = claim;
         if claim.phase == Phase::Quarantined {
@@ -61,7 +61,7 @@ impl Trials {
         }
     }
 
-    /// Notes that this node has put a task on trial.
+    /// Records that this node has begun an isolated retry.
     pub(super) fn begin(&mut self, name: &Name, expected: Option<Time>) {
         (self.mine, self.expected) = (Some(name.clone()), expected);
     }
@@ -71,7 +71,7 @@ impl Trials {
         self.others.len() + self.waiting.len() + self.early.len()
     }
 
-    /// A claim has left gossip. Its task may have gone to sleep in the store during its trial.
+    /// Forgets a claim that has left gossip. Its task may have gone to sleep in the store during its isolated retry.
     pub(crate) fn forget_claim(&mut self, claim: &Claim) {
         if self.others.get(&claim.session).is_some_and(|(_, tried)| *tried == claim.name) {
             self.others.remove(&claim.session);
@@ -83,12 +83,12 @@ impl Trials {
     }
 }
 
-/// Whether the code of a task may be running under such a claim: gossip can be late to say so.
+/// Whether a task's code may be running in this phase. Gossip can lag behind the start.
 pub(super) const fn is_in_hand(phase: &Phase) -> bool {
     matches!(phase, Phase::Claimed | Phase::Incoming { .. } | Phase::Recovering | Phase::Running)
 }
 
-/// How many processes have died with a task, for people: as many as are listed, once it has been held back before.
+/// Formats the crash count for operators. After an earlier quarantine, only the crashes since then are counted.
 fn processes(Claim { strikes, deaths, .. }: &Claim<()>) -> String {
     let (count, more) =
         if deaths.has_uncounted() { (deaths.count(), " more") } else { (*strikes, "") };
@@ -96,13 +96,13 @@ fn processes(Claim { strikes, deaths, .. }: &Claim<()>) -> String {
 }
 
 impl Task {
-    /// Another session's claim is about to be merged.
+    /// Notes when a step began on another node. Call it before that node's claim is merged.
     pub(crate) fn note_claim(&mut self, env: &mut Env, claim: &Claim) {
         let old = self.claims.get(&claim.session);
         if old.is_some_and(|old| (old.number, old.version) >= (claim.number, claim.version)) {
             return;
         }
-        // It may have waited for long before its step began.
+        // A new phase restarts the clock, because the task may have waited long before its step began.
         let is_new = |old: &Claim| {
             (old.number, &old.phase, old.resting) != (claim.number, &claim.phase, claim.resting)
         };
@@ -112,13 +112,13 @@ impl Task {
         env.trials.learn(claim, env.now.at);
     }
 
-    /// Whether a kept name waits for its trial, and not for another node.
+    /// Whether a parked task waits for its isolated retry, rather than for another node.
     pub(crate) fn is_suspect(&self, env: &Env) -> bool {
         self.local.as_deref().is_some_and(Local::is_parked)
             && self.standing(env) == Standing::Suspect
     }
 
-    /// Whether the task may run here like any other.
+    /// How this node treats the task. In a collapsing cluster, one crash can be enough to make it a suspect.
     pub(super) fn standing(&self, env: &Env) -> Standing {
         let Some(local) = &self.local else { return Standing::Free };
         match local.draft.standing(&env.config.record.revision) {
@@ -129,10 +129,12 @@ impl Task {
         }
     }
 
-    /// A suspect that is ready to run: keeps it until its turn, unless it is on trial.
+    /// Parks a suspect that is ready to run, unless its turn has come or its time has run out. Returns true if the
+    /// suspect must not start.
     pub(super) fn waits_for_trial(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return true };
-        // Others may have begun at the same moment: all but one node go on trying.
+        // Several nodes may have begun retries at the same moment. The highest session backs off if no node is left
+        // out.
         let before = env.others_trying().filter(|session| **session < env.config.me).count();
         if local.draft.deaths.is_on_trial() && (before < env.others_there() || env.is_alone()) {
             let until = env.now.at + local.draft.deaths.trial();
@@ -166,19 +168,18 @@ impl Task {
         true
     }
 
-    /// A task starts: it may get some steps further in each process, and end that process all the same.
+    /// On a task's start, checks its total of deaths: it may advance a few steps in each process and still crash it.
     pub(super) fn note_deaths(&mut self, env: &mut Env) {
-        // The trial here may have lost its reason.
+        // The isolated retry on this node may have become pointless.
         env.agenda.dirty.extend(env.trials.mine.clone());
         let all = self.local.as_deref().map_or(0, |local| local.draft.deaths.all());
-        // The next process that tells of it knows nothing of this one: after twice as many it is time again.
+        // Warn at each doubling, because the process that warns next does not know of earlier warnings.
         if all.is_multiple_of(OFTEN) && (all / OFTEN).is_power_of_two() {
             env.trials.often = env.trials.often.max(Some(all));
         }
     }
 
-    /// A task that is held back goes on, on trial, as soon as a node of another revision than those is there whose
-    /// processes it has ended.
+    /// Gives a quarantined task another isolated retry, as soon as a node runs a revision on which it has not crashed.
     pub(super) fn look_held_back(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let kept = local.lies_here();
@@ -202,7 +203,7 @@ impl Task {
         }
     }
 
-    /// A trial is over when its process has lived for long enough.
+    /// Ends the isolated retry once the process has survived it for long enough.
     pub(super) fn look_trial(&mut self, env: &mut Env) {
         env.note_turn(&self.name);
         let Some(local) = &self.local else { return };
@@ -211,7 +212,7 @@ impl Task {
         }
         let until = local.steps.woke + local.draft.deaths.trial();
         let until = self.blame.deadline.map_or(until, |deadline| until.min(deadline));
-        // It was a suspect only while this node was the last one: now others like it start beside it.
+        // The task was a suspect only while this was the last node. Tasks with the same count now start beside it.
         let is_moot = local.draft.strikes > 0
             && !local.draft.deaths.is_cleared()
             && self.standing(env) == Standing::Free;
@@ -221,19 +222,19 @@ impl Task {
         self.end_trial(env);
     }
 
-    /// Ends the trial of a task that runs. Its deaths count until it commits, and a move brings no second trial.
+    /// Ends a running task's isolated retry. Its deaths count until it commits, but a move causes no second retry.
     pub(super) fn end_trial(&mut self, env: &mut Env) {
         self.edit(|local| {
             local.set_on_trial(false);
             local.draft.deaths.clear(local.draft.epoch);
         });
         self.publish(env);
-        // On the disk before the next one is on trial there.
+        // The disk must record the end of this retry before the start of the next one.
         self.keep_run(env);
         env.trials.due = true;
     }
 
-    /// Claims a suspect, if it can run here.
+    /// Claims a parked suspect in order to run it. Returns false if it cannot run here.
     pub(super) fn try_it(&mut self, env: &mut Env, purpose: Purpose) -> bool {
         let Some(local) = &self.local else { return false };
         let kept = local.lies_here();
@@ -245,7 +246,7 @@ impl Task {
         tries
     }
 
-    /// Why a task is held back, and what to do, for people.
+    /// Tells an operator why the task is quarantined, and what to do.
     pub(crate) fn why_held_back(&self, local: &Local) -> String {
         let step = self.newest_here(local).map_or(0, |newest| newest.position.seq) + 1;
         format!(
@@ -260,8 +261,8 @@ impl Task {
 }
 
 impl Machine {
-    /// Names the tasks that clearly more processes have died with than with others: few, since some move with the one that
-    /// ends them. Nobody holds them back: they get on, and a long task is in a step whenever somebody kills processes.
+    /// Warns of the tasks with clearly more deaths than the rest. There may be several, since bystanders move with the
+    /// faulty task. They are not quarantined: they make progress, and a long step is also hit by every external kill.
     pub(super) fn tell_often(&mut self) {
         let Some(most) = self.env.trials.often.take() else { return };
         let is_near = |claim: &Claim| claim.deaths.all() > most / 4 * 3;
@@ -278,7 +279,7 @@ impl Machine {
         )));
     }
 
-    /// Tries the next suspect, if nobody else's work is at risk.
+    /// Starts the next isolated retry, if a crash would lose no other task's state.
     pub(super) fn next_trial(&mut self) {
         self.acquit();
         self.pass_trial_on();
@@ -321,13 +322,13 @@ impl Machine {
         }
     }
 
-    /// The shortest trial first: a task that crashes its process quickly is found before long tasks have had their turn.
+    /// Picks the suspect with the shortest lifetime, so that a fast poison task is found before the long retries.
     pub(super) fn next_suspect(&self) -> Option<Name> {
         let lived = |name: &&Name| self.tasks.local(name).map(|task| task.draft.deaths.longest());
         self.env.trials.waiting.iter().min_by_key(lived).cloned()
     }
 
-    /// Ends the trial on this node before its time.
+    /// Ends the isolated retry on this node early.
     pub(super) fn end_own_trial(&mut self) {
         if let Some(name) = self.env.trials.mine.clone().filter(|_| self.is_trying()) {
             self.on(&name, Task::end_trial);
@@ -341,8 +342,9 @@ impl Machine {
 }
 
 impl Env {
-    /// Whether more nodes died just now than one task can end, and hardly any is left: then a task that was in a single one
-    /// of these deaths may have caused that one, and end the last node. A data directory outlives that.
+    /// Whether the cluster is collapsing: more nodes have just died than one poison task explains, and at most one peer
+    /// is left. A task with a single crash could then crash the last node. A node with a data directory takes that
+    /// risk.
     fn many_died(&self) -> bool {
         // A node that joins learns of all earlier crashes at once, without their times.
         let was_met = |node: &NodeId| {
@@ -356,12 +358,12 @@ impl Env {
             && self.missing().iter().filter(just_now).count() > usize::from(SUSPECTS)
     }
 
-    /// Whether all would be lost with this process.
+    /// Whether all states would be lost with this process.
     fn is_last(&self) -> bool {
         !self.config.durable && self.others_there() == 0
     }
 
-    /// Nodes that died and have not come back, and when.
+    /// The nodes that died and have not come back, with the time of each death.
     fn missing(&self) -> BTreeMap<NodeId, Time> {
         let crashed = |(session, peer): (&SessionId, &Peer)| match peer.gone? {
             (Gone::Left | Gone::Superseded, _) => None,
@@ -375,7 +377,7 @@ impl Env {
         missing
     }
 
-    /// A suspect waits for its turn, or until it is none any more.
+    /// Queues a suspect for its isolated retry. The alarm checks whether it is still a suspect.
     pub(super) fn await_trial(&mut self, name: &Name) {
         self.trials.waiting.insert(name.clone());
         self.alarm_in(name, self.config.timing.silence_floor);
@@ -385,18 +387,18 @@ impl Env {
         self.trials.others.keys().filter(|session| self.stays(session))
     }
 
-    /// Nodes that go on if this one dies.
+    /// The number of live peers that are not draining.
     pub(super) fn others_there(&self) -> usize {
         self.members.iter().filter(|(_, peer)| peer.keeps()).count()
     }
 
-    /// Whether a trial may begin here: some node must remain that has no suspect on trial.
+    /// Whether an isolated retry may begin here. At least one peer must remain without one.
     pub(super) fn may_try(&self) -> bool {
         self.others_trying().count() < self.others_there() || self.is_alone()
     }
 
-    /// Whether a suspect may be tried although no other node is there. The node first waits for others for as long as
-    /// silence takes to be noticed.
+    /// Whether a suspect may be retried although there is no peer. The node first waits one failure timeout for lost
+    /// nodes to return.
     fn is_alone(&self) -> bool {
         let is_given_up = |at: &Time| self.now.at.since(*at) >= self.config.timing.silence_floor;
         self.others_there() == 0
@@ -404,12 +406,13 @@ impl Env {
             && self.lost_nodes().values().all(is_given_up)
     }
 
-    /// The nodes that crashed, or that the disk knows of, and that have not come back; and since when.
+    /// The nodes that crashed or that the disk lists, and that have not come back, with the time since each is missing.
     pub(super) fn lost_nodes(&self) -> BTreeMap<NodeId, Time> {
         self.missing().into_iter().chain(self.boot.missing()).collect()
     }
 
-    /// Whether another node has a checkpoint of a task, or there is none yet; or nobody takes one for long.
+    /// Whether a task's state lets an isolated retry begin: a peer has a copy, there is nothing to copy, or no peer has
+    /// accepted the copy for a failure timeout.
     fn has_copy(&self, local: &Local) -> bool {
         let is_here = matches!(local.doing, Doing::Running | Doing::Kept(_));
         !is_here

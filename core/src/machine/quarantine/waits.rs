@@ -11,7 +11,7 @@ use crate::machine::task::Task;
 use crate::planted::{Bug, planted};
 
 impl Task {
-    /// The task has begun to wait, or asks to leave its wait.
+    /// Handles a task that begins to wait (`resting`), or asks to leave its wait.
     pub(crate) fn on_resting(&mut self, env: &mut Env, epoch: Epoch, resting: bool) {
         let Some(local) = self.local.as_deref_mut().filter(|it| it.is_of_loop(epoch)) else {
             return;
@@ -24,7 +24,7 @@ impl Task {
         }
         local.draft.resting = true;
         if local.draft.deaths.is_on_trial() {
-            // The trial continues when the task wakes. Meanwhile it is another suspect's turn.
+            // Let another suspect have its turn. The isolated retry can start again when the task wakes.
             return self.end_trial(env);
         }
         self.publish(env);
@@ -39,7 +39,7 @@ impl Task {
         }
         (local.steps.woke, local.steps.went_on) = (env.now.at, env.now.at);
         self.blame.deadline = None;
-        // A trial at the task's start cannot find a task that a message crashes.
+        // An isolated retry at the task's start cannot find a crash that a message causes.
         let is_tried = self.needs_trial_when_awake() && env.trials.mine.is_none() && env.may_try();
         if is_tried {
             self.edit(|local| local.set_on_trial(true));
@@ -60,7 +60,8 @@ impl Task {
         !replicas.is_empty()
     }
 
-    /// The disk has the task's record. Without replicas, the next process of this node reads there that the task woke.
+    /// Without replicas, wakes the task once its record is on disk, where this node's next process can read that it
+    /// woke.
     pub(super) fn wake_if_alone(&mut self, env: &mut Env) {
         let is_waking = self.local.as_deref().is_some_and(|local| local.steps.waking);
         if is_waking && self.replica_targets(env).is_empty() {

@@ -1,4 +1,4 @@
-//! The laws of [`Deaths`](super::Deaths).
+//! Property tests of [`Deaths`](super::Deaths).
 
 #![allow(clippy::unwrap_used)]
 
@@ -24,7 +24,7 @@ fn death() -> impl Strategy<Value = Death> {
     )
 }
 
-/// As processes can come to write it.
+/// Generates records by the same operations that nodes use.
 pub(crate) fn deaths() -> impl Strategy<Value = Deaths> {
     (prop::collection::vec(death(), 0..12), 0..12u64, prop::option::of(0..3u64), 0..12u64).prop_map(
         |(list, passed, on, reopened)| {
@@ -47,7 +47,7 @@ fn joined(a: &Deaths, b: &Deaths) -> Deaths {
 }
 
 proptest! {
-    /// In whatever order nodes tell each other what they saw, all come to know the same.
+    /// All nodes reach the same record, in whatever order they exchange theirs.
     #[test]
     fn deaths_join(a in deaths(), b in deaths(), c in deaths()) {
         prop_assert_eq!(joined(&a, &b), joined(&b, &a));
@@ -55,7 +55,7 @@ proptest! {
         prop_assert_eq!(joined(&a, &a), a);
     }
 
-    /// A task that gets on is free, whatever was known, and whoever tells of it once more.
+    /// Old reports of deaths cannot make a suspect of a task that has made progress.
     #[test]
     fn a_task_that_has_passed_is_free(a in deaths(), b in deaths()) {
         let mut passed = a.clone();
@@ -63,7 +63,7 @@ proptest! {
         prop_assert_eq!(joined(&passed, &b).standing(0, 1), Standing::Free);
     }
 
-    /// Nothing but a death on trial holds a task back, and nothing runs freely after two deaths.
+    /// Any other death makes the task at most a suspect, from the second one on.
     #[test]
     fn only_a_death_on_trial_holds_back(a in deaths(), next in death()) {
         let next = Death { epoch: Epoch(20), ..next };
@@ -79,7 +79,7 @@ proptest! {
         prop_assert!(after.trial() >= Duration::from_millis(next.lived.min(1 << 29)));
     }
 
-    /// A suspect that has resumed needs no trial on any node, until its next death.
+    /// A suspect that has resumed needs no isolated retry on any node, until its next death.
     #[test]
     fn cleared_deaths_make_no_suspect_until_the_next_death(a in deaths(), next in death()) {
         let mut cleared = a.clone();
@@ -90,7 +90,7 @@ proptest! {
         prop_assert_eq!(known.standing(SUSPECTS, 1), Standing::Suspect);
     }
 
-    /// A new trial lasts for twice the longest time, whoever tells of the old one once more.
+    /// The next isolated retry lasts twice the longest lifetime, even if the old record is merged again.
     #[test]
     fn reopened_deaths_count_no_longer_and_stay_listed(a in deaths()) {
         let mut reopened = a.clone();
@@ -101,7 +101,7 @@ proptest! {
         prop_assert!(known.trial() >= Duration::from_millis(a.longest().min(1 << 28) * 2));
     }
 
-    /// One that ended no process of a revision is tried by nodes of that.
+    /// A revision on which the task has not crashed does not quarantine it.
     #[test]
     fn another_revision_tries_again(a in deaths()) {
         let known = (0..3).map(|revision| a.standing(0, revision));
@@ -109,7 +109,7 @@ proptest! {
         prop_assert!(known.into_iter().any(|standing| standing == Standing::HeldBack) || free != Standing::HeldBack);
     }
 
-    /// Where it did not end them, it got past nothing.
+    /// Progress under one revision shows nothing about another.
     #[test]
     fn what_ended_processes_of_one_revision_is_remembered_while_it_runs_on_another(died in death()) {
         let died = Death { revision: 2, tried: false, ..died };
