@@ -1,5 +1,5 @@
-//! Moving what runs here while nothing is wrong: one task to where somebody wants it, or so many that all nodes have
-//! about as much to do. Both are handovers (Rule 18): whoever refuses, or does not answer, leaves a task where it is.
+//! Moves running tasks in a healthy cluster: one task on request, or enough to even out the nodes' loads. Both are
+//! handovers (Rule 18), so a task stays where it is if the target refuses or does not answer.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,26 +19,26 @@ use crate::time::Time;
 
 /// Between two looks at who has how much to do: loads are gossiped.
 const EVERY: Duration = Duration::from_secs(1);
-/// Tasks for which a better place is looked for each time.
+/// The most tasks that one round tries to move.
 const AT_ONCE: usize = 256;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Balance {
     looked: Time,
-    /// Until this node has no more to do than others, or nobody takes anything of it.
+    /// A one-time rebalance. It lasts until this node's load is even with the others, or no peer takes a task.
     once: Option<Rebalancing>,
-    /// When all that ran as it was asked for has run here for long enough, and loads have come round.
+    /// The earliest end of the one-time rebalance: by then its tasks have stayed long enough, and gossip has the loads.
     until: Time,
-    /// Tasks looked at since one has moved.
+    /// The number of tasks checked since the last move.
     in_vain: usize,
-    /// The task that was looked at last.
+    /// The next round continues after this task.
     last: Option<Name>,
     /// The tasks that this node has placed on itself.
     pub placed: Placed,
 }
 
 impl Task {
-    /// Somebody wants a task to run on a node. The answer says whether that is tried.
+    /// Handles a request to move the task to a node. The reply says only whether the move is attempted.
     pub(crate) fn on_move(&mut self, env: &mut Env, call: u64, run: Option<RunId>, node: &NodeId) {
         let result = self.move_to(env, run, node);
         env.reply_to(Caller::Here(call), result);
@@ -68,7 +68,7 @@ impl Task {
         let there = env.members.live().find(|session| session.node == *node);
         let target = there.or(here.then_some(&env.config.me)).cloned();
         let target = target.ok_or(CallError::NoNode(Refusal::NotUp))?;
-        // Its holder would not say why.
+        // Check here, because the owner does not report why a move failed.
         let refusal = self.spec_of(now).and_then(|spec| self.refuses(env, &target, spec, None));
         if let Some(refusal) = refusal {
             return Err(CallError::NoNode(refusal));
@@ -80,14 +80,14 @@ impl Task {
         Ok(now)
     }
 
-    /// A peer's user wants it. Nobody is told how it went: whoever asked sees where the task runs.
+    /// Handles a move that was requested on a peer. There is no reply: the caller watches where the task runs.
     pub(crate) fn on_move_asked(&mut self, env: &mut Env, run: RunId, to: SessionId) {
         if self.local.as_deref().is_some_and(|local| local.draft.run == run) {
             let _ = self.give(env, to);
         }
     }
 
-    /// Offers what runs here to one node and no other.
+    /// Offers the running task to one node, with no fallback to others.
     fn give(&mut self, env: &mut Env, to: SessionId) -> Result<(), CallError> {
         let Some(local) =
             self.local.as_deref().filter(|local| matches!(local.doing, Doing::Running))
@@ -95,7 +95,7 @@ impl Task {
             return Err(CallError::NotRunning);
         };
         if local.hand.is_some() || env.drain.is_some() {
-            // It is on its way, if not there.
+            // The task is already moving, though perhaps to another node.
             return Ok(());
         }
         let spec = local.spec.clone();
@@ -108,7 +108,7 @@ impl Task {
         Ok(())
     }
 
-    /// Why a node would not take a task, as far as is known here.
+    /// Why a node would refuse the task, as far as this node knows.
     pub(crate) fn refuses(
         &self,
         env: &Env,
@@ -135,8 +135,8 @@ impl Task {
         }
     }
 
-    /// Offers a task to whoever should have it of those that have clearly less to do than this node once those that move
-    /// have left it. False if there is nobody.
+    /// Offers the task to a node with clearly less load than this node will have once `moving` tasks have left. Returns
+    /// false if there is none.
     fn relieve(&mut self, env: &mut Env, moving: usize) -> bool {
         let Some(local) = &self.local else { return false };
         let (spec, version) = (local.spec.clone(), self.state_version(local));
@@ -182,7 +182,7 @@ impl Machine {
         }
     }
 
-    /// The next tasks that have run here for so long, if anybody has clearly less to do.
+    /// Returns the next batch of tasks that have run here for `min_stay`, if a peer has clearly less load.
     fn movable(&self, min_stay: Duration) -> Vec<Name> {
         let (now, mine) = (self.env.now.at, self.env.as_candidate(self.env.load_now()));
         let has_less = |(session, peer): (&SessionId, &Peer)| {
@@ -205,7 +205,7 @@ impl Machine {
 }
 
 impl Env {
-    /// Gives away what this node has more than others, once.
+    /// Begins a one-time rebalance, which moves this node's surplus of tasks to its peers.
     pub(crate) fn on_rebalance(&mut self, how: Rebalancing) {
         let until = self.now.at + how.min_stay + self.config.timing.convergence();
         self.balance = Balance { once: Some(how), until, ..Balance::default() };

@@ -1,4 +1,4 @@
-//! Steps that drains cut off. How often in a row travels with the task, so that a step that never ends is told of.
+//! Steps that drains interrupt. The count travels in the claim, so that a step that never gets to finish is reported.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::machine::Env;
 use crate::machine::task::Task;
 
 impl Task {
-    /// A step was dropped, and so much work with it. Its claim says so before anybody else can have the task.
+    /// Records that the drain has interrupted a step after `lost` of work, before another node can get the task.
     pub(crate) fn cut_off(&mut self, env: &mut Env, lost: Duration) {
         let Some(local) = self.local.as_deref_mut().filter(|_| env.drain.is_some()) else { return };
         let kept = local.latest.as_deref().map_or(0, |latest| latest.position.seq);
@@ -18,18 +18,19 @@ impl Task {
         let times = before.saturating_add(1);
         local.draft.cut = Some(Cut { step, times });
         env.tell(Notice::StepCut(CutStep { name: self.name.clone(), step, lost, times }));
-        // All nodes may restart at once, or there is only this one.
+        // Also store the count, in case all nodes restart at once or this is the only node.
         self.keep_run(env);
     }
 
-    /// The last step of a run that a drain has cut off, by all claims that are known and by the disk.
+    /// The last step of a run that a drain has interrupted, according to all known claims and the disk.
     pub(crate) fn last_cut(&self, run: RunId) -> Option<Cut> {
         let stored = self.blame.cut.as_deref().filter(|(of, _)| *of == run).map(|(_, cut)| *cut);
         let claims = self.claims.iter().filter(|claim| claim.run == run);
         claims.filter_map(|claim| claim.cut).chain(stored).max()
     }
 
-    /// That a claim has stopped can be heard before what it said last: whoever has taken the task by then catches up.
+    /// Copies a late report of an interrupted step into this node's claim. A takeover can be faster than the old
+    /// owner's last claim.
     pub(crate) fn look_cut(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref().filter(|local| local.phase().has_begun()) else {
             return;

@@ -1,4 +1,5 @@
-//! Cordon, drain, goodbye: the tasks leave while the process still has time, and the goodbye is last.
+//! A node's shutdown: it stops accepting tasks, moves its tasks away within a time budget (the drain), and then sends
+//! its peers a goodbye.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,24 +28,24 @@ pub(crate) struct Drain {
     deadline: Time,
     /// Until then, tasks of kinds that are to be finished here may end by themselves.
     finish_until: Time,
-    /// Since when no step boundary is waited for any more.
+    /// When the drain stopped waiting for steps to end.
     hurried: Option<Time>,
     told: bool,
-    /// The disk knows that it has lasted for long.
+    /// The disk has recorded that the drain is long, so a kill of this process counts against no task.
     spares: bool,
-    /// A name that was still here when last looked at.
+    /// The unfinished task that the last search found. The next search starts there.
     left: Option<Name>,
-    /// A name of which others still relied on a copy kept here when last looked at.
+    /// The task that the last search found to still need this node's copy.
     relied_on: Option<Name>,
-    /// The next search for what is left begins no earlier.
+    /// The earliest time of the next search for unfinished tasks.
     next_search: Time,
-    /// When a node of another revision has last taken a task from here.
+    /// When a node of another revision last took a task from this node.
     pub(crate) tried_by_others: Option<Time>,
-    /// The peers that have answered a checkpoint since it began, and the time of their last answer.
+    /// The peers that have answered a checkpoint since the drain began, and the time of their last answer.
     pub(crate) answered: BTreeMap<SessionId, Time>,
-    /// See [`Machine::unsaved`].
+    /// The released tasks whose last state no other node has received, with the position of that state.
     pub(crate) unsaved: BTreeMap<Name, Position>,
-    /// Have not answered in time: they may be dead without being known to be.
+    /// The peers that have not answered in time, and may be dead.
     pub(crate) silent: BTreeSet<SessionId>,
     /// The library's own tasks that keep running for the last steps of other tasks.
     pub(super) serving: BTreeSet<Name>,
@@ -68,40 +69,38 @@ const LAST_WAIT: Duration = Duration::from_millis(400);
 const WATCH: Duration = Duration::from_secs(1);
 /// How long a step may still take once the budget is spent.
 const LAST_GRACE: Duration = Duration::from_millis(100);
-/// A pass over more names takes much longer than an event.
+/// Above this many tasks, a search of all of them is too slow to repeat after each event.
 const MANY_NAMES: usize = 500;
 /// How long a goodbye waits for its acknowledgements.
 pub const GOODBYE: Duration = Duration::from_secs(1);
 
 impl Drain {
-    /// Whether a step that is told to stop later still has its time to end.
+    /// Whether a step that is told to stop later would still have time to end.
     pub(crate) fn has_time(&self, now: Time) -> bool {
         !self.is_hurried() && now < self.finish_until
     }
 
-    /// The rest of its budget.
     pub(crate) fn time_left(&self, now: Time) -> Duration {
         self.deadline.since(now)
     }
 
-    /// Whether its end has been reported.
+    /// Whether the end of the drain has been reported.
     pub(crate) const fn is_over(&self) -> bool {
         self.told
     }
 
-    /// How long it has lasted.
     pub(crate) fn lasts(&self, now: Time) -> Duration {
         now.since(self.began)
     }
 
-    /// Whether nothing is waited for any more: so it was told, or the budget is spent.
+    /// Whether the drain has stopped waiting for steps, on request or because its budget is spent.
     pub(crate) fn is_hurried(&self) -> bool {
         self.hurried.is_some()
     }
 }
 
 impl Task {
-    /// Begins to move one name; also whatever comes to rest here while the node drains.
+    /// Begins to move this task away. Also called for tasks that start or are parked here during the drain.
     pub(crate) fn drain_one(&mut self, env: &mut Env) {
         if self.resume_for_lack_of_successor(env) {
             return;
@@ -135,18 +134,18 @@ impl Task {
         }
     }
 
-    /// What was accepted, and not decided, is for another node after all (Rule 18).
+    /// Withdraws this node's acceptance of an offer that the source has not decided yet (Rule 18).
     fn let_go(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let (source, epoch) = (local.arrival.from.clone(), local.draft.epoch);
-        // Its source has it, and tells what becomes of it: no drain here has given it up.
+        // Not `release`, which would report the task as released. The source still has the task.
         self.close(env, Last::RELEASED);
         if let Some(source) = source {
             self.answer_offer(env, &source, epoch, Err(Refusal::NotUp));
         }
     }
 
-    /// The end of its step is waited for no longer, nor that somebody comes who could have it.
+    /// Stops waiting for the end of the task's step, or for a node that could take the task.
     fn hurry(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         match &local.doing {
@@ -155,7 +154,7 @@ impl Task {
                 self.stop_now(env);
             }
             _ if local.is_claiming() => self.part(env),
-            // Somebody has it.
+            // The target has the task already.
             Doing::Moving { .. } if env.is_given(local) => {}
             Doing::Kept(_)
             | Doing::Reconciling(_)
@@ -181,13 +180,13 @@ impl Task {
         }
     }
 
-    /// Whether a node that drains has still to do with it; `late` is when it goes all the same.
+    /// Whether the drain must still wait for this task. With `late`, it no longer waits for peers or the disk.
     fn is_left(&self, env: &Env, late: bool) -> bool {
         let Some(local) = &self.local else { return false };
         match &local.doing {
             Doing::Moving { .. } | Doing::Ending { .. } | Doing::Parting { .. } => !late,
             Doing::Stopping(_) => !local.steps.unstoppable,
-            // What only this node's disk will have is written before it is said to be there.
+            // A state that only this node's disk will have must be written before the drain reports it as saved.
             Doing::Over { .. } => !late && (self.is_being_stored(env, local) || self.owes(env)),
             _ => true,
         }
@@ -220,7 +219,7 @@ impl Machine {
         if self.env.drain.is_some() {
             return;
         }
-        // A step has to end, and the task to move, in what is left of the budget then.
+        // Reserve the end of the budget, for the last step to end and the task to move.
         let budget = deadline.since(self.env.now.at);
         let finish_until = deadline.back(self.env.config.timing.stop_grace.min(budget / 2));
         self.env.drain = Some(Drain {
@@ -242,7 +241,7 @@ impl Machine {
             relief: Relief::default(),
             pacing: Pacing::default(),
         });
-        // Everything is being stopped already, and nobody takes anything from here.
+        // A fenced node is already stopping all tasks, and peers accept no offers from it.
         if self.env.said.state.is_fenced() {
             return self.each(|task, env| {
                 if task.local.as_deref().is_some_and(Local::waits_for_resume) {
@@ -251,7 +250,7 @@ impl Machine {
             });
         }
         self.env.boot.cut_short(self.env.now.at);
-        // The gate first: what lands here while peers are told would have to move again.
+        // Refuse new tasks first, because a task that arrived now would have to move again.
         self.set_state(NodeState::Draining);
         self.review_copies();
         self.env.hand_archive_on();
@@ -259,7 +258,7 @@ impl Machine {
             if task.rare.owed.is_some() {
                 env.agenda.dirty.insert(task.name.clone());
             }
-            // A move is for one node alone; from now on any will do.
+            // A requested move allows only one target. In a drain, any node may take the task.
             if let Some(hand) = task.local.as_deref_mut().and_then(|local| local.hand.as_mut()) {
                 hand.tried = BTreeSet::from([hand.to.clone()]);
             }
@@ -285,7 +284,7 @@ impl Machine {
         if let Some(drain) = self.env.drain.as_mut().filter(|drain| drain.lasts(now) >= STOPPED)
             && !std::mem::replace(&mut drain.spares, true)
         {
-            // If this process is ended now, the next one is not to blame what runs.
+            // Rewrite the run records, so that the next process does not blame these tasks if this one is killed.
             let runs = |task: &Task| task.local.as_deref().is_some_and(Local::runs);
             self.tasks.each_of(&mut self.env, runs, Task::keep_run);
         }
@@ -305,14 +304,14 @@ impl Machine {
         }
     }
 
-    /// Has the drain come to its end?
+    /// Reports the end of the drain once no task and no copy needs this node.
     pub(crate) fn drain_progress(&mut self) {
         let Some(drain) = &self.env.drain else { return };
         if drain.told || self.env.now.at < drain.next_search {
             return;
         }
-        // A decision that a target which is there has not acknowledged is safe: it has the state.
-        // Replicas that still acknowledge last states get more time, which the node bounds.
+        // An unacknowledged transfer to a live target is safe, because the target has the state. Replicas that still
+        // acknowledge last states get more time, which the node bounds.
         let active = drain.hurried.map(|at| drain.answered.values().copied().fold(at, Time::max));
         let members = &self.env.members;
         let is_slow = || members.live().any(|peer| members.is_slow(peer));
@@ -332,7 +331,7 @@ impl Machine {
             return;
         }
         let is_hurried = drain.is_hurried();
-        // A search that finds nothing passes all tasks, and each replaced copy would begin another.
+        // A search that finds nothing visits all tasks, and each replaced copy would trigger another one.
         if self.env.known.names > MANY_NAMES {
             self.env.search_again_in(TICK);
         }
@@ -343,7 +342,7 @@ impl Machine {
             return self.env.search_again_in(TICK);
         }
         let Some(drain) = &self.env.drain else { return };
-        // Nobody takes a copy from a node that has lost its right to speak.
+        // Peers accept no copies from a fenced node.
         let gives = !self.env.said.state.is_fenced();
         let is_relied_on = |task: &Task| gives && task.is_relied_on(&self.env);
         let relied_on = self.tasks.find_from(drain.relied_on.as_ref(), is_relied_on);
@@ -373,9 +372,9 @@ impl Machine {
         }
     }
 
-    /// The goodbye overtakes gossip. Without these claims, a peer would try to take over the tasks
-    /// that other nodes have received, and would not know which steps were interrupted. A replica
-    /// that drains next would not know that it answers for a released task.
+    /// Sends the claims that a peer needs before the goodbye, which overtakes gossip. Without them, the peer would try
+    /// to take over tasks that other nodes have received, and would not know which steps were interrupted. A replica
+    /// that drains next would not know that it is responsible for a released task.
     fn send_last_claims(&mut self, peer: &SessionId) {
         let me = self.env.config.me.clone();
         let claims = self.tasks.iter().filter_map(|task| task.claims.get(&me));
@@ -398,18 +397,18 @@ impl Machine {
         self.env.drain.iter().flat_map(|drain| drain.unsaved.keys())
     }
 
-    /// Explicit leave, acknowledged: a deploy never enters failure detection.
+    /// Sends the goodbye and waits for its acknowledgements, so that a deploy never relies on failure detection.
     pub(crate) fn on_leave(&mut self) {
         if self.env.leave.is_some() {
             return;
         }
         self.on_drain(self.env.now.at);
-        // What cannot be stopped is not released, and a goodbye would say that it has stopped.
+        // A goodbye tells peers that all tasks have stopped, so do not send it while one cannot be stopped.
         let running = self.tasks.local_names(Local::runs);
         if !running.is_empty() {
             return self.env.push(Action::Stays { running });
         }
-        // Its peers hold it for gone; it has nothing to say to them.
+        // The peers of a fenced node already treat it as gone.
         if self.env.said.state.is_fenced() {
             return self.env.push(Action::Left { heard: 0, told: 0 });
         }
@@ -427,7 +426,7 @@ impl Machine {
         }
         let until = self.env.now.at + GOODBYE;
         let told = peers.len();
-        // Whose address refuses does not answer.
+        // Do not wait for peers whose port refuses connections.
         let waiting =
             peers.into_iter().filter(|peer| !self.env.evidence.refused.contains(peer)).collect();
         self.env.leave = Some(Goodbye { told, waiting, until, done: false });
@@ -440,26 +439,26 @@ impl Env {
         self.drain.iter_mut().for_each(|drain| drain.next_search = self.now.at + pause);
     }
 
-    /// How long a step may take to its end where nobody else can go on with its task: the budget is its own.
+    /// How long a step may take to end if no other node takes its task: the rest of the drain's budget.
     pub(crate) fn last_grace(&self) -> Duration {
         let left = self.drain.as_ref().map(|drain| drain.deadline.since(self.now.at));
         left.unwrap_or_default().max(self.config.timing.stop_grace)
     }
 
-    /// Whether a task that runs here is to end here, rather than to move, as long as there is time.
+    /// Whether a running task should finish on this node rather than move, while the drain has time.
     pub(crate) fn finishes_here(&self, local: &Local) -> bool {
         matches!(local.doing, Doing::Running)
             && self.config.finish_here.contains(&local.spec.kind)
             && self.has_time_to_drain()
     }
 
-    /// Whether this node drains, and what is stopped later still has the time to move.
+    /// Whether this node drains, and a task that is stopped later would still have time to move.
     pub(crate) fn has_time_to_drain(&self) -> bool {
         self.drain.as_ref().is_some_and(|drain| drain.has_time(self.now.at))
     }
 
-    /// Whether nodes of other revisions have just begun with what this one gave them, and nobody else stays: if their build ends
-    /// its processes, this one still has the states, and no disk has them.
+    /// Whether to stay a moment because only diskless nodes of other revisions remain, and have just taken tasks. If
+    /// their build crashes, this node has the only states.
     fn watches_release(&self) -> bool {
         let revision = &self.config.record.revision;
         let outlasts = |peer: &Peer| {
@@ -475,7 +474,7 @@ impl Env {
             && !self.members.iter().any(|(_, peer)| outlasts(peer))
     }
 
-    /// Whether others drain as well, and their replacements, if there are any, may not have been heard of yet.
+    /// Whether a node may soon appear: the replacement of another draining node, or a lost peer that returns.
     pub(crate) fn expects_joiners(&self) -> bool {
         let patience = self.config.timing.convergence();
         self.drain.as_ref().is_some_and(|drain| {
@@ -489,13 +488,13 @@ impl Env {
         })
     }
 
-    /// Whether all others have fallen silent or died of late, rather than left: as likely it is this node that is cut
-    /// off, and may be heard again; and a process that died is started again, mostly.
+    /// Whether no peer is left, and one fell silent or died recently. This node may be the one behind a partition,
+    /// which can heal, and a dead process is usually restarted.
     fn may_be_back(&self) -> bool {
         let lately = self.config.timing.alone_after;
         let may = |peer: &Peer| match peer.gone {
             Some((Gone::Silent, at)) => self.now.at.since(at) < lately,
-            // A disk keeps its tasks until the node is started again.
+            // A node with a disk need not wait, because the disk keeps its tasks until its next start.
             Some((Gone::Dead, at)) => !self.config.durable && self.now.at.since(at) < lately,
             _ => false,
         };
@@ -503,7 +502,7 @@ impl Env {
         !heard && self.members.iter().any(|(_, peer)| may(peer))
     }
 
-    /// How long an answer is waited for that should come within `wait`.
+    /// The timeout for an answer: `wait`, or less once the drain has stopped waiting for steps.
     pub(crate) fn patience(&self, wait: Duration) -> Duration {
         let hurried = self.drain.as_ref().is_some_and(Drain::is_hurried);
         if hurried { wait.min(LAST_WAIT) } else { wait }
@@ -522,21 +521,19 @@ impl Env {
         }
     }
 
-    /// Whether a peer may be given what others are to keep. For a node that drains, one that is joining will do:
-    /// there may be nobody else when it goes.
+    /// Whether a peer may be given copies. A draining node also accepts a joining peer, because there may be no other.
     pub(crate) fn may_keep(&self, peer: &Peer) -> bool {
         peer.keeps() || (self.drain.is_some() && peer.joins() && peer.linked)
     }
 
-    /// Whether a peer that drains as well has a disk, and this node has none: where nobody stays, what it has outlasts it
-    /// there.
+    /// Whether a live peer has a disk, and this draining node has none. If all nodes drain, that disk keeps the states.
     fn may_store(&self, peer: &Peer) -> bool {
         let has_disk = || peer.record.as_ref().is_some_and(|record| record.durable == Some(true));
         self.drain.is_some() && !self.config.durable && peer.linked && peer.is_live() && has_disk()
     }
 
-    /// Tells which peers may be given what is to outlast this node's process. Where there are too few, one that is joining
-    /// has its copies by the time it is ready: a platform may stop this node then.
+    /// Returns a test for the peers that may hold copies beyond this process's life. If there are too few, joining
+    /// peers count too: a platform may stop this node as soon as they are ready.
     pub(crate) fn outlasting(&self) -> impl Fn(&Peer) -> bool {
         let keepers = self.members.iter().filter(|(_, peer)| self.may_keep(peer)).count();
         let few = keepers < self.config.replicas;
@@ -545,7 +542,7 @@ impl Env {
         move |peer| if stays { keeps(peer) } else { self.may_store(peer) }
     }
 
-    /// Whether a node without a disk drains as well, and may leave what it runs to this one's.
+    /// Whether a diskless peer is draining too, and may need this node's disk for the last states of its tasks.
     fn expects_leavings(&self) -> bool {
         let leaves = |peer: &Peer| {
             let has_none = || peer.record.as_ref().is_some_and(|r| r.durable == Some(false));
@@ -560,27 +557,27 @@ impl Env {
             && self.members.iter().any(|(_, peer)| leaves(peer))
     }
 
-    /// Whether a peer is known to have lived after this node began to drain: what it acknowledged before, it may
-    /// have taken with it. Always, while this node does not drain.
+    /// Whether a peer has shown that it is alive since this node began to drain. An earlier acknowledgement may come
+    /// from a peer that has died since. Always true outside a drain.
     pub(crate) fn is_answered_by(&self, peer: &SessionId) -> bool {
         self.drain.as_ref().is_none_or(|drain| {
             drain.answered.contains_key(peer) || self.members.has_echoed_since(peer, drain.began)
         })
     }
 
-    /// Whether a peer may be dead for all that this node has heard while it drains.
+    /// Whether this node drains, and the peer has timed out or is unreachable.
     pub(crate) fn is_doubted(&self, peer: &SessionId) -> bool {
         self.drain.as_ref().is_some_and(|drain| {
             drain.silent.contains(peer) || !self.members.is_heard(self.now.at, peer)
         })
     }
 
-    /// Whether a decided task has a target that is there to take it.
+    /// Whether a target has accepted the task, and is not gone.
     pub(crate) fn is_given(&self, local: &Local) -> bool {
         local.target().is_some_and(|to| !self.members.is_gone(to))
     }
 
-    /// Who has not acknowledged the goodbye may have had it from another one, whose word is not enough.
+    /// Repeats the goodbye to a peer that has not acknowledged it. A second-hand report of the goodbye is not enough.
     pub(crate) fn leave_again(&mut self, peer: &SessionId) {
         let waits = |goodbye: &Goodbye| !goodbye.done && goodbye.waiting.contains(peer);
         if self.leave.as_ref().is_some_and(waits) {

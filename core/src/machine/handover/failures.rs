@@ -1,4 +1,4 @@
-//! The failed runs that end with this process. They have no owner, so a drain does not move them,
+//! The failed runs whose records would be lost with this process. They have no owner, so a drain does not move them,
 //! but an operator may still want to retry them (Rule 18).
 
 use std::collections::BTreeSet;
@@ -48,7 +48,7 @@ impl Machine {
 }
 
 impl Env {
-    /// How long ago the last peer with a data directory went. That directory has the earlier ends.
+    /// How long ago the last peer with a data directory went away. Its directory has the runs that ended before then.
     fn time_without_disk(&self) -> Duration {
         let peers = self.members.iter().map(|(_, peer)| peer);
         let with_disk =

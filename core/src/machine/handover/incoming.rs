@@ -1,5 +1,5 @@
-//! Handing one name over, at the target (Rule 18): an offer is refused or accepted, and what was accepted
-//! is this node's once its source has decided so, or is gone.
+//! The target's side of a handover (Rule 18). The target refuses or accepts an offer. An accepted task becomes the
+//! target's when the source sends `Transferred`, or is gone.
 
 use super::transfer::RESEND;
 use crate::branch::Header;
@@ -17,12 +17,12 @@ use crate::mode::Mode;
 use crate::planted::{Bug, planted};
 use crate::record::NodeState;
 
-/// What an offer is about, beside the claim and the spec.
+/// The fields of an offer, apart from the claim and the spec.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OfferTerms {
     /// The epoch the target would have.
     pub epoch: Epoch,
-    /// Nothing runs at the source.
+    /// The task is not running at the source.
     pub idle: bool,
     /// The version of the newest state, if there is one.
     pub version: Option<u32>,
@@ -68,14 +68,15 @@ impl Task {
         env.send(to, Message::OfferReply { name: self.name.clone(), epoch, result });
     }
 
-    /// If this node has accepted that offer and waits for the task: whether the source has decided.
+    /// Whether the source has decided the transfer. `None` unless this node has accepted that offer and awaits the
+    /// task.
     fn accepted(&self, source: &SessionId, epoch: Epoch) -> Option<bool> {
         let local = self.local.as_ref().filter(|local| local.draft.epoch == epoch)?;
         let Doing::Incoming { transferred, .. } = local.doing else { return None };
         (local.arrival.from.as_ref() == Some(source)).then_some(transferred)
     }
 
-    /// Gossiped capability is never trusted alone: the receiver checks again.
+    /// Returns why this node refuses an offer. The source chose it from gossip, which may be outdated.
     fn refuses_offer(
         &mut self,
         env: &mut Env,
@@ -100,7 +101,7 @@ impl Task {
         if !self.may_take(env, spec, version) {
             return Some(self.why_not_here(env, spec, version));
         }
-        // At or below what is held, or what this node has said OK to.
+        // Refuse if another session holds or has ended the task at this epoch or above, or has a later run.
         let above = self
             .claims
             .iter()
@@ -177,7 +178,7 @@ impl Task {
         sealed: Option<Header>,
         holders: &[SessionId],
     ) {
-        // Under whatever epoch this node had come to claim it, and also if that has been forgotten since.
+        // Refuse if this node has released the run under any epoch, or has forgotten it.
         let let_go = |local: &Local| local.draft.run == run && *local.phase() == Phase::Released;
         let Some(local) = self.local.as_deref_mut().filter(|local| !let_go(local)) else {
             return self.answer_offer(env, from, epoch, Err(Refusal::NotUp));
@@ -215,11 +216,11 @@ impl Task {
         }
     }
 
-    /// It is mine now: run it from the sealed state.
+    /// Takes ownership after the source's decision, and starts the task from the final checkpoint.
     fn take(&mut self, env: &mut Env, sealed: Option<Header>) {
         if let Some(local) = &mut self.local {
             if sealed.is_some() {
-                // Who is named had the commits before; this one only its source is known to have.
+                // The claim's replicas had earlier commits. Only the source is known to have the final checkpoint.
                 let source = local.arrival.from.iter().map(|source| source.node.clone());
                 local.draft.replicas = source.collect();
             }
@@ -243,7 +244,7 @@ impl Task {
         }
     }
 
-    /// A name that was accepted: the source has gone, or its decision is visible by gossip.
+    /// Checks an accepted offer: the source may have released the task, or may be gone.
     pub(crate) fn look_incoming(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         let Doing::Incoming { transferred: transferred @ false, said, .. } = &mut local.doing
@@ -254,7 +255,7 @@ impl Task {
         let (run, epoch, due) =
             (local.draft.run, local.draft.epoch, *said + RESEND * 4 + env.members.slack(&source));
         let theirs = self.claims.get(&source);
-        // It was offered to nobody after all, and the word of that was lost.
+        // The source has released the task instead, and its `Withdraw` was lost.
         if theirs.is_some_and(|claim| claim.phase.is_free() && claim.run == run) {
             return self.close(env, Last::RELEASED);
         }
@@ -262,7 +263,7 @@ impl Task {
             if env.now.at < due {
                 return env.alarm(&self.name, due);
             }
-            // It tells if it has changed its mind.
+            // Repeat the acceptance. The source answers with `Withdraw` if it has given up the offer.
             *said = env.now.at;
             env.alarm_in(&self.name, RESEND * 4);
             return self.answer_offer(env, &source, epoch, Ok(()));
@@ -271,11 +272,11 @@ impl Task {
             |claim| matches!(&claim.phase, Phase::Transferred { to, .. } if *to == env.config.me),
         );
         if !*transferred {
-            // Undecided: the ordinary rules, and this node is first in line.
+            // The source is gone without a decision, so this is an ordinary takeover, with this node first in line.
             return self.claim_again(env, Cause::Crash, Purpose::Run);
         }
-        // The decision is known and the sealed state may be here: the best there is at or above
-        // the floor (the one exception to H4).
+        // The transfer was decided, but the final checkpoint may be missing. Recover the best checkpoint at or above
+        // the floor (the one exception to invariant H4).
         if self.checkpoints(run).next().is_none() {
             let what = "the previous owner is gone: continued from the best available checkpoint"
                 .to_owned();

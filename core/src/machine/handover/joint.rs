@@ -85,7 +85,7 @@ impl Env {
             && !self.members.iter().any(|(_, peer)| has_disk(peer) && self.may_keep(peer))
     }
 
-    /// The drain has no task left. Returns whether a draining peer may still send a final state.
+    /// Announces that this node's own tasks are drained. Returns whether a draining peer may still send a final state.
     pub(crate) fn finish_own_tasks(&mut self) -> bool {
         if !std::mem::replace(&mut self.restart.own.is_drained, true) {
             self.restart.told.clear();
@@ -116,7 +116,7 @@ impl Task {
         })
     }
 
-    /// The ones among them that lack the newest state.
+    /// The draining replicas that lack the task's newest state.
     pub(crate) fn lacking_final_state(&self, env: &Env, local: &Local) -> Vec<SessionId> {
         let mut replicas = self.draining_replicas(env);
         let newest = self.newest_here(local);

@@ -12,7 +12,7 @@ use crate::record::NodeState;
 const RESERVE: Duration = Duration::from_secs(2);
 
 impl Task {
-    /// Whether this task keeps running until [`Env::end_serving`].
+    /// Whether this is an internal task that keeps running until [`Env::end_serving`].
     pub(super) fn serves_last_steps(&self, env: &mut Env) -> bool {
         let can_serve =
             |local: &Local| local.spec.kind.is_internal() && matches!(local.doing, Doing::Running);
@@ -40,7 +40,7 @@ impl Env {
                 }))
     }
 
-    /// Lets the drain continue with the serving tasks once the last steps are over. Returns whether there were any.
+    /// Lets the drain stop the internal tasks once the users' last steps are over. Returns whether there were any.
     pub(crate) fn end_serving(&mut self) -> bool {
         let is_due = self.drain.as_ref().is_some_and(|drain| !drain.serving.is_empty())
             && !self.waits_for_last_steps();

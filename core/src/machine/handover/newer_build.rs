@@ -38,8 +38,8 @@ impl Env {
 }
 
 impl Machine {
-    /// Where a task of this node should read a message from `sender` that this build cannot read.
-    /// Each such move leads to a newer build, so a task moves at most once for each build.
+    /// Chooses a node for a task that cannot read a message from `sender` on this build. Each such move leads to a
+    /// newer build, so a task moves at most once for each build.
     pub fn newer_build(
         &self,
         name: &Name,

@@ -15,10 +15,10 @@ use crate::machine::task::Task;
 use crate::time::Time;
 use crate::window::SLOTS;
 
-/// A working task is offered while targets owe fewer answers than this. Each of those answers
-/// lengthens the downtime of the tasks that have stopped.
+/// A working task is offered only while fewer answers than this are pending. Each pending answer lengthens the downtime
+/// of the tasks that have stopped.
 pub(crate) const WORKING_IN_FLIGHT: usize = 32;
-/// The same for a task that mostly waits, and for all tasks of a congested drain.
+/// The limit of pending answers for a task that mostly waits, and for all tasks of a congested drain.
 pub(crate) const IN_FLIGHT: usize = 256;
 /// A drain is congested once its targets have owed answers for this long without a break.
 const CONGESTED_AFTER: Duration = Duration::from_secs(1);
@@ -28,7 +28,7 @@ const BREAK: Duration = Duration::from_millis(250);
 /// The offers of a draining node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pacing {
-    /// The tasks whose targets owe an answer.
+    /// The tasks that wait for their target's answer.
     in_flight: BTreeSet<Name>,
     deferred: BTreeSet<Deferred>,
     /// The greatest length that `deferred` has had.
@@ -37,7 +37,7 @@ pub(crate) struct Pacing {
     answered: BTreeMap<SessionId, Time>,
     /// The targets that have let an offer time out, and have not answered since.
     pub timed_out: BTreeSet<SessionId>,
-    /// The first and the last tick at which targets have owed answers.
+    /// The first and the last tick of the present period with pending answers.
     busy: Option<(Time, Time)>,
     congestion: Congestion,
     has_committed: bool,
@@ -52,7 +52,7 @@ struct Deferred {
 }
 
 impl Pacing {
-    /// False if only a few requests are stuck. Stopping the other tasks would not help those.
+    /// Whether offers are queueing at their targets. If only a few are stuck, stopping other tasks would not help.
     fn has_queue(&self, since: Time) -> bool {
         self.in_flight.len() >= SLOTS || self.answered.values().any(|at| *at > since)
     }
@@ -71,7 +71,7 @@ impl Drain {
 }
 
 impl Local {
-    /// False while the step ends, so that long steps do not delay other tasks.
+    /// Whether the target's answer is pending. False while the step ends, so that long steps do not delay other tasks.
     fn awaits_target(&self) -> bool {
         let is_sealing = matches!(self.doing, Doing::Sealing { .. });
         self.hand.as_deref().is_some_and(|hand| !hand.accepted || is_sealing)
@@ -92,7 +92,7 @@ impl Task {
         defers
     }
 
-    /// Call it after each change to the task.
+    /// Updates the set of offers in flight. Call it after each change to the task.
     pub(crate) fn count_in_flight(&self, env: &mut Env) {
         let Some(drain) = &mut env.drain else { return };
         if self.local.as_deref().is_some_and(Local::awaits_target) {
@@ -148,7 +148,7 @@ impl Env {
         }
     }
 
-    /// The time from which the timeout of a request counts that was `sent` to a target. A target
+    /// When the timeout starts for a request that was `sent` to a target. Each answer restarts it, because a target
     /// that answers earlier requests is only busy.
     pub(crate) fn awaited_since(&self, target: &SessionId, sent: Time) -> Time {
         let answered = self.drain.as_ref().and_then(|drain| drain.pacing.answered.get(target));

@@ -1,4 +1,5 @@
-//! What is released goes to a replica first: once the process has gone, nobody else has its last state.
+//! Sends a task's last state to a replica before the task is released, because the state would be lost with the
+//! process.
 
 use std::collections::BTreeSet;
 
@@ -15,14 +16,14 @@ use crate::machine::phases::{Still, Subset};
 use crate::machine::task::Task;
 use crate::time::Time;
 
-/// How often it is looked whether a replica has shown that it lives, in a gossip interval.
+/// How many times per gossip interval a releasing task checks its replicas for a sign of life.
 const LOOKS: u32 = 4;
 
 impl Task {
-    /// Stopped, or not started yet, to be released: its last commit goes to a replica first, where
-    /// there is one. It is in no hurry otherwise than the drain is.
+    /// Releases a task that has stopped or has not started yet. Its last commit first goes to a replica, if there is
+    /// one, for as long as the drain allows.
     pub(crate) fn part(&mut self, env: &mut Env) {
-        // Whoever does not hear this node takes nothing from it, and its time to stop is running out.
+        // A fenced node cannot reach a replica, and its time to stop is running out.
         if self.local.as_deref().is_some_and(|local| env.is_fenced_off(local)) {
             return self.release(env);
         }
@@ -31,7 +32,7 @@ impl Task {
         }
         let targets = self.replica_targets(env);
         let Some(local) = &self.local else { return };
-        // Perhaps nobody else holds the state of a task that was to start here.
+        // This node may have the only state of a task that was about to start here.
         let latest =
             if local.is_claiming() { self.newest_here(local) } else { local.latest.as_deref() };
         let Some(latest) = latest.cloned() else {
@@ -42,7 +43,7 @@ impl Task {
             return self.release(env);
         }
         let lacking = targets.iter().any(|to| !local.replicas.copies.has(to, latest.position));
-        // What they had acknowledged before needs no more than a sign of life.
+        // Replicas that have acknowledged the state only need to show that they are alive.
         let wait =
             if lacking { transfer_time(latest.len) } else { env.config.timing.convergence() };
         let until = env.now.at + env.patience(wait);
@@ -74,7 +75,7 @@ impl Task {
             && self.lacking_final_state(env, local).iter().all(is_hopeless)
     }
 
-    /// Whether somebody may soon be there who can have it: it is kept until then, or goes on starting here.
+    /// Keeps the task, or lets its start continue, if a node that can take it may soon join. Returns whether it did.
     fn awaits_joiners(&mut self, env: &mut Env) -> bool {
         if !self.expects_taker(env) {
             return false;
@@ -95,13 +96,13 @@ impl Task {
         }
     }
 
-    /// No replica accepts the state of such a run, and none needs it.
+    /// Whether the run has ended on another node. No replica accepts or needs its state then.
     fn has_ended_elsewhere(&self, env: &Env, local: &Local) -> bool {
         let mine = local.claim();
         self.kept_end(env, &mine).is_some() || self.claims.iter().any(|other| other.ends(&mine))
     }
 
-    /// Whether another node could have a task now.
+    /// Whether another node could take the task now.
     fn has_taker(&self, env: &Env) -> bool {
         let me = BTreeSet::from([env.config.me.clone()]);
         self.local.as_deref().is_some_and(|local| {
@@ -133,7 +134,7 @@ impl Task {
         }
     }
 
-    /// A replica has answered: is the last commit in other hands, or will nobody have it?
+    /// After a replica's answer, releases the task if a replica has its last commit, or all have refused it.
     pub(crate) fn parted(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let refused = || local.replicas.willing() == 0;
@@ -157,7 +158,7 @@ impl Task {
             false => lacking.iter().all(|it| asked.contains(it)),
         };
         if !is_any_left {
-            // There may be others.
+            // All chosen replicas have gone. Choose others.
             return self.part(env);
         }
         // A replica that answers earlier checkpoints is only busy.
@@ -169,7 +170,7 @@ impl Task {
         if env.now.at < until {
             return env.look_at_parting(&self.name, until);
         }
-        // They may be dead as well: others are asked, if there are any.
+        // The silent replicas may be dead, so ask other peers, if there are any.
         if let Some(drain) = &mut env.drain {
             drain.silent.extend(asked.iter().cloned());
         }
@@ -186,7 +187,7 @@ impl Task {
 }
 
 impl Env {
-    /// A peer has acknowledged or fetched a checkpoint, perhaps after the task's release.
+    /// Records that a peer has acknowledged or fetched a checkpoint, perhaps after the task's release.
     pub(crate) fn note_saved(&mut self, by: &SessionId, name: &Name, position: Position) {
         let last = self.drain.as_ref().and_then(|drain| drain.unsaved.get(name));
         if last.is_some_and(|last| *last <= position)
@@ -202,7 +203,7 @@ impl Env {
         self.alarm(name, until.min(soon));
     }
 
-    /// How many peers that stay hold the newest commit of a task, for all that is known here.
+    /// The number of peers that stay and are known to have the task's newest commit.
     pub(crate) fn holders(&self, local: &Local) -> usize {
         let outlasts = self.outlasting();
         let stays = |session: &SessionId| self.members.get(session).is_some_and(&outlasts);
@@ -211,7 +212,7 @@ impl Env {
                 let holders = local.replicas.copies.holders(latest.position);
                 holders.filter(|s| stays(s) && self.is_answered_by(s)).count()
             }
-            // It has not run here: it is where its last owner had it.
+            // The task has no commit here, so count the replicas that its last owner named.
             None => {
                 let nodes = local.draft.replicas.iter();
                 let others = nodes.filter(|node| **node != self.config.me.node);

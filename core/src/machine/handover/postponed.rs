@@ -14,12 +14,12 @@ use crate::time::Time;
 /// A drain that has moved no task for this long waits for steps, which leaves time for the copies.
 const STALLED: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// The changes of replicas that wait for a drain's handovers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Postponed {
-    /// The tasks that want other replicas.
+    /// The tasks that need other replicas.
     pub names: BTreeSet<Name>,
-    /// When the load of a draining node has last fallen.
+    /// When the load of a draining node last fell.
     pub moved_at: Time,
 }
 
@@ -33,7 +33,8 @@ impl Task {
         postpones
     }
 
-    /// Whether the newest commit has as many holders as that, and those that stay cover each target.
+    /// Whether the newest commit has as many holders as there are `targets`, and the holders that stay cover each
+    /// target.
     fn is_kept_as_well_as_by(&self, env: &Env, targets: &[SessionId]) -> bool {
         let Some(local) = self.local.as_deref().filter(|it| it.replicas.forced.is_none()) else {
             return false;

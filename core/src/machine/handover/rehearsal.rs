@@ -17,15 +17,15 @@ use crate::record::NodeState;
 /// The outcome of a drain that began now.
 #[derive(Clone, Debug, Default)]
 pub struct Rehearsal {
-    /// Each task that is held here, with the node that would get it.
+    /// Each task that this node owns, with the node that would get it.
     pub moves: Vec<(Name, Option<NodeId>)>,
-    /// The first task that runs and would find no node, and how many there are.
+    /// The first running task that no node would take, the reason, and the number of such tasks.
     pub stranded: Option<(Name, Lack, usize)>,
-    /// Tasks of which no other node that stays is known to hold the state or the output.
+    /// The tasks whose state or output no remaining node is known to have.
     pub only_here: Vec<Name>,
-    /// Whether another node stays that can keep copies.
+    /// Whether another node stays that can hold copies.
     pub has_keeper: bool,
-    /// Whether an external store keeps all of its tasks.
+    /// Whether an external store keeps all of this node's tasks.
     pub stored: bool,
     /// Whether this node has a data directory.
     pub durable: bool,
@@ -33,32 +33,33 @@ pub struct Rehearsal {
     pub draining: Vec<NodeId>,
     /// Other nodes that are joining.
     pub joining: Vec<NodeId>,
-    /// The silent nodes, if this node and those that it hears are no majority beside them.
+    /// The silent nodes, if this node and its reachable peers do not outnumber them.
     pub outnumbered_by: Vec<NodeId>,
     /// If this node is a voter: the other voters that stay, and how many are a majority.
     pub voters: Option<(Vec<NodeId>, usize)>,
 }
 
-/// How much a rehearsal finds out.
+/// How much detail a dry run computes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Depth {
-    /// Enough for a verdict: any node with room stands for the one that the strategy would choose.
+    /// Enough for a verdict: any node with a free slot stands in for the one that the strategy would choose.
     Verdict,
-    /// Everything.
+    /// The strategy's target for each task, and all tasks whose only copy is here.
     Full,
 }
 
 /// The nodes that could take tasks, as they fill up.
 struct Takers<'a> {
     nodes: Vec<Candidate<'a>>,
-    /// Tasks of kinds with a limit. Other nodes do not publish their limits: they are taken to have this node's.
+    /// The task count by node and kind, for kinds with a limit. Peers do not publish their limits, so this node's are
+    /// assumed.
     of_kind: BTreeMap<(&'a SessionId, &'a Kind), usize>,
-    /// The tasks of each node that wait, and so take none of its slots.
+    /// The number of each node's tasks that wait, and so take none of its slots.
     waiting: BTreeMap<&'a SessionId, u32>,
 }
 
 impl Machine {
-    /// See the module. Takes time in proportion to this node's tasks; with [`Depth::Full`] to all that are known.
+    /// Predicts the outcome of a drain. The time is linear in this node's tasks, or with [`Depth::Full`] in all tasks.
     pub fn rehearse_drain(&self, depth: Depth) -> Rehearsal {
         let env = &self.env;
         let nodes = |which: &dyn Fn(&Peer) -> bool| -> Vec<NodeId> {
@@ -91,7 +92,7 @@ impl Machine {
             let Some(local) = task.local.as_deref() else { continue };
             let (spec, version) = (&local.spec, task.state_version(local));
             let to = match local.phase().is_kept() {
-                // It takes no room, and any node can keep it.
+                // A task that does not run needs no slot, so any node can keep it.
                 true => keepers.first().cloned(),
                 false => takers.take(env, task, (spec, version), depth),
             };
@@ -138,7 +139,7 @@ impl Machine {
 }
 
 impl<'a> Takers<'a> {
-    /// Gives a task to a node that has room for it.
+    /// Assigns a task to a node with a free slot, and counts it there.
     fn take(
         &mut self,
         env: &Env,
@@ -196,7 +197,7 @@ impl<'a> Takers<'a> {
 }
 
 impl Task {
-    /// Whether this node has its state or output, and none of the nodes that stay is known to.
+    /// Whether this node has the task's state or output, and no node in `staying` is known to have it.
     fn is_only_here(&self, env: &Env, staying: &[NodeId]) -> bool {
         let owner = self.claims.holder().filter(|owner| owner.phase != Phase::Cancelled);
         let Some(owner) = owner else { return false };

@@ -1,7 +1,6 @@
-//! A node that leaves is relieved first of what it keeps for others: a checkpoint must be on as many
-//! other nodes as ever before it goes (Rule 18), or the owner's death right after it costs what was
-//! acknowledged. The owners see to that by themselves, and a drain waits for it; one that does not in
-//! time may be dead without being known to be, and the copy goes to another node from here.
+//! A draining node waits until its copies of other nodes' checkpoints are replaced (Rule 18). Otherwise an owner's
+//! death right after the drain could lose acknowledged state. Normally the owners send the new copies. An owner that is
+//! late may be dead, so the draining node then sends its own copy.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -23,31 +22,31 @@ use crate::message::Rejection;
 use crate::record::NodeState;
 use crate::time::Time;
 
-/// The copies that a draining node gives to others by itself.
+/// The copies that a draining node sends to other nodes in place of their owners.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Relief {
-    /// Since when their owners are waited for.
+    /// When this node began to wait for the owners to replace its copies.
     since: Option<Time>,
-    /// The tasks whose [`Task::relief`] is on its way.
+    /// The tasks whose copy is in flight.
     giving: BTreeSet<Name>,
-    /// The limit of `giving`.
+    /// The most copies in flight.
     at_once: usize,
     refused: BTreeSet<SessionId>,
-    /// How far the pass over what is held has come, if one is under way.
+    /// The position of the pass over this node's copies, if one is under way.
     pass: Option<Bound<Name>>,
-    /// When the last pass began: there may be very many names.
+    /// When the last pass began. Passes are spaced out, because there may be very many tasks.
     looked: Option<Time>,
 }
 
-/// Copies on their way at a time: each is read whole.
+/// The most copies in flight. Each is read into memory whole.
 const AT_ONCE: usize = 64;
 const AT_ONCE_IN_OVERLOAD: usize = 8;
 /// Between two passes over what is held.
 const PASS: Duration = Duration::from_millis(400);
 
 impl Drain {
-    /// Handovers queue, a node is overloaded, or the owners are replacing this node's copies.
-    /// Sending the copies from here too would add to the load.
+    /// Restarts the wait for the owners. Called while handovers queue, a node is overloaded, or the owners are
+    /// replacing this node's copies: sending copies from here too would add to the load.
     pub(crate) fn postpone_relief(&mut self, now: Time) {
         if self.relief.looked.is_none() && self.has_time(now) {
             self.relief.since = Some(now);
@@ -56,8 +55,8 @@ impl Drain {
 }
 
 impl Task {
-    /// The owner's claim, or a later release to this replica. A node can leave before gossip has spread its
-    /// last claims, and an outdated one then hides all later releases.
+    /// The owner's claim, or a later release that involves this node. A node can leave before gossip has spread its
+    /// last claims, and its outdated claim then hides all later releases.
     fn current_claim(&self, env: &Env) -> Option<&Claim> {
         let (owner, me) = (self.claims.owner()?, &env.config.me);
         let is_absent = |peer: &Peer| peer.has_ended() || !peer.was_met();
@@ -80,9 +79,9 @@ impl Task {
         if replicas == 0 || keepers == 0 {
             return false;
         }
-        // The owner may have died before it published the end. There may be very many outputs, and nothing runs
-        // twice for want of one: once their publishers, and then this node, have had the time to give them away
-        // one copy will do, if its keeper is known to live.
+        // The owner may have died before it published the end. A lost output makes nothing run twice, and there may be
+        // very many. So once the publisher and this node have had time to send copies, one copy on a live peer is
+        // enough.
         if self.copied_run(env) == Some(owner.run) {
             let time = env.config.timing.convergence() * 2;
             let fresh = env
@@ -93,7 +92,7 @@ impl Task {
             return self.living_ends(env, owner.run) < wanted;
         }
         if owner.phase.is_held() && owner.session != env.config.me {
-            // What is below the floor is of no use to anybody.
+            // A checkpoint below the floor is useless, so it needs no replacement.
             return self.copy_here(owner).is_some_and(|best| {
                 env.staying_copies(owner) + self.given(env, owner, best).count()
                     < (replicas + 1).min(keepers)
@@ -122,16 +121,16 @@ impl Task {
         })
     }
 
-    /// How many others are known to live and to keep the end of a run that is kept here: those that say so in
-    /// their claims or are named there, and those that were given it from here. Not a publisher that does not know of
-    /// the copy here, and may have heard of the end alone.
+    /// The number of live peers that have a run's end: its publishers, the replicas that they name, and the peers that
+    /// got it from this node. A publisher that does not know of this node's copy is left out, because it may lack the
+    /// output.
     fn living_ends(&self, env: &Env, run: RunId) -> usize {
         let lives = |session: &&SessionId| {
             env.members.get(session).is_some_and(|peer| env.may_keep(peer))
                 && env.is_answered_by(session)
         };
         let unaware = self.unaware(env);
-        // Whom a corpse names may have come back since, without what it had; and it takes a while to be known as one.
+        // Trust only publishers that are known to be alive. A dead one may name replicas that have restarted empty.
         let of_others = self.claims.iter().filter(|claim| {
             let publisher = &claim.session;
             claim.run == run && *publisher != env.config.me && env.is_answered_by(publisher)
@@ -149,7 +148,7 @@ impl Task {
         keepers.len()
     }
 
-    /// Whether what another node has released is kept here: nobody owns it, so nobody sees to its copies.
+    /// Whether this node has a copy of a task that another node has released. No owner replaces such a copy.
     fn is_left_here(&self, env: &Env, released: &Claim) -> bool {
         released.session != env.config.me && self.copy_here(released).is_some()
     }
@@ -158,8 +157,8 @@ impl Task {
         self.held.get(&owner.run)?.best_from(owner.floor.as_ref())
     }
 
-    /// Keeps a name that nobody else has until another node has its state, by the way of all that a drain
-    /// finds here: then it is this node that has released it, and that answers for it.
+    /// Claims an ownerless task during a drain, without running it. The drain then passes its state on and releases it,
+    /// like any other task of this node.
     pub(crate) fn take_up(&mut self, env: &mut Env) {
         let owner = self.claims.owner();
         let Some(spec) = owner.and_then(|owner| self.spec_of(owner.run)).cloned() else { return };
@@ -170,14 +169,14 @@ impl Task {
         }
     }
 
-    /// The same of a name that has been released.
+    /// Calls `Task::take_up` if the task has been released.
     pub(crate) fn take_up_released(&mut self, env: &mut Env) {
         if self.current_claim(env).is_some_and(|owner| owner.phase == Phase::Released) {
             self.take_up(env);
         }
     }
 
-    /// Sends the copy held here to as many peers as its owner lacks, if anybody is there to take it.
+    /// Sends this node's copy to as many peers as the task lacks replicas, if there are such peers.
     fn give_copy(&mut self, env: &mut Env) {
         let Some(owner) = self.current_claim(env) else { return };
         let Some(best) = self.copy_here(owner) else { return };
@@ -213,7 +212,7 @@ impl Task {
         })
     }
 
-    /// The peers that stay and have acknowledged this copy from here.
+    /// The peers that stay and have acknowledged this copy from this node.
     fn given<'a>(
         &'a self,
         env: &'a Env,
@@ -245,7 +244,7 @@ impl Task {
         }
     }
 
-    /// How a copy that was given away has fared.
+    /// Handles a peer's reply to a copy that this draining node has sent.
     pub(crate) fn relief_answered(
         &mut self,
         env: &mut Env,
@@ -262,7 +261,7 @@ impl Task {
         };
         match result {
             Err(Rejection::Unavailable(_)) => drop(drain.relief.refused.insert(from.clone())),
-            // It keeps what a zombie wrote all the same, and says so too.
+            // A peer stores a superseded checkpoint anyway, and acknowledges it in a second reply.
             Err(Rejection::Superseded(_)) => return,
             Ok(()) if self.is_relied_on(env) => return,
             Ok(()) => {}
@@ -272,8 +271,8 @@ impl Task {
 }
 
 impl Machine {
-    /// Names that nobody has any more, where nobody stays who could: this node is the last that knows of them. Not those
-    /// whose last node knew that when it released them, nor those that a replica which is still there answers for.
+    /// The ownerless tasks that would be forgotten with this node, because no peer stays. Leaves out the tasks that
+    /// their last owner has reported as lost, and those that another live replica is responsible for.
     pub(crate) fn orphans(&self) -> Vec<Name> {
         if self.env.keepers() > 0 {
             return Vec::new();
@@ -287,7 +286,7 @@ impl Machine {
             let held = !owner.phase.is_free() && !self.env.is_void(owner);
             let was_here = task.local.as_ref().is_some_and(|task| task.draft.run == owner.run);
             let superseded = owner.phase == Phase::Superseded;
-            // A goodbye can be faster than the claims that it speaks of.
+            // A goodbye can arrive before the last claims of its sender.
             let gone = self.env.members.get(&owner.session).and_then(|peer| peer.gone);
             let has_left = owner.phase.is_held() && matches!(gone, Some((Gone::Left, _)));
             !(held || was_here || superseded || has_left || owner.unkept)
@@ -297,8 +296,8 @@ impl Machine {
         self.tasks.iter().filter(is_orphan).map(|task| task.name.clone()).collect()
     }
 
-    /// Gives away what others still rely on, once their owners have had the time to see to it: also while
-    /// what runs here has not gone yet, which may take the whole budget.
+    /// Sends the copies that others still need, once their owners have had time to do so. Does not wait for this node's
+    /// own tasks to leave, which may take the whole budget.
     pub(crate) fn tick_relief(&mut self) {
         let now = self.env.now.at;
         let lag = self.env.members.lag();
@@ -325,7 +324,7 @@ impl Machine {
         self.give_on();
     }
 
-    /// Goes on with the pass over what is held, as far as there is room.
+    /// Continues the pass over this node's copies, up to the limit of copies in flight.
     pub(crate) fn give_on(&mut self) {
         while let Some(relief) = self.env.drain.as_ref().map(|drain| &drain.relief)
             && let Some(from) = &relief.pass
@@ -344,7 +343,7 @@ impl Machine {
         }
     }
 
-    /// Gives away ends whose other keepers may be dead, by answering for them from here on.
+    /// Takes over the replication of the ends whose other holders may be dead.
     fn give_ends(&mut self) {
         let mut room = AT_ONCE;
         let is_open = |task: &Task| task.end.is_some() && task.end_copies().is_none();
@@ -363,8 +362,8 @@ impl Env {
         self.may_keep(peer) && *session != owner.session && !owner.replicas.contains(&session.node)
     }
 
-    /// How many nodes that stay hold what this claim speaks of: an owner once it has begun, and not
-    /// while it looks for it; one that has released it may never have had it.
+    /// The number of nodes that stay and have the state of a claim. The owner counts only once it has started: an owner
+    /// that is recovering or has released the task may lack the state.
     fn staying_copies(&self, owner: &Claim) -> usize {
         let stays = |session: &SessionId| self.stays(session);
         let others = owner.replicas.iter().filter(|node| **node != owner.session.node);
@@ -374,12 +373,12 @@ impl Env {
         replicas.count() + usize::from(has && stays(&owner.session))
     }
 
-    /// Whether a replica that a claim names is there, if only to drain.
+    /// Whether a replica that the claim names is present, even if it drains.
     fn is_copied(&self, owner: &Claim) -> bool {
         owner.replicas.iter().any(|node| self.members.session_of(node).is_some())
     }
 
-    /// How many peers there are that copies can be given to, or will be while there is time to wait for it.
+    /// The number of peers that can take copies. Joining and expected peers count while the drain has time to wait.
     pub(crate) fn keepers(&self) -> usize {
         let has_time = self.has_time_to_drain();
         let keeps = |peer: &Peer| self.may_keep(peer) || (has_time && peer.joins());

@@ -25,7 +25,7 @@ const AT_ONCE: usize = 64;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Spreading {
     window_ends: Time,
-    /// Passes end then, unless a node comes or a task leaves.
+    /// Passes stop at this time. A node that joins or a task that moves away extends it.
     active_until: Time,
     next_pass: Time,
     /// The number of tasks that this node had in the last pass.
@@ -36,7 +36,7 @@ pub(crate) struct Spreading {
 type Counts = BTreeMap<SessionId, u32>;
 
 impl Env {
-    /// This node resumes a run from a disk.
+    /// Opens the window for spreading, because this node resumes a run from a disk.
     pub(crate) fn begin_spreading(&mut self) {
         if self.config.record.supports(Feature::Restarts) && self.spreads_for().is_zero() {
             self.join_spreading(WINDOW);
@@ -122,7 +122,7 @@ impl Task {
         if others.is_empty() {
             return false;
         }
-        // The strategy may want the task here.
+        // The placement strategy may prefer to keep the task here.
         others.push(mine);
         let chosen = env.config.strategy.choose(&spec, &others);
         let Some(to) = chosen.filter(|to| **to != env.config.me).cloned() else { return false };

@@ -16,7 +16,7 @@ impl Task {
         let has_stopped_in_vain = local.hand.is_none()
             && match (&local.doing, local.phase()) {
                 (Doing::Kept(_), phase) => !phase.is_kept(),
-                // A target that is gone may have started it.
+                // A target that is gone may have started the task.
                 (Doing::Moving { .. }, Phase::Transferred { to, .. }) => !env.members.is_gone(to),
                 _ => false,
             };

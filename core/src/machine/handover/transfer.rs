@@ -1,7 +1,8 @@
-//! Handing one name over with its state, at the source (Rule 18): offer, stop, seal, `Transferred`, taken.
+//! The source's side of a handover (Rule 18). The source offers the task, stops it, sends the final checkpoint, writes
+//! `Transferred`, and waits for `Taken`.
 //!
-//! `Transferred` in the source's own claims is the single decision. Before it, anything that goes
-//! wrong leaves the name with the source; after it, the source never runs that epoch again.
+//! `Transferred` in the source's own claim is the single decision. Before it, any failure leaves the task with the
+//! source. After it, the source never runs that epoch again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,7 +31,7 @@ use crate::planted::{Bug, planted};
 pub(crate) const RESEND: Duration = Duration::from_millis(500);
 
 impl Task {
-    /// Offers a name to the best node that was not tried yet. False if there is none.
+    /// Offers the task to the best node that was not tried yet. Returns false if there is none.
     pub(crate) fn offer(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return false };
         let mut tried = local.hand.as_deref().map(|hand| hand.tried.clone()).unwrap_or_default();
@@ -45,7 +46,7 @@ impl Task {
         self.offer_to(env, to, tried)
     }
 
-    /// Offers it to this node. False if there is no epoch left for that.
+    /// Offers the task to `to`. Returns false if the epochs are exhausted.
     pub(crate) fn offer_to(
         &mut self,
         env: &mut Env,
@@ -55,7 +56,7 @@ impl Task {
         let epoch = self.next_epoch(env);
         let current = self.local.as_deref().map_or(Epoch(0), |local| local.draft.epoch);
         if current >= epoch {
-            // There is no higher one that the target could have: the name is released instead.
+            // The target needs a higher epoch, and there is none. A drain releases the task instead.
             return false;
         }
         self.claims.raise(epoch);
@@ -85,9 +86,8 @@ impl Task {
         env.send(&to, Message::Offer { claim, epoch, spec, desired, idle, version, cause });
     }
 
-    /// Whether an offer without an answer is better repeated than given up: its target is there, if
-    /// busy, there is no other, and what runs has time to end its step afterwards. What has stopped has
-    /// not: whoever can may have it.
+    /// Whether to repeat an unanswered offer rather than give it up: the target is reachable, there is no other, and
+    /// the step still has time to end. A task that has already stopped does not wait.
     fn is_worth_waiting(&self, env: &Env, local: &Local, hand: &Hand) -> bool {
         let version = local.version();
         local.runs()
@@ -97,7 +97,7 @@ impl Task {
     }
 
     /// Raises the epoch above this node's offers: the open one, and those whose targets have released their claims. A
-    /// failure below such a release would be no end (Rule 9).
+    /// failure below such a release would not end the run (Rule 9).
     pub(crate) fn outrank_offers(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         let is_release = |it: &&Claim| it.run == local.draft.run && it.phase == Phase::Released;
@@ -109,7 +109,7 @@ impl Task {
         }
     }
 
-    /// Takes an open offer back.
+    /// Withdraws an open offer, unless the transfer is decided.
     pub(crate) fn withdraw_offer(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         let decided = matches!(local.doing, Doing::Moving { .. });
@@ -117,7 +117,7 @@ impl Task {
             return;
         }
         let hand = local.hand.take();
-        // Also where the offer fell through while the step ended.
+        // Free the transfer slot even without an offer, which may have failed while the step ended.
         env.push(Action::FreeSlot(self.name.clone()));
         if let Some(hand) = hand {
             env.send(&hand.to, Message::Withdraw { name: self.name.clone(), epoch: hand.epoch });
@@ -134,7 +134,7 @@ impl Task {
         let is_open = |hand: &Hand| hand.to == *from && hand.epoch == epoch;
         let offered = |local: &&mut Local| local.hand.as_deref().is_some_and(is_open);
         let Some(local) = self.local.as_deref_mut().filter(offered) else {
-            // Taken back, and the word of that was lost: whoever has accepted must not wait for ever.
+            // The offer was withdrawn, and the `Withdraw` was lost. Repeat it, or the peer would wait for ever.
             if result.is_ok() {
                 env.send(from, Message::Withdraw { name: self.name.clone(), epoch });
             }
@@ -161,7 +161,7 @@ impl Task {
                         }
                     }
                     Doing::Kept(_) => self.seal(env),
-                    // The target of a decided transfer is gone; this is the next one.
+                    // The target of a decided transfer is gone, and the next target has accepted.
                     Doing::Moving { .. } => self.seal(env),
                     _ => {}
                 }
@@ -175,7 +175,7 @@ impl Task {
         }
     }
 
-    /// The target will not have it: the next one, or none.
+    /// Gives up on the present target, and offers the task to the next one, if there is one.
     pub(crate) fn offer_failed(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         match &local.doing {
@@ -196,7 +196,7 @@ impl Task {
         }
     }
 
-    /// Nobody takes it. A node that drains releases it at its next boundary; another keeps it.
+    /// Handles a task that no node takes. A draining node releases it when its step ends. Any other node keeps it.
     pub(crate) fn unplaced(&mut self, env: &mut Env) {
         let draining = env.drain.is_some();
         let stays = self.expects_taker(env) || self.serves_last_steps(env);
@@ -205,7 +205,7 @@ impl Task {
         env.out.actions.push_back(Action::FreeSlot(self.name.clone()));
         match local.doing {
             Doing::Moving { .. } => {
-                // Decided, and its target is gone: whoever can may have it (Rule 18).
+                // The transfer was decided, and its target is gone. Release the task for any node to take (Rule 18).
                 self.part(env);
             }
             Doing::Running | Doing::Kept(_) | Doing::Stopping(Why::Transfer) if stays => {}
@@ -213,7 +213,8 @@ impl Task {
                 let grace = env.last_grace();
                 self.stop_for(env, Why::Release, grace);
             }
-            // It has stopped for a move that came to nothing: it stays where it was. What is still to stop is seen to then.
+            // The task stopped for a move that failed, so restart it here. A task that is still stopping gets here
+            // later.
             Doing::Kept(_) if !local.phase().is_kept() => {
                 self.claim_again(env, Cause::Unparked, Purpose::Run);
             }
@@ -221,8 +222,8 @@ impl Task {
         }
     }
 
-    /// Whether a node that is joining, is unchecked, or is about to be heard, may take what this one drains, and there is time to
-    /// wait for that: where a whole service is replaced at once there is nobody else. It is looked for again.
+    /// Whether the drain should wait for a node that is joining, unchecked or expected soon. When a whole service is
+    /// replaced at once, there is no other. If so, sets an alarm to check again.
     pub(crate) fn expects_taker(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return false };
         let version = local.version();
@@ -246,17 +247,17 @@ impl Task {
         expects
     }
 
-    /// Stopped: the target gets the sealed state, unless it has it already.
+    /// Sends the final checkpoint of the stopped task to the target, unless the target has it already.
     pub(crate) fn seal(&mut self, env: &mut Env) {
         let now = env.now.at;
         let Some(local) = &mut self.local else { return };
         let Some(hand) = local.hand.as_deref().filter(|hand| hand.accepted) else {
-            // The offer fell through while the step ended.
+            // The offer failed while the step ended.
             let Some(phase) = local.doing.same_phase() else { return };
             local.doing = Doing::Kept(phase);
             let open = local.hand.is_some();
             env.push(Action::FreeSlot(self.name.clone()));
-            // A move that nobody asked for by leaving ends where it began.
+            // Outside a drain, the task stays on this node after a failed move.
             if !open && (env.drain.is_none() || !self.offer(env)) {
                 self.unplaced(env);
             }
@@ -274,7 +275,7 @@ impl Task {
         self.deliver(env, latest);
     }
 
-    /// A replica acknowledged: is it the sealed state at the target?
+    /// Decides the transfer if the acknowledgement is the target's, and is for the final checkpoint.
     pub(crate) fn sealed_at(&mut self, env: &mut Env, from: &SessionId, position: Position) {
         let Some(local) = &self.local else { return };
         let Doing::Sealing { .. } = local.doing else { return };
@@ -285,7 +286,7 @@ impl Task {
         }
     }
 
-    /// A peer's store has failed. As a target it would wait for what it cannot keep.
+    /// Drops a target that could not store the final checkpoint, because it would wait for that state in vain.
     pub(crate) fn seal_refused(&mut self, env: &mut Env, from: &SessionId) {
         let is_sealing = |local: &Local| matches!(local.doing, Doing::Sealing { .. });
         if self.local.as_deref().is_some_and(|local| is_sealing(local) && local.is_offered_to(from))
@@ -302,7 +303,7 @@ impl Task {
         self.offer_failed(env);
     }
 
-    /// The single decision: this epoch has ended here for good, the next one is the target's.
+    /// Writes `Transferred`, the single decision: this node never runs this epoch again, and the next is the target's.
     fn decide(&mut self, env: &mut Env) {
         let now = env.now.at;
         let Some(local) = &mut self.local else { return };
@@ -323,7 +324,7 @@ impl Task {
         self.tell_target(env);
     }
 
-    /// A link has come up: the decision may have been lost with the last one.
+    /// Resends `Transferred` over a new link, because the message may have been lost with the old one.
     pub(crate) fn tell_target_again(&mut self, env: &mut Env, session: &SessionId) {
         if self.local.as_deref().and_then(Local::target) == Some(session) {
             self.tell_target(env);
@@ -347,7 +348,7 @@ impl Task {
             sealed: local.latest.as_deref().cloned(),
         };
         let (to, run) = (hand.to.clone(), local.draft.run);
-        // Attempts may have failed since the offer.
+        // Send the claim too, because attempts may have failed since the offer.
         let has_backoff =
             |claim: &&Claim| claim.failed.as_ref().is_some_and(|it| it.backoff.is_some());
         env.send_claims(&to, self.claims.get(&env.config.me).filter(has_backoff));
@@ -363,7 +364,7 @@ impl Task {
             if let Some(latest) =
                 local.latest.as_deref().cloned().filter(|_| planted(Bug::TransferredIgnored))
             {
-                // As a machine would that does not know of the decision.
+                // The planted bug restarts the task as if the source had forgotten its decision.
                 let (phase, header, until) =
                     (Holds::RECOVERING, Box::new(latest.clone()), env.now.at);
                 let failed = BTreeSet::new();
@@ -381,7 +382,7 @@ impl Task {
         }
     }
 
-    /// A handover under way: has it stalled, or has the target gone?
+    /// Checks a handover in progress for a timeout, or for a target that is gone.
     pub(crate) fn look_hand(&mut self, env: &mut Env) {
         let now = env.now.at;
         let Some(local) = &self.local else { return };
@@ -393,8 +394,8 @@ impl Task {
             Doing::Moving { sent, .. } => {
                 let sent = env.awaited_since(&to, *sent);
                 let theirs = self.claims.get(&to).filter(|c| c.epoch >= epoch);
-                // It let go of it before it heard of the decision: the next one may have it. Headers
-                // cannot tell that from a claim above its own: where only they say so, it is asked.
+                // If the target released the task before it got the decision, try the next node. A gossip header cannot
+                // tell such a release from a later claim, so if only a header shows it, ask the target.
                 let has_let_go = |c: &Claim| c.phase.is_free();
                 if let Some(theirs) = theirs.filter(|theirs| has_let_go(theirs)) {
                     if !env.known.claims.is_covered(theirs) {
@@ -449,11 +450,11 @@ impl Task {
         }
     }
 
-    /// The target of a decided transfer has died without a word. The task may have begun there and ended its process, so
-    /// this death counts for the next target (Rule 28).
+    /// Counts the death of a target that never confirmed a decided transfer. The task may have started there and
+    /// crashed the process (Rule 28).
     fn target_died(&mut self, env: &mut Env, to: &SessionId, epoch: Epoch) {
         let Some(local) = &self.local else { return };
-        // Another node keeps it as this one did: then it has ended no process.
+        // The target would not have run a paused, parked or suspect task, so that task did not crash it.
         let revision = env.record_of(to).map_or("", |record| record.revision.as_str());
         let is_kept = local.arrival.keep.as_ref().is_some_and(|keep| keep.waits_for_resume())
             || self.wanted() == Want::Pause
@@ -462,7 +463,7 @@ impl Task {
             return;
         }
         let phase = Phase::Incoming { from: env.config.me.clone() };
-        // Others may have taken the task over meanwhile, and count more.
+        // Other nodes may have taken the task over meanwhile, and counted more crashes.
         let mine = (local.draft.run, local.draft.epoch);
         let later = self.claims.iter().filter(|claim| (claim.run, claim.epoch) >= mine);
         let strikes = later.map(|claim| claim.strikes).max().unwrap_or(local.draft.strikes);
@@ -472,7 +473,7 @@ impl Task {
         self.publish(env);
     }
 
-    /// The name is in other hands, and they know that it is theirs.
+    /// Ends this node's part in the task, once another node knows that it is the owner.
     fn over(&mut self, env: &mut Env) {
         if let Some(local) = &mut self.local
             && let Some(phase) = local.doing.same_phase()
@@ -480,17 +481,17 @@ impl Task {
             local.hand = None;
             local.doing = Doing::over(phase);
             let (number, run) = (local.draft.number, local.draft.run);
-            // In a drain, the header would overtake gossip, and peers would take the task for free.
+            // In a drain, the header would overtake gossip, and peers would think that the task has no owner.
             if env.drain.is_none() && env.numbers.holding.remove(number) {
                 env.note_released(number);
             }
-            // Whoever waits for `run` may go on: a peer has the spec.
+            // Callers of `run` can return, because a peer has the spec.
             self.answer_callers(env, Ok(run));
             env.agenda.dirty.insert(self.name.clone());
         }
     }
 
-    /// Writes `Released`: stopped, and anybody may take it at once.
+    /// Writes `Released`: the task has stopped, and any node may take it at once.
     pub(crate) fn release(&mut self, env: &mut Env) {
         self.withdraw_offer(env);
         if env.drain.is_some()
@@ -498,13 +499,13 @@ impl Task {
             && local.phase().waits_for_resume()
             && let Some(phase) = local.doing.same_phase()
         {
-            // Whoever takes it up when this node is gone has to know that.
+            // Keep the phase, so that the next owner knows that the task waits for `resume`.
             local.doing = Doing::over(phase);
             return;
         }
         let replicas = self.local.as_deref().map_or(0, |local| env.holders(local));
         let unkept = env.drain.is_some() && replicas == 0 && env.keepers() == 0;
-        // Its spec is all there is of it, and peers have that in memory alone.
+        // A run without a checkpoint consists only of its spec, which peers have only in memory. Store it.
         let is_bare = |local: &Local| {
             !local.draft.checkpointed && !local.prior.checkpointed && local.callers.is_empty()
         };
@@ -534,7 +535,7 @@ impl Task {
     }
 }
 
-/// Whether a target has accepted the name, and has not begun: it settles a second offer first.
+/// Whether a target has accepted the task, but has not started it. After a second offer it first settles its claim.
 const fn is_about_to(phase: &Phase) -> bool {
     matches!(phase, Phase::Incoming { .. } | Phase::Claimed)
 }
