@@ -11,8 +11,8 @@ use crate::machine::phases::Last;
 use crate::machine::task::Task;
 
 impl Task {
-    /// Whether no other live node claims the name. Such a node may not know yet that its handover
-    /// has succeeded. The tombstone covers the claims of nodes that are gone.
+    /// Whether no other live node claims the task. Such a node may not know yet that its handover has succeeded. The
+    /// claims of nodes that are gone do not matter, because the tombstone covers them.
     pub(crate) fn has_sole_claim(&self, env: &Env) -> bool {
         let run = self.local.as_deref().map(|local| local.draft.run);
         let is_silent = |claim: &Claim| {
@@ -24,8 +24,8 @@ impl Task {
         self.claims.iter().all(is_silent)
     }
 
-    /// Whether this node's loop began after a sleep whose tombstone covers its claim, as after a stall.
-    /// The store grants the row to such a loop, but the peers drop its claim as late gossip.
+    /// Whether the tombstone of an earlier sleep covers the claim of the loop that runs here, as can happen after a
+    /// stall. The store grants the row to such a loop, but the peers drop its claim as late gossip.
     pub(crate) fn is_hidden_by_sleep(&self, env: &Env) -> bool {
         let running = self.local.as_deref().filter(|local| matches!(local.doing, Doing::Running));
         let Some(local) = running.filter(|_| self.is_in_ledger(env)) else { return false };
@@ -37,8 +37,8 @@ impl Task {
         })
     }
 
-    /// The store has the task, and its loop has ended. If anything else has happened to the task
-    /// meanwhile, this is an ordinary stop, and the next claim takes the task from the store again.
+    /// Retires a task that has gone to sleep in the store. If anything else has happened to the task meanwhile, this is
+    /// an ordinary stop, and the next claim takes the task from the store again.
     pub(crate) fn on_slept(
         &mut self,
         env: &mut Env,
@@ -58,12 +58,13 @@ impl Task {
             return self.on_stopped(env, epoch, sealed, None);
         }
         self.answer_callers(env, Ok(run));
-        // Not published: a peer would take a released task over.
+        // Do not publish the release, because a peer would take the task over.
         self.edit(|local| local.doing = Doing::over(Last::RELEASED));
         let Some(mut tombstone) = self.tombstone(env) else { return };
         tombstone.body.iter_mut().for_each(|body| body.progress.clone_from(&progress));
         self.retire(env, tombstone);
-        // At once: the next header says that the claim has stopped, and peers would take the task over.
+        // Send the tombstone at once. The next header shows that the claim has stopped, and peers would take the task
+        // over.
         env.send_retired();
     }
 }

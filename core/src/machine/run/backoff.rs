@@ -18,7 +18,7 @@ impl Task {
         self.keep_run(env);
     }
 
-    /// The last backoff of a run since its last retry, by all claims that are known and by the disk.
+    /// The last backoff of a run since its last retry, according to all known claims and the disk.
     pub(crate) fn last_backoff(&self, run: RunId) -> Option<Box<Failed>> {
         let retried = self.claims.retried(run);
         let stored = self.blame.failed.as_deref().filter(|(of, _)| *of == run && retried.is_none());
@@ -31,7 +31,7 @@ impl Task {
         all.filter(|it| it.backoff.is_some()).max_by_key(|it| order(it)).cloned().map(Box::new)
     }
 
-    /// Takes in what has become known since the claim, before a start from the state of step `seq`.
+    /// Adopts a backoff that has become known since this node's claim. Called before a start from step `seq`.
     pub(crate) fn inherit_backoff(&mut self, seq: u64) {
         let last = self.local.as_deref().and_then(|local| self.last_backoff(local.draft.run));
         self.edit(|local| {

@@ -15,16 +15,16 @@ use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::time::Time;
 
-/// The limits of the unacknowledged checkpoints in one lane.
+/// The most unacknowledged checkpoints in one queue, by number and by bytes.
 pub(crate) const WINDOW: usize = 128;
 const WINDOW_BYTES: u64 = 8 << 20;
 /// Each answer that takes longer than this narrows the window by one, and each other answer widens it.
 const SLOW: Duration = Duration::from_millis(500);
 const MIN_WINDOW: usize = 16;
-/// Larger states have a lane of their own, so that they do not delay the small ones.
+/// States above this many bytes have their own queue, so that they do not delay the small ones.
 const SMALL: u64 = 16 << 10;
 
-/// The lanes of each peer that has unacknowledged checkpoints.
+/// Two queues, for small and for large states, for each peer with unacknowledged checkpoints.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Backpressure(BTreeMap<SessionId, [Lane; 2]>);
 
@@ -33,7 +33,7 @@ struct Lane {
     sent: VecDeque<Sent>,
     sent_bytes: u64,
     narrowed_by: usize,
-    /// At most one checkpoint of each task, and their order.
+    /// The unsent checkpoints: at most one for each task.
     waiting: BTreeMap<Name, (Header, Bytes)>,
     order: VecDeque<Name>,
 }
@@ -99,7 +99,7 @@ impl Backpressure {
         is_open
     }
 
-    /// The peer has answered a checkpoint.
+    /// Frees a checkpoint's space in the window, because the peer has answered it.
     pub(crate) fn answered(&mut self, now: Time, by: &SessionId, name: &Name, position: Position) {
         let mut lanes = self.0.get_mut(by).into_iter().flatten();
         _ = lanes
@@ -125,7 +125,7 @@ impl Backpressure {
         self.0.iter().filter(move |(_, lanes)| has_backlog(lanes)).map(|(peer, _)| peer)
     }
 
-    /// The peer is gone, or has a new link, over which all that it lacks is sent again.
+    /// Drops the queues of a peer that is gone or has a new link. A new link resends all that the peer lacks.
     pub(crate) fn forget(&mut self, peer: &SessionId) {
         self.0.remove(peer);
     }
@@ -167,7 +167,7 @@ impl Machine {
             let now = self.env.now.at.back(self.env.members.slack(peer));
             for lane in lanes.iter_mut() {
                 while lane.release(now, |sent| sent.expires <= now) {}
-                // The window narrows for the sake of offers, which now come second.
+                // The window is narrowed to favour offers, but a drain that is short of time puts checkpoints first.
                 if is_short_of_time {
                     lane.narrowed_by = 0;
                 }

@@ -1,4 +1,4 @@
-//! Children: their ends are kept while their parent lives, and its cancellation reaches them (Rule 29).
+//! Child tasks: their results are kept while their parent lives, and the parent's cancel reaches them (Rule 29).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,28 +10,28 @@ use crate::machine::Env;
 use crate::machine::task::Task;
 use crate::time::Time;
 
-/// The children that are known, by their parents. A parent writes its fate here, and its children read it.
+/// The known children, by parent. The parent's record writes its state here, and the children's records read it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Families(BTreeMap<Parent, Family>);
 
 #[derive(Clone, Debug)]
 struct Family {
     fate: Fate,
-    /// The run has had a cancel. It may still live, to undo its work.
+    /// The parent was cancelled. It may still be running, to undo its work.
     is_cancelled: bool,
-    /// Its children, and the further descendants that its cancel reaches.
+    /// The parent's children, and the further descendants that its cancel reaches.
     descendants: BTreeSet<Name>,
-    /// The parent is known under its second name.
+    /// The parent has failed, and is recorded under a second name (Rule 33).
     is_set_aside: bool,
 }
 
 /// The state of a parent's run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
-    /// Not known here, since then: gossip or a disk may yet bring it.
+    /// The parent has been unknown here since this time. Gossip or a disk may still bring it.
     Unknown(Time),
     Lives,
-    /// It has failed, and can be retried or undone.
+    /// The parent has failed, and can be retried or undone.
     Failed,
     Over,
 }
@@ -51,7 +51,7 @@ fn families_of(name: &Name) -> impl Iterator<Item = Parent> {
 }
 
 impl Env {
-    /// Notes a task that has become known, if it is a child.
+    /// Adds a newly known task to its ancestors' families, if it is a child.
     pub(crate) fn add_child(&mut self, name: &Name) {
         for parent in families_of(name) {
             let family = self.families.0.entry(parent.clone()).or_insert_with(|| {
@@ -68,7 +68,7 @@ impl Env {
         }
     }
 
-    /// Forgets a task as a child.
+    /// Removes a task from its ancestors' families.
     pub(crate) fn remove_child(&mut self, name: &Name) {
         for parent in families_of(name) {
             let Some(family) = self.families.0.get_mut(&parent) else { continue };
@@ -102,7 +102,7 @@ impl Env {
 }
 
 impl Task {
-    /// Tells the children of this task's runs what has become of their parent.
+    /// Updates the families of this task's runs, and has the descendants evaluated if their parent's state has changed.
     pub(crate) fn look_children(&mut self, env: &mut Env) {
         if env.families.0.is_empty() {
             return;
@@ -124,7 +124,7 @@ impl Task {
         }
     }
 
-    /// The fate that a family has now, unless only the parent's other name can tell the next one.
+    /// Returns the parent's recorded state, or `None` if the parent's other name (Rule 33) decides the next state.
     fn answer_for_family(&self, env: &mut Env, parent: &Parent) -> Option<Fate> {
         let run = self.claims.owner().map(|claim| claim.run);
         let run = run.or_else(|| Some(env.tombstone(&self.name)?.run));
@@ -134,7 +134,7 @@ impl Task {
         (has_run || family.is_set_aside == is_second).then_some(family.fate)
     }
 
-    /// Also returns whether the run is cancelled.
+    /// Returns the present state of the parent's run, and whether that run is cancelled.
     fn fate(&self, env: &mut Env, run: u32, before: Fate) -> (Fate, bool) {
         let retired = self.last_tombstone(env);
         if let Some(it) =
@@ -174,8 +174,8 @@ impl Task {
         (fate, is_cancelled)
     }
 
-    /// The owner of a child cancels it once its parent is cancelled. A parent that has ended passes no
-    /// cancel on, so the next ancestor then counts.
+    /// Cancels this node's child task once its parent is cancelled. If the parent has ended without a cancel, the next
+    /// ancestor counts.
     pub(crate) fn look_parent(&mut self, env: &mut Env) {
         let own = self.mine().map(|local| local.draft.run);
         let Some(run) = own.or_else(|| self.own_failure_with_undos(env)) else { return };

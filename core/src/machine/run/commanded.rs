@@ -13,8 +13,8 @@ use crate::message::Message;
 use crate::pauses::RunPauses;
 
 impl Task {
-    /// Merges a command into the run's register. A run that no node has needs no copy, because its
-    /// next claim in the store obeys the row.
+    /// Copies a command from the store into gossip. A run that no node has needs no copy, because its next claim in the
+    /// store obeys the row.
     pub(crate) fn on_commanded(&mut self, env: &mut Env, uuid: Uuid, want: Want, version: u64) {
         let holder =
             self.claims.holder().filter(|it| it.run.uuid == uuid && !it.phase.is_terminal());
@@ -32,7 +32,7 @@ impl Task {
             return;
         }
         let writer = env.config.me.clone();
-        // The row counts the pauses.
+        // With a store, the row counts the pauses.
         let pauses = RunPauses::default();
         let desired = Desired {
             name: self.name.clone(),
@@ -47,7 +47,7 @@ impl Task {
         env.push(Action::PublishDesired(desired.clone()));
         let owner = holder.map(|it| it.session.clone());
         if let Some(owner) = owner.filter(|it| *it != env.config.me && !env.members.is_gone(it)) {
-            // Not `Desire`, which the owner would put above a later command.
+            // Do not send `Message::Desire`, because the owner would order it after a later command.
             env.send(&owner, Message::Desired { desired: desired.clone() });
         }
         self.learn_desired(env, desired);

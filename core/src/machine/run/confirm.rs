@@ -13,7 +13,7 @@ use crate::message::Message;
 use crate::placement;
 use crate::time::Time;
 
-/// The number of the library's own calls, which need no answer.
+/// The call number that marks the library's own commands, which need no answer.
 const OWN_CALL: u64 = 0;
 
 /// The last command that was given on this node, while callers wait for its confirmation.
@@ -24,11 +24,11 @@ pub(crate) struct Unconfirmed {
     callers: Vec<(u64, Time)>,
     /// The nodes that were sent the command in this round.
     told: BTreeSet<SessionId>,
-    /// The nodes that have acknowledged it.
+    /// The nodes that have acknowledged the command.
     holders: BTreeSet<SessionId>,
-    /// An owner has acknowledged it.
+    /// An owner has acknowledged the command.
     is_obeyed: bool,
-    /// This node's disk has it.
+    /// This node's disk has the command.
     is_stored: bool,
     /// The number of rounds that have ended without a confirmation.
     rounds: u32,
@@ -115,8 +115,8 @@ impl Task {
         self.advance(env, command);
     }
 
-    /// Tells all nodes but the owner, without asking for an answer. The caller's next command may be
-    /// one by filter on any of them, and gossip would come too late for its choice of tasks.
+    /// Sends the command to all nodes but the owner, without asking for an answer. The caller's next command may select
+    /// tasks by a filter on any node, and gossip would come too late for that.
     fn announce_command(&self, env: &mut Env, desired: &Desired) {
         let owner = self.owner_for(env, desired);
         let others = env.members.live().filter(|it| Some(*it) != owner.as_ref());
@@ -124,7 +124,7 @@ impl Task {
         env.send_all(&others, &Message::Desired { desired: desired.clone() });
     }
 
-    /// A peer has sent the newest command that it knows.
+    /// Handles a peer's report of the newest command that it knows, which may acknowledge this node's command.
     pub(crate) fn on_desired(&mut self, env: &mut Env, from: &SessionId, known: Desired) {
         self.learn_desired(env, known.clone());
         let Some(mut command) = self.take_unconfirmed() else { return };
@@ -149,7 +149,7 @@ impl Task {
         self.advance(env, command);
     }
 
-    /// The disk has the run's record, and with it the command.
+    /// Notes that the run's record, which includes the command, is on disk.
     pub(crate) fn on_command_stored(&mut self, env: &mut Env) {
         if let Some(command) = self.take_unconfirmed() {
             self.advance(env, Unconfirmed { is_stored: true, ..command });
@@ -167,7 +167,7 @@ impl Task {
         self.calls.as_mut()?.command.take()
     }
 
-    /// Answers the callers whose result is known or whose time is over, and keeps the others.
+    /// Answers the callers whose result is known or whose deadline has passed, and keeps the others waiting.
     fn advance(&mut self, env: &mut Env, mut command: Unconfirmed) {
         env.agenda.orders.remove(&self.name);
         if let Some(result) = self.pursue(env, &mut command) {
@@ -200,8 +200,8 @@ impl Task {
                 let is_overruled =
                     self.desired_of(run).is_none_or(|known| !known.want.fulfils(want));
                 if is_overruled && !command.is_obeyed && (is_here || is_round_over) {
-                    // At first the other command is one that this node had not heard of. Later it
-                    // may as well be a newer one, which must stand.
+                    // In the first round, the overruling command is an earlier one that this node had missed. Later it
+                    // may be a newer one, which must not be overwritten.
                     if command.rounds > 0 && !is_here {
                         return Some(Err(CallError::Unconfirmed));
                     }

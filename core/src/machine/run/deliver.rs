@@ -1,4 +1,4 @@
-//! Checkpoints on their way to other nodes: who is to get one, for whatever reason, and the sending.
+//! Sends checkpoints to the nodes that need them: replicas, a handover's target, or the winner of a conflict.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,8 +16,8 @@ use crate::machine::task::Task;
 use crate::message::Message;
 use crate::time::Time;
 
-/// A checkpoint that this node passes on although it does not have the task: a loser's branch for the winner (Rule 21), or
-/// a copy that others rely on while this node drains (Rule 18).
+/// A checkpoint that this node forwards although it does not own the task: a loser's branch for the winner (Rule 21),
+/// or a copy that others rely on while this node drains (Rule 18).
 #[derive(Clone, Debug)]
 pub(crate) struct Gift {
     pub header: Header,
@@ -31,7 +31,7 @@ impl Gift {
 }
 
 impl Task {
-    /// Each gift with the claim that is sent along.
+    /// Each checkpoint to forward, with the claim that is sent along.
     fn gifts(&self) -> impl Iterator<Item = (&Gift, &Claim)> {
         let relief = self.rare.relief.as_deref().and_then(|gift| {
             Some((gift, self.claims.owner().filter(|owner| owner.run == gift.header.run)?))
@@ -45,8 +45,8 @@ impl Task {
         rare.relief.as_deref_mut().into_iter().chain(owed)
     }
 
-    /// Sends a checkpoint to all that are to get it, as soon as its bytes are here. A successful [`Action::Load`] ends in
-    /// [`Task::on_loaded`], which calls [`Task::deliver_loaded`].
+    /// Sends a checkpoint to all its receivers, as soon as its bytes are in memory. A successful [`Action::Load`] ends
+    /// in [`Task::on_loaded`], which calls [`Task::deliver_loaded`].
     pub(crate) fn deliver(&mut self, env: &mut Env, header: Header) {
         let local = self.local.as_deref().filter(|local| local.latest.as_deref() == Some(&header));
         match local.and_then(|local| local.bytes.clone()) {
@@ -55,12 +55,12 @@ impl Task {
         }
     }
 
-    /// The same, of bytes that are here.
+    /// Sends a checkpoint whose bytes are in memory to all its receivers.
     pub(crate) fn deliver_loaded(&mut self, env: &mut Env, header: &Header, state: &Bytes) {
         self.deliver_to(env, header, state, |_| true);
     }
 
-    /// The same, for the receivers that pass a test.
+    /// Sends a checkpoint whose bytes are in memory to the receivers that pass `test`.
     pub(crate) fn deliver_to(
         &mut self,
         env: &mut Env,
@@ -71,7 +71,7 @@ impl Task {
         let Some(spec) = self.spec_of(header.run).cloned() else { return };
         let runs = self.local.as_deref().filter(|local| local.runs());
         let in_step = runs.map_or(Duration::ZERO, |local| env.now.at.since(local.steps.went_on));
-        // Handovers and gifts have windows of their own.
+        // Handovers and forwarded checkpoints skip the backpressure, because they have their own limits.
         let may_wait = self.local.as_deref().is_some_and(|local| {
             local.latest.as_deref() == Some(header)
                 && !matches!(local.doing, Doing::Sealing { .. } | Doing::Over { .. })
@@ -85,7 +85,7 @@ impl Task {
         }
     }
 
-    /// The sessions that are to get a checkpoint held here, each with the claim to send along.
+    /// The sessions that should get a checkpoint, each with the claim to send along.
     fn receivers_of(&self, header: &Header) -> BTreeMap<SessionId, Claim> {
         let mut receivers = BTreeMap::new();
         for (gift, claim) in self.gifts().filter(|(gift, _)| gift.header == *header) {
@@ -116,7 +116,7 @@ impl Task {
         receivers
     }
 
-    /// A link has come up: what its peer has not acknowledged may have been lost with the last one.
+    /// Resends unacknowledged checkpoints over a new link, because they may have been lost with the old one.
     pub(crate) fn deliver_again(&self, env: &mut Env, session: &SessionId) {
         let local = self.local.as_deref();
         let newest =

@@ -1,4 +1,4 @@
-//! Pause, resume, cancel: a register per run that whoever owns the run obeys (Rule 23).
+//! Pause, resume and cancel. Each run has one versioned command, which its owner obeys (Rule 23).
 
 use crate::claim::{Desired, Phase, Want};
 use crate::ids::{RunId, SessionId};
@@ -24,7 +24,7 @@ pub(super) enum Addressee {
 }
 
 impl Task {
-    /// A command that is given on this node. `confirm.rs` answers its caller.
+    /// Handles a command that is given on this node. `confirm.rs` answers its caller.
     pub(crate) fn on_want(&mut self, env: &mut Env, call: u64, run: Option<RunId>, want: Want) {
         if self.delays_commands(env) {
             return env.reply_to(Caller::Here(call), Err(env.awaits_nodes()));
@@ -50,13 +50,13 @@ impl Task {
         env.reply_to(Caller::Here(call), result);
     }
 
-    /// `run` is the run that the caller means, if it means a particular one.
+    /// Finds the run and the owner that a command is for. `run` is set if the caller means a particular run.
     pub(super) fn addressee(&self, env: &Env, run: Option<RunId>, want: Want) -> Addressee {
         let retired = self.last_tombstone(env).map(|it| it.claim());
         let holder = retired.as_ref().filter(|it| it.phase.is_terminal()).or(self.claims.holder());
         match (holder, run) {
             (Some(holder), Some(run)) if run.is_replaced_by(holder.run) => Addressee::Superseded,
-            // Gossip of the caller's own run has not come round yet.
+            // Gossip has not brought the claim of the caller's run yet.
             (Some(holder), Some(run))
                 if run > holder.run && (run.uuid != holder.run.uuid || !holder.phase.is_held()) =>
             {
@@ -93,7 +93,7 @@ impl Task {
         self.write_command_from(env, run, (want, name), 1)
     }
 
-    /// The same, with a version of at least `lowest`, and with its name for the log, if it has one.
+    /// Writes a command with a version of at least `lowest`. `logged` is its name in the run's command log, or empty.
     pub(crate) fn write_command_from(
         &mut self,
         env: &mut Env,
@@ -116,7 +116,7 @@ impl Task {
         desired
     }
 
-    /// A peer's order; it is told what this node knows to be wanted.
+    /// Handles a command from a peer, and replies with the newest command that this node knows.
     pub(crate) fn on_desire(&mut self, env: &mut Env, from: &SessionId, mut desired: Desired) {
         if let Some(local) = self.local.as_deref().filter(|t| t.draft.run.uuid == desired.run.uuid)
         {
@@ -125,9 +125,9 @@ impl Task {
         let (run, version, want) = (desired.run, desired.version, desired.want);
         let is_repeated = self.rare.answered.contains(&desired);
         self.learn_desired(env, desired.clone());
-        // Whoever gave it had not heard of those before it: this one came later. Only its owner, which
-        // answers all orders, can tell: to others it may have been long on its way.
-        // The target of a move is among those others until the transfer.
+        // A command that loses to one that its sender had not seen is in fact the later one, and is rewritten above it.
+        // Only the owner can tell, because it answers all commands: on other nodes the message may just be late. The
+        // target of a move is not the owner until the transfer.
         let local = self.local.as_deref().filter(|it| !matches!(it.doing, Doing::Incoming { .. }));
         let is_owner = local.is_some_and(|local| local.draft.run == run && local.phase().is_held());
         // The sender repeats a command whose answer is slow, and may get that answer meanwhile.
@@ -161,7 +161,7 @@ impl Task {
         }
     }
 
-    /// The newest order, if it is about this run.
+    /// The newest command, if it is for this run.
     pub(crate) fn desired_of(&self, run: RunId) -> Option<&Desired> {
         self.desired.as_deref().filter(|desired| desired.run == run)
     }
@@ -170,7 +170,7 @@ impl Task {
         self.desired_of(run).map(|desired| desired.pauses).unwrap_or_default()
     }
 
-    /// Joins a register value.
+    /// Merges a command: it replaces the known one if it is newer.
     pub(crate) fn learn_desired(&mut self, env: &mut Env, desired: Desired) {
         let name = desired.name.clone();
         let newer = match self.desired.as_deref() {
@@ -178,7 +178,7 @@ impl Task {
             None => self.is_known() || env.has_room_beside(env.known.remembered),
         };
         if newer {
-            // The home publishes it too: it outlives the caller.
+            // The name's home node publishes the command too, in case the caller's node exits.
             if env.is_home_of(&name) {
                 env.push(Action::PublishDesired(desired.clone()));
             }
@@ -188,16 +188,15 @@ impl Task {
         }
     }
 
-    /// Who has a name publishes what is wanted of it: the caller and the home that did may be gone
-    /// before it is.
+    /// Publishes the command from the owner, which may outlive the caller's node and the name's home node.
     pub(crate) fn publish_desired(&mut self, env: &mut Env) {
         if let Some(desired) = self.desired.as_deref() {
             env.push(Action::PublishDesired(desired.clone()));
         }
     }
 
-    /// Keeps on disk what a run is that is held here, and what is wanted of it, so that a restart of
-    /// all nodes forgets neither (Rule 14).
+    /// Writes the run's spec, command and crash record to the disk, so that they survive a restart of all nodes (Rule
+    /// 14).
     pub(crate) fn keep_run(&mut self, env: &mut Env) {
         if !env.config.durable {
             return;
@@ -214,13 +213,13 @@ impl Task {
         }
         let Some(spec) = self.spec_of(run).cloned() else { return };
         let deaths = mine.map(|local| env.deaths_to_store(local)).unwrap_or_default();
-        // It is cleaned away like the checkpoints that follow.
+        // This empty entry lets the cleanup of checkpoints remove the record too.
         self.held.entry(run).or_default();
         let desired = desired.filter(|desired| desired.run == run);
         env.push(Action::StoreRun { spec, desired, deaths });
     }
 
-    /// The owner obeys.
+    /// Makes the task on this node obey its newest command.
     pub(crate) fn look_desired(&mut self, env: &mut Env) {
         self.take_on_undo(env);
         let Some(desired) = self.desired.as_deref() else { return };
@@ -237,7 +236,8 @@ impl Task {
         let grace = env.config.timing.stop_grace;
         let kept = matches!(local.doing, Doing::Kept(_));
         match want {
-            // What is looked for is found first: it may be the last copy, and wants replicas.
+            // A task that is still recovering its state pauses later: that state may be the last copy, and needs
+            // replicas.
             Want::Pause if matches!(local.doing, Doing::Running) => {
                 self.withdraw_offer(env);
                 self.stop_for(env, Why::Pause, grace);
@@ -256,7 +256,7 @@ impl Task {
                         true => local.draft.reprieve(),
                         false => local.draft.forgive(None),
                     }
-                    // If it ends one more process, it is held back at once.
+                    // After a quarantine, one more crash quarantines the task again.
                     local.set_on_trial(held_back);
                     local.arrival.resumed =
                         Some(if lost { Resumed::WithoutState } else { Resumed::FromState });
@@ -266,19 +266,19 @@ impl Task {
         }
     }
 
-    /// Whether "run it" is about this pause or parking.
+    /// Whether the command to run ends the task's present pause or parking.
     fn resumes(&self, env: &Env) -> bool {
         let Some(local) = &self.local else { return false };
         let ordered =
             || self.desired.as_deref().is_some_and(|desired| desired.version > local.draft.heeded);
         let waits = match *local.phase() {
             Phase::Paused => true,
-            // A cancel is no consent to lose the undos with the state.
+            // A cancel does not accept the loss of the state, which holds the undos.
             Phase::Parked { .. } if local.draft.lost && self.wanted() == Want::Undo => false,
-            // Only an order given since then ends a quarantine, or makes lost state acceptable.
+            // Only a command given after the task was parked ends a quarantine, or accepts the loss of its state.
             Phase::Quarantined | Phase::Parked { until_resumed: true } => ordered(),
-            // The build that could not read it is to try again, or to do without what it would drop; or somebody
-            // takes the risk of a suspect.
+            // `resume` lets a build that could not read the state try again, or drop the fields that it does not know.
+            // It also lets a suspect skip its isolated retry.
             Phase::Parked { until_resumed: false } => {
                 let unread = local.draft.unread.is_some();
                 (unread && self.is_resumed(&local.spec, local.draft.heeded))
@@ -289,7 +289,7 @@ impl Task {
         waits && local.hand.is_none()
     }
 
-    /// Remembers, for whoever keeps a task from now on, which orders were given before it was parked.
+    /// Records the present command's version in the claim, so that any later owner can tell a newer `resume` from it.
     pub(crate) fn heed(&mut self) {
         let known = self.desired.as_deref();
         if let Some(local) = &mut self.local {

@@ -1,4 +1,4 @@
-//! A task whose attempts keep failing is tried on other nodes: it may be this node that is broken.
+//! Moves a task whose attempts keep failing to another node, in case this node is the cause.
 
 use std::collections::BTreeSet;
 
@@ -13,16 +13,16 @@ use crate::machine::local::Local;
 use crate::machine::task::Task;
 
 impl Task {
-    /// Has the next node try it, if one is left that has not.
+    /// Offers the task to a node on which it has not failed yet, if there is one.
     pub(crate) fn on_failing(&mut self, env: &mut Env, epoch: Epoch, times: u32) {
         let stays = |local: &&Local| {
             matches!(local.doing, Doing::Running)
                 && local.is_of_loop(epoch)
                 && local.hand.is_none()
-                // A pinned task holds something of this machine.
+                // A task that must finish here depends on a resource of this machine.
                 && !env.config.finish_here.contains(&local.spec.kind)
         };
-        // A node that drains moves it anyway.
+        // A draining node moves the task anyway.
         let Some(local) = self.local.as_deref().filter(stays).filter(|_| env.drain.is_none())
         else {
             return;

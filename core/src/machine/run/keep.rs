@@ -1,4 +1,4 @@
-//! Checkpoints that this node keeps, its own and as a replica: which are admitted, and their way to the store (Rule 19).
+//! The checkpoints that this node keeps, as owner or replica: which are admitted, and how they are stored (Rule 19).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::machine::doing::{Doing, Why};
 use crate::machine::task::Task;
 use crate::message::{Message, Rejection};
 
-/// Bound on runs of a name of which checkpoints are held.
+/// The most runs of one name whose checkpoints a node keeps.
 pub(crate) const MAX_RUNS: usize = 4;
 
 impl Task {
@@ -36,7 +36,7 @@ impl Task {
         if self.is_echo(env, &claim) {
             return;
         }
-        // Gossip tells of released claims, and forgets them in time; this message may have been long on its way.
+        // This message may be very late, so leave released claims to gossip, which also forgets them in time.
         let is_old = self.claims.epoch().is_some_and(|seen| seen > claim.epoch);
         if claim.session == *from && !claim.phase.is_free() && !is_old {
             self.learn_claim(env, claim.clone());
@@ -52,7 +52,7 @@ impl Task {
             return env.send(from, reply(Err(Rejection::Superseded(Box::new(over)))));
         }
         self.learn(env, spec.clone());
-        // A zombie is told who has the name now; what it wrote is kept all the same, as a branch.
+        // A superseded writer (a zombie) is told of the new owner. Its checkpoint is still kept, as a branch.
         let zombie = self
             .claims
             .owner()
@@ -70,11 +70,11 @@ impl Task {
         let is_first = !self.held.contains_key(&run);
         let kept = self.keep(env, &spec, header, state, Some(from.clone()));
         if is_first {
-            // With what is wanted of it.
+            // Store the run's spec and command with its first checkpoint.
             self.keep_run(env);
         }
         match kept {
-            // One that is still being written is answered when it is.
+            // A checkpoint that is still being written is acknowledged when the write ends.
             Admission::Known if self.rare.writing.contains_key(&written) => {}
             Admission::Known => env.send(from, reply(Ok(()))),
             Admission::Full => {
@@ -109,7 +109,7 @@ impl Task {
         from: Option<SessionId>,
     ) -> Admission {
         let header = header.into();
-        // A copy may run on for a step after its node has heard of the end, which no store gives up for it.
+        // A second copy may commit one more step after the run has ended. That commit must not replace the stored end.
         let over = |end: &Claim| {
             let above = end.phase == Phase::Failed && header.position.epoch > end.epoch;
             end.run == header.run && !above
@@ -122,7 +122,7 @@ impl Task {
         }
         self.claims.raise(header.position.epoch);
         if self.held.is_empty() {
-            // Nearly every task has one run, and a map would make room for four.
+            // Nearly every task has one run, and the map would allocate for four.
             self.held = LiteMap::with_capacity(1);
         }
         let branches = self.held.entry(header.run).or_default();
@@ -131,7 +131,7 @@ impl Task {
         if let Admission::Kept { superseded } = &admission {
             let run = header.run;
             self.rare.writing.insert(writing(&header), superseded.clone());
-            // The store drops its ancestors when it stores it.
+            // The checkpoint store drops the checkpoint's ancestors in the same write.
             env.push(Action::Store { spec: spec.clone(), header, state, from });
             self.note_pins(env, run);
             if header_writer != env.config.me {
@@ -141,14 +141,14 @@ impl Task {
         admission
     }
 
-    /// Makes room for the checkpoints of one more run of a name, where that needs be: the lowest run
-    /// gives way that does not stand.
+    /// Returns whether checkpoints of `run` can be kept. At the limit, evicts the lowest run other than the current
+    /// one.
     fn has_room_for_run(&mut self, env: &mut Env, run: RunId) -> bool {
         let runs = &self.held;
         if runs.contains_key(&run) || runs.len() < MAX_RUNS {
             return true;
         }
-        // Where none stands, what is held may be all that is left of the name.
+        // Without a current run, evict nothing: these checkpoints may be all that is left of the task.
         let Some(stands) = self.standing_run() else { return false };
         let least = runs.keys().copied().find(|held| *held != stands);
         let Some(least) = least.filter(|least| *least < run || run == stands) else { return false };
@@ -158,9 +158,9 @@ impl Task {
         true
     }
 
-    /// Whether this node's own store has a checkpoint.
+    /// Whether this node's checkpoint store has finished writing a checkpoint.
     pub(crate) fn is_stored(&self, header: &Header) -> bool {
-        // One that could not be written is not held.
+        // A failed write has removed the checkpoint from `Task::held`.
         self.holds(header) && !self.rare.writing.contains_key(&writing(header))
     }
 
@@ -174,7 +174,7 @@ impl Task {
         let (name, run, position) = (header.name.clone(), header.run, header.position);
         let superseded = self.rare.writing.remove(&writing(&header)).unwrap_or_default();
         if error.is_none() {
-            // The store has dropped its ancestors, but not merged branches that its line does not name.
+            // The store has dropped the checkpoint's ancestors, but not the merged branches that its ancestry omits.
             let is_left = |old: &Header| !header.descends_from(old);
             let headers: Vec<Header> = superseded.iter().filter(|h| is_left(h)).cloned().collect();
             if !headers.is_empty() {
@@ -192,7 +192,8 @@ impl Task {
         }
         if from.is_some() && self.rare.forked.is_some() {
             env.agenda.dirty.insert(name.clone());
-            // Its writer may be gone before it is taken in, and so may this node. A node that yields takes nothing in.
+            // Replicate the branch, because its writer and this node may both die before it is reconciled. A yielding
+            // node does not reconcile.
             let doing = self.local.as_deref().map(|local| &local.doing);
             if !matches!(doing, None | Some(Doing::Stopping(Why::Yield { .. } | Why::Lost))) {
                 self.load_pins(env);
@@ -207,7 +208,7 @@ impl Task {
         }
     }
 
-    /// Not stored is not held, nobody must rely on it; and what it took the place of still is.
+    /// Forgets a checkpoint whose write has failed, and restores the checkpoints that it would have replaced.
     fn not_stored(&mut self, header: &Header, superseded: Vec<Header>) {
         let mut later = self.rare.writing.iter_mut().filter(|((of, ..), _)| *of == header.run);
         if let Some((_, before)) = later.find(|(_, before)| before.contains(header)) {
@@ -220,11 +221,11 @@ impl Task {
         }
     }
 
-    /// The newest checkpoint of a branch cannot be read: the one before it stands for the branch.
+    /// Replaces a branch's damaged checkpoint with the one before it.
     pub(crate) fn on_fell_back(&mut self, damaged: &Header, to: Header) {
         self.claims.raise(to.position.epoch);
         if self.held.is_empty() {
-            // Nearly every task has one run, and a map would make room for four.
+            // Nearly every task has one run, and the map would allocate for four.
             self.held = LiteMap::with_capacity(1);
         }
         let branches = self.held.entry(to.run).or_default();
@@ -232,7 +233,7 @@ impl Task {
         branches.admit(to);
     }
 
-    /// Others hold what I hold, and more.
+    /// Drops the checkpoints that `header` contains, because other replicas have taken this node's place.
     pub(crate) fn on_obsolete(&mut self, env: &mut Env, header: &Header) {
         if self.needs_what_it_holds(header) || env.takes_last_disk_away() {
             return;
@@ -242,7 +243,7 @@ impl Task {
         let replaced = !headers.is_empty();
         if branches.is_empty() {
             self.held.remove(&header.run);
-            // With the last one goes the run, and with it a revoked failure that lies beside them.
+            // An empty list discards the whole run, so use it only if no end of the run is stored.
             if self.end.as_deref().is_none_or(|end| end.claim.run != header.run) {
                 headers.clear();
             }
@@ -253,8 +254,8 @@ impl Task {
         }
     }
 
-    /// Whether the task is here, under a higher epoch: who lost it may not know so yet, and takes the winner for a
-    /// replica that need not keep the loser's branch.
+    /// Whether this node has the task at the checkpoint's epoch or above. The loser of a conflict may not know that
+    /// yet, and may tell the winner to drop the loser's branch as if it were a former replica.
     fn needs_what_it_holds(&self, header: &Header) -> bool {
         self.local.as_deref().is_some_and(|local| {
             let is_live = !local.is_over();
@@ -272,10 +273,9 @@ impl Env {
     }
 }
 
-/// Tells one checkpoint from any other.
 pub(crate) fn writing(header: &Header) -> Written {
     (header.run, header.position, header.writer.clone())
 }
 
-/// Which checkpoint of a task it is.
+/// Identifies a checkpoint of a task: its run, position and writer.
 pub(crate) type Written = (RunId, Position, SessionId);

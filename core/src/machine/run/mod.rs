@@ -1,8 +1,10 @@
-//! A task runs, or is parked until it can run.
+//! A task that this node owns: it is `Doing::Running`, or is `Doing::Kept` while it is paused or parked.
 //!
-//! `replicate`, `keep` and `deliver` handle each commit. Every start asks `parked` whether to park
-//! the task instead. `elsewhere`, `needs`, `unread` and `versions` cover a task that this node
-//! cannot run.
+//! - Commits: start at `replicate`, the owner's side. `deliver` and `backpressure` send them, and `keep` stores them.
+//! - Commands: start at `desire`. `confirm` answers the caller, `commanded` takes commands from a store, and `undo` and
+//!   `children` continue a cancel.
+//! - Parking: every start asks `parked` whether to park the task instead. `elsewhere`, `needs`, `unread` and `versions`
+//!   cover a task that this node cannot run.
 
 mod asleep;
 mod backoff;

@@ -1,4 +1,4 @@
-//! What a parked task waits for.
+//! Explains what a parked task waits for.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,23 +12,23 @@ use crate::machine::task::Task;
 use crate::message::Refusal;
 use crate::placement::Candidate;
 
-/// What a task that is kept without running waits for.
+/// What a parked or quarantined task waits for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Needs {
-    /// A node that runs the kind and reads this version of its state, where there is a state.
+    /// A node that runs the kind and, if the task has a state, reads this version of it.
     Node(Kind, Option<u32>),
-    /// A build that reads it: those that run this kind here could not.
+    /// Another build, because the present builds of this kind could not read the run.
     Build(Kind),
-    /// `resume`: its state is lost, or cannot be kept.
+    /// `resume`, because the task's state is lost or cannot be saved.
     State,
-    /// `resume`, or another revision: its process died while it was on trial (Rule 28).
+    /// `resume` or another revision, because the process died during the task's isolated retry (Rule 28).
     Quarantine,
-    /// Its trial (Rule 28).
+    /// The task's turn for an isolated retry (Rule 28).
     Trial,
 }
 
 impl Needs {
-    /// Why it waits, in one word.
+    /// The reason for the wait, in one word.
     pub const fn reason(&self) -> &'static str {
         match self {
             Self::Node(..) => "no_node",
@@ -52,7 +52,7 @@ impl fmt::Display for Needs {
 }
 
 impl Task {
-    /// Why a task does not run that waits for a node, and what to do, for people.
+    /// Tells an operator why no node runs the task, and what to do.
     pub(crate) fn why_no_node(&self, env: &Env, spec: &Spec, version: Option<u32>) -> String {
         let mut what = format!("the kind {}", spec.kind);
         if let Some(version) = version {
@@ -79,7 +79,7 @@ impl Task {
         }
     }
 
-    /// Whether another node that is there could run it, full or not.
+    /// Whether a present peer could run the task, regardless of its capacity.
     pub(crate) fn is_runnable_elsewhere(&self, env: &Env) -> bool {
         let Some(local) = &self.local else { return false };
         let version = self.state_version(local);
@@ -91,10 +91,10 @@ impl Task {
         })
     }
 
-    /// What a task waits for that is kept here; none if it waits for nothing, or only for an order.
+    /// What a task that is parked here waits for. `None` if it is not parked, or is only paused.
     pub(crate) fn needs(&self, env: &Env) -> Option<Needs> {
         let local = self.local.as_deref().filter(|local| matches!(local.doing, Doing::Kept(_)))?;
-        // A suspect that cannot run here has no turn to wait for.
+        // A suspect that cannot run here waits for a node, not for its isolated retry.
         let may_run = || self.may_take(env, &local.spec, self.state_version(local));
         match *local.phase() {
             _ if self.is_suspect(env) && may_run() => Some(Needs::Trial),
@@ -110,7 +110,7 @@ impl Task {
         }
     }
 
-    /// The version of the newest state of a task held here, as far as known.
+    /// The version of the task's newest state on this node, if there is one.
     pub(crate) fn state_version(&self, local: &Local) -> Option<u32> {
         local.version().or_else(|| self.held_version(local.draft.run))
     }

@@ -1,4 +1,4 @@
-//! Names that this node holds without running them (Rule 24). It offers them as soon as somebody can go on with them.
+//! Tasks that this node owns but does not run (Rule 24). Each starts, or is offered, as soon as a node can run it.
 
 use crate::branch::{Branches, Header};
 use crate::claim::{Claim, Phase, Spec, Want};
@@ -15,8 +15,8 @@ use crate::message::Message;
 use crate::undo::UndoStage;
 
 impl Task {
-    /// Ends a name that is mine now, or keeps it instead of running it, where that is what is wanted of it. False if
-    /// its state is to be looked for: it is to run, or may be left with one copy, which is not here.
+    /// Cancels, pauses or parks a task that has just become this node's, if it is not to run. Returns false if its
+    /// state must be found first: to run the task, or to replicate what may be its last copy.
     pub(crate) fn cancel_or_keep(&mut self, env: &mut Env) -> bool {
         if self.cancel_on_arrival(env) {
             return true;
@@ -29,7 +29,7 @@ impl Task {
         is_known && self.keep_instead(env)
     }
 
-    /// Keeps a name that is mine, whose state is here or nowhere to be found, if it is not to run.
+    /// Pauses or parks a task that is not to run, once the search for its state is over. Returns whether it did.
     pub(crate) fn keep_instead(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return true };
         let (phase, note) = match (self.wanted(), &local.arrival.keep) {
@@ -48,7 +48,7 @@ impl Task {
         true
     }
 
-    /// Holds a name without running it, and tells people.
+    /// Keeps the task in `phase` without running it, and reports a parking or quarantine.
     pub(crate) fn keep_as(&mut self, env: &mut Env, phase: Still, note: String) {
         let note = match self.local.as_deref() {
             Some(local) if *phase == Phase::Quarantined => self.why_held_back(local),
@@ -65,13 +65,13 @@ impl Task {
         }
     }
 
-    /// Holds a name without running it.
+    /// Keeps the task in `phase` without running it, and publishes the claim.
     pub(crate) fn set_kept(&mut self, env: &mut Env, phase: Still, note: String) {
         let Some(local) = &mut self.local else { return };
         local.draft.note = limits::clipped(note, Claim::MAX_NOTE);
         local.doing = Doing::Kept(phase);
         local.parking.get_or_insert_default().since = Some(env.now.at);
-        // A kept task is replicated like a running one: this may be the last copy.
+        // A parked task is replicated like a running one, because this may be the last copy.
         if local.latest.is_none() {
             let branches = self.held.get(&local.draft.run);
             local.latest = branches
@@ -83,24 +83,24 @@ impl Task {
         self.publish(env);
     }
 
-    /// Keeps the name without running it.
+    /// Parks the task until a node can run it, or with `until_resumed` until a later `resume`.
     pub(crate) fn park(&mut self, env: &mut Env, until_resumed: bool, why: &str) {
         self.heed();
         self.keep_as(env, Still::parked(until_resumed), why.to_owned());
     }
 
-    /// Runs what is kept here, or has whoever can run it.
+    /// Starts a paused or parked task here. If this node cannot take it, parks it for a node that can.
     pub(crate) fn unpark(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let (spec, version) = (local.spec.clone(), self.state_version(local));
         if self.may_take(env, &spec, version) {
-            // Peers learn of the trial as they are asked: the task can end this process before gossip tells them.
+            // The claim's question tells peers of the isolated retry, because a crash can be faster than gossip.
             let purpose = if local.owes_trial() { Purpose::Trial } else { Purpose::Run };
-            // Under a new epoch: one epoch never starts twice.
+            // Claim a new epoch, because a task never starts twice under one.
             return self.claim_kept(env, spec, purpose);
         }
         let why = self.why_kept(env, local);
-        // Somebody has resumed it after builds could not read it, and another node has one of those.
+        // The task was resumed after builds could not read it, so a peer with such a build may try again.
         if local.draft.unread.is_some() && local.hand.is_none() && self.offer(env) {
             return self.heed();
         }
@@ -108,7 +108,7 @@ impl Task {
         self.park(env, false, &why);
     }
 
-    /// Claims a parked task again. A suspect that is not put on trial runs all the same.
+    /// Claims a parked task again. A suspect starts even if `purpose` is not an isolated retry.
     pub(crate) fn unpark_for(&mut self, env: &mut Env, spec: Spec, purpose: Purpose) {
         self.stop_waiting_for_retry(env, purpose);
         self.claim_kept(env, spec, purpose);
@@ -127,7 +127,7 @@ impl Task {
         self.edit(|local| local.arrival.from = local.arrival.from.take().or(source));
     }
 
-    /// Whether a name is kept for want of its state, and nobody else has it.
+    /// Whether the task is parked because its state is lost, and no other node owns it.
     fn is_lost(&self, env: &Env) -> bool {
         let mut others = self.claims.iter().filter(|claim| claim.session != env.config.me);
         let is_held = others.any(|claim| claim.phase.is_held() && !env.is_void(claim));
@@ -140,13 +140,13 @@ impl Task {
             })
     }
 
-    /// Who has the state that was not to be had may only have been out of reach, or without the right to speak: whoever
-    /// is there is asked again, at once when somebody has come back.
+    /// Asks all peers again for a lost state, because its holder may only have been unreachable or fenced. Also called
+    /// when a node returns.
     fn look_lost(&mut self, env: &mut Env) {
         let (now, every) = (env.now.at, env.config.timing.silence_floor);
         let Some(local) = &mut self.local else { return };
         let (run, floor) = (local.draft.run, local.draft.floor.as_ref());
-        // Whoever has taken it into custody may have what the one before lacked.
+        // This node may have a checkpoint that the previous owner lacked.
         let held = self.held.get(&run);
         if held.is_some_and(|held| held.best_from(floor).is_some()) {
             return self.unpark(env);
@@ -161,7 +161,7 @@ impl Task {
         env.alarm_in(&self.name, every);
     }
 
-    /// Somebody has checkpoints of a name that is kept for want of one.
+    /// Unparks a task whose state was lost, if a peer reports a checkpoint at or above the floor.
     pub(crate) fn found_after_all(&mut self, env: &mut Env, headers: &[Header]) {
         if !self.is_lost(env) {
             return;
@@ -174,14 +174,14 @@ impl Task {
         }
     }
 
-    /// A parked name whose holder is not the one to run it: offered as soon as somebody can.
+    /// Starts a parked task here, or offers it to a node that can run it.
     pub(crate) fn look_parked(&mut self, env: &mut Env) {
         if self.is_lost(env) {
             return self.look_lost(env);
         }
         let Some(local) = &self.local else { return };
         if local.lies_here() && !local.phase().is_kept() {
-            // It had stopped for a move, and the offer was taken back.
+            // The task had stopped for a move, and the offer was withdrawn.
             return self.unplaced(env);
         }
         if !(local.lies_here() && local.is_parked()) {
@@ -204,9 +204,8 @@ impl Task {
         }
     }
 
-    /// Nobody who lives can go on from the newest state, and for long enough: the best one of an
-    /// older version will do, if it is above the floor. What was done since is not forgotten: the
-    /// newest state stays as a branch.
+    /// Falls back to the best checkpoint of an older version at or above the floor, once no live node has read the
+    /// newest version for a failure timeout. The newest state stays as a branch.
     fn look_older(&mut self, env: &mut Env) {
         let patience = env.config.timing.silence_floor;
         let Some(local) = &self.local else { return };
@@ -244,7 +243,7 @@ impl Task {
 }
 
 impl Machine {
-    /// Offers every kept name that waits for a node that can run it.
+    /// Schedules an evaluation of all paused, parked and running tasks of this node.
     pub(crate) fn touch_kept(&mut self) {
         let kept =
             self.tasks.local_names(|local| matches!(local.doing, Doing::Kept(_) | Doing::Running));

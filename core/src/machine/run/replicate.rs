@@ -1,4 +1,4 @@
-//! The commits of a task that is here, and the replicas that are to have them (Rules 19 and 20).
+//! The owner's side of a commit: it chooses the replicas, and tracks their acknowledgements (Rules 19 and 20).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,30 +28,31 @@ use crate::undo::UndoStage;
 /// The number of failure timeouts after which a failed replica is tried again, if no other covers it.
 const RETRY_AFTER: u32 = 6;
 
-/// The replicas of a task that is here.
+/// The replicas of a task that this node owns.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Replicas {
-    /// Counts the target of a handover too, once that has a commit.
+    /// Includes the target of a handover, once the target has a commit.
     pub copies: Copies,
-    /// Their store has failed.
+    /// The peers that could not store a commit.
     refused: BTreeSet<SessionId>,
-    /// They have left a commit unanswered for long.
+    /// The peers that let a commit time out.
     slow: BTreeSet<SessionId>,
     /// When a replica last refused a commit, or was found slow.
     failed_at: Time,
-    /// The newest commit that some replicas have, while a better placed replica lacks it.
+    /// The newest commit that replicas have, but that is not reported as replicated yet: a better placed replica lacks
+    /// it, or a later owner runs the task.
     withheld: Option<Position>,
     /// The replicas that were asked to store the run before its first commit.
     recorded: Vec<SessionId>,
     /// A forced commit that waits for its acknowledgement.
     pub forced: Option<Position>,
-    /// The task has just begun from a state that others wrote. Its copies are seen to once nothing is more urgent: after a
-    /// crash there are other tasks to be started.
+    /// The task has just started from another node's state. Its replication is deferred, because after a crash the
+    /// start of other tasks is more urgent.
     pub fresh: bool,
 }
 
 impl Replicas {
-    /// Replicas that take what they are given: one that keeps nothing cannot be waited for.
+    /// The number of replicas that have not refused a commit. Only those are waited for.
     pub(crate) fn willing(&self) -> usize {
         self.copies.to.iter().filter(|to| !self.refused.contains(*to)).count()
     }
@@ -77,7 +78,7 @@ impl Replicas {
         }
     }
 
-    /// A replica that was passed over has stored a commit after all: it takes the place of one that has not.
+    /// Restores a replica that was dropped as slow and has stored a commit after all, in place of one that has not.
     fn stand_in(&mut self, late: &SessionId, position: Position) {
         if self.copies.to.contains(late) || !self.slow.contains(late) {
             return;
@@ -89,7 +90,7 @@ impl Replicas {
         }
     }
 
-    /// A session is gone, or has come: it may have lost what it had, and others may have room now.
+    /// Forgets the copies of a session that has gone or joined. All refusals are reset, since peers may have space now.
     pub(crate) fn forget(&mut self, session: &SessionId) {
         self.copies.forget(session);
         self.refused.clear();
@@ -119,7 +120,7 @@ impl Task {
         }
         // The claim is published anyway when its first checkpoint is acknowledged.
         local.draft.waits |= !local.draft.checkpointed && header.wait.is_some_and(Wait::is_long);
-        // An answer to it may come much later.
+        // Measure the running time now, because the acknowledgement may come much later.
         let ran = env.now.at.since(local.steps.since);
         if local.steps.past.is_none() && ran >= env.proof(local, header.len) {
             local.steps.past = Some(header.position);
@@ -136,7 +137,7 @@ impl Task {
         }
     }
 
-    /// The newest commit of a task goes to those that are to keep it.
+    /// Sends the task's newest commit to `targets`, which become its replicas.
     pub(crate) fn replicate_now(
         &mut self,
         env: &mut Env,
@@ -145,11 +146,11 @@ impl Task {
         state: &Bytes,
     ) {
         let Some(local) = &mut self.local else { return };
-        // One that waits for its answers is not forgotten over those that follow.
+        // Keep waiting for an unacknowledged commit, so that later commits do not restart its timeout.
         if local.replicas.copies.to != targets || local.replicas.copies.is_complete() {
             local.replicas.copies.expect(header.position, env.now.at);
         }
-        // Without replicas the disk alone counts, and what it refuses is tried again; so is what is waited for.
+        // Keep the bytes for a retry if the disk is the only copy, or if the task waits for this commit.
         let alone = targets.is_empty() && env.config.durable;
         let waited_for = local.replicas.forced == Some(header.position);
         local.bytes = (alone || waited_for).then(|| state.clone());
@@ -199,10 +200,10 @@ impl Task {
             return;
         }
         match result {
-            // Of a branch that went along: it says nothing of this line.
+            // The reply is for another branch that was sent along, not for this node's commits.
             Ok(()) if local.latest.as_deref().is_none_or(|latest| position > latest.position) => {}
             Ok(()) => {
-                // One that is neither may have been told meanwhile that it need not keep it.
+                // Count only replicas and the target. Any other peer may have been told to drop its copy.
                 let target = local.is_offered_to(from);
                 local.replicas.stand_in(from, position);
                 if target || local.replicas.copies.to.contains(from) {
@@ -230,8 +231,7 @@ impl Task {
         }
     }
 
-    /// Every node that could keep the newest commit has refused: as where there is no other node, this one's
-    /// own store has to do.
+    /// Lets a forced commit succeed with only this node's copy if all replicas have refused it, as on a single node.
     pub(crate) fn nobody_keeps(&mut self, env: &mut Env) {
         let targets = self.replica_targets(env);
         let Some(local) = &self.local else { return };
@@ -243,8 +243,8 @@ impl Task {
         }
     }
 
-    /// Whether the newest state of a task that this node has, or has let go of, outlasts it on its disk. Of one that
-    /// has committed nothing yet that is the record of its run, which was given to the disk when it began.
+    /// Whether the task's newest state is on this node's disk. Before the first commit, the run's record counts, which
+    /// was written when the run began.
     pub(crate) fn is_on_disk(&self, env: &Env) -> bool {
         let Some(local) = self.local.as_deref().filter(|_| env.config.durable) else {
             return false;
@@ -253,7 +253,7 @@ impl Task {
         self.newest_here(local).map_or_else(recorded, |newest| self.is_stored(newest))
     }
 
-    /// Whether that is still being written, and nobody else has it.
+    /// Whether the task's newest state is still being written to the disk, and no peer has it.
     pub(crate) fn is_being_stored(&self, env: &Env, local: &Local) -> bool {
         let mine = local.phase().is_held() || *local.phase() == Phase::Released;
         let newest = self.newest_here(local);
@@ -263,13 +263,13 @@ impl Task {
             && env.holders(local) == 0
     }
 
-    /// The last commit of a task; or what is held here, where it has made none on this node.
+    /// The task's last commit on this node, or else the best checkpoint that this node has.
     pub(crate) fn newest_here<'a>(&'a self, local: &'a Local) -> Option<&'a Header> {
         let held = || self.held.get(&local.draft.run)?.best_from(local.prior.floor.as_ref());
         local.latest.as_deref().or_else(held)
     }
 
-    /// A replica that lacks a commit, and that none of the commit's holders covers.
+    /// A replica that lacks a commit, and is better placed than the commit's holders (Rule 35).
     fn awaited_replica(&self, env: &Env, position: Position) -> Option<&SessionId> {
         let (replicas, spread) = (&self.local.as_deref()?.replicas, self.spread(env));
         let holders = || replicas.copies.to.iter().filter(|to| replicas.copies.has(to, position));
@@ -295,8 +295,8 @@ impl Task {
         }
     }
 
-    /// A commit has reached a replica (or there is none to reach): the claim says so before the
-    /// task is told.
+    /// Handles a commit that has reached a replica, or has none to reach. Updates the claim first, and then tells the
+    /// task.
     fn replicated(&mut self, env: &mut Env, position: Position) {
         let durable = env.config.durable;
         let awaited = self.awaited_replica(env, position).cloned();
@@ -333,12 +333,12 @@ impl Task {
         let blamed = local.draft.is_blamed() || local.draft.deaths.mark(revision).is_some();
         let mut forgiven = false;
         if done_here && blamed && local.steps.past.is_some_and(|past| position >= past) {
-            // Whoever takes it over next may not find that, nor who takes it after them (Rule 28).
+            // Reset the crash count in the claim, because later owners may never see this commit (Rule 28).
             local.draft.forgive(Some(revision));
             changed = true;
             forgiven = true;
         }
-        // It went on without what the floor names: from here on this is what must not be lost (Rule 20).
+        // The task has continued without the floor's checkpoint, so this commit becomes the floor (Rule 20).
         let lost = |floor: &Ancestor| latest.as_ref().is_some_and(|mine| !mine.contains(floor));
         if done_here && local.draft.floor.as_ref().is_some_and(lost) {
             let writer = env.config.me.clone();
@@ -348,7 +348,7 @@ impl Task {
         }
         let newest = latest.as_ref().is_some_and(|latest| latest.position == position);
         if newest && wanted > 0 && replicas == wanted {
-            // Those that had copies for whoever had the task before.
+            // The previous owner's replicas may drop their copies.
             for old in std::mem::take(&mut local.prior.replicas) {
                 obsolete.extend(env.members.session_of(&old).cloned());
             }
@@ -399,8 +399,7 @@ impl Task {
         }
     }
 
-    /// These need keep no copy any more of what this checkpoint contains, itself included: none of them counts as a
-    /// holder from now on.
+    /// Tells former replicas to drop this checkpoint and all that it contains, and stops counting them as holders.
     pub(crate) fn tell_obsolete(&mut self, env: &mut Env, old: Vec<SessionId>, header: &Header) {
         for old in old {
             self.edit(|local| _ = local.replicas.copies.forget(&old));
@@ -411,21 +410,21 @@ impl Task {
         }
     }
 
-    /// Follows changes of the members, and failures of replicas.
+    /// Adjusts the replicas after changes of the members, and after failures of replicas.
     pub(crate) fn look_replicas(&mut self, env: &mut Env) {
         self.retry_failed_replicas(env);
         self.renew_replicas(env);
         self.release_withheld(env);
     }
 
-    /// The awaited replica may have failed or gone, and so may a later owner.
+    /// Checks a withheld commit again, because the awaited replica or the later owner may have failed or gone.
     pub(crate) fn release_withheld(&mut self, env: &mut Env) {
         if let Some(position) = self.local.as_deref().and_then(|local| local.replicas.withheld) {
             self.replicated(env, position);
         }
     }
 
-    /// One failure must not cost a task its only other zone, or its only disk, for ever.
+    /// Tries failed replicas again, so that one failure does not cost a task its only other zone or disk for ever.
     fn retry_failed_replicas(&mut self, env: &mut Env) {
         let Some(Local { replicas, .. }) = self.local.as_deref() else { return };
         let spread = self.spread(env);
@@ -447,8 +446,8 @@ impl Task {
         env.alarm_in(&self.name, env.config.timing.silence_floor);
     }
 
-    /// Before its first commit, a run on a diskless node is on no disk. A replica with a disk stores
-    /// the run when it is asked about the settled claim.
+    /// Has the replicas with disks store a diskless node's run before its first commit. A replica does that when it is
+    /// asked about the settled claim.
     fn record_on_disks(&mut self, env: &mut Env, mut targets: Vec<SessionId>) {
         let Some(local) = &mut self.local else { return };
         if env.config.durable || local.draft.terms.mode == Mode::External {
@@ -461,13 +460,13 @@ impl Task {
         local.replicas.recorded = targets;
     }
 
-    /// Membership changed: commits go to other nodes from now on, the newest at once.
+    /// Chooses the replicas again, and sends the newest commit to the new ones.
     fn renew_replicas(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         if !matches!(local.doing, Doing::Running | Doing::Kept(_) | Doing::Stopping(_)) {
             return;
         }
-        // What is about to go has a target; until that has the state, somebody who stays must.
+        // A task that is stopping or moving needs no new replicas, as long as one peer that stays has its state.
         let leaving = local.hand.is_some() || matches!(local.doing, Doing::Stopping(_));
         if leaving && env.holders(local) > 0 {
             return;
@@ -502,8 +501,8 @@ impl Task {
         }
     }
 
-    /// A commit that somebody has not acknowledged for long was lost on its way, or refused, or its disk
-    /// hangs: once more, and to another node where there is one.
+    /// Resends a commit that has timed out, to another node if there is one. It may have been lost or refused, or the
+    /// replica's disk may hang.
     fn look_unacknowledged(&mut self, env: &mut Env) {
         let now = env.now.at;
         let Some(local) = &mut self.local else { return };
@@ -528,7 +527,7 @@ impl Task {
         let mut targets = self.replica_targets(env);
         let Some(local) = &mut self.local else { return };
         if targets.iter().any(|to| local.replicas.slow.contains(to)) {
-            // All have had their turn: from the beginning, and the last ones once more at the end.
+            // All peers have failed once. Start again, and try the latest failures last.
             local.replicas.slow = silent;
             targets = self.replica_targets(env);
         }
@@ -549,7 +548,7 @@ impl Task {
         env.alarm_in(&self.name, patience);
     }
 
-    /// My newest commit is on the disk, and there is no replica to wait for.
+    /// Reports the newest commit as saved once it is on disk, if there is no replica to wait for.
     pub(crate) fn stored_alone(&mut self, env: &mut Env, header: &Header) {
         let Some(local) = &mut self.local else { return };
         if local.latest.as_deref() == Some(header)

@@ -45,8 +45,8 @@ impl Task {
         commanded.or_else(|| self.known_states(run).find_map(|it| it.failure.clone()))
     }
 
-    /// Whether the run that is here is cancelled, and has nothing to undo. `is_state_known` is false
-    /// while a newer state may be elsewhere.
+    /// Whether this node's run is cancelled, and has nothing to undo. `is_state_known` is false while a newer state may
+    /// be elsewhere.
     fn ends_at_once(&self, env: &Env, is_state_known: impl FnOnce(&Local) -> bool) -> bool {
         let Some(local) = self.local.as_deref() else { return false };
         match self.wanted() {
@@ -64,7 +64,7 @@ impl Task {
             self.end(env, Phase::Cancelled, None, String::new());
             return true;
         }
-        // Any node may take a cancelled run over.
+        // Any node may take a cancelled run over, so park it if this node cannot run its undos.
         let cannot_run = |local: &Local| !self.may_run_here(env, &local.spec, None);
         if self.wanted().is_cancel() && self.mine().is_some_and(cannot_run) {
             self.edit(|local| _ = local.arrival.keep.get_or_insert(Still::parked(false)));
@@ -72,8 +72,8 @@ impl Task {
         false
     }
 
-    /// Ends a cancelled run whose state is found, unless it has undos. With a store, only the
-    /// task's loop learns that.
+    /// Ends a cancelled run whose state is found, unless it has undos. With a store, only the task's loop can tell
+    /// whether it has.
     pub(crate) fn cancel_before_start(&mut self, env: &mut Env) -> bool {
         let ends = self.ends_at_once(env, |local| local.draft.terms.mode != Mode::External);
         if ends {
@@ -82,7 +82,7 @@ impl Task {
         ends
     }
 
-    /// Nothing of a cancelled run runs here any more: it ends, or a new loop undoes its work.
+    /// Ends a cancelled run whose loop has stopped, or starts a new loop that undoes its work.
     pub(crate) fn end_or_undo(&mut self, env: &mut Env) {
         if self.ends_at_once(env, has_state) || !self.wanted().is_cancel() {
             return self.end(env, Phase::Cancelled, None, String::new());
@@ -100,7 +100,7 @@ impl Task {
         }
     }
 
-    /// Turns the cancel of a run with undos into the command to undo, which no older node obeys by
+    /// Turns the cancel of a run with undos into the command to undo, because an older node would obey a cancel by
     /// ending the run. A run that has begun to undo by itself gets that command too.
     pub(super) fn take_on_undo(&mut self, env: &mut Env) {
         let own = self.mine().map(|local| (local.draft.run, local.draft.heeded));
@@ -121,7 +121,7 @@ impl Task {
         }
     }
 
-    /// The version of the last command for the run that is here, or 0.
+    /// The version of the last command for this node's run, or 0.
     pub(crate) fn command_version(&self) -> u64 {
         let command = self.local.as_deref().and_then(|local| self.desired_of(local.draft.run));
         command.map_or(0, |it| it.version)
@@ -155,8 +155,8 @@ impl Task {
         false
     }
 
-    /// The command that a caller's `want` stands for. `None` if the run has that command already,
-    /// so that a repeated cancel does not retry an undo.
+    /// The command to write for a caller's `want`. `None` if the run has that command already, so that a repeated
+    /// cancel does not retry an undo.
     pub(super) fn command_for(&self, run: RunId, want: Want) -> Option<Want> {
         let known = self.desired_of(run).map_or(Want::Run, |it| it.want);
         match want {
@@ -175,7 +175,7 @@ impl Task {
         self.claims.ended().or(self.end.as_deref().map(|end| &end.claim)).is_some_and(has_undos)
     }
 
-    /// As [`Task::addressee`]. A failure with undos takes a cancel like a run that has not ended.
+    /// Like [`Task::addressee`], but a failed run with pending undos accepts a cancel as if it had not ended.
     pub(super) fn addressee_of(&self, env: &Env, run: Option<RunId>, want: Want) -> Addressee {
         match (self.addressee(env, run, want), self.claims.holder()) {
             (Addressee::Ended(run, _), Some(end))
@@ -199,7 +199,7 @@ impl Task {
         self.own_failure_with_undos(env).filter(|run| is_up && self.is_cancelled(*run))
     }
 
-    /// The publisher of a cancelled failure reads its last state.
+    /// Loads the last state of a failed run that was cancelled, so that its publisher can run the undos.
     pub(crate) fn look_cancelled_failure(&mut self, env: &mut Env) {
         if let Some(run) = self.failure_to_undo(env) {
             env.push(Action::LoadLastState { name: self.name.clone(), run });
@@ -210,13 +210,13 @@ impl Task {
     /// Continues a cancelled failure from its last state, as a retry does. False for any other run.
     pub(crate) fn undo_failure(&mut self, env: &mut Env, header: &Header, state: &Bytes) -> bool {
         let Some(run) = self.failure_to_undo(env) else { return false };
-        // No caller has the number 0.
+        // The call number 0 marks a call that needs no answer.
         self.go_on(env, Caller::Here(0), run, Some((header.clone(), state.clone())));
         true
     }
 
-    /// Whether the name's next run has to wait for the undos of this one, or for its end without them. Cancels a failure with
-    /// undos. A ledger does both itself.
+    /// Whether the name's next run has to wait until this run has undone its work or ended. If this run has failed with
+    /// pending undos, cancels it. A ledger does both itself.
     pub(crate) fn delays_next_run(&mut self, env: &mut Env) -> bool {
         let Some(last) = self.claims.holder().filter(|_| !self.is_in_ledger(env)) else {
             return false;

@@ -1,4 +1,5 @@
-//! Builds that cannot read a run's state or args: the run goes on where a build can, by itself, also after a rollback.
+//! Builds that cannot read a run's state or args. The run continues automatically on a build that can, also after a
+//! rollback.
 
 use crate::claim::{Claim, Spec, Unread, Want};
 use crate::limits;
@@ -8,7 +9,7 @@ use crate::machine::{Env, Machine};
 use crate::placement::Candidate;
 
 impl Task {
-    /// The builds that are not to be given a run: they could not read it, and nobody has resumed it since.
+    /// The builds that could not read the run, and must not get it until it is resumed.
     fn unread(&self, spec: &Spec) -> Option<&Unread> {
         let top = self.claims.top_of(spec.run)?;
         top.unread.as_deref().filter(|_| !self.is_resumed(spec, top.heeded))
@@ -31,8 +32,8 @@ impl Task {
         here.is_some_and(|(run, heeded)| *run == spec.run && !self.is_resumed(spec, *heeded))
     }
 
-    /// Whether somebody has resumed or cancelled a run after the command of this version. A build
-    /// that cannot continue a flow may still reach its undos.
+    /// Whether the run was resumed or cancelled after the command with the version `heeded`. A cancel counts, because a
+    /// build that cannot continue a flow may still reach its undos.
     pub(crate) fn is_resumed(&self, spec: &Spec, heeded: u64) -> bool {
         self.desired.as_deref().is_some_and(|desired| {
             let resumes = !matches!(desired.want, Want::Pause | Want::CancelWithoutUndo);
@@ -40,8 +41,8 @@ impl Task {
         })
     }
 
-    /// Remembers that this build could not read a run. Returns why it is parked: the first reason stands, whoever
-    /// fails after that.
+    /// Records that this build could not read the run. Returns the reason for parking it, which is always that of the
+    /// first build that failed.
     pub(crate) fn note_unread(&mut self, env: &mut Env, why: String, only_args: bool) -> String {
         let revision = env.config.record.revision.clone();
         let known = self.desired.clone();
@@ -71,8 +72,8 @@ impl Task {
         })
     }
 
-    /// A run that is parked for its args counts against its limit. If the build that it waits for
-    /// has gone, the run starts once more, and so fails.
+    /// Restarts a run that is parked for unreadable args once no untried build is left. The run then fails, and so
+    /// stops counting against its concurrency limit.
     pub(crate) fn look_unread_args(&mut self, env: &mut Env) {
         let waits = |local: &&Local| local.draft.unread.as_ref().is_some_and(|it| it.only_args);
         let Some(local) = self.local.as_deref().filter(waits) else { return };
@@ -83,8 +84,8 @@ impl Task {
         self.publish(env);
     }
 
-    /// Whether somebody has resumed a run that builds could not read. It begins now, and what they could not read is
-    /// written anew.
+    /// Clears the list of builds that could not read a resumed run, which is about to start. Returns whether the run
+    /// may drop the fields that this build does not know.
     pub(crate) fn accepts_loss(&mut self) -> bool {
         let Some(local) = &self.local else { return false };
         let tries_again =
@@ -97,7 +98,7 @@ impl Task {
         tries_again && matches!(self.wanted(), Want::Run | Want::RetryUndo)
     }
 
-    /// What a task that is kept for another node waits for, for people.
+    /// Tells an operator why the task is parked for another node or build.
     pub(crate) fn why_kept(&self, env: &Env, local: &Local) -> String {
         match &local.draft.unread {
             Some(unread) => unread.why.clone(),

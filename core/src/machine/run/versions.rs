@@ -1,9 +1,8 @@
-//! Which version of its state each kind writes, and what is kept for those who read older ones: a
-//! deploy must be able to go back (Rule 31).
+//! Chooses the state version that each kind writes, so that a deploy can be rolled back (Rule 31).
 //!
-//! While nodes of an older build are there, or were lately, states are written as they read them.
-//! Where that cannot be done the last checkpoint that they read stays pinned. Once none of them has
-//! been seen for `finalize_after` the newest version is written, and nothing is pinned.
+//! While nodes of an older build are present, or were recently, states are written in a version that they read. If that
+//! is impossible, the last checkpoint that they can read is pinned. Once no such node has been seen for
+//! `finalize_after`, the newest version is written, and nothing is pinned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,12 +17,12 @@ use crate::time::Time;
 
 /// Between two looks at who is there.
 const LOOK: Duration = Duration::from_secs(1);
-/// Bound on the kinds that others run and this node does not.
+/// The most kinds whose readers are tracked, including kinds that only peers run.
 const MAX_KINDS: usize = 1_000;
-/// Bound on the ranges of versions remembered of one kind.
+/// The most version ranges that are tracked for one kind.
 const MAX_RANGES: usize = 32;
 
-/// Which builds there are.
+/// The builds in the cluster, and the state versions that they read.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Revisions {
     pub readers: Readers,
@@ -31,11 +30,11 @@ pub(crate) struct Revisions {
     pub revisions: BTreeMap<String, u64>,
 }
 
-/// What other nodes read, and when it was last known that they are there.
+/// The state versions that peers read, by kind, and when a peer with each range was last seen.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Readers {
     seen: BTreeMap<Kind, BTreeMap<(u32, u32), Time>>,
-    /// What was last said of each kind.
+    /// The version that each kind was last told to write.
     written: BTreeMap<Kind, u32>,
     /// Names with a pinned checkpoint here.
     pinned: BTreeSet<Name>,
@@ -59,13 +58,13 @@ impl Readers {
         self.seen.len() + self.written.len() + self.pinned.len()
     }
 
-    /// What nodes that are there, or were lately, read of a kind.
+    /// The version ranges of a kind that present or recent peers read.
     fn of(&self, kind: &Kind) -> impl Iterator<Item = Versions> {
         let ranges = self.seen.get(kind).into_iter().flat_map(BTreeMap::keys);
         ranges.map(|(oldest, newest)| Versions { oldest: *oldest, newest: *newest })
     }
 
-    /// The version to write: the newest that all of them read.
+    /// The version to write: the newest that all peers read, within this build's own range.
     fn common(&self, kind: &Kind, own: Versions) -> u32 {
         let newest = self.of(kind).map(|versions| versions.newest).min();
         newest.map_or(own.newest, |newest| newest.clamp(own.oldest, own.newest))
@@ -77,7 +76,7 @@ impl Readers {
 }
 
 impl Task {
-    /// Remembers that something may be pinned.
+    /// Lists the task for later unpinning, if the run has a pinned checkpoint.
     pub(crate) fn note_pins(&mut self, env: &mut Env, run: RunId) {
         let branches = self.held.get(&run);
         if branches.is_some_and(|branches| branches.pinned().next().is_some()) {
@@ -85,8 +84,8 @@ impl Task {
         }
     }
 
-    /// Whether a node that is there, or was lately, cannot go on from the newest state of a task
-    /// that is held here: a rollback would go back to what is pinned.
+    /// Whether a present or recent peer cannot read the task's newest state, so that a rollback would return to the
+    /// pinned checkpoint.
     pub(crate) fn is_one_way(&self, env: &Env) -> bool {
         let Some(local) = self.local.as_deref().filter(|local| local.phase().is_held()) else {
             return false;
@@ -95,7 +94,7 @@ impl Task {
         version.is_some_and(|version| !env.versions.readers.all_read(&local.spec.kind, version))
     }
 
-    /// Sends what is pinned of a task to those that keep its newest checkpoint, or get it.
+    /// Loads the task's pinned checkpoints and other branches, to send them to its replicas and its target.
     pub(crate) fn load_pins(&mut self, env: &mut Env) {
         for header in self.pins_of() {
             env.push(Action::Load { header });
@@ -106,11 +105,11 @@ impl Task {
         let local = self.local.as_deref();
         let branches = local.and_then(|local| self.held.get(&local.draft.run));
         let pinned = branches.into_iter().flat_map(|branches| branches.pinned());
-        // What is not of its line goes along as well: only who goes on with it can take that in (Rule 22).
+        // Other branches travel too, because only the node that runs the task can reconcile them (Rule 22).
         pinned.cloned().chain(self.strays()).collect()
     }
 
-    /// Forgets pinned checkpoints that nobody can need.
+    /// Discards the pinned checkpoints whose descendants all peers can read.
     fn unpin(&mut self, env: &mut Env) {
         let readers = &env.versions.readers;
         let is_read = |h: &Header| readers.all_read(&h.kind, h.state_version);
@@ -134,7 +133,7 @@ impl Task {
         }
     }
 
-    /// Whether a checkpoint is one of those.
+    /// Whether a checkpoint is pinned or of another branch, and so is sent along with the newest one.
     pub(crate) fn goes_along(&self, header: &Header) -> bool {
         self.pins_of().contains(header)
     }
@@ -151,9 +150,9 @@ impl Machine {
         self.unpin();
     }
 
-    /// Forgets pinned checkpoints once nobody can need them.
+    /// Discards the pinned checkpoints that no rollback can need.
     fn unpin(&mut self) {
-        // Whoever has just started has not seen who was there before.
+        // A node that has just started does not know which builds were present before.
         if self.env.now.at.since(self.env.pulse.started) < self.env.config.timing.finalize_after {
             return;
         }
@@ -172,7 +171,7 @@ impl Machine {
 }
 
 impl Env {
-    /// Says which version each kind writes, where that has changed.
+    /// Updates which versions the peers read, and emits an action for each kind whose written version changes.
     pub(crate) fn look_readers(&mut self) {
         let now = self.now.at;
         for (_, peer) in self.members.iter().filter(|(_, peer)| peer.gone.is_none()) {
@@ -195,8 +194,7 @@ impl Env {
         }
     }
 
-    /// Whether anybody who lives, this node included, can go on from a version of a kind's state,
-    /// now or when it takes tasks again.
+    /// Whether this node or any live peer reads this version of a kind's state, even if it takes no tasks right now.
     pub(crate) fn is_read(&self, kind: &Kind, version: u32) -> bool {
         let reads = |kinds: &BTreeMap<Kind, Versions>| {
             kinds.get(kind).is_some_and(|versions| versions.reads(version))
