@@ -1,4 +1,4 @@
-//! The machine's archives: what goes in, what expires, and what peers and the disk get (Rule 32).
+//! This node's archives of tombstones: adds and expires them, and sends the changes to peers and the disk (Rule 32).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -18,12 +18,12 @@ use crate::machine::{Env, Machine, MachineConfig};
 use crate::message::Message;
 use crate::time::Time;
 
-/// The memory for tombstones of runs that the store answers for: about 30,000 of them. Late gossip
-/// of a run is recognised for as long as its tombstone lasts.
+/// The memory for tombstones of runs that a ledger records: about 30,000 of them. Late gossip of a run is recognised
+/// for as long as its tombstone lasts.
 const CACHE: usize = 4 << 20;
-/// Buckets swept in one tick: a pass over all takes under a minute.
+/// The buckets swept in one tick, so that a pass over all of them takes under a minute.
 const SWEPT: usize = 32;
-/// Bound on [`Retired::kinds`].
+/// The most entries in [`Retired::kinds`].
 const MAX_KINDS: usize = 4096;
 /// A batch of tombstones is sent when its outputs and records have this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
@@ -31,14 +31,14 @@ const BATCH_BYTES: usize = 256 << 10;
 /// The shortest time between two batches with quiet runs, whose callers may wait for them.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The state of Rule 32.
+/// The archives, and this node's progress in retiring ended runs (Rule 32).
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone))]
 pub(crate) struct Retired {
     pub archives: SharedArchives,
-    /// The ends that this node publishes and keeps whole, oldest first.
+    /// The ends that this node publishes and has not begun to retire, oldest first.
     pub whole: BTreeSet<(Time, Name)>,
-    /// Retired claims that are still in gossip, and until when.
+    /// Retired claims that are still in gossip, with the time at which each is retracted.
     pub retractions: VecDeque<(Time, Name)>,
     /// [`Env::may_retire`] at the last tick.
     pub is_allowed: bool,
@@ -49,7 +49,7 @@ pub(crate) struct Retired {
     pub written: (u64, u64),
     /// The kinds of archived runs, for callers that borrow a kind.
     kinds: BTreeSet<Kind>,
-    /// Tombstones for the peers, with the time of their ends, and the bytes of their outputs.
+    /// The next batch of tombstones for the peers, each with the time of its end, and the batch's size in bytes.
     unsent: (Vec<(Time, Tombstone)>, usize),
     /// When that batch is due, if it has a quiet run. Any other batch waits for the next tick.
     pub send_at: Option<Time>,
@@ -81,12 +81,11 @@ impl Retired {
 }
 
 impl Env {
-    /// The tombstone of a name.
     pub(crate) fn tombstone(&self, name: &Name) -> Option<Tombstone> {
         self.retired.archives.get(name)
     }
 
-    /// Keeps a tombstone. Returns whether it is new.
+    /// Adds a tombstone to its archive. Returns whether it is new.
     pub(crate) fn archive(&mut self, tombstone: &Tombstone) -> bool {
         if self.retired.kinds.len() < MAX_KINDS {
             self.retired.kinds.insert(tombstone.kind.clone());
@@ -95,7 +94,7 @@ impl Env {
         let Archives { replicated, cached } = &mut *self.retired.archives.write();
         let (to, other) =
             if tombstone.in_ledger { (cached, replicated) } else { (replicated, cached) };
-        // The name has changed its mode.
+        // The other archive has the name only if the task's mode has changed.
         if other.get(&tombstone.name).is_some_and(|known| known.epoch > tombstone.epoch) {
             return false;
         }
@@ -104,7 +103,6 @@ impl Env {
         to.insert(tombstone)
     }
 
-    /// Forgets the tombstone of a name.
     pub(crate) fn unarchive(&mut self, name: &Name) {
         let Archives { replicated, cached } = &mut *self.retired.archives.write();
         replicated.remove(name);
@@ -176,7 +174,7 @@ impl Machine {
         &self.env.retired.archives
     }
 
-    /// The number of writes that the archive has asked of the disk, and of those that have ended.
+    /// The number of archive writes that were requested from the disk, and the number that have ended.
     pub const fn archive_writes(&self) -> (u64, u64) {
         self.env.retired.written
     }
@@ -237,7 +235,7 @@ impl Machine {
         }
         match self.env.tombstone(name).filter(|it| is_parent(it.run)) {
             Some(it) => !it.phase.is_terminal() || it.phase == Phase::Failed && !it.is_expired(),
-            // Gossip or a disk may yet bring the parent.
+            // Gossip or a disk may still bring the parent.
             None => {
                 let since =
                     self.env.boot.up_since().map(|up| up.max(self.env.restart.waited_until));

@@ -1,4 +1,4 @@
-//! A failure is recorded under a second name, before the next run takes its first (Rule 33).
+//! Records a failed run under a second name, so that the failure survives when the next run reuses the name (Rule 33).
 
 use bytes::Bytes;
 
@@ -14,7 +14,7 @@ use crate::record::NodeState;
 use crate::{aside, family};
 
 impl Machine {
-    /// Answers once the new end is stored and replicated, as any end is.
+    /// Copies a failure to its second name. Answers once the new end is stored and replicated.
     pub(crate) fn set_aside(&mut self, call: u64, name: &Name, run: RunId, last: Option<Bytes>) {
         let caller = Caller::Here(call);
         if self.env.said.state == NodeState::Joining || self.env.said.state.is_fenced() {

@@ -1,4 +1,4 @@
-//! Records that have served their time, and ends that outlive their writers (Rules 8 and 12).
+//! Removes expired records, and republishes the ends whose publishers are gone (Rules 8 and 12).
 
 use std::time::Duration;
 
@@ -20,8 +20,8 @@ use crate::machine::task::Task;
 use crate::record::{NodeRecord, NodeState};
 
 impl Env {
-    /// The retention of a kind. A node that does not run the kind keeps copies for those that do,
-    /// and so for the longest time that one of them names.
+    /// The retention of a kind. A node that does not run the kind uses the longest retention among the peers that do,
+    /// because it keeps copies for them.
     pub(crate) fn retention_of(&self, kind: &Kind) -> Duration {
         let says = |record: &NodeRecord| record.retention.get(kind).copied();
         let of_kind = match self.config.record.kinds.contains_key(kind) {
@@ -43,17 +43,17 @@ impl Task {
         self.spec.as_ref().map_or(env.config.timing.retention, |it| env.retention_of(&it.kind))
     }
 
-    /// An end whose writer is gone: who holds it publishes it on, else the name's home does.
+    /// Republishes an end whose publisher is gone. A node with a copy does that, or else the name's home node.
     pub(crate) fn look_end(&mut self, env: &mut Env) {
         self.outlive_failures(env);
         if env.said.state == NodeState::Joining {
             return;
         }
         self.revoke_failure(env);
-        // What this node has stepped back from keeps no end from being published.
+        // This node's own claim prevents republishing, unless the node has given that claim up.
         let speaks = |local: &Local| {
             let phase = local.phase();
-            // What was let go of in the middle is taken up by this record.
+            // A released claim may be replaced by an end that covers it.
             let open = *phase == Phase::Released && self.kept_end(env, &local.claim()).is_none();
             let over = local.is_over();
             !over || phase.is_held() || phase.is_terminal() || open
@@ -73,7 +73,7 @@ impl Task {
         let lives = |claim: &Claim| {
             claim.phase.is_terminal() || (claim.phase.is_held() && !env.is_void(claim))
         };
-        // What lives, or was begun later: its owner may just have died.
+        // A run that began later counts even without a live claim, because its owner may just have died.
         let goes_on = |claim: &Claim| {
             lives(claim) || (claim.run.uuid > end.run.uuid && claim.phase != Phase::Superseded)
         };
@@ -84,22 +84,22 @@ impl Task {
         if spoken_for || newer || self.is_ended_alive(env, &end) {
             return;
         }
-        // Where its own is forgotten another one will do: nobody runs it again.
+        // If the run's spec is forgotten, another run's spec is good enough, because the run never starts again.
         let other = || self.spec.clone().map(|spec| Spec { run: end.run, ..spec });
         if let Some(spec) = self.spec_of(end.run).cloned().or_else(other) {
             self.adopt_end(env, end, spec);
         }
     }
 
-    /// A finished task that only gossip remembers must not be forgotten with its writer.
+    /// Republishes an end that only gossip remembers, so that it is not forgotten with its publisher.
     fn look_orphaned_end(&mut self, env: &mut Env) {
         let Some(end) = self.claims.ended().filter(|end| env.is_void(end)).cloned() else { return };
-        // Of those that have published it the last one that went.
+        // Count from the departure of the last publisher.
         let ends = self.claims.iter().filter(|c| c.run == end.run && c.phase.is_terminal());
         let gone = ends.filter_map(|claim| env.members.get(&claim.session)?.gone);
         let gone = gone.map(|(_, at)| at).max();
         let (Some(at), false) = (gone, self.is_ended_alive(env, &end)) else { return };
-        // Its replicas come first.
+        // Give the end's replicas time to republish it first.
         let due = at + env.config.timing.silence_floor;
         if env.now.at < due {
             return env.alarm(&self.name, due);
@@ -111,7 +111,7 @@ impl Task {
         }
     }
 
-    /// Whether somebody who lives publishes that the run has ended. A failure from before a retry does not count.
+    /// Whether a live node publishes the run's end. A failure from before a retry does not count.
     fn is_ended_alive(&self, env: &Env, end: &Claim) -> bool {
         let was_retried = |claim: &Claim| {
             claim.phase == Phase::Failed && (claim.epoch < end.epoch || end.phase != Phase::Failed)
@@ -124,11 +124,11 @@ impl Task {
         })
     }
 
-    /// Publishes an end that this node holds as a record of its own.
+    /// Publishes an end that this node has a copy of, as this node's own claim.
     pub(super) fn adopt_end(&mut self, env: &mut Env, end: Claim, spec: Spec) {
         let Some(phase) = Last::of(&end.phase) else { return };
         let number = env.take_number();
-        // Who held copies for its last publisher may be there no more: those who do say so.
+        // The last publisher's replicas may be gone. Those that remain report their copies.
         let replicas = Vec::new();
         let claim = Claim { session: env.config.me.clone(), number, version: 0, replicas, ..end };
         let doing = Doing::over(phase);
@@ -139,15 +139,15 @@ impl Task {
         self.publish(env);
     }
 
-    /// Keeps an end that gossip told of, in the place of the run's checkpoints.
+    /// Stores an end that is known only from gossip, in place of the run's checkpoints.
     fn keep_end(&mut self, env: &mut Env, end: &Claim, spec: &Spec) {
         self.set_end(env, End::new(end.clone(), env.now.at, true));
         self.forget_runs(env, end.run);
         self.store_end(env, spec.clone(), None, None);
     }
 
-    /// The end, kept here, of what somebody claims. One whose time is over speaks for copies of its own run alone: where
-    /// it is forgotten the numbers of runs have begun anew.
+    /// This node's copy of the end, if it ends `claim`. A very old end does not end a later run, because nodes that
+    /// have forgotten the name restart its run numbers.
     pub(crate) fn kept_end(&self, env: &Env, claim: &Claim) -> Option<&Claim> {
         let End { claim: end, at, .. } = self.end.as_deref()?;
         let memory = self.retention(env) + env.config.timing.tombstone_retention;
@@ -155,8 +155,7 @@ impl Task {
         (end.ends(claim) && !(over && claim.run.uuid > end.run.uuid)).then_some(end)
     }
 
-    /// Makes an end the one of its name. Those of older runs are of no use any more: the store is to forget
-    /// them.
+    /// Replaces the task's end, and discards the stored data of the old end if that was of another run.
     pub(crate) fn set_end(&mut self, env: &mut Env, mut end: End) {
         match self.end.take() {
             Some(old) if old.claim.run == end.claim.run => {
@@ -171,25 +170,24 @@ impl Task {
         self.end = Some(Box::new(end));
     }
 
-    /// Forgets the end that is held here.
     pub(crate) fn drop_end(&mut self, env: &mut Env) {
         self.end = None;
         env.agenda.copies_due.remove(&self.name);
     }
 
-    /// The store is to forget all that it has of a run.
+    /// Tells the checkpoint store to delete all that it has of a run.
     pub(crate) fn discard(&mut self, env: &mut Env, run: RunId) {
         env.push(Action::Discard { name: self.name.clone(), run, headers: Vec::new() });
     }
 
-    /// A failure that a live claim of its run has risen above is no end (Rule 9).
+    /// Whether a failure no longer ends its run, because the run has continued at a higher epoch (Rule 9).
     pub(crate) fn is_revoked(&self, env: &Env, end: &Claim) -> bool {
         let lives = |claim: &Claim| claim.phase.is_held() && !env.is_void(claim);
         let above = |claim: &Claim| claim.run == end.run && claim.beats(end) && lives(claim);
         end.phase == Phase::Failed && (self.is_outdone(end) || self.claims.iter().any(above))
     }
 
-    /// Whether somebody has retried a failure, or a checkpoint is held here that was committed above it.
+    /// Whether a failure was retried, or this node has a checkpoint with a higher epoch.
     pub(crate) fn is_outdone(&self, end: &Claim) -> bool {
         let held = self.held.get(&end.run);
         let above = |header: &Header| header.position.epoch > end.epoch;
@@ -198,7 +196,7 @@ impl Task {
             && (is_retried() || held.is_some_and(|held| held.iter().any(above)))
     }
 
-    /// Whether the run of a failure goes on elsewhere: whoever runs it steps over the failure as soon as it hears of it.
+    /// Whether a failed run is still running on another node, which overrides the failure as soon as it learns of it.
     pub(crate) fn is_contested(&self, env: &Env, end: &Claim) -> bool {
         let lives = |claim: &Claim| {
             claim.session != end.session
@@ -209,7 +207,7 @@ impl Task {
         end.phase == Phase::Failed && self.claims.iter().any(lives)
     }
 
-    /// A failure above which another node has gone on stays none when that one stops as well, for whatever reason.
+    /// Marks overridden failures, so that they stay overridden when the node that continued the run stops too.
     fn outlive_failures(&mut self, env: &mut Env) {
         let lives = |claim: &&Claim| claim.phase.has_begun() && !env.is_void(claim);
         let top = self.claims.iter().filter(lives).max_by(|a, b| a.order(b));
@@ -225,7 +223,7 @@ impl Task {
         }
     }
 
-    /// Forgets a failure that is no end, whatever this node's own record of the name says.
+    /// Drops the end if it is a revoked failure, regardless of this node's own claim.
     pub(crate) fn revoke_failure(&mut self, env: &mut Env) {
         let is_revoked = |end: &&End| self.is_revoked(env, &end.claim);
         let Some(end) = self.end.as_deref().filter(is_revoked) else { return };
@@ -242,7 +240,7 @@ impl Task {
             env.push(Action::LoadLastState { name: self.name.clone(), run });
         }
         self.drop_end(env);
-        // What is held of the run is of those above the failure, and must not go with it.
+        // Any remaining checkpoints were written after the failure, and must not be discarded with it.
         let held = self.held.get(&run);
         if held.is_none_or(Branches::is_empty) {
             self.discard(env, run);
@@ -261,15 +259,15 @@ impl Task {
         }
     }
 
-    /// Forgets the checkpoints of a run that has ended, and of those before it. The end replaces
-    /// those of its own run in the store.
+    /// Forgets the checkpoints of an ended run and of the runs before it. In the checkpoint store, the end itself
+    /// replaces those of its own run.
     pub(crate) fn forget_runs(&mut self, env: &mut Env, ended: RunId) {
         let older: Vec<RunId> = self.held.keys().copied().filter(|run| *run < ended).collect();
         self.held.retain(|run, _| *run > ended);
         older.into_iter().for_each(|run| self.discard(env, run));
     }
 
-    /// Removes records that have served their time (Rule 12).
+    /// Removes this node's outdated claim, and expired ends and checkpoints (Rule 12).
     pub(crate) fn look_cleanup(&mut self, env: &mut Env) {
         self.clean_own(env);
         self.clean_end(env);
@@ -294,7 +292,7 @@ impl Task {
                     && above.epoch != local.draft.epoch
             })
             .map(|above| above.session.clone());
-        // What stepped back has been heard by then too, unless somebody still asks.
+        // A superseded claim is also retracted after that delay, unless another claimant is still undecided.
         let heard = *local.phase() == Phase::Superseded
             && self.claims.iter().all(|other| {
                 other.session == env.config.me
@@ -321,7 +319,7 @@ impl Task {
             (true, Some(at)) if now.since(at) < patience => env.alarm(&self.name, at + patience),
             // The drain's report and the goodbye need this claim.
             (true, Some(_)) if is_for_goodbye => env.alarm_in(&self.name, patience),
-            // Its output is to be where the end is published.
+            // Wait until the end's publisher has this node's copy of the output.
             (true, Some(_)) if self.unaware(env).is_some() => env.alarm_in(&self.name, patience),
             (true, Some(_)) => {
                 if let Some(local) = self.local.take() {
@@ -338,7 +336,7 @@ impl Task {
     }
 
     fn clean_end(&mut self, env: &mut Env) {
-        // The end of a run that ends here is needed until it is published, however old a peer says that it is.
+        // This node's own end is needed until it is published, whatever age a peer reports for it.
         let Some(end) = self.end.as_deref().filter(|_| !self.is_ending()) else { return };
         let (run, at) = (end.claim.run, end.at);
         let timing = &env.config.timing;
@@ -346,7 +344,7 @@ impl Task {
         if env.now.at.since(at) < retention {
             return env.alarm(&self.name, at + retention);
         }
-        // Whoever has just come may still meet a copy that was born again without it (Rule 14).
+        // A node that has just started may still meet a copy that was resumed without knowing of the end (Rule 14).
         let met = env.boot.up_since().unwrap_or(env.now.at) + timing.boot_wait;
         let bury = (at + retention + memory).max(met);
         let lower = self.claims.iter().any(|other| {
@@ -360,7 +358,7 @@ impl Task {
         }
         self.drop_end(env);
         self.discard(env, run);
-        // Where the numbers of runs have begun anew, the later one is not the higher.
+        // If the run numbers have restarted, a later run can have a lower number, so compare the UUIDs too.
         let later = |claim: &Claim| claim.run > run || claim.run.uuid > run.uuid;
         if self.claims.iter().any(later) {
             return;
@@ -370,7 +368,7 @@ impl Task {
         }
     }
 
-    /// Keeps the output of an end no longer, and tells those who hold no record of it.
+    /// Drops an end's output, and publishes the expiry for the nodes that have no copy of the end.
     fn expire(&mut self, env: &mut Env) {
         let Some(end) = self.end.as_deref_mut() else { return };
         let run = end.claim.run;
@@ -378,7 +376,7 @@ impl Task {
         if !std::mem::replace(&mut end.bare, true) || had_record {
             env.push(Action::DropOutput { name: self.name.clone(), run });
         }
-        // It may have come without its output, or from a disk: nobody there knows that its time is over.
+        // Mark the claim even if there was no output to drop, because other nodes cannot tell that it has expired.
         if std::mem::replace(&mut end.claim.expired, true) {
             return;
         }
@@ -391,7 +389,7 @@ impl Task {
         }
     }
 
-    /// Checkpoints of a run that has ended elsewhere, or that another run has replaced.
+    /// Removes the checkpoints of a run that has ended elsewhere, or that another run has replaced.
     fn clean_held(&mut self, env: &mut Env) {
         if self.held.is_empty() {
             return;
@@ -404,7 +402,7 @@ impl Task {
             .filter(|end| self.end.as_deref().is_none_or(|known| end.beats(&known.claim)))
             .filter(|end| !self.is_contested(env, end))
             .cloned();
-        // What is kept with what it brought is not to give way to what was merely heard.
+        // A finished end may have its output, so do not replace it with one that is known only from gossip.
         let whole = |end: &Claim| {
             let kept = self.end.as_deref().map(|kept| &kept.claim);
             kept.is_some_and(|kept| kept.run == end.run && kept.phase == Phase::Finished)
@@ -434,8 +432,8 @@ impl Task {
         self.discard(env, run);
     }
 
-    /// A name of which nothing is left but what it once was: its highest epoch, its spec, what was
-    /// wanted of it. Remembered as long as a tombstone, so that nothing grows for ever.
+    /// Forgets a name of which only the highest epoch, the spec or the command is left. They are kept as long as a
+    /// tombstone, so that memory does not grow for ever.
     pub(crate) fn look_idle(&mut self, env: &mut Env) {
         let remembered = self.claims.epoch().is_some()
             || self.spec.is_some()
@@ -456,14 +454,13 @@ impl Task {
         let memory = if is_remembered { timing.silence_floor } else { timing.tombstone_retention };
         let due = *self.rare.idle.get_or_insert(env.now.at) + memory;
         if env.now.at < due {
-            // A node that is joining now may retire runs soon.
+            // Check again soon, because a node that is still joining will then be allowed to retire runs.
             let again = self.is_in_ledger(env).then(|| env.now.at + timing.silence_floor);
             return env.alarm(&self.name, again.map_or(due, |again| again.min(due)));
         }
         self.forget(env);
     }
 
-    /// Forgets everything about a name.
     pub(crate) fn forget(&mut self, env: &mut Env) {
         if let Some(local) = self.local.take() {
             env.numbers.holding.remove(local.draft.number);

@@ -19,7 +19,7 @@ const PAGE_BYTES: usize = 128 << 10;
 /// Offers are repeated this often, since a link can drop a [`Message::Retired`].
 const OFFER_EVERY: Duration = Duration::from_secs(300);
 
-/// See the module.
+/// The progress of the archive exchange with each peer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Exchange {
     /// When each peer last got an offer or a page.
@@ -39,9 +39,9 @@ pub(crate) struct Exchange {
 enum Step {
     #[default]
     Idle,
-    /// A page is awaited from this peer, until then.
+    /// A page is awaited from this peer, until this deadline.
     Asked(SessionId, Time),
-    /// The last page is on the disk with the write of this number.
+    /// The last page is being stored, by the archive write with this number.
     Storing(u64),
 }
 
@@ -51,7 +51,7 @@ impl Exchange {
         self.cursors.keys()
     }
 
-    /// A link has come up, and the peer may have missed tombstones.
+    /// Offers the archive again over a new link, because the peer may have missed tombstones.
     pub(crate) fn offer_again(&mut self, to: &SessionId) {
         self.offered.remove(to);
     }
@@ -73,7 +73,7 @@ impl Env {
         self.pull_archive();
     }
 
-    /// A drain waits until a peer that stays has compared its archive with this node's.
+    /// Offers the archive to all peers at the start of a drain, which waits until a peer that stays has pulled it.
     pub(crate) fn hand_archive_on(&mut self) {
         self.send_retired();
         self.retired.exchange.offered.clear();
@@ -201,7 +201,7 @@ impl Machine {
         if !matches!(&retired.exchange.step, Step::Asked(asked, _) if asked == of) {
             return;
         }
-        // A new offer has set the cursor back otherwise.
+        // Advance the cursor, unless a new offer has reset it.
         if let Some(cursor) = retired.exchange.cursors.get_mut(of).filter(|at| **at == from) {
             *cursor = next.max(from + 1).min(BUCKETS);
         }

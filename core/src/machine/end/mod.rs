@@ -1,4 +1,11 @@
-//! A task stops or ends; its record is replicated before anybody is told (Rules 12 and 15).
+//! A task's loop stops, or its run ends (Rules 12 and 15).
+//!
+//! A run's *end* is its terminal claim with its output. It is stored and replicated in `Doing::Ending`, and only then
+//! published and reported, in `Doing::Over`. Start at `Task::stop_for` and `Task::end`.
+//!
+//! `outputs` maintains the end's copies, `retry` continues a failed run, and `cleanup` removes expired records.
+//! `retire` replaces the end with a tombstone, which `archiving` keeps, `exchange` sends to new peers, and `thaw` turns
+//! back into an end.
 
 pub(crate) mod archiving;
 mod aside;
@@ -35,7 +42,7 @@ use crate::stored::StoredEnd;
 use crate::timeline::FlowRecord;
 
 impl Task {
-    /// Tells a loop to stop; what does not run is dealt with at once.
+    /// Tells the task's loop to stop. If no loop runs, acts on `why` at once.
     pub(crate) fn stop_for(&mut self, env: &mut Env, why: Why, grace: Duration) {
         let Some(local) = &mut self.local else { return };
         match &mut local.doing {
@@ -44,14 +51,15 @@ impl Task {
                 env.push(Action::Stop { name: self.name.clone(), how: Stop::Boundary { grace } });
             }
             Doing::Stopping(standing) => {
-                // A loop that waits for a transfer slot is hurried; the graver reason stands.
+                // A stop for a transfer or a reconciliation yields to any other reason. Otherwise the more serious one
+                // wins.
                 let hurry = matches!(standing, Why::Transfer | Why::Reconcile);
                 if hurry || matches!(why, Why::Lost | Why::Cancel) {
                     *standing = why;
                 } else if why != Why::Release {
                     return;
                 }
-                // It keeps the earlier of two deadlines.
+                // The loop keeps the earlier of its two deadlines.
                 env.push(Action::Stop { name: self.name.clone(), how: Stop::Boundary { grace } });
             }
             Doing::Settling(_)
@@ -85,11 +93,11 @@ impl Task {
         }
         let why = match &local.doing {
             Doing::Stopping(why) => why.clone(),
-            // Its target may still take it.
+            // The target of the open offer may still take the task.
             _ if local.hand.is_some() => Why::Transfer,
             _ => Why::Release,
         };
-        // A step that could not be stopped was counted then.
+        // An unstoppable step was already counted in `on_unstoppable`.
         let lost = lost.filter(|_| !local.steps.unstoppable);
         self.keep_sealed(env, sealed);
         if let (Some(lost), Why::Release | Why::Transfer) = (lost, &why) {
@@ -98,7 +106,7 @@ impl Task {
         self.stopped(env, why);
     }
 
-    /// Nothing of the task runs here: what the stop was for happens.
+    /// Acts on the reason for a stop, once none of the task's code runs here.
     fn stopped(&mut self, env: &mut Env, why: Why) {
         match why {
             Why::Transfer => self.seal(env),
@@ -109,7 +117,8 @@ impl Task {
             Why::Pause => {
                 let Some(local) = &mut self.local else { return };
                 local.doing = Doing::Kept(Still::PAUSED);
-                // Else the next process counts the death of this one against it (Rule 28).
+                // Store that the task has stopped, or the next process would blame it for a crash of this one (Rule
+                // 28).
                 self.keep_run(env);
                 self.publish(env);
                 self.publish_desired(env);
@@ -121,11 +130,11 @@ impl Task {
 
     pub(crate) fn on_unstoppable(&mut self, env: &mut Env, epoch: Epoch) {
         let Some(local) = &mut self.local else { return };
-        // Told when a drain gives up on it, and again by its loop.
+        // This event comes twice: when a drain gives up on the task, and from the task's loop.
         if local.is_of_loop(epoch) && !local.steps.unstoppable {
             local.steps.unstoppable = true;
             env.tell(Notice::Unstoppable { name: self.name.clone() });
-            // This process may end next, and nobody could tell why.
+            // Publish this node's status at once, because the process may exit next and peers should know why.
             env.said.due = true;
             if env.drain.is_some()
                 && matches!(local.doing, Doing::Stopping(Why::Release | Why::Transfer))
@@ -150,7 +159,7 @@ impl Task {
         }
         match &local.doing {
             Doing::Stopping(Why::Lost) => return self.lost(env),
-            // The winner may be past what failed here (Rule 9).
+            // Ignore the failure of a yielding copy, because the winner may be past the failed step (Rule 9).
             Doing::Stopping(why @ Why::Yield { .. }) if matches!(outcome, Outcome::Failed(_)) => {
                 let why = why.clone();
                 return self.stopped(env, why);
@@ -182,14 +191,14 @@ impl Task {
         }
         self.keep_sealed(env, sealed);
         let Some(local) = &self.local else { return };
-        // It has stopped, which is all that those reasons ask for.
+        // These reasons only need the loop to stop, so there is nothing to park.
         if let Doing::Stopping(told @ (Why::Lost | Why::Yield { .. } | Why::Cancel)) = &local.doing
         {
             let told = told.clone();
             return self.stopped(env, told);
         }
         let (until_resumed, why) = match why {
-            // Another build may: it goes on there, by itself.
+            // Another build may read the run, which then continues there without a `resume`.
             Stuck::Unreadable(why) => (false, self.note_unread(env, why, false)),
             Stuck::UnreadableArgs(why) => (false, self.note_unread(env, why, true)),
             Stuck::Unkeepable(why) => (true, why),
@@ -203,7 +212,7 @@ impl Task {
         self.replicate_sealed(env);
     }
 
-    /// No commit follows that would bring its replicas what was done since the last one.
+    /// Replicates the final checkpoint of a paused or parked task, because no further commit will carry that work.
     fn replicate_sealed(&mut self, env: &mut Env) {
         let targets = self.replica_targets(env);
         let local = self.local.as_deref().filter(|local| matches!(local.doing, Doing::Kept(_)));
@@ -214,13 +223,13 @@ impl Task {
         }
     }
 
-    /// What a loop left behind is the newest there is of its task.
+    /// Stores the final checkpoint of a stopped loop as the task's newest state.
     fn keep_sealed(&mut self, env: &mut Env, sealed: Option<(Header, Bytes)>) {
         if let Some((header, state)) = sealed.filter(|_| !planted(Bug::Unsealed))
             && let Some(local) = &mut self.local
         {
             let spec = local.spec.clone();
-            // A paused flow can be cancelled when its state is no longer at hand.
+            // Build the record now, because a paused flow can be cancelled when its state is no longer in memory.
             local.record = FlowRecord::at(&header, Some(&state)).map(Box::new);
             local.latest = Some(header.clone().into());
             local.bytes = Some(state.clone());
@@ -228,13 +237,13 @@ impl Task {
         }
     }
 
-    /// Ends a run here: stored and replicated first, published and told then.
+    /// Ends this node's run. The end is stored and replicated first, and only then published and reported.
     pub(crate) fn end(&mut self, env: &mut Env, phase: Phase, output: Option<Bytes>, note: String) {
         if phase == Phase::Failed {
             self.outrank_offers(env);
         }
         self.withdraw_offer(env);
-        // Or another node's run would go on to do the same again. What has failed here may not fail there (Rule 9).
+        // Outrank a duplicate run, which would repeat the work. A failure does not, as the other may succeed (Rule 9).
         if phase != Phase::Failed {
             self.outlive(env, true);
         }
@@ -259,12 +268,12 @@ impl Task {
         self.ask_to_keep_end(env, waiting);
     }
 
-    /// Whether its run has ended here, and the end is not published yet.
+    /// Whether the run has ended here, and the end is not published yet.
     pub(crate) fn is_ending(&self) -> bool {
         self.local.as_deref().is_some_and(|local| matches!(local.doing, Doing::Ending { .. }))
     }
 
-    /// An end that is being replicated: is it where it must be?
+    /// Publishes the end once it is stored and replicated, or once the wait has timed out with at least one copy.
     pub(crate) fn look_ending(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let Doing::Ending { copies, widened, .. } = &local.doing else { return };
@@ -281,7 +290,7 @@ impl Task {
             if !widened && self.widen_end(env) {
                 return;
             }
-            // Held by nobody, it would be as if it had not happened (Rule 12).
+            // Without any copy, a crash would lose an end that was already reported (Rule 12).
             if !stored {
                 return self.store_end_again(env);
             }
@@ -301,7 +310,7 @@ impl Task {
         env.alarm_in(&self.name, retention);
     }
 
-    /// Keeps the end that is known of a name, with when it was.
+    /// Writes the task's end and its time to the checkpoint store.
     pub(crate) fn store_end(
         &mut self,
         env: &mut Env,
@@ -316,7 +325,7 @@ impl Task {
         env.push(Action::StoreEnd { end, spec, output, from });
     }
 
-    /// The same of a run that ends here.
+    /// Writes the end of this node's own run to the checkpoint store.
     fn store_own_end(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         if let Doing::Ending { output, .. } = &local.doing {
@@ -324,7 +333,7 @@ impl Task {
         }
     }
 
-    /// Sends the end of a run that ends here to those that are to keep it.
+    /// Sends the end of this node's own run to the peers that should keep it.
     fn ask_to_keep_end(&mut self, env: &mut Env, ask: impl IntoIterator<Item = SessionId>) {
         let (Some(local), Some(end)) = (self.local.as_deref_mut(), self.end.as_deref()) else {
             return;
@@ -337,11 +346,11 @@ impl Task {
         env.alarm_in(&self.name, env.config.timing.convergence());
     }
 
-    /// Neither the store nor any peer has taken the end: it is tried until one does.
+    /// Retries an end that neither the checkpoint store nor any peer has taken.
     fn store_end_again(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         let Doing::Ending { copies, .. } = &mut local.doing else { return };
-        // Others may have come since.
+        // Include the peers that have joined since the last attempt.
         let ask: BTreeSet<SessionId> =
             copies.to.iter().chain(env.members.live()).cloned().collect();
         copies.to = ask.iter().cloned().collect();
@@ -349,7 +358,7 @@ impl Task {
         self.ask_to_keep_end(env, ask);
     }
 
-    /// No replica has taken the end: any other live node will do. False if there is none.
+    /// Sends the end to all other live peers, because no replica has taken it. Returns false if there are none.
     fn widen_end(&mut self, env: &mut Env) -> bool {
         let Some(local) = &mut self.local else { return false };
         let Doing::Ending { copies, widened, .. } = &mut local.doing else { return false };
@@ -396,7 +405,7 @@ impl Task {
             && copies.silent().any(|silent| silent == from)
         {
             copies.acknowledge(from, END);
-            // Of those asked in the replicas' stead one is enough.
+            // Once peers other than the replicas were asked, one acknowledgement is enough.
             if *widened {
                 copies.to.clear();
             }
@@ -404,7 +413,7 @@ impl Task {
         }
     }
 
-    /// A replica is told of an end.
+    /// Stores an end that a peer has sent to this replica, and acknowledges it.
     pub(crate) fn on_ended_elsewhere(
         &mut self,
         env: &mut Env,
@@ -421,7 +430,7 @@ impl Task {
         if self.tombstone_over(env, &claim).is_some() {
             return env.send(from, Message::EndedReply { name, run: claim.run });
         }
-        // Who fails below a live claim hears of that by gossip.
+        // Do not answer a failure that a live claim overrides. Its sender learns of that claim by gossip.
         if !self.admits(env) || self.is_revoked(env, &claim) || self.is_contested(env, &claim) {
             return;
         }
@@ -436,24 +445,24 @@ impl Task {
         let record = record.filter(|_| !claim.expired);
         let held = known && !(output.is_some() && is_bare) && !(record.is_some() && lacks_record);
         if output.is_some() || claim.phase != Phase::Finished {
-            // It holds what it has sent.
+            // The sender has a complete copy.
             self.copied(env, from, claim.run);
         }
         if held && self.end.as_deref().is_some_and(|end| !end.stored) {
-            // It is acknowledged when it is stored.
+            // The acknowledgement follows the write.
             return self.store_end(env, spec, output, Some(from.clone()));
         }
         if held {
             return env.send(from, Message::EndedReply { name, run: claim.run });
         }
-        // What it brought may be held here by an end of another publisher.
+        // This node may already have the output, from another publisher of the same end.
         let of = |end: &Claim| (end.run, end.epoch, end.phase.clone());
         let here = |end: &End| !end.bare && of(&end.claim) == of(&claim);
         let here = self.end.as_deref().is_some_and(here);
         let bare = output.is_none() && claim.phase == Phase::Finished && !here;
         let run = claim.run;
         match self.end.as_deref_mut().filter(|_| known) {
-            // Only its output or its record was missing.
+            // The end was known, and only its output or its flow record was missing.
             Some(end) => (end.bare, end.record) = (bare, end.record.take().or(record)),
             None => {
                 self.set_end(env, End { record, ..End::new(claim, env.now.at.back(age), bare) });
@@ -466,11 +475,11 @@ impl Task {
         env.agenda.dirty.insert(name);
     }
 
-    /// Whether a terminal record is still to be read.
+    /// Whether the task's result is still within its retention.
     pub(crate) fn is_retained(&self, env: &Env) -> bool {
-        // Whoever holds the record knows its age, and says when it is over.
+        // A node without a copy of the end does not know its age, and relies on the claim's `expired` flag.
         let ended = self.claims.ended();
-        // That of an earlier run is older.
+        // Ignore this node's copy if it is the end of another run.
         let same = |end: &Claim| ended.is_none_or(|known| known.run == end.run);
         let kept = self.end.as_deref().filter(|end| same(&end.claim));
         let retention = self.retention(env);
@@ -478,7 +487,7 @@ impl Task {
             && kept.is_none_or(|end| env.now.at.since(end.at) < retention)
     }
 
-    /// Another run of the name has won, or this run has ended elsewhere: nothing of it goes on.
+    /// Gives up this node's run, because another run of the name has won, or this run has ended elsewhere.
     pub(crate) fn lost(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let (run, reborn) = (local.draft.run, local.arrival.cause == Cause::Boot);
@@ -492,7 +501,7 @@ impl Task {
         }
     }
 
-    /// What the user wants of the newest run of a name.
+    /// The command for this node's run, or the newest command if this node has no run. Defaults to `Want::Run`.
     pub(crate) fn wanted(&self) -> Want {
         let run = self.local.as_deref().map(|local| local.draft.run);
         self.desired

@@ -1,5 +1,5 @@
-//! How many nodes hold an end: as many as hold a checkpoint, whoever goes (Rule 12). Whoever publishes
-//! it answers for the copies; who holds one that the publisher does not name gives it one.
+//! Keeps as many copies of a run's end as of a checkpoint, whichever nodes leave (Rule 12). The end's publisher is
+//! responsible for the copies. A node whose copy the publisher does not list sends that copy to the publisher.
 
 use std::time::Duration;
 
@@ -16,19 +16,19 @@ use crate::message::Message;
 use crate::record::NodeState;
 use crate::time::Time;
 
-/// The end of a run, as it is held here.
+/// This node's copy of a run's end.
 #[derive(Clone, Debug)]
 pub(crate) struct End {
     pub claim: Claim,
-    /// When it came.
+    /// When the run ended, or when this node learned of it.
     pub at: Time,
-    /// The store has it: before that, nobody may rely on what is held here (C5).
+    /// The checkpoint store has the end. Until then it must not be acknowledged (invariant C5).
     pub stored: bool,
-    /// Held without its output: that has been dropped, or never came.
+    /// The output is missing: it has expired, or never arrived.
     pub bare: bool,
-    /// If this node publishes it: the peers that hold it too.
+    /// The peers that have a copy too. Set only if this node is responsible for the copies.
     pub copies: Option<Copies>,
-    /// The publisher, if it knows of the copy here.
+    /// The publisher, if it knows of this node's copy.
     pub told: Option<SessionId>,
     /// The encoded record of a flow.
     pub record: Option<Bytes>,
@@ -40,11 +40,11 @@ impl End {
     }
 }
 
-/// Ends looked at in one tick: nobody waits for a copy, and there may be very many.
+/// The most ends checked in one tick. Their copies are not urgent, and there may be very many.
 const AT_ONCE: usize = 64;
 
 impl Task {
-    /// This node publishes an end from now on, of which these peers hold a copy.
+    /// Makes this node responsible for replicating the end. `copies` lists the peers that have it already.
     pub(crate) fn answer_for_end(&mut self, env: &mut Env, copies: Copies) {
         if let Some(end) = self.end.as_deref_mut() {
             end.copies = Some(copies);
@@ -52,7 +52,7 @@ impl Task {
         }
     }
 
-    /// The peers that are known to hold the end that this node publishes; none if it does not.
+    /// The peers that are known to have the end. `None` unless this node is responsible for the copies.
     pub(crate) fn end_copies(&self) -> Option<&Copies> {
         self.end.as_deref()?.copies.as_ref()
     }
@@ -60,7 +60,7 @@ impl Task {
     /// Reads the output of an end that too few peers hold.
     fn copy_end(&mut self, env: &mut Env) {
         let Some(run) = self.copied_run(env) else {
-            // Whoever has what it brought gives it to its publisher, which answers for the copies from then on.
+            // A node that has the output sends it to the publisher, which is responsible for the copies from then on.
             if let Some(end) = self.end.as_deref_mut().filter(|end| !end.bare) {
                 (end.copies, end.told) = (None, None);
             }
@@ -70,18 +70,18 @@ impl Task {
             return;
         }
         env.push(Action::LoadEnd { name: self.name.clone(), run });
-        // It may be lost on its way.
+        // Check again later, because the message may be lost.
         env.alarm_in(&self.name, env.config.timing.convergence());
     }
 
-    /// Is every copy where it should be?
+    /// Schedules the replication of the end if a peer still needs a copy.
     pub(crate) fn look_copies(&mut self, env: &mut Env) {
         if self.copied_run(env).is_some() && !self.lacking(env).is_empty() {
             env.agenda.copies_due.insert(self.name.clone());
         }
     }
 
-    /// The run whose end is held here whole and can still be read.
+    /// The run whose end this node has with its output, while the retention lasts.
     pub(crate) fn copied_run(&self, env: &Env) -> Option<RunId> {
         let end = self.end.as_deref()?;
         let young = env.now.at.since(end.at) < self.retention(env);
@@ -90,13 +90,13 @@ impl Task {
         (young && over && !end.bare).then_some(end.claim.run)
     }
 
-    /// The peers that are to get a copy.
+    /// The peers that still need a copy of the end.
     fn lacking(&self, env: &Env) -> Vec<SessionId> {
         self.unaware(env).into_iter().chain(self.new_end_holders(env)).collect()
     }
 
-    /// The further peers that should hold an end that this node publishes. A node that drains wants one more, and counts only
-    /// peers that it knows to live: it will not be there when the others turn out to be dead.
+    /// The further peers that should have an end that this node publishes. A draining node wants one more, and counts
+    /// only peers that it knows to be alive, because it cannot replace a dead one later.
     fn new_end_holders(&self, env: &Env) -> Vec<SessionId> {
         let Some(copies) = self.end_copies() else { return Vec::new() };
         let staying = copies.holders(END).filter(|peer| env.stays(peer) && !env.is_doubted(peer));
@@ -107,8 +107,8 @@ impl Task {
         })
     }
 
-    /// The one that publishes the end that is held here, and does not know of this copy: it may only
-    /// have heard of the end, and is the one that is asked for what it brought.
+    /// The end's publisher, if it does not know of this node's copy. Callers ask the publisher for the output, but it
+    /// may know the end only from gossip.
     pub(crate) fn unaware(&self, env: &Env) -> Option<SessionId> {
         let (run, end, me) = (self.copied_run(env)?, self.end.as_deref()?, &env.config.me);
         let ends = self.claims.iter().filter(|claim| claim.run == run && !env.is_void(claim));
@@ -119,7 +119,7 @@ impl Task {
         (!knows).then(|| publisher.session.clone())
     }
 
-    /// What an end brought has been read; nothing where the task brought nothing.
+    /// Sends the end to the peers that need it, once its output is loaded. `output` is `None` if the run had none.
     pub(crate) fn on_loaded_end(&mut self, env: &mut Env, run: RunId, output: Option<Bytes>) {
         if self.copied_run(env) != Some(run) {
             return;
@@ -131,7 +131,7 @@ impl Task {
         }
     }
 
-    /// A peer holds a copy: whoever looks for the output learns where it is.
+    /// Records that a peer has a copy of the end, and lists that peer in the claim so that callers find the output.
     pub(crate) fn copied(&mut self, env: &mut Env, from: &SessionId, run: RunId) {
         let is_unaware = self.unaware(env).as_ref() == Some(from);
         let Some(end) = self.end.as_deref_mut().filter(|end| end.claim.run == run) else { return };
@@ -153,14 +153,14 @@ impl Task {
 }
 
 impl Machine {
-    /// Somebody may be there now who can hold what too few do.
+    /// Schedules the ends with too few copies, because the set of possible replicas has changed.
     pub(crate) fn review_copies(&mut self) {
         let few = self.tasks.iter().filter(|task| !task.new_end_holders(&self.env).is_empty());
         let few: Vec<Name> = few.map(|task| task.name.clone()).collect();
         self.env.agenda.copies_due.extend(few);
     }
 
-    /// Goes on with the ends that want a copy, a few at a time.
+    /// Replicates the scheduled ends, a batch in each tick.
     pub(crate) fn tick_copies(&mut self) {
         if !matches!(self.env.said.state, NodeState::Up | NodeState::Cordoned | NodeState::Draining)
         {
@@ -174,8 +174,8 @@ impl Machine {
 }
 
 impl Env {
-    /// Gives a peer an end with what it brought. The last state of a failed run can be longer than an output, which
-    /// nobody may send: it has a field of its own.
+    /// Sends a peer an end with its output, or with the last state of a failed run. A state above the size limit of
+    /// outputs travels in a field of its own.
     pub(crate) fn send_end(
         &mut self,
         to: &SessionId,

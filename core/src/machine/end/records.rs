@@ -16,7 +16,7 @@ impl Task {
         }
     }
 
-    /// The encoded record of the run that ends here now.
+    /// Returns the encoded flow record of the run that is ending here. `None` if a ledger keeps the record.
     pub(super) fn take_record(&mut self, env: &Env, phase: &Phase) -> Option<Bytes> {
         let local = self.local.as_deref_mut()?;
         let last = || FlowRecord::at(local.latest.as_deref()?, local.bytes.as_ref());
@@ -26,7 +26,7 @@ impl Task {
             return None;
         }
         if *phase == Phase::Failed {
-            // The end carries the whole state.
+            // The end of a failed run carries the whole state, which has the results.
             record.results = Bytes::new();
         }
         record.commands = self.commands(env, run);

@@ -24,11 +24,11 @@ const MESSAGES_PER_TICK: usize = 4;
 /// The ticks for which a new node waits for these tombstones.
 const AWAITED_TICKS: u32 = 5;
 
-/// See the module.
+/// The tombstones to send over each new link.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reminders {
     all: BTreeMap<Name, Reminder>,
-    /// The peers that lack some of them, each with the last name that it was sent.
+    /// The peers that lack some of the tombstones, each with the last name that it was sent.
     cursors: BTreeMap<SessionId, Option<Name>>,
     swept: Time,
 }
@@ -36,21 +36,21 @@ pub(crate) struct Reminders {
 #[derive(Clone, Debug)]
 struct Reminder {
     tombstone: Tombstone,
-    /// When the tombstone had its age.
+    /// The time at which the tombstone's `age` was measured.
     at: Time,
-    /// By then gossip has forgotten the claim.
+    /// The reminder expires at this time, when gossip has forgotten the claim.
     until: Time,
 }
 
 impl Reminders {
-    /// A link has come up, and the peer may be new.
+    /// Sends all tombstones over a new link, because the peer may be new.
     pub(crate) fn send_again(&mut self, to: &SessionId) {
         if !self.all.is_empty() {
             self.cursors.insert(to.clone(), None);
         }
     }
 
-    /// Takes in a later sleep or end of a task, so that new peers learn nothing outdated.
+    /// Replaces a tombstone with that of a later sleep or end, so that new peers learn nothing outdated.
     pub(crate) fn update(&mut self, later: &Tombstone, now: Time) {
         if let Some(known) = self.all.get_mut(&later.name)
             && later.in_ledger
@@ -88,7 +88,7 @@ impl Env {
         }
     }
 
-    /// Sends new peers their next portions, and forgets what has expired.
+    /// Sends new peers their next batches of tombstones, and forgets the expired ones.
     pub(crate) fn tick_reminders(&mut self) {
         let (now, reminders) = (self.now.at, &mut self.retired.reminders);
         if !reminders.all.is_empty()
@@ -100,7 +100,7 @@ impl Env {
         for (to, mut cursor) in std::mem::take(&mut reminders.cursors) {
             let peer = self.members.get(&to).filter(|peer| peer.linked && peer.gone.is_none());
             let is_unfinished = match peer {
-                // Its record says whether it reads tombstones.
+                // Wait for the peer's record, which says whether it reads tombstones.
                 Some(peer) if peer.record.is_none() => true,
                 Some(peer) if peer.supports(Feature::Retirement) => {
                     (0..MESSAGES_PER_TICK).all(|_| self.send_reminders(&to, &mut cursor))

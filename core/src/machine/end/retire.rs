@@ -23,19 +23,19 @@ pub(crate) const CACHED_OUTPUT: usize = 1024;
 /// A child's tombstone keeps args of up to this many bytes, by which a fan-out finds the child.
 const CHILD_ARGS: usize = 512;
 
-/// The most ends that a publisher keeps whole. A drain has to hand each of them on.
+/// The most ends that a publisher keeps before it retires the oldest. A drain has to pass each of them on.
 const KEPT_WHOLE: usize = 256;
 /// The most ends that begin to retire in one tick. Each costs every node a write.
 const PORTION: usize = 512;
 
-/// How far the publisher of an end is with retiring it.
+/// The publisher's progress in retiring an end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Retiring {
-    /// The end has not been among the newest since then.
+    /// The end has been due for retirement since this time, because too many newer ones exist.
     Due(Time),
-    /// The output has been asked for at that time.
+    /// The output was requested from the checkpoint store at this time.
     Loading(Time),
-    /// The last state is too large for a tombstone, so the end stays whole until it expires.
+    /// The last state is too large for a tombstone, so the end is not retired until it expires.
     Large,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Counted {
 }
 
 impl Task {
-    /// Whether the store answers for the task once it has left gossip.
+    /// Whether the store's ledger records the task once it has left gossip.
     pub(crate) fn is_in_ledger(&self, env: &Env) -> bool {
         let is_external = match (self.local.as_deref(), &self.spec) {
             (Some(local), _) if local.draft.terms.mode == Mode::External => true,
@@ -59,7 +59,7 @@ impl Task {
         env.config.uses_ledger() && is_external
     }
 
-    /// Counts the task among the ended ones, and among the ends that this node keeps whole.
+    /// Updates the count of ended tasks, and the list of ends that this node has yet to retire.
     pub(crate) fn count_end(&mut self, env: &mut Env) {
         let has_end = self.claims.ended().is_some() || self.claims.is_empty() && self.end.is_some();
         let is_whole = self.end_copies().is_some()
@@ -121,9 +121,9 @@ impl Task {
         }
     }
 
-    /// Whether this node's claim is the last word on the name. Gossip shows the claims of a dead
-    /// session to each node that joins, and only a published end stops that node from resuming
-    /// the run. So such a claim delays the retirement until its session is buried.
+    /// Whether no other claim still needs this node's end. Gossip shows the claims of a dead session to each node that
+    /// joins, and only a published end stops that node from resuming the run. So such a claim delays the retirement
+    /// until its session is forgotten.
     pub(crate) fn is_ready_to_retire(&self, env: &Env) -> bool {
         let Some(mine) = self.claims.get(&env.config.me) else { return false };
         let is_settled = |claim: &Claim| match claim.phase {
@@ -235,7 +235,7 @@ impl Task {
         if self.is_hidden_by_sleep(env) {
             env.agenda.dirty.insert(self.name.clone());
         }
-        // The store stops a stale copy of its own runs.
+        // With a ledger, the store itself stops a stale copy.
         if !tombstone.in_ledger {
             self.thaw(env, tombstone);
             self.purge_when_stopped = true;
@@ -267,7 +267,7 @@ impl Task {
             }
             if let Some(local) = self.local.take_if(|_| session == env.config.me) {
                 env.numbers.holding.remove(local.draft.number);
-                // The retraction also frees the seat of a run that sleeps.
+                // A run that sleeps needs the retraction even if it was quiet, because the retraction frees its slot.
                 if !(local.is_quiet() && local.phase().is_terminal()) {
                     env.retract_later(&self.name);
                 }
@@ -356,7 +356,7 @@ impl Env {
             && self.members.all_support(Feature::Retirement)
     }
 
-    /// How long an end of the ledger stays whole, so that callers get its output from memory.
+    /// How long the end of a ledger's run waits before it is retired, so that callers get its output from memory.
     pub(crate) fn linger(&self) -> Duration {
         let is_crowded = self.known.names >= self.config.max_names / 2;
         if is_crowded || self.drain.is_some() {
@@ -366,8 +366,8 @@ impl Env {
         }
     }
 
-    /// Whether `count` names leave room for one more. Ended names are about to be retired, so they
-    /// have an allowance of their own.
+    /// Whether one more name fits beside `count` names. Ended names are about to be retired, so they have an allowance
+    /// of their own.
     pub(crate) fn has_room_beside(&self, count: usize) -> bool {
         let limit = self.config.max_names;
         count < limit || count < limit.saturating_add(self.uncounted_names())
@@ -388,7 +388,7 @@ impl Env {
 }
 
 impl Machine {
-    /// Takes in the tombstones that a peer has sent.
+    /// Archives the tombstones that a peer has sent, and applies them to the known tasks.
     pub(crate) fn on_tombstones(&mut self, tombstones: Vec<Tombstone>) {
         let mut known = Vec::new();
         for tombstone in tombstones.into_iter().filter(Tombstone::is_valid) {

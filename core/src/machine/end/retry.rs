@@ -1,4 +1,4 @@
-//! A run that has failed goes on, from what it left (Rule 12).
+//! Retries a failed run from its last state (Rule 12).
 
 use bytes::Bytes;
 
@@ -13,8 +13,8 @@ use crate::machine::task::Task;
 use crate::record::NodeState;
 
 impl Task {
-    /// Claims the run above its failure, which is no end from then on (Rule 9), and keeps its last state here. The run
-    /// goes on here, or where it is offered if this node cannot take it. With a cancel as `want`, it only ends again.
+    /// Claims the run above its failure, which revokes the failure (Rule 9), and keeps its last state. The run
+    /// continues here, or is offered if this node cannot take it. If `want` is a cancel, the run only ends again.
     pub(crate) fn on_retry(
         &mut self,
         env: &mut Env,
@@ -38,18 +38,19 @@ impl Task {
                 Phase::Failed if want.is_cancel() => {
                     let run = owner.run;
                     self.write_command(env, run, want);
-                    // Before the claim: a node that takes the run over must not take it for retried.
+                    // Send the cancel before the claim, so that a node that takes the run over does not treat it as a
+                    // retry.
                     for peer in Vec::from_iter(env.members.live().cloned()) {
                         self.tell_next_owner(env, &peer, run);
                     }
                     return self.go_on(env, caller, run, last);
                 }
-                // It was cancelled in the step that failed.
+                // The run was cancelled during the step that failed.
                 Phase::Failed if self.is_cancelled(owner.run) => CallError::Cancelled,
                 Phase::Failed => return self.go_on(env, caller, owner.run, last),
                 Phase::Finished => CallError::Ended,
                 Phase::Cancelled => CallError::Cancelled,
-                // Somebody else has retried it.
+                // Another caller has already retried the run.
                 _ => return env.reply_to(caller, Ok(run)),
             },
         };
@@ -66,11 +67,11 @@ impl Task {
         let Some(spec) = self.spec_of(run).cloned() else {
             return env.reply_to(caller, Err(CallError::Unknown));
         };
-        // It comes from a peer: not as its header says, it is as good as none (H4).
+        // The state comes from a peer, so refuse it unless it matches its header (invariant H4).
         let is_sound = |(header, state): &(Header, Bytes)| {
             header.name == self.name && header.run == run && header.describes(state)
         };
-        // Nor does a run begin anew that had a state.
+        // A run that had a state must not restart without it.
         let had_one = self.claims.top_of(run).is_some_and(|failed| failed.checkpointed);
         if !last.as_ref().map_or(!had_one, is_sound) {
             return env.reply_to(caller, Err(CallError::Unknown));
@@ -105,11 +106,11 @@ impl Task {
             self.heed();
         }
         self.publish(env);
-        // The store forgets the failure first: it takes no checkpoint of a run that has ended.
+        // Drop the failure first, because the checkpoint store accepts no checkpoint of an ended run.
         self.revoke_failure(env);
         if let Some((header, state)) = last {
             self.keep(env, &spec, header.clone(), state.clone(), None);
-            // Peers drop the state with the failure: until a replica has it again, this is the only copy.
+            // Peers drop the state with the failure, so this is the only copy until a replica has it again.
             let targets = self.replica_targets(env);
             if let Some(local) = self.local.as_deref_mut().filter(|_| !targets.is_empty()) {
                 local.latest = Some(header.clone().into());
@@ -120,7 +121,7 @@ impl Task {
 }
 
 impl Env {
-    /// Whether a retry that settles still waits for a replica to have its state: the first step may end this process.
+    /// Whether a retried run still waits for a replica to have its state, since its first step may crash this process.
     pub(crate) fn awaits_copy(&self, local: &Local) -> bool {
         local.latest.as_deref().is_some_and(|last| {
             let waited = self.now.at.since(local.replicas.copies.sent);

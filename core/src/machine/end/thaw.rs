@@ -1,5 +1,5 @@
-//! A retired run is heard of again. Late gossip is dropped. For a stale copy or a retry the
-//! tombstone becomes a whole end again, so that the ordinary rules apply (Rule 32).
+//! Handles claims and retries of a retired run (Rule 32). Late gossip is dropped. For a stale copy or a retry, the end
+//! is restored from the tombstone, so that the ordinary rules apply.
 
 use super::outputs::End;
 use crate::archive::Tombstone;
@@ -11,15 +11,15 @@ use crate::mode::Mode;
 use crate::stored::StoredRun;
 
 impl Task {
-    /// The tombstone that covers a claim, unless this node has the same end whole.
+    /// The tombstone that covers a claim, unless this node still has the end itself.
     pub(crate) fn tombstone_over(&self, env: &Env, claim: &Claim) -> Option<Tombstone> {
         let tombstone = env.tombstone(&self.name).filter(|it| it.covers(claim))?;
         let is_thawed = self.end.as_deref().is_some_and(|end| end.claim.run == tombstone.run);
         (!is_thawed).then_some(tombstone)
     }
 
-    /// Whether a peer's claim is only an echo of a retired run. If the claim shows that a stale
-    /// copy is alive, the end is thawed and the claim counts.
+    /// Whether a peer's claim is only late gossip of a retired run. If the claim shows that a stale copy is alive, the
+    /// end is restored and the claim counts.
     pub(crate) fn is_echo(&mut self, env: &mut Env, claim: &Claim) -> bool {
         let Some(tombstone) = self.tombstone_over(env, claim) else { return false };
         let has_stopped = !claim.phase.is_held()
@@ -34,14 +34,15 @@ impl Task {
         false
     }
 
-    /// Prepares the answer to a peer that is about to start a run.
+    /// Restores the end or drops the tombstone of a retired run, before this node answers a peer that wants to start
+    /// it.
     pub(crate) fn before_answer(&mut self, env: &mut Env, claim: &Claim) {
         self.drop_unpublished_end(env);
         let Some(tombstone) = self.tombstone_over(env, claim) else { return };
         if (&claim.session, claim.run) == (&tombstone.session, tombstone.run) {
             return;
         }
-        // The peer may have taken the row without knowing the tombstone: the store decides.
+        // The peer may have taken the row without knowing the tombstone, so let the store decide.
         if tombstone.in_ledger {
             env.unarchive(&self.name);
         } else {
@@ -49,8 +50,8 @@ impl Task {
         }
     }
 
-    /// A suspended replica can miss both the claim and the tombstone of an end of the ledger. With
-    /// its copy of that end it would refuse every claim for ever, so it lets the store decide.
+    /// Drops an old end of a ledger's run that no node publishes. A suspended replica can miss both the claim and the
+    /// tombstone, and would otherwise refuse every claim for ever.
     fn drop_unpublished_end(&mut self, env: &mut Env) {
         let is_old = |end: &&End| env.now.at.since(end.at) >= env.config.timing.convergence();
         if let Some(run) = self.end.as_deref().filter(is_old).map(|end| end.claim.run)
@@ -63,7 +64,7 @@ impl Task {
         }
     }
 
-    /// Thaws the end of a run, or of a later one, if it is in the replicated archive.
+    /// Restores the end of a run, or of a later one, if it is in the replicated archive.
     pub(crate) fn thaw_run(&mut self, env: &mut Env, run: RunId) {
         let tombstone = env.tombstone(&self.name).filter(|it| !it.in_ledger && it.includes(run));
         if let Some(tombstone) = tombstone.filter(|it| !self.has_outlived(it)) {
@@ -108,7 +109,7 @@ impl Task {
 }
 
 impl Env {
-    /// Whether a tombstone replaces a run on the disk. The process may have died in between.
+    /// Whether a tombstone replaces a run on the disk. The process may have died before it deleted the run.
     pub(crate) fn is_archived(&self, stored: &StoredRun) -> bool {
         self.tombstone(&stored.spec.name).is_some_and(|tombstone| {
             let was_retried = tombstone.phase == Phase::Failed
