@@ -3,9 +3,9 @@
 //! A run's *end* is its terminal claim with its output. It is stored and replicated in `Doing::Ending`, and only then
 //! published and reported, in `Doing::Over`. Start at `Task::stop_for` and `Task::end`.
 //!
-//! `outputs` maintains the end's copies, `retry` continues a failed run, and `cleanup` removes expired records.
-//! `retire` replaces the end with a tombstone, which `archiving` keeps, `exchange` sends to new peers, and `thaw` turns
-//! back into an end.
+//! `outputs.rs` maintains the end's copies, `retry.rs` continues a failed run, and `cleanup.rs` removes expired
+//! records. `retire.rs` replaces the end with a tombstone, which `archiving.rs` keeps, `exchange.rs` sends to new
+//! peers, and `restore.rs` turns back into an end.
 
 pub(crate) mod archiving;
 mod aside;

@@ -1,12 +1,12 @@
 //! Poison tasks: tasks that crash their process (Rule 28).
 //!
-//! A crash counts against each task that was in a step (`blame`, `waits`). A task with repeated crashes is a suspect,
-//! and gets an isolated retry (`trials`, `overlap`, `isolation_limit`). If the process crashes during that retry, the
-//! task is quarantined, and the other suspects resume (`acquittal`). `Standing` lists these states, and `deaths` is the
-//! crash record that travels in a claim.
+//! A crash counts against each task that was in a step (`blame.rs`, `waits.rs`). A task with repeated crashes is a
+//! suspect, and gets an isolated retry (`isolated_retries.rs`, `overlap.rs`, `isolation_limit.rs`). If the process
+//! crashes during that retry, the task is quarantined, and the other suspects resume (`clear_suspects.rs`). `Standing`
+//! lists these states, and `Deaths` is the crash record that travels in a claim.
 //!
 //! Start at `Task::isolate_instead`. The rule's state is private to this folder: other rules use the methods below,
-//! count crashes through `blame`, and report waits to `waits`.
+//! count crashes through `blame.rs`, and report waits to `waits.rs`.
 
 mod acquittal;
 mod blame;

@@ -1,10 +1,9 @@
-//! A task that this node owns: it is `Doing::Running`, or is `Doing::Kept` while it is paused or parked.
+//! A task that this node owns: it is `Doing::Running`, or is *kept* (`Doing::Kept`) while paused or parked.
 //!
-//! - Commits: start at `replicate`, the owner's side. `deliver` and `backpressure` send them, and `keep` stores them.
-//! - Commands: start at `desire`. `confirm` answers the caller, `commanded` takes commands from a store, and `undo` and
-//!   `children` continue a cancel.
-//! - Parking: every start asks `parked` whether to park the task instead. `elsewhere`, `needs`, `unread` and `versions`
-//!   cover a task that this node cannot run.
+//! - Commits: start at `replicate.rs`, the owner's side. `deliver.rs` sends them, and `keep.rs` stores them.
+//! - Commands: start at `command.rs`. `confirm.rs` answers the caller, and `undo.rs` continues a cancelled run.
+//! - Parking: every start asks `parked.rs` whether to park the task instead. `failing.rs`, `needs.rs`, `unreadable.rs`
+//!   and `versions.rs` cover a task that this node cannot run.
 
 mod asleep;
 mod backoff;

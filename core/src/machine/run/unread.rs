@@ -32,7 +32,7 @@ impl Task {
         here.is_some_and(|(run, heeded)| *run == spec.run && !self.is_resumed(spec, *heeded))
     }
 
-    /// Whether the run was resumed or cancelled after the command with the version `heeded`. A cancel counts, because a
+    /// Whether the run was resumed or cancelled after the command with the given version. A cancel counts, because a
     /// build that cannot continue a flow may still reach its undos.
     pub(crate) fn is_resumed(&self, spec: &Spec, heeded: u64) -> bool {
         self.desired.as_deref().is_some_and(|desired| {
