@@ -51,8 +51,7 @@ impl Task {
                 env.push(Action::Stop { name: self.name.clone(), how: Stop::Boundary { grace } });
             }
             Doing::Stopping(standing) => {
-                // A stop for a transfer or a reconciliation yields to any other reason. Otherwise the more serious one
-                // wins.
+                // Any reason replaces a transfer or a reconciliation. Otherwise the more serious one wins.
                 let hurry = matches!(standing, Why::Transfer | Why::Reconcile);
                 if hurry || matches!(why, Why::Lost | Why::Cancel) {
                     *standing = why;
@@ -117,8 +116,7 @@ impl Task {
             Why::Pause => {
                 let Some(local) = &mut self.local else { return };
                 local.doing = Doing::Kept(Still::PAUSED);
-                // Store that the task has stopped, or the next process would blame it for a crash of this one (Rule
-                // 28).
+                // Store the stop, or the next process would blame the task for a crash of this one (Rule 28).
                 self.keep_run(env);
                 self.publish(env);
                 self.publish_desired(env);

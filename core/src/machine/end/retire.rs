@@ -366,8 +366,7 @@ impl Env {
         }
     }
 
-    /// Whether one more name fits beside `count` names. Ended names are about to be retired, so they have an allowance
-    /// of their own.
+    /// Whether one more name fits beside `count` names. Ended names, soon to be retired, have their own allowance.
     pub(crate) fn has_room_beside(&self, count: usize) -> bool {
         let limit = self.config.max_names;
         count < limit || count < limit.saturating_add(self.uncounted_names())

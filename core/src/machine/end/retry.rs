@@ -38,8 +38,7 @@ impl Task {
                 Phase::Failed if want.is_cancel() => {
                     let run = owner.run;
                     self.write_command(env, run, want);
-                    // Send the cancel before the claim, so that a node that takes the run over does not treat it as a
-                    // retry.
+                    // Send the cancel before the claim, or a node that takes the run over would see a retry.
                     for peer in Vec::from_iter(env.members.live().cloned()) {
                         self.tell_next_owner(env, &peer, run);
                     }

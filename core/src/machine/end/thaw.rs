@@ -34,8 +34,7 @@ impl Task {
         false
     }
 
-    /// Restores the end or drops the tombstone of a retired run, before this node answers a peer that wants to start
-    /// it.
+    /// Restores a retired run's end, or drops its tombstone, before this node answers a peer that wants to start it.
     pub(crate) fn before_answer(&mut self, env: &mut Env, claim: &Claim) {
         self.drop_unpublished_end(env);
         let Some(tombstone) = self.tombstone_over(env, claim) else { return };

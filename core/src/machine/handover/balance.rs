@@ -135,8 +135,7 @@ impl Task {
         }
     }
 
-    /// Offers the task to a node with clearly less load than this node will have once `moving` tasks have left. Returns
-    /// false if there is none.
+    /// Offers the task to a node with clearly less load, not counting `moving` tasks here. False if there is none.
     fn relieve(&mut self, env: &mut Env, moving: usize) -> bool {
         let Some(local) = &self.local else { return false };
         let (spec, version) = (local.spec.clone(), self.state_version(local));

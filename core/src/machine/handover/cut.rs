@@ -29,8 +29,7 @@ impl Task {
         claims.filter_map(|claim| claim.cut).chain(stored).max()
     }
 
-    /// Copies a late report of an interrupted step into this node's claim. A takeover can be faster than the old
-    /// owner's last claim.
+    /// Adopts an interrupted step from the old owner's last claim, which can arrive after the takeover.
     pub(crate) fn look_cut(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref().filter(|local| local.phase().has_begun()) else {
             return;

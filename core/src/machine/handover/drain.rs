@@ -1,5 +1,4 @@
-//! A node's shutdown: it stops accepting tasks, moves its tasks away within a time budget (the drain), and then sends
-//! its peers a goodbye.
+//! A node's shutdown: it stops accepting tasks, moves its tasks away within a time budget, and sends a goodbye.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -68,8 +68,7 @@ impl Task {
         env.send(to, Message::OfferReply { name: self.name.clone(), epoch, result });
     }
 
-    /// Whether the source has decided the transfer. `None` unless this node has accepted that offer and awaits the
-    /// task.
+    /// Whether the source has decided the transfer. `None` unless this node has accepted that offer and still waits.
     fn accepted(&self, source: &SessionId, epoch: Epoch) -> Option<bool> {
         let local = self.local.as_ref().filter(|local| local.draft.epoch == epoch)?;
         let Doing::Incoming { transferred, .. } = local.doing else { return None };

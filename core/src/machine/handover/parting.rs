@@ -1,5 +1,4 @@
-//! Sends a task's last state to a replica before the task is released, because the state would be lost with the
-//! process.
+//! Sends a task's last state to a replica before the task's release, so that the state outlives this process.
 
 use std::collections::BTreeSet;
 

@@ -33,8 +33,7 @@ impl Task {
         postpones
     }
 
-    /// Whether the newest commit has as many holders as there are `targets`, and the holders that stay cover each
-    /// target.
+    /// Whether the newest commit has as many holders as `targets`, and the holders that stay cover each target.
     fn is_kept_as_well_as_by(&self, env: &Env, targets: &[SessionId]) -> bool {
         let Some(local) = self.local.as_deref().filter(|it| it.replicas.forced.is_none()) else {
             return false;

@@ -51,8 +51,7 @@ pub enum Depth {
 /// The nodes that could take tasks, as they fill up.
 struct Takers<'a> {
     nodes: Vec<Candidate<'a>>,
-    /// The task count by node and kind, for kinds with a limit. Peers do not publish their limits, so this node's are
-    /// assumed.
+    /// Task counts by node and limited kind. Peers do not publish their limits, so this node's are assumed.
     of_kind: BTreeMap<(&'a SessionId, &'a Kind), usize>,
     /// The number of each node's tasks that wait, and so take none of its slots.
     waiting: BTreeMap<&'a SessionId, u32>,

@@ -79,9 +79,8 @@ impl Task {
         if replicas == 0 || keepers == 0 {
             return false;
         }
-        // The owner may have died before it published the end. A lost output makes nothing run twice, and there may be
-        // very many. So once the publisher and this node have had time to send copies, one copy on a live peer is
-        // enough.
+        // The owner may have died before it published the end. Outputs are many, and a lost one makes nothing run
+        // twice. So once the publisher and this node have had time to send copies, one live copy is enough.
         if self.copied_run(env) == Some(owner.run) {
             let time = env.config.timing.convergence() * 2;
             let fresh = env
@@ -121,9 +120,8 @@ impl Task {
         })
     }
 
-    /// The number of live peers that have a run's end: its publishers, the replicas that they name, and the peers that
-    /// got it from this node. A publisher that does not know of this node's copy is left out, because it may lack the
-    /// output.
+    /// The number of live peers with a run's end: its publishers, their replicas, and the peers that got it from this
+    /// node. A publisher that does not know of this node's copy is left out, because it may lack the output.
     fn living_ends(&self, env: &Env, run: RunId) -> usize {
         let lives = |session: &&SessionId| {
             env.members.get(session).is_some_and(|peer| env.may_keep(peer))

@@ -213,8 +213,7 @@ impl Task {
                 let grace = env.last_grace();
                 self.stop_for(env, Why::Release, grace);
             }
-            // The task stopped for a move that failed, so restart it here. A task that is still stopping gets here
-            // later.
+            // The task stopped for a failed move, so restart it. One that is still stopping gets here later.
             Doing::Kept(_) if !local.phase().is_kept() => {
                 self.claim_again(env, Cause::Unparked, Purpose::Run);
             }

@@ -81,8 +81,7 @@ impl Task {
             deaths.add(self.death(env, top, deaths.longest()));
             strikes = strikes.saturating_add(1);
         }
-        // A handover and a takeover can put the task on two nodes at once. If both die, no one claim lists both
-        // crashes.
+        // A handover and a takeover can put the task on two nodes. If both die, no single claim lists both crashes.
         let others = self.claims.iter().filter(|claim| claim.run == top.run);
         for claim in others.filter(|claim| claim.session != top.session) {
             let is_new = !deaths.lists(process(claim.session.nonce));
@@ -107,8 +106,7 @@ impl Task {
         Some(Testimony { strikes, deaths })
     }
 
-    /// Whether the last crash was on a revision under which the task has completed no step, so that a deploy may have
-    /// broken the task.
+    /// Whether the task has completed no step under the revision of its last crash: a deploy may have broken it.
     pub(super) fn is_untried(&self, local: &Local) -> bool {
         let died = local.draft.deaths.last_revision().filter(|_| local.draft.strikes > 0);
         let held = self.held.get(&local.draft.run).into_iter().flat_map(Branches::iter);
@@ -149,8 +147,7 @@ impl Task {
         }
     }
 
-    /// Builds the record for the crash of a claim's session. `longest` is the task's longest lifetime in its earlier
-    /// crashes, in milliseconds.
+    /// Builds the record for the crash of a claim's session. `longest` is the longest earlier lifetime, in ms.
     fn death(&self, env: &Env, Claim { session, epoch, .. }: &Claim, longest: u64) -> Death {
         let now = env.now.at;
         let lived = env.died_at(session).unwrap_or(now).since(self.blame.heard.unwrap_or(now));
@@ -159,8 +156,7 @@ impl Task {
         Death {
             epoch: *epoch,
             node: session.node.clone(),
-            // A node that joined after the step began cannot measure the lifetime, so it assumes the longest earlier
-            // one.
+            // A node that joined during the step cannot measure the lifetime, and assumes the longest earlier one.
             lived: if self.has_witnessed(env) { lived } else { lived.max(longest) },
             revision: env.revision_of(session),
             process: process(session.nonce),
@@ -252,8 +248,7 @@ impl Env {
         let on_trial = self.trials.others.get(session).is_some_and(|(_, tried)| tried != name);
         let blocking = self.members.get(session).map(|peer| &peer.blocking);
         let others_block = blocking.is_some_and(|by| !by.is_empty() && !by.contains(name));
-        // A waiting suspect is not running. Any other task runs beside the isolated retry, and may be a second poison
-        // task.
+        // A waiting suspect does not run. Any other task runs beside the retry, and may be a second poison task.
         let waits = on_trial && claim.strikes >= SUSPECTS && claim.phase != Phase::Running;
         let is_innocent = (waits || others_block) && !planted(Bug::AllBlamed);
         is_in_hand(&claim.phase)

@@ -372,8 +372,7 @@ impl Deaths {
         ended && self.list.iter().all(|death| held_back.lists(death.process))
     }
 
-    /// Whether a task that was quarantined later ran beside this task's failed isolated retry. Either of them may have
-    /// caused that crash.
+    /// Whether a later quarantined task ran beside this task's failed retry, so that either may have caused that crash.
     pub fn are_doubted_by(&self, held_back: &Self) -> bool {
         let ended = held_back.list.last().is_some_and(|last| last.tried);
         ended && held_back.share_last_of(self) && !self.share_last_of(held_back)

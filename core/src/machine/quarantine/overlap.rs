@@ -17,8 +17,7 @@ use crate::time::Time;
 const MIN_SPACING: Duration = Duration::from_millis(300);
 
 impl Machine {
-    /// Starts the next suspect before the present isolated retry has ended, if the waiting suspects would otherwise run
-    /// out of time.
+    /// Starts the next suspect during the present isolated retry, if the waiting suspects would run out of time.
     pub(super) fn overlap_trial(&mut self) {
         let Some(previous) = self.env.trials.expected else { return };
         let Some(name) = self.next_suspect() else { return };

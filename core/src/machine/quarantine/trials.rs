@@ -129,12 +129,10 @@ impl Task {
         }
     }
 
-    /// Parks a suspect that is ready to run, unless its turn has come or its time has run out. Returns true if the
-    /// suspect must not start.
+    /// Parks a suspect that is ready to run, unless it is its turn or too late for a retry. Returns whether it waits.
     pub(super) fn waits_for_trial(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return true };
-        // Several nodes may have begun retries at the same moment. The highest session backs off if no node is left
-        // out.
+        // Nodes may begin retries at the same moment. If all nodes did, the highest session backs off.
         let before = env.others_trying().filter(|session| **session < env.config.me).count();
         if local.draft.deaths.is_on_trial() && (before < env.others_there() || env.is_alone()) {
             let until = env.now.at + local.draft.deaths.trial();
@@ -342,9 +340,8 @@ impl Machine {
 }
 
 impl Env {
-    /// Whether the cluster is collapsing: more nodes have just died than one poison task explains, and at most one peer
-    /// is left. A task with a single crash could then crash the last node. A node with a data directory takes that
-    /// risk.
+    /// Whether more nodes have just died than one poison task explains, and at most one peer is left. A task with a
+    /// single crash could then crash the last node. A node with a data directory takes that risk.
     fn many_died(&self) -> bool {
         // A node that joins learns of all earlier crashes at once, without their times.
         let was_met = |node: &NodeId| {
@@ -397,8 +394,7 @@ impl Env {
         self.others_trying().count() < self.others_there() || self.is_alone()
     }
 
-    /// Whether a suspect may be retried although there is no peer. The node first waits one failure timeout for lost
-    /// nodes to return.
+    /// Whether a suspect may be retried without any peer. Lost nodes first get one failure timeout to return.
     fn is_alone(&self) -> bool {
         let is_given_up = |at: &Time| self.now.at.since(*at) >= self.config.timing.silence_floor;
         self.others_there() == 0

@@ -60,8 +60,7 @@ impl Task {
         !replicas.is_empty()
     }
 
-    /// Without replicas, wakes the task once its record is on disk, where this node's next process can read that it
-    /// woke.
+    /// Without replicas, wakes the task once the disk records the wake for this node's next process.
     pub(super) fn wake_if_alone(&mut self, env: &mut Env) {
         let is_waking = self.local.as_deref().is_some_and(|local| local.steps.waking);
         if is_waking && self.replica_targets(env).is_empty() {

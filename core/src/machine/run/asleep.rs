@@ -63,8 +63,7 @@ impl Task {
         let Some(mut tombstone) = self.tombstone(env) else { return };
         tombstone.body.iter_mut().for_each(|body| body.progress.clone_from(&progress));
         self.retire(env, tombstone);
-        // Send the tombstone at once. The next header shows that the claim has stopped, and peers would take the task
-        // over.
+        // Send the tombstone at once, or peers would see the stopped claim in the next header and take the task over.
         env.send_retired();
     }
 }

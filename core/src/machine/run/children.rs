@@ -174,8 +174,7 @@ impl Task {
         (fate, is_cancelled)
     }
 
-    /// Cancels this node's child task once its parent is cancelled. If the parent has ended without a cancel, the next
-    /// ancestor counts.
+    /// Cancels this child task once its parent is cancelled. If the parent has ended, the next ancestor counts.
     pub(crate) fn look_parent(&mut self, env: &mut Env) {
         let own = self.mine().map(|local| local.draft.run);
         let Some(run) = own.or_else(|| self.own_failure_with_undos(env)) else { return };

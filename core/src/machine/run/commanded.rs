@@ -13,8 +13,7 @@ use crate::message::Message;
 use crate::pauses::RunPauses;
 
 impl Task {
-    /// Copies a command from the store into gossip. A run that no node has needs no copy, because its next claim in the
-    /// store obeys the row.
+    /// Copies a command from the store into gossip. A run without an owner is skipped: its next claim obeys the row.
     pub(crate) fn on_commanded(&mut self, env: &mut Env, uuid: Uuid, want: Want, version: u64) {
         let holder =
             self.claims.holder().filter(|it| it.run.uuid == uuid && !it.phase.is_terminal());

@@ -195,8 +195,7 @@ impl Task {
         }
     }
 
-    /// Writes the run's spec, command and crash record to the disk, so that they survive a restart of all nodes (Rule
-    /// 14).
+    /// Writes the run's spec, command and crash record to the disk, for a restart of all nodes (Rule 14).
     pub(crate) fn keep_run(&mut self, env: &mut Env) {
         if !env.config.durable {
             return;
@@ -236,8 +235,7 @@ impl Task {
         let grace = env.config.timing.stop_grace;
         let kept = matches!(local.doing, Doing::Kept(_));
         match want {
-            // A task that is still recovering its state pauses later: that state may be the last copy, and needs
-            // replicas.
+            // A task that is recovering its state pauses later: that may be the last copy, and needs replicas.
             Want::Pause if matches!(local.doing, Doing::Running) => {
                 self.withdraw_offer(env);
                 self.stop_for(env, Why::Pause, grace);

@@ -141,8 +141,7 @@ impl Task {
         admission
     }
 
-    /// Returns whether checkpoints of `run` can be kept. At the limit, evicts the lowest run other than the current
-    /// one.
+    /// Whether checkpoints of `run` can be kept. At the limit, evicts the lowest run other than the current one.
     fn has_room_for_run(&mut self, env: &mut Env, run: RunId) -> bool {
         let runs = &self.held;
         if runs.contains_key(&run) || runs.len() < MAX_RUNS {

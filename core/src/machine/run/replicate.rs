@@ -295,8 +295,7 @@ impl Task {
         }
     }
 
-    /// Handles a commit that has reached a replica, or has none to reach. Updates the claim first, and then tells the
-    /// task.
+    /// Handles a commit that has reached a replica, or has none to reach. Updates the claim before it tells the task.
     fn replicated(&mut self, env: &mut Env, position: Position) {
         let durable = env.config.durable;
         let awaited = self.awaited_replica(env, position).cloned();

@@ -72,8 +72,7 @@ impl Task {
         false
     }
 
-    /// Ends a cancelled run whose state is found, unless it has undos. With a store, only the task's loop can tell
-    /// whether it has.
+    /// Ends a cancelled run whose state is found, unless it has undos. With a store, only the task's loop can tell.
     pub(crate) fn cancel_before_start(&mut self, env: &mut Env) -> bool {
         let ends = self.ends_at_once(env, |local| local.draft.terms.mode != Mode::External);
         if ends {

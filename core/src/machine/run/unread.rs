@@ -1,5 +1,4 @@
-//! Builds that cannot read a run's state or args. The run continues automatically on a build that can, also after a
-//! rollback.
+//! Runs whose state or args a build cannot read. They move to a build that can, also after a rollback.
 
 use crate::claim::{Claim, Spec, Unread, Want};
 use crate::limits;

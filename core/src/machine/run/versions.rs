@@ -84,8 +84,7 @@ impl Task {
         }
     }
 
-    /// Whether a present or recent peer cannot read the task's newest state, so that a rollback would return to the
-    /// pinned checkpoint.
+    /// Whether a present or recent peer cannot read the newest state, so that a rollback would lose progress.
     pub(crate) fn is_one_way(&self, env: &Env) -> bool {
         let Some(local) = self.local.as_deref().filter(|local| local.phase().is_held()) else {
             return false;
