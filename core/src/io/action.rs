@@ -1,4 +1,4 @@
-//! Actions: all that the machine has the node do.
+//! The machine's output.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,277 +17,233 @@ use crate::record::{Load, NodeState};
 use crate::stored::{StoredDeaths, StoredEnd};
 use crate::time::Time;
 
-/// Something to do.
-// Lives in a queue for microseconds: a box would cost more than the bytes.
+/// An effect that the node carries out for the machine.
+// An action is queued only for microseconds, so boxing would cost more than it saves.
 #[allow(clippy::large_enum_variant)]
 #[derive(Clone, Debug)]
 pub enum Action {
     /// Send a message over the link to a session, dialling if there is none.
     Send {
-        /// To whom.
         to: SessionId,
-        /// What.
         message: Message,
     },
-    /// Send a session a datagram that it answers at once.
+    /// Send a session a datagram that it must answer at once.
     Probe(SessionId),
-    /// Publish a claim of mine.
+    /// Publish a claim of this node in gossip.
     Publish(Claim),
-    /// Publish no claim of mine of this name any more.
+    /// Remove this node's claim to a name from gossip.
     Retract(Name),
-    /// Publish a spec.
     PublishSpec(Spec),
-    /// Publish this spec no more.
+    /// Remove a name's spec from gossip.
     RetractSpec(Name),
-    /// Publish a desired state.
     PublishDesired(Desired),
-    /// Publish this desired state no more.
+    /// Remove a name's desired state from gossip.
     RetractDesired(Name),
-    /// Put this into the header of every datagram (Rule 2).
+    /// Put these fields into the header of every datagram from now on (Rule 2).
     Header {
-        /// My state.
         state: NodeState,
-        /// Ascends with every change of the others.
+        /// Rises whenever one of the other fields changes.
         version: u64,
-        /// All claims numbered at most this have stopped.
+        /// This node's claims with a number up to this one have stopped.
         watermark: u64,
-        /// Later ones that have stopped too.
+        /// The numbers of stopped claims above the watermark.
         released: Vec<u64>,
     },
-    /// Publish my load.
+    /// Publish this node's load in gossip.
     PublishLoad(Load),
     /// This node's import has entered a stage (Rule 43).
     ImportStage(crate::import::ImportStage),
     /// Whether lookups may lack runs that are still only on data directories (Rule 14).
     Resuming(bool),
-    /// Run a task.
+    /// Start a task's loop on this node.
     Start {
-        /// What.
         spec: Spec,
-        /// Under which lease.
         lease: Lease,
-        /// From where.
         from: Origin,
-        /// The line of descent so far, for the headers it will write.
+        /// The ancestors to list in the headers of the task's checkpoints.
         lineage: Vec<Ancestor>,
-        /// Sequence number of the last commit in the line.
+        /// The sequence number of the last commit that the task continues from.
         seq: u64,
-        /// Somebody has resumed it although builds would drop a part of its state: it goes on without that part.
+        /// An operator has resumed the task although builds drop fields of its state, so it continues without those
+        /// fields.
         as_is: bool,
-        /// How many attempts in a row at its next step have failed on other nodes.
+        /// The number of consecutive attempts at the next step that have failed on other nodes.
         failed: u32,
-        /// For so long every state is committed: if the process dies, the step is known in which it was.
+        /// For this long, every state is committed, so that a crash can be traced to one step.
         closely: Duration,
-        /// The first state after so long is committed at once: it shows that the task did not end the last process.
+        /// The first state after this long is committed at once, as proof that the task did not crash the last process.
         proof: Duration,
     },
-    /// Go on under a higher epoch, from the next step on; nothing stops (Rule 9).
+    /// Let a task continue under a higher epoch from its next step on, without stopping it (Rule 9).
     Reepoch {
-        /// The task.
         name: Name,
-        /// Under which lease.
         lease: Lease,
     },
     /// Stop a task; answered by `Stopped`, `Unstoppable`, `Stuck` or `Ended`.
     Stop {
-        /// The task.
         name: Name,
-        /// How.
         how: Stop,
     },
-    /// Have a task's code choose what state goes on where its copies have met; answered by `Reconciled`.
+    /// Let a task's code choose which state continues after a conflict; answered by `Reconciled`.
     Reconcile {
-        /// What it is.
         spec: Spec,
-        /// To be repeated in the answer.
+        /// Repeated in the answer.
         epoch: Epoch,
-        /// The winner's own first, if it has any.
+        /// The checkpoints to choose from. The winner's comes first, if it has one.
         branches: Vec<(Header, Bytes)>,
     },
-    /// Commit every task's state at its next boundary, whatever the throttle says.
+    /// Commit every task's state at the end of its current step, even if no checkpoint is due.
     CommitAll,
-    /// The transfer of this task is decided one way or the other: its slot is free.
+    /// Free this task's transfer slot, because its handover has succeeded or failed.
     FreeSlot(Name),
-    /// A task may leave its wait: a replica or the disk knows that it wakes (Rule 28).
+    /// Let a task leave its wait, because a replica or the disk has recorded that it wakes (Rule 28).
     Wake {
-        /// The task.
         name: Name,
-        /// It still has a crash against it, and is to report its next wait as well.
+        /// The task is still blamed for a crash, and must report its next wait too.
         is_blamed: bool,
     },
     /// The drain's congestion has changed.
     Congestion(Congestion),
-    /// A commit of this task has reached this many replicas.
+    /// Report how many replicas have a task's commit.
     Replicated {
-        /// The task.
         name: Name,
-        /// Which commit.
         position: Position,
-        /// How many replicas hold it.
+        /// The number of replicas that have a copy of the commit.
         replicas: usize,
-        /// How many it could have; zero when there is no peer.
+        /// The number of replicas that the commit could have. Zero if there is no peer.
         wanted: usize,
     },
-    /// From now on, write a kind's state in this version, if that is possible: the newest one that all nodes read.
+    /// From now on, write a kind's states in this version if possible. It is the newest version that all nodes read.
     WriteVersion {
-        /// The kind, one that this node runs.
+        /// A kind that this node runs.
         kind: Kind,
-        /// One that its code reads.
+        /// A version that this node's code reads.
         version: u32,
     },
-    /// Renew every task's permit (Rule 17), or end it.
+    /// Renew or end the permit without which no task begins a step (Rule 17).
     Permit {
-        /// No step starts after this.
+        /// No step starts after this time.
         until: Time,
-        /// After that no code of tasks whose mode fences runs but what has been told to stop (F5).
+        /// After these times, the code of a self-fencing task runs only if the task was told to stop (F5).
         fences: Fences,
     },
-    /// End the process at once: code of these tasks goes on, which others are about to run (Rule 15).
+    /// End the process at once: the code of these tasks does not stop, and other nodes are about to run them (Rule 15).
     EndProcess {
-        /// What runs.
         running: Vec<Name>,
     },
-    /// Keep a checkpoint with its spec; answered by `Stored`.
+    /// Save a checkpoint with its spec; answered by `Stored`.
     Store {
-        /// What it is of.
         spec: Spec,
-        /// Its header.
         header: Arc<Header>,
-        /// The state.
         state: Bytes,
-        /// To be repeated in the answer.
+        /// The peer that sent the checkpoint. Repeated in the answer.
         from: Option<SessionId>,
     },
-    /// Keep what a run is, what is wanted of it, and whether it runs here; answered by `StoredRun`.
+    /// Save a run's spec and desired state, and whether it runs here; answered by `StoredRun`.
     StoreRun {
-        /// What it is.
         spec: Spec,
-        /// What is wanted of it, if anything is.
         desired: Option<Desired>,
-        /// The processes that are known to have died with it.
+        /// The processes that are known to have died while they ran the task.
         deaths: StoredDeaths,
     },
-    /// Keep a terminal record instead of a run's checkpoints; answered by `StoredEnd`.
+    /// Replace a run's checkpoints by the record of its end; answered by `StoredEnd`.
     StoreEnd {
-        /// How it ended, and when.
         end: StoredEnd,
-        /// Its spec.
         spec: Spec,
-        /// The output.
         output: Option<Bytes>,
-        /// To be repeated in the answer.
+        /// The peer that sent the end. Repeated in the answer.
         from: Option<SessionId>,
     },
     /// Read a checkpoint; answered by `Loaded`.
     Load {
-        /// Which.
         header: Header,
     },
-    /// Read the output of an end; answered by `LoadedEnd`.
+    /// Read the output of an ended run; answered by `LoadedEnd`.
     LoadEnd {
-        /// The task.
         name: Name,
-        /// Its run.
         run: RunId,
     },
     /// Read the last state of a failed run, before any later action deletes it. Answered by
     /// `LoadedLastState` if there is a state.
     LoadLastState {
-        /// The task.
         name: Name,
-        /// Its run.
         run: RunId,
     },
     /// Delete checkpoints of a run.
     Discard {
-        /// The task.
         name: Name,
-        /// Its run.
         run: RunId,
-        /// Which; all of the run, its terminal record included, if empty.
+        /// The checkpoints to delete. If empty, everything of the run is deleted, including the record of its end.
         headers: Vec<Header>,
     },
-    /// Delete the output of a terminal record, keep the tombstone.
+    /// Delete the output of an ended run, but keep the record of its end.
     DropOutput {
-        /// The task.
         name: Name,
-        /// Its run.
         run: RunId,
     },
     /// Write changes of the archive to the disk; answered by `Archived`.
     Archive {
-        /// To be repeated in the answer. Ascends.
+        /// Rises with each write, and is repeated in the answer.
         number: u64,
-        /// In order.
+        /// In the order in which they must be applied.
         changes: Vec<Change>,
     },
     /// A peer has started and retired this run, which was never in gossip.
     RanQuietly(Box<Tombstone>),
     /// These names have lost their tombstones.
     Unarchived {
-        /// A name can have a later run by now.
+        /// Some of these names may have a later run by now.
         names: Vec<Name>,
     },
-    /// The claim that owns a name has changed: what lookups answer from.
+    /// The claim that owns a name has changed. Lookups answer from that claim.
     Owner {
-        /// The name.
         name: Name,
-        /// The highest claim that counts; none when the name is forgotten or retired.
+        /// The highest valid claim. `None` if the name is forgotten or retired.
         claim: Option<Claim>,
     },
-    /// A name was found on disk, and nothing else is known of it yet: until `Owner` says more, lookups
-    /// answer with that (Rule 14).
+    /// A name was found on disk, and has no claim yet. Lookups answer with these facts until an `Action::Owner` follows
+    /// (Rule 14).
     Found {
-        /// The name.
         name: Name,
-        /// Its newest run.
+        /// The name's newest run.
         run: RunId,
-        /// The best checkpoint of it, if there is any.
+        /// The run's best checkpoint, if it has any.
         best: Option<Header>,
     },
-    /// A call has its result; what lookups say of its name has been told before.
+    /// Answer a call. Earlier actions have already updated the lookups of the call's name.
     Reply {
-        /// Which call.
         call: u64,
-        /// Its result.
         result: Result<RunId, CallError>,
     },
-    /// The drain has come to its end: nothing is left to move.
+    /// The drain is complete: no task is left to move.
     Drained,
-    /// There is no goodbye: these tasks still run here. The node stays, so that nobody takes them.
+    /// This node cannot leave, because these tasks still run here. It stays so that no peer takes them over.
     Stays {
-        /// What runs.
         running: Vec<Name>,
     },
-    /// The goodbye was heard by this many of so many peers.
+    /// This node has left. The fields count the peers that acknowledged its goodbye, and those that were sent one.
     Left {
-        /// Peers that acknowledged.
         heard: usize,
-        /// Peers that were told.
         told: usize,
     },
-    /// Tell the user, the metrics and the log.
+    /// Report something in the user's events, the metrics and the log.
     Tell(Notice),
 }
 
-/// Where a task begins.
-// Lives in a queue for microseconds: a box would cost more than the bytes.
+/// The state from which a task starts.
+// An origin is queued only for microseconds, so boxing would cost more than it saves.
 #[allow(clippy::large_enum_variant)]
 #[derive(Clone, Debug, PartialEq)]
 pub enum Origin {
-    /// At the initial state.
     Initial,
-    /// At a checkpoint.
     Checkpoint {
-        /// Its header.
         header: Header,
-        /// The state.
         state: Bytes,
     },
 }
 
 impl Origin {
-    /// The header of its checkpoint.
+    /// The checkpoint's header, unless the task starts from its initial state.
     pub const fn header(&self) -> Option<&Header> {
         match self {
             Self::Initial => None,
@@ -299,26 +255,23 @@ impl Origin {
 /// How a task is to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// At a step boundary at which a transfer slot is free; steps go on until then (Rule 18).
+    /// Stop at the first end of a step at which a transfer slot is free. Steps continue until then (Rule 18).
     WithSlot,
-    /// At the next step boundary; the step is dropped after the grace.
+    /// Stop when the current step ends, or interrupt the step after `grace`.
     Boundary {
-        /// How long the step may still take.
         grace: Duration,
     },
 }
 
-/// From when on the code of tasks stands still, by their mode.
+/// For each self-fencing mode, the time from which the code of its tasks is no longer polled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fences {
-    /// In [`Mode::Lonely`].
     pub lonely: Time,
-    /// In [`Mode::Quorum`].
     pub quorum: Time,
 }
 
 impl Fences {
-    /// That of a mode; never where it does not fence.
+    /// The deadline of a mode. It never arrives for a mode without self-fencing.
     pub const fn of(&self, mode: Mode) -> Time {
         match mode {
             Mode::Lonely => self.lonely,
@@ -331,7 +284,7 @@ impl Fences {
 /// Whether the targets of a drain keep up with its handovers (Rule 18).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Congestion {
-    /// They keep up.
+    /// The targets keep up.
     #[default]
     None,
     /// Handovers queue, so more tasks move at once.

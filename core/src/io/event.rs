@@ -1,4 +1,4 @@
-//! Events: all that the machine is told.
+//! The machine's input.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,142 +18,120 @@ use crate::seeds::SeedAnswer;
 use crate::time::Time;
 use crate::timeline::FlowRecord;
 
-/// Something that happened.
+/// An input to the machine: from the network, a caller, a task loop, the checkpoint store or the clock.
+///
+/// A field `call` identifies a caller's request, and is repeated in the `Action::Reply`.
 #[allow(
     clippy::large_enum_variant,
     reason = "an event lives for one step; a box for every message is dearer"
 )]
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// A sealed datagram arrived (Rule 2).
+    /// An authenticated datagram arrived from a peer (Rule 2). The fields come from its header.
     Heard {
-        /// Its sender.
         from: SessionId,
-        /// The state in its header.
         state: NodeState,
-        /// Ascends with every change of what its header says.
+        /// Rises whenever the content of the sender's header changes.
         version: u64,
-        /// Claims numbered at most this have stopped.
+        /// The sender's claims with a number up to this one have stopped.
         watermark: u64,
-        /// Later ones that have stopped too.
+        /// The numbers of stopped claims above the watermark.
         released: Vec<u64>,
-        /// When I sent the newest datagram it echoes.
+        /// When this node sent the newest datagram that the sender echoes.
         echoed: Option<Time>,
     },
-    /// The releases of an [`Event::Heard`] that has gone ahead without them (Rule 37).
+    /// The released claims of an [`Event::Heard`] that was handled earlier without them (Rule 37).
     Releases {
-        /// The datagram's sender.
         of: SessionId,
-        /// Claims numbered at most this have stopped.
+        /// The session's claims with a number up to this one have stopped.
         watermark: u64,
-        /// Later claims that have stopped too.
+        /// The numbers of stopped claims above the watermark.
         released: Vec<u64>,
     },
     /// This node is overloaded, and handles events this late. Zero ends the overload (Rule 37).
     Lag(Duration),
-    /// Gossip brought a newer heartbeat of a session, by whatever path.
+    /// Gossip brought a newer heartbeat of a session, directly or through other nodes.
     Heartbeat {
-        /// Whose.
         of: SessionId,
     },
-    /// The failure detector (phi) changed its mind. It can only delay a takeover.
+    /// The phi failure detector began or ceased to suspect a session. The detector can only delay a takeover.
     Suspicion {
-        /// About whom.
         of: SessionId,
-        /// Whether it holds the session for dead.
         suspected: bool,
     },
-    /// A session's static record was read.
+    /// Gossip brought a session's static record.
     Record {
-        /// Whose.
         of: SessionId,
-        /// The record.
         record: NodeRecord,
     },
-    /// A session's load was read.
+    /// Gossip brought a session's load.
     Load {
-        /// Whose.
         of: SessionId,
-        /// The load.
         load: Load,
     },
-    /// Records of a session changed: all its claims that are new, different or gone.
+    /// Gossip brought the claims of a session that are new, changed or retracted.
     Claims {
-        /// Whose.
         of: SessionId,
-        /// Name by name; none where the record is gone.
+        /// The new claim for each name, or `None` if the claim was retracted.
         changes: Vec<(Name, Option<Claim>)>,
     },
-    /// Specs a session publishes.
+    /// Gossip brought new or changed specs.
     Specs {
-        /// New or changed ones.
         specs: Vec<Spec>,
     },
-    /// Desired states a session publishes.
+    /// Gossip brought new or changed desired states.
     Desires {
-        /// New or changed ones.
         desires: Vec<Desired>,
     },
-    /// I hold the version of this session's records that its first reply showed (Rule 14).
+    /// This node has a session's gossip records up to the version that the session's first reply announced (Rule 14).
     CaughtUp {
-        /// Whose.
         of: SessionId,
     },
     /// A link's handshake completed.
     LinkUp {
-        /// With whom.
         with: SessionId,
     },
     /// A link broke.
     LinkDown {
-        /// With whom.
         with: SessionId,
-        /// Connecting again was refused, and so was a datagram where the platform tells (Rule 5).
+        /// A new connection was refused, and so was a datagram on platforms that report such refusals (Rule 5).
         refused: bool,
     },
     /// A message arrived over a link.
     Message {
-        /// From whom: the link's authenticated session.
+        /// The authenticated session at the other end of the link.
         from: SessionId,
-        /// What it says.
         message: Message,
     },
     /// The user calls `run` or `rerun`.
     Run {
-        /// Matches the reply.
         call: u64,
-        /// What to start; its run is a proposal (number 0, a fresh uuid).
+        /// The task to start. Its run id is only a proposal: number 0 and a fresh uuid.
         spec: Spec,
-        /// Start another run although the last has ended.
+        /// Start a new run even if the name's last run has ended.
         again: bool,
     },
     /// A task that slept in the store is due. If all nodes are full, it waits for a slot here.
     Wake {
-        /// Matches the reply.
         call: u64,
-        /// The task.
         spec: Spec,
     },
     /// A poll of the store has claimed a new run for this node. The run starts here, or is refused.
     RunHere {
-        /// Matches the reply.
         call: u64,
-        /// The task.
         spec: Spec,
         /// The run is expected to end soon, so it may stay out of gossip.
         is_short: bool,
     },
-    /// Something depends on the quiet run of this name, or without a name on all quiet runs (Rule 30).
+    /// Publish the quiet run of this name in gossip, because something depends on it. `None` means all quiet runs (Rule
+    /// 30).
     Reveal(Option<Name>),
-    /// The user pauses, resumes or cancels.
+    /// The user pauses, resumes or cancels a task.
     Want {
-        /// Matches the reply.
         call: u64,
-        /// The task.
         name: Name,
-        /// Of this run; none for whatever run the name has.
+        /// `None` addresses the name's current run.
         run: Option<RunId>,
-        /// What is wanted.
         want: Want,
     },
     /// The node reports on its stage of an import (Rule 43).
@@ -161,68 +139,55 @@ pub enum Event {
         /// The number of things that the stage still waits for on this node.
         left: usize,
     },
-    /// The ledger has the row for this claim of a run without a loop.
+    /// The ledger has stored the row for this claim, whose run has no task loop (Rule 43).
     Imported(Box<Claim>),
-    /// The row contradicts this claim of a peer, which is dropped unless it has changed since (Rule 32).
+    /// The store's row contradicts this claim of a peer. The claim is dropped unless it has changed since (Rule 32).
     Overruled(Box<Claim>),
-    /// A pause, resume or cancel that has its version already, from the task's row in the store.
+    /// A pause, resume or cancel was read from the task's row in the store, which has given it a version.
     Commanded {
-        /// The task.
         name: Name,
-        /// The run, whose number the store does not know.
+        /// Only the run's uuid, because the store does not know run numbers.
         run: uuid::Uuid,
-        /// The command.
         want: Want,
         /// Orders the command among all others of the run.
         version: u64,
     },
     /// A failed run is about to be replaced, and is to be [set aside](crate::aside).
     SetAside {
-        /// Matches the reply.
         call: u64,
-        /// The task.
         name: Name,
-        /// The run that failed.
         run: RunId,
-        /// The payload of its end under the new name; none if its last state is lost.
+        /// The payload to keep with the failure under its new name. `None` if the last state is lost.
         last: Option<Bytes>,
     },
-    /// The user wants a run that has failed to go on.
+    /// The user retries a failed run.
     Retry {
-        /// Matches the reply.
         call: u64,
-        /// The task.
         name: Name,
-        /// The run that failed.
         run: RunId,
-        /// Its last state; none if it had none yet.
+        /// The run's last state, if it had one.
         last: Option<(Header, Bytes)>,
     },
-    /// The user wants a run that has failed to end as cancelled, with its descendants.
+    /// The user cancels a failed run and its descendants.
     CancelFailure {
-        /// Matches the reply.
         call: u64,
-        /// The task.
         name: Name,
-        /// The run that failed.
         run: RunId,
-        /// Its last state; none if it had none yet.
+        /// The run's last state, if it had one.
         last: Option<(Header, Bytes)>,
     },
-    /// The user wants a task to run on a node.
+    /// The user moves a task to a node.
     Move {
-        /// Matches the reply, which says whether it is tried.
+        /// The reply says only whether the move is attempted.
         call: u64,
-        /// The task.
         name: Name,
-        /// This run; none for whatever run the name has.
+        /// `None` addresses the name's current run.
         run: Option<RunId>,
-        /// Where.
         node: NodeId,
     },
-    /// The user wants this node to give away what it has more than others.
+    /// The user asks this node to move its surplus tasks to less busy nodes.
     Rebalance(Rebalancing),
-    /// The user stops taking new tasks, or takes them again.
+    /// The user cordons this node (`true`), or lets it accept tasks again (`false`).
     Cordon(bool),
     /// The user continues without the nodes that a full restart (Rule 14) or a start (Rule 44) waits for.
     StopWaiting,
@@ -230,194 +195,151 @@ pub enum Event {
     Seeds(Vec<SeedAnswer>),
     /// The service's own readiness check has passed (Rule 45).
     CheckPassed,
-    /// Nothing runs any more where tasks would run here, since the code of these does not return; or, with none, something
-    /// does again.
+    /// The code of these tasks does not yield, and blocks the runtime that all tasks here share. `None` means that the
+    /// runtime runs again.
     Blocked(Option<Vec<Name>>),
-    /// The user begins to drain.
+    /// The user starts a drain, whose budget ends at `deadline`.
     Drain {
-        /// When the budget ends.
         deadline: Time,
     },
-    /// Waiting for step boundaries is over (budget spent, or a second signal).
+    /// The drain stops waiting for steps to end, because its budget is spent or a second stop signal came.
     DrainNow,
-    /// Everything has stopped: say goodbye.
+    /// All tasks have stopped, so this node can tell its peers that it leaves.
     Leave,
     /// A task's loop committed a state.
     Committed {
-        /// Its header.
         header: Header,
-        /// The state.
         state: Bytes,
-        /// Whether somebody waits for it to be replicated (`checkpoint_now`).
+        /// The task waits until the checkpoint is replicated (`checkpoint_now`).
         forced: bool,
     },
-    /// A task's loop has ended because it was told to. Nothing of the task runs any more.
+    /// A task's loop has obeyed `Action::Stop`. No code of the task runs any more.
     Stopped {
-        /// The task.
         name: Name,
-        /// The epoch it ran under.
         epoch: Epoch,
-        /// Its last commit, if it ever committed.
+        /// The task's last commit, if it ever committed.
         sealed: Option<(Header, Bytes)>,
-        /// How much work since that commit was dropped with a step that was cut short.
+        /// The duration of the work since that commit, if a step was interrupted.
         lost: Option<Duration>,
     },
     /// A task's loop has ended because the store has the task until its sleep is over (Rule 30).
     Slept {
-        /// The task.
         name: Name,
-        /// The epoch it ran under.
         epoch: Epoch,
         /// The state that the store has.
         sealed: Option<(Header, Bytes)>,
     },
-    /// A task did not stop in its grace: something of it still runs (Rule 15).
+    /// A task did not stop within its grace period, and some of its code still runs (Rule 15).
     Unstoppable {
-        /// The task.
         name: Name,
-        /// The epoch it runs under.
         epoch: Epoch,
     },
-    /// A task's loop has seen something that a person should look at.
+    /// A task's loop reports a warning for operators.
     Noticed {
-        /// What.
         text: String,
     },
-    /// A task with a crash against it has begun to wait, or asks to leave its wait.
-    /// [`Action::Wake`](super::Action::Wake) answers the latter.
+    /// A task that is blamed for a crash has begun to wait, or asks to leave its wait.
+    /// [`Action::Wake`](super::Action::Wake) answers that request.
     Resting {
-        /// The task.
         name: Name,
-        /// The epoch it runs under.
         epoch: Epoch,
-        /// Whether it waits.
+        /// `true` if the wait begins, `false` if the task asks to leave it.
         resting: bool,
     },
     /// The number of task loops of each kind that neither hold nor want a slot (Rule 29).
     Idle(BTreeMap<Kind, usize>),
     /// A task has begun, or ceased, to spend most of its time waiting (Rule 29).
     Waiting {
-        /// The task.
         name: Name,
-        /// The epoch it runs under.
         epoch: Epoch,
-        /// Whether it waits.
+        /// `true` if the task has begun to mostly wait.
         waits: bool,
     },
-    /// The store has granted a task that has a crash against it. No code of the task ran here before.
+    /// The store has granted this node a task that is blamed for a crash. None of the task's code has run here yet.
     Granted {
-        /// The task.
         name: Name,
     },
     /// A task waits for its next attempt. The loop reports long delays at once, and the last one when it stops.
     Backoff {
-        /// The task.
         name: Name,
-        /// The epoch it runs under.
         epoch: Epoch,
-        /// The failed attempts in a row, other nodes included.
+        /// The number of consecutive failed attempts, including those on other nodes.
         times: u32,
-        /// The delay.
         backoff: Box<crate::claim::Backoff>,
     },
     /// A task has failed so often in a row that another node should try it.
     Failing {
-        /// The task.
         name: Name,
-        /// The epoch it runs under.
         epoch: Epoch,
-        /// How often, other nodes included.
+        /// The number of consecutive failed attempts, including those on other nodes.
         times: u32,
     },
-    /// A task's loop has ended by itself.
+    /// A task's loop has reached the end of its run.
     Ended {
-        /// The task.
         name: Name,
-        /// The epoch it ran under.
         epoch: Epoch,
-        /// How.
         outcome: Outcome,
-        /// The state that a retry goes on from, if it has failed: kept with its end as an output is.
+        /// For a failed run, the state from which a retry continues. It is saved with the end, like an output.
         last: Option<Bytes>,
     },
-    /// A task's loop has ended because this build cannot go on with it. Nothing of the task runs any
-    /// more.
+    /// A task's loop has ended because this build cannot continue the run. No code of the task runs any more.
     Stuck {
-        /// The task.
         name: Name,
-        /// The epoch it ran, or would have run, under.
         epoch: Epoch,
-        /// Its last kept state.
+        /// The task's last saved state.
         sealed: Option<(Header, Bytes)>,
-        /// Why.
         why: Stuck,
     },
-    /// The store holds a checkpoint now, or failed to.
+    /// The checkpoint store has written a checkpoint, or has failed with `error`.
     Stored {
-        /// Its header.
         header: Header,
-        /// Who waits for the acknowledgement; none for one of our own.
+        /// The peer that waits for an acknowledgement. `None` for this node's own checkpoint.
         from: Option<SessionId>,
-        /// Why it failed.
         error: Option<String>,
     },
-    /// The store holds what a run is now, or failed to.
+    /// The answer to `Action::StoreRun`, even if the write has failed.
     StoredRun {
-        /// The task.
         name: Name,
     },
-    /// The store holds a terminal record now, or failed to.
+    /// The checkpoint store has written a run's end, or has failed with `error`.
     StoredEnd {
-        /// The task.
         name: Name,
-        /// Its run.
         run: RunId,
-        /// Who waits for the acknowledgement; none for one of our own.
+        /// The peer that waits for an acknowledgement. `None` for an end of this node's own task.
         from: Option<SessionId>,
-        /// Why it failed.
         error: Option<String>,
     },
     /// The answer to [`Action::Load`](super::Action::Load).
     Loaded {
-        /// Its header.
         header: Header,
-        /// The state; none if it is gone or unreadable.
+        /// `None` if the state is missing or unreadable.
         state: Option<Bytes>,
-        /// It could not be read now, which says nothing of whether it is there.
+        /// The read failed, so the state may still exist.
         failed: bool,
     },
     /// The answer to [`Action::LoadEnd`](super::Action::LoadEnd).
     LoadedEnd {
-        /// The task.
         name: Name,
-        /// Its run.
         run: RunId,
-        /// The output; none if there is none or it is unreadable.
+        /// `None` if the output is missing or unreadable.
         output: Option<Bytes>,
     },
     /// The answer to [`Action::LoadLastState`](super::Action::LoadLastState).
     LoadedLastState {
-        /// The state's header.
         header: Header,
-        /// The state.
         state: Bytes,
     },
-    /// The record of a flow whose [`Event::Ended`] or [`Event::Stopped`] follows. No checkpoint has its last step.
+    /// A flow's record of its steps, sent just before its [`Event::Ended`] or [`Event::Stopped`], because no checkpoint
+    /// has the last step.
     Recorded {
-        /// The task.
         name: Name,
-        /// The epoch of its loop.
         epoch: Epoch,
-        /// The steps and their results.
         record: Box<FlowRecord>,
     },
     /// The last progress of a run whose end this node publishes, for the run's tombstone.
     LastProgress {
-        /// The task.
         name: Name,
-        /// Its run.
         run: RunId,
-        /// The progress.
         progress: Progress,
     },
     /// An operator has dismissed a failure: see [`Failure`](crate::archive::Failure).
@@ -426,49 +348,45 @@ pub enum Event {
     FetchedTombstone(Tombstone),
     /// The answer to [`Action::Archive`](super::Action::Archive), also if the write has failed.
     Archived {
-        /// As in the action.
+        /// The number of the `Action::Archive` that is answered.
         number: u64,
     },
-    /// The store found a checkpoint damaged; it holds this older one of the same branch (C2).
+    /// The checkpoint store found a checkpoint damaged, and fell back to an older one of the same branch (C2).
     FellBack {
-        /// What is damaged.
         damaged: Header,
-        /// What there is instead.
         to: Header,
     },
     /// The answer to [`Action::Reconcile`](super::Action::Reconcile).
     Reconciled {
-        /// The task.
         name: Name,
-        /// The epoch it was asked under.
         epoch: Epoch,
-        /// What was chosen; none if the code does not say.
+        /// The chosen state. `None` if the task's code made no choice.
         chosen: Option<Side>,
     },
-    /// Time passed.
+    /// Only the time has advanced. The machine checks its timers.
     Tick,
 }
 
-/// How a task ended by itself.
+/// How a task's run ended.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// With an output (MessagePack with field names).
+    /// The run finished with this output (MessagePack with field names).
     Done(Bytes),
-    /// With an error, for people.
+    /// The run failed with this error message.
     Failed(String),
-    /// It was cancelled, and has undone its work.
+    /// The run was cancelled, and has undone its work.
     Cancelled,
 }
 
-/// Why a task cannot go on.
+/// Why this build cannot continue a run. Each text explains the reason to operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stuck {
-    /// This build does not read its state, for a reason meant for people.
+    /// This build cannot read the run's state.
     Unreadable(String),
-    /// This build does not read the args of a run that has no state yet, and another build may.
+    /// This build cannot read the args of a run that has no state yet. Another build may be able to.
     UnreadableArgs(String),
-    /// Its next state, or its output, cannot be kept: over a limit, or not to be encoded.
+    /// The run's next state or its output cannot be saved: it exceeds a limit, or cannot be encoded.
     Unkeepable(String),
-    /// The store has the task as a poison task.
+    /// The store has marked the task as a poison task.
     Quarantined(String),
 }

@@ -1,4 +1,4 @@
-//! What goes into the machine and what comes out: the whole interface between deciding and doing.
+//! The machine's whole interface: an `Event` goes in, and `Action`s come out.
 
 mod action;
 mod event;
@@ -10,17 +10,17 @@ pub use notice::{CallError, Cause, CutStep, Gone, Notice};
 
 use super::time::Time;
 
-/// The two clocks, read once per event by whoever calls the machine.
+/// The two clocks, which the machine's caller reads once for each event.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    /// Boot time; every deadline is in it.
+    /// The boot clock. All deadlines use it.
     pub at: Time,
-    /// Unix milliseconds: for the floor of a first epoch (Rule 10), and for what the next process reads.
+    /// Unix milliseconds, for the lower bound of a first epoch (Rule 10), and for times that are saved to disk.
     pub wall_ms: u64,
 }
 
 impl Now {
-    /// Unix seconds.
+    /// The wall clock in Unix seconds.
     pub const fn unix(&self) -> u64 {
         self.wall_ms / 1000
     }

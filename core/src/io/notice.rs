@@ -1,4 +1,4 @@
-//! Notices for people, and the errors of calls.
+//! The machine's reports to users and operators, and the errors of calls.
 
 use std::time::Duration;
 
@@ -14,142 +14,118 @@ use crate::reason::StartReason;
 use crate::record::NodeState;
 use crate::time::Time;
 
-/// Something a user wants to know.
+/// A fact for the user's events, the metrics and the log.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Notice {
-    /// My own state changed.
+    /// This node's state has changed.
     State(NodeState),
-    /// This node is not heard, and stops what it runs in this mode.
+    /// This node is unreachable, and stops its tasks of this mode.
     Fenced(Mode),
-    /// It is heard again, and takes part in it as before.
+    /// This node is reachable again, and runs tasks of this mode again.
     Unfenced(Mode),
-    /// Nobody has heard this node for F, whatever its mode does about that.
+    /// No peer has echoed this node for `fence_after`. Reported in every mode.
     CutOff {
-        /// Nodes that may live and do not answer.
+        /// The peers that do not answer, and may be alive.
         missed: Vec<NodeId>,
     },
-    /// Somebody hears it again, or nobody is left who could.
+    /// A peer echoes this node again, or no peer is left that could.
     CutOffEnded,
-    /// This process did not run for a while.
+    /// This process did not run for a while, for example because it was suspended.
     StoodStill {
-        /// For how long.
         lasted: Duration,
-        /// Its tasks that went on elsewhere meanwhile.
+        /// This node's tasks that other nodes took over meanwhile.
         elsewhere: Vec<Name>,
     },
     /// A peer was seen for the first time.
     PeerUp(SessionId),
-    /// A peer is gone, and why.
     PeerGone {
-        /// Which.
         session: SessionId,
-        /// Why.
         why: Gone,
-        /// A [`Notice::PeerUp`] came before: gossip also tells of sessions that ended before this node began.
+        /// A [`Notice::PeerUp`] was reported for the session. False for sessions that ended before this node began,
+        /// which gossip still lists.
         announced: bool,
     },
-    /// A task runs here now.
+    /// A task has started on this node.
     Started {
-        /// The task.
         name: Name,
-        /// Under which epoch.
         epoch: Epoch,
-        /// Why.
         cause: Cause,
-        /// Why, in more detail.
+        /// The cause in more detail.
         reason: Option<StartReason>,
-        /// The session it came from, if any.
+        /// The task's previous owner, if any.
         from: Option<SessionId>,
-        /// Since when it had been known to be free, if it was released.
+        /// If the task was released, the time at which this node learned of that.
         freed: Option<Time>,
     },
-    /// A task of this node runs elsewhere now.
+    /// A task of this node has moved to another node.
     Moved {
-        /// The task.
         name: Name,
-        /// Where.
         to: SessionId,
-        /// Under which epoch.
         epoch: Epoch,
     },
-    /// A task of this node was released, to be taken by anybody.
+    /// A task of this node was released, so that any node may take it.
     Released {
-        /// The task.
         name: Name,
-        /// How many replicas hold its last commit.
+        /// The number of replicas that have a copy of the task's last commit.
         replicas: usize,
     },
     /// A task cannot run anywhere now.
     Parked {
-        /// The task.
         name: Name,
-        /// Why.
         why: String,
     },
-    /// A task is held back: its process died while it was on trial (Rule 28).
+    /// A task is quarantined, because its process died during its isolated retry (Rule 28).
     Quarantined {
-        /// The task.
         name: Name,
-        /// What happened, and what to do.
+        /// What happened, and what an operator can do.
         why: String,
     },
     /// A task cannot be stopped and is therefore not released.
     Unstoppable {
-        /// The task.
         name: Name,
     },
-    /// A drain has cut a step off: it is done again, elsewhere or later.
+    /// A drain has interrupted a step, which will be repeated.
     StepCut(CutStep),
-    /// A task ended.
     Ended {
-        /// The task.
         name: Name,
-        /// How.
         phase: Phase,
     },
-    /// Branches of a run have become one.
+    /// Several branches of a run were reconciled into one state.
     Reconciled {
-        /// The task.
         name: Name,
-        /// How many there were.
         branches: usize,
-        /// Where it goes on.
+        /// The sequence number from which the run continues.
         seq: u64,
     },
-    /// Two live claims met.
+    /// Two live sessions claimed the same task.
     Conflict {
-        /// The task.
         name: Name,
-        /// Who goes on.
+        /// The session whose copy continues.
         kept: SessionId,
-        /// Who stops.
+        /// The session whose copy stops.
         stopped: SessionId,
     },
-    /// The newest state could not be had; what was done instead.
+    /// A task's newest state could not be recovered. `what` says what was done instead.
     StateLost {
-        /// The task.
         name: Name,
-        /// What was done.
         what: String,
     },
-    /// A finished run ended a copy of itself that was born again.
+    /// A finished run had been started again, and that copy was stopped.
     Reborn {
-        /// The task.
         name: Name,
     },
-    /// Too many nodes fell silent at once: takeover pauses (the brake, Rule 7).
+    /// Takeovers pause, because too many nodes fell silent at once (the brake, Rule 7).
     Brake {
-        /// Until when.
         until: Time,
     },
-    /// Something could not be stored: on a full disk, each checkpoint of each task.
+    /// A write to a checkpoint store failed. On a full disk, this repeats for every checkpoint.
     Unstored {
-        /// What, and why.
+        /// The write that failed, and the error.
         text: String,
-        /// It was a peer that could not.
+        /// The write failed on a peer, not on this node.
         elsewhere: bool,
     },
-    /// Something a person should look at.
+    /// Any other warning for operators.
     Warning(String),
 }
 
@@ -232,7 +208,7 @@ pub enum Gone {
     Silent,
 }
 
-// Silence is for every node to see for itself.
+// An unknown reason is read as silence, which a node never accepts from a peer's report.
 impl later::Public for Gone {
     const UNKNOWN: &'static str = "silent";
 }
@@ -240,19 +216,18 @@ impl later::Public for Gone {
 /// Why `run`, `pause`, `resume` or `cancel` failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum CallError {
-    /// No node that can run it took it. Nothing was started.
+    /// No node that can run the task accepted it. Nothing was started.
     #[error("no node accepted the task: {0}; start a node that registers its kind, or try again")]
     NoNode(Refusal),
-    /// The name is unknown here.
+    /// This node does not know the name.
     #[error("this node knows no task with this name: check the name, or wait for gossip")]
     Unknown,
-    /// It has ended already.
     #[error("the task has ended already")]
     Ended,
-    /// It has been cancelled, and nothing takes that back (Rule 23).
+    /// The task was cancelled, which no later command reverses (Rule 23).
     #[error("the task has been cancelled, which cannot be undone")]
     Cancelled,
-    /// The name has a run of a task of this other kind. Nothing was started.
+    /// The name belongs to a task of another kind. Nothing was started.
     #[error("the name belongs to a task of kind {0}: choose another name")]
     OtherKind(Kind),
     /// Another run of the name won (Rule 8).
@@ -276,7 +251,7 @@ pub enum CallError {
     /// The name's last run must undo its work first (Rule 39). Nothing was started.
     #[error("the name's previous run is undoing its work: wait until it has ended")]
     Undoing,
-    /// Nothing runs that could move.
+    /// A move was asked for, but the task is not running.
     #[error("the task is not running: it is waiting, paused or moving")]
     NotRunning,
     /// The owner or a second node has not acknowledged a command. It may still take effect (Rule 23).
