@@ -1,5 +1,8 @@
-//! Who is there: sessions, the evidence of their life, and how long they have been silent
-//! (Rules 2 to 7).
+//! Membership: which peers are alive, by which evidence, and when a silent peer counts as gone (Rules 2 to 7).
+//!
+//! A peer *echoes* this node by quoting one of its datagrams in a reply, which proves that both directions work. The
+//! silence of peers counts only while some peer echoes this node, or after this node has been alone for a timeout.
+//! Start at `Members::heard` and `Members::tick`.
 
 mod peer;
 
@@ -16,53 +19,53 @@ use super::timing::Timing;
 use super::votes::Echoes;
 use crate::planted::{Bug, planted};
 
-/// All sessions but mine.
+/// All known sessions except this node's own.
 #[derive(Clone, Debug)]
 pub struct Members {
     me: SessionId,
     timing: Timing,
+    /// Whether a refused connection may prove a peer dead, without the failure timeout (Rule 5).
     known_dead: bool,
-    /// The other node, where the member list on disk shows that there only ever were two (Rule 7).
+    /// The other node, if the member list on disk shows that the cluster only ever had two (Rule 7).
     pair: Option<NodeId>,
     peers: BTreeMap<SessionId, Peer>,
-    /// Sessions that had to make room for others.
+    /// The second-hand sessions that were dropped to stay within the bounds.
     displaced: Vec<SessionId>,
-    /// Send time of the newest datagram of mine that anybody has echoed.
+    /// When this node sent the newest datagram that any peer has echoed.
     evidence: Option<Time>,
-    /// Start of the present unbroken spell of two-way evidence.
+    /// Since when peers have echoed this node without interruption.
     spell: Time,
-    /// A session that was heard, in this process's life or before, was forgotten without having left.
+    /// A peer of this process or of an earlier one was forgotten without having left, and no echo has come since.
     lost: bool,
-    /// Until when there was nobody who could have echoed me.
+    /// The last time at which there was no peer that could have echoed this node.
     unattended: Time,
-    /// Since when nobody has echoed me.
+    /// Since when no peer has echoed this node.
     alone_since: Time,
     brake: Option<Time>,
     last_tick: Time,
-    /// The end of the last visible gap in my own clock, until an echo sent after it has come.
+    /// When this process last woke from a stall. Cleared when a peer echoes a datagram that was sent afterwards.
     gap: Option<Time>,
-    /// When what others have published since is here, for all that can be known.
+    /// The time by which gossip should have delivered what peers published during the stall.
     informed: Time,
-    /// See [`Members::lag`].
     lag: Duration,
 }
 
-/// What a look at the clock has shown.
+/// The changes that `Members::tick` has found.
 #[derive(Debug, Default)]
 pub struct Ticked {
-    /// Sessions that have just become silent.
+    /// The sessions that have just been declared silent.
     pub silent: Vec<SessionId>,
-    /// The brake has just been pulled.
+    /// If the brake was just engaged, the time until which takeovers pause.
     pub braked: Option<Time>,
 }
 
 impl Members {
-    /// Bound on sessions known at once.
+    /// The most sessions that are known at once.
     pub(super) const MAX: usize = 4096;
-    /// Bound on those of which there is nothing but hearsay.
+    /// The most sessions that are known only from second-hand reports.
     pub(super) const MAX_HEARSAY: usize = Self::MAX / 2;
 
-    /// Knows nobody yet.
+    /// Starts without peers. `persisted` is the member list from the data directory.
     pub fn new(
         now: Time,
         me: SessionId,
@@ -115,18 +118,17 @@ impl Members {
         if is_linked && self.is_slow(peer) { self.timing.silence_floor } else { self.lag }
     }
 
-    /// Sets [`Members::lag`], to at most T.
+    /// Sets [`Members::lag`], to at most the failure timeout.
     pub fn set_lag(&mut self, lag: Duration) {
         self.lag = lag.min(self.timing.silence_floor);
     }
 
-    /// One session.
     pub fn get(&self, session: &SessionId) -> Option<&Peer> {
         self.peers.get(session)
     }
 
-    /// Changes one session, getting to know it by hearsay if need be. Mine is never among them, and none
-    /// is added beyond the bound: peers can speak of sessions that never were.
+    /// Returns a session's record, and creates it if needed. Returns `None` for this node's own session, and for a new
+    /// one beyond the bounds, because peers can report sessions that never existed.
     pub fn entry(&mut self, session: &SessionId, now: Time) -> Option<&mut Peer> {
         if *session == self.me {
             return None;
@@ -143,7 +145,7 @@ impl Members {
         Some(self.peers.entry(session.clone()).or_insert_with(|| Peer::new(now)))
     }
 
-    /// As [`Self::entry`], for a session that has shown itself: what is only hearsay makes room for it.
+    /// Like [`Self::entry`], for a session with first-hand evidence. At a bound, evicts the oldest second-hand session.
     fn meet(&mut self, session: &SessionId, now: Time) -> Option<&mut Peer> {
         if *session != self.me && !self.peers.contains_key(session) {
             let hearsay = self.peers.iter().filter(|(_, peer)| peer.is_hearsay());
@@ -158,39 +160,39 @@ impl Members {
         self.entry(session, now)
     }
 
-    /// As [`Self::entry`], for a session that gossip carries.
+    /// Like [`Self::entry`], for a session that gossip lists.
     pub fn gossiped(&mut self, session: &SessionId, now: Time) -> Option<&mut Peer> {
         let peer = self.meet(session, now)?;
         peer.gossiped = true;
         Some(peer)
     }
 
-    /// Sessions that have made room for others since this was last asked: nothing of them counts.
+    /// Returns the sessions that were evicted since the last call. Their claims no longer count.
     pub fn take_displaced(&mut self) -> Vec<SessionId> {
         std::mem::take(&mut self.displaced)
     }
 
-    /// All sessions, in order.
+    /// All sessions, ordered by id.
     pub fn iter(&self) -> impl Iterator<Item = (&SessionId, &Peer)> + Clone {
         self.peers.iter()
     }
 
-    /// Sessions that are asked when a name is settled (Rule 13).
+    /// The sessions that must be asked before a claim is settled (Rule 13).
     pub fn asked(&self) -> impl Iterator<Item = &SessionId> {
         self.peers.iter().filter(|(_, peer)| peer.is_asked()).map(|(session, _)| session)
     }
 
-    /// Sessions that hold names.
+    /// The sessions that can own tasks.
     pub fn live(&self) -> impl Iterator<Item = &SessionId> {
         self.peers.iter().filter(|(_, peer)| peer.is_live()).map(|(session, _)| session)
     }
 
-    /// Whether the session is known to be gone. An unknown one is not: unknown is not absent.
+    /// Whether the session is known to be gone. False for an unknown session, which may be alive.
     pub fn is_gone(&self, session: &SessionId) -> bool {
         self.peers.get(session).is_some_and(|peer| peer.gone.is_some())
     }
 
-    /// Whether a session has said goodbye itself.
+    /// Whether a session has sent its goodbye to this node itself.
     pub fn has_left(&self, session: &SessionId) -> bool {
         let left = |peer: &Peer| matches!(peer.gone, Some((Gone::Left, _))) && !peer.rumoured;
         self.peers.get(session).is_some_and(left)
@@ -201,25 +203,25 @@ impl Members {
         self.live().filter(|session| session.node == *node).last()
     }
 
-    /// Whether somebody has echoed a recent datagram of mine (Rule 4).
+    /// Whether a peer has echoed a recent datagram of this node (Rule 4).
     pub fn is_connected(&self, now: Time) -> bool {
         self.evidence.is_some_and(|sent| now.since(sent) < self.timing.evidence_window())
             || planted(Bug::TakeoverUnheard)
     }
 
-    /// Until when takeover pauses (the brake, Rule 7).
+    /// The time until which takeovers pause (the brake, Rule 7).
     pub fn brake(&self) -> Option<Time> {
         self.brake
     }
 
-    /// Whether this node may take over what others held: somebody echoes it, or it has been alone
-    /// for long enough, or there is nobody left who could (Rules 4 and 7).
+    /// Whether this node may take over tasks: a peer echoes it, it has been alone for long enough, or no peer is left
+    /// that could echo it (Rules 4 and 7).
     pub fn may_take_over(&self, now: Time, mode: Mode) -> bool {
         self.is_connected(now) || self.may_act_alone(now, mode)
     }
 
-    /// Whether silence is consent to what was asked for as long as gossip takes to reach everyone (Rule 13): somebody
-    /// has heard something that was sent since, or there is nobody to hear it.
+    /// Whether a claim may be settled without all answers, once gossip has had time to reach every node (Rule 13). That
+    /// requires an echo of a datagram from within that time, or the right to act alone.
     pub fn may_settle_unanswered(&self, now: Time, mode: Mode) -> bool {
         let asked = self.timing.convergence();
         self.evidence.is_some_and(|sent| now.since(sent) <= asked) || self.may_act_alone(now, mode)
@@ -233,18 +235,18 @@ impl Members {
             || now.since(self.alone_since) >= self.patience()
     }
 
-    /// Whether somebody is, or may be, out there who could echo me.
+    /// Whether a peer may exist that could echo this node.
     fn misses_anybody(&self) -> bool {
         self.lost || self.peers.values().any(Peer::may_echo)
     }
 
-    /// When the newest datagram was sent that anybody has echoed.
+    /// When this node sent the newest datagram that any peer has echoed.
     pub fn evidence(&self) -> Time {
         self.evidence.unwrap_or_default()
     }
 
-    /// When the newest datagram was sent that anybody has echoed; the present where nobody is there who could: all have
-    /// left, or none was ever known (Rule 7).
+    /// The last time at which this node is known to have been reachable. Returns `now` if no peer could echo it,
+    /// because all have left or none was ever known (Rule 7).
     pub fn heard_at(&self, now: Time) -> Time {
         match self.misses_anybody() {
             true => self.evidence().max(self.unattended),
@@ -252,8 +254,8 @@ impl Members {
         }
     }
 
-    /// When the newest datagram was sent that so many nodes have echoed, it or a later one, of those that count. None
-    /// where none is needed.
+    /// The last time at which this node was reachable for `nodes` different nodes that pass `counts`, judged by their
+    /// echoes. `None` if `nodes` is zero.
     pub fn heard_by(
         &self,
         nodes: usize,
@@ -269,7 +271,7 @@ impl Members {
         Some(echoed.get(nodes.checked_sub(1)?).copied().unwrap_or_default())
     }
 
-    /// How long a node that nobody echoes waits before it takes anything over (Rule 7).
+    /// How long a node that no peer echoes waits before it takes over any task (Rule 7).
     fn patience(&self) -> Duration {
         match self.pair {
             Some(_) => self.timing.silence_floor,
@@ -277,9 +279,9 @@ impl Members {
         }
     }
 
-    /// Whether steps may start: after a visible gap only one gossip interval after an echo sent after it has
-    /// come, since an echo brings no claims, or after `alone_after` (Rule 17). A node without peers waits one gossip
-    /// interval, in which its store or a new peer can report a takeover.
+    /// Whether steps may start (Rule 17). After a stall, they wait for a fresh echo and one more gossip interval,
+    /// because an echo carries no claims, or else for `alone_after`. A node without peers waits one gossip interval, in
+    /// which its store or a new peer can report a takeover.
     pub fn may_step(&self, now: Time) -> bool {
         now >= self.informed
             && self.gap.is_none_or(|gap| {
@@ -289,8 +291,8 @@ impl Members {
             })
     }
 
-    /// A sealed datagram arrived, with its sender's state as of a version of its header. Returns
-    /// whether the session came back from being gone.
+    /// Records an authenticated datagram, with the state and version from its header. Returns whether the sender had
+    /// counted as gone, and no longer does.
     pub fn heard(
         &mut self,
         now: Time,
@@ -306,9 +308,10 @@ impl Members {
         peer.direct = now;
         peer.said = now;
         peer.met = true;
-        // Even a fenced process is not a dead one, and may still be stopping (Rule 5).
+        // A datagram disproves death even if its sender is fenced: that process may still be stopping its tasks (Rule
+        // 5).
         let mut back = peer.is_known_dead() && peer.revive();
-        // The word of others does not outweigh its own; an echo shows that this is no recording.
+        // The peer's own datagram outweighs reports that it is gone, if an echo shows that it is no replay.
         back |= echoed.is_some() && peer.state != NodeState::Leaving && peer.refute();
         peer.dead_to.clear();
         if !peer.state.is_fenced() {
@@ -323,7 +326,7 @@ impl Members {
                 self.gap = None;
                 self.informed = now + self.timing.gossip_interval;
             }
-            // Whether that is recent enough is for who asks; until somebody may, no spell counts.
+            // A new period of connectivity begins. `is_connected` decides whether this echo is recent enough to count.
             if !connected {
                 self.spell = now;
             }
@@ -333,8 +336,9 @@ impl Members {
         back
     }
 
-    /// A session's header was passed on by `by`, which is `linked` to it or not. No news of its life (Rule 4): that is what heartbeats
-    /// and its own datagrams are for. Returns whether its state has changed.
+    /// Records a header that `by` has passed on; `linked` says whether `by` has a link to the session. Unlike a
+    /// heartbeat or a direct datagram, this is no sign of life (Rule 4). Returns whether the session's state has
+    /// changed.
     pub fn hearsay(
         &mut self,
         now: Time,
@@ -354,7 +358,7 @@ impl Members {
         peer.says(now, state, version)
     }
 
-    /// Sessions whose headers do not come here, or that no link leads to: others are asked for them.
+    /// The sessions without a link or without recent datagrams. This node asks other peers for their headers.
     pub fn unheard(&self, now: Time) -> impl Iterator<Item = &SessionId> {
         let patience = self.timing.unheard_after();
         let unheard = move |peer: &Peer| {
@@ -363,7 +367,7 @@ impl Members {
         self.peers.iter().filter(move |(_, peer)| unheard(peer)).map(|(session, _)| session)
     }
 
-    /// Whether there has been news of a session of late.
+    /// Whether the session has given a sign of life recently.
     pub fn is_heard(&self, now: Time, session: &SessionId) -> bool {
         let lately = self.timing.unheard_after() + self.lag;
         let heard = |peer: &Peer| peer.gone.is_none() && now.since(peer.news) <= lately;
@@ -375,20 +379,19 @@ impl Members {
         self.peers.get(session).is_some_and(|peer| peer.echoed.is_some_and(|sent| sent > since))
     }
 
-    /// A newer heartbeat came by any path. Returns whether the session came back from silence.
+    /// Records a newer heartbeat from gossip. Returns whether the session had counted as silent.
     pub fn heartbeat(&mut self, now: Time, of: &SessionId) -> bool {
         let Some(peer) = self.gossiped(of, now) else {
             return false;
         };
         peer.news = now;
         peer.heartbeat = now;
-        // A relayed heartbeat of a process that is known dead is an echo from the grave: only its
-        // own sealed datagram revives it (Rule 5).
+        // Gossip can still carry old heartbeats of a dead process, so only its own datagram revives it (Rule 5).
         if matches!(peer.gone, Some((Gone::Silent, _))) { peer.revive() } else { false }
     }
 
-    /// A frame arrived over a link. Returns whether the session came back from silence; from being
-    /// known dead only a datagram brings it back, since frames are read after their writer's end.
+    /// Records a frame from a link. Returns whether the session had counted as silent. A frame does not revive a dead
+    /// session, because frames can be read after their sender has died.
     pub fn frame(&mut self, now: Time, from: &SessionId) -> bool {
         let Some(peer) = self.peers.get_mut(from).filter(|peer| !peer.state.is_fenced()) else {
             return false;
@@ -397,14 +400,14 @@ impl Members {
         matches!(peer.gone, Some((Gone::Silent, _))) && peer.revive()
     }
 
-    /// The failure detector changed its mind.
+    /// Records whether the phi failure detector suspects a session.
     pub fn suspicion(&mut self, now: Time, of: &SessionId, suspected: bool) {
         if let Some(peer) = self.gossiped(of, now) {
             peer.suspected = suspected;
         }
     }
 
-    /// Marks a session gone for a reason that needs no silence. Returns whether it was not before.
+    /// Marks a session as having left, died or been superseded. Returns false if it was already marked so.
     pub fn mark_gone(&mut self, now: Time, session: &SessionId, why: Gone) -> bool {
         let Some(peer) = self.entry(session, now) else {
             return false;
@@ -418,9 +421,10 @@ impl Members {
         news
     }
 
-    /// Others say that a session is gone for good. It is not if it is heard here, and an echo of its own
-    /// undoes it. That it has died is believed only of one that this node has never met, and could not see die.
-    /// Returns whether it counts as gone now and did not before.
+    /// Handles a peer's report that a session is gone for good. Returns whether the session was marked as gone.
+    ///
+    /// The report is ignored if the session is reachable from here, and a later echo reverses it. A reported death is
+    /// accepted only for a session that this node has never met, and so could not see die.
     pub fn told_gone(&mut self, now: Time, session: &SessionId, why: Gone) -> bool {
         let was_met = || self.peers.get(session).is_some_and(|p| p.was_met() || p.broke.is_some());
         if why == Gone::Dead && (!self.known_dead || was_met()) {
@@ -438,20 +442,20 @@ impl Members {
         news
     }
 
-    /// A link to a session came up. Returns whether it had counted as gone by the word of others.
+    /// Records a new link. Returns whether the session had counted as gone because of a peer's report.
     pub fn link_up(&mut self, now: Time, with: &SessionId) -> bool {
         let Some(peer) = self.meet(with, now) else {
             return false;
         };
-        // Its handshake is as fresh as an echoed datagram.
+        // A handshake cannot be replayed, so it disproves such a report as an echo does.
         let back = peer.refute();
         peer.linked = true;
         peer.broke = None;
         back
     }
 
-    /// Whether others may say of a session that it is dead and buried: it is unknown, gone, or was
-    /// heard of lately for the first time, and only by gossip, which speaks of the dead too.
+    /// Whether to accept a peer's report that a session is dead and forgotten. That is so if the session is unknown or
+    /// gone, or if it appeared only recently and only in gossip, which also lists dead sessions.
     pub fn may_be_buried(&self, now: Time, session: &SessionId) -> bool {
         self.peers.get(session).is_none_or(|peer| {
             let hardly_known = now.since(peer.direct) <= self.timing.silence_floor;
@@ -460,22 +464,21 @@ impl Members {
         })
     }
 
-    /// Whether there was news of a session after whoever has buried it can have heard it last: what it did since then,
-    /// behind a cut, is known to nobody there.
+    /// Whether this node has seen the session within `dead_node_grace`. A peer that has forgotten the session lost
+    /// contact earlier, and does not know what the session did behind the partition.
     pub fn heard_lately(&self, now: Time, session: &SessionId) -> bool {
         let grace = self.timing.dead_node_grace;
         self.peers.get(session).is_some_and(|peer| peer.met && now.since(peer.news) < grace)
     }
 
-    /// Whether a refused dial of a session says anything of its life: not where no link of it has broken,
-    /// as behind a firewall that lets datagrams alone pass, nor where it has answered since one did, as
-    /// behind one that has changed (Rule 5).
+    /// Whether a link to the session broke, and the session has not answered since. Only then is a refused connection
+    /// evidence of death. Otherwise a firewall may be refusing connections while it lets datagrams pass (Rule 5).
     pub fn can_tell_death(&self, session: &SessionId) -> bool {
         self.peers.get(session).is_some_and(|peer| peer.broke.is_some())
     }
 
-    /// An observer saw a session's link break and its address refuse. Returns whether that makes it
-    /// known dead (Rule 5).
+    /// Records that `by` saw the suspect's link break and its address refuse connections. Returns whether the suspect
+    /// has thereby become known dead (Rule 5).
     pub fn observed_dead(&mut self, now: Time, suspect: &SessionId, by: &SessionId) -> bool {
         let may_tell = match *by == self.me {
             true => self.can_tell_death(suspect),
@@ -491,7 +494,7 @@ impl Members {
         self.known_dead(now, suspect)
     }
 
-    /// A session that is known to be dead now that another one is.
+    /// Marks one more session as dead, if another session's death has lowered the number of observers that it needs.
     pub fn next_dead(&mut self, now: Time) -> Option<SessionId> {
         let refused =
             self.peers.iter().filter(|(_, peer)| peer.gone.is_none() && !peer.dead_to.is_empty());
@@ -499,8 +502,8 @@ impl Members {
         refused.into_iter().find(|session| self.known_dead(now, session))
     }
 
-    /// My link to a session broke. Returns whether it is now known to be dead: while the link
-    /// stands, whatever others report is between them and the suspect.
+    /// Records that this node's link to a session broke. Returns whether the session has become known dead: reports of
+    /// other observers do not count while the link is up.
     pub fn link_broke(&mut self, now: Time, with: &SessionId) -> bool {
         if let Some(peer) = self.entry(with, now) {
             peer.unlink(now);
@@ -509,7 +512,8 @@ impl Members {
     }
 
     fn known_dead(&mut self, now: Time, suspect: &SessionId) -> bool {
-        // A session that refuses this node as well has perhaps died with the suspect: waiting for its word would be in vain.
+        // A peer that also refuses this node's connections may have died with the suspect, so do not wait for its
+        // report.
         let refuses =
             |session| self.peers.get(session).is_some_and(|p| p.dead_to.contains(&self.me));
         let others = self.live().filter(|other| *other != suspect && !refuses(*other)).count() + 1;
@@ -521,11 +525,11 @@ impl Members {
         enough && !closing && !peer.linked && self.mark_gone(now, suspect, Gone::Dead)
     }
 
-    /// Time passed: who has become silent? (Rules 4 and 7)
+    /// Advances the time, and marks the sessions that have been silent for too long (Rules 4 and 7).
     pub fn tick(&mut self, now: Time) -> Ticked {
         if now.since(self.last_tick) > self.timing.visible_gap() {
-            // Nothing could be heard while this process did not run: neither the silence of others
-            // nor my own loneliness counts from before (Rule 4).
+            // This process stalled and could receive nothing, so the silence of peers and the time alone count from now
+            // (Rule 4).
             self.gap = Some(now);
             self.spell = now;
             self.alone_since = now;
@@ -547,7 +551,7 @@ impl Members {
             let silent = if connected {
                 let counts = !planted(Bug::SilenceWhileIsolated);
                 let since = if counts { peer.news.max(self.spell) } else { peer.news };
-                // No failure detector speaks of who is not gossiped.
+                // The failure detector only judges sessions that gossip lists.
                 (peer.suspected || !peer.gossiped)
                     && (now.since(since + self.lag) >= self.timing.silence_floor
                         || planted(Bug::PhiAlone))
@@ -568,13 +572,13 @@ impl Members {
         ticked
     }
 
-    /// More than half of the known nodes, and at least three, fell silent within T: that looks like
-    /// a fault of mine rather than of theirs (S6).
+    /// Pauses takeovers if more than half of the known nodes, and at least three, fell silent within the failure
+    /// timeout. The fault is then more likely this node's own (S6).
     fn pull_brake(&mut self, now: Time) -> Option<Time> {
         let floor = self.timing.silence_floor;
         let fell =
             |peer: &Peer| matches!(peer.gone, Some((Gone::Silent, at)) if now.since(at) <= floor);
-        // Whom only gossip tells of was never heard, and has not fallen silent: it may be long dead.
+        // A session that only gossip lists may be long dead, so it does not count as having just fallen silent.
         let met = || self.peers.values().filter(|p| p.was_met() && !p.may_be_recorded());
         let silent = met().filter(|peer| fell(peer)).count();
         let known = 1 + met().filter(|peer| peer.gone.is_none() || fell(peer)).count();
@@ -584,7 +588,7 @@ impl Members {
         self.brake
     }
 
-    /// Forgets a session altogether (it is buried).
+    /// Removes a session's record.
     pub fn forget(&mut self, session: &SessionId) {
         self.lost |= self.peers.remove(session).is_some_and(|peer| peer.may_echo());
     }

@@ -1,4 +1,4 @@
-//! One session, and what is known of it.
+//! This node's knowledge of one peer's session.
 
 use std::collections::BTreeSet;
 
@@ -10,62 +10,60 @@ use crate::record::{Check, Load, NodeRecord, NodeState};
 use crate::time::Time;
 use crate::votes::Echoes;
 
-/// What is known of one session other than mine.
+/// The state of one peer's session, and the evidence that it is alive.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// From its newest header that is known, its own or passed on.
+    /// The state in the peer's newest known header, direct or relayed.
     pub state: NodeState,
-    /// That header's version; 0 before the first one.
+    /// The version of that header; 0 before the first header.
     pub version: u64,
-    /// When a header of it was news here last.
+    /// When the last direct header, or the last new relayed one, arrived.
     pub said: Time,
-    /// Who has a link to it and passed on last what it says, and when: relays go there.
+    /// The last node that relayed the peer's header and has a link to the peer, and when. Relayed messages go through
+    /// that node.
     pub via: Option<(SessionId, Time)>,
-    /// Told of as being there.
+    /// `Notice::PeerUp` was reported for the peer.
     pub announced: bool,
-    /// Its static record, once read.
+    /// The peer's static record, once gossip has delivered it.
     pub record: Option<NodeRecord>,
-    /// Its load.
     pub load: Load,
     /// The tasks that this node has placed there, and that the load does not count yet.
     pub placed: Placed,
-    /// A heartbeat or a sealed datagram that was not fenced (Rule 4).
+    /// The last sign of life: a heartbeat, or a datagram or frame while the peer was not fenced (Rule 4).
     pub news: Time,
-    /// The last sealed datagram; before the first one, when the session became known.
+    /// When the peer's last datagram arrived. Before the first one, when the session became known.
     pub direct: Time,
-    /// A sealed datagram of it has come, not only word of it.
+    /// A datagram has arrived from the peer itself.
     pub met: bool,
-    /// The last heartbeat by any path.
+    /// When the last heartbeat arrived, directly or through other nodes.
     pub heartbeat: Time,
-    /// Gossip carries it, and so its failure detector knows it.
+    /// Gossip lists the peer, so the failure detector knows it.
     pub gossiped: bool,
-    /// When I sent the newest datagram that it echoed.
+    /// When this node sent the newest datagram that the peer has echoed.
     pub echoed: Option<Time>,
-    /// Since when none of its echoes has been missing for F.
+    /// Since when the peer's echoes have had no gap as long as `fence_after`.
     pub(super) unbroken: Time,
-    /// Its records are here up to the version its first reply showed (Rule 14).
+    /// This node has the peer's gossip records up to the version that its first reply announced (Rule 14).
     pub caught_up: bool,
-    /// A link to it is up.
     pub linked: bool,
-    /// When its last link broke, unless an echo of what was sent later has shown that it lives.
+    /// When the last link to the peer broke. Cleared when the peer echoes a datagram that was sent later.
     pub(super) broke: Option<Time>,
-    /// Why it counts as gone, if it does, and since when.
+    /// Why and since when the peer counts as gone.
     pub gone: Option<(Gone, Time)>,
-    /// That it is gone is only the word of others.
+    /// The peer counts as gone only because another node reported it.
     pub(super) rumoured: bool,
-    /// The failure detector holds it for dead.
+    /// The phi failure detector considers the peer dead.
     pub(super) suspected: bool,
-    /// Since when it has said that it is fenced.
+    /// Since when the peer has announced that it is fenced.
     pub fenced: Option<Time>,
-    /// Since when it has said that it drains.
+    /// Since when the peer has announced that it is draining or leaving.
     pub drains: Option<Time>,
-    /// Tasks whose code did not stop there when it was told to, and under which epoch.
+    /// The peer's tasks whose code did not stop on request, each with its epoch.
     pub unstoppable: Vec<(Name, Epoch)>,
-    /// Tasks that keep all others there from running.
+    /// The peer's tasks that block its runtime, and so all its other tasks.
     pub blocking: Vec<Name>,
-    /// It has said that it is overloaded.
     pub is_overloaded: bool,
-    /// Observers that saw its link break and its address refuse (Rule 5).
+    /// The observers that saw their link to the peer break, and its address refuse connections (Rule 5).
     pub(super) dead_to: BTreeSet<SessionId>,
 }
 
@@ -102,25 +100,25 @@ impl Peer {
         }
     }
 
-    /// Holds names: up, cordoned or draining, and not gone.
+    /// Whether the peer can own tasks: it is up, cordoned or draining, and not gone.
     pub fn is_live(&self) -> bool {
         let holds = matches!(self.state, NodeState::Up | NodeState::Cordoned | NodeState::Draining);
         holds && self.gone.is_none() && !self.may_be_recorded()
     }
 
-    /// Is asked when a name is settled (Rule 13): live, or joining, since it may be up by now and
-    /// claim names itself. One that was never met, perhaps a corpse that gossip tells of, is not:
-    /// if it is up it has caught up with this node, and so has been met (Rule 14).
+    /// Whether the peer must be asked before a claim is settled (Rule 13). A joining peer is asked, because it may be
+    /// up by now and claim names itself. A joining peer that was never met is not asked: it may be dead, and it could
+    /// not be up without having contacted this node (Rule 14).
     pub fn is_asked(&self) -> bool {
         self.is_live() || self.joins()
     }
 
-    /// What it has echoed of mine.
+    /// The peer's echoes of this node's datagrams.
     pub fn echoes(&self) -> Option<Echoes> {
         self.echoed.map(|newest| Echoes { newest, unbroken: self.unbroken })
     }
 
-    /// Has shown itself, and is not up yet.
+    /// Whether this node has met the peer, and the peer is not up yet.
     pub fn joins(&self) -> bool {
         self.gone.is_none()
             && self.was_met()
@@ -128,44 +126,45 @@ impl Peer {
             && self.state == NodeState::Joining
     }
 
-    /// Has shown itself: it is not only told of.
+    /// Whether this node has had direct contact with the peer, by datagram or link.
     pub const fn was_met(&self) -> bool {
         self.met || self.linked
     }
 
-    /// Nothing has shown that it exists but what others say.
+    /// Whether the only evidence of the session is a report from another node.
     pub const fn is_hearsay(&self) -> bool {
         !self.met && !self.linked && !self.gossiped
     }
 
-    /// Only datagrams of its own speak for it, and none of them answers this node: whoever has recorded them can
-    /// send them again (X2).
+    /// Whether the session's datagrams could be replays of recorded traffic: none of them answers this node, and there
+    /// is no other evidence of the session (X2).
     pub(super) const fn may_be_recorded(&self) -> bool {
         let answers = self.echoed.is_some() || self.linked || self.broke.is_some();
         self.met && !answers && !self.gossiped && self.via.is_none()
     }
 
-    /// Was heard, and has not said that it is no more: in `lonely` and `quorum` it is missed.
+    /// Whether this node expects echoes from the peer: it has met the peer, whose session has not ended. In `lonely`
+    /// and `quorum`, missing echoes lead to self-fencing.
     pub const fn may_echo(&self) -> bool {
         self.was_met() && !self.may_be_recorded() && !self.has_ended()
     }
 
-    /// Has said goodbye, or a newer process has replaced it: no link to it is to be had again.
+    /// Whether the session has left or was superseded, so that no link to it can come up again.
     pub const fn has_ended(&self) -> bool {
         matches!(self.gone, Some((Gone::Left | Gone::Superseded, _)))
     }
 
-    /// People were told that it is there, and not that it has left.
+    /// Whether the peer was announced to users, and its session has not ended.
     pub const fn is_listed(&self) -> bool {
         self.announced && !self.has_ended()
     }
 
-    /// People were told that it is there, and it still is.
+    /// Whether the peer was announced to users, and is not gone.
     pub const fn is_present(&self) -> bool {
         self.announced && self.gone.is_none()
     }
 
-    /// May be given tasks.
+    /// Whether the peer accepts tasks.
     pub fn is_up(&self) -> bool {
         self.is_live() && self.state == NodeState::Up
     }
@@ -186,13 +185,13 @@ impl Peer {
         was_up && self.gone.is_none() && self.was_met() && !self.may_be_recorded()
     }
 
-    /// May be given what others are to keep for it: a cordoned node takes no tasks, and stays.
+    /// Whether the peer may be given copies to keep. A cordoned node qualifies: it accepts no tasks, but it stays.
     pub fn keeps(&self) -> bool {
         self.is_live() && self.state != NodeState::Draining
     }
 
-    /// Takes a header's state in, unless it is older than what is known: datagrams overtake each other,
-    /// and what is passed on is late. Returns whether the state has changed.
+    /// Applies a header's state, unless a newer header is known: datagrams can be reordered, and relayed headers are
+    /// late. Returns whether the state has changed.
     pub(super) fn says(&mut self, now: Time, state: NodeState, version: u64) -> bool {
         if version < self.version {
             return false;
@@ -207,7 +206,7 @@ impl Peer {
         std::mem::replace(&mut self.state, state) != state
     }
 
-    /// A message on a link says its state; version 0 from a build that does not number headers.
+    /// Applies the state from a `Message::State`. A build that does not number its headers sends version 0.
     pub fn states(&mut self, now: Time, state: NodeState, version: u64) {
         self.says(now, state, if version == 0 { self.version } else { version });
     }
@@ -218,7 +217,7 @@ impl Peer {
         }
     }
 
-    /// Gone for a reason that needs no silence.
+    /// Whether the peer is gone by stronger evidence than silence.
     pub const fn is_surely_gone(&self) -> bool {
         matches!(self.gone, Some((Gone::Left | Gone::Superseded | Gone::Dead, _)))
     }
@@ -227,7 +226,7 @@ impl Peer {
         matches!(self.gone, Some((Gone::Dead, _)))
     }
 
-    /// The session itself shows that those are wrong who say that it is gone.
+    /// Reverses another node's report that the peer is gone. Returns whether there was such a report.
     pub(super) fn refute(&mut self) -> bool {
         let wrong = std::mem::take(&mut self.rumoured) && self.gone.is_some();
         if wrong {
@@ -237,7 +236,7 @@ impl Peer {
         wrong
     }
 
-    /// A sealed datagram of the session itself undoes a verdict that was only an inference.
+    /// Reverses the inference that the peer is silent or dead. Returns whether it had counted as either.
     pub(super) fn revive(&mut self) -> bool {
         self.dead_to.clear();
         if matches!(self.gone, Some((Gone::Silent | Gone::Dead, _))) {
