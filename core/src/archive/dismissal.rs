@@ -21,9 +21,7 @@ const KIND: &str = "handover.dismissed";
 /// One failure of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Failure<'a> {
-    /// The task.
     pub name: &'a Name,
-    /// The run.
     pub run: RunId,
     /// The epoch under which the run has failed.
     pub epoch: Epoch,

@@ -1,8 +1,7 @@
 //! The tombstones of retired runs, in about 130 bytes each (Rule 32).
 //!
-//! A name's hash picks one of a fixed number of buckets, and a bucket is one string of bytes. So
-//! there is no index to pay for, expiry visits a few buckets at a time, and two nodes find their
-//! differences by comparing a digest of each bucket.
+//! A name's hash picks one of a fixed number of buckets, and each bucket is one byte string. So no index takes memory,
+//! expiry visits a few buckets at a time, and two nodes find their differences by comparing a digest of each bucket.
 
 mod dismissal;
 mod packed;
@@ -41,11 +40,11 @@ const SAMPLE: usize = 1024;
 pub enum Change {
     /// A tombstone is new, or has lost its body.
     Put(Tombstone),
-    /// A tombstone has expired, was evicted, or has given way to a later run.
+    /// A tombstone has expired, was evicted, or was replaced by a later run.
     Removed(Name),
 }
 
-/// See the module.
+/// A set of tombstones, at most one for each name, within a memory budget.
 #[derive(Clone)]
 pub struct Archive {
     buckets: BTreeMap<u32, Vec<u8>>,
@@ -58,7 +57,7 @@ pub struct Archive {
     now: Time,
     /// The next bucket to sweep.
     cursor: u32,
-    /// Ends up to this time are evicted, to stay within the budget.
+    /// The tombstones of runs that ended up to this time are evicted, to stay within the budget.
     horizon: Option<Time>,
     /// The number of buckets to sweep before the horizon has had its full effect.
     unswept: usize,
@@ -74,8 +73,8 @@ const fn bucket_of(name: &Name) -> u32 {
 }
 
 impl Archive {
-    /// An empty archive of at most `budget` bytes, and an eighth more for the records of flows. Its
-    /// tombstones outlast their retention by `memory`.
+    /// An empty archive of at most `budget` bytes, plus an eighth of that for the records of flows. Its tombstones
+    /// outlast their retention by `memory`.
     pub const fn new(budget: usize, memory: Duration, now: Time) -> Self {
         Self {
             buckets: BTreeMap::new(),
@@ -242,7 +241,8 @@ impl Archive {
         }
     }
 
-    /// Moves the horizon past the oldest sixteenth. Any buckets are a fair sample of all.
+    /// Moves the horizon past the oldest sixteenth of the tombstones. Names are hashed, so the first buckets are a fair
+    /// sample.
     fn raise_horizon(&mut self) {
         let all = self.buckets.values().flat_map(|bucket| packed::each(bucket));
         let mut times: Vec<Time> = all.take(SAMPLE).map(|(_, it)| it.at()).collect();
@@ -251,8 +251,8 @@ impl Archive {
         self.unswept = self.buckets.len();
     }
 
-    /// Frees what has expired in the next `buckets` buckets. Returns the names of the children
-    /// there that only their pin keeps from expiring.
+    /// Frees what has expired in the next `buckets` buckets. Returns the names of the children in those buckets that
+    /// would have expired if they were not pinned.
     pub fn sweep(&mut self, buckets: usize) -> Vec<Name> {
         let mut pinned = Vec::new();
         for _ in 0..buckets.min(self.buckets.len()) {
@@ -286,7 +286,7 @@ impl Archive {
                     self.evicted += u64::from(!self.is_over(it));
                     self.changes.push(Change::Removed(tombstone.name));
                 } else {
-                    // Either its body has expired, or only its record has to make room.
+                    // Either the body has expired, or only the flow's record is being evicted.
                     tombstone.evict_record();
                     self.count(&tombstone, isize::from(!tombstone.is_expired()));
                     kept.extend(packed::pack(&tombstone, self.now));
@@ -299,7 +299,7 @@ impl Archive {
         Some(number)
     }
 
-    /// Whether a sweep has something to free.
+    /// Whether a sweep would free all or part of this tombstone.
     fn is_due(&self, it: Packed<'_>) -> bool {
         let expires = it.has_body() && !it.is_pinned() && it.is_past(Duration::ZERO, self.now);
         expires || self.is_over(it) || self.is_evicted(it) || self.records.evicts(it)

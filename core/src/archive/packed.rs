@@ -12,7 +12,8 @@ use crate::ids::{Kind, Name, NodeId, RunId, SessionId};
 use crate::lease::Epoch;
 use crate::time::Time;
 
-/// The length, the name's tag, the mark, the time of the end, the retention and the flags.
+/// The size of the fixed head: the length, the name's hash, the identity hash, the time of the end, the retention and
+/// the flags.
 const HEAD: usize = 4 + 4 + 4 + 8 + 8 + 1;
 
 const HAS_BODY: u8 = 1;
@@ -85,7 +86,7 @@ impl Packed<'_> {
         u8::from_le_bytes(self.field(28)) & flag != 0
     }
 
-    /// A quick test that is true of the name's own tombstone, and of few others.
+    /// A quick test by hash. It is true for the name's own tombstone, and rarely for another.
     pub(super) fn may_be_of(self, name: &Name) -> bool {
         u32::from_le_bytes(self.field(4)) == name.digest() as u32
     }

@@ -1,5 +1,5 @@
-//! The records of flows in an archive. They have a budget of their own, so that a record never
-//! costs a name its tombstone.
+//! The records of flows in an archive. They have their own budget, so that they never cause the eviction of a
+//! tombstone.
 
 use super::packed::{self, Packed};
 use super::{Archive, SAMPLE, Tombstone};
@@ -9,11 +9,11 @@ use crate::timeline::FlowRecord;
 /// Records may take this fraction of the archive's budget, on top of it.
 const SHARE: usize = 8;
 
-/// See the module.
+/// The memory use of the flow records in an archive, and the state of their eviction.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Records {
     pub(super) bytes: usize,
-    /// The records of ends up to this time are evicted.
+    /// The records of runs that ended up to this time are evicted.
     horizon: Option<Time>,
     /// The number of buckets to sweep before the horizon has had its full effect.
     unswept: usize,
@@ -32,7 +32,7 @@ impl Archive {
     pub(super) fn trim_records(&mut self) {
         while self.records.bytes > self.budget / SHARE {
             if self.records.unswept == 0 {
-                // A quarter at a time, because the search may have to pass all tombstones.
+                // Evict a quarter at a time, because the search may have to scan all tombstones.
                 let all = self.buckets.values().flat_map(|bucket| packed::each(bucket));
                 let recorded = all.filter(|(_, it)| it.record_len() > 0);
                 let mut times: Vec<Time> = recorded.take(SAMPLE).map(|(_, it)| it.at()).collect();

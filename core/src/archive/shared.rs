@@ -5,16 +5,16 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use super::{Archive, Failure, Tombstone};
 use crate::ids::Name;
 
-/// A name has a tombstone in at most one of the two.
+/// A node's two archives. A name has a tombstone in at most one of them.
 #[derive(Clone, Debug)]
 pub struct Archives {
     /// The runs that only the nodes remember. Every node has all of them.
     pub replicated: Archive,
-    /// The latest runs that the store answers for.
+    /// A cache of the latest runs whose authoritative record is in the store.
     pub cached: Archive,
 }
 
-/// See the module.
+/// The archives behind a lock, so that other threads can read them.
 #[derive(Debug)]
 pub struct SharedArchives(Arc<RwLock<Archives>>);
 

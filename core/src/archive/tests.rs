@@ -1,4 +1,4 @@
-//! The archive by itself.
+//! Tests of the archive without a machine.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

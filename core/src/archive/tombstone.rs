@@ -1,4 +1,4 @@
-//! The record that stays of a retired run.
+//! The record that remains of a retired run.
 //!
 //! Other releases read this too: see "How formats may grow" in CONTRIBUTING.md before you change it.
 
@@ -20,19 +20,16 @@ use crate::timeline::FlowRecord;
 /// A run that has left gossip (Rule 32).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Tombstone {
-    /// The task.
     #[serde(rename = "n")]
     pub name: Name,
-    /// The run.
     #[serde(rename = "r")]
     pub run: RunId,
-    /// The task's kind.
     #[serde(rename = "k")]
     pub kind: Kind,
     /// A terminal phase, or `Released` for a run that waits in the ledger.
     #[serde(rename = "p")]
     pub phase: Phase,
-    /// The epoch of the end, or the highest epoch seen if no claim above the end can stand.
+    /// The epoch of the end, or the highest epoch seen if no claim above the end can be valid.
     #[serde(rename = "e")]
     pub epoch: Epoch,
     /// The session that retired the run.
@@ -50,7 +47,7 @@ pub struct Tombstone {
     /// The run is a child whose parent may still ask for the result, so nothing expires.
     #[serde(rename = "f", default, skip_serializing_if = "Not::not")]
     pub pinned: bool,
-    /// The store answers for the run. Such a tombstone is only a cache.
+    /// The store has the authoritative record of the run, and this tombstone is only a cache.
     #[serde(rename = "l", default, skip_serializing_if = "Not::not")]
     pub in_ledger: bool,
     /// The run was never in gossip (Rule 30).
@@ -108,7 +105,7 @@ pub struct Body {
 }
 
 impl Tombstone {
-    /// Whether this build knows what the tombstone stands for.
+    /// Whether this build understands the tombstone's phase.
     pub fn is_valid(&self) -> bool {
         self.phase.is_terminal() || (self.in_ledger && self.phase == Phase::Released)
     }
@@ -118,7 +115,7 @@ impl Tombstone {
         self.body.is_none()
     }
 
-    /// The claim that the tombstone stands for.
+    /// Reconstructs the claim that the tombstone has replaced.
     pub fn claim(&self) -> Claim {
         let outline = Outline::of(self.name.clone(), self.session.clone(), self.run, self.epoch);
         Claim {
@@ -191,7 +188,7 @@ impl Tombstone {
         }
     }
 
-    /// Whether this tombstone takes the place of another one of its name. All nodes agree on that.
+    /// Whether this tombstone replaces another one of its name. All nodes decide this alike.
     pub(super) fn replaces(&self, old: &Self) -> bool {
         let key = |it: &Self| (it.run, it.phase.clone(), it.epoch);
         if (self.was_quiet || old.was_quiet) && self.run.uuid != old.run.uuid {

@@ -16,12 +16,12 @@ use crate::limits;
 
 /// Bytes up to this length always travel whole: a delta would cost more than it saves.
 pub const MAX_WHOLE: usize = 4 << 10;
-/// The longest base or result: the largest state, with room for its header.
+/// The longest base or result: the largest state, plus space for its header.
 pub const MAX_LEN: usize = limits::STATE + (1 << 20);
 /// The most pieces of one delta.
 pub const MAX_PIECES: usize = 1 << 14;
 
-/// Makes new bytes from a base. It does not name the base, and does not verify its result.
+/// Instructions that build new bytes from a base. A delta neither names its base nor verifies its result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delta {
     /// The parts of the result, in order.
@@ -35,16 +35,16 @@ pub struct Delta {
 /// A part of a delta's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Piece {
-    /// The offset in the base from which it is copied. Without one, it is the next literal bytes.
+    /// The offset in the base from which the piece is copied. `None` takes the next literal bytes instead.
     #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
     pub from: Option<u32>,
-    /// Its length in bytes.
+    /// The piece's length in bytes.
     #[serde(rename = "n")]
     pub len: u32,
 }
 
 impl Piece {
-    /// About as many bytes as a piece takes beside its literals.
+    /// The approximate encoded size of a piece, without its literal bytes.
     const WEIGHT: usize = 16;
 }
 
@@ -81,13 +81,13 @@ impl Delta {
         Ok(slices.concat())
     }
 
-    /// About as many bytes as it takes to send or to store.
+    /// The approximate number of bytes needed to send or store the delta.
     pub fn weight(&self) -> usize {
         self.literals.len() + Piece::WEIGHT * self.pieces.len()
     }
 }
 
-/// Identifies bytes as the base of a delta, in every process alike.
+/// A hash that identifies the base of a delta, and is the same in every process.
 pub fn fingerprint(bytes: &[u8]) -> u128 {
     xxh3_128(bytes)
 }

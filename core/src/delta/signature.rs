@@ -1,7 +1,7 @@
-//! Finds what has changed, without a copy of the base.
+//! Computes a delta from the hashes of the base's chunks, without a copy of the base.
 //!
-//! Bytes are cut into chunks where a rolling hash says so, as in FastCDC, so an insertion moves the
-//! later cuts with it. A chunk whose hash the base has too is a copy.
+//! A rolling hash chooses the chunk boundaries, as in FastCDC, so the later boundaries move along with an insertion. A
+//! chunk whose hash also occurs in the base is copied from there.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -14,12 +14,12 @@ use super::{Delta, MAX_LEN, MAX_PIECES, Piece};
 /// The bounds of a chunk's length. With [`CUT_BITS`], a chunk has 112 bytes on average.
 const MIN_CHUNK: usize = 48;
 const MAX_CHUNK: usize = 1024;
-/// A chunk ends where so many of the rolling hash's high bits are zero.
+/// A chunk ends where this many of the rolling hash's high bits are zero.
 const CUT_BITS: u32 = 6;
-/// The rolling hash depends on so many bytes.
+/// The number of bytes on which the rolling hash depends.
 const WINDOW: usize = u32::BITS as usize;
 
-/// After so many versions in a row without a useful delta, only every [`PROBE_EVERY`]th is tried.
+/// After this many versions in a row without a useful delta, only every [`PROBE_EVERY`]th is tried.
 const MAX_MISSES: u32 = 4;
 const PROBE_EVERY: u32 = 16;
 
@@ -48,8 +48,8 @@ pub struct Signature {
 }
 
 impl Signature {
-    /// The signature of some bytes. With a random `seed`, whoever supplies a part of the bytes
-    /// cannot prepare two chunks with one hash.
+    /// Computes the signature of `bytes`. A random `seed` keeps an attacker who supplies some of the bytes from
+    /// preparing two chunks with one hash.
     pub fn new(bytes: &[u8], seed: u64) -> Self {
         Self::empty(seed, 0).diff(bytes).1
     }
@@ -84,8 +84,8 @@ impl Signature {
         let (mut pieces, mut index, mut expected, mut at) = (Vec::new(), None, 0, 0);
         while at < bytes.len() {
             let rest = &bytes[at..];
-            // Most chunks follow the same chunk as in the base, which saves the search for their end.
-            // The base's last chunk ends at no cut.
+            // Most chunks come in the same order as in the base, so guess the next one before searching for a boundary.
+            // The base's last chunk is never guessed, because it does not end at a real boundary.
             let guess = (expected + 1 < self.hashes.len())
                 .then(|| rest.get(..self.range(expected).len()))
                 .flatten()
@@ -120,7 +120,7 @@ impl Signature {
         self.hashes.iter().copied().enumerate().rev().map(|(chunk, hash)| (hash, chunk)).collect()
     }
 
-    /// The memory that it takes, in bytes.
+    /// The signature's heap size in bytes.
     #[cfg(test)]
     pub(super) const fn size(&self) -> usize {
         self.hashes.capacity() * 8 + self.ends.capacity() * 4
@@ -130,7 +130,7 @@ impl Signature {
 /// The length of the first chunk of `bytes`.
 fn chunk_len(bytes: &[u8]) -> usize {
     let (end, mut hash) = (bytes.len().min(MAX_CHUNK), 0_u32);
-    // A short pattern that repeats may have no cut. Its lowest hash still marks the same place each time.
+    // A short repeating pattern may have no boundary. Its lowest hash still marks the same position each time.
     let (mut lowest, mut fallback) = (u32::MAX, end);
     for (at, byte) in bytes[..end].iter().enumerate().skip(MIN_CHUNK - WINDOW) {
         hash = (hash << 1).wrapping_add(GEAR[usize::from(*byte)]);
