@@ -1,4 +1,7 @@
-//! Checkpoint headers, and which of them a replica keeps (Rule 19).
+//! Checkpoint headers, and which checkpoints a replica keeps (Rule 19).
+//!
+//! A *branch* is one history of a run's checkpoints. Two copies of a task, as during a partition, each write their own
+//! branch. A header lists its ancestors, so `Branches` can tell which checkpoints a newer one replaces.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,34 +19,32 @@ use super::timeline::CallKind;
 use super::undo::FinalFailure;
 use crate::planted::{Bug, planted};
 
-/// Where a checkpoint stands in its line of descent: ordered by epoch, then sequence number.
+/// A checkpoint's position in its branch, ordered by epoch and then by sequence number.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Position {
-    /// The epoch it was written under.
     #[serde(rename = "e")]
     pub epoch: Epoch,
-    /// Counts a run's commits: it goes on across owners of one line.
+    /// The number of the commit. A new owner continues the count.
     #[serde(rename = "s")]
     pub seq: u64,
 }
 
-/// One stretch of a line of descent: what one lease wrote.
+/// The part of a branch that was written under one lease.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Ancestor {
-    /// The writer's epoch.
     #[serde(rename = "e")]
     pub epoch: Epoch,
-    /// The writer: two sides of a split can write under one epoch.
+    /// Needed beside the epoch, because both sides of a partition can write under one epoch.
     #[serde(rename = "w")]
     pub writer: SessionId,
-    /// The last sequence number of it that the line contains.
+    /// The last commit under that lease which belongs to the branch.
     #[serde(rename = "s")]
     pub seq: u64,
 }
 
-/// The higher of two floors, by epoch and commits.
+/// The higher of two floors (see `Claim::floor`), by epoch and then by sequence number.
 pub fn higher(a: Option<Ancestor>, b: Option<Ancestor>) -> Option<Ancestor> {
     let order = |floor: &Option<Ancestor>| floor.as_ref().map(|point| (point.epoch, point.seq));
     if order(&b) > order(&a) { b } else { a }
@@ -83,10 +84,10 @@ impl RunStart {
 /// The wait that follows a checkpoint. It began at the header's `wall_ms`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wait {
-    /// Its length in milliseconds.
+    /// The length of the wait in milliseconds.
     #[serde(rename = "m")]
     pub ms: u64,
-    /// The step that began the wait has looked for messages.
+    /// The step that began the wait has checked for messages.
     #[serde(rename = "l", default, skip_serializing_if = "std::ops::Not::not")]
     pub listens: bool,
     /// The failed attempts in a row, if the wait is a backoff.
@@ -120,12 +121,12 @@ impl Wait {
         Duration::from_millis(self.ms.saturating_sub(elapsed))
     }
 
-    /// Whether it lasts for at least [`Wait::LONG`].
+    /// Whether the wait lasts for at least [`Wait::LONG`].
     pub fn is_long(self) -> bool {
         Duration::from_millis(self.ms) >= Self::LONG
     }
 
-    /// Whether a call to the task ends it.
+    /// Whether a call to the task ends the wait.
     pub fn ends_on_call(self) -> bool {
         self.listens && self.is_long()
     }
@@ -175,7 +176,7 @@ pub struct TrailStep {
     /// The call reached its deadline, which the flow has allowed for.
     #[serde(rename = "x", skip_serializing_if = "std::ops::Not::not")]
     pub has_expired: bool,
-    /// The flow has gone on to something else, although the call had not ended.
+    /// The flow has moved on, although the call had not ended.
     #[serde(rename = "i", skip_serializing_if = "std::ops::Not::not")]
     pub is_interrupted: bool,
     /// The error of the last failed attempt.
@@ -205,20 +206,15 @@ pub struct TrailStep {
     pub earlier: Bytes,
 }
 
-/// What a checkpoint says of itself, apart from the state's bytes.
+/// A checkpoint's metadata: everything except the state's bytes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Header {
-    /// The task.
     pub name: Name,
-    /// Its run.
     pub run: RunId,
-    /// Its kind.
     pub kind: Kind,
-    /// Epoch and sequence number.
     pub position: Position,
-    /// The session that wrote it.
     pub writer: SessionId,
-    /// Older stretches of this line, the newest last; at most [`Header::MAX_LINEAGE`] are kept.
+    /// The ancestors under earlier leases, the newest last. At most [`Header::MAX_LINEAGE`] are kept.
     #[serde(deserialize_with = "limits::list::<_, _, { Header::MAX_LINEAGE }>")]
     pub lineage: Vec<Ancestor>,
     /// The version of the state's format.
@@ -226,13 +222,14 @@ pub struct Header {
     /// The writer's revision.
     #[serde(deserialize_with = "limits::text::<_, { limits::TEXT }>")]
     pub revision: String,
-    /// Wall clock at writing, Unix milliseconds; with a `wait`, when that began. It orders nothing.
+    /// When the checkpoint was written, or when its `wait` began, in Unix milliseconds. Never used to order
+    /// checkpoints.
     pub wall_ms: u64,
     /// Length of the state in bytes.
     pub len: u64,
     /// xxh3-128 of the state.
     pub hash: u128,
-    /// Progress when it was written.
+    /// The progress that the task had reported at this checkpoint.
     pub progress: Option<Progress>,
     /// None if a node of 0.1.0 wrote or copied it. Read it with [`Header::run_start`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -253,8 +250,8 @@ pub struct Header {
     /// Set once the run has started a child. A node of 0.2.0 or older drops it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub children: Option<Arc<Handled>>,
-    /// Four bytes of the hash of each key for which `children` has no room. Without this field, a
-    /// full list counts as having every key. A node of 0.3.0 or older drops it.
+    /// Four bytes of the hash of each key that does not fit into `children`. Without this field, a full list counts as
+    /// having every key. A node of 0.3.0 or older drops it.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
@@ -308,50 +305,50 @@ impl PartialEq for Header {
 }
 
 impl Header {
-    /// Bound on [`Header::lineage`]; an older stretch is forgotten, which at worst keeps a branch
-    /// longer than needed.
+    /// The most entries of [`Header::lineage`]. Older ones are forgotten, which at worst keeps a branch for longer than
+    /// needed.
     pub const MAX_LINEAGE: usize = 32;
 
     /// Bound on [`Header::attachment`], in bytes.
     pub const MAX_ATTACHMENT: usize = 16 << 10;
 
-    /// What [`Header::hash`] is of a state.
+    /// Computes [`Header::hash`] for a state.
     pub fn hash_of(state: &[u8]) -> u128 {
         xxh3_128(state)
     }
 
-    /// The start of its run. Older releases count from the time in the run's id.
+    /// The start of the run. For a header of an older release, this is the time in the run's id.
     pub fn run_start(&self) -> Option<RunStart> {
         let asked = || Some(RunStart { unix_ms: self.run.started_unix_ms()?, retried: false });
         self.start.or_else(asked)
     }
 
-    /// When its wait ends, in Unix milliseconds.
+    /// When the checkpoint's wait ends, in Unix milliseconds.
     pub fn wakes_ms(&self) -> Option<u64> {
         self.wait.map(|wait| self.wall_ms.saturating_add(wait.ms))
     }
 
-    /// The rest of its wait.
+    /// The time that is left of the checkpoint's wait.
     pub fn rest_of_wait(&self, wall_ms: u64) -> Duration {
         self.wait.map_or(Duration::ZERO, |wait| wait.rest(self.wall_ms, wall_ms))
     }
 
-    /// Whether a state is the one that it speaks of.
+    /// Whether a state has this header's length and hash.
     pub fn describes(&self, state: &[u8]) -> bool {
         self.len == state.len() as u64 && self.hash == Self::hash_of(state)
     }
 
-    /// Half of the hash of its state: tells it from another one at the same position, for those that are not hostile.
+    /// Half of the state's hash. It distinguishes checkpoints at one position, but a hostile peer could forge it.
     pub const fn mark(&self) -> u64 {
         self.hash as u64
     }
 
-    /// What tells it from the other checkpoints of its run.
+    /// Identifies the checkpoint within its run.
     pub fn key(&self) -> (Position, &SessionId) {
         (self.position, &self.writer)
     }
 
-    /// Whether this checkpoint's line contains `other`, so that `other` adds nothing to it.
+    /// Whether `other` is this checkpoint or one of its ancestors.
     pub fn descends_from(&self, other: &Self) -> bool {
         self.run == other.run
             && ((self.position.epoch == other.position.epoch
@@ -364,9 +361,8 @@ impl Header {
                 }))
     }
 
-    /// Whether this checkpoint stands for `other`: its line contains it, and whoever reads `other`
-    /// reads this one. The last checkpoint of an older version stays beside a newer one, pinned, so
-    /// that a rollback has something to go on from.
+    /// Whether this checkpoint makes `other` obsolete: it descends from `other`, and every build that reads `other`
+    /// also reads it. So the last checkpoint of an older state version stays, *pinned*, for a rollback to resume from.
     pub fn replaces(&self, other: &Self) -> bool {
         // An older state lacks the undos, so no rollback may continue from it.
         (self.state_version <= other.state_version || self.undo().is_some())
@@ -374,8 +370,8 @@ impl Header {
             || planted(Bug::BranchDropped) && self.position.epoch > other.position.epoch
     }
 
-    /// Whether this checkpoint's line contains a point of it, or reaches so far beyond that the point
-    /// has been forgotten.
+    /// Whether this checkpoint descends from `point`. Also true if the lineage is full and begins after `point`, which
+    /// may then have been forgotten.
     pub fn contains(&self, point: &Ancestor) -> bool {
         let own = self.position.epoch == point.epoch
             && self.writer == point.writer
@@ -390,7 +386,7 @@ impl Header {
             })
     }
 
-    /// The point of its line where this checkpoint stands.
+    /// This checkpoint as an entry in the lineage of its descendants.
     pub fn point(&self) -> Ancestor {
         Ancestor { epoch: self.position.epoch, writer: self.writer.clone(), seq: self.position.seq }
     }
@@ -405,36 +401,36 @@ impl Header {
     }
 }
 
-/// The newest checkpoint of each branch of one run, and of each older version of the state in it
-/// (pinned), in ascending order of position and writer, so that what was learnt in another order
-/// compares equal. The machine and the checkpoint store share each header.
+/// The newest checkpoint of each branch of one run, and the pinned checkpoints of older state versions. They are sorted
+/// by position and writer, so equality does not depend on the order of arrival. The machine and the checkpoint store
+/// share each header.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Branches(Vec<Arc<Header>>);
 
-/// What became of a checkpoint that was offered to [`Branches`].
+/// The result of `Branches::admit`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Admission {
-    /// Kept; the checkpoints listed are its ancestors and can go.
+    /// The checkpoint was added.
     Kept {
-        /// To be deleted. Whole headers: two sides of a split can write at one position.
+        /// The checkpoints to delete. These are whole headers, because both sides of a partition can write at one
+        /// position.
         superseded: Vec<Header>,
     },
-    /// One that is already kept contains it.
+    /// A checkpoint that is already kept replaces the offered one.
     Known,
     /// There are [`Branches::MAX`] unrelated branches already.
     Full,
 }
 
 impl Branches {
-    /// Bound on unreconciled branches of one run.
+    /// The most unreconciled branches of one run.
     pub const MAX: usize = 8;
 
-    /// The branches' newest checkpoints.
     pub fn iter(&self) -> impl Iterator<Item = &Header> {
         self.0.iter().map(Arc::as_ref)
     }
 
-    /// The only one, if there is no other.
+    /// The kept checkpoint, if there is exactly one.
     pub fn only(&self) -> Option<&Header> {
         match self.0.as_slice() {
             [only] => Some(only),
@@ -442,12 +438,11 @@ impl Branches {
         }
     }
 
-    /// Whether nothing is kept.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Takes a checkpoint in, dropping what it replaces.
+    /// Adds a checkpoint, and drops those that it replaces.
     pub fn admit(&mut self, header: impl Into<Arc<Header>>) -> Admission {
         let header = header.into();
         let stays = |kept: &Header| {
@@ -458,7 +453,7 @@ impl Branches {
         }
         let mut superseded: Vec<Header> =
             self.0.extract_if(.., |kept| header.replaces(kept)).map(Arc::unwrap_or_clone).collect();
-        // What is pinned must not keep work out.
+        // At the limit, drop a pinned checkpoint rather than refuse new work.
         if self.0.len() >= Self::MAX
             && let Some(pin) =
                 self.0.iter().position(|old| header.descends_from(old) || self.is_continued(old))
@@ -469,13 +464,13 @@ impl Branches {
             return Admission::Full;
         }
         let at = self.0.partition_point(|kept| kept.key() < header.key());
-        // There is one nearly always, and there are many of these.
+        // Nearly every run has one branch, and a node has many runs, so allocate no spare capacity.
         self.0.reserve_exact(1);
         self.0.insert(at, header);
         Admission::Kept { superseded }
     }
 
-    /// The checkpoints of older versions that are kept beside a newer one of their line.
+    /// The checkpoints of older state versions that are kept beside a newer descendant.
     pub fn pinned(&self) -> impl Iterator<Item = &Header> {
         self.iter().filter(|old| self.is_continued(old))
     }
@@ -484,14 +479,15 @@ impl Branches {
         self.iter().any(|other| other != old && other.descends_from(old))
     }
 
-    /// Forgets one of the branches' newest checkpoints: reconciled, or found to be damaged.
+    /// Removes one checkpoint, because it was reconciled or is damaged.
     pub fn remove(&mut self, position: Position, writer: &SessionId) -> Option<Header> {
         let at = self.0.iter().position(|kept| kept.key() == (position, writer))?;
         Some(Arc::unwrap_or_clone(self.0.remove(at)))
     }
 
-    /// The branch a taker continues from by default: more progress if all say, else the most
-    /// commits, then the highest position and writer. Within a branch the last one: progress may begin anew.
+    /// The checkpoint from which a new owner resumes by default. Compares progress if all branches report it, then the
+    /// number of commits, then position and writer. Only the last checkpoint of each branch competes, because a task
+    /// may reset its progress.
     pub fn best(&self) -> Option<&Header> {
         let newest = || self.iter().filter(|header| !self.is_continued(header));
         let all_say = newest().all(|header| header.progress.is_some());
@@ -509,13 +505,13 @@ impl Branches {
 }
 
 impl Branches {
-    /// The best branch that contains the floor (Rule 20). A higher position is not enough: it may
-    /// have forked off below.
+    /// The best checkpoint that descends from `floor` (Rule 20). A higher position is not enough, because a branch may
+    /// have forked below the floor.
     pub fn best_from(&self, floor: Option<&Ancestor>) -> Option<&Header> {
         self.best_of(floor, |_| true)
     }
 
-    /// The best checkpoint that contains the floor, of those whose version `reads` accepts.
+    /// Like `Branches::best_from`, among the checkpoints whose state version `reads` accepts.
     pub fn best_of(
         &self,
         floor: Option<&Ancestor>,
@@ -528,12 +524,12 @@ impl Branches {
         self.iter().find(|header| **header == best)
     }
 
-    /// Forgets one checkpoint: it could not be stored, or not be read.
+    /// Removes a checkpoint that could not be written or read.
     pub fn drop_exact(&mut self, header: &Header) {
         self.0.retain(|kept| **kept != *header);
     }
 
-    /// Forgets what a checkpoint replaces, itself included, and names it.
+    /// Removes and returns the checkpoints that `header` replaces, including `header` itself.
     pub fn drop_replaced(&mut self, header: &Header) -> Vec<Header> {
         self.0.extract_if(.., |kept| header.replaces(kept)).map(Arc::unwrap_or_clone).collect()
     }

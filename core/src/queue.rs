@@ -1,5 +1,4 @@
-//! Tasks that wait in a cluster without a store: the state of the task `handover.queue`, and which
-//! of them starts next.
+//! The queue of a cluster without a store: the state of the task `handover.queue`, and which queued task starts next.
 
 mod stored;
 #[cfg(test)]
@@ -25,20 +24,20 @@ const CHILD_RESERVE: (usize, usize) = (10_000, 4 << 20);
 /// The number of cancelled tasks that are remembered.
 const CANCELLED: usize = 10_000;
 
-/// A task that waits.
+/// A task in the queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Waiter {
     /// The run that the task will have. Its number is 1 if the task [joins](Self::joins_any_run)
     /// any run, 2 if it [is the first run](Self::mark_as_first_run) of its name, and otherwise 0.
     #[serde(rename = "s")]
     pub spec: Spec,
-    /// The higher starts first.
+    /// A task with a higher priority starts first.
     #[serde(rename = "p")]
     pub priority: i32,
-    /// In Unix milliseconds.
+    /// The earliest start, in Unix milliseconds.
     #[serde(rename = "t")]
     pub not_before_ms: u64,
-    /// A key, and how many tasks with it may be under way.
+    /// A limit key, and the most tasks with that key that may run at once.
     #[serde(rename = "l")]
     pub limit: Option<(Name, u32)>,
 }
@@ -66,7 +65,7 @@ impl Waiter {
         self.spec.run.number = 2;
     }
 
-    /// Whether the task gives way to a run that has ended and is still retained.
+    /// Whether the task joins a run that has ended and is still retained, instead of starting.
     pub const fn joins_retained_run(&self) -> bool {
         self.spec.run.number != 0
     }
@@ -97,62 +96,62 @@ impl Seen {
 struct Started {
     run: Uuid,
     key: Option<Name>,
-    /// The priority that its children inherit.
+    /// The priority that the run's children inherit.
     priority: i32,
 }
 
-/// The waiting tasks, the limits of those that have started, and recent cancellations.
+/// The queued tasks, the limits of those that have started, and recent cancellations.
 #[derive(Clone, Debug, Default)]
 pub struct Queue {
-    /// Each with its number of arrival.
+    /// The queued tasks, each with its number of arrival.
     waiting: BTreeMap<Name, (u64, Waiter)>,
     arrivals: u64,
     bytes: usize,
     started: BTreeMap<Name, Started>,
-    /// The waiting tasks that never join another run, each with the run whose cancellation drops
-    /// the task. That run is nil if there is none.
+    /// The queued tasks that never join another run, each with the run whose cancellation drops the task. That run is
+    /// nil if there is none.
     follow_ups: BTreeMap<Name, Uuid>,
     cancelled: VecDeque<(Name, Uuid, Kind)>,
-    /// An index of `waiting`, without the follow-ups of live runs.
+    /// An index of `Queue::waiting`, without the follow-ups of live runs.
     turns: Turns,
-    /// An index of the attached children in `waiting`.
+    /// An index of the attached children in `Queue::waiting`.
     children: BTreeMap<Parent, BTreeSet<Name>>,
 }
 
 impl Queue {
-    /// How many tasks wait.
+    /// The number of queued tasks.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// The task that waits under a name.
+    /// The queued task with this name.
     pub fn get(&self, name: &Name) -> Option<&Waiter> {
         self.waiting.get(name).map(|(_, waiter)| waiter)
     }
 
-    /// All waiting tasks, in no useful order.
+    /// All queued tasks, in no particular order.
     pub fn waiters(&self) -> impl Iterator<Item = &Waiter> {
         self.waiting.values().map(|(_, waiter)| waiter)
     }
 
-    /// All waiting tasks, the oldest first.
+    /// All queued tasks, the oldest first.
     pub fn in_order_of_arrival(&self) -> Vec<&Waiter> {
         let mut all = Vec::from_iter(self.waiting.values());
         all.sort_unstable_by_key(|(arrival, _)| *arrival);
         all.into_iter().map(|(_, waiter)| waiter).collect()
     }
 
-    /// Drops a task that now waits in a store.
+    /// Drops a task that has been imported into a store.
     pub fn forget(&mut self, name: &Name) {
         self.remove(name);
     }
 
-    /// Drops the cancellations of the kinds that are now in a store.
+    /// Drops the cancellations of the kinds that have been imported into a store.
     pub fn forget_cancellations(&mut self, is_stored: impl Fn(&Kind) -> bool) {
         self.cancelled.retain(|(.., kind)| !is_stored(kind));
     }
 
-    /// Whether the task that waits under a name is a [follow-up](Self::follow_up).
+    /// Whether the queued task with this name is a [follow-up](Self::follow_up).
     pub fn is_follow_up(&self, name: &Name) -> bool {
         self.follow_ups.contains_key(name)
     }
@@ -163,17 +162,17 @@ impl Queue {
         self.get(name).map(|waiter| waiter.spec.run.uuid)
     }
 
-    /// The last run of a name that was cancelled while it waited.
+    /// The last run of a name that was cancelled while it was queued.
     pub fn cancelled(&self, name: &Name) -> Option<(Uuid, &Kind)> {
         self.cancelled.iter().rfind(|(of, ..)| of == name).map(|(_, run, kind)| (*run, kind))
     }
 
-    /// The runs that were cancelled while they waited, oldest first.
+    /// The runs that were cancelled while they were queued, oldest first.
     pub fn cancelled_runs(&self) -> impl DoubleEndedIterator<Item = (&Name, Uuid, &Kind)> {
         self.cancelled.iter().map(|(name, run, kind)| (name, *run, kind))
     }
 
-    /// Whether a limit keeps a task waiting.
+    /// Whether a concurrency limit keeps a task from starting.
     pub fn is_blocked(&self, waiter: &Waiter) -> bool {
         waiter.limit.as_ref().is_some_and(|(key, max)| self.is_full(key, *max))
     }
@@ -199,8 +198,8 @@ impl Queue {
         self.waiting.len() < MOST.0 + tasks && self.bytes < MOST.1 + bytes
     }
 
-    /// Returns a child as a waiting task: without a limit, and with the priority of its nearest
-    /// ancestor that has one.
+    /// Builds the queue's entry for a child: without a limit, and with the priority of its nearest ancestor that has
+    /// one.
     pub fn child(&self, mut spec: Spec) -> Waiter {
         let priority = family::ancestors(&spec.name).find_map(|(parent, _)| {
             let started = self.started.get(&parent.name)?;
@@ -210,7 +209,7 @@ impl Queue {
         Waiter { spec, priority: priority.unwrap_or(0), not_before_ms: 0, limit: None }
     }
 
-    /// Adds a task, unless one waits under its name.
+    /// Adds a task, unless its name is queued already.
     pub fn add(&mut self, waiter: Waiter) {
         if !self.waiting.contains_key(&waiter.spec.name) {
             self.arrivals += 1;
@@ -221,8 +220,8 @@ impl Queue {
     /// Adds a task that starts after the live run of its name, if there is one. Cancelling the run
     /// `dropped_with` cancels the task too.
     ///
-    /// A waiting follow-up keeps its id and its place, and takes the new arguments and options.
-    /// Any other waiting task becomes the follow-up as it is.
+    /// A queued follow-up keeps its id and its position, and takes the new arguments and options. Any other queued task
+    /// becomes the follow-up unchanged.
     pub fn follow_up(&mut self, mut waiter: Waiter, dropped_with: Option<Uuid>) {
         let name = waiter.spec.name.clone();
         let replaces = self.is_follow_up(&name)
@@ -237,7 +236,7 @@ impl Queue {
         self.follow_ups.insert(name, dropped_with.unwrap_or_default());
     }
 
-    /// Cancels a waiting run.
+    /// Cancels a queued run.
     pub fn cancel(&mut self, name: &Name, run: Uuid) {
         if let Some(Waiter { spec, .. }) = self.remove_run(name, run) {
             self.cancelled.push_back((spec.name, run, spec.kind));
@@ -245,7 +244,7 @@ impl Queue {
         }
     }
 
-    /// Cancels the waiting, attached children of the runs of a task whose [tags](family::tag) match.
+    /// Cancels the queued, attached children of those runs of a task whose [tags](family::tag) match.
     pub fn cancel_children(&mut self, name: &Name, matches: impl Fn(u32) -> bool) {
         let of = |run| Parent { name: name.clone(), run };
         let families = self.children.range(of(0)..=of(u32::MAX)).filter(|(of, _)| matches(of.run));
@@ -256,8 +255,8 @@ impl Queue {
         }
     }
 
-    /// Updates the queue with the cluster's run of a name: a waiting task may have started, and a
-    /// started task may have ended. Returns whether the stored state has changed.
+    /// Updates the queue with the cluster's run of a name: a queued task may have started, and a started task may have
+    /// ended. Returns whether the stored state has changed.
     pub fn observe(&mut self, name: &Name, seen: Option<Seen>) -> bool {
         let size = |queue: &Self| (queue.waiting.len(), queue.started.len());
         let before = size(self);
@@ -300,7 +299,7 @@ impl Queue {
         names.iter().fold(false, |has_changed, name| self.observe(name, seen(name)) | has_changed)
     }
 
-    /// Lets the tasks whose start time has come take turns. Returns the next start time.
+    /// Makes the tasks whose start time has come eligible to start. Returns the next start time.
     pub fn advance(&mut self, now_ms: u64) -> Option<u64> {
         while let Some(name) = self.turns.pop_due(now_ms) {
             if let Some((arrival, waiter)) = self.waiting.get(&name) {

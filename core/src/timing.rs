@@ -1,4 +1,4 @@
-//! The symbols of the timing model, their defaults, and the start-up checks.
+//! A node's timeouts and intervals, their defaults, and the checks at startup.
 
 mod bounds;
 
@@ -156,36 +156,36 @@ impl Timing {
     /// The minimum of [`Timing::gossip_interval`]: 1 ms.
     pub const SHORTEST: Duration = Duration::from_millis(1);
 
-    /// Two-way evidence counts while the echoed counter was sent at most this long ago (Rule 4).
+    /// An echo proves connectivity for this long after the echoed datagram was sent (Rule 4).
     pub(crate) fn evidence_window(&self) -> Duration {
         self.fence_after.min(self.silence_floor / 2)
     }
 
-    /// R_eta: by when gossip has reached everyone, at up to 20 % loss. 4 g.
+    /// The time in which gossip reaches every node, at up to 20 % loss (R_eta).
     #[doc(hidden)]
     pub fn convergence(&self) -> Duration {
         self.gossip_interval.saturating_mul(4)
     }
 
-    /// For how long gossip tells others of a session that has died. By then its tasks are taken over or in custody,
-    /// also where a node had to wait until it acted alone (Rules 7 and 24).
+    /// How long gossip keeps passing on a dead session. By then its tasks are taken over or parked, even if a node
+    /// first had to wait for `alone_after` (Rules 7 and 24).
     #[doc(hidden)]
     pub fn told_of_dead(&self) -> Duration {
         self.alone_after.saturating_mul(2).min(self.dead_node_grace / 2)
     }
 
-    /// For how long takeover pauses when too many nodes fall silent at once (Rule 7).
+    /// How long takeovers pause when too many nodes fall silent at once (Rule 7).
     pub(crate) fn brake(&self) -> Duration {
         self.silence_floor.saturating_mul(3)
     }
 
-    /// After how long others are asked about a session whose datagrams do not come (Rule 2). Silent
-    /// peers are probed after two gossip intervals.
+    /// How long a peer's datagrams may be missing before this node asks other peers about it (Rule 2). Silent peers are
+    /// probed after two gossip intervals.
     pub(crate) fn unheard_after(&self) -> Duration {
         self.gossip_interval.saturating_mul(3)
     }
 
-    /// A jump of one's own clock that long means the process did not run (Rules 4 and 17).
+    /// A gap of this length between two ticks means that this process was stalled (Rules 4 and 17).
     pub(crate) fn visible_gap(&self) -> Duration {
         self.silence_floor / 2
     }
@@ -344,7 +344,7 @@ mod tests {
         }
         let error = Timing::default().check_mode(Mode::Quorum).unwrap_err();
         assert!(matches!(error, InvalidTiming::Order { greater: "silence_floor", .. }), "{error}");
-        // (5 + 5 + 1) s and what the clocks of both may be off.
+        // The limit is (5 + 5 + 1) s, plus the drift of both clocks.
         let floor = |millis| Timing {
             silence_floor: Duration::from_millis(millis),
             ..Timing::of_mode(Mode::Quorum)

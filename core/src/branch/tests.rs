@@ -99,7 +99,7 @@ fn the_last_checkpoint_of_an_older_version_stays_until_its_own_version_replaces_
     assert_eq!(branches.best_of(Some(&floor), |version| version == 1), None, "below the floor");
     // A late copy of what it replaced changes nothing.
     assert_eq!(branches.admit(of(1, 1)), Admission::Known);
-    // An older version again: whoever reads it reads all there is.
+    // Back at the older version, which every build reads, nothing needs to stay pinned.
     branches.admit(of(1, 5));
     assert_eq!(kept(&branches), [(10, 5)]);
 }
@@ -172,7 +172,7 @@ fn the_best_branch_has_more_progress_if_all_say() {
     assert_eq!(branches.best().unwrap().key(), long.key(), "one is silent: commits count");
 }
 
-/// A task that begins with its next part starts to count anew.
+/// A task may reset its progress when it begins its next part.
 #[test]
 fn the_last_checkpoint_of_a_branch_is_the_best_one_whatever_progress_says() {
     let of = |version, seq, done| Header {
@@ -190,7 +190,7 @@ fn the_last_checkpoint_of_a_branch_is_the_best_one_whatever_progress_says() {
 #[derive(Clone, Debug)]
 struct History {
     commits: Vec<Header>,
-    /// Each commit's ancestors, itself included: the truth the headers are to tell.
+    /// The true ancestors of each commit, including itself, against which the headers are checked.
     ancestors: Vec<BTreeSet<usize>>,
 }
 
@@ -203,14 +203,14 @@ fn history() -> impl Strategy<Value = History> {
             let parent = parent.index(commits.len());
             let from: &Header = &commits[parent];
             let seq = from.position.seq + skipped;
-            // A lease is one line: only its last commit can be continued under it.
+            // One lease writes one branch, so only its last commit can be continued under that lease.
             let is_last = !commits.iter().any(|other| {
                 other.writer == from.writer
                     && other.position.epoch == from.position.epoch
                     && other.position.seq > from.position.seq
             });
             let mut next = if takeover || !is_last {
-                // Two takers may mint one epoch; their sessions differ.
+                // Two new owners may issue the same epoch, but their sessions differ.
                 let by = commits.len() as u8;
                 forked(from, from.position.epoch.0 + 1, by, seq)
             } else {
@@ -228,7 +228,7 @@ fn history() -> impl Strategy<Value = History> {
     })
 }
 
-/// The last of each branch, and of each older version in it.
+/// The last commit of each branch, and of each older state version in that branch.
 fn leaves(history: &History) -> BTreeSet<usize> {
     let all = 0..history.commits.len();
     let version = |commit: usize| history.commits[commit].state_version;
@@ -257,8 +257,8 @@ proptest! {
         }
     }
 
-    /// Whatever the order of arrival, and however often: exactly the newest of each branch is kept,
-    /// and of each older version in it.
+    /// In any order of arrival, and with repetitions, exactly the newest checkpoint of each branch and of each older
+    /// state version is kept.
     #[test]
     fn any_order_of_arrival_keeps_the_newest_of_each_branch(
         (history, order) in history().prop_flat_map(|history| {
@@ -274,7 +274,7 @@ proptest! {
             let had: Vec<Header> = branches.iter().cloned().collect();
             match branches.admit(header.clone()) {
                 Admission::Kept { superseded } => {
-                    // More of them for a while than there are in the end: pins give way.
+                    // The set was temporarily full, so a pinned checkpoint was evicted.
                     if superseded.iter().any(|gone| !header.replaces(gone)) {
                         prop_assert!(had.len() >= Branches::MAX, "only what is replaced goes");
                         return Ok(());
@@ -284,7 +284,7 @@ proptest! {
                 Admission::Known => {
                     prop_assert!(had.iter().any(|kept| kept.replaces(header)));
                 }
-                // More branches for a while than there are in the end.
+                // The set can be temporarily full, although the final branches would fit.
                 Admission::Full => return Ok(()),
             }
         }

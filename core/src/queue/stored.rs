@@ -1,8 +1,8 @@
-//! The queue in a checkpoint.
+//! The queue's format in a checkpoint.
 //!
-//! A rollback to 0.1.0 drops the fields that this release does not know, such as trace contexts. So
-//! that they survive, priorities and follow-ups are stored under reserved limit keys.
-//! That release keeps such an entry until its run ends, and otherwise ignores it.
+//! A rollback to 0.1.0 drops the fields that 0.1.0 does not know, such as trace contexts. Priorities and follow-ups
+//! must survive that, so they are stored under reserved limit keys. 0.1.0 keeps such an entry until its run ends, and
+//! otherwise ignores it.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};

@@ -1,5 +1,5 @@
-//! The order in which waiting tasks start. Each operation takes logarithmic time, however many
-//! tasks wait for their time, their limit or a node of their kind.
+//! The order in which queued tasks start. Each operation takes logarithmic time, however many tasks wait for their
+//! start time, their limit or a node of their kind.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,11 +8,11 @@ use super::Waiter;
 use crate::family;
 use crate::ids::{Kind, Name};
 
-/// A task's position. The lowest starts first.
+/// A task's position in the queue. The lowest starts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Turn {
     priority: Reverse<i32>,
-    /// Children go first, because finishing work frees more than beginning work does.
+    /// Children start first, because finishing begun work frees more resources than beginning new work does.
     ancestors: Reverse<usize>,
     arrival: u64,
 }
@@ -34,14 +34,15 @@ struct Group {
     taken: usize,
     /// The key is paused, or waits for its rate.
     is_closed: bool,
-    /// The kinds whose started tasks already wait for the key's rate in great numbers.
+    /// The kinds that start no task for now, because many of their started tasks already wait for the key's rate.
     held_back: BTreeSet<Kind>,
-    /// The due tasks, by kind and maximum. If a lane's first task cannot start, none of it can.
+    /// The due tasks, in one subqueue for each kind and concurrency limit. If a subqueue's first task cannot start,
+    /// none of its tasks can.
     lanes: BTreeMap<(Kind, usize), Lane>,
 }
 
 impl Group {
-    /// The first task of each lane that the limit does not block.
+    /// The first task of each subqueue that is not blocked.
     fn heads(&self) -> impl Iterator<Item = (&Kind, &Turn, &Name)> {
         let open = self.lanes.iter().filter(|((kind, max), _)| {
             !self.is_closed && self.taken < *max && !self.held_back.contains(kind)
@@ -50,7 +51,7 @@ impl Group {
     }
 }
 
-/// An index of the waiting tasks.
+/// An index of the queued tasks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Turns {
     /// Tasks with a start time up to this one are due.
@@ -127,7 +128,7 @@ impl Turns {
         });
     }
 
-    /// Changes a group, and keeps its heads current.
+    /// Applies `change` to a group, and updates the index of heads.
     fn edit(&mut self, key: Option<Name>, change: impl FnOnce(&mut Group)) {
         let group = self.groups.entry(key.clone()).or_default();
         group.heads().for_each(|(kind, turn, _)| remove_from(&mut self.heads, kind, turn));

@@ -119,7 +119,7 @@ impl Timing {
         self.fenced_within(pace).saturating_sub(self.first_takeover())
     }
 
-    /// How soon after its last sign of life an owner can have lost a task by silence alone.
+    /// The earliest time after its last sign of life at which a silent owner can lose a task.
     fn first_takeover(&self) -> Duration {
         self.silence_floor.saturating_sub(self.unheard_after())
     }
