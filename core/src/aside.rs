@@ -1,16 +1,16 @@
 //! A failed run that a forwarded signal replaces is *set aside* as `NAME.failed-TAG` (Rule 33).
 //!
-//! The run keeps its id, so the name and the id together tell its first name. Its keys and the names
-//! of its children derive from that. `postgres/sql/functions/aside.sql` has the same formats.
+//! The run keeps its id, so its original name can be derived from the new name and the id. Its keys and the names of
+//! its children are based on the original name. `postgres/sql/functions/aside.sql` has the same formats.
 
 use crate::family::{self, Parent};
 use crate::ids::{Name, RunId};
 use crate::undo;
 
 const MARK: &str = ".failed-";
-/// The number of characters that leave room for the suffix, whatever their sizes.
+/// A long name is truncated to this many characters, so that the suffix fits even if each takes four bytes.
 const CLIPPED: usize = 59;
-/// The end of the error of a failure whose undos run under its first name.
+/// Ends the error of a failed run whose undos run under its original name.
 const UNDONE: &str = " (undone for the next run)";
 
 /// The name under which the run with this [tag](family::tag) is set aside.
@@ -36,7 +36,7 @@ pub fn is_set_aside(name: &Name, run: RunId) -> bool {
     first_name(name, run) != name.as_str()
 }
 
-/// The run that would be set aside under this name, as its children know it.
+/// The parent that children would refer to, if this name belongs to a run that was set aside.
 pub(crate) fn as_parent(name: &Name) -> Option<Parent> {
     let (first, run) = split(name)?;
     Some(Parent { name: Name::new(first).ok()?, run })

@@ -1,4 +1,5 @@
-//! A claim: one session's published statement "I hold NAME under this lease", and the order of claims.
+//! Claims, specs and desired states, which nodes publish in gossip. A claim is one session's statement that it holds a
+//! name under a lease. `Claim::order` decides between competing claims.
 //!
 //! Other releases read this too: see "How formats may grow" in CONTRIBUTING.md before you change it.
 
@@ -23,86 +24,86 @@ use crate::pauses::RunPauses;
 use crate::planted::{Bug, planted};
 use crate::undo::FinalFailure;
 
-/// The claimant's state with the name. A state that only a later build knows is read as `Running`: it has the name.
+/// What the claimant does with the task. A phase that only a later build knows is read as `Running`, so the name counts
+/// as held.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum Phase {
-    /// Asking every live peer before it starts (Rule 13).
+    /// The claimant asks its peers for permission before it starts the task (Rule 13).
     Claimed,
-    /// Accepted a transfer; the source still runs, or its state is on the way (Rule 18).
+    /// The claimant has accepted a handover. The source still runs the task, or the state is on its way (Rule 18).
     Incoming {
-        /// Who hands over.
         from: SessionId,
     },
-    /// Owns the name and looks for its state (Rule 20).
+    /// The claimant owns the name, and searches for the task's state (Rule 20).
     Recovering,
-    /// Runs it.
     Running,
-    /// Owns it and does not run it, as desired (Rule 23).
+    /// The claimant owns the task, which a command has paused (Rule 23).
     Paused,
-    /// Keeps it for a node that can run it (Rule 24).
+    /// The claimant keeps the task until a node can run it (Rule 24).
     Parked {
-        /// It waits for `resume`: its state is lost or not readable. A lost state that is found ends the wait too.
+        /// The task waits for `resume`, because its state is lost or unreadable. Finding a lost state also ends the
+        /// wait.
         until_resumed: bool,
     },
-    /// Its process died while it was on trial (Rule 28); waits for `resume`, or another revision.
+    /// The task's process died during its isolated retry (Rule 28). The task waits for `resume`, or for another
+    /// revision.
     Quarantined,
-    /// Stopped for good under this epoch; a higher one is the target's (Rule 18).
+    /// The claimant has handed the task over, and has stopped for good under this claim (Rule 18).
     Transferred {
-        /// Who has it.
         to: SessionId,
-        /// Which: others claim above it, whether or not they have heard of the target's claim.
+        /// The target's epoch. Other nodes claim above it, even if they have not seen the target's claim.
         #[serde(default)]
         epoch: Epoch,
     },
-    /// Stopped; anybody may take it at once.
+    /// The task has stopped, and any node may take it at once.
     Released,
-    /// Another run of the name has won; this one has ended (Rule 8).
+    /// This run has ended, because another run of the name has won (Rule 8).
     Superseded,
-    /// Ended with an output.
+    /// The run has ended with an output.
     Finished,
-    /// Ended with an error.
+    /// The run has ended with an error.
     Failed,
-    /// Ended by request.
+    /// The run was ended by a command.
     Cancelled,
 }
 
 grows!(Phase, "Running");
 
 impl Phase {
-    /// Ended: the name is not to be run again under this run.
+    /// Whether the run has ended.
     pub const fn is_terminal(&self) -> bool {
         matches!(self, Self::Finished | Self::Failed | Self::Cancelled)
     }
 
-    /// Nobody holds the name by virtue of this claim.
+    /// Whether the claimant has given the name up, without a successor or an end.
     pub const fn is_free(&self) -> bool {
         matches!(self, Self::Released | Self::Superseded)
     }
 
-    /// The claimant holds the name: it runs it, is about to, or keeps it.
+    /// Whether the claimant holds the name: it runs the task, is about to, or keeps it suspended.
     pub const fn is_held(&self) -> bool {
         !self.is_terminal() && !self.is_free() && !matches!(self, Self::Transferred { .. })
     }
 
-    /// The claimant has the name, and is not only about to.
+    /// Whether the claimant holds the name, and no longer waits for its peers' answers or for a handover.
     pub const fn has_begun(&self) -> bool {
         self.is_held() && !matches!(self, Self::Claimed | Self::Incoming { .. })
     }
 
-    /// The claimant has the name, and does not run it.
+    /// Whether the claimant holds the name without running the task.
     pub const fn is_kept(&self) -> bool {
         matches!(self, Self::Paused | Self::Parked { .. } | Self::Quarantined)
     }
 
-    /// A change of owner does not end the wait. An order of the user does, as does a lost state that is found, and for a task
-    /// that is held back a newer revision or a new trial (Rules 20, 26 and 28).
+    /// Whether the task stays suspended even if its owner changes. A command ends the wait, as does finding a lost
+    /// state. So does, for a quarantined task, a newer revision or a new isolated retry (Rules 20, 26 and 28).
     pub const fn waits_for_resume(&self) -> bool {
         matches!(self, Self::Quarantined | Self::Parked { until_resumed: true })
     }
 
-    /// Rule 9: cancelled, then finished, then everything else. A failure is compared like a live
-    /// claim: a minority whose database is away must not fail what the majority nearly finished.
+    /// Ranks cancelled above finished, and finished above all else (Rule 9). A failure ranks like a live claim: a
+    /// minority that cannot reach its database must not fail a run that the majority has nearly finished.
     const fn class(&self) -> u8 {
         match self {
             Self::Cancelled => 2,
@@ -115,28 +116,24 @@ impl Phase {
 /// One session's record of one name. `Claim<()>` is a draft, which has no phase yet.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Claim<P = Phase> {
-    /// The name.
     #[serde(rename = "n")]
     pub name: Name,
     /// The claimant.
     #[serde(rename = "s")]
     pub session: SessionId,
-    /// Ascending per session: what a release watermark speaks of (Rule 2).
+    /// Rises with each claim of the session. Release watermarks refer to this number (Rule 2).
     #[serde(rename = "c")]
     pub number: u64,
-    /// Counts the changes of this claim under its number: the later one stands.
+    /// Counts the changes to this claim. Of two copies with one number, the higher version wins.
     #[serde(rename = "v", default)]
     pub version: u32,
-    /// Which run.
     #[serde(rename = "r")]
     pub run: RunId,
-    /// Under which epoch.
     #[serde(rename = "e")]
     pub epoch: Epoch,
-    /// Doing what.
     #[serde(rename = "p")]
     pub phase: P,
-    /// Obeyed by whoever takes over.
+    /// The owner's mode and timeouts, which any node that takes the task over must obey.
     #[serde(rename = "t")]
     pub terms: Terms,
     /// The nodes that acknowledged the newest checkpoint.
@@ -147,19 +144,19 @@ pub struct Claim<P = Phase> {
         deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>"
     )]
     pub replicas: Vec<NodeId>,
-    /// The last forced checkpoint: nothing below it may be continued from (Rule 20).
+    /// The last forced checkpoint. The task may only resume from a checkpoint that contains it (Rule 20).
     #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
     pub floor: Option<Ancestor>,
-    /// Whether any checkpoint was ever acknowledged: if so the initial state is no state to start from.
+    /// A checkpoint of the run has been acknowledged, so the run must not restart from its initial state.
     #[serde(rename = "a", default)]
     pub checkpointed: bool,
-    /// Processes in a row that died with it in a step, before it got past that.
+    /// The number of consecutive processes that died while the task was in a step that it has not passed since.
     #[serde(rename = "x", default)]
     pub strikes: u8,
-    /// What is known of them.
+    /// The details of those crashes.
     #[serde(rename = "d", default, skip_serializing_if = "Deaths::is_empty")]
     pub deaths: Deaths,
-    /// Why it is parked, failed or quarantined, for people; at most [`Claim::MAX_NOTE`] bytes.
+    /// Why the task is parked, failed or quarantined, for operators. At most [`Claim::MAX_NOTE`] bytes.
     #[serde(
         rename = "o",
         default,
@@ -167,11 +164,11 @@ pub struct Claim<P = Phase> {
         deserialize_with = "limits::text::<_, { Claim::MAX_NOTE }>"
     )]
     pub note: String,
-    /// The version of the desired state that was known when it was parked until somebody resumes it:
-    /// only a later order does, whoever keeps it by then.
+    /// The version of the desired state at the time when the task was parked until `resume`. Only a command with a
+    /// higher version resumes it, on whichever node.
     #[serde(rename = "h", default, skip_serializing_if = "is_default")]
     pub heeded: u64,
-    /// It has ended, and its output is kept no longer.
+    /// The run has ended, and its output is no longer kept.
     #[serde(rename = "g", default, skip_serializing_if = "is_default")]
     pub expired: bool,
     /// The task waits, so a crash of its process does not count against it (Rule 28).
@@ -181,37 +178,35 @@ pub struct Claim<P = Phase> {
     /// stays set through short steps.
     #[serde(rename = "id", default, skip_serializing_if = "is_default")]
     pub waits: bool,
-    /// It is parked for want of its state: whoever comes to have that goes on (Rule 20).
+    /// The task is parked because its state is lost. A node that finds the state continues the task (Rule 20).
     #[serde(rename = "l", default, skip_serializing_if = "is_default")]
     pub lost: bool,
-    /// It was released while nobody stayed who could keep it: its node has reported that, and no other one need
+    /// The task was released when no peer was left to keep it. Its node has reported that, so no other node needs to
     /// (Rule 18).
     #[serde(rename = "uk", default, skip_serializing_if = "is_default")]
     pub unkept: bool,
-    /// The last step that a drain cut off.
+    /// The last step that a drain interrupted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cut: Option<Cut>,
-    /// The builds that could not read its state or its args. Each session passes this on with the name; builds that do
-    /// not know this field drop it, and the name may then be offered to such a build once more.
+    /// The builds that could not read the run's state or args. Each new owner copies this field. Older builds drop it,
+    /// and the task may then be offered to such a build once more.
     #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
     pub unread: Option<Box<Unread>>,
-    /// Its failed attempts, since which it has made no progress. Builds that do not know this field begin anew to
-    /// count.
+    /// The failed attempts since the task last made progress. Older builds drop this field, and count from zero.
     #[serde(rename = "q", default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<Box<Failed>>,
-    /// The run failed under this epoch, and somebody retried it: no failure up to there is an end, however long gossip
-    /// tells of it. Each session passes this on with the name; builds that do not know this field drop it.
+    /// The epoch of the run's last failure that was retried. Failures up to that epoch do not end the run, however long
+    /// gossip carries them. Each new owner copies this field; older builds drop it.
     #[serde(rename = "y", default, skip_serializing_if = "Option::is_none")]
     pub retried: Option<Epoch>,
 }
 
-/// Attempts in a row that have failed, and the nodes that are not to try it again.
+/// A task's consecutive failed attempts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failed {
-    /// How many.
     #[serde(rename = "t")]
     pub times: u32,
-    /// Where.
+    /// The nodes on which the task failed, and which should not try it again.
     #[serde(rename = "n", deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>")]
     pub nodes: Vec<NodeId>,
     /// The delay before the next attempt. Releases before 0.3.0 drop it.
@@ -222,13 +217,13 @@ pub struct Failed {
 /// The delay after a failed attempt, or after `Error::retry_after`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backoff {
-    /// The number of steps before the failing one. The state of a later step ends the backoff.
+    /// The number of steps before the failing one. A state from a later step ends the delay.
     #[serde(rename = "s")]
     pub seq: u64,
     /// When the delay began, in Unix milliseconds.
     #[serde(rename = "b")]
     pub began_ms: u64,
-    /// Its length in milliseconds.
+    /// The length of the delay in milliseconds.
     #[serde(rename = "m")]
     pub ms: u64,
     /// The step has asked for the delay, and has not failed.
@@ -239,22 +234,22 @@ pub struct Backoff {
     pub error: String,
 }
 
-/// A step that drains cut off, and how often in a row. Of two the greater is the later.
+/// A step that drains have interrupted. Of two values, the greater is the more recent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Cut {
-    /// Its number: one more than that of the last step whose state was kept.
+    /// The step's number: one more than that of the last step whose state was saved.
     pub step: u64,
-    /// How many drains in a row have cut it off.
+    /// The number of consecutive drains that have interrupted the step.
     pub times: u32,
 }
 
-/// Which builds cannot go on with a run, and why the first of them could not.
+/// The builds that cannot read a run's state or args.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unread {
-    /// Their revisions, the latest last.
+    /// The revisions of those builds, the most recent last.
     #[serde(rename = "r", deserialize_with = "limits::list::<_, _, { Unread::MAX }>")]
     pub revisions: Vec<Revision>,
-    /// For people.
+    /// The first build's error, for operators.
     #[serde(rename = "o", deserialize_with = "limits::text::<_, { Claim::MAX_NOTE }>")]
     pub why: String,
     /// The run has no state to wait with, so it fails once no other build is left to try it.
@@ -268,15 +263,13 @@ pub struct Unread {
 pub struct Revision(#[serde(deserialize_with = "limits::text::<_, { limits::TEXT }>")] pub String);
 
 impl Unread {
-    /// Bound on [`Unread::revisions`]: an older one is forgotten, and tried once more.
+    /// The most [`Unread::revisions`]. Beyond that, the oldest is forgotten, and may be tried once more.
     pub const MAX: usize = 8;
 
-    /// Whether a build is among them.
     pub fn is_by(&self, revision: &str) -> bool {
         self.revisions.iter().any(|known| known.0 == revision)
     }
 
-    /// Adds a build.
     pub fn add(&mut self, revision: &str) {
         if !self.is_by(revision) {
             let surplus = (self.revisions.len() + 1).saturating_sub(Self::MAX);
@@ -291,7 +284,7 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl<P> Claim<P> {
-    /// The same claim with another phase, or with none.
+    /// Converts the claim to another phase, or to a draft.
     pub fn with_phase<Q>(self, phase: Q) -> Claim<Q> {
         Claim {
             phase,
@@ -321,12 +314,11 @@ impl<P> Claim<P> {
         }
     }
 
-    /// The lease claimed.
     pub fn lease(&self) -> Lease {
         Lease { epoch: self.epoch, session: self.session.clone() }
     }
 
-    /// Whether it may run on nodes of a revision like any other task (Rule 28).
+    /// Whether the task's crashes restrict how it may run on nodes of this revision (Rule 28).
     pub fn standing(&self, revision: &str) -> Standing {
         if self.strikes == 0 {
             Standing::Free
@@ -335,23 +327,24 @@ impl<P> Claim<P> {
         }
     }
 
-    /// Whether a commit has yet to show that the task does not end its process (Rule 28).
+    /// Whether the task is still suspected of crashing its process, until a commit clears it (Rule 28).
     pub fn is_blamed(&self) -> bool {
         self.strikes > 0 || self.deaths.is_reopened()
     }
 
-    /// Whether the task must have its trial, however long it waits for it (Rule 28).
+    /// Whether the task must have an isolated retry, however long it has to wait for one (Rule 28).
     pub fn is_likely_poison(&self) -> bool {
         self.strikes >= deaths::LIKELY_POISON || self.deaths.has_failed_trial()
     }
 
-    /// It was held back, and is to be tried again: see [`Deaths::reopen`].
+    /// Lets a quarantined task be tried again: see [`Deaths::reopen`].
     pub fn reprieve(&mut self) {
         self.strikes = 0;
         self.deaths.reopen(self.epoch);
     }
 
-    /// It has got past what ended processes before this claim, on nodes of a revision; with none, somebody says so.
+    /// Clears the strikes, because the task has passed the step that crashed earlier processes. `revision` is the build
+    /// on which it passed, or `None` if a command clears them.
     pub fn forgive(&mut self, revision: Option<u64>) {
         self.strikes = 0;
         if !self.deaths.is_empty() {
@@ -361,10 +354,10 @@ impl<P> Claim<P> {
 }
 
 impl Claim {
-    /// Bound on [`Claim::note`] in bytes.
+    /// The maximum length of [`Claim::note`] in bytes.
     pub const MAX_NOTE: usize = 512;
 
-    /// The order of claims of one name (Rule 9). The highest owns it, on every node alike.
+    /// Compares two claims to one name (Rule 9). Every node uses this order, and the highest claim owns the name.
     pub fn order(&self, other: &Self) -> Ordering {
         self.run
             .cmp(&other.run)
@@ -376,9 +369,9 @@ impl Claim {
             .then_with(|| self.session.cmp(&other.session))
     }
 
-    /// Whether this record ends the run that `other` claims, or one above it, or `other` only asks
-    /// for the same job once more. A failure ends only its own claim and what it beats: it is
-    /// compared like a live claim.
+    /// Whether this claim is an end that makes `other` obsolete: it ends the same run or a higher one, or `other` only
+    /// requests the same job again. A failure is compared like a live claim, so it ends only the claims that do not
+    /// beat it.
     pub fn ends(&self, other: &Self) -> bool {
         match self.phase {
             Phase::Finished | Phase::Cancelled => {
@@ -389,37 +382,38 @@ impl Claim {
         }
     }
 
-    /// Whether this merely asks for the job that `run` does too, started on nodes that did not hear of
-    /// each other: as far as is known, nobody has run anything under it (Rule 8).
+    /// Whether this claim only requests the same job as `run`, and is not known to have run anything. Nodes that start
+    /// a name without knowing of each other create such runs (Rule 8).
     const fn never_began(&self, run: RunId) -> bool {
         let asked = matches!(self.phase, Phase::Claimed | Phase::Released);
         asked && !self.checkpointed && self.run.number == run.number
     }
 
-    /// Whether `higher` is a higher run of the job that this one does, begun on nodes that did not hear of each other.
+    /// Whether `higher` is a higher run with the same number: the same job, started on nodes that did not know of each
+    /// other.
     pub fn is_same_job(&self, higher: &Self) -> bool {
         let Self { run: RunId { number, .. }, .. } = *self;
         higher.run > self.run && higher.run.number == number && number < u64::MAX
     }
 
-    /// Whether this run has begun, and is a later job than that of `other` (Rule 8).
+    /// Whether this run has a checkpoint, and is a later job than the run of `other` (Rule 8).
     pub const fn succeeds(&self, other: &Self) -> bool {
         self.checkpointed && self.run.number > other.run.number
     }
 
-    /// Whether this merely asks for the job that `other` has a checkpoint of, from before a restart (Rule 14).
+    /// Whether this claim only requests a job of which `other` has a checkpoint from before a restart (Rule 14).
     pub fn yields_to(&self, other: &Self) -> bool {
         other.checkpointed && self.run != other.run && self.never_began(other.run)
     }
 
-    /// Whether a run that this claim is of replaces a lower one: it holds the name or has ended,
-    /// and does not merely ask.
+    /// Whether this claim's run replaces lower runs: the claim is past the phase `Claimed`, and is neither released nor
+    /// superseded.
     pub const fn has_won(&self) -> bool {
         !matches!(self.phase, Phase::Claimed) && !self.phase.is_free()
     }
 
-    /// Whether `other` is of no use any more beside this one: it is lower, and this one does not merely ask or
-    /// step back where `other` is of another run, which goes on or has ended without it (Rule 8).
+    /// Whether this claim makes `other` obsolete. It must be higher. A claim that is unsettled or withdrawn does not
+    /// replace the claim of another run, which continues or has ended without it (Rule 8).
     pub fn replaces(&self, other: &Self) -> bool {
         let stands = if self.run == other.run {
             self.phase != Phase::Superseded || other.phase == Phase::Superseded
@@ -429,7 +423,7 @@ impl Claim {
         stands && self.beats(other)
     }
 
-    /// Whether this one is above `other` in the order of claims.
+    /// Whether this claim is above `other` in `Claim::order`.
     pub fn beats(&self, other: &Self) -> bool {
         self.order(other) == Ordering::Greater
     }
@@ -460,7 +454,7 @@ impl Outline {
 }
 
 impl From<Outline> for Claim {
-    /// Its session has the name, under terms that are not known: nobody here takes it over (Rule 11).
+    /// The session counts as running the task in an unknown mode, so this node never takes the task over (Rule 11).
     fn from(Outline { name, session, number, version, run, epoch }: Outline) -> Self {
         Self {
             name,
@@ -491,22 +485,19 @@ impl From<Outline> for Claim {
     }
 }
 
-/// What to run: published beside the claims, and kept by every peer that was asked about it.
+/// The definition of a run. It is published beside the claims, and kept by every peer that was asked about the run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spec {
-    /// The name.
     #[serde(rename = "n")]
     pub name: Name,
-    /// Which run of it.
     #[serde(rename = "r")]
     pub run: RunId,
-    /// Which code.
     #[serde(rename = "k")]
     pub kind: Kind,
-    /// MessagePack with field names.
+    /// Encoded as MessagePack with field names.
     #[serde(rename = "a", deserialize_with = "limits::bytes::<_, _, { limits::ARGS }>")]
     pub args: Bytes,
-    /// Where, if not anywhere.
+    /// The nodes that may run the task. `None` allows all.
     #[serde(rename = "o", default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<Box<Nodes>>,
     /// The run's key and trace, if it has either. A node of 0.1.0 drops both.
@@ -532,7 +523,7 @@ pub struct RunContext {
     /// The bound of the fan-out that the run belongs to, for its retry. 0.3.0 drops it.
     #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
     pub bound: Option<u32>,
-    /// The session that the store evicted while it had its poll's claim of the run. 0.3.0 drops it.
+    /// The session whose poll had claimed the run when the store evicted that session. 0.3.0 drops it.
     #[serde(rename = "d", default, skip_serializing_if = "Option::is_none")]
     pub abandoned_by: Option<Box<SessionId>>,
     /// The run that this one has replaced in a ledger's row. 0.3.0 drops it.
@@ -541,7 +532,7 @@ pub struct RunContext {
 }
 
 impl RunContext {
-    /// None for a run that has neither, so that such a run costs no more memory.
+    /// Returns `None` for a run without a key or a trace, so that such a run needs no allocation.
     pub fn boxed(key: Option<Name>, trace: Option<TraceContext>) -> Option<Box<Self>> {
         (key.is_some() || trace.is_some()).then(|| Box::new(Self { key, trace, ..Self::default() }))
     }
@@ -622,50 +613,48 @@ impl Kind {
     }
 }
 
-/// What the user wants of a run.
+/// The user's command for a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum Want {
-    /// Run it.
+    /// Run the task, or resume it.
     #[default]
     #[serde(rename = "r")]
     Run,
-    /// Keep it, do not run it.
+    /// Keep the task without running it.
     #[serde(rename = "p")]
     Pause,
-    /// End it; absorbs everything else.
+    /// End the run. This overrides every pause and resume.
     #[serde(rename = "c")]
     Cancel,
-    /// Undo its work, and then end it. This and the next two travel in disguise: see [`crate::undo`].
+    /// Undo the run's work, and then end it. This command and the next two are encoded as older ones: see
+    /// [`crate::undo`].
     #[serde(skip)]
     Undo,
-    /// The same, after an operator has resumed it.
+    /// Like `Undo`, after an operator has resumed an undo that had failed.
     #[serde(skip)]
     RetryUndo,
-    /// End it, whatever it has to undo.
+    /// End the run without undoing its work.
     #[serde(skip)]
     CancelWithoutUndo,
 }
 
 grows!(Want, "r");
 
-/// The desired state of a run: a last-writer-wins register whose join lets `Cancel` absorb (Rule 23).
+/// A run's latest command. The last writer wins, except that no pause or resume replaces a cancel (Rule 23).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct Desired {
-    /// The name.
     #[serde(rename = "n")]
     pub name: Name,
-    /// Which run of it.
     #[serde(rename = "r")]
     pub run: RunId,
-    /// One above the highest the writer had seen.
+    /// One above the highest version that the writer had seen.
     #[serde(rename = "v")]
     pub version: u64,
-    /// Breaks ties.
+    /// Breaks ties between equal versions.
     #[serde(rename = "w")]
     pub writer: SessionId,
-    /// The value.
     #[serde(rename = "d")]
     pub want: Want,
     /// This command and those before it, for operators. Empty if a ledger has them.
@@ -680,8 +669,8 @@ pub struct Desired {
 }
 
 impl Desired {
-    /// Whether this register value replaces `other`: a newer run's does, then `Cancel`, then the
-    /// higher version, then the writer.
+    /// Whether this value replaces `other`. It compares the run, then the command's rank, then the version, then the
+    /// writer.
     pub fn replaces(&self, other: &Self) -> bool {
         let key = |desired: &Self| (desired.run, desired.want.rank(), desired.version);
         key(self)

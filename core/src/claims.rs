@@ -1,25 +1,24 @@
-//! All sessions' claims of one name, and who owns the name by them: a join, the same for everyone who knows the same.
+//! All sessions' claims to one name, and the owner that follows from them. Nodes that know the same claims find the
+//! same owner, in whatever order the claims arrived.
 
 use super::claim::{Claim, Phase};
 use super::ids::{RunId, SessionId};
 use super::lease::Epoch;
 
-/// The claims of one name, in the order of their sessions: nearly always one or two, and a map would
-/// make room for eleven.
+/// The claims to one name, ordered by session. There are nearly always one or two, so this is a list: a `BTreeMap`
+/// would allocate space for eleven.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Claims {
     list: Vec<Claim>,
-    /// The highest epoch ever seen; survives the claims that carried it (L2).
+    /// The highest epoch ever seen. It is kept after the claims that carried it are gone (L2).
     epoch: Option<Epoch>,
 }
 
 impl Claims {
-    /// All of them.
     pub fn iter(&self) -> std::slice::Iter<'_, Claim> {
         self.list.iter()
     }
 
-    /// Whether nobody claims the name.
     pub const fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
@@ -28,7 +27,6 @@ impl Claims {
         self.list.binary_search_by(|claim| claim.session.cmp(session))
     }
 
-    /// A session's claim.
     pub fn get(&self, session: &SessionId) -> Option<&Claim> {
         self.find(session).ok().and_then(|at| self.list.get(at))
     }
@@ -37,8 +35,8 @@ impl Claims {
         self.find(session).ok().and_then(|at| self.list.get_mut(at))
     }
 
-    /// Takes a session's claim in. Of two claims of one session the later (by number, then version) stands, whatever
-    /// order they arrive in. Returns whether anything changed, and the claim that gave way.
+    /// Adds a session's claim, unless a later claim of that session is known (by number, then version). Returns whether
+    /// anything changed, and the claim that was replaced.
     pub(super) fn merge(&mut self, claim: Claim) -> (bool, Option<Claim>) {
         match self.find(&claim.session) {
             Ok(at) => match self.list.get_mut(at).filter(|held| replaces(&claim, held)) {
@@ -53,43 +51,45 @@ impl Claims {
         }
     }
 
-    /// Drops a session's claim. Its epoch stays remembered.
+    /// Drops a session's claim. The highest epoch stays remembered.
     pub(super) fn remove(&mut self, session: &SessionId) -> Option<Claim> {
         self.find(session).ok().map(|at| self.list.remove(at))
     }
 
-    /// Counts a session's live claim as released: its header says so. Returns whether anything changed.
+    /// Marks a session's active claim as released, because its datagram header says so. Returns whether anything
+    /// changed.
     pub fn told_released(&mut self, session: &SessionId) -> bool {
         let held = self.get_mut(session).filter(|claim| claim.phase.is_held());
         held.map(told_released).is_some()
     }
 
-    /// Counts a session's failure as a release: another one has gone on above it (Rule 9).
+    /// Turns a session's failure into a release, because another session has continued the run under a higher claim
+    /// (Rule 9).
     pub fn outlived(&mut self, session: &SessionId) {
         if let Some(claim) = self.get_mut(session).filter(|claim| claim.phase == Phase::Failed) {
             claim.phase = Phase::Released;
         }
     }
 
-    /// The epoch of the last failure of a run that somebody has retried.
+    /// The epoch of the run's last failure that was retried.
     pub fn retried(&self, run: RunId) -> Option<Epoch> {
         self.iter().filter(|claim| claim.run == run).filter_map(|claim| claim.retried).max()
     }
 
-    /// The highest (Rule 9), of a run that stands if there is any.
+    /// The highest claim (Rule 9). A superseded claim is returned only if there is no other.
     pub fn top(&self) -> Option<&Claim> {
         highest(self.iter())
     }
 
-    /// The highest of one run, one that stands if there is any.
+    /// Like `Claims::top`, among the claims of one run.
     pub fn top_of(&self, run: RunId) -> Option<&Claim> {
         highest(self.iter().filter(|claim| claim.run == run))
     }
 
-    /// Who owns a name: the highest claim that ended it or holds it, else the highest of all. A
-    /// withdrawn claim above a running one hides nobody, whatever runs they are of.
+    /// The claim that owns the name: the highest one that holds or has ended the newest run, or else the highest of
+    /// all. A withdrawn claim never hides a running one below it, even of another run.
     pub fn owner(&self) -> Option<&Claim> {
-        // Nor does a run that stepped back for another one, or was only asked for where its job has ended.
+        // Ignore superseded runs, and runs that were only requested although the same job has already ended.
         let over = |claim: &Claim| self.iter().any(|end| end.run < claim.run && end.ends(claim));
         let standing = self.iter().filter(|claim| claim.phase != Phase::Superseded && !over(claim));
         let Some(newest) = standing.map(|claim| claim.run).max() else {
@@ -120,14 +120,13 @@ impl Claims {
         claim.phase == Phase::Failed && self.iter().any(is_release)
     }
 
-    /// The claim that a name stands for by now: the highest that holds it or has ended, and does not
-    /// merely ask for it.
+    /// The highest claim that holds the name or has ended it. Claims that are not settled yet do not count.
     pub fn standing(&self) -> Option<&Claim> {
         self.iter().filter(|claim| claim.has_won()).max_by(|a, b| a.order(b))
     }
 
-    /// Who has a name in hand, for lookups and orders: its owner, but as long as the target of a
-    /// transfer has only accepted it, its source.
+    /// The claim that lookups and commands address. This is the owner's, or the source's while the target of a handover
+    /// has only accepted the task.
     pub fn holder(&self) -> Option<&Claim> {
         let owner = self.owner()?;
         let source = match &owner.phase {
@@ -141,22 +140,21 @@ impl Claims {
         )
     }
 
-    /// The run that ended under the highest claim, if the newest run has ended.
+    /// The owner's claim, if the newest run has ended.
     pub fn ended(&self) -> Option<&Claim> {
         self.owner().filter(|claim| claim.phase.is_terminal())
     }
 
-    /// The highest run number among them.
+    /// The highest run that has a claim.
     pub fn last_run(&self) -> Option<RunId> {
         self.iter().map(|claim| claim.run).max()
     }
 
-    /// The highest epoch ever seen.
     pub const fn epoch(&self) -> Option<Epoch> {
         self.epoch
     }
 
-    /// Remembers that an epoch was seen.
+    /// Records that an epoch was seen.
     pub fn raise(&mut self, epoch: Epoch) {
         self.epoch = self.epoch.max(Some(epoch));
     }
@@ -171,7 +169,8 @@ impl<'a> IntoIterator for &'a Claims {
     }
 }
 
-/// A header says that a claim was released. Who reports that follows with the claim itself: until then it is its node.
+/// Marks a claim as released because a header says so. The released claim itself will follow and say whether its node
+/// has reported the release; until then, assume that it has.
 pub(super) fn told_released(claim: &mut Claim) {
     (claim.phase, claim.unkept) = (Phase::Released, true);
 }
@@ -181,8 +180,8 @@ fn highest<'a>(claims: impl Iterator<Item = &'a Claim>) -> Option<&'a Claim> {
     claims.max_by(|a, b| stands(a).cmp(&stands(b)).then_with(|| a.order(b)))
 }
 
-/// Whether `new` stands for its session instead of `old`: a session numbers its claims and counts
-/// the changes of each, so the later one is known in whatever order they arrive.
+/// Whether `new` replaces `old` as its session's claim. A session numbers its claims and counts the changes of each, so
+/// the order of arrival does not matter.
 fn replaces(new: &Claim, old: &Claim) -> bool {
     let later = |claim: &Claim| (claim.number, claim.version, claim.phase == Phase::Released);
     later(new).cmp(&later(old)).then_with(|| new.order(old)).is_gt()

@@ -36,7 +36,7 @@ pub enum Feature {
     Dismissals,
     /// Exchanges the order in which nodes stopped, and the final states of a joint drain (Rule 14).
     Restarts,
-    /// Tells the last run of a name to a node that is about to start it (Rule 8).
+    /// Reports the last run of a name to a node that is about to start that name (Rule 8).
     LastRuns,
     /// Gives a run that was set aside the keys of its first name (Rule 33).
     SetAside,

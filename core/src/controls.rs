@@ -196,8 +196,8 @@ const MAX_TOPIC: usize = 32;
 
 const PAUSED_KIND: &str = "paused_kind";
 const PAUSED_KEY: &str = "paused_key";
-/// The topic `ended/TOPIC/SINCE` stands for a pause from `SINCE` to the entry's time. Such entries
-/// are removals, so they never displace a pause.
+/// The topic `ended/TOPIC/SINCE` records a pause from `SINCE` to the entry's time. Such entries count as removals, so
+/// they never evict an active pause.
 const ENDED: &str = "ended/";
 const RATE: &str = "rate";
 const LONG_STEPS: &str = "long_steps";
@@ -210,7 +210,7 @@ struct Setting {
     topic: String,
     #[serde(deserialize_with = "limits::text::<_, 255>")]
     name: String,
-    /// The time of the change, and always later than the change that it replaces.
+    /// The time of the change. It is always later than that of the change that it replaces.
     unix_ms: u64,
     is_set: bool,
     #[serde(deserialize_with = "limits::text::<_, { Controls::MAX_REASON }>")]
@@ -270,7 +270,7 @@ impl Settings {
         };
         if let Some(since) = self.get(topic, name).filter(|it| it.is_set).map(|it| it.unix_ms) {
             let ended = format!("{ENDED}{topic}/{since}");
-            // Peers refuse a longer topic, which only an absurd clock makes.
+            // Peers refuse a longer topic, which only a wildly wrong clock can produce.
             if ended.len() <= MAX_TOPIC {
                 self.set(&ended, name, None, unix_ms);
             }
@@ -287,7 +287,7 @@ impl Settings {
             _ => None,
         };
         let mut controls = Controls::default();
-        // The oldest first, because they are forgotten first.
+        // Add the oldest pauses first, because the list forgets its first entries when it is full.
         for (target, span) in self.entries.iter().rev().filter_map(Setting::ended_pause) {
             controls.ended.push(target, span);
         }
@@ -312,7 +312,7 @@ impl Settings {
         self.set(MISSED_STORE, "", Some(String::new()), unix_ms);
     }
 
-    /// Whether that was recorded.
+    /// Whether `Settings::set_missed_store` was called on any node.
     pub fn has_missed_store(&self) -> bool {
         self.get(MISSED_STORE, "").is_some()
     }

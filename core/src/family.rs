@@ -1,5 +1,5 @@
-//! The names of children: `PARENT~RUN/KEY`. The name alone says whose child a task is, so the relation needs no field in
-//! gossip or on disk, and nodes of the first release pass it on.
+//! The names of children: `PARENT~RUN/KEY`. The name alone identifies the parent, so the relation needs no field in
+//! gossip or on disk, and nodes of the first release preserve it.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,23 +9,22 @@ use super::{aside, limits};
 /// Whether a child is cancelled with its parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bond {
-    /// It is.
+    /// The child is cancelled with its parent.
     Attached,
-    /// It goes on.
+    /// The child continues when its parent is cancelled.
     Detached,
 }
 
 /// The run that started a child.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Parent {
-    /// Its task.
     pub name: Name,
-    /// See [`tag`].
+    /// The [`tag`] of the parent's run.
     pub run: u32,
 }
 
 impl Parent {
-    /// A run as the names of its children have it.
+    /// The parent that a run's children refer to. For a run that was set aside, this has its original name.
     pub fn of(name: &Name, run: u32) -> Self {
         let set_aside = aside::as_parent(name).filter(|it| it.run == run);
         set_aside.unwrap_or_else(|| Self { name: name.clone(), run })
@@ -40,21 +39,22 @@ pub struct Handled(
 );
 
 impl Handled {
-    /// The most keys. [`Header::more_handled`](crate::branch::Header::more_handled) has the others.
+    /// The most keys in the list. [`Header::more_handled`](crate::branch::Header::more_handled) has any further keys.
     pub const MAX: usize = 16;
-    /// The most bytes of those others.
+    /// The maximum size of `Header::more_handled` in bytes.
     pub const MAX_MORE: usize = 16 << 10;
 }
 
 /// Hexadecimal digits of a [`tag`].
 const DIGITS: usize = 8;
 
-/// The random end of a run's uuid. Its number would not do: that can change while the run lives (Rule 8).
+/// A short id of a run: the random end of its uuid. The run's number would not do, because it can change during the run
+/// (Rule 8).
 pub const fn tag(run: RunId) -> u32 {
     run.uuid.as_u128() as u32
 }
 
-/// The name of a run's child; none if the key would make it read as somebody else's.
+/// The name of a run's child. `None` if the key would make the name look like another parent's child.
 pub fn child(
     parent: &Name,
     run: RunId,
@@ -68,7 +68,7 @@ pub fn child(
     Ok(is_own.then_some(name))
 }
 
-/// The parent that a name speaks of, if any.
+/// The parent that is encoded in a child's name.
 pub fn parent_of(name: &Name) -> Option<(Parent, Bond)> {
     let text = name.as_str();
     text.rmatch_indices(['~', '+']).find_map(|(at, mark)| {

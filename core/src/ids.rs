@@ -1,4 +1,4 @@
-//! Who and what is spoken of: nodes, sessions, names, kinds, runs.
+//! The identifiers of nodes, sessions, tasks, kinds and runs.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -53,7 +53,7 @@ fn checked(text: &str, what: &'static str, limit: usize) -> Result<SmolStr, Inva
     if text.len() > limit {
         return Err(InvalidName::TooLong { what, len: text.len(), limit });
     }
-    // Nearly all names are of nothing else.
+    // Fast path: nearly all names are printable ASCII.
     if text.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
         return Ok(text.into());
     }
@@ -68,7 +68,7 @@ pub fn check_cluster(cluster: &str) -> Result<(), InvalidName> {
     checked(cluster, "cluster", NodeId::MAX_LEN).map(drop)
 }
 
-/// What all identifiers that are texts have in common; each has a field `text`.
+/// Implements the methods and traits of a string identifier, which must have a field `text`.
 macro_rules! text_id {
     ($name:ident, $what:literal, $limit:literal) => {
         impl $name {
@@ -119,7 +119,7 @@ macro_rules! text_id {
 
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                /// Takes the text where it stands in the input: no copy before it is checked.
+                /// Borrows the text from the input, so that nothing is copied before it is validated.
                 struct Text;
                 impl Visitor<'_> for Text {
                     type Value = $name;
@@ -140,7 +140,7 @@ macro_rules! text_id {
             }
         }
 
-        /// The form for logs.
+        /// Escapes the text for logs.
         impl fmt::Debug for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str(&escaped(&self.text))
@@ -166,7 +166,7 @@ impl Name {
         Self { digest: xxh3_64(text.as_bytes()), text }
     }
 
-    /// The 64-bit XXH3 of the text. Not secret: names that collide can be made.
+    /// The 64-bit XXH3 of the text. The hash has no secret key, so an attacker can construct collisions.
     #[doc(hidden)]
     pub const fn digest(&self) -> u64 {
         self.digest
@@ -265,7 +265,7 @@ impl Serialize for SessionId {
     }
 }
 
-/// Two fields, whose names are short where nobody reads them: they are in every claim.
+/// Serializes two fields. Binary formats get the short field names, because every claim carries these ids.
 fn pair<S: Serializer>(
     serializer: S,
     (short, long, first): (&'static str, &'static str, &impl Serialize),
@@ -279,7 +279,6 @@ fn pair<S: Serializer>(
 }
 
 impl SessionId {
-    /// Of a node's process.
     #[doc(hidden)]
     pub const fn new(node: NodeId, nonce: Uuid) -> Self {
         Self { node, nonce }
@@ -287,7 +286,7 @@ impl SessionId {
 }
 
 impl PartialEq for SessionId {
-    /// The nonce alone tells nearly all sessions apart.
+    /// Compares the nonce first, because it distinguishes nearly all sessions.
     #[inline]
     fn eq(&self, other: &Self) -> bool {
         self.nonce == other.nonce && self.node == other.node
@@ -295,7 +294,7 @@ impl PartialEq for SessionId {
 }
 
 impl Ord for SessionId {
-    /// Any order will do that is the same on all nodes (Rule 9): this one seldom reads a text.
+    /// Any order works if all nodes share it (Rule 9). Comparing the nonce first avoids most string comparisons.
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         self.nonce.as_u128().cmp(&other.nonce.as_u128()).then_with(|| self.node.cmp(&other.node))
@@ -333,7 +332,7 @@ pub fn escaped(text: &str) -> std::borrow::Cow<'_, str> {
 
 impl fmt::Display for SessionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The tail of a v7 uuid is its random part; its head is the same for neighbours in time.
+        // Print the random tail of the v7 uuid. Its head is a timestamp, which sessions of similar age share.
         let low = self.nonce.as_u128() as u32;
         write!(f, "{}#{low:08x}", self.node)
     }
@@ -359,14 +358,14 @@ pub struct RunId {
 }
 
 impl RunId {
-    /// When the run was asked for, by its uuid (version 7), in Unix milliseconds.
+    /// When the run was requested, in Unix milliseconds, read from its version 7 uuid.
     #[doc(hidden)]
     pub fn started_unix_ms(self) -> Option<u64> {
         let (seconds, nanos) = self.uuid.get_timestamp()?.to_unix();
         Some(seconds * 1000 + u64::from(nanos) / 1_000_000)
     }
 
-    /// Whether another job has the name by now, and not this one under a higher number.
+    /// Whether `now` is a different, higher run, and not this run under a higher number.
     #[doc(hidden)]
     pub fn is_replaced_by(self, now: Self) -> bool {
         self < now && self.uuid != now.uuid

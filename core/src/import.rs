@@ -78,7 +78,7 @@ impl ImportStage {
         if self.is_importing() { Self::from(self as u8 + 1) } else { self }
     }
 
-    /// Whether a node must stay in this stage for a peer, which has `left` to do in its own.
+    /// Whether a node must stay in this stage for a peer that is in the stage `peer`, with `left` items to go.
     pub fn waits_for(self, peer: Self, left: u32) -> bool {
         (Undecided..self).contains(&peer) || (peer == self && left > 0)
     }
@@ -88,7 +88,7 @@ impl ImportStage {
         self.is_before_switch() || matches!(self, Finishing)
     }
 
-    /// Whether the node has a ledger that does not answer for its tasks yet.
+    /// Whether the node has a ledger, but its calls do not go to that ledger yet.
     pub const fn is_before_switch(self) -> bool {
         matches!(self, Waiting | Claiming | Closing | Copying)
     }
@@ -105,7 +105,7 @@ mod tests {
             (Unknown, &[Unknown, Undecided], false, Done),
             (Unknown, &[NoStore], true, Waiting),
             (NoStore, &[NoStore], true, Waiting),
-            // A node that has lost its setting does not take the others back.
+            // A node that has lost its store setting does not return its peers to an earlier stage.
             (Done, &[NoStore, Done], true, Done),
             (Unknown, &[Waiting], false, Waiting),
             (Unknown, &[Claiming], false, Claiming),

@@ -11,16 +11,16 @@ use crate::trace::TraceContext;
 
 /// The maximum size of a signal's encoded value: 48 KiB.
 pub const MAX_SIGNAL_BYTES: usize = 48 << 10;
-/// The maximum number of unread signals of one run. As many read signals keep their keys.
+/// The maximum number of unread signals of one run. The same number of read signals keep their keys.
 pub const MAX_SIGNALS: usize = 1000;
 /// The maximum size of the values of a run's unread signals: 4 MiB.
 pub const MAX_INBOX_BYTES: usize = 4 << 20;
 /// The maximum number of signal names that one wait can have.
 pub const MAX_AWAITED: usize = 64;
 
-/// The number and the size of the signals that a full inbox still takes. See [`has_room`].
+/// The number and the total size of the signals that a full inbox still accepts. See [`has_room`].
 const RESERVE: (usize, usize) = (64, 1 << 20);
-/// The number of read signals whose values stay, for a branch of the task that has not read them.
+/// The number of read signals whose values are kept, for a branch of the task that has not read them.
 const RETAINED: usize = 32;
 /// The number of consumed signals that a checkpoint still lists. It exceeds [`RETAINED`], so that
 /// no branch asks again for a signal that it has read.
@@ -76,7 +76,7 @@ impl Inbox {
         &self.unread
     }
 
-    /// The inbox of a next run, with the unread signals that go on to that run.
+    /// The inbox of the name's next run, with the unread signals that `goes_on` selects.
     #[must_use]
     pub fn carry(&self, goes_on: impl Fn(&StoredSignal) -> bool) -> Self {
         let unread = self.unread.iter().filter(|it| goes_on(it)).cloned().collect();
@@ -99,7 +99,7 @@ impl Inbox {
         self.unread.iter().any(|signal| names.contains(&signal.name))
     }
 
-    /// Frees the places of signals whose reading a durable checkpoint has recorded.
+    /// Removes signals from the unread list, once a durable checkpoint has recorded that they were read.
     pub fn consume(&mut self, ids: &[i64]) {
         for signal in self.unread.extract_if(.., |signal| ids.contains(&signal.id)) {
             self.consumed.push_back(signal.id);
@@ -128,8 +128,8 @@ impl Inbox {
     }
 }
 
-/// Whether a signal fits beside the unread ones. The first signal of a name may use a reserve, so
-/// that signals which nobody reads do not keep out the one that the run waits for.
+/// Whether a signal fits beside the unread ones. The first signal of a name may use a reserve, so that signals which
+/// the run ignores cannot crowd out the one that it waits for.
 pub fn has_room<'a>(
     unread: impl IntoIterator<Item = &'a StoredSignal>,
     new: &StoredSignal,
@@ -168,7 +168,7 @@ pub struct Marks {
 }
 
 impl Marks {
-    /// More than the merged inboxes of three sides of a partition hold.
+    /// This exceeds the size of three full inboxes, merged after a partition.
     const MAX_READ: usize = 3500;
 
     /// Records a read. Forgets old reads, except those that the inbox has not consumed.
@@ -181,7 +181,7 @@ impl Marks {
         keep_last(&mut self.read, Self::MAX_READ);
     }
 
-    /// Takes in the marks of another branch, whose state is either merged or discarded.
+    /// Adds the marks of another branch, whose state is either merged or discarded.
     pub fn absorb(&mut self, other: &Self, is_merged: bool) {
         if is_merged {
             add_missing(&mut self.read, &other.read);

@@ -1,7 +1,9 @@
-//! Reads what a later build may have added: another variant of an enum, further elements of a tuple. Neither may cost
-//! the message or the claim that carries them. An enum takes part by `#[serde(remote = "Self")]` and [`grows!`], which
-//! names the variant that stands for all unknown ones; one that users read as well is [`Public`]. Structs need nothing:
-//! they are maps, and what is not known there is skipped.
+//! Forward compatibility: reads enum variants and tuple elements that a later build may have added, without losing the
+//! message or claim that carries them.
+//!
+//! An enum opts in with `#[serde(remote = "Self")]` and [`grows!`], which names the fallback for unknown variants. An
+//! enum that users also deserialize implements [`Public`] instead. Structs need nothing, because they are encoded as
+//! maps, and unknown fields are skipped.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -13,8 +15,8 @@ use serde::de::{
 };
 use serde::forward_to_deserialize_any;
 
-/// Makes an enum, or a tuple struct, one that later builds may extend. A variant that is not known is read as `$unknown`,
-/// which has no value or a text.
+/// Lets later builds extend an enum or a tuple struct. An unknown variant is read as `$unknown`, which must be a unit
+/// variant or hold a string.
 #[macro_export]
 macro_rules! grows {
     ($type:ty) => {
@@ -37,20 +39,20 @@ macro_rules! grows {
 }
 pub use grows;
 
-/// An enum that users read as well, in whatever format: its `Deserialize` stays the plain one, which takes numbers for
-/// names and knows no other variants. Where nodes say it, [`known`] reads it.
+/// An enum that users also deserialize, in any format. It keeps the derived `Deserialize`, which accepts numbers for
+/// variants and rejects unknown ones. Fields of messages between nodes read it through [`known`].
 #[doc(hidden)]
 pub trait Public: DeserializeOwned {
-    /// The variant that stands for all that are not known.
+    /// The fallback for unknown variants.
     const UNKNOWN: &'static str;
 }
 
-/// Reads what any build may have said.
+/// Deserializes a public enum, and replaces an unknown variant by its fallback.
 pub fn known<'de, D: Deserializer<'de>, T: Public>(deserializer: D) -> Result<T, D::Error> {
     T::deserialize(Growing { deserializer, unknown: T::UNKNOWN })
 }
 
-/// The same within a tuple.
+/// Applies [`known`] to an element of a tuple.
 #[derive(Debug)]
 pub struct Known<T>(pub T);
 
@@ -70,11 +72,11 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Row<T> {
     }
 }
 
-/// Reads one enum or tuple.
+/// A deserializer for one enum or tuple that tolerates unknown variants and extra elements.
 #[derive(Debug)]
 pub struct Growing<D> {
     pub deserializer: D,
-    /// The variant that stands for all that are not known.
+    /// The fallback for unknown variants.
     pub unknown: &'static str,
 }
 
@@ -145,7 +147,7 @@ struct Names {
     unknown: &'static str,
 }
 
-/// The variant that a name stands for, and whether it is that name's own.
+/// The variant to read, and whether the input named it (`true`) or it is the fallback (`false`).
 struct Variant(&'static str, bool);
 
 impl<'de> DeserializeSeed<'de> for Names {
@@ -214,7 +216,7 @@ impl<'de, A: VariantAccess<'de>> EnumAccess<'de> for Chosen<A> {
     }
 }
 
-/// That of a variant without a value; as a text it says why there is none.
+/// The content of a variant that came without a value. Read as a string, it explains that the value is unknown.
 struct NoValue<E>(PhantomData<E>);
 
 impl<'de, E: Error> VariantAccess<'de> for NoValue<E> {
@@ -243,7 +245,7 @@ impl<'de, E: Error> VariantAccess<'de> for NoValue<E> {
     }
 }
 
-/// The value of a variant that is known.
+/// The content of a known variant.
 struct Value<A>(A);
 
 impl<'de, A: MapAccess<'de>> VariantAccess<'de> for Value<A> {

@@ -1,4 +1,5 @@
-//! Laws the protocol takes for granted: the view is a join, the order of claims is total.
+//! Property tests of the protocol's assumptions: claims merge to the same result in any order, and their order is
+//! total.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -28,7 +29,7 @@ pub(crate) fn name() -> impl Strategy<Value = Name> {
     prop_oneof![Just("a"), Just("b")].prop_map(|text| Name::new(text).unwrap())
 }
 
-/// Mostly few, so that values meet; at times any.
+/// Mostly numbers below `few`, so that values collide, and sometimes any number.
 fn count(few: u64) -> impl Strategy<Value = u64> {
     prop_oneof![8 => 0..few, 1 => any::<u64>(), 1 => u64::MAX - 2..=u64::MAX]
 }
@@ -89,8 +90,8 @@ pub(crate) fn claim() -> impl Strategy<Value = Claim> {
     )
 }
 
-/// Claims as sessions can write them: (session, number, version) names one record, which comes as
-/// often as it likes.
+/// Claims that correct sessions could write: session, number and version identify one record, which may arrive
+/// repeatedly.
 fn claims() -> impl Strategy<Value = Vec<Claim>> {
     let again = prop::collection::vec(any::<prop::sample::Index>(), 0..8);
     (prop::collection::vec(claim(), 1..40), again).prop_map(|(claims, again)| {
@@ -108,8 +109,7 @@ fn claims() -> impl Strategy<Value = Vec<Claim>> {
     })
 }
 
-/// A record and one that differs from it under the same key, as no session writes them: by its phase,
-/// or by its place in the order.
+/// Two different claims with the same session, number and version, which only a faulty session writes.
 fn at_odds() -> impl Strategy<Value = (Claim, Claim)> {
     (claim(), claim()).prop_map(|(one, other)| {
         let (name, session) = (one.name.clone(), one.session.clone());
@@ -180,8 +180,8 @@ proptest! {
         }
     }
 
-    /// Two records under one key: only a session that errs writes them, and even so all come to hold
-    /// the same one, unless nothing in the order of claims tells them apart.
+    /// Even if a faulty session writes two records under one key, all nodes keep the same one, unless the order of
+    /// claims cannot distinguish them.
     #[test]
     fn of_two_records_under_one_key_the_same_one_stands_everywhere((one, other) in at_odds()) {
         let (left, right) = (view([&one, &other]), view([&other, &one]));
@@ -192,7 +192,7 @@ proptest! {
         }
     }
 
-    /// At equal knowledge exactly one winner (L1).
+    /// Nodes that know the same claims agree on exactly one winner (L1).
     #[test]
     fn the_same_knowledge_names_the_same_winner(
         (claims, shuffled) in claims().prop_flat_map(|claims| {
@@ -219,7 +219,7 @@ proptest! {
         if a.order(&b).is_ge() && b.order(&c).is_ge() {
             prop_assert!(a.order(&c).is_ge());
         }
-        // Where only the session differs it alone decides.
+        // If two claims differ only in their session, the session decides.
         let twin = Claim { session: b.session.clone(), ..a.clone() };
         prop_assert_eq!(a.order(&twin), a.session.cmp(&b.session));
     }
@@ -228,7 +228,7 @@ proptest! {
     fn the_desired_state_is_a_join(a in desired(), b in desired(), c in desired()) {
         prop_assert!(!a.replaces(&a));
         let in_name = |d: &Desired| Desired { name: a.name.clone(), ..d.clone() };
-        // Also one that a writer has given the version of another: only what is wanted differs.
+        // Include a value that differs from `a` only in its command, as if the writer had reused a version.
         let twin = Desired { version: a.version, run: a.run, writer: a.writer.clone(), ..in_name(&c) };
         prop_assert_eq!(join(&a, &twin), join(&twin, &a));
         let (b, c) = (in_name(&b), in_name(&c));
@@ -239,7 +239,7 @@ proptest! {
         }
     }
 
-    /// Whatever passes the check satisfies what the rules rely on.
+    /// Every timing that passes the check satisfies the inequalities that the rules rely on.
     #[test]
     fn timings_that_pass_the_check_keep_their_relations(
         g in 0..3_000u64, t in 0..30_000u64, alone in 0..60_000u64, grace in 0..200_000u64,

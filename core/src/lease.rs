@@ -1,4 +1,4 @@
-//! Leases and fencing tokens: who may act on a name, in a strict total order.
+//! Leases and fencing tokens, which put a name's owners in a strict total order.
 
 use std::fmt;
 
@@ -18,7 +18,7 @@ use super::ids::SessionId;
 pub struct Epoch(pub u64);
 
 impl Epoch {
-    /// The one above.
+    /// The next higher epoch.
     #[must_use]
     #[doc(hidden)]
     pub const fn next(self) -> Self {
@@ -35,9 +35,7 @@ impl fmt::Display for Epoch {
 /// The right to run a name: an epoch held by a session. Ordered by epoch, then session.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Lease {
-    /// Which change of ownership.
     pub epoch: Epoch,
-    /// Whose.
     pub session: SessionId,
 }
 

@@ -1,5 +1,4 @@
-//! The decisions of `handover`: who runs which task, and what nodes say to
-//! each other.
+//! The decisions of `handover`: which node runs which task, and which messages the nodes exchange.
 //!
 //! The crate is pure. It has no I/O, async code, clock or randomness: events go into
 //! [`machine::Machine`], and actions come out. Only `handover` depends on it, at exactly the same
@@ -63,5 +62,5 @@ pub mod votes;
 pub mod window;
 
 pub use machine::deaths;
-// Under the names that `handover` gives them, so that examples and links here read as users write.
+// Exported under the same names as in `handover`, so that examples and links here match what users write.
 pub use self::{lease::Epoch, lease::Fence, mode::Mode, timing::Pace, timing::Timing};

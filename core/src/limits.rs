@@ -1,5 +1,4 @@
-//! What anything of a peer's may be at most (Rule 26), held to while it is decoded: what is over a
-//! limit is refused before it is allocated.
+//! Size limits for data from peers (Rule 26), and deserializers that enforce them before they allocate.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -9,34 +8,34 @@ use serde::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
 
 use super::later::Row;
 
-/// Args, in bytes.
+/// The maximum size of a task's args, in bytes.
 pub const ARGS: usize = 4 << 10;
-/// A state, in bytes.
+/// The maximum size of a task's state, in bytes.
 pub const STATE: usize = 64 << 20;
-/// An output, in bytes.
+/// The maximum size of a task's output, in bytes.
 pub const OUTPUT: usize = 64 << 10;
-/// A line for people, or a label, in bytes.
+/// The maximum length of a human-readable line or a label, in bytes.
 pub const TEXT: usize = 1 << 10;
-/// Names or sessions spoken of in one message.
+/// The most names or sessions in one message.
 pub const LISTED: usize = 256;
-/// Names offered by who has found them on its disk, in one message.
+/// The most runs in one `Message::Found`.
 pub const FOUND: usize = 1000;
-/// Tombstones in one page of an archive.
+/// The most tombstones in one page of an archive.
 pub const PAGE: usize = 1 << 16;
-/// What is listed of one name or session: releases, askers, claims.
+/// The most entries in a list that belongs to one name or session, such as its releases, askers or claims.
 pub const OF_ONE: usize = 64;
 /// With up to this many peers, every start asks all of them (Rule 13).
 pub const ALWAYS_ASKED: usize = 6;
 
-/// A point in time, or an epoch, that others count on from: they never come to an end.
+/// The highest time or epoch that is accepted from a peer, so that counting up from it never overflows.
 pub const COUNT: u64 = 1 << 62;
-/// Labels, or nodes, by which those are chosen that may run a task.
+/// The most labels or node ids in a placement filter.
 pub const CHOSEN: usize = 16;
 
-/// What the message of every error begins with that a limit causes.
+/// The prefix of every error that a limit causes.
 pub const REFUSED: &str = "over the limit: ";
 
-/// A list of at most `MAX`.
+/// Deserializes a list of at most `MAX` items.
 pub fn list<'de, D, T, const MAX: usize>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,
@@ -55,7 +54,7 @@ where
             if let Some(count) = items.size_hint().filter(|count| *count > MAX) {
                 return Err(over(count, MAX));
             }
-            // Short lists are kept for each task, so they get no spare room. A longer hint is not trusted.
+            // Every task keeps some short lists, so they get no spare capacity. A larger size hint is not trusted.
             let mut list = Vec::with_capacity(items.size_hint().unwrap_or(0).min(4));
             while let Some(item) = items.next_element()? {
                 if list.len() >= MAX {
@@ -70,7 +69,7 @@ where
     deserializer.deserialize_seq(List::<T, MAX>(PhantomData))
 }
 
-/// A list of at most `MAX` tuples, to which later builds may add elements.
+/// Deserializes a list of at most `MAX` tuples, to which later builds may add elements.
 pub fn rows<'de, D, T, const MAX: usize>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,
@@ -79,13 +78,13 @@ where
     Ok(list::<D, Row<T>, MAX>(deserializer)?.into_iter().map(|Row(row)| row).collect())
 }
 
-/// A number of at most [`COUNT`].
+/// Deserializes a number of at most [`COUNT`].
 pub fn count<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     let count = u64::deserialize(deserializer)?;
     if count > COUNT { Err(D::Error::custom(format!("{REFUSED}{count}"))) } else { Ok(count) }
 }
 
-/// A text of at most `MAX` bytes.
+/// Deserializes a string of at most `MAX` bytes.
 pub fn text<'de, D: Deserializer<'de>, const MAX: usize>(
     deserializer: D,
 ) -> Result<String, D::Error> {
@@ -106,23 +105,22 @@ pub fn text<'de, D: Deserializer<'de>, const MAX: usize>(
     deserializer.deserialize_str(Text::<MAX>)
 }
 
-/// At most `MAX` bytes.
+/// Deserializes at most `MAX` bytes.
 pub fn bytes<'de, D: Deserializer<'de>, B: Copied, const MAX: usize>(
     deserializer: D,
 ) -> Result<B, D::Error> {
     Short::<B, MAX>::deserialize(deserializer).map(|short| short.0)
 }
 
-/// At most `MAX` bytes, or none.
+/// Deserializes at most `MAX` bytes, or `None`.
 pub fn optional_bytes<'de, D: Deserializer<'de>, const MAX: usize>(
     deserializer: D,
 ) -> Result<Option<Bytes>, D::Error> {
     Ok(Option::<Short<Bytes, MAX>>::deserialize(deserializer)?.map(|short| short.0))
 }
 
-/// What bytes are kept in once they are checked.
+/// A buffer into which bytes are copied after their length is checked.
 pub trait Copied {
-    /// The same bytes.
     fn copied(bytes: &[u8]) -> Self;
 }
 
@@ -172,7 +170,7 @@ fn over<E: Error>(found: usize, most: usize) -> E {
     E::custom(format_args!("{REFUSED}{found} where {most} are allowed"))
 }
 
-/// The longest beginning of a text that is no longer than so many bytes.
+/// Truncates a text to at most `most` bytes, at a character boundary.
 pub fn clipped(mut text: String, most: usize) -> String {
     let mut end = text.len().min(most);
     while !text.is_char_boundary(end) {

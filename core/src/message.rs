@@ -1,4 +1,4 @@
-//! What nodes say to each other over links.
+//! The messages that nodes exchange over links.
 //!
 //! Other releases read this too: see "How formats may grow" in CONTRIBUTING.md before you change it.
 
@@ -23,38 +23,35 @@ use super::time::Time;
 use super::timeline::FlowRecord;
 use super::votes::{Ballot, Denial};
 
-/// A message from session to session. Lost with the link; every exchange is repeated or times out.
+/// A message from one session to another. A broken link loses messages, so every exchange is repeated or times out.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[allow(clippy::large_enum_variant, reason = "a message is boxed or encoded at once")]
 pub enum Message {
-    /// To a third node whose direct link is cut; one hop only.
+    /// Carries a message through a third node when there is no direct link. It travels one hop only.
     Relay {
-        /// The writer.
+        /// The original sender.
         from: SessionId,
-        /// The reader.
+        /// The final recipient.
         to: SessionId,
-        /// What it says.
         message: Box<Message>,
     },
-    /// "I am now …", at once rather than with the next round of gossip.
+    /// Announces the sender's state at once, without waiting for the next round of gossip.
     State {
-        /// The sender's state.
         #[serde(deserialize_with = "later::known")]
         state: NodeState,
-        /// That of the header which says so: an earlier datagram may still be under way. 0 from
-        /// builds that do not number their headers.
+        /// The version of the datagram header with this state, because an older datagram may arrive later. Builds that
+        /// do not number their headers send 0.
         #[serde(default)]
         version: u64,
-        /// Tasks there whose code did not stop when it was told to, with the epoch under which it runs. Builds that do
-        /// not know this field say nothing of it.
+        /// The sender's tasks whose code did not stop on request, each with its epoch. Older builds omit this field.
         #[serde(
             default,
             skip_serializing_if = "Vec::is_empty",
             deserialize_with = "limits::rows::<_, _, { limits::LISTED }>"
         )]
         unstoppable: Vec<(Name, Epoch)>,
-        /// Tasks there that keep all others from running: if the process dies, those are innocent. Builds that do not know
-        /// this field say nothing of it.
+        /// The sender's tasks that block its runtime. If the process dies, its other tasks are not blamed. Older builds
+        /// omit this field.
         #[serde(
             default,
             skip_serializing_if = "Vec::is_empty",
@@ -65,150 +62,128 @@ pub enum Message {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         overloaded: bool,
     },
-    /// "I do not hear these: what do they say?" (Rule 2)
+    /// Asks a peer for the latest headers of sessions that the sender cannot reach (Rule 2).
     Unheard {
-        /// Whom.
         #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
         sessions: Vec<SessionId>,
     },
-    /// To a [`Message::Unheard`].
+    /// Answers [`Message::Unheard`].
     Hearsay {
-        /// What those say that the sender has heard lately, itself or by others.
+        /// The requested headers that the sender has received recently, directly or through other nodes.
         #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
         said: Vec<Said>,
     },
-    /// Goodbye: everything here has stopped.
+    /// The sender's goodbye: all its tasks have stopped, and it leaves.
     Leave,
-    /// The goodbye was heard.
+    /// Acknowledges `Message::Leave`.
     LeaveHeard,
-    /// "I saw its link break and its address refuse" (Rule 5).
+    /// Reports that the sender's link to `session` broke, and that its address refuses connections (Rule 5).
     Dead {
-        /// The suspect.
         session: SessionId,
     },
-    /// "These have said goodbye, or were superseded", to a node that may not have heard it.
+    /// Lists sessions that have left or were superseded, for a node that may have missed that.
     Gone {
-        /// Who, and why.
         #[serde(deserialize_with = "gone")]
         sessions: Vec<(SessionId, Gone)>,
     },
-    /// "These sessions are dead and buried here" (Rule 24), to a node that joins.
+    /// Tells a joining node which dead sessions the sender has forgotten (Rule 24).
     Buried {
-        /// Whose claims are void.
+        /// The claims of these sessions are void.
         #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
         sessions: Vec<SessionId>,
     },
-    /// "My checkpoint contains what you keep for me, and others keep it": drop it.
+    /// Tells a replica to drop its copy, because a newer checkpoint descends from it and has other replicas.
     Obsolete {
-        /// The newest checkpoint of the line.
+        /// The header of that newer checkpoint.
         header: Header,
     },
-    /// "Start this there", from the node where `run` was called.
+    /// Asks the recipient to start a task. Sent by the node on which `run` was called.
     Start {
-        /// Matches the reply.
+        /// Repeated in the reply.
         call: u64,
-        /// What to start.
         spec: Spec,
     },
-    /// How a [`Message::Start`] went.
+    /// Answers [`Message::Start`].
     StartReply {
-        /// Of the request.
         call: u64,
-        /// The run that now holds the name, or why there is none.
+        /// The run that has the name, or the reason why nothing was started.
         result: Result<RunId, Refusal>,
     },
-    /// "May I start these?" (Rule 13)
+    /// Asks whether the sender may start these tasks (Rule 13).
     Ask {
-        /// One for each name.
         #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
         asks: Vec<Question>,
     },
-    /// To an [`Message::Ask`], for each name.
+    /// Answers [`Message::Ask`], with one entry for each question.
     Answers {
-        /// One for each claim asked about.
         #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
         answers: Vec<Answer>,
     },
-    /// "Take these over from me" (Rule 18).
+    /// Asks the recipient to accept the handover of a task (Rule 18).
     Offer {
-        /// The source's claim; the offered epoch is the next one unless stated.
+        /// The claim of the source, which is the sender.
         claim: Claim,
-        /// The epoch the target would have.
+        /// The epoch under which the target would run the task.
         epoch: Epoch,
-        /// What to run.
         spec: Spec,
-        /// What the user wants of it.
         desired: Option<Desired>,
-        /// The source never started under `claim`, or has stopped: nothing runs there.
+        /// The task does not run on the source: it has stopped, or never started under `claim`.
         idle: bool,
-        /// The version of its newest state, if it has one.
+        /// The version of the task's newest state, if it has a state.
         #[serde(default)]
         version: Option<u32>,
-        /// Why it is offered.
         #[serde(default, deserialize_with = "later::known")]
         cause: Cause,
     },
-    /// To an [`Message::Offer`].
+    /// Answers [`Message::Offer`].
     OfferReply {
-        /// The task.
         name: Name,
         /// The offered epoch.
         epoch: Epoch,
-        /// Accepted (and published as incoming), or why not.
+        /// `Ok` if the sender has accepted the task, and has published a claim in the phase `Incoming`.
         result: Result<(), Refusal>,
     },
-    /// "Somebody wants this to run there."
+    /// Asks a task's owner to hand the task over to the session `to`.
     Move {
-        /// The task.
         name: Name,
-        /// Its run.
         run: RunId,
-        /// Where.
         to: SessionId,
     },
-    /// "I no longer offer this."
+    /// Withdraws a `Message::Offer`.
     Withdraw {
-        /// The task.
         name: Name,
         /// The offered epoch.
         epoch: Epoch,
     },
-    /// "Keep this" (a replica of a checkpoint).
+    /// Asks a replica to keep a copy of a checkpoint.
     Checkpoint {
-        /// The claim under which it was written.
+        /// The claim under which the checkpoint was written.
         claim: Claim,
-        /// What to run, so that the replica can be resumed alone.
+        /// Included so that the replica can resume the task without any other node.
         spec: Spec,
-        /// Its header.
         header: Header,
-        /// The state.
         #[serde(deserialize_with = "limits::bytes::<_, _, { limits::STATE }>")]
         state: Bytes,
-        /// For how long its writer has had the task in a step, if this is sent again. Builds that do not know this field
-        /// say nothing of it.
+        /// If the checkpoint is sent again: how long the task has been in a step on its owner. Older builds omit this
+        /// field.
         #[serde(default, skip_serializing_if = "Duration::is_zero")]
         in_step: Duration,
     },
-    /// To a [`Message::Checkpoint`].
+    /// Answers [`Message::Checkpoint`].
     CheckpointReply {
-        /// The task.
         name: Name,
-        /// Its run.
         run: RunId,
-        /// Which checkpoint.
         position: Position,
-        /// Kept, or why not.
+        /// `Ok` if the replica has kept the copy.
         result: Result<(), Rejection>,
     },
-    /// "It is yours": the source has stopped for good (Rule 18).
+    /// Completes a handover: the source has stopped for good, and the recipient owns the task (Rule 18).
     Transferred {
-        /// The task.
         name: Name,
-        /// Its run.
         run: RunId,
         /// The target's epoch.
         epoch: Epoch,
-        /// The sealed checkpoint, none if the task never committed.
+        /// The header of the source's final checkpoint. `None` if the task never committed.
         sealed: Option<Header>,
         /// The other replicas that have that checkpoint. Releases before 0.3.0 ignore the list, and
         /// send it to them again.
@@ -219,67 +194,54 @@ pub enum Message {
         )]
         holders: Vec<SessionId>,
     },
-    /// "It runs here now": the source may forget it.
+    /// Confirms that the target of a handover runs the task, so the source may forget it.
     Taken {
-        /// The task.
         name: Name,
-        /// The epoch it runs under.
         epoch: Epoch,
     },
-    /// "Which checkpoints of this do you hold?"
+    /// Asks which checkpoints of a run the recipient has.
     FindState {
-        /// The task.
         name: Name,
-        /// Its run.
         run: RunId,
     },
-    /// To a [`Message::FindState`].
+    /// Answers [`Message::FindState`].
     States {
-        /// The task.
         name: Name,
-        /// Its run.
         run: RunId,
-        /// The newest of each branch held.
+        /// The sender's newest checkpoint of each branch.
         #[serde(deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>")]
         headers: Vec<Header>,
     },
-    /// "Send me that one."
+    /// Asks for the state of one checkpoint.
     GetState {
-        /// The task.
         name: Name,
-        /// Its run.
         run: RunId,
-        /// Which checkpoint.
         position: Position,
-        /// Its writer.
         writer: SessionId,
     },
-    /// To a [`Message::GetState`]; no state if it is gone or unreadable.
+    /// Answers [`Message::GetState`]. The state is `None` if it is missing or unreadable.
     StateData {
-        /// Its header.
         header: Header,
-        /// The state.
         #[serde(deserialize_with = "limits::optional_bytes::<_, { limits::STATE }>")]
         state: Option<Bytes>,
     },
-    /// "It has ended; keep this instead of the checkpoints" (Rule 12).
+    /// Asks a replica to replace a run's checkpoints by the record of its end (Rule 12).
     Ended {
         /// The terminal claim.
         claim: Claim,
-        /// Its spec.
         spec: Spec,
-        /// The output, if it finished.
+        /// The output, if the run finished.
         #[serde(deserialize_with = "limits::optional_bytes::<_, { limits::OUTPUT }>")]
         output: Option<Bytes>,
-        /// The last state of a failed run, where it is longer than an output may be. Builds that do not know this
-        /// field keep the end without it.
+        /// The last state of a failed run, if it exceeds the limit for outputs. Older builds keep the end without this
+        /// state.
         #[serde(
             default,
             skip_serializing_if = "Option::is_none",
             deserialize_with = "limits::optional_bytes::<_, { limits::STATE }>"
         )]
         last: Option<Bytes>,
-        /// How long ago it ended, as far as the sender knows: a copy is no younger.
+        /// The time since the end as the sender knows it, so that a copy does not start its retention anew.
         #[serde(default)]
         age: Duration,
         /// The encoded [`FlowRecord`] of a flow.
@@ -290,41 +252,38 @@ pub enum Message {
         )]
         record: Option<Bytes>,
     },
-    /// To a [`Message::Ended`].
+    /// Acknowledges [`Message::Ended`].
     EndedReply {
-        /// The task.
         name: Name,
-        /// Its run.
         run: RunId,
     },
-    /// Pause, resume, cancel (Rule 23).
+    /// Delivers a pause, resume or cancel (Rule 23).
     Desire {
-        /// The register's new value.
         desired: Desired,
     },
-    /// To a [`Message::Desire`].
+    /// Answers [`Message::Desire`].
     Desired {
-        /// The register's value here.
+        /// The desired state that the sender has after applying the command.
         desired: Desired,
     },
-    /// To a voter (Rule 25), which is one that has the same set of voters: builds that do not know this get none.
+    /// Asks a voter for its votes (Rule 25). Sent only to nodes that publish the same set of voters, so never to a
+    /// build without voting.
     Vote {
-        /// "Give me these."
+        /// The names for which the sender requests a vote.
         #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
         ballots: Vec<Ballot>,
-        /// "Of these, nothing runs here under this epoch or a lower one."
+        /// The names that the sender no longer runs, under this epoch or any lower one.
         #[serde(deserialize_with = "limits::rows::<_, _, { limits::LISTED }>")]
         stopped: Vec<(Name, Epoch)>,
     },
-    /// To a [`Message::Vote`], for each ballot.
+    /// Answers [`Message::Vote`], with one entry for each ballot.
     Votes {
-        /// One for each.
         #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
         votes: Vec<Vote>,
     },
-    /// Files a booting node has found (Rule 14).
+    /// Lists the runs that a starting node has found in its data directory (Rule 14).
     Found {
-        /// Name, run, the best branch's position and number of commits.
+        /// For each run, the position of its best checkpoint, if it has one.
         #[serde(deserialize_with = "limits::rows::<_, _, { limits::FOUND }>")]
         offers: Vec<(Name, RunId, Option<Position>)>,
     },
@@ -334,16 +293,15 @@ pub enum Message {
         /// Replaces the sender's last status.
         status: Box<RestartStatus>,
     },
-    /// "Replace these runs by their tombstones" (Rule 32). This message and the next three go only
-    /// to nodes whose record says that they retire.
+    /// Asks the recipient to replace these runs by their tombstones (Rule 32). This message and the next three go only
+    /// to nodes that support `Feature::Retirement`.
     Retired {
-        /// One for each run.
         #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
         tombstones: Vec<Tombstone>,
     },
-    /// "My archive may have tombstones that yours lacks."
+    /// Announces that the sender's archive may have tombstones that the recipient lacks.
     ArchiveOffer,
-    /// "Send me those of these buckets that differ." Past the last bucket: "I have them all."
+    /// Asks for the buckets whose digests differ. A `from` past the last bucket confirms that the sender has them all.
     ArchivePull {
         /// The first bucket.
         from: u32,
@@ -353,9 +311,9 @@ pub enum Message {
         /// The digests leave out tombstones of this age or older.
         up_to: Option<Duration>,
     },
-    /// To a [`Message::ArchivePull`].
+    /// Answers [`Message::ArchivePull`].
     ArchivePage {
-        /// As in the request.
+        /// Repeats `from` of the request.
         from: u32,
         /// The bucket to continue with.
         next: u32,
@@ -365,24 +323,22 @@ pub enum Message {
     },
 }
 
-/// Why a message makes no sense, whoever sends it.
+/// Why a decoded message is invalid, whichever node sent it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unfit {
-    /// What it says is for its writer alone to say, over a link of its own.
+    /// The message was relayed, although only its author may send it, over a direct link.
     #[error("a message of this kind is never relayed")]
     Relayed,
-    /// The state is not the one that its header speaks of.
+    /// The state's length differs from the length in its header.
     #[error("its state has {found} bytes, but its header declares {declared}")]
     OtherState {
-        /// By the header.
         declared: u64,
-        /// What came.
         found: usize,
     },
 }
 
 impl Message {
-    /// Checks what decoding alone does not.
+    /// Checks the constraints that decoding does not check.
     ///
     /// # Errors
     /// See [`Unfit`].
@@ -400,7 +356,7 @@ impl Message {
         Err(Unfit::OtherState { declared: header.len, found: state.len() })
     }
 
-    /// Whether others may be reached by another way once it is taken in.
+    /// Whether handling this message can reveal a new route to a peer.
     pub const fn may_reroute(&self) -> bool {
         matches!(self, Self::Relay { .. } | Self::Hearsay { .. })
     }
@@ -417,8 +373,8 @@ impl Message {
         }
     }
 
-    /// Whether a third node may pass it on. Nothing binds what is relayed to its writer but the word of
-    /// who relays it. So what is evidence of who lives is not: two observers of a death would be one.
+    /// Whether a third node may relay the message. A relay could forge the author, so evidence of which nodes are alive
+    /// is never relayed: one node could pose as two observers of a death.
     pub const fn may_be_relayed(&self) -> bool {
         !matches!(
             self,
@@ -440,46 +396,41 @@ fn gone<'de, D: Deserializer<'de>>(reader: D) -> Result<Vec<(SessionId, Gone)>, 
     Ok(sessions.into_iter().map(|(session, Known(why))| (session, why)).collect())
 }
 
-/// What a session's header says, passed on by another (Rule 2).
+/// A session's datagram header, passed on by another node (Rule 2).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Said {
-    /// Whose.
     pub session: SessionId,
-    /// Of two, the higher is the later one.
+    /// A higher version is a later header.
     pub version: u64,
-    /// Its state.
     #[serde(deserialize_with = "later::known")]
     pub state: NodeState,
-    /// Claims numbered at most this have stopped.
+    /// The session's claims with a number up to this one have stopped.
     pub watermark: u64,
-    /// Later ones that have stopped too.
+    /// The numbers of stopped claims above the watermark.
     #[serde(deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>")]
     pub released: Vec<u64>,
-    /// Who passes it on has a link to the session, and can relay.
+    /// The node that passes the header on has a link to the session, and can relay messages to it.
     pub linked: bool,
 }
 
-/// What a voter says to one ballot.
+/// A voter's answer to one ballot.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Vote {
-    /// The name.
     pub name: Name,
-    /// The epoch asked for.
     pub epoch: Epoch,
-    /// As in the ballot.
+    /// When the ballot was sent, copied from the ballot.
     pub sent: Time,
-    /// The name is the asker's, or why it is not.
+    /// `Ok` if the voter grants the name to the requester.
     pub result: Result<(), Denial>,
 }
 
-/// "May I start this?" (Rule 13)
+/// A claimant's request for permission to start one task (Rule 13).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Question {
-    /// The claim under which it would start.
     pub claim: Claim,
-    /// What, for the asked to keep.
+    /// Included so that every peer that is asked keeps the spec.
     pub spec: Spec,
-    /// The session that it would be taken over from, which is gone as far as the claimant knows.
+    /// For a takeover, the previous owner, which the claimant considers gone.
     #[serde(default)]
     pub from: Option<SessionId>,
     /// The claimant has not seen the task run in that session, and asks for a [`Testimony`].
@@ -487,41 +438,40 @@ pub struct Question {
     pub unseen: bool,
 }
 
-/// What a peer says of a claim it was asked about (Rule 13).
+/// A peer's answer to one `Question` (Rule 13).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Answer {
-    /// The task.
     pub name: Name,
-    /// The epoch asked about.
+    /// The epoch of the claim that was asked about.
     pub epoch: Epoch,
-    /// The answer proper.
     pub verdict: Verdict,
-    /// Other sessions that asked the same peer: the claimant asks them too.
+    /// Other sessions that asked this peer about the name. The claimant must ask them too.
     #[serde(deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>")]
     pub askers: Vec<SessionId>,
-    /// Claims the asked knows that are no reason to hold but must be stepped over.
+    /// Known claims that do not block the start, but whose epochs the claimant must exceed.
     #[serde(deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>")]
     pub known: Vec<Claim>,
-    /// Where the newest checkpoint of the run stands that the asked holds: its owner may have died before
-    /// its claim said so.
+    /// The position of the peer's newest checkpoint of the run. The owner may have died before its claim mentioned that
+    /// checkpoint.
     #[serde(default)]
     pub held: Option<Position>,
-    /// Whether the asked would know if there had been such a run before a restart of all nodes (Rule 14).
+    /// Whether the peer would know of such a run from before a restart of all nodes (Rule 14).
     #[serde(default)]
     pub past: Past,
-    /// What the asked has on its disk of processes that died with the run, which nobody has begun again yet.
+    /// The crashes that the peer's disk records for the run, if no node has started the run again yet.
     #[serde(default, skip_serializing_if = "Deaths::is_empty")]
     pub deaths: Deaths,
-    /// The [mark](Header::mark) of that checkpoint, if it is stored and the only one of the run that the asked holds.
+    /// The [short hash](Header::mark) of the peer's checkpoint, if that is stored and is the peer's only one of the
+    /// run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub only: Option<u64>,
-    /// To a [`Question::unseen`], if the asked was there.
+    /// Answers [`Question::unseen`], if the peer saw the task run on the previous owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub testimony: Option<Box<Testimony>>,
 }
 
 impl Answer {
-    /// No objection to the claim of this epoch, and nothing else to tell.
+    /// An answer without an objection or any further facts.
     pub fn ok(name: Name, epoch: Epoch) -> Self {
         Self {
             name,
@@ -547,72 +497,68 @@ pub struct Testimony {
     pub deaths: Deaths,
 }
 
-/// What a node can tell of the names that there were before it was up (Rule 14). Of several the greatest counts.
+/// How much a node knows of the names that existed before it started (Rule 14). Of several answers, the greatest
+/// counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum Past {
-    /// Nothing, and nobody is missed: it may be the first there ever was.
+    /// The node knows nothing and waits for no other node. It may be the cluster's first.
     Unknown,
-    /// Not all yet: nodes that were there before are not back, and may have some on their disks.
+    /// Earlier members have not returned yet, and may have further names on their disks.
     Awaited,
-    /// It has been there for long enough to know them all.
+    /// The node has been up for long enough to know all names.
     #[default]
     Known,
 }
 
 grows!(Past, "Awaited");
 
-/// The answer proper.
+/// Whether a peer objects to the claim that it was asked about.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum Verdict {
-    /// Go ahead, for all I know.
+    /// The peer has no objection.
     Ok,
-    /// My own claim is lower and not settled: I step back.
+    /// The peer's own claim is lower and not settled, so the peer withdraws it.
     Yields,
-    /// I run it, or my own claim is higher. Carries that claim.
+    /// The peer runs the task, or has a higher claim. Carries the peer's claim.
     Held(Box<Claim>),
-    /// The session it would be taken over from is dead and buried here (Rule 24).
+    /// The peer has forgotten the dead session from which the task would be taken over (Rule 24).
     Buried,
-    /// This run of the name was found on a disk, here or elsewhere, and nobody has it yet (Rule 14). With the best
-    /// checkpoint of it here.
+    /// This run was found on some node's disk, and has no owner yet (Rule 14). Carries the position of the peer's best
+    /// checkpoint.
     Found(Box<Spec>, Option<Position>),
-    /// Something that only a later build can say: it is no leave to go ahead. Never sent.
+    /// A verdict of a later build, which counts as an objection. Never sent.
     #[serde(skip_serializing)]
     Later,
 }
 
 grows!(Verdict, "Later");
 
-/// Why a node does not take a task. Gossiped capability is never trusted alone: the receiver checks.
+/// Why a node refuses a task. The recipient checks for itself, because its gossiped record may be out of date.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(remote = "Self")]
 pub enum Refusal {
-    /// It does not register the kind, or cannot read the state's version.
+    /// The node does not register the kind, or cannot read the state's version.
     #[error("the node cannot run this kind of task, or cannot read its state's version")]
     Incompatible,
-    /// It is not among the nodes that may run the task.
     #[error("the node is not among those that may run the task")]
     Excluded,
-    /// It runs as many as it may.
     #[error("the node is full (`max_running`)")]
     Full,
-    /// It is joining, cordoned, draining or leaving.
+    /// The node is joining, cordoned, draining or leaving.
     #[error("the node accepts no new tasks now")]
     NotUp,
-    /// The name is held under a claim that is not below the offer.
+    /// The name has a claim whose epoch is not below the offered one.
     #[error("the name is already held under epoch {0}")]
     Held(Epoch),
-    /// It did not answer in time.
     #[error("the node did not answer in time")]
     NoAnswer,
-    /// It knows as many names as it may.
     #[error("the node has reached its limit of task names (`max_names`)")]
     TooManyNames,
-    /// The name has a run of a task of this other kind.
     #[error("the name belongs to a task of kind {0}")]
     OtherKind(Kind),
-    /// A later build has another reason. To others it is one that passes.
+    /// A reason that only a later build knows. It is passed on as `NotUp`, which is temporary.
     #[error(
         "the node refuses the task for a reason that this build does not know: check that node's \
          log"
@@ -627,9 +573,9 @@ grows!(Refusal, "Later");
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum Rejection {
-    /// The name has gone to a higher epoch: also tells a zombie owner (Rule 20).
+    /// The name has a claim with a higher epoch. This also tells an outdated owner that it has lost the task (Rule 20).
     Superseded(Box<Claim>),
-    /// The store failed or is full.
+    /// The replica's checkpoint store has failed or is full.
     Unavailable(#[serde(deserialize_with = "limits::text::<_, { limits::TEXT }>")] String),
 }
 

@@ -1,4 +1,4 @@
-//! Modes: what a node does when it cannot tell a dead peer from a cut, and the promises that follow.
+//! The modes, which decide what a node does when it cannot tell a dead peer from a partition.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -52,7 +52,7 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// Each as records have it.
+    /// The letter that stands for each mode in binary records.
     const LETTERS: [(Self, &str); 4] =
         [(Self::Available, "a"), (Self::Lonely, "l"), (Self::Quorum, "q"), (Self::External, "x")];
 
@@ -80,7 +80,7 @@ impl fmt::Display for Mode {
 }
 
 impl Serialize for Mode {
-    /// By name where people read it. Each name has a claim that says it, so there it is a letter.
+    /// Writes the name in human-readable formats, and otherwise one letter, because every claim carries a mode.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if serializer.is_human_readable() {
             return serializer.serialize_str(self.name());
@@ -110,70 +110,65 @@ impl<'de> Deserialize<'de> for Mode {
     }
 }
 
-/// The owner's promises about time, which a taker obeys (Rule 11).
+/// The owner's mode and timeouts, which a node must obey when it takes the task over (Rule 11).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
-    /// The owner's mode.
     #[serde(rename = "m")]
     pub mode: Mode,
-    /// T, the silence floor.
+    /// The failure timeout (T).
     #[serde(rename = "t")]
     pub silence_floor: Duration,
-    /// F: how long after its last echo the owner begins to stop; zero where it does not.
+    /// How long after its last echo the owner begins to stop the task (F). Zero in modes without self-fencing.
     #[serde(rename = "f", default, skip_serializing_if = "Duration::is_zero")]
     pub fence_after: Duration,
-    /// S: how long that takes; zero where it does not.
+    /// How long the owner may take to stop the task (S). Zero in modes without self-fencing.
     #[serde(rename = "s", default, skip_serializing_if = "Duration::is_zero")]
     pub stop_grace: Duration,
 }
 
 impl Terms {
-    /// Those of an owner that goes on whoever hears it.
+    /// The terms of an owner that keeps running its tasks when it is unreachable.
     pub const fn available(silence_floor: Duration) -> Self {
         let none = Duration::ZERO;
         Self { mode: Mode::Available, silence_floor, fence_after: none, stop_grace: none }
     }
 }
 
-/// The nodes that decide in `quorum`: configured, never found out, or each half of a cut would have
-/// a majority of its own.
+/// The nodes that vote in the mode `quorum`. They are configured and never discovered, or each side of a partition
+/// would have its own majority.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Voters(BTreeSet<NodeId>);
 
 #[allow(dead_code, reason = "votes are counted with it")]
 impl Voters {
-    /// How many are needed: more than half.
+    /// The number of votes that make a majority.
     pub fn quorum(&self) -> usize {
         self.0.len() / 2 + 1
     }
 
-    /// Whether a node is one.
     pub fn contains(&self, node: &NodeId) -> bool {
         self.0.contains(node)
     }
 
-    /// All, in order.
     pub fn iter(&self) -> impl Iterator<Item = &NodeId> {
         self.0.iter()
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// How many there are.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Tells this set from others, on every build alike; none of no voters. Nodes that publish another one
-    /// are no voters here (Rule 11).
+    /// A hash of the set that is the same in every build, or `None` for an empty set. A node that publishes another
+    /// digest does not count as a voter (Rule 11).
     pub fn digest(&self) -> Option<u64> {
         let mut hash = Xxh3Default::new();
         for node in &self.0 {
             hash.update(node.as_str().as_bytes());
-            // In no name.
+            // A separator that no node id contains.
             hash.update(&[0]);
         }
         (!self.is_empty()).then(|| hash.digest())
@@ -203,7 +198,7 @@ mod tests {
         assert_eq!(quorums, [1, 2, 2, 3, 3]);
     }
 
-    /// Builds that run at the same time compare it.
+    /// Different builds compare the digest, so it must never change.
     #[test]
     fn a_set_of_voters_has_one_digest_whatever_the_order() {
         assert_eq!(voters(&["a", "b", "c"]).digest(), voters(&["c", "a", "b", "a"]).digest());

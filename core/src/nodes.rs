@@ -1,4 +1,4 @@
-//! Which nodes may run a task: those with certain labels, some, or all but some.
+//! Placement filters, which select the nodes that may run a task by label or by id.
 
 use serde::{Deserialize, Serialize};
 
@@ -84,7 +84,7 @@ impl Nodes {
         Ok(self)
     }
 
-    /// For people: "with the label gpu, other than a".
+    /// Describes the filter for messages, as in "with the label gpu, other than a".
     #[doc(hidden)]
     pub fn describe(&self) -> String {
         fn part<T: ToString>(lead: &str, items: &[T], between: &str) -> Option<String> {
@@ -99,7 +99,7 @@ impl Nodes {
         parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
     }
 
-    /// Whether a node with these labels is among them.
+    /// Whether a node with this id and these labels passes the filter.
     pub(crate) fn admit(&self, node: &NodeId, labels: &[Label]) -> bool {
         self.labels.iter().all(|label| labels.contains(label))
             && (self.only.is_empty() || self.only.contains(node))

@@ -10,7 +10,7 @@ const LATE: Duration = Duration::from_millis(25);
 const PERIOD: Duration = Duration::from_secs(1);
 /// This many bad periods in a row begin an overload. One stall, however long, spoils at most two.
 const BEGINS_AFTER: u8 = 3;
-/// This many good periods in a row end it.
+/// This many good periods in a row end an overload.
 const ENDS_AFTER: u8 = 5;
 
 /// An overloaded node is behind from this lag on. A CPU limit stops a process for up to 100 ms
@@ -49,7 +49,7 @@ struct Period {
 }
 
 impl Overload {
-    /// Takes the lag at the end of one of the loop's turns.
+    /// Records the lag at the end of one iteration of the loop.
     pub fn record(&mut self, now: Time, lag: Duration) {
         self.latest = lag;
         self.period.longest = self.period.longest.max(lag);
@@ -75,12 +75,12 @@ impl Overload {
         self.longest.max(self.period.longest)
     }
 
-    /// The same if the node is overloaded: its loop has been late for most of the last seconds.
+    /// Returns `Overload::lag` if the node is overloaded, that is, if its loop was late for most of the last seconds.
     pub fn lasting_lag(&self) -> Option<Duration> {
         self.is_overloaded.then(|| self.lag())
     }
 
-    /// This node sends or receives tasks.
+    /// Records that this node is sending or receiving tasks.
     pub fn note_handover(&mut self, now: Time) {
         self.handovers_until = now + AFTER_HANDOVER;
     }
@@ -96,9 +96,9 @@ impl Overload {
 pub enum Admission {
     /// There is no limit.
     All,
-    /// This many, and all urgent steps.
+    /// This many steps may begin, and also all urgent steps.
     Steps(usize),
-    /// Not even urgent steps.
+    /// No step may begin, not even an urgent one.
     None,
 }
 
@@ -113,7 +113,7 @@ pub struct StepRate {
     was_behind: bool,
 }
 
-/// In steps a second.
+/// A limit on the rate of steps. Both fields are in steps per second.
 #[derive(Clone, Copy, Debug)]
 struct Limit {
     rate: usize,

@@ -1,6 +1,6 @@
 //! How long a run was paused, which `Task::run_timeout` leaves out.
 //!
-//! A task that sleeps in a store never sees its pause. So the pause's own record keeps the time.
+//! A task that sleeps in a store never notices its pause, so the record of the pause keeps the time.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -58,7 +58,7 @@ impl EndedPauses {
     }
 }
 
-/// Controls are equal if they have the same effect from now on, whatever came before.
+/// Always equal, so that ended pauses do not affect the comparison of two `Controls`.
 impl PartialEq for EndedPauses {
     fn eq(&self, _: &Self) -> bool {
         true

@@ -1,4 +1,4 @@
-//! Who should have a name: rendezvous hashing, the newest revision, the least loaded.
+//! Chooses the node for a task: among the nodes of the newest revision, by load or by rendezvous hashing.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -17,11 +17,8 @@ use super::time::Time;
 /// A node on which a task could be placed.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate<'a> {
-    /// Its session.
     pub(crate) session: &'a SessionId,
-    /// Its static record.
     pub(crate) record: &'a NodeRecord,
-    /// Its load.
     pub(crate) load: Load,
 }
 
@@ -51,13 +48,13 @@ impl Candidate<'_> {
         self.record.max_running
     }
 
-    /// Whether it is one of those that may run it, and has its kind.
+    /// Whether the node has the task's kind, and passes the task's placement filter.
     pub(crate) fn suits(&self, spec: &Spec) -> bool {
         let admitted = |nodes: &Nodes| nodes.admit(self.node(), self.labels());
         self.record.kinds.contains_key(&spec.kind) && spec.nodes.as_deref().is_none_or(admitted)
     }
 
-    /// Whether it suits, and reads the state's version, if there is a state yet.
+    /// Whether the node is eligible for the task, and can read its state's version if there is a state.
     pub(crate) fn can_run(&self, spec: &Spec, state_version: Option<u32>) -> bool {
         let versions = self.record.kinds.get(&spec.kind);
         let reads =
@@ -65,8 +62,8 @@ impl Candidate<'_> {
         reads && self.suits(spec)
     }
 
-    /// Whether a task that goes from here to there leaves both with about as much to do, as a part of what they take. A
-    /// tenth is not worth moving for, nor is one task: loads are known late, and others give theirs away as well.
+    /// Whether this node, with a tenth fewer tasks (at least one), is still fuller than `other` with one more. A
+    /// smaller difference is not worth a move: loads are known late, and other nodes move tasks too.
     pub(crate) fn has_clearly_more_than(&self, other: &Self) -> bool {
         let part = |running: u32, of: &Self| {
             u64::from(running) * (1 << 20) / u64::from(of.max_running().max(1))
@@ -76,9 +73,9 @@ impl Candidate<'_> {
             > part(other.running().saturating_add(1), other)
     }
 
-    /// Load in parts per 1,024 of what it takes; of those that are alike in that, as all are that have
-    /// little to do, how often it has doubled. No finer: loads are known late, and whoever is the least
-    /// loaded by one would be given everything that starts until that is known.
+    /// A coarse measure of load: the used capacity in 1,024ths, and then its logarithm, which distinguishes nearly idle
+    /// nodes. Loads are known late, so with a finer measure, a node that is ahead by one task would get all starts
+    /// until its next report.
     fn fill(&self) -> (u64, u32) {
         let running = u64::from(self.load.running);
         let of =
@@ -87,7 +84,8 @@ impl Candidate<'_> {
     }
 }
 
-/// What was placed on a node of late: no report tells of it yet, or ever will of what is soon over.
+/// Counts the tasks recently placed on a node, which its reported load does not include yet. Short tasks may never
+/// appear in a report.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Placed {
     count: u32,
@@ -95,7 +93,7 @@ pub struct Placed {
 }
 
 impl Placed {
-    /// How much of it there is; what is older than `late` is in the node's report.
+    /// The count, or zero after `late`, because the node's report includes the tasks by then.
     pub fn of_late(&self, now: Time, late: Duration) -> u32 {
         if now.since(self.since) < late { self.count } else { 0 }
     }
@@ -108,7 +106,7 @@ impl Placed {
         self.count = unreported.min(u32::try_from(unanswered).unwrap_or(u32::MAX));
     }
 
-    /// One more.
+    /// Counts one more placed task.
     pub fn add(&mut self, now: Time, late: Duration) {
         let count = self.of_late(now, late).saturating_add(1);
         let since = if count > 1 { self.since } else { now };
@@ -123,7 +121,7 @@ pub(crate) fn weight(name: &Name, node: &NodeId) -> u64 {
     xxh3_64_with_seed(name.as_str().as_bytes(), seed)
 }
 
-/// Sorts sessions into the rendezvous order of a name, the home first.
+/// Sorts sessions by their rendezvous weight for a name, the highest first.
 pub fn rendezvous<'a>(
     name: &Name,
     sessions: impl IntoIterator<Item = &'a SessionId>,
@@ -194,7 +192,7 @@ impl Strategy {
             Self::Rendezvous => {
                 newest.iter().max_by_key(|c| (weight(&spec.name, c.node()), c.session))
             }
-            // As random as the run's id is, and the same when it is replayed.
+            // Derived from the run's random id, so that a replay makes the same choice.
             Self::Random => {
                 let drawn = xxh3_64_with_seed(spec.run.uuid.as_bytes(), newest.len() as u64);
                 newest.get((drawn % newest.len().max(1) as u64) as usize)
@@ -208,9 +206,8 @@ impl Strategy {
     }
 }
 
-/// The newest revision is that of the node that has had its revision for the shortest time: it gets
-/// a rollback right, whose label is older but whose nodes are the newest. Numbers of deploys, where
-/// they are given, go before that.
+/// The candidates with the newest revision, which is that of the node with the highest deploy number, and then the
+/// latest `since_ms`. This handles a rollback, whose label is older but whose nodes are the newest.
 pub(crate) fn of_newest_revision<'a>(candidates: &[Candidate<'a>]) -> Vec<Candidate<'a>> {
     let newest = candidates.iter().max_by_key(|c| (c.record.rollout, c.record.since_ms, c.session));
     let newest = newest.map(|candidate| candidate.revision());
@@ -218,7 +215,7 @@ pub(crate) fn of_newest_revision<'a>(candidates: &[Candidate<'a>]) -> Vec<Candid
     candidates.iter().filter(has).copied().collect()
 }
 
-/// Of those that are alike in that the first of the rendezvous order, so that nodes that drain at once agree.
+/// The least loaded candidate. Rendezvous order breaks ties, so that nodes that drain at the same time agree.
 fn least_loaded<'c, 'a>(name: &Name, among: &'c [Candidate<'a>]) -> Option<&'c Candidate<'a>> {
     among.iter().min_by_key(|c| (c.fill(), Reverse(weight(name, c.node())), c.session))
 }
@@ -274,7 +271,7 @@ mod tests {
         Spec { name, run, kind, args: Bytes::new(), nodes: None, context: None }
     }
 
-    /// Which of nodes with these numbers of tasks would have a name.
+    /// The index of the node that is chosen for a name, given each node's number of tasks.
     fn chosen(name: &Name, running: &[u32]) -> usize {
         let (record, nodes) = (record("r1", 1, None), (0..running.len()).map(session));
         let nodes: Vec<SessionId> = nodes.collect();
@@ -292,7 +289,7 @@ mod tests {
         nodes.iter().position(|session| session == chosen).unwrap()
     }
 
-    /// Nodes of two builds that weigh otherwise would each take a name for its own, or leave it to the other.
+    /// If two builds computed different weights, both nodes could take a name, or both leave it to the other.
     #[test]
     fn a_name_weighs_the_same_in_every_build() {
         let weights = [("job/1", "n1"), ("job/1", "n2"), ("é", "n1")]
@@ -320,7 +317,7 @@ mod tests {
         }
     }
 
-    /// Only what was on a node that is gone has another home now (Thaler and Ravishankar, 1996).
+    /// Only the names of the removed node move (Thaler and Ravishankar, 1996).
     #[test]
     fn who_goes_moves_only_its_own_names_and_all_have_about_as_many() {
         let nodes: Vec<SessionId> = (0..5).map(session).collect();
@@ -353,7 +350,7 @@ mod tests {
         assert!(pick(record("r1", 2, Some(1)), record("r2", 1, Some(2))));
     }
 
-    /// Three alike, and one of an older revision that runs nothing.
+    /// Chooses among three nodes of a new revision, and an idle node of an older one.
     fn among_four(strategy: &Strategy, name: &Name, uuid: u128) -> usize {
         let nodes: Vec<SessionId> = (0..4).map(session).collect();
         let (new, old) = (record("r2", 2, None), record("r1", 1, None));

@@ -1,66 +1,66 @@
-//! Bugs of the protocol that the simulations plant, to see that their invariants notice them.
+//! Protocol bugs that the simulations switch on, to check that their invariants detect them.
 //!
-//! Code asks `planted` where a rule is kept. Without debug assertions that is the constant `false`: a release
-//! build has none of this.
+//! The code that enforces a rule calls `planted`. Without debug assertions, that function is the constant `false`, so a
+//! release build contains none of the bugs.
 
-/// A rule that is not kept.
+/// A deliberate violation of one rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// A node that nobody echoes takes over (Rule 4).
+    /// A node takes over tasks although no peer echoes it (Rule 4).
     TakeoverUnheard,
-    /// The silence of others counts while this node was cut off (Rule 4).
+    /// The silence of peers also counts for the time in which this node was isolated (Rule 4).
     SilenceWhileIsolated,
-    /// The failure detector's word is enough: the silence floor is not waited for (S1).
+    /// The failure detector alone declares a peer silent, without the failure timeout (S1).
     PhiAlone,
-    /// Nobody is missed, however long it is silent (Rule 4).
+    /// No peer is ever declared silent (Rule 4).
     NeverSilent,
-    /// A node that drains sends nothing any more (Rule 2).
+    /// A draining node stops sending datagrams (Rule 2).
     MuteDrain,
-    /// A datagram that arrives again is news of whoever sent it once (X2).
+    /// A replayed datagram counts as a sign of its sender's life (X2).
     ReplayAccepted,
-    /// A node that too few hear goes on (F2).
+    /// A node keeps running its tasks although too few peers echo it (F2).
     NeverFenced,
-    /// A fenced node's heart goes on beating (Rule 2).
+    /// A fenced node keeps sending heartbeats (Rule 2).
     HeartbeatWhileFenced,
-    /// A voter gives a name to all who ask, and nobody settles, which would hide it (Rule 25).
+    /// A voter grants a name to every requester (Rule 25). Settling is skipped too, because it would hide the bug.
     TwoVotes,
-    /// A claim is taken for settled before anybody is asked (Rule 13).
+    /// A claim counts as settled before any peer is asked (Rule 13).
     Unsettled,
-    /// A name is given away while its step still runs (Rule 15).
+    /// A task is handed over while its step still runs (Rule 15).
     MovedBeforeStopped,
-    /// A task goes on from its last commit, not from where it stopped (Rule 18).
+    /// After a handover, a task resumes from its last commit, not from where it stopped (Rule 18).
     Unsealed,
-    /// The source of a transfer goes on with the task (Rule 18).
+    /// The source of a handover keeps running the task (Rule 18).
     TransferredIgnored,
-    /// The target of a transfer starts the task each time it is told that it is its own (H3).
+    /// The target of a handover starts the task again for each repeated `Message::Transferred` (H3).
     StartedTwice,
-    /// Of two claims the one with the lower epoch stands (Rule 9).
+    /// Of two claims, the one with the lower epoch wins (Rule 9).
     LowerEpochWins,
-    /// A new claim has the epoch of the one before it (Rule 10).
+    /// A new claim reuses the epoch of the previous claim (Rule 10).
     EpochReused,
-    /// Nothing keeps the epochs of a forgotten past from being used again (Rule 10).
+    /// A first epoch has no lower bound, so the epochs of a forgotten name can be used again (Rule 10).
     EpochNotFloored,
-    /// The loser of a conflict goes on (Rule 21).
+    /// The loser of a conflict keeps running (Rule 21).
     LoserNotStopped,
     /// The winner of a conflict stops as well (Rule 21).
     BothStop,
-    /// A claim above stops a copy though nothing shows that its session lives (Rule 21).
+    /// A higher claim stops a copy without proof that the claim's session is alive (Rule 21).
     CorpseStops,
-    /// A checkpoint of a higher epoch takes the place of other branches (Rule 19).
+    /// A checkpoint of a higher epoch replaces those of other branches (Rule 19).
     BranchDropped,
-    /// Of two checkpoints of a line the earlier one is kept (Rule 19).
+    /// Of two checkpoints of one branch, the earlier one is kept (Rule 19).
     OlderCheckpoint,
-    /// A call begins a task anew that others have on their disks (Rule 14).
+    /// A call starts a task from scratch although other nodes have it on their disks (Rule 14).
     FilesOfOthersIgnored,
-    /// A node that starts again does not know what has ended (R7).
+    /// A restarted node forgets which runs have ended (R7).
     EndForgotten,
-    /// No process that dies counts against the tasks that it ran (Rule 28).
+    /// A crash never counts against the tasks that the process ran (Rule 28).
     DeathsUncounted,
-    /// If a process dies in a trial, all its tasks are blamed, not just the one on trial (Rule 28).
+    /// If a process dies during an isolated retry, all its tasks are blamed, not just the retried one (Rule 28).
     AllBlamed,
-    /// Tasks that wait become suspects, and suspects wait for their trials without a limit (Rule 28).
+    /// Waiting tasks become suspects, and suspects wait for their isolated retries without a limit (Rule 28).
     BystandersWait,
-    /// A build goes on from a state of which it drops fields, and begins others at their defaults.
+    /// A build resumes from a state although it drops some of its fields, and sets others to their defaults.
     FieldsDropped,
     /// `Cx::effect_key` also hashes the number of the step.
     KeyFromStep,
@@ -101,6 +101,6 @@ pub const fn planted(_: Bug) -> bool {
     false
 }
 
-// It stays so: this does not compile where the answer depends on anything.
+// Fails to compile if `planted` ever stops being a constant in release builds.
 #[cfg(not(debug_assertions))]
 const _: () = assert!(!planted(Bug::LoserNotStopped));

@@ -1,4 +1,4 @@
-//! The index of what each session has published: the names that it claims, and which of its claims have stopped.
+//! An index by session: the names that each session claims, and which of its claims have stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,12 +10,12 @@ use super::ids::{Name, SessionId};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Published {
     by_session: BTreeMap<SessionId, Numbered>,
-    /// What each session's header says has stopped.
+    /// The stopped claims that each session has announced in its datagram headers.
     released: BTreeMap<SessionId, Released>,
 }
 
-/// The names that a session claims, each with the number of its claim. Two names have the same number
-/// only if the session errs. No name is `None`, which is the bound of a range.
+/// The names that a session claims, each with its claim's number. Only a faulty session gives two names one number.
+/// `None` is never stored: it serves as the lower bound of a range.
 type Numbered = BTreeSet<(u64, Option<Name>)>;
 
 /// The claims of a session that have stopped, by number (Rule 2).
@@ -32,16 +32,16 @@ impl Released {
 }
 
 impl Published {
-    /// Bound on single releases remembered of a session.
+    /// The most releases above the watermark that are remembered for one session.
     const MAX_LISTED: usize = 64;
 
-    /// Takes a session's claim in, see `Claims::merge`. Returns whether anything changed.
+    /// Adds a claim as `Claims::merge` does, and updates the index. Returns whether anything changed.
     pub fn merge(&mut self, claims: &mut Claims, mut claim: Claim) -> bool {
         claims.raise(claim.epoch);
         if let Phase::Transferred { epoch, .. } = claim.phase {
             claims.raise(epoch);
         }
-        // The header can overtake the claim that it speaks of.
+        // The header that releases a claim can arrive before the claim does.
         if claim.phase.is_held() && self.is_covered(&claim) {
             told_released(&mut claim);
         }
@@ -58,7 +58,7 @@ impl Published {
         true
     }
 
-    /// Drops a session's claim. Its epoch stays remembered.
+    /// Drops a session's claim. The name's highest epoch stays remembered.
     pub fn remove(&mut self, claims: &mut Claims, session: &SessionId) -> Option<Claim> {
         let removed = claims.remove(session)?;
         if let Some(published) = self.by_session.get_mut(session) {
@@ -70,7 +70,7 @@ impl Published {
         Some(removed)
     }
 
-    /// Forgets a name altogether, its highest epoch too.
+    /// Drops all claims to a name, and also its highest epoch.
     pub fn forget(&mut self, claims: &mut Claims) {
         let sessions: Vec<SessionId> = claims.iter().map(|claim| claim.session.clone()).collect();
         for session in sessions {
@@ -79,8 +79,8 @@ impl Published {
         *claims = Claims::default();
     }
 
-    /// Counts every live claim of a session numbered at most `watermark`, or listed, as released (Rule 2). Returns the
-    /// names of which it may have one. A header that says nothing new costs nothing.
+    /// Records that a session's claims up to `watermark`, and those `listed`, have stopped (Rule 2). Returns the names
+    /// whose claims may be affected. A header without new releases is cheap.
     pub fn release(&mut self, session: &SessionId, watermark: u64, listed: &[u64]) -> Vec<Name> {
         let known = self.released.entry(session.clone()).or_default();
         let news: Vec<u64> =
@@ -88,7 +88,7 @@ impl Published {
         if watermark <= known.watermark && news.is_empty() {
             return Vec::new();
         }
-        // A header can be overtaken by a later one.
+        // Headers can arrive out of order, so never lower the watermark.
         let risen = known.watermark..watermark.max(known.watermark);
         known.watermark = risen.end;
         known.listed.extend(&news);
@@ -107,19 +107,19 @@ impl Published {
         below.chain(single).filter_map(|(_, name)| name.clone()).collect()
     }
 
-    /// What a session's header has said to have stopped: all up to a number, and single later ones.
+    /// A session's watermark, and the numbers of its stopped claims above the watermark.
     pub fn released(&self, session: &SessionId) -> (u64, Vec<u64>) {
         self.released.get(session).map_or((0, Vec::new()), |known| {
             (known.watermark, known.listed.iter().copied().collect())
         })
     }
 
-    /// Whether its session's header says that this claim has stopped: then its phase may be an inference.
+    /// Whether a header has announced that this claim has stopped. Its phase may then be inferred, not published.
     pub fn is_covered(&self, claim: &Claim) -> bool {
         self.released.get(&claim.session).is_some_and(|known| known.covers(claim.number))
     }
 
-    /// Forgets what a session's header said.
+    /// Forgets the releases that a session has announced.
     pub fn forget_session(&mut self, session: &SessionId) {
         self.released.remove(session);
     }
@@ -129,7 +129,7 @@ impl Published {
         self.by_session.contains_key(session)
     }
 
-    /// The names a session has claims of.
+    /// The names that a session claims.
     pub fn names_of(&self, session: &SessionId) -> Vec<Name> {
         let claims = self.by_session.get(session).into_iter().flatten();
         let mut names: Vec<Name> = claims.filter_map(|(_, name)| name.clone()).collect();
@@ -137,7 +137,7 @@ impl Published {
         names
     }
 
-    /// How much is kept: sessions with claims, sessions' releases.
+    /// The number of sessions with claims, and of sessions with releases.
     #[cfg(test)]
     pub fn sizes(&self) -> [usize; 2] {
         [self.by_session.len(), self.released.len()]

@@ -1,4 +1,4 @@
-//! Why a task starts where it does, where its cause alone leaves that open.
+//! The detailed reasons why a task starts on a node.
 
 use serde::Serialize;
 
@@ -41,7 +41,7 @@ impl StartReason {
         }
     }
 
-    /// For people.
+    /// The explanation for logs.
     #[doc(hidden)]
     pub const fn why(self) -> &'static str {
         match self {

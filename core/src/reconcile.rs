@@ -1,5 +1,5 @@
-//! What state goes on where copies of a run meet again (Rule 22). Who goes on is decided before, by the order of
-//! claims alone.
+//! Chooses the state that continues after two copies of a run have met (Rule 22). The order of claims has already
+//! decided which node continues.
 
 use std::sync::Arc;
 
@@ -7,32 +7,30 @@ use bytes::Bytes;
 
 use super::branch::{Ancestor, Header, Progress, Wait};
 
-/// What one copy reached, or what came of two.
+/// The state of one copy of a run, or the result of merging two.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Side {
-    /// The checkpoint that it is, or for a merged one that of the side it was merged into.
+    /// The checkpoint's header. A merged side has the header of the side that it was merged into.
     pub header: Header,
-    /// Commits; a merged side counts one more than either.
+    /// The number of commits. A merged side has one more than the higher of its two sources.
     pub seq: u64,
-    /// How far it says it is; nothing is known of a merged one.
+    /// The reported progress. `None` for a merged side.
     pub progress: Option<Progress>,
     /// The version of the state's format.
     pub version: u32,
-    /// The state.
     pub state: Bytes,
 }
 
-/// What is chosen of two sides.
+/// Which of two sides' states continues.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Choice {
-    /// The one that is further: by what both say they have done, else by their commits. The winner's if
-    /// they are equal.
+    /// The side with more progress if both report it, or else with more commits. A tie goes to the conflict's winner.
     MoreProgress,
-    /// The winner's.
+    /// The state of the conflict's winner.
     Mine,
-    /// The other.
+    /// The state of the conflict's loser.
     Theirs,
-    /// Something new: the version of its format, and the state.
+    /// A new state, with the version of its format.
     Merged(u32, Bytes),
 }
 
@@ -55,7 +53,7 @@ impl Side {
         self
     }
 
-    /// Sides of one run have their past in common: who has more commits has more since.
+    /// Compares progress if both sides report it, or else commits, because both sides count from a common ancestor.
     fn is_ahead_of(&self, other: &Self) -> bool {
         match (&self.progress, &other.progress) {
             (Some(mine), Some(theirs)) if mine.done != theirs.done => mine.done > theirs.done,
@@ -65,7 +63,8 @@ impl Side {
     }
 }
 
-/// Makes one state of several, the winner's first, two at a time. None of nothing.
+/// Reduces the branches to one state, two at a time. The winner's branch must come first. `None` if there are no
+/// branches.
 pub fn reconcile(
     branches: Vec<(Header, Bytes)>,
     mut choose: impl FnMut(&Side, &Side) -> Choice,
@@ -90,7 +89,7 @@ fn earlier_wait(mine: &Header, theirs: &Header) -> Option<Wait> {
     Some(Wait { ms: wait.ms.min(wakes_ms.saturating_sub(mine.wall_ms)), ..wait })
 }
 
-/// The line of descent of what was made of these branches: it contains all of them.
+/// The lineage of a state that was reconciled from these branches, so that it descends from all of them.
 pub fn lineage_of<'a>(branches: impl IntoIterator<Item = &'a Header>) -> Vec<Ancestor> {
     let mut lineage: Vec<Ancestor> = Vec::new();
     for point in branches.into_iter().flat_map(Header::lineage_after) {

@@ -1,4 +1,4 @@
-//! What a node says of itself.
+//! The facts that a node publishes about itself: its state, its static record and its load.
 //!
 //! Other releases read this too: see "How formats may grow" in CONTRIBUTING.md before you change it.
 
@@ -41,7 +41,7 @@ pub enum NodeState {
     Fenced,
 }
 
-// It lives and keeps what it runs, but is given nothing.
+// A node in an unknown state is alive and keeps its tasks, but gets no new ones.
 impl later::Public for NodeState {
     const UNKNOWN: &'static str = "cordoned";
 }
@@ -61,7 +61,7 @@ impl NodeState {
         }
     }
 
-    /// The state of a code; none for one this build does not know.
+    /// Decodes `NodeState::code`. Returns `None` for a code that this build does not know.
     #[doc(hidden)]
     pub const fn from_code(code: u8) -> Option<Self> {
         Some(match code {
@@ -76,19 +76,18 @@ impl NodeState {
         })
     }
 
-    /// A sealed datagram in this state is no news: the session's leases are running out (Rule 4).
+    /// Whether the node is stopping or has stopped its tasks. Its datagrams then do not delay a takeover (Rule 4).
     #[doc(hidden)]
     pub const fn is_fenced(self) -> bool {
         matches!(self, Self::Fencing | Self::Fenced)
     }
 }
 
-/// The state versions a kind's code reads and writes.
+/// The range of state versions that a kind's code can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versions {
-    /// The oldest it reads.
     pub oldest: u32,
-    /// The newest it reads, and writes where nobody needs an older one.
+    /// The code also writes this version, unless a peer needs an older one.
     pub newest: u32,
 }
 
@@ -102,36 +101,34 @@ impl Versions {
 /// The static record of a session, published once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRecord {
-    /// Where its links are accepted (TCP); datagrams use the same address (UDP).
+    /// The address for both links (TCP) and datagrams (UDP).
     pub address: SocketAddr,
     /// An opaque label of the program's revision.
     pub revision: String,
-    /// Since when this node has had this revision, Unix milliseconds (placement only).
+    /// Since when the node has had this revision, in Unix milliseconds. Used only for placement.
     pub since_ms: u64,
-    /// The number of the deploy, where one is given: it goes before `since_ms`.
+    /// The number of the deploy, if configured. Placement compares it before `since_ms`.
     #[serde(default)]
     pub rollout: Option<u64>,
-    /// The kinds it runs.
+    /// The kinds that the node runs.
     pub kinds: BTreeMap<Kind, Versions>,
-    /// How many tasks it runs at most.
     pub max_running: u32,
     /// The session of the same node id that this one replaces, with the data directory's lock as
     /// proof (Rule 6).
     pub succeeds: Option<Uuid>,
-    /// Whether what it keeps outlasts its process, on a disk. Unknown of builds that do not say so.
+    /// Whether the node saves its checkpoints on a disk. `None` for builds that do not publish this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub durable: Option<bool>,
-    /// Which set of voters it is configured with, by its digest: with another one it is no voter (Rule 11).
+    /// The digest of the node's configured voters. A node with a different digest does not count as a voter (Rule 11).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voters: Option<u64>,
-    /// What tells it from others.
+    /// The labels by which tasks select nodes.
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
         deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>"
     )]
     pub labels: Vec<Label>,
-    /// Its zone and host.
     #[serde(default, skip_serializing_if = "Location::is_unknown")]
     pub location: Location,
     /// The retention of the kinds that have one of their own.
@@ -146,7 +143,7 @@ pub struct NodeRecord {
     /// Announces that the node reads commands from the store. Read it with [`NodeRecord::supports`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reads_commands: bool,
-    /// Announces that the node tells the last run of a name. Read it with [`NodeRecord::supports`].
+    /// Announces that the node reports the last run of a name. Read it with [`NodeRecord::supports`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tells_runs: bool,
     /// Announces that the node applies deltas. Read it with [`NodeRecord::supports`].
@@ -171,9 +168,9 @@ impl NodeRecord {
 /// A session's changing load, for placement, and its part in an import.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Load {
-    /// Tasks running or about to.
+    /// The number of tasks that run or are about to.
     pub running: u32,
-    /// Takes nothing more: the only load that bears on takeover (Rule 13).
+    /// The node accepts no more tasks. Takeovers consider this flag, but not the number of tasks (Rule 13).
     pub full: bool,
     /// Whether the node has a store, and how far it is with its import (Rule 43).
     #[serde(default, skip_serializing_if = "is_default")]

@@ -50,9 +50,9 @@ impl StopRecord {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RestartStatus {
-    /// The record of its data directory.
+    /// The record in the node's data directory.
     pub record: StopRecord,
-    /// The peers of its last process, if that process crashed.
+    /// The peers of the node's last process, if that process crashed.
     #[serde(deserialize_with = "set")]
     pub peers_at_crash: BTreeSet<NodeId>,
     /// The node waits for no successor: it belongs to a running cluster.
@@ -83,14 +83,14 @@ impl RestartStatus {
     }
 }
 
-/// The nodes that are up, with this node.
+/// The status of each node that is up, including this node.
 pub(crate) type Present<'a> = BTreeMap<&'a NodeId, &'a RestartStatus>;
 
 /// The nodes that may have newer states than all present nodes, and are absent or lack their directories.
 pub(crate) fn missing_successors(present: &Present<'_>) -> BTreeSet<NodeId> {
     let of_node = |(node, status): (&NodeId, &RestartStatus)| {
         let record = &status.record;
-        // A successor that is back knows better which nodes ran after it.
+        // A successor that has returned has newer information about which nodes ran after it.
         let returned = |id| present.get(id).filter(|it| it.shares_past_with(record));
         let later =
             record.successors.iter().filter_map(returned).filter(|it| !it.may_precede(node));
@@ -122,7 +122,7 @@ fn not_superseded<'a>(
     })
 }
 
-/// As many items as a record may list.
+/// Truncates a set to the number of items that a record may list.
 pub(crate) fn bounded<T: Ord>(items: impl IntoIterator<Item = T>) -> BTreeSet<T> {
     BTreeSet::from_iter(items).into_iter().take(limits::LISTED).collect()
 }

@@ -29,7 +29,8 @@ pub(crate) fn may_found(answers: &[SeedAnswer], has_met: impl Fn(&SessionId) -> 
         match answer {
             SeedAnswer::Own => {}
             SeedAnswer::Node(session) if has_met(session) => drop(met.insert(session)),
-            // Either may be running the tasks, whatever the number of new nodes.
+            // Either answer may come from a cluster that already runs the tasks, so a majority of new nodes is not
+            // enough.
             SeedAnswer::Node(_) | SeedAnswer::Stranger => return false,
             SeedAnswer::Refused | SeedAnswer::Silent | SeedAnswer::Unresolved => absent += 1,
         }

@@ -1,4 +1,4 @@
-//! What a store keeps of a run: what the machine finds there when it starts (Rule 14).
+//! The records that the checkpoint store keeps of a run, and that the machine reads at startup (Rule 14).
 
 use std::time::Duration;
 
@@ -13,29 +13,28 @@ use super::lease::Epoch;
 use super::limits;
 use super::timeline::FlowRecord;
 
-/// One run.
+/// Everything that the checkpoint store has of one run.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StoredRun {
-    /// What to run.
     pub spec: Spec,
     /// The newest valid checkpoint of each branch.
     pub checkpoints: Vec<Header>,
-    /// There were others, which are damaged.
+    /// The store also found damaged checkpoints of the run.
     pub damaged: bool,
-    /// What was last wanted of it, if anything was.
+    /// The run's last command, if it had any.
     pub desired: Option<Desired>,
-    /// The processes that are known to have died with it.
+    /// The processes that are known to have died while they ran the task.
     pub deaths: StoredDeaths,
-    /// How it ended, and whether its output is there.
+    /// The run's end, and whether its output is still stored.
     pub end: Option<(StoredEnd, bool)>,
 }
 
-/// How a run ended, and when: its record is kept for a time that goes on while no process has it.
+/// How and when a run ended. Its retention keeps counting while no process runs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StoredEnd {
     /// The terminal claim.
     pub claim: Claim,
-    /// When, in unix seconds: boot time means nothing to the next process.
+    /// The time of the end in Unix seconds, because the boot clock means nothing to the next process.
     pub at: u64,
     /// The encoded [`FlowRecord`] of a flow.
     #[serde(
@@ -46,39 +45,38 @@ pub struct StoredEnd {
     pub record: Option<Bytes>,
 }
 
-/// What the next process of a node is to know of those that died with a run (Rule 28).
+/// A run's crash history, saved for the node's next process (Rule 28).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredDeaths {
-    /// Those before the process that wrote this.
+    /// The crashes before the process that wrote this record.
     #[serde(rename = "d", default, skip_serializing_if = "Deaths::is_empty")]
     pub known: Deaths,
-    /// That process runs the task, or is about to.
+    /// Set while the writing process runs the task, or is about to.
     #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
     pub running: Option<Running>,
-    /// The last step that a drain has cut off.
+    /// The last step that a drain interrupted.
     #[serde(rename = "c", default, skip_serializing_if = "Option::is_none")]
     pub cut: Option<Cut>,
-    /// The failed attempts, if the task is in a backoff.
+    /// The failed attempts, if the task waits for its next attempt.
     #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<Box<Failed>>,
 }
 
-/// A process that has a task in hand.
+/// The process that was running a task when the record was written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Running {
-    /// Which.
+    /// The nonce of the process's session.
     #[serde(rename = "n")]
     pub nonce: Uuid,
-    /// Under which epoch.
     #[serde(rename = "e")]
     pub epoch: Epoch,
-    /// Of which revision, as [`super::deaths::revision`] tells them apart.
+    /// The process's revision, hashed by [`super::deaths::revision`].
     #[serde(rename = "v")]
     pub revision: u64,
-    /// Since when, in unix seconds.
+    /// When the process began to run the task, in Unix seconds.
     #[serde(rename = "s")]
     pub since: u64,
-    /// And milliseconds. A process that writes them shows every [`SIGN_OF_LIFE`] that it lives.
+    /// The milliseconds after `since`. A process that sets them also records every [`SIGN_OF_LIFE`] that it is alive.
     #[serde(rename = "m", default, skip_serializing_if = "Option::is_none")]
     pub millis: Option<u16>,
 }
@@ -87,8 +85,8 @@ pub struct Running {
 pub const SIGN_OF_LIFE: Duration = Duration::from_millis(100);
 
 impl Running {
-    /// How long that process had the task at most, in milliseconds, if another one finds this at `now` and the last sign of
-    /// life is from `alive`, both in unix milliseconds: it may have been away for long since.
+    /// An upper bound on how long the process ran the task, in milliseconds. `alive` is its last recorded sign of life,
+    /// and `now` the time of reading, both in Unix milliseconds. The node may have been down for long between the two.
     pub fn lived(&self, alive: Option<u64>, now: u64) -> u64 {
         let since = self.since.saturating_mul(1000).saturating_add(self.millis.unwrap_or(0).into());
         let until = alive.filter(|_| self.millis.is_some()).map_or(now, |alive| {

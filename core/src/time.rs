@@ -1,4 +1,4 @@
-//! Time as the core sees it: a number that is handed in, never read.
+//! The core's time: a number that the caller passes in, because the core reads no clock.
 
 use std::fmt;
 use std::ops::Add;
@@ -33,7 +33,7 @@ impl Time {
         Duration::from_micros(if since > 0 { since as u64 } else { 0 })
     }
 
-    /// The point `by` before this one. What a disk tells of can be older than the clock, which starts with its machine.
+    /// The time `by` before this one. It can be negative, because records on disk can predate the machine's boot.
     #[doc(hidden)]
     pub const fn back(self, by: Duration) -> Self {
         Self(self.0.saturating_sub(signed(by.as_micros())))

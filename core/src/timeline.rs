@@ -1,5 +1,4 @@
-//! The record of a flow's run, for operators: which steps it keeps, its commands, and what stays
-//! after the end.
+//! The record of a flow's run, for operators: which steps it keeps, its commands, and what remains after the end.
 //!
 //! Other releases read this too: see "How formats may grow" in CONTRIBUTING.md before you change it.
 
@@ -16,14 +15,14 @@ use crate::branch::{Header, Trail, TrailStep};
 use crate::later::grows;
 use crate::limits;
 
-/// The steps at the beginning of a run that are always kept. Every commit carries them.
+/// The number of steps at the beginning of a run that are always kept. Every commit carries them.
 const FIRST: usize = 8;
 /// The most steps that are kept before the last [`Trail::MAX`].
 const EARLIER: usize = 32;
-/// The bytes for the errors of the last steps, and again for those of the earlier steps.
+/// The byte budget for the errors of the last steps. The earlier steps have a second budget of the same size.
 const ERROR_BYTES: usize = 1536;
 
-/// What follows the name of a step in the name of its undo.
+/// Appended to a step's name to form the name of its undo.
 pub const UNDO_SUFFIX: &str = " (undo)";
 
 /// The type of a flow's call.
@@ -40,7 +39,7 @@ pub enum CallKind {
     /// A wait for a signal.
     #[serde(rename = "g")]
     Signal,
-    /// One child or many.
+    /// A call that starts one child or many.
     #[serde(rename = "c")]
     Child,
     /// The undo of a step.
@@ -64,7 +63,7 @@ impl CallKind {
 struct Earlier(#[serde(deserialize_with = "limits::list::<_, _, EARLIER>")] Vec<TrailStep>);
 
 impl Earlier {
-    /// Damaged bytes cost only these steps.
+    /// Returns no steps if the bytes are damaged, so that the rest of the trail stays readable.
     fn decode(bytes: &[u8]) -> Vec<TrailStep> {
         decode::<Self>(bytes).unwrap_or_default().0
     }
@@ -106,8 +105,8 @@ impl Trail {
         self.kept().fold(0, |sum, step| step.skipped.saturating_add(1).saturating_add(sum))
     }
 
-    /// Adds a step. The step that it pushes out of the last [`Trail::MAX`] stays if it is among the
-    /// first of the run, or says more than a success does.
+    /// Adds a step. The step that drops out of the last [`Trail::MAX`] is still kept if it is among the first of the
+    /// run, or was more than a plain success.
     pub fn push(&mut self, step: TrailStep) {
         self.0.push(step);
         if self.0.len() <= Self::MAX {
@@ -116,13 +115,13 @@ impl Trail {
         let mut oldest = self.0.remove(0);
         let next = &mut self.0[0];
         next.earlier = std::mem::take(&mut oldest.earlier);
-        // Cheap steps come by the million, and take this way without any decoding.
+        // Fast path without decoding, because a run can have millions of successful steps.
         if oldest.skipped > 0 && oldest.weight() == 0 {
             return next.skip(&oldest);
         }
         let mut earlier = Earlier::decode(&next.earlier);
         earlier.push(oldest);
-        // Among equals the later step goes: the first failure is often the cause of the others.
+        // Among equally important steps, drop the later one: the first failure often causes the others.
         let later = earlier.iter().enumerate().skip(FIRST).rev();
         let least = later.map(|(at, step)| (step.weight(), at)).min_by_key(|(weight, _)| *weight);
         if let Some((_, at)) = least.filter(|(weight, _)| *weight == 0 || earlier.len() > EARLIER) {
@@ -227,11 +226,10 @@ impl CommandLog {
     }
 }
 
-/// What stays of a flow's run after its end.
+/// The part of a flow's run that is kept after its end.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FlowRecord {
-    /// The steps.
     #[serde(rename = "t")]
     pub trail: Arc<Trail>,
     /// The commands, unless a ledger has them.
@@ -245,13 +243,13 @@ pub struct FlowRecord {
         deserialize_with = "limits::bytes::<_, _, { FlowRecord::MAX_RESULTS }>"
     )]
     pub results: Bytes,
-    /// The number of steps, if the record had to make room and holds nothing else.
+    /// Set if the record was evicted to save memory: only this number of steps remains.
     #[serde(rename = "d", skip_serializing_if = "Option::is_none")]
     pub evicted: Option<u64>,
 }
 
 impl FlowRecord {
-    /// Bound on [`FlowRecord::results`]. `handover.remains` has the same.
+    /// The maximum size of [`FlowRecord::results`]. The SQL function `handover.remains` has the same limit.
     pub const MAX_RESULTS: usize = 16 << 10;
     /// Bound on an encoded record.
     pub const MAX: usize = 60 << 10;

@@ -30,7 +30,7 @@ impl UndoStage {
     /// The state version of a checkpoint in this stage.
     #[doc(hidden)]
     pub const fn version(self) -> u32 {
-        // They descend, because a checkpoint of a higher version would pin the one before.
+        // The versions descend, because a checkpoint of a higher version would pin its predecessor.
         match self {
             Self::Pending => 1_000_003,
             Self::Begun => 1_000_002,
@@ -64,7 +64,7 @@ impl From<FinalFailure> for String {
 }
 
 impl Header {
-    /// `None` if the run has never had anything to undo.
+    /// The run's undo stage. `None` if the run has never had anything to undo.
     pub fn undo(&self) -> Option<UndoStage> {
         UndoStage::of_version(self.state_version)
     }
@@ -74,24 +74,24 @@ impl Versions {
     /// The versions of a kind whose runs can undo their work. Its other states have version 1.
     pub const UNDOING: Self = Self { oldest: 1, newest: UndoStage::Pending.version() };
 
-    /// The versions between which a deploy chooses.
+    /// Removes the reserved undo versions, which leaves the versions between which a deploy chooses.
     #[must_use]
     pub fn without_undo(self) -> Self {
         if self == Self::UNDOING { Self { newest: self.oldest, ..self } } else { self }
     }
 }
 
-/// The beginning of the note of a run that is parked, because an undo has given up.
+/// The prefix of the note of a run that is parked because an undo has given up.
 pub const FAILED: &str = "an undo has failed: ";
 
 impl<P> Claim<P> {
-    /// The note, if it tells of an undo that has given up, and else nothing. The next owner keeps it.
+    /// The note if it reports an undo that has given up, or else an empty string. The next owner keeps such a note.
     pub(crate) fn failed_undo(&self) -> String {
         if self.note.starts_with(FAILED) { self.note.clone() } else { String::new() }
     }
 }
 
-/// The end of the error of a run that has failed, and has work that is not undone.
+/// The suffix of the error of a failed run whose work is not undone.
 const PENDING: &str = " (the run's steps are not undone)";
 
 /// Adds to a failed run's error that its work is not undone.
@@ -105,7 +105,7 @@ pub fn is_pending(error: &str) -> bool {
     error.ends_with(PENDING)
 }
 
-/// An error without that mark. A parent's error can end with its child's.
+/// Removes the suffix that `mark_pending` adds. It can repeat, because a parent's error can end with its child's.
 pub fn without_mark(error: &str) -> &str {
     error.trim_end_matches(PENDING)
 }
@@ -137,13 +137,14 @@ impl Want {
     }
 }
 
-/// The bits of a version that count. In a record, the others name a command that older releases lack.
+/// The number of low bits that hold the real version. In a record, the high bits mark a command that older releases
+/// lack.
 const VERSION_BITS: u32 = 52;
 
-/// Each such command with its mark, and with the command that older releases read instead.
+/// Each command that older releases lack, with its mark and with the command that they read instead.
 ///
-/// An older node ends any run whose cancel it sees. So an undo travels as "run", for the run with
-/// the next lower uuid, which wins (Rule 9). That replaces the cancel there, and applies to no run.
+/// An older node ends any run whose cancel it sees. So an undo is encoded as `Run` for the run with the next lower
+/// uuid, which ranks higher (Rule 9). On an older node, that record replaces the cancel, and applies to no real run.
 const DISGUISES: [(Want, u64, Want); 3] = [
     (Want::Undo, 0x7A1, Want::Run),
     (Want::RetryUndo, 0x7A2, Want::Run),
@@ -151,7 +152,7 @@ const DISGUISES: [(Want, u64, Want); 3] = [
 ];
 
 impl Desired {
-    /// The record that is sent and stored, if it differs.
+    /// The form in which the command is sent and stored, if older releases lack the command.
     fn disguised(&self) -> Option<Self> {
         let (_, mark, want) = DISGUISES.into_iter().find(|it| it.0 == self.want)?;
         let version = (mark << VERSION_BITS) | self.version.min((1 << VERSION_BITS) - 1);

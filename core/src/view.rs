@@ -1,4 +1,4 @@
-//! The claims of many names, as one node knows them: what the laws of claims are tried on.
+//! One node's claims of many names, for the property tests in `laws.rs`.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ impl View {
         self.published.merge(claims, claim)
     }
 
-    /// The names of which something has changed.
+    /// Applies a header's releases. Returns the names whose claims have changed.
     pub fn release(&mut self, session: &SessionId, watermark: u64, listed: &[u64]) -> Vec<Name> {
         let mut names = self.published.release(session, watermark, listed);
         names.retain(|name| self.names.get_mut(name).is_some_and(|c| c.told_released(session)));

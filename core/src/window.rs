@@ -13,7 +13,7 @@ pub const BYTES: usize = 16 << 20;
 /// but make tasks queue whose steps end at the same moment.
 pub const SLOTS: usize = 16;
 
-/// The same in a congested drain. Between nodes with CPU limits, a round trip takes hundreds of milliseconds.
+/// Replaces [`SLOTS`] in a congested drain. Between nodes with CPU limits, a round trip takes hundreds of milliseconds.
 pub const WIDE_SLOTS: usize = 128;
 
 /// The transfers under way, by their bytes.
