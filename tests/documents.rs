@@ -27,7 +27,7 @@ const FOLDERS: [&str; 12] = [
 /// A file name with one of these endings belongs to this repository, with or without a folder.
 const EXTENSIONS: [&str; 3] = ["md", "rs", "toml"];
 
-/// The numbers that docs/internals/protocol.md defines, in the form in which they are cited: `Rule 12`, `L4`, `section 2.3`.
+/// The numbers that the pages of the protocol define, in the form in which they are cited: `Rule 12`, `L4`, `section 2.3`.
 struct Numbers(BTreeSet<String>);
 
 impl Numbers {
@@ -39,7 +39,7 @@ impl Numbers {
         for line in prose(protocol).lines() {
             in_assumptions =
                 line.starts_with("Assumptions") || (in_assumptions && !line.is_empty());
-            if let Some(rule) = line.strip_prefix("### Rule ") {
+            if let Some(rule) = line.strip_prefix("## Rule ") {
                 numbers.insert(format!("Rule {}", number(rule)));
             } else if let Some((name, _)) =
                 line.strip_prefix("- **").and_then(|l| l.split_once("**"))
@@ -62,7 +62,7 @@ impl Numbers {
         dead
     }
 
-    /// Whether the page defines numbers of this kind. It defines no `U`, so `U10` is not an invariant.
+    /// Whether the pages define numbers of this kind. They define no `U`, so `U10` is not an invariant.
     fn has_kind_of(&self, cited: &str) -> bool {
         let kind =
             |text: &str| text.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.').to_owned();
@@ -247,29 +247,46 @@ fn files() -> Vec<PathBuf> {
     files
 }
 
-fn protocol() -> String {
+fn protocol_index() -> String {
     fs::read_to_string(Path::new(ROOT).join("docs/internals/protocol.md")).unwrap()
 }
 
-/// Where a rule is kept: the first file that its paragraph names, and the function, if it names one.
-fn keepers(protocol: &str) -> Vec<(String, String, Option<String>)> {
-    let mut keepers = Vec::new();
-    for rule in protocol.split("\n### Rule ").skip(1) {
-        let kept = rule.split("\nKept by ").nth(1).unwrap_or_default();
-        let named: Vec<&str> = kept.split('`').skip(1).step_by(2).take(2).collect();
+/// The index of the protocol, followed by all its other pages.
+fn protocol() -> String {
+    let mut text = protocol_index();
+    for page in fs::read_dir(Path::new(ROOT).join("docs/internals/protocol")).unwrap() {
+        text.push_str(&fs::read_to_string(page.unwrap().path()).unwrap());
+    }
+    text
+}
+
+/// Each rule's number, the first file that its paragraph "Code:" names, and the function, if it names one.
+fn places(protocol: &str) -> Vec<(String, String, Option<String>)> {
+    let mut places = Vec::new();
+    for rule in protocol.split("\n## Rule ").skip(1) {
+        let code = rule.split("\nCode: ").nth(1).unwrap_or_default();
+        let named: Vec<&str> = code.split('`').skip(1).step_by(2).take(2).collect();
         let file = named.iter().find(|name| name.contains("src/")).unwrap_or(&"");
         let function = named.iter().take_while(|name| *name != file).next();
         let function = function.and_then(|path| path.split_once("::")).map(|(_, name)| name.into());
-        keepers.push((number(rule).to_owned(), (*file).to_owned(), function));
+        places.push((number(rule).to_owned(), (*file).to_owned(), function));
     }
-    keepers
+    places
+}
+
+#[test]
+fn the_index_links_to_every_rule() {
+    let index = protocol_index();
+    for (rule, ..) in places(&protocol()) {
+        assert!(index.contains(&format!(".md#rule-{rule}-")), "the index lacks Rule {rule}");
+    }
 }
 
 #[test]
 fn every_rule_is_kept_where_the_protocol_says() {
-    let keepers = keepers(&protocol());
-    assert!(keepers.len() > 25, "{keepers:?}");
-    for (rule, file, function) in keepers {
+    let places = places(&protocol());
+    assert!(places.len() > 25, "{places:?}");
+    for (rule, file, function) in places {
         let source = fs::read_to_string(Path::new(ROOT).join(&file));
         let source = source.unwrap_or_else(|_| panic!("Rule {rule} names no file, but {file:?}"));
         let cites =
@@ -320,9 +337,8 @@ fn a_link_that_leads_nowhere_is_found() {
 
 #[test]
 fn an_anchor_without_a_heading_is_found() {
-    let page =
-        "[a](internals/protocol.md#23-the-eight-cases) [b](internals/protocol.md#the-ninth-case)";
-    assert_eq!(dead("docs/page.md", page), one(1, "internals/protocol.md#the-ninth-case"));
+    let page = "[a](timing.md#23-the-eight-cases) [b](timing.md#the-ninth-case)";
+    assert_eq!(dead("docs/internals/protocol/page.md", page), one(1, "timing.md#the-ninth-case"));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The invariants, by the identifiers of `docs/internals/protocol.md`.
+//! The invariants, by the identifiers of `docs/internals/protocol/invariants.md`.
 
 use std::fmt;
 

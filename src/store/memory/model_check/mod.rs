@@ -1,7 +1,7 @@
 //! The core's machine for rows under a model checker: two nodes, one run, and this store's tables.
 //!
 //! The machine and the tables are the real ones. `node.rs` stands for the async code between them,
-//! and `gossip.rs` for the cluster. See "What was explored" in docs/internals/protocol.md.
+//! and `gossip.rs` for the cluster. See docs/internals/model-checking.md.
 #![allow(clippy::unwrap_used)]
 
 mod database;
@@ -210,7 +210,7 @@ fn row_survives_a_fault_beside_a_failover() {
     Case { events: &[StandbyLags, Failover], ..ONE_FAULT }.check();
 }
 
-/// A known limit, which docs/internals/protocol.md describes.
+/// A known limit, which docs/internals/model-checking.md describes.
 #[test]
 #[ignore = "takes minutes: .ci/long slow-tests"]
 fn late_request_can_strand_a_row_whose_end_a_failover_has_lost() {
