@@ -1,4 +1,7 @@
-//! What is heard of sessions, and what follows when one comes or goes (Rules 2 to 6).
+//! Handles the signs that a peer is alive or dead, and reacts when a peer is gone or returns (Rules 2 to 6).
+//!
+//! `Members` weighs the signs. Every verdict that a peer is gone leads to `Machine::on_gone`, which begins the
+//! takeover.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,12 +18,12 @@ use crate::message::Message;
 use crate::record::{NodeRecord, NodeState};
 use crate::time::Time;
 
-/// Signs of other nodes beside their state, and the absence of signs.
+/// Observations about peers and connectivity that `Members` does not track.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Evidence {
-    /// Sessions whose address has refused this node since they were last heard: others were told.
+    /// The sessions whose ports have refused this node since their last sign of life. The peers were told of each.
     pub refused: BTreeSet<SessionId>,
-    /// A process that lives and goes by the same name: a person was told.
+    /// A live process with this node's own id, about which a warning was logged.
     pub namesake: Option<SessionId>,
     pub inquiry: Inquiry,
     pub isolation: Isolation,
@@ -31,6 +34,7 @@ pub(crate) struct Evidence {
 }
 
 impl Machine {
+    /// Handles a peer's datagram. `echoed` is when this node sent the datagram that the peer acknowledges.
     pub(crate) fn on_heard(
         &mut self,
         from: &SessionId,
@@ -60,7 +64,7 @@ impl Machine {
         self.conflict_evidence(from);
     }
 
-    /// A session's header says that these claims of it have stopped (Rule 2).
+    /// Marks a session's claims as released: all up to `watermark`, and those in `listed` (Rule 2).
     pub(crate) fn released(&mut self, session: &SessionId, watermark: u64, listed: &[u64]) {
         for name in self.env.known.claims.release(session, watermark, listed) {
             self.on(&name, |task, env| {
@@ -71,26 +75,26 @@ impl Machine {
         }
     }
 
-    /// What a session that is back can do was told while it counted as buried.
+    /// Restores the saved record of a forgotten session that has returned.
     fn unbury(&mut self, session: &SessionId) {
         if !self.env.is_buried(session)
             && let Some(record) = self.env.graves.epitaphs.remove(session)
         {
             self.on_record(session, record);
-            // What the failure detector said meanwhile was not heard; it says so if it thinks otherwise.
+            // The failure detector's reports were ignored meanwhile. Assume suspicion, until it reports otherwise.
             self.env.members.suspicion(self.env.now.at, session, true);
         }
     }
 
     pub(crate) fn on_record(&mut self, of: &SessionId, record: NodeRecord) {
-        // It has proved that it replaces the process before it (Rule 6).
+        // The new process has proved that it replaces its predecessor (Rule 6).
         if let Some(old) = record.succeeds {
             let old = SessionId::new(of.node.clone(), old);
             if old == self.env.config.me {
                 self.fence("a newer process of this node holds its data directory");
                 return;
             }
-            // Also one that is not known yet: its claims may come later, by another path.
+            // Mark even an unknown predecessor as gone, because its claims may arrive later by another path.
             if !self.env.is_buried(&old) {
                 self.gone(&old, Gone::Superseded);
             }
@@ -110,7 +114,7 @@ impl Machine {
         if *of == self.env.config.me {
             return;
         }
-        // Of one that is buried here nothing is known any more but that.
+        // A forgotten session gets no entry in `members`.
         if !self.env.is_buried(of) {
             self.env.members.gossiped(of, self.env.now.at);
         }
@@ -133,7 +137,7 @@ impl Machine {
 
     pub(crate) fn on_link_up(&mut self, with: &SessionId) {
         self.env.note_instability();
-        // Its handshake is as fresh as an echoed datagram.
+        // A handshake proves life as well as an echo does, so it removes the session's tombstone.
         if self.env.graves.buried.remove(with).is_some() {
             self.env.touch_all_of(with);
         }
@@ -169,14 +173,14 @@ impl Machine {
             }
             return;
         }
-        // Who says that it leaves has stopped all that it ran: its goodbye was lost.
+        // A leaving peer has stopped all its tasks, so the refusal means that its goodbye was lost.
         if self.env.members.get(with).is_some_and(|peer| peer.state == NodeState::Leaving) {
             return self.gone(with, Gone::Left);
         }
         dead |= self.env.members.observed_dead(self.env.now.at, with, &self.env.config.me.clone());
-        // Redialling goes on, and is refused each time.
+        // Report only the first refusal, because every redial is refused again.
         if self.env.members.can_tell_death(with) && self.env.evidence.refused.insert(with.clone()) {
-            // Who joins as well: it needs two observers, and links that come up later tell of earlier deaths alone.
+            // Include joining peers: they too need two observers, and would get no later report.
             let others: Vec<SessionId> =
                 self.env.members.asked().filter(|session| *session != with).cloned().collect();
             self.env.send_all(&others, &Message::Dead { session: with.clone() });
@@ -187,13 +191,14 @@ impl Machine {
         self.starts_lost(with);
     }
 
-    /// Marks a session gone and looks at everything it held.
+    /// Marks a session as gone, and calls [`Self::on_gone`] if that is news.
     pub(crate) fn gone(&mut self, session: &SessionId, why: Gone) {
         if self.env.members.mark_gone(self.env.now.at, session, why) {
             self.on_gone(session, why);
         }
     }
 
+    /// Schedules the takeover of a gone session's tasks, and stops waiting for its answers.
     pub(crate) fn on_gone(&mut self, session: &SessionId, why: Gone) {
         let announced = self.env.members.get(session).is_some_and(|peer| peer.announced);
         self.env.tell(Notice::PeerGone { session: session.clone(), why, announced });
@@ -231,7 +236,7 @@ impl Task {
         self.local.is_some() || self.end.is_some() || !self.rare.askers.is_empty()
     }
 
-    /// A session is gone: nobody waits for what it was to say, and what it holds counts no more.
+    /// Stops waiting for a gone session's answers, and stops counting its copies.
     pub(crate) fn peer_gone(&mut self, env: &mut Env, session: &SessionId) {
         self.ask_beyond_witnesses(env);
         let mut is_awaited = self.rare.askers.remove(session);
@@ -250,7 +255,7 @@ impl Task {
                 copies.to.retain(|to| to != session);
             }
             local.replicas.forget(session);
-            // A task on its way to another node needs another replica, or another target.
+            // A task that is leaving this node needs another replica, or another target.
             let leaves = local.hand.is_some() || matches!(local.doing, Doing::Parting { .. });
             is_awaited |= leaves && local.replicas.copies.to.contains(session);
             is_awaited |= local.is_offered_to(session);
@@ -262,8 +267,7 @@ impl Task {
 }
 
 impl Env {
-    /// Two processes of one name cannot be told apart by people, nor by what names a node, such as the
-    /// list of replicas.
+    /// Warns once about a live process with this node's id. Operators and replica lists cannot tell the two apart.
     fn meet_namesake(&mut self, session: &SessionId) {
         if self.evidence.namesake.as_ref() != Some(session) && !self.members.is_gone(session) {
             self.evidence.namesake = Some(session.clone());
@@ -275,7 +279,7 @@ impl Env {
         }
     }
 
-    /// This process has had its revision since the one before it did, if that had the same.
+    /// Backdates this node's `since_ms` to that of its previous process, if both have the same revision.
     fn date_own(&mut self) {
         let me = &self.config.me;
         let before = self.members.iter().filter(|(s, _)| s.node == me.node && *s < me);
@@ -285,10 +289,9 @@ impl Env {
         self.config.record.since_ms = since;
     }
 
-    /// A record with the time at which its node was first seen with its revision: a process that
-    /// was only restarted is no newer than the one before it.
+    /// Backdates `record` to when its node first had that revision, so that a mere restart is not a newer build.
     pub(crate) fn dated(&mut self, of: &SessionId, mut record: NodeRecord) -> NodeRecord {
-        // Sessions are in the order of their start: who goes back to an earlier revision is new with it.
+        // Sessions sort by start time. Only the last one counts, so a rollback to an earlier revision counts as new.
         let before = self
             .members
             .iter()
@@ -305,7 +308,7 @@ impl Env {
         record
     }
 
-    /// Whether a revision was there before mine: a node of it that takes over from me undoes a deploy.
+    /// Whether `revision` appeared before this node's revision. Moving a task to such a node would undo a deploy.
     pub(crate) fn is_older(&self, revision: &str) -> bool {
         let own = &self.config.record;
         let first = |revision: &str| self.versions.revisions.get(revision).copied();
@@ -313,7 +316,7 @@ impl Env {
         revision != own.revision && first(revision).is_some_and(|first| first < mine)
     }
 
-    /// Says that a session is there, once; not of one that is gone for good, whose last datagrams are late or recorded.
+    /// Reports once that a peer is up. A gone session is not reported, because its datagrams may be late or replayed.
     pub(crate) fn announce(&mut self, session: &SessionId) {
         if let Some(peer) = self.members.entry(session, self.now.at)
             && peer.gone.is_none()

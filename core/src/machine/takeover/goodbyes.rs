@@ -1,4 +1,4 @@
-//! Who is gone, told to nodes that were not there to see it: gossip goes on speaking of the dead.
+//! Tells newly linked nodes which sessions are gone, because gossip still lists those sessions for a while.
 
 use crate::ids::SessionId;
 use crate::io::{Action, Gone};
@@ -7,7 +7,7 @@ use crate::machine::{Env, MAX_BURIED, Machine};
 use crate::message::Message;
 use crate::time::Time;
 
-/// Goodbyes told when a link comes up, the latest: those of an hour of the busiest deploys.
+/// The most departures reported to a newly linked peer, newest first. This covers an hour of the busiest deploys.
 const MAX_TOLD: usize = 1024;
 
 impl Machine {
@@ -25,7 +25,7 @@ impl Machine {
     pub(crate) fn on_buried(&mut self, sessions: Vec<SessionId>) {
         for session in sessions.into_iter().take(MAX_BURIED) {
             if session != self.env.config.me
-                // Half of the graves are for those that this node has seen die.
+                // Half of the capacity is reserved for the sessions that this node has seen die.
                 && self.env.graves.buried.len() < MAX_BURIED / 2
                 && self.env.members.may_be_buried(self.env.now.at, &session)
             {
@@ -36,8 +36,7 @@ impl Machine {
 }
 
 impl Env {
-    /// Tells a peer whose link has come up which sessions have left, were superseded, died before this
-    /// node's eyes, or are buried (Rule 24).
+    /// Tells a newly linked peer which sessions have left, were superseded, have died or are forgotten (Rule 24).
     pub(crate) fn tell_gone(&mut self, to: &SessionId) {
         let mut gone: Vec<(Time, SessionId, Gone)> = Vec::new();
         for (session, peer) in self.members.iter() {
@@ -55,7 +54,7 @@ impl Env {
         for sessions in gone.chunks(limits::LISTED) {
             self.tell_peer(to, Message::Gone { sessions: sessions.to_vec() });
         }
-        // A verdict needs two observers, and this is one.
+        // Declaring a session dead takes two observers, so pass on this node's own observations.
         let refused: Vec<SessionId> = self.evidence.refused.iter().cloned().collect();
         for session in refused.into_iter().filter(|session| session != to).take(MAX_TOLD) {
             self.tell_peer(to, Message::Dead { session });
@@ -65,12 +64,12 @@ impl Env {
             self.tell_peer(to, Message::Buried { sessions: sessions.to_vec() });
         }
     }
-    /// Not by relay: whoever is not linked is told when it is.
+    /// Sends without a relay. A peer without a link gets these reports when its link comes up.
     fn tell_peer(&mut self, to: &SessionId, message: Message) {
         self.push(Action::Send { to: to.clone(), message });
     }
 
-    /// What is known here of the end of a session that somebody does not hear.
+    /// The message that tells a peer how `session` has ended, if this node knows.
     pub(crate) fn end_of(&self, session: &SessionId) -> Option<Message> {
         if self.is_buried(session) {
             return Some(Message::Buried { sessions: vec![session.clone()] });
@@ -80,7 +79,7 @@ impl Env {
     }
 }
 
-/// Whether a node that was not there is told of such an end. Silence is for every node to see for itself.
+/// Whether peers are told of this kind of departure. Silence is not reported, because each node must observe it itself.
 const fn is_told(why: Gone) -> bool {
     matches!(why, Gone::Left | Gone::Superseded | Gone::Dead)
 }

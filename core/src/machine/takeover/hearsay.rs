@@ -1,9 +1,8 @@
-//! Peers republish what they hear (Rule 2): a session whose datagrams do not come here is asked for
-//! among those who hear it; so is one that no link leads to, since whoever has one passes on what is for it.
+//! Relays datagram headers (Rule 2). If a session's datagrams do not arrive, or it has no link to this node, this node
+//! asks its peers for that session's newest header. The answers also show which peer can relay messages to the session.
 //!
-//! Asking costs nothing while everybody hears everybody, whereas publishing what one hears would cost
-//! every node a message for each change of each header. While a path is cut, the node behind it asks
-//! once per gossip interval: whoever relays to the session, or else [`ASKED`] peers in turn.
+//! Asking costs nothing in a healthy cluster, whereas gossiping all headers would cost every node a message for each
+//! change. A node asks once per gossip interval: the session's known relay, or else [`ASKED`] peers in turn.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,25 +13,24 @@ use crate::members::Peer;
 use crate::message::{Message, Said};
 use crate::time::Time;
 
-/// Peers asked at a time about a session that nobody is known to hear.
+/// How many peers are asked at a time about a session without a known relay.
 const ASKED: usize = 3;
-/// Sessions asked about, or told of, in one message.
+/// The most sessions in one request or answer.
 const MAX_SESSIONS: usize = 64;
-/// Released numbers listed of each.
+/// The most released claim numbers that an answer lists for one session.
 const MAX_RELEASED: usize = limits::OF_ONE;
 
-/// Whom to ask next, and when.
+/// The position in the rotation of requests for headers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Inquiry {
     asked: Time,
-    /// The last peer that was asked.
     last: Option<SessionId>,
-    /// The last session asked about, where there are more than a message holds.
+    /// The last session that was asked about. The next request continues after it, if not all fit into one message.
     about: Option<SessionId>,
 }
 
 impl Machine {
-    /// Passes on what is known of sessions that a peer does not hear.
+    /// Answers a peer that cannot reach `sessions` with their newest headers, or with the news that they are gone.
     pub(crate) fn on_unheard(&mut self, from: &SessionId, sessions: &[SessionId]) {
         let lately = self.env.now.at.back(self.env.config.timing.silence_floor);
         let known = |peer: &&Peer| peer.version > 0 && peer.gone.is_none() && peer.said >= lately;
@@ -61,8 +59,7 @@ impl Machine {
         }
     }
 
-    /// Takes in what somebody else hears of sessions that are known here. It says nothing of whether
-    /// they live.
+    /// Applies the headers that a peer has relayed. A relayed header is not a sign of life.
     pub(crate) fn on_hearsay(&mut self, from: &SessionId, said: Vec<Said>) {
         for mut said in said.into_iter().take(MAX_SESSIONS) {
             let session = said.session;
@@ -84,7 +81,7 @@ impl Machine {
 }
 
 impl Env {
-    /// Asks about the sessions that are not heard.
+    /// Asks peers for the headers of the unreachable sessions, once per gossip interval.
     pub(crate) fn tick_inquiry(&mut self) {
         let now = self.now.at;
         if now.since(self.evidence.inquiry.asked) < self.config.timing.gossip_interval {
@@ -102,7 +99,7 @@ impl Env {
         let mut asks: BTreeMap<SessionId, Vec<SessionId>> = BTreeMap::new();
         for session in &unheard {
             let via = self.members.get(session).and_then(|peer| peer.via.as_ref());
-            // Who does not confirm it any more has lost the session too.
+            // A relay that has stopped confirming the session has lost contact with it too.
             let via = via.filter(|(_, at)| now.since(*at) <= self.config.timing.unheard_after());
             let asked: BTreeSet<&SessionId> = match via.filter(|(via, _)| may_ask.contains(&via)) {
                 Some((via, _)) => BTreeSet::from([via]),
@@ -124,7 +121,7 @@ impl Env {
     }
 }
 
-/// Up to `most` of an ordered list, those after `last` first.
+/// Takes up to `limit` items of the sorted list `all`, starting after `last` and wrapping around.
 fn turn<'a>(all: &[&'a SessionId], last: Option<&SessionId>, most: usize) -> Vec<&'a SessionId> {
     let start = all.partition_point(|session| last.is_some_and(|last| *session <= last));
     all.iter().cycle().skip(start).take(most.min(all.len())).copied().collect()

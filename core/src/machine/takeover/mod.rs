@@ -1,4 +1,26 @@
-//! Who takes a name whose owner is gone, and when (Rules 5 to 7, 13, 24).
+//! Takeover: a task's owner is gone or has released it, and another node resumes the task (Rules 5 to 7, 13 and 24).
+//!
+//! No node coordinates a takeover. Every node goes through these stages by itself:
+//!
+//! 1. **Gone.** `Members` declares the owner gone: it was silent for the failure timeout T, its port refuses
+//!    connections (to two observers, if there are two), a new process has replaced it, or it has left. Its claims are
+//!    then void, and `Machine::on_gone` in `evidence.rs` schedules their names for evaluation.
+//! 2. **Vacant.** `Task::vacant` confirms that the run has not ended, and that no live session holds it.
+//! 3. **Waiting for its turn.** `Task::takeover_rank` orders the eligible nodes: the task's replicas first, then the
+//!    others in rendezvous order. Rank 0 claims at once, and each further rank waits one more `takeover_delay`, so
+//!    normally one node claims. A node that may itself be isolated holds off.
+//! 4. **Claimed.** The taker publishes a claim with a higher epoch, and asks all live peers (`begin/settle.rs`). It
+//!    withdraws if a peer holds the name, or has a higher claim.
+//! 5. **Running.** The taker fetches the best checkpoint, gets the votes in `quorum`, and starts the loop
+//!    (`begin/recover.rs`). The steps since that checkpoint run again.
+//!
+//! If no node can run the task, one node takes *custody*: it claims the task and keeps it parked. A gone session is
+//! *forgotten* after `dead_node_grace`, once its claims have been replaced.
+//!
+//! A silent owner may be alive behind a partition. In `quorum`, and in `lonely` if it is isolated, it stops its own
+//! tasks first (`fence/`). Otherwise two copies can run until the nodes reconnect (`conflict/`).
+//!
+//! Start reading at `Task::look_takeover`.
 
 pub(crate) mod evidence;
 pub(crate) mod goodbyes;
@@ -20,14 +42,14 @@ use crate::placement;
 use crate::record::{Check, NodeRecord, NodeState};
 use crate::time::Time;
 
-/// Sessions whose claims are void here (Rule 24).
+/// The tombstones of forgotten sessions, whose claims are void on this node (Rule 24).
 #[derive(Clone, Debug)]
 pub(crate) struct Graves {
-    /// Since when.
+    /// When each session was forgotten.
     pub buried: BTreeMap<SessionId, Time>,
-    /// What those were able to do: gossip says that once, and one that was only cut off comes back.
+    /// The last records of those sessions. Gossip delivers a record only once, and a partitioned session may return.
     pub epitaphs: BTreeMap<SessionId, NodeRecord>,
-    /// When they were last looked at.
+    /// When `Machine::tick_burials` last ran.
     pub looked: Time,
 }
 
@@ -38,7 +60,7 @@ impl Graves {
 }
 
 impl Task {
-    /// Nobody alive holds a name that has not ended: is it this node's turn?
+    /// Claims the task if it is vacant, and this node's turn has come. Otherwise sets an alarm for that turn.
     pub(crate) fn look_takeover(&mut self, env: &mut Env) {
         if env.said.state == NodeState::Cordoned {
             return self.tell_unclaimed(env);
@@ -50,7 +72,7 @@ impl Task {
             return;
         }
         let Some((top, free_since, cause)) = self.vacant(env) else {
-            // That its target is gone would touch no claim of the name.
+            // Poll, because the target has no claim here, so its death would not trigger an evaluation.
             if self.awaits_target(env) {
                 env.alarm_in(&self.name, env.config.timing.convergence());
             }
@@ -58,11 +80,11 @@ impl Task {
         };
         let mode = self.spec_of(top.run).map(|spec| env.config.mode_of(&spec.kind));
         if mode.is_some_and(|mode| env.fencing.is_fenced(mode)) {
-            // It would be let go of at once. All names are looked at when that is over.
+            // A fenced node would release the task at once. All names are evaluated again when the fence ends.
             return;
         }
         if top.phase.is_held() && !self.keeps_promise(env, &top) {
-            // Whoever does not know the owner's promise cannot keep it (Rule 11).
+            // A node that does not support the owner's mode cannot keep that mode's guarantee (Rule 11).
             if !std::mem::replace(&mut self.left_alone, true) {
                 let session = &top.session;
                 env.tell(Notice::Warning(format!(
@@ -74,6 +96,7 @@ impl Task {
             return;
         }
         self.left_alone = false;
+        // After self-fencing, wait until gossip has brought the claims that peers made meanwhile.
         if env.now.at < env.fencing.informed() {
             return env.alarm(&self.name, env.fencing.informed());
         }
@@ -90,7 +113,7 @@ impl Task {
             let until = *until;
             return env.alarm(&self.name, until);
         }
-        // A node that nobody echoes may be the one that is cut off (S2).
+        // If no peer echoes this node, then this node may be the isolated one, and the owner alive (S2).
         if !env.members.may_take_over(env.now.at, self.mode_for(env, &top)) {
             return env.alarm_in(&self.name, TICK * 5);
         }
@@ -113,7 +136,7 @@ impl Task {
         self.edit(|local| local.arrival.freed = (cause == Cause::Released).then_some(free_since));
     }
 
-    /// Nobody takes a name that is free, since all who are there are cordoned: a person is told, once for all names.
+    /// Warns that a task stays vacant because all live nodes are cordoned. One warning covers all tasks.
     fn tell_unclaimed(&mut self, env: &mut Env) {
         if env.known.unclaimed || env.members.iter().any(|(_, peer)| peer.is_up()) {
             return;
@@ -131,23 +154,24 @@ impl Task {
         )));
     }
 
-    /// The highest claim of a name nobody alive holds, since when, and why.
+    /// If the run has not ended and no live session holds it, returns the claim to take over, the time from which the
+    /// takers' turns count, and the cause (a crash or a release).
     pub(crate) fn vacant(&self, env: &Env) -> Option<(Claim, Time, Cause)> {
         let claims = || {
             let claims = self.claims.iter();
             claims.filter(|c| c.phase != Phase::Superseded && !env.is_buried(&c.session))
         };
         let top = claims().max_by(|a, b| a.order(b))?;
-        // A run that was only asked for, or that its node has let go of, does not come before one that was at work.
-        // A dead node's claim of an earlier job only looks as if it were.
+        // A run that is only claimed, or is released, ranks below another run that has begun. The exception is an
+        // earlier job, whose dead node's claim only looks active.
         let at_work = |c: &&Claim| c.run != top.run && c.phase.has_begun() && !top.succeeds(c);
         let at_work = claims().filter(|c| !top.has_won() && at_work(c));
         let top = at_work.max_by(|a, b| a.order(b)).unwrap_or(top);
         if self.claims.ended().is_some() || self.kept_end(env, top).is_some() {
             return None;
         }
-        // A run that would step back for another one that lives, or is on a disk, does not ask without end.
-        // Nor does one whose job goes on elsewhere, which is to be numbered above it.
+        // Do not claim a run that would lose to a live run or to a run on disk: the claim would repeat forever. Nor
+        // claim a run whose duplicate continues elsewhere, and is about to be renumbered above it.
         let other = |c: &Claim| {
             let goes_on = env.is_outlived_by(top, c) && c.phase.has_begun();
             c.run != top.run && c.phase.is_held() && !env.is_void(c) && (!top.has_won() || goes_on)
@@ -166,9 +190,9 @@ impl Task {
             match &claim.phase {
                 Phase::Superseded => continue,
                 Phase::Released => continue,
-                // It has arrived: the source has nothing more to do with it.
+                // The handover has completed, so the source's claim is irrelevant.
                 Phase::Transferred { .. } if claim.epoch < top.epoch && top.phase.has_begun() => {}
-                // The target has it, or its source will find another.
+                // The target has the task, or a live source will find another target.
                 Phase::Transferred { to, .. } => {
                     let source_lives = gone.is_none() && claim.session != env.config.me;
                     let target_lives = *to != env.config.me && !env.members.is_gone(to);
@@ -186,7 +210,7 @@ impl Task {
                         None => (Gone::Silent, env.fence_ends(claim)?),
                     };
                     since = since.max(Some(at));
-                    // A goodbye promises that everything has stopped.
+                    // A session that has left guarantees that its tasks have stopped. Any other loss counts as a crash.
                     if why != Gone::Left {
                         cause = Cause::Crash;
                     }
@@ -194,7 +218,7 @@ impl Task {
                 _ => continue,
             }
         }
-        // Who would have to step back for another claim does not ask either.
+        // Do not claim the task if the new claim would have to withdraw at once.
         let mine = Claim {
             session: env.config.me.clone(),
             epoch: self.next_epoch(env),
@@ -205,13 +229,13 @@ impl Task {
         if self.better_than(env, &mine).is_some() {
             return None;
         }
-        // Records of what was before the last release are older than it.
+        // Count from the latest release, which may be later than the deaths found above.
         let seen = self.rare.free_since;
         let since = since.max(seen).unwrap_or(env.now.at);
         (top.phase != Phase::Superseded).then(|| (top.clone(), since, cause))
     }
 
-    /// Whether the source of a transfer is gone, and its target has not been heard to have the name.
+    /// Whether the source of a handover is gone, and the target's claim has not arrived yet.
     fn awaits_target(&self, env: &Env) -> bool {
         self.claims.iter().any(|claim| match &claim.phase {
             Phase::Transferred { to, .. } => {
@@ -223,20 +247,20 @@ impl Task {
         })
     }
 
-    /// The mode under which a name is taken: the owner's, or, where that has let go of it, this node's own.
+    /// The mode that governs a takeover: the owner's mode, or this node's own if the owner has released the task.
     pub(crate) fn mode_for(&self, env: &Env, top: &Claim) -> Mode {
         let own = || self.spec_of(top.run).map(|spec| env.config.mode_of(&spec.kind));
         if top.phase.is_held() { top.terms.mode } else { own().unwrap_or(top.terms.mode) }
     }
 
-    /// Whether the target of a transfer has since written that it does not hold the name.
+    /// Whether the target `to` of the transfer `from` has since released the name.
     fn left_it(&self, to: &SessionId, from: &Claim) -> bool {
         self.claims
             .get(to)
             .is_some_and(|theirs| theirs.epoch > from.epoch && theirs.phase.is_free())
     }
 
-    /// Notes when a name was first seen free, for the ranks to count from.
+    /// Records when the task was first seen released. The takers' turns count from that time.
     pub(crate) fn look_free(&mut self, env: &mut Env) {
         let free = self.claims.owner().is_some_and(|owner| owner.phase.is_free());
         if free {
@@ -260,15 +284,15 @@ impl Task {
         self.local.is_none() && first() == Some(true)
     }
 
-    /// This node's place in the order of takers, and whether it would run the name or only keep it.
-    /// Replicas first, as the claim names them, then the rendezvous order.
+    /// This node's rank among the takers, and whether it would run the task or only take custody. The replicas come
+    /// first, as the claim lists them, and then the other nodes in rendezvous order.
     fn takeover_rank(&self, env: &Env, top: &Claim) -> Option<(u32, Purpose)> {
         let spec = self.spec_of(top.run)?;
         let (me, version) = (&env.config.me, self.held_version(top.run));
         let able = self.candidates(env, spec, version, &BTreeSet::new());
         let mut eligible: Vec<&SessionId> =
             able.iter().map(|candidate| candidate.session).collect();
-        // Any node can end a task that is cancelled, unless that has undos.
+        // Any node can end a cancelled task, unless the task has work to undo.
         let cancelled =
             self.desired_of(top.run).is_some_and(|it| it.want.is_cancel() && !it.want.is_undo());
         if cancelled && !eligible.contains(&me) {
@@ -282,20 +306,20 @@ impl Task {
         if let Some(rank) = ranked.iter().position(|session| *session == me) {
             return Some((u32::try_from(rank).ok()?, Purpose::Run));
         }
-        // The eligible nodes may have their limits, which are not known here.
+        // Rank this node behind the eligible nodes, because limits unknown here may keep them all from taking the task.
         let before = ranked.len();
         let up = env.members.iter().filter(|(_, peer)| peer.is_up());
         let all = up.map(|(session, _)| session).chain([me]);
         let rank =
             placement::rendezvous(&self.name, all).iter().position(|session| *session == me)?;
-        // A parked claim that was released by a holder that left is kept by the next one.
+        // Custody also passes on a parked task whose holder has released it and left.
         Some((u32::try_from(before + rank).ok()?, Purpose::Custody))
     }
 
-    /// Whether somebody else has had the task after a session that is gone, or of which only hearsay is known.
+    /// Whether a gone session's claim can be dropped, because a live claim or an end has replaced it.
     fn is_settled_without(&self, env: &Env, session: &SessionId, hearsay: bool) -> bool {
         let Some(dead) = self.claims.get(session) else { return false };
-        // Nobody here could take over what nothing is known of but a word.
+        // No node could take over a run without a spec, whose session is known only from second-hand reports.
         (hearsay && self.spec_of(dead.run).is_none())
             || self.claims.iter().any(|other| {
                 !env.is_void(other)
@@ -306,7 +330,7 @@ impl Task {
 }
 
 impl Env {
-    /// Whether a session ended without a goodbye, for all that is known here.
+    /// Whether a session was declared dead or silent, as opposed to having left or been superseded.
     pub(crate) fn has_died(&self, session: &SessionId) -> bool {
         let gone = self.members.get(session).and_then(|peer| peer.gone);
         matches!(gone, Some((Gone::Dead | Gone::Silent, _)))
@@ -321,7 +345,7 @@ impl Env {
         self.graves.buried.contains_key(session)
     }
 
-    /// Voids a dead session's claims (Rule 24).
+    /// Replaces a dead session's entry in `members` by a tombstone, which voids its claims (Rule 24).
     pub(crate) fn bury(&mut self, session: &SessionId) {
         self.graves.buried.insert(session.clone(), self.now.at);
         if let Some(record) = self.members.get(session).and_then(|peer| peer.record.clone()) {
@@ -334,7 +358,7 @@ impl Env {
 }
 
 impl Machine {
-    /// Forgets a session of which nothing was ever known but what others say.
+    /// Drops a session that was known only from second-hand reports. It leaves no tombstone.
     pub(crate) fn forget_session(&mut self, session: &SessionId) {
         self.env.members.forget(session);
         self.env.evidence.refused.remove(session);
@@ -343,7 +367,7 @@ impl Machine {
         self.drop_claims(session);
     }
 
-    /// Drops a buried session's claims: gossip has forgotten them too, and would bring them again.
+    /// Drops a forgotten session's claims. Gossip has dropped them too, and delivers them again if the session returns.
     fn drop_claims(&mut self, session: &SessionId) {
         for name in self.env.known.claims.names_of(session) {
             self.on(&name, |task, env| task.drop_claim(env, session));
@@ -352,12 +376,12 @@ impl Machine {
         self.env.trials.forget_session(session);
     }
 
-    /// Buries those of the gone whose names are all settled elsewhere, and forgets old graves.
+    /// Forgets the gone sessions whose claims have all been replaced, and drops expired session tombstones.
     pub(crate) fn tick_burials(&mut self) {
         let timing = &self.env.config.timing;
         let (grace, memory) = (timing.dead_node_grace, timing.tombstone_retention);
         let now = self.env.now.at;
-        // Looking through all that a dead session held is not for every tick.
+        // Scanning all claims of the dead sessions is too expensive for every tick.
         if now.since(self.env.graves.looked) < timing.silence_floor {
             return;
         }
@@ -390,7 +414,7 @@ impl Machine {
             .collect();
         for (session, hearsay) in due {
             if hearsay {
-                // It needs no grave: gossip does not speak of it, and whoever does is told nothing new.
+                // No tombstone is needed, because gossip does not list this session.
                 self.forget_session(&session);
                 continue;
             } else if self.env.graves.buried.len() < MAX_BURIED {
@@ -404,19 +428,19 @@ impl Machine {
 }
 
 impl Env {
-    /// Whether somebody has had a run after this claim's session, of which nothing shows here that it lives: whoever
-    /// took the run over had proof that the session was gone, and is itself the one to wait for.
+    /// Whether `top` has already replaced `claim`, whose session shows no sign of life. The node of `top` had proof
+    /// that the session was gone, so later takers need not wait for that session (Rule 24).
     fn is_outlasted(&self, claim: &Claim, top: &Claim) -> bool {
         let lives = |session| self.members.get(session).is_some_and(|peer| peer.is_asked());
         top.phase.has_begun() && top.beats(claim) && !lives(&claim.session)
     }
 
-    /// How much longer than for a verdict of mine a taker waits, who obeys the owner's terms (Rule 11).
+    /// How long a taker must wait after declaring the owner gone, to honour the owner's mode and timeout (Rule 11).
     fn longer_floor(&self, claim: &Claim, why: Gone) -> Duration {
         let terms = &claim.terms;
         match why {
             Gone::Silent => terms.silence_floor.saturating_sub(self.config.timing.silence_floor),
-            // A refusal can be a firewall's, and a successor no proof that its predecessor has stopped (Rules 5 and 6).
+            // Neither a refusal (perhaps a firewall's) nor a successor proves that the owner stopped (Rules 5 and 6).
             Gone::Dead if terms.mode.fences() => terms.silence_floor,
             Gone::Superseded if terms.mode == Mode::Quorum => terms.silence_floor,
             _ => Duration::ZERO,

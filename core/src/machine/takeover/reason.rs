@@ -1,4 +1,4 @@
-//! Why a task starts here, where its cause alone leaves that open.
+//! Derives the detailed reason that is reported when a task starts here, such as how its previous owner was lost.
 
 use crate::io::{Cause, Gone};
 use crate::machine::Env;
@@ -8,7 +8,7 @@ use crate::reason::StartReason;
 use crate::record::NodeState;
 
 impl Task {
-    /// None where the cause says it all, or nothing more is known.
+    /// Returns `None` if nothing is known beyond the start's [`Cause`].
     pub(crate) fn start_reason(&self, env: &Env, local: &Local) -> Option<StartReason> {
         if local.arrival.resumed.is_some() {
             return Some(StartReason::Resumed);

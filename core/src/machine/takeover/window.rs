@@ -9,13 +9,13 @@ use crate::machine::local::Local;
 use crate::machine::task::Task;
 use crate::time::Time;
 
-/// The claims that may be open at first. A window that grew slowly would delay most tasks.
+/// The most claims that may be open until the first task starts. A limit that grew slowly would delay most tasks.
 const FIRST: usize = 8;
 
-/// See the module.
+/// Limits the number of open claims at the beginning of a large takeover.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Window {
-    /// The limit ends then. A silent peer must not delay the claims until second takers step in.
+    /// When the limit expires. Otherwise a silent peer could delay the claims until the second takers step in.
     pub until: Time,
     open: BTreeSet<Name>,
 }
@@ -32,7 +32,7 @@ impl Window {
 }
 
 impl Task {
-    /// Call it after each change to the task.
+    /// Counts the task's open claim, and lifts the limit once a claim completes. Call after each change to the task.
     pub(crate) fn count_open_claim(&self, env: &mut Env) {
         let window = &mut env.agenda.window;
         if env.now.at >= window.until {
