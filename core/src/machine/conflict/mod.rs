@@ -1,4 +1,23 @@
-//! Two live claims meet: who stops, and when (Rules 9 and 21).
+//! Conflict: two nodes run the same task, usually after a partition, and exactly one must stop (Rules 9, 21 and 22).
+//!
+//! Each node decides by itself, from the claims that gossip brings. `Claim::order` ranks them alike everywhere: by run,
+//! then an end above a live claim, then by epoch and session. So a taker normally outranks the owner that it replaced.
+//!
+//! 1. **Compare.** `Env::judge` compares this node's claim with each other claim. A higher claim in the phase `Running`
+//!    is a *rival*. If a higher claim of the same run has a gone session, or is not running, this node instead raises
+//!    its own epoch above that claim, and keeps running.
+//! 2. **Probe.** The lower copy keeps running until the rival proves that it is alive, by echoing a datagram that was
+//!    sent after its claim was seen. Otherwise a dead node's claim could stop the only live copy.
+//! 3. **Yield.** The loser stops when its step ends, or after `stop_grace`, and releases its claim. Its last checkpoint
+//!    is the tip of its own *branch* of the task's history. The loser sends that checkpoint to the winner, and keeps
+//!    it.
+//! 4. **Reconcile.** The winner stops briefly, has the task's `reconcile` hook choose or merge the states, and resumes
+//!    under a higher epoch (`reconcile.rs`). Once a replica has the result, the loser may drop its branch.
+//!
+//! So the order of claims decides only which node continues. The state that survives may be the loser's. A copy that
+//! loses to another run, or whose run has ended elsewhere, just stops: different runs are never reconciled.
+//!
+//! Start reading at `Task::look_conflict`.
 
 pub(crate) mod reconcile;
 
@@ -21,30 +40,30 @@ use crate::time::Time;
 
 /// What another session's claim means for a task that runs here.
 enum Verdict {
-    /// Nothing: it is lower, or says nothing about who runs.
+    /// No conflict: the other claim is lower, or does not compete for the task.
     None,
-    /// The run has ended, or another run of the name has won.
+    /// Stop without asking for proof of life: the run has ended, or another run of the name has won.
     Over,
-    /// Its claim is higher and it says that it runs: it wins if it lives.
+    /// The other claim is higher and active. Stop once its session proves that it is alive.
     Rival,
-    /// Its claim is higher, or equally high in epoch, and does not win: step over it.
+    /// The other claim does not win, but its epoch is at least as high. Raise this claim's epoch above it.
     StepOver,
-    /// Its run is higher, and its node has died: the copy that lives is to be the higher run.
+    /// The other claim is a higher duplicate of this job, but its node has died. Renumber this run above it.
     Outlived,
 }
 
-/// The branch of a run that this node ran and lost, and the winner that is to have it (Rule 21).
+/// The branch that this node wrote before it lost a conflict, and must deliver to the winner (Rule 21).
 #[derive(Clone, Debug)]
 pub(crate) struct Owed {
     pub gift: Gift,
-    /// The claim under which it was written, released.
+    /// The released claim under which the branch was written.
     pub claim: Claim,
-    /// How often it was sent to this winner, the first time not counted.
+    /// How often the branch was sent again to the current winner.
     again: u32,
 }
 
 impl Owed {
-    /// A branch for whichever node runs the task.
+    /// Creates a delivery without a receiver. It goes to whichever node runs the task.
     pub(crate) fn new(header: Header, claim: Claim, now: Time) -> Self {
         Self { gift: Gift::new(header, [], now), claim, again: 0 }
     }
@@ -53,9 +72,9 @@ impl Owed {
 /// The conflicts with one session.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rivalry {
-    /// Over which names; those settled since may linger.
+    /// The contested names. The set may still include some that have been resolved.
     names: BTreeSet<Name>,
-    /// When it was last asked for proof of life.
+    /// When the session was last probed for proof of life.
     asked: Option<Time>,
 }
 
@@ -63,11 +82,11 @@ pub(crate) struct Rivalry {
 /// is known to the millisecond, and what it proves has to come after the claim.
 const PROOF_AFTER: Duration = Duration::from_millis(2);
 
-/// The time until a branch is sent again doubles so often at most.
+/// How often the delay between two sends of a branch doubles at most.
 const MOST_DOUBLED: u32 = 5;
 
 impl Task {
-    /// Compares the claim under which a task runs here with all others of the name.
+    /// Compares this node's claim with all others. Then stops the task, probes a rival or raises the epoch.
     pub(crate) fn look_conflict(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         if !matches!(local.doing, Doing::Running | Doing::Stopping(Why::Transfer) | Doing::Kept(_))
@@ -99,7 +118,7 @@ impl Task {
             let grace = env.config.timing.stop_grace;
             let ended = |c: &&Claim| c.run == mine.run && c.phase.is_terminal();
             let ended = self.claims.iter().filter(ended).find(|c| c.session != mine.session);
-            // What a disk has brought back is another matter.
+            // Report a conflict only if a second copy really ran, and not for a stale run that was resumed from disk.
             let copy = !kept
                 && self.local.as_deref().is_some_and(|local| local.arrival.cause != Cause::Boot);
             if let Some(kept) = ended.map(|claim| claim.session.clone()).filter(|_| copy) {
@@ -124,10 +143,10 @@ impl Task {
                 .insert(self.name.clone());
         }
         if failed {
-            // Whoever took that for the end has dropped its copy.
+            // Replicas that took the failure for final have dropped their copies.
             local.replicas.copies.forget_all();
         }
-        // Who is back, or has taken it over, is heard of by then; and so is what other copies of this run have left.
+        // Wait for gossip to converge: the dead run's node may return, or a taker or further branches may appear.
         let heard = now + env.config.timing.convergence();
         local.outlives = (outlived && !copies).then(|| local.outlives.unwrap_or(heard));
         if let Some(due) = local.outlives {
@@ -141,8 +160,8 @@ impl Task {
         }
     }
 
-    /// Claims the name anew above everything seen, without stopping. Above the highest epoch there is
-    /// nothing: there the order of sessions stands, or two would step over each other for ever.
+    /// Raises the claim's epoch above all epochs seen, without stopping the task. At the maximum epoch this does
+    /// nothing, and the order of sessions decides. Otherwise two nodes would outbid each other forever.
     pub(crate) fn remint(&mut self, env: &mut Env) {
         let epoch = self.next_epoch(env);
         if self.local.as_deref().is_none_or(|local| local.draft.epoch >= epoch) {
@@ -150,8 +169,7 @@ impl Task {
         }
         let Some(local) = &mut self.local else { return };
         let runs = local.goes_on();
-        // Under the same number: with another one the next header would say that this claim has stopped, before
-        // anybody has heard of the new one.
+        // Keep the claim's number, or the next header would release the old claim before peers see the new one.
         local.draft.epoch = epoch;
         let lease = local.draft.lease();
         self.withdraw_offer(env);
@@ -162,9 +180,8 @@ impl Task {
         }
     }
 
-    /// Stops for a rival whose life is proven since its claim was first seen here: it echoed
-    /// something sent later, or, without a direct path, its heartbeat still advances `R_eta` later.
-    /// A corpse's claim stops nobody.
+    /// Stops the task if `rival` has proved to be alive since its claim was first seen, and otherwise probes it. The
+    /// proof is an echo of a later datagram or, without a direct path, a heartbeat that still advances `R_eta` later.
     fn conflict_with(&mut self, env: &mut Env, rival: &SessionId) {
         let Some(local) = &self.local else { return };
         let Some(seen) = local.rivals.get(rival).copied() else { return };
@@ -174,7 +191,7 @@ impl Task {
         if !(direct || relayed || planted(Bug::CorpseStops)) {
             return env.ask_for_life(&self.name, rival, seen);
         }
-        // It has stopped, to be handed over or for good: whoever has it next meets the rival.
+        // If the task has already stopped here permanently, its next owner resolves the conflict.
         if planted(Bug::LoserNotStopped) || local.doing.has_stopped() {
             return;
         }
@@ -197,7 +214,7 @@ impl Task {
         self.stop_for(env, Why::Yield { to: rival.clone() }, grace);
     }
 
-    /// The loser has stopped: its branch is kept here and at the winner.
+    /// Called when the losing copy has stopped. Releases the claim, and sends the branch to the winner `to`.
     pub(crate) fn yielded(&mut self, env: &mut Env, to: &SessionId) {
         let Some(local) = &mut self.local else { return };
         let (branch, state) = (local.latest.as_deref().cloned(), local.bytes.take());
@@ -212,8 +229,8 @@ impl Task {
         }
     }
 
-    /// A loser's branch: it goes to the next winner too, and stays until the run has ended or a
-    /// winner's checkpoint contains it (Rule 21).
+    /// Sends the loser's branch to the current winner, also after a change of owner. The branch stays pending until the
+    /// run has ended, or a winner's checkpoint contains it (Rule 21).
     pub(crate) fn look_owed(&mut self, env: &mut Env) {
         let Some(Owed { gift, .. }) = self.rare.owed.as_deref() else { return };
         let (run, here) = (gift.header.run, self.holds(&gift.header));
@@ -224,7 +241,7 @@ impl Task {
                     self.owe(env, owner.session.clone());
                 }
             }
-            // In between owners.
+            // The task is between two owners, so keep the branch for the next one.
             None if here && self.claims.last_run().is_none_or(|last| last <= run) => {}
             _ => {
                 self.rare.owed = None;
@@ -232,10 +249,10 @@ impl Task {
         }
     }
 
-    /// Sends a branch to the winner: at once where that is another one by now, again where it was lost or refused.
+    /// Sends the pending branch to `to`: at once if that is a new winner, and otherwise again after a doubling timeout.
     fn owe(&mut self, env: &mut Env, to: SessionId) {
         let (now, floor) = (env.now.at, env.config.timing.silence_floor);
-        // A drain waits for it.
+        // Do not back off during a drain, which waits for this delivery.
         let most = if env.drain.is_some() { 0 } else { MOST_DOUBLED };
         let Some(owed) = self.rare.owed.as_mut() else { return };
         let patience = |owed: &Owed| {
@@ -253,9 +270,9 @@ impl Task {
         env.alarm_in(&self.name, patience(owed));
     }
 
-    /// Whether the winner of a conflict has yet to get what was done of a task here.
+    /// Whether the winner of a conflict has yet to acknowledge this node's branch.
     pub(crate) fn owes(&self, env: &Env) -> bool {
-        // Nobody listens to who was superseded.
+        // Peers ignore a fenced or superseded node, so it has no acknowledgement to wait for.
         let heard = !env.said.state.is_fenced();
         let owed = self.rare.owed.as_ref().filter(|_| heard);
         owed.is_some_and(|owed| owed.gift.copies.silent().any(|to| !env.members.is_gone(to)))
@@ -263,7 +280,7 @@ impl Task {
 }
 
 impl Machine {
-    /// Something was heard of a session: does it prove that a rival lives?
+    /// Re-evaluates the conflicts with `session` after a sign of life, which may be the proof that they wait for.
     pub(crate) fn conflict_evidence(&mut self, session: &SessionId) {
         let Some(rivalry) = self.env.evidence.rivalries.get(session) else { return };
         let is_rival = |name: &Name| {
@@ -283,9 +300,10 @@ impl Machine {
 }
 
 impl Env {
+    /// Decides what `other` means for this node's claim `mine`. `kept` is true if the task is kept here without a loop.
     fn judge(&self, mine: &Claim, kept: bool, other: &Claim) -> Verdict {
         if other.run > mine.run {
-            // Another run has won once it runs or has ended, not while it asks.
+            // A higher run wins only once it runs or has ended, and not while its claim is still settling.
             return match other.phase.is_held() {
                 _ if !other.has_won() => Verdict::None,
                 true if !self.is_void(other) => Verdict::Rival,
@@ -294,7 +312,7 @@ impl Env {
             };
         }
         if other.run < mine.run {
-            // It wins by its run, whatever the epochs: a store must not refuse it for the loser's.
+            // This run wins regardless of epochs, but needs the higher epoch, or a store would refuse its token.
             let above = other.epoch >= mine.epoch && other.has_won();
             return if above && !kept { Verdict::StepOver } else { Verdict::None };
         }
@@ -302,37 +320,37 @@ impl Env {
             return Verdict::Over;
         }
         if !other.beats(mine) && !planted(Bug::BothStop) {
-            // A store may already have the other's token under this epoch: mint above it. What merely keeps the name
-            // has given none, and would be stepped over in turn.
+            // A store may already have seen the other copy's token with this epoch, so go above it. A kept task has
+            // used no token, and raising its epoch would only make the other node do the same.
             let tie = !kept && other.epoch == mine.epoch && other.phase == Phase::Running;
             return if tie { Verdict::StepOver } else { Verdict::None };
         }
         match &other.phase {
-            // A target that my own offer made is no rival.
+            // The target of this node's own handover is not a rival.
             Phase::Incoming { from } if *from == mine.session => Verdict::None,
             _ if self.is_void(other) => Verdict::StepOver,
             Phase::Running => Verdict::Rival,
-            // What merely keeps the name yields to who keeps it above; two that stepped over each
-            // other would never end. A claimant is told that the name is held.
+            // A kept task yields to a higher claim that holds the name, or both would raise their epochs forever. It
+            // does not yield to a claim that is still settling, which is answered with `Held`.
             Phase::Claimed if kept => Verdict::None,
             phase if kept && phase.is_held() => Verdict::Rival,
             _ => Verdict::StepOver,
         }
     }
 
-    /// Whether a higher run is the same job, begun where nobody heard of this one, and nobody lives who has it.
+    /// Whether `dead` is a higher run of the same job, started independently of `mine`, that no live session holds.
     pub(crate) fn is_outlived_by(&self, dead: &Claim, mine: &Claim) -> bool {
         let held = match &dead.phase {
             Phase::Transferred { to, .. } => !self.members.live().any(|live| live == to),
             phase => phase.is_held(),
         };
-        // What waits for its state, or for somebody who can run it, is no better.
+        // A parked or quarantined copy cannot run, so it is no better than the dead one.
         let goes_on = !mine.phase.is_kept() || mine.phase == Phase::Paused;
         mine.is_same_job(dead) && held && self.is_void(dead) && goes_on
     }
 
-    /// Asks a rival whose claim was seen at `seen` for proof of life, again until there is some: gossip
-    /// would bring it by chance.
+    /// Probes a rival whose claim was first seen at `seen`, and sets an alarm to repeat that. Gossip alone would bring
+    /// the proof of life only by chance.
     fn ask_for_life(&mut self, name: &Name, rival: &SessionId, seen: Time) {
         let now = self.now.at;
         let due = seen + PROOF_AFTER;

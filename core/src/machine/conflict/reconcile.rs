@@ -1,5 +1,8 @@
-//! The winner of a conflict makes one state of the branches it holds (Rule 22): it stops at a boundary, has the
-//! task's code choose, and goes on under a new epoch from what contains them all.
+//! The winner of a conflict merges the task's branches into one state (Rule 22).
+//!
+//! `Task::look_branches` stops the task at the end of a step, once the other branches' writers have stopped. The winner
+//! loads all branches, and the task's `reconcile` hook chooses the state. `Task::go_on_from` saves that state as a
+//! checkpoint that descends from all branches, and restarts the loop under a higher epoch.
 
 use std::collections::BTreeSet;
 
@@ -20,21 +23,20 @@ use crate::machine::task::Task;
 use crate::reconcile::{Choice, Side, lineage_of, reconcile};
 use crate::time::Time;
 
-/// See the module.
+/// The progress of a reconciliation, during which the task is stopped.
 #[derive(Clone, Debug)]
 pub(crate) struct Reconciling {
     pub phase: Still,
-    /// The winner's own, if it has committed anything, then the others.
+    /// The checkpoints to merge: first the winner's own, if it has one, and then the other branches.
     wanted: Vec<Header>,
     loaded: Vec<(Header, Bytes)>,
-    /// When to go on with what is here, or without what the code says.
+    /// When to stop waiting for the store or for the hook, and apply the default choice.
     until: Time,
-    /// The code was asked.
     asked: bool,
 }
 
 impl Reconciling {
-    /// Those whose bytes are here, in the order in which they are wanted.
+    /// The branches that have been loaded, in the order of `wanted`.
     fn branches(&self) -> Vec<(Header, Bytes)> {
         let loaded = |header: &Header| self.loaded.iter().find(|(of, _)| of == header).cloned();
         self.wanted.iter().filter_map(loaded).collect()
@@ -42,8 +44,8 @@ impl Reconciling {
 }
 
 impl Task {
-    /// Checkpoints of a task that runs here which its own line does not contain, and whose writers no
-    /// longer go on: it is stopped to take them in. So it is to go on as a run above a dead node's.
+    /// Stops the task for a reconciliation if this node has other branches whose writers have all stopped. Also stops
+    /// it if the run must be renumbered above a dead node's duplicate.
     pub(crate) fn look_branches(&mut self, env: &mut Env) {
         let Some(from) = self.rare.forked else { return };
         let local = self.mine();
@@ -66,7 +68,7 @@ impl Task {
         let unread =
             unread.filter(|stray| !self.goes_on(env, stray)).map(|stray| stray.state_version);
         let unread = unread.max();
-        // It takes an epoch to write what comes of it, and one to go on.
+        // Two more epochs are needed: one to write the result, and one to resume.
         let next = self.next_epoch(env);
         let has_epochs = next > local.draft.epoch && next.next() > next;
         if let Some(version) = unread.filter(|_| has_epochs) {
@@ -87,8 +89,8 @@ impl Task {
         }
     }
 
-    /// This build cannot read a branch: the task moves to a node that can, and reads its own state too. False if
-    /// there is none.
+    /// Offers the task to a node that can read both a branch of `version`, which this build cannot, and the current
+    /// state. Returns false if there is no such node.
     fn offer_to_reader(&mut self, env: &mut Env, version: u32) -> bool {
         let Some(local) = &self.local else { return false };
         let (spec, mine) = (local.spec.clone(), self.state_version(local));
@@ -102,7 +104,7 @@ impl Task {
         self.offer_to(env, to, tried)
     }
 
-    /// A branch of a task that runs here may have come that is not of its line.
+    /// Schedules a reconciliation if the task runs here, and this node has a checkpoint from another branch.
     pub(crate) fn note_branches(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref().filter(|local| {
             matches!(local.doing, Doing::Running | Doing::Stopping(_) | Doing::Reconciling(_))
@@ -114,12 +116,13 @@ impl Task {
         }
     }
 
-    /// What is held here of a task that its own line does not contain.
+    /// The local checkpoints of the run that are not part of the running copy's own history.
     fn besides<'a>(&'a self, local: &'a Local) -> impl Iterator<Item = &'a Header> {
         let held = self.held.get(&local.draft.run);
         let is_mine = |h: &&Header| {
             local.latest.as_deref().is_some_and(|mine| {
-                // What a line may have forgotten is a branch if it has come further.
+                // A lineage lists only recent ancestors. A checkpoint too old to be listed counts as one, unless it has
+                // more steps.
                 let behind = mine.position.seq >= h.position.seq;
                 mine.descends_from(h) || behind && mine.contains(&h.point())
             })
@@ -127,7 +130,7 @@ impl Task {
         held.into_iter().flat_map(|branches| branches.iter()).filter(move |h| !is_mine(h))
     }
 
-    /// The newest of each branch held here that a task's own line does not contain.
+    /// The newest checkpoint of each branch other than the running copy's own.
     pub(crate) fn strays(&self) -> Vec<Header> {
         let Some(local) = &self.local else { return Vec::new() };
         let all: Vec<&Header> = self.besides(local).collect();
@@ -135,7 +138,7 @@ impl Task {
         all.iter().filter(|h| newest(h)).map(|h| (*h).clone()).collect()
     }
 
-    /// Whether the writer of a branch may write more of it: it has not stopped, for all that is known.
+    /// Whether a branch's writer still holds the task, and so may extend the branch.
     fn goes_on(&self, env: &Env, stray: &Header) -> bool {
         self.claims.get(&stray.writer).is_some_and(|claim| {
             let other = claim.session != env.config.me && claim.run == stray.run;
@@ -143,7 +146,7 @@ impl Task {
         })
     }
 
-    /// It has stopped for that: the states are read.
+    /// Called when the task has stopped for a reconciliation. Loads the states of all readable branches.
     pub(crate) fn gather_branches(&mut self, env: &mut Env) {
         let mut strays = self.strays();
         strays.retain(|stray| env.reads(&stray.kind, stray.state_version));
@@ -153,7 +156,7 @@ impl Task {
             local.latest.as_deref().cloned().into_iter().chain(strays).collect();
         let longest = wanted.iter().map(|header| header.len).max().unwrap_or_default();
         let until = env.now.at + transfer_time(longest);
-        // The store may have refused what was sealed here.
+        // Use the final checkpoint from memory, because the store may have refused to write it.
         let loaded: Vec<(Header, Bytes)> =
             local.latest.as_deref().cloned().zip(local.bytes.take()).into_iter().collect();
         let missing = wanted.iter().filter(|header| loaded.iter().all(|(of, _)| of != *header));
@@ -167,7 +170,7 @@ impl Task {
         self.ask_code(env);
     }
 
-    /// One of them is here, or cannot be had.
+    /// Records a loaded branch. A branch that could not be loaded is left out.
     pub(crate) fn branch_loaded(&mut self, env: &mut Env, header: &Header, state: Option<&Bytes>) {
         let Some(local) = &mut self.local else { return };
         let Doing::Reconciling(reconciling) = &mut local.doing else { return };
@@ -181,7 +184,7 @@ impl Task {
         self.ask_code(env);
     }
 
-    /// Has the task's code choose, once all states are here.
+    /// Calls the task's `reconcile` hook, once all branches are loaded.
     fn ask_code(&mut self, env: &mut Env) {
         let until = env.now.at + env.config.timing.stop_grace;
         let Some(local) = &mut self.local else { return };
@@ -202,12 +205,12 @@ impl Task {
         if env.now.at < reconciling.until {
             return env.alarm(&self.name, reconciling.until);
         }
-        // A store that does not answer, or code that does not return, keeps nobody's work standing still.
+        // A store that does not answer, or a hook that does not return, must not stall the task.
         let chosen = reconcile(reconciling.branches(), |_, _| Choice::MoreProgress);
         self.go_on_from(env, chosen);
     }
 
-    /// The code has chosen.
+    /// Resumes from the hook's choice, or from the default choice if the hook gave no valid one.
     pub(crate) fn on_reconciled(&mut self, env: &mut Env, epoch: Epoch, chosen: Option<Side>) {
         let Some(local) = self.local.as_deref().filter(|local| local.draft.epoch == epoch) else {
             return;
@@ -219,7 +222,7 @@ impl Task {
         self.go_on_from(env, chosen);
     }
 
-    /// Writes what was chosen as a checkpoint that contains all branches, and starts from it.
+    /// Writes the chosen state as a checkpoint that descends from all branches, and restarts the loop from it.
     fn go_on_from(&mut self, env: &mut Env, chosen: Option<Side>) {
         let Some(local) = &self.local else { return };
         let Doing::Reconciling(reconciling) = &local.doing else { return };
@@ -227,13 +230,13 @@ impl Task {
             reconciling.branches().into_iter().map(|(header, _)| header).collect();
         let outlives = local.outlives.is_some_and(|due| due <= env.now.at);
         let latest = local.latest.as_deref().cloned();
-        // Without the bytes of its own line it looks for them as a taker does, and asks again later.
+        // If its own state could not be loaded, the winner recovers that state like a taker, and reconciles later.
         let own = latest.as_ref().is_none_or(|own| branches.contains(own));
         let (Some(chosen), true) = (chosen, own) else {
             match latest {
                 Some(latest) => {
                     self.edit(|local| local.renew_prior(&latest));
-                    // The state that is found may be of a lower epoch, and one epoch never starts twice.
+                    // The recovered state may have a lower epoch, and no epoch may start twice.
                     self.remint(env);
                     if self.holds(&latest) {
                         self.fetch(env, latest);
@@ -256,7 +259,7 @@ impl Task {
         if outlives {
             self.outlive(env, false);
         }
-        // Its effects from now on are above those of all branches.
+        // From here on, the task's fencing token outranks those of all branches.
         self.remint(env);
         let Some(local) = &mut self.local else { return };
         let (spec, state) = (local.spec.clone(), chosen.state);
@@ -282,7 +285,7 @@ impl Task {
         self.forget_taken_in(&header, branches);
         let from = io::Origin::Checkpoint { header: header.clone(), state: state.clone() };
         self.start(env, from);
-        // What could not be read is left for later: the task is to get on meanwhile.
+        // Retry the unreadable branches later, so that the task makes progress meanwhile.
         let later = env.now.at + env.config.timing.silence_floor;
         self.rare.forked = (!self.strays().is_empty()).then_some(later);
         self.rare.reconciled = Some(losers);
@@ -297,9 +300,9 @@ impl Task {
         self.replicate_now(env, targets, &header, &state);
     }
 
-    /// Both sides of a cut have begun the same job, and the node of the higher run has died: the copy that lives goes on,
-    /// or has ended, as a run above that one, wherever that is heard of (Rule 8). What has ended need not know that the
-    /// other node has died: it has heard no proof of its life.
+    /// Raises this run's number above a duplicate whose node has died, so that the surviving copy wins on every node
+    /// (Rule 8). Such duplicates arise when both sides of a partition start the same job. If this run has `ended`, it
+    /// is enough that the other node has not proved to be alive.
     pub(crate) fn outlive(&mut self, env: &mut Env, ended: bool) {
         let Some(mine) = self.local.as_deref().map(Local::claim) else { return };
         let higher = |c: &&Claim| c.run > mine.run && c.has_won() && c.session != mine.session;
@@ -318,7 +321,7 @@ impl Task {
         let spec = local.spec.clone();
         self.set_spec(spec.clone());
         env.push(Action::PublishSpec(spec));
-        // What was wanted of the other one was wanted of the name.
+        // A command for either duplicate was meant for the name, so it applies to the renumbered run.
         let wanted = self.desired.as_deref().filter(|wanted| wanted.run.number == mine.run.number);
         if let Some(wanted) = wanted.cloned() {
             let version = wanted.version.saturating_add(1);
@@ -333,8 +336,8 @@ impl Task {
         )));
     }
 
-    /// A line names the newest of its ancestors only: those left out would be taken in again. They go once what came of
-    /// them is stored.
+    /// Drops the merged branches that the result's lineage is too short to list, or they would be reconciled again. The
+    /// store deletes them once it has the result.
     fn forget_taken_in(&mut self, merged: &Header, branches: Vec<Header>) {
         let held = self.held.get_mut(&merged.run);
         let (Some(held), Some(before)) = (held, self.rare.writing.get_mut(&writing(merged))) else {
@@ -347,10 +350,10 @@ impl Task {
         }
     }
 
-    /// What was reconciled is in other hands: those that lost keep their branches no longer.
+    /// Tells the losers that they may drop their branches, because a replica has the reconciled checkpoint.
     pub(crate) fn tell_reconciled(&mut self, env: &mut Env, header: &Header) {
         let losers = self.rare.reconciled.take().unwrap_or_default();
-        // A replica has it, or is getting it, in place of its branch.
+        // A loser that is a replica needs no notice, because the new checkpoint replaces its branch.
         let replicas = self.local.as_deref().map(|local| local.replicas.copies.to.clone());
         let replicas = replicas.unwrap_or_default();
         let others = losers.into_iter().filter(|loser| !replicas.contains(loser)).collect();
