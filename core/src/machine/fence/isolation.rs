@@ -1,4 +1,4 @@
-//! Whether anybody hears this node, whatever its mode does about it (Rule 7).
+//! Reports when no peer echoes this node's datagrams, and when that ends. This applies in every mode (Rule 7).
 
 use std::collections::BTreeSet;
 
@@ -9,12 +9,12 @@ use crate::members::Peer;
 use crate::record::NodeState;
 use crate::time::Time;
 
-/// See the module.
+/// The state of the check for isolation.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Isolation {
-    /// When there was last nobody who could have heard this node, or it stood still itself.
+    /// Missing echoes count only from this time. Until then this node had no peers, was not up, or was stalled.
     excused: Time,
-    /// Those that do not answer, while nobody does.
+    /// The peers that do not answer. The set is empty unless this node is isolated.
     missed: BTreeSet<SessionId>,
 }
 
@@ -26,15 +26,15 @@ impl Isolation {
 }
 
 impl Env {
-    /// Says so when nobody has echoed this node for F, and when that is over. `last` is when the clock was last looked at.
+    /// Reports `CutOff` after F without an echo, and `CutOffEnded` afterwards. `last` is the time of the previous tick.
     pub(crate) fn tick_isolation(&mut self, last: Time) {
         let timing = &self.config.timing;
-        // Echoes come with gossip.
+        // Echoes arrive with gossip, so allow at least four gossip intervals.
         let (now, window) = (self.now.at, timing.fence_after.max(timing.gossip_interval * 4));
         let heard = self.members.evidence();
         if !self.evidence.isolation.missed.is_empty() {
             let members = &self.members;
-            // One that was forgotten may still be there.
+            // A forgotten peer may still be alive.
             let may_live = |session: &SessionId| {
                 members.get(session).is_none_or(|peer| !peer.is_surely_gone())
             };

@@ -1,5 +1,15 @@
-//! Fencing: a node that is not heard stops what it runs in the modes `lonely` and `quorum`, says so, and takes
-//! nothing in them until it is heard again (Rules 3, 7 and 15 to 17).
+//! Self-fencing: in the modes `lonely` and `quorum`, a node that loses contact with its peers stops its own tasks,
+//! because those peers may take them over (Rules 3, 7 and 15 to 17).
+//!
+//! The node probes its peers, which echo the probes. s* is the send time of the newest datagram that enough peers have
+//! echoed: one peer in `lonely`, and a majority of the voters in `quorum`. Each mode is in one of two states:
+//!
+//! - **Unfenced**, until s* is older than F (`fence_after`).
+//! - **Fenced.** The mode's tasks must stop by s* + F + S (`stop_grace`), and are released. The node accepts no task in
+//!   this mode until s* is younger than F/2.
+//!
+//! If all of its modes are fenced, the node publishes `Fencing`, and then `Fenced` once no task runs. Start reading at
+//! `Machine::tick_fence`. `isolation.rs` and `stall.rs` only report to the operator, in every mode.
 
 pub(crate) mod isolation;
 pub(crate) mod standstill;
@@ -19,31 +29,31 @@ use crate::record::NodeState;
 use crate::time::Time;
 use crate::timing::Timing;
 
-/// Who hears this node, and what follows.
+/// The state of self-fencing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fencing {
     /// The modes in which tasks can run here.
     modes: BTreeSet<Mode>,
-    /// Those whose tasks have been stopped.
+    /// The modes that are fenced, and whose tasks were therefore stopped.
     fenced: BTreeSet<Mode>,
-    /// What this node was before all of them were.
+    /// The state to which the node returns when it is no longer fenced.
     before: NodeState,
-    /// A newer process has proved that it replaces this one: nothing is heard of that could undo it (Rule 6).
+    /// A newer process has proved that it replaces this one. This fence is permanent (Rule 6).
     replaced: bool,
-    /// When peers were last asked for an echo, and whose turn it is.
+    /// When the peers were last probed for an echo.
     asked: Time,
     turn: usize,
-    /// Nothing is taken over before: what others have claimed meanwhile has to come first.
+    /// After a fence, takeovers wait until this time, so that gossip can bring the claims that peers made meanwhile.
     informed: Time,
-    /// A person was told that two nodes are too few.
+    /// A warning was logged that two nodes are too few for `lonely`.
     warned: bool,
-    /// Until when the loops of tasks may begin a step.
+    /// Task loops may begin a step until this time (Rule 17).
     pub permit: Time,
 }
 
-/// In how many parts of F peers are asked for an echo once.
+/// How many rounds of probes are sent within F.
 const ASKS: u32 = 10;
-/// How many peers are asked each time in `lonely`.
+/// How many peers are probed in turn in each round, in `lonely`.
 const WITNESSES: usize = 3;
 
 impl Fencing {
@@ -55,42 +65,42 @@ impl Fencing {
         self.modes.iter().any(|mode| mode.fences()) && !planted(Bug::NeverFenced)
     }
 
-    /// Whether this node runs and takes nothing of a mode now.
+    /// Whether this node must neither run nor accept tasks in `mode`.
     pub(crate) fn is_fenced(&self, mode: Mode) -> bool {
         self.fenced.contains(&mode)
     }
 
-    /// What this node will be once it is heard again.
+    /// Sets whether the node is cordoned once it is no longer fenced.
     pub(crate) fn cordon(&mut self, on: bool) {
         self.before = if on { NodeState::Cordoned } else { NodeState::Up };
     }
 
-    /// Until when nothing is taken over.
+    /// The earliest time for a takeover after a fence.
     pub(crate) fn informed(&self) -> Time {
         self.informed
     }
 
-    /// Whether a node goes on, or begins, where nobody hears it: not if all that it can run is to stop then.
+    /// Whether this node may run while isolated, because at least one of its modes does not self-fence.
     pub(crate) fn goes_on_alone(&self) -> bool {
         self.modes.iter().any(|mode| !mode.fences())
     }
 }
 
 impl Task {
-    /// Stops one task by s* + F + S.
+    /// Stops the task by s* + F + S, and releases it. The parameter is s*.
     fn fence_task(&mut self, env: &mut Env, heard: Time) {
-        // Nothing of it runs, and released it would run elsewhere without an order.
+        // A task that waits for `resume` runs no code. If released, it would run elsewhere without that command.
         if self.local.as_deref().is_some_and(Local::waits_for_resume) {
             return;
         }
         let timing = &env.config.timing;
         let by = heard + timing.fence_after + timing.stop_grace;
         if let Some(local) = self.local.as_deref_mut().filter(|local| runs_in_quorum(local)) {
-            // What stood still has had no time to stop, and none of its code has run since.
+            // After a stall the deadline may have passed, although the task had no chance to stop and ran no code.
             local.steps.stop_by = Some(by.max(env.now.at));
         }
         let grace = by.since(env.now.at).min(timing.stop_grace);
-        // What has stopped for a target that does not have it yet is nobody's.
+        // A task that has stopped for a handover, but has not reached its target, is released instead.
         let between = self.local.as_deref().is_some_and(|local| match local.doing {
             Doing::Sealing { .. } => true,
             Doing::Moving { .. } => !env.is_given(local),
@@ -103,17 +113,17 @@ impl Task {
         self.stop_for(env, Why::Release, grace);
     }
 
-    /// What has come to run or to rest here since: a fenced node holds nothing (F4).
+    /// Stops a task that was claimed, started or parked after the fence began. A fenced node holds no tasks (F4).
     pub(crate) fn look_fenced(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let heard = env.claim_evidence(local);
         self.fence_task(env, heard);
     }
 
-    /// Whether this build keeps what the mode of an owner promises, and so may take over from it (Rule 11).
+    /// Whether this node can keep the guarantee of the owner's mode, and so may take the task over (Rule 11).
     pub(crate) fn keeps_promise(&self, env: &Env, owner: &Claim) -> bool {
         let own = || self.spec_of(owner.run).map(|spec| env.config.mode_of(&spec.kind));
-        // Who does not run the kind can only keep it for those who do (Rule 24).
+        // A node that does not run the kind can only take custody, which is safe in any mode (Rule 24).
         let runs = || {
             let spec = self.spec_of(owner.run);
             spec.is_some_and(|spec| env.config.record.kinds.contains_key(&spec.kind))
@@ -129,12 +139,12 @@ impl Task {
 }
 
 impl Machine {
-    /// Whether any task goes on here while nobody hears this node.
+    /// Whether any kind of task may run here while this node is isolated.
     pub fn goes_on_alone(&self) -> bool {
         self.env.fencing.goes_on_alone()
     }
 
-    /// Before anything else is decided after a gap: is this node still heard? (F5)
+    /// Fences or unfences each mode, by the age of its echoes. After a stall, this must be the first decision (F5).
     pub(crate) fn tick_fence(&mut self, last: Time) {
         if self.env.fencing.replaced {
             return self.end_process();
@@ -161,7 +171,7 @@ impl Machine {
         self.env.warn_of_two();
     }
 
-    /// From when on no code of tasks in such a mode is to run, unless this node is heard again (Rule 17).
+    /// The time from which no task code may run in `mode`, unless further echoes arrive (Rule 17).
     pub(crate) fn fence_at(&self, mode: Mode) -> Time {
         let never = Time::from_micros(u64::MAX);
         if !self.env.fencing.may_fence() || !self.env.fencing.modes.contains(&mode) {
@@ -174,7 +184,7 @@ impl Machine {
         heard.map_or(never, |at| at + self.env.config.timing.fence_after)
     }
 
-    /// Stops everything and says so: this session has lost its right to run (Rule 6).
+    /// Stops all tasks permanently, because a newer process has superseded this session (Rule 6).
     pub(crate) fn fence(&mut self, why: &str) {
         if std::mem::replace(&mut self.env.fencing.replaced, true) {
             return;
@@ -190,8 +200,8 @@ impl Machine {
         });
     }
 
-    /// Nobody hears this node, or too few do: what runs here in this mode stops. Its datagrams say that the node is
-    /// fenced, and its heart stops, only if everything here does: what goes on must not look dead.
+    /// Stops all tasks in `mode`, because too few peers echo this node. The node announces the fence and stops its
+    /// heartbeat only if all its modes are fenced: while some tasks continue, it must not look dead.
     fn fence_mode(&mut self, mode: Mode, heard: Time) {
         self.env.fencing.fenced.insert(mode);
         self.env.tell(Notice::Fenced(mode));
@@ -206,13 +216,13 @@ impl Machine {
         });
     }
 
-    /// In `quorum` a claim can be heard by fewer than its node is: by those that have voted for it.
+    /// Stops each task in `quorum` whose own voters no longer echo, even if the node still reaches a majority.
     fn fence_claims(&mut self, last: Time) {
         if !self.env.fencing.modes.contains(&Mode::Quorum) {
             return;
         }
         let (now, window) = (self.env.now.at, self.env.config.timing.fence_after);
-        // At the last tick its evidence was fresh: a voter can cease to count from one moment to the next.
+        // A vote can lapse abruptly. It was still valid at the last tick, so the time to stop counts from there.
         let fresh = last.back(window);
         let defends = |task: &Task| task.local.as_deref().is_some_and(is_defended);
         self.tasks.each_of(&mut self.env, defends, |task, env| {
@@ -223,13 +233,13 @@ impl Machine {
         });
     }
 
-    /// In `quorum` others begin a task once this node has had its time to stop it. Code that goes on all the same can
-    /// be ended by ending the process alone (Rule 15).
+    /// Terminates the process if a task in `quorum` has missed its deadline to stop. Peers start the task after that
+    /// deadline, and nothing else can stop its code (Rule 15).
     fn end_process(&mut self) {
         if !self.env.fencing.modes.contains(&Mode::Quorum) {
             return;
         }
-        // The other half is for those who carry it out.
+        // The other half of the allowed lag is left for carrying out the action.
         let is_late = |by: Time| self.env.now.at >= by + Timing::LAG / 2;
         let mut running = Vec::new();
         for local in self.tasks.locals().filter(|local| local.runs()) {
@@ -243,8 +253,8 @@ impl Machine {
         }
     }
 
-    /// This node is heard again. It takes part as before, and what it ran is claimed anew, here or elsewhere: a
-    /// fenced lease is never resumed (A7).
+    /// Ends the fence of `mode`, because echoes have returned. Any node may claim the stopped tasks again: a fenced
+    /// lease is never resumed (A7).
     fn unfence(&mut self, mode: Mode) {
         self.env.fencing.fenced.remove(&mode);
         self.env.fencing.informed = self.env.now.at + self.env.config.timing.convergence();
@@ -258,7 +268,7 @@ impl Machine {
 }
 
 impl Env {
-    /// s*: when the newest datagram was sent that shows that this node is heard, as a mode asks for it (F3).
+    /// Returns s*: the send time of the newest datagram that enough peers for `mode` have echoed (F3).
     fn heard_at(&self, mode: Mode) -> Time {
         let now = self.now.at;
         match mode {
@@ -268,11 +278,11 @@ impl Env {
                 let mine = usize::from(voters.contains(&self.config.me.node));
                 let digest = voters.digest();
                 let heard = self.members.heard_by(voters.quorum() - mine, |session, peer| {
-                    // What it publishes can be on its way for as long as this node is fenced.
+                    // Count a voter without a record, which may not arrive while this node is fenced.
                     let same = peer.record.as_ref().is_none_or(|record| record.voters == digest);
                     same && session.node != self.config.me.node && voters.contains(&session.node)
                 });
-                // Until it was up it ran nothing.
+                // The node ran no tasks before it was up, so the timeout counts from then at the earliest.
                 let up = self.boot.up_since().unwrap_or(now);
                 heard.map_or(now, |heard| heard.max(up))
             }
@@ -280,7 +290,7 @@ impl Env {
         }
     }
 
-    /// s* of one claim. In `quorum` that can be older than its node's: only those count that have voted for it.
+    /// Returns s* for one claim. In `quorum` only the claim's own voters count, so it can be older than the node's.
     fn claim_evidence(&self, local: &Local) -> Time {
         match local.draft.terms.mode {
             Mode::Quorum => self.heard_by_voters(local).unwrap_or_default(),
@@ -288,13 +298,13 @@ impl Env {
         }
     }
 
-    /// Whether a task is to stop, or not to begin, because this node is not heard.
+    /// Whether the task's mode is fenced, so that the task must stop or must not start.
     pub(crate) fn is_fenced_off(&self, local: &Local) -> bool {
         self.fencing.is_fenced(local.draft.terms.mode)
     }
 
-    /// Gossip's own contacts are too few to tell whether this node is heard (Rule 3): in `quorum` all voters are
-    /// asked, in `lonely` the one that echoed last, and others in turn.
+    /// Probes peers for echoes, because gossip's random contacts are too rare (Rule 3). `quorum` probes all voters.
+    /// `lonely` probes the peer that echoed last, and others in turn.
     fn ask_for_echoes(&mut self) {
         let now = self.now.at;
         if now.since(self.fencing.asked) < self.config.timing.fence_after / ASKS {
@@ -317,7 +327,7 @@ impl Env {
         ask.into_iter().for_each(|session| self.push(Action::Probe(session)));
     }
 
-    /// Of two nodes neither can tell the loss of the other from its own.
+    /// Warns once about `lonely` with two nodes: neither can tell the other's death from its own isolation.
     fn warn_of_two(&mut self) {
         let up = self
             .boot
@@ -336,8 +346,8 @@ impl Env {
         }
     }
 
-    /// From when on a claim may be taken whose node has said that it is fenced, and lives (Rule 16): by then it has
-    /// stopped. In `quorum` that is for the voters to say.
+    /// In `lonely`, the time by which a live peer that announced self-fencing has stopped this claim's task, so that it
+    /// may be taken over (Rule 16). In `quorum` the voters decide instead.
     pub(crate) fn fence_ends(&self, claim: &Claim) -> Option<Time> {
         let terms = &claim.terms;
         let since = self.members.get(&claim.session)?.fenced?;
@@ -350,7 +360,7 @@ fn runs_in_quorum(local: &Local) -> bool {
     local.runs() && local.draft.terms.mode == Mode::Quorum
 }
 
-/// Whether a task runs here in `quorum` and has not been told to stop.
+/// Whether a task runs here in `quorum` and is to continue, so that it must keep a majority of the votes.
 pub(crate) fn is_defended(local: &Local) -> bool {
     runs_in_quorum(local) && local.goes_on()
 }

@@ -1,4 +1,4 @@
-//! A process that did not run for a while says so, and which of its tasks went on elsewhere meanwhile.
+//! Detects that this process was stalled, as by SIGSTOP, and reports which of its tasks moved to other nodes meanwhile.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,15 +9,14 @@ use crate::machine::Machine;
 use crate::machine::local::Local;
 use crate::time::Time;
 
-/// Whether this process runs as it should.
+/// Tracks whether this process is scheduled on time, and whether tasks block its runtime.
 #[derive(Clone, Debug)]
 pub(crate) struct Pulse {
     pub started: Time,
-    /// When the clock was last looked at.
     pub ticked: Time,
-    /// Until then no overload slows the ticks, because one may have to end the process (Rule 15).
+    /// Until this time, overload does not slow the ticks, because a tick may have to terminate the process (Rule 15).
     pub punctual_until: Time,
-    /// The tasks whose code does not return, so that all others here would stand still.
+    /// The tasks whose code blocks the runtime, and so stalls all other tasks on this node.
     pub blocked_by: Option<Vec<Name>>,
     pub standstill: Option<Standstill>,
 }
@@ -28,17 +27,17 @@ impl Pulse {
     }
 }
 
-/// A standstill that has not been told yet: what others did meanwhile is heard of later.
+/// A stall that has not been reported yet. The report waits until gossip has brought the peers' new claims.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Standstill {
     lasted: Duration,
-    /// The tasks that ran here.
+    /// The tasks that were running here when the stall began.
     ran: BTreeSet<Name>,
     tell_at: Time,
 }
 
 impl Machine {
-    /// `last` is when this process last looked at the clock.
+    /// `last` is the time of the previous tick.
     pub(crate) fn tick_standstill(&mut self, last: Time) {
         let now = self.env.now.at;
         let gap = now.since(last);
@@ -48,7 +47,7 @@ impl Machine {
             still.ran.extend(self.tasks.local_names(Local::runs));
             still.tell_at = now + self.env.config.timing.convergence();
         }
-        // Claims of others come after their first echo.
+        // The peers' claims arrive only after their first echo, so keep postponing the report until then.
         if !self.env.members.may_step(now)
             && let Some(still) = &mut self.env.pulse.standstill
         {
