@@ -1,4 +1,4 @@
-//! What the asked says (Rule 13).
+//! Answers a claimant that asks whether it may start a task (Rule 13). `settle.rs` is the claimant's side.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ impl Task {
         answer.held = self.checkpoints(claim.run).map(|header| header.position).max();
         let only = self.held.get(&claim.run).and_then(Branches::only);
         answer.only = only.filter(|header| self.is_stored(header)).map(Header::mark);
-        // What must be stepped over, or has ended; live claims of third sessions are theirs to tell.
+        // List the inactive claims that outrank or end the asker's claim. Live claimants answer for themselves.
         answer.known = (self.claims.iter())
             .filter(|known| known.session != claim.session)
             .filter(|known| !known.phase.is_held() || env.is_void(known))
@@ -43,8 +43,7 @@ impl Task {
             .collect();
         answer.deaths = self.deaths_on_disk(spec.run);
         self.learn(env, spec);
-        // Kept as if gossiped; the asker is remembered until its claim is visible, which it now is
-        // here, but not to those I answer: so it stays among the askers.
+        // Store the claim as if gossiped. The asker stays in `askers`, as later claimants may not see its claim yet.
         let (asker, run) = (claim.session.clone(), claim.run);
         self.merge(env, claim);
         self.tell_next_owner(env, &asker, run);
@@ -69,19 +68,19 @@ impl Task {
             && self.claims.owner().is_some_and(is_unsaved)
             && let Some(spec) = self.spec_of(run).cloned()
         {
-            // It is cleaned away like the checkpoints that follow.
+            // The empty entry makes the clean-up remove the stored run, as it does for checkpoints.
             self.held.entry(run).or_default();
             let desired = self.desired_of(run).cloned();
             env.push(Action::StoreRun { spec, desired, deaths: Default::default() });
         }
     }
 
-    /// Remembers who asked about a name, and names the others who have.
+    /// Remembers the asker, and returns the other sessions that it must ask too.
     fn remember_asker(&mut self, env: &mut Env, claim: &Claim) -> Vec<SessionId> {
         if self.rare.askers.is_empty() && !env.has_room_beside(env.known.remembered) {
             return Vec::new();
         }
-        // Whoever is known here to hold a claim, too: it may be visible to me and not to the asker.
+        // Include every session that holds a claim, because the asker may not see that claim yet.
         let holders = self.claims.iter();
         let mut named: BTreeSet<SessionId> = holders
             .filter(|known| known.phase.is_held() && !env.is_void(known))
@@ -94,12 +93,12 @@ impl Task {
         named.into_iter().take(limits::OF_ONE).collect()
     }
 
-    /// The answer proper, and the claim to step back for if it is a yielding one.
+    /// Decides the answer. If this node's own claim yields, also returns the claim for which it must withdraw.
     fn verdict(&self, env: &Env, claim: &Claim) -> (Verdict, Option<Claim>) {
         if let Some(end) = self.kept_end(env, claim) {
             return (Verdict::Held(Box::new(end.clone())), None);
         }
-        // The found run has ended since, or a store has handed it out again under a higher number.
+        // A found run is outdated if it has ended since, or if a store has handed it out again under a higher number.
         let is_outdated = |run: RunId| {
             claim.run.number > run.number && (claim.checkpointed || claim.run.uuid == run.uuid)
         };
@@ -115,7 +114,7 @@ impl Task {
             Doing::Settling(_) if claim.yields_to(mine) => held(),
             Doing::Settling(_) if mine.beats(claim) && !mine.yields_to(claim) => held(),
             Doing::Settling(_) => (Verdict::Yields, Some(claim.clone())),
-            // From the offer until the target runs or is gone, the source answers for it.
+            // The source answers for the task from the offer until the target runs it or is gone.
             Doing::Moving { .. } => match &local.hand {
                 Some(hand) if hand.to != claim.session && !env.members.is_gone(&hand.to) => {
                     match self.claims.get(&hand.to) {
@@ -128,7 +127,7 @@ impl Task {
             Doing::Over { .. } if mine.ends(claim) => held(),
             Doing::Ending { .. } if mine.run >= claim.run => held(),
             Doing::Over { .. } | Doing::Ending { .. } => (Verdict::Ok, None),
-            // A target that was offered the name may be asked by its own source's next target.
+            // The source has since offered the task to the asker, which replaces the offer to this node.
             Doing::Incoming { .. } if self.offered_above(env, claim) => (Verdict::Ok, None),
             Doing::Finding(_)
             | Doing::Fetching { .. }
@@ -143,7 +142,7 @@ impl Task {
         }
     }
 
-    /// Whether a claim is above my incoming one because its own source offered it again.
+    /// Whether `claim` comes from a later offer by the same source as this node's incoming claim.
     fn offered_above(&self, env: &Env, claim: &Claim) -> bool {
         let Phase::Incoming { from } = &claim.phase else { return false };
         self.claims.get(&env.config.me).is_some_and(|mine| {
@@ -155,7 +154,7 @@ impl Task {
 
 impl Machine {
     pub(crate) fn on_ask(&mut self, from: &SessionId, asks: Vec<Question>) {
-        // A session speaks for its own claims alone.
+        // A session may ask only about its own claims.
         let is_sound = |Question { claim, spec, .. }: &Question| {
             claim.session == *from && spec.name == claim.name && spec.run == claim.run
         };

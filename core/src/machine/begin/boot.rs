@@ -14,13 +14,14 @@ use crate::record::{Check, NodeState};
 use crate::seeds::{self, SeedAnswer};
 use crate::time::Time;
 
+/// The progress of this node's start.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Boot {
-    /// It is to take nothing when it is up.
+    /// The node comes up cordoned.
     cordoned: bool,
-    /// Nodes of the persisted member list that have not been heard.
+    /// The nodes in the saved member list that have not been seen since the start.
     missing: BTreeSet<NodeId>,
-    /// When the last of them was heard, or this node was up.
+    /// When a missing node last returned, or else when this node came up.
     heard_at: Time,
     up_since: Option<Time>,
     told: bool,
@@ -32,12 +33,12 @@ pub(crate) struct Boot {
 }
 
 impl Boot {
-    /// Since when this node knows what its peers know.
+    /// When this node finished joining.
     pub(crate) const fn up_since(&self) -> Option<Time> {
         self.up_since
     }
 
-    /// Nodes that were there before this process and have not been heard, and since when they are missed.
+    /// The former members that have not returned, each with the time at which the wait began.
     pub(crate) fn missing(&self) -> impl Iterator<Item = (NodeId, Time)> {
         let since = self.up_since.unwrap_or_default();
         self.missing.iter().map(move |node| (node.clone(), since))
@@ -48,19 +49,19 @@ impl Boot {
         self.missing.len()
     }
 
-    /// What a node is told that is not up yet.
+    /// Sets whether a joining node comes up cordoned.
     pub(crate) const fn cordon(&mut self, on: bool) {
         self.cordoned = on;
     }
 
-    /// A node that is told to stop before it is up settles what it has found as it is.
+    /// Ends the joining of a node that must stop before it is up, so that it can still hand over the runs on its disk.
     pub(crate) fn cut_short(&mut self, now: Time) {
         if self.up_since.is_none() {
             (self.up_since, self.heard_at) = (Some(now), now);
         }
     }
 
-    /// What this node can tell of the names that there were before it was up.
+    /// How well this node knows the names from before its start. After being up for the given time, it knows them all.
     pub(crate) fn past(&self, now: Time, patience: Duration) -> Past {
         let is_new = self.up_since.is_none_or(|up| now.since(up) < patience);
         match self.missing.is_empty() {
@@ -80,7 +81,7 @@ impl Machine {
         let (own, others): (Vec<_>, Vec<_>) =
             self.env.config.members.iter().cloned().partition(|session| session.node == me.node);
         self.env.boot.missing = others.into_iter().map(|session| session.node).collect();
-        // Who holds the directory has outlived all that held it before: there is nobody to wait for.
+        // This process has locked the data directory, so all earlier sessions of this node have ended.
         let before =
             self.env.config.record.succeeds.map(|nonce| SessionId::new(me.node.clone(), nonce));
         for session in own.into_iter().chain(before) {
@@ -98,7 +99,7 @@ impl Machine {
         self.report_unclaimed();
     }
 
-    /// Joining: when does this node know enough to be up?
+    /// Brings a joining node up once it has caught up with its peers, or has waited long enough alone.
     pub(crate) fn tick_join(&mut self) {
         if self.env.said.state != NodeState::Joining || self.awaits_cluster() {
             return;
@@ -108,8 +109,8 @@ impl Machine {
         let timing = &self.env.config.timing;
         let mut others = self.env.members.iter().filter(|(_, peer)| peer.gone.is_none()).peekable();
         let known = others.peek().is_some();
-        // Whoever has no path to this node cannot reply to it, and gossip takes nothing in of a node whose clock is days
-        // ahead: neither must keep it out for ever.
+        // Do not wait forever for a peer that cannot reach this node, or whose clock is so far ahead that gossip
+        // rejects it.
         let mute = |since: Time| now.since(since) >= timing.silence_floor;
         let up = if known {
             self.env.members.is_connected(now)
@@ -120,7 +121,7 @@ impl Machine {
             true
         } else {
             match self.env.config.seeds {
-                // Who would stop at once does not begin.
+                // A node that would fence itself when alone never starts alone.
                 true => self.env.fencing.goes_on_alone() && waited >= timing.alone_after,
                 false => waited >= timing.solo_after,
             }
@@ -157,7 +158,7 @@ impl Machine {
         !may_found && !members.iter().any(|(_, peer)| peer.is_established())
     }
 
-    /// The operator states that the nodes which this node has not met run no tasks.
+    /// Brings the node up on an operator's assurance that the nodes which it has not met run no tasks.
     pub(crate) fn start_without_cluster(&mut self) {
         let text = "this node starts without the nodes that it has not met, as an operator has \
                     ordered: if they are running, tasks can run twice";
@@ -165,7 +166,7 @@ impl Machine {
         self.come_up();
     }
 
-    /// Settles what was found on disk, once everybody who may know better has been heard.
+    /// Claims the runs found on disk, once the former members, which may have newer states, are back or overdue.
     pub(crate) fn tick_boot(&mut self) {
         let Some(up_since) = self.env.boot.up_since else { return };
         let now = self.env.now.at;
@@ -192,8 +193,8 @@ impl Machine {
         }
     }
 
-    /// Asks again about the new names that wait only because a peer has missed a node. That node may
-    /// be back, and each such claim takes a slot.
+    /// Asks again about the new claims that wait only because a peer missed a former member. That member may be back,
+    /// and each waiting claim takes a slot.
     fn renew_awaited_answers(&mut self, up_since: Time) {
         let (now, timing, boot) = (self.env.now.at, &self.env.config.timing, &mut self.env.boot);
         if boot.past(now, timing.boot_wait) != Past::Unknown
@@ -220,7 +221,7 @@ impl Machine {
 }
 
 impl Env {
-    /// Whether the nodes of the saved member list are back, or have had their time.
+    /// Whether the nodes of the saved member list are back, or the wait for them has timed out.
     pub(crate) fn has_heard_former_peers(&self) -> bool {
         let Some(up_since) = self.boot.up_since else { return false };
         let (now, timing) = (self.now.at, &self.config.timing);
@@ -229,12 +230,12 @@ impl Env {
         let may_be_cut_off =
             !(are_back || self.members.is_connected(now) || self.config.last_stop.is_planned);
         let patience = if may_be_cut_off { timing.alone_after } else { timing.boot_wait };
-        // One interval more than needed, so that what the last of them knows is here too.
+        // Wait one extra gossip interval, so that the last node's knowledge has arrived too.
         let settled = now.since(self.boot.heard_at) >= timing.gossip_interval * 2;
         (are_back && settled) || now.since(up_since) >= patience
     }
 
-    /// Whether what was found here is to be given away now, whoever may still come.
+    /// Whether a drain must hand over the found runs now, without waiting for further nodes.
     pub(crate) fn is_out_of_time(&self) -> bool {
         self.said.state == NodeState::Draining && !self.has_time_to_drain()
     }

@@ -11,7 +11,7 @@ use crate::placement::Candidate;
 use crate::record::{Check, NodeState};
 
 impl Task {
-    /// Whether a node in this state of its check may get the task.
+    /// Whether a node whose readiness check is in the state `check` may get the task.
     pub(crate) fn is_allowed_by(
         &self,
         env: &Env,
@@ -36,7 +36,7 @@ impl Task {
 }
 
 impl Env {
-    /// The nodes that have passed their check and stay, including this one.
+    /// The nodes that have passed their check and are not leaving, including this one.
     fn checked_nodes(&self) -> impl Iterator<Item = Candidate<'_>> {
         let peers = self.members.iter().filter(|(_, peer)| peer.keeps());
         let peers = peers.filter_map(|(session, peer)| {
@@ -49,7 +49,7 @@ impl Env {
 }
 
 impl Machine {
-    /// How far this node is with its service's own check.
+    /// The state of the service's own readiness check.
     pub const fn check(&self) -> Check {
         self.env.boot.check
     }

@@ -1,4 +1,4 @@
-//! Runs that a node finds on its disk when it starts, and which node claims them (Rule 14).
+//! Loads the runs that a starting node finds on its disk, and decides which node claims each (Rule 14).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,13 +19,13 @@ use crate::record::{Check, NodeState, Versions};
 use crate::stored::{StoredEnd, StoredRun};
 use crate::time::Time;
 
-/// A run that lies on a disk and that nobody has claimed yet.
+/// A run that was found on a disk, and that no node has claimed yet.
 #[derive(Clone, Debug)]
 pub(crate) struct Found {
     pub spec: Spec,
     /// The best checkpoint that this node's disk had at the start.
     pub best: Option<Position>,
-    /// When to ask the run's owner whether its state contains that checkpoint.
+    /// When to ask the run's owner whether its state contains the checkpoint `best`.
     pub compare_at: Time,
     /// The newest checkpoint that a planned stop has left on any disk. Older ones may lack confirmed work (Rule 20).
     pub floor: Option<Ancestor>,
@@ -36,9 +36,9 @@ pub(crate) struct Found {
 
 #[derive(Clone, Copy, Debug)]
 enum Place {
-    /// On this node's disk; `damaged` if it was checkpointed and no checkpoint can be read.
+    /// On this node's disk. `damaged` means that the run has checkpoints, but none is readable.
     Here { damaged: bool },
-    /// Only on the disk of a peer, which said so at that time.
+    /// Only on the disk of a peer, which reported the run at this time.
     Elsewhere(Time),
 }
 
@@ -51,7 +51,7 @@ impl Found {
         matches!(self.place, Place::Here { damaged: true })
     }
 
-    /// The nodes that have said that they have a checkpoint of a run.
+    /// The nodes that have reported a checkpoint of `run`.
     pub(crate) fn holders(&self, run: RunId) -> Vec<NodeId> {
         let have = self.finders.iter().filter(|(_, (of, best))| *of == run && best.is_some());
         have.map(|(session, _)| session.node.clone()).take(limits::OF_ONE).collect()
@@ -59,13 +59,13 @@ impl Found {
 }
 
 impl Task {
-    /// Takes in what the disk has of one run.
+    /// Loads one run from the data directory into the task's record.
     pub(crate) fn load(&mut self, env: &mut Env, stored: StoredRun) {
         let run = stored.spec.run;
         if env.is_archived(&stored) {
             return self.discard(env, run);
         }
-        // A failure is compared like a live claim (Rule 9): there was one above it.
+        // A checkpoint with a higher epoch shows that the run continued, which revokes the failure (Rule 9).
         let is_revoked = |claim: &Claim| {
             let above = |header: &Header| header.position.epoch > claim.epoch;
             claim.phase == Phase::Failed && stored.checkpoints.iter().any(above)
@@ -74,7 +74,7 @@ impl Task {
         let end = end.filter(|_| !planted(Bug::EndForgotten));
         let damaged = stored.damaged && stored.checkpoints.is_empty();
         for header in stored.checkpoints {
-            // The build that wrote it may be back: all nodes may have been replaced at once.
+            // Remember that some build reads this version: it may return, even if all nodes were replaced at once.
             let read = Versions { oldest: 0, newest: header.state_version };
             env.versions.readers.see(env.now.at, &header.kind, read);
             self.claims.raise(header.position.epoch);
@@ -90,7 +90,7 @@ impl Task {
         if let Some((StoredEnd { claim, at, record }, output)) = end {
             self.claims.raise(claim.epoch);
             if self.end.as_deref().is_none_or(|known| claim.beats(&known.claim)) {
-                // A clock that was set back makes it no older than it is, but younger.
+                // If the clock was set back, the end record seems younger than it is, and is merely kept longer.
                 let age = Duration::from_secs(env.now.unix().saturating_sub(at));
                 let bare = claim.phase == Phase::Finished && !output;
                 let end =
@@ -109,7 +109,7 @@ impl Task {
         }
     }
 
-    /// The whole disk is read: lookups learn of the run, unless the disk has its end, or a later one's.
+    /// Reports the found run to the registry, unless it or a later run has ended. Call after loading the whole disk.
     pub(crate) fn show_found(&mut self, env: &mut Env) {
         let Some(run) = self.found_run() else { return };
         if self.end.as_deref().is_some_and(|end| end.claim.run >= run) {
@@ -119,7 +119,7 @@ impl Task {
         if let Some(found) = &mut self.found {
             found.best = best.as_ref().map(|header| header.position);
         }
-        // A node that ran alone had no replicas either.
+        // After a planned stop the disk is current. So is the disk of a node that ran alone, and had no replicas.
         if env.config.last_stop.is_planned || env.boot.missing().next().is_none() {
             self.raise_found_floor(env, best.as_slice());
         }
@@ -167,7 +167,7 @@ impl Task {
         if !self.is_in_use() && env.has_room_beside(env.known.remembered) {
             self.rare.askers.insert(from.clone());
         }
-        // An end or a newer owner is published: the finder's copy must not be born again.
+        // Evaluate the task to publish its end or its newer owner, so that the finder does not restart its stale copy.
         env.agenda.dirty.insert(self.name.clone());
         if let Some(found) = self.found.as_mut().filter(|_| env.members.get(from).is_some()) {
             found.finders.insert(from.clone(), (run, best));
@@ -199,11 +199,11 @@ impl Task {
         env.agenda.found.remove(&self.name);
     }
 
-    /// Claims a run that was found, once it is this node's turn. [`Machine::tick_boot`] calls this, `since` the node has been up.
+    /// Claims a found run once it is this node's turn. `since` is the time at which this node came up.
     pub(crate) fn claim_found(&mut self, env: &mut Env, since: Time) {
         let Some(found) = self.found.as_deref() else { return };
         if self.has_gone_on(&found.spec) || self.mine().is_some() {
-            // Somebody has it, or it is free under the ordinary rules: the files are a replica now.
+            // The run has an owner, or the ordinary takeover rules apply. The local files only count as a replica.
             return self.yield_found(env);
         }
         let since = match self.was_found_without_store(env) {
@@ -220,7 +220,7 @@ impl Task {
         }
         let (rank, since) = match found.place {
             Place::Here { .. } => (self.finder_rank(env, found), since),
-            // Nodes that have files go before those that only know of them.
+            // Nodes that have the files rank before nodes that only know of them.
             Place::Elsewhere(told) => (self.finder_rank(env, found) + 1, since.max(told)),
         };
         let (timing, waited) = (&env.config.timing, env.now.at.since(since));
@@ -234,7 +234,7 @@ impl Task {
         let purpose = match self.may_take(env, &spec, version) {
             true => Purpose::Run,
             false if env.boot.check == Check::Pending && !drains => return,
-            // Only this node knows of it, perhaps: it keeps the name for a node that can run it.
+            // Perhaps only this node knows the run, so take custody until some node can run it.
             false if drains || waited >= turn + timing.silence_floor => Purpose::Custody,
             // This node is full. Its peers can take the run only once it is claimed.
             false if rank == 0 && self.may_run_here(env, &spec, version) => Purpose::Custody,
@@ -247,7 +247,7 @@ impl Task {
         self.drop_found(env);
     }
 
-    /// This node's place among those that have found a run: the best checkpoint first, then the rendezvous order.
+    /// This node's rank among the nodes that have found the run: the best checkpoint first, then the rendezvous order.
     fn finder_rank(&self, env: &Env, found: &Found) -> usize {
         let (me, run) = (&env.config.me, found.spec.run);
         let rivals =
@@ -260,8 +260,8 @@ impl Task {
         order.iter().position(|session| *session == me).unwrap_or(0)
     }
 
-    /// Whether somebody has, or has ended, a run that was found on disk, or one after it. One that only asks for the
-    /// name, or has stepped back, is none.
+    /// Whether some node has claimed or ended the found run, or has begun a later run. A later run that is still
+    /// settling, or has withdrawn, does not count.
     fn has_gone_on(&self, found: &Spec) -> bool {
         // An older disk may have a failure that was retried since.
         let goes_on = |c: &Claim| {
@@ -272,12 +272,12 @@ impl Task {
             || self.end.as_deref().is_some_and(|end| end.claim.run >= found.run)
     }
 
-    /// The run that was found here or by others, if it goes before any new run of the name.
+    /// The run that this node or a peer has found on disk, if it still takes precedence over any new run of the name.
     pub(crate) fn found_first(&self) -> Option<&Spec> {
         Some(&self.found.as_ref()?.spec).filter(|spec| !self.has_gone_on(spec))
     }
 
-    /// Whether a claim only asks for the name of a found run, has stepped back for that run, or ended before it.
+    /// Whether a found run outranks `claim`, because that is still settling, has withdrawn, or ended an earlier run.
     pub(crate) fn is_behind_found(&self, claim: &Claim) -> bool {
         self.found_first().is_some_and(|it| match claim.has_won() {
             true => claim.phase.is_terminal() && claim.run.number < it.run.number,
@@ -300,8 +300,7 @@ impl Machine {
         self.env.agenda.found.iter().filter_map(|name| self.tasks.get(name))
     }
 
-    /// Whether a name on this node's disk is not settled, and there are others who could have it: it does not go with
-    /// the disk.
+    /// Whether this node's disk has an unclaimed run that a live peer could take, so that a drain must wait.
     pub(crate) fn has_finds(&self) -> bool {
         let is_here = |task: &&Task| task.found.as_deref().is_some_and(Found::is_here);
         let is_open = |task: &Task| task.found_first().is_some() && !task.may_be_stale(&self.env);
@@ -309,7 +308,7 @@ impl Machine {
             && self.env.members.live().next().is_some()
     }
 
-    /// Tells a peer what was found here.
+    /// Sends a peer the list of found runs, each with this node's best checkpoint.
     pub(crate) fn found_to(&mut self, peer: &SessionId) {
         let listed =
             |task: &Task| task.found_run().map(|run| (task.name.clone(), run, task.best_held(run)));

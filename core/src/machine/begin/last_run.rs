@@ -15,23 +15,23 @@ use crate::members::Peer;
 use crate::time::Time;
 use crate::{limits, placement};
 
-/// A name's last run, as one node knows it. The greater of two values is the later news.
+/// A name's last run, as one node knows it. Of two values, the greater is the more recent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LastRun {
-    /// The run.
+    /// The run's id.
     pub run: RunId,
-    /// The epoch of its claim. A retry has a higher epoch than the failure before it.
+    /// The epoch of the run's claim. A retry has a higher epoch than the failure before it.
     pub epoch: Epoch,
     /// The run has ended, or was cancelled and is about to end.
     pub is_over: bool,
-    /// Its retention has passed, so no call joins it.
+    /// The run's retention has passed, so no call joins it.
     pub is_expired: bool,
-    /// Its kind.
+    /// The task's kind.
     pub kind: Kind,
 }
 
-/// A caller's next step with a name.
+/// What a caller is about to do with a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Intent {
@@ -43,7 +43,7 @@ pub enum Intent {
     Again,
 }
 
-/// The signs that a peer knows of ends that this node has missed, each with its expiry.
+/// Signs that a peer knows of ended runs that this node has missed. Each entry has its expiry time.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Gaps {
     /// Peers that have just become reachable, and have yet to offer their archives.

@@ -1,7 +1,7 @@
 //! A node returns after the cluster has resumed its tasks from other directories (Rule 14).
 //!
-//! It compares each of its checkpoints with the owner's. A checkpoint that the owner's line lacks goes
-//! to the owner like the branch of a copy that has lost a conflict, and is reconciled there (Rule 22).
+//! The node compares each of its checkpoints with the owner's. If the owner's history lacks a checkpoint, the node
+//! sends it like the loser of a conflict, and the owner reconciles it (Rule 22).
 
 use crate::branch::Header;
 use crate::claim::{Claim, Phase};
@@ -21,23 +21,24 @@ const NAMED: usize = 3;
 /// The checkpoints that this node has brought too late to be reconciled.
 #[derive(Clone, Debug)]
 pub struct UnmergedStates {
-    /// The first few of their tasks.
+    /// The names of the first few affected tasks.
     pub names: Vec<Name>,
-    /// The number of all such tasks.
+    /// The number of affected tasks.
     pub count: usize,
-    /// When the last one was found.
+    /// When the last such checkpoint was found.
     pub at: Time,
 }
 
 impl Machine {
-    /// See [`UnmergedStates`].
+    /// The checkpoints on this node's disk that came too late to be reconciled, if there are any.
     pub const fn unmerged_states(&self) -> Option<&UnmergedStates> {
         self.env.restart.unmerged.as_ref()
     }
 }
 
 impl Task {
-    /// Another node has the name of a run that was found here.
+    /// Gives up a found run that another node has claimed. If the local checkpoint may be newer, first asks the owner
+    /// for its checkpoints.
     pub(crate) fn yield_found(&mut self, env: &mut Env) {
         let run = self.found_run();
         let can_reconcile = |owner: &&Claim| {
@@ -51,7 +52,7 @@ impl Task {
             }
             return self.drop_found(env);
         };
-        // An owner reconciles the branches that it has itself.
+        // If this node is the owner, it reconciles its own branches anyway.
         if self.checkpoint_ahead(env).is_none() || self.mine().is_some() {
             self.report_fresh_start(env);
             return self.drop_found(env);
@@ -67,7 +68,7 @@ impl Task {
         }
     }
 
-    /// Reports the state on this disk as lost, if the name has got another run in its place. Returns whether it has.
+    /// Reports the state on this disk as lost if a fresh run has replaced its run. Returns whether that is the case.
     pub(crate) fn report_fresh_start(&self, env: &mut Env) -> bool {
         let Some(run) = self.checkpoint_ahead(env).map(|header| header.run) else { return false };
         let is_fresh =
@@ -110,7 +111,7 @@ impl Task {
         env.tell(Notice::StateLost { name: self.name.clone(), what });
     }
 
-    /// A peer has listed its checkpoints of a run.
+    /// Compares the found checkpoint with the owner's list `theirs`, and sends it as a branch if the owner lacks it.
     pub(crate) fn compare_found(
         &mut self,
         env: &mut Env,

@@ -1,4 +1,7 @@
-//! Finding the state a taker goes on from (Rule 20), and starting.
+//! Finds and fetches the checkpoint from which a claimed task resumes (Rule 20), and starts the task's loop.
+//!
+//! The search asks the replicas first, and then all peers. It accepts only a checkpoint at or above the *floor*: the
+//! last checkpoint that was confirmed as durable.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,19 +25,17 @@ use crate::timing::Timing;
 /// Between two questions to peers that had no answer.
 pub(crate) const ASK_AGAIN: Duration = Duration::from_secs(1);
 
-/// How long a checkpoint may be on its way from a peer that lives, others before it: a link that is
-/// slower than a mebibyte per second is of no use.
+/// The timeout for receiving a checkpoint of `len` bytes. It allows for a queue, and for a link of 1 MiB per second.
 pub(crate) fn transfer_time(len: u64) -> Duration {
     ASK_AGAIN * 2 + Duration::from_secs(len >> 20)
 }
 
 impl Task {
-    /// The name is mine: from where does it go on?
+    /// Begins the search for the task's state, once the claim is settled. A new run starts at once.
     pub(crate) fn recover(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let own = self.held.get(&local.draft.run);
-        // A run that somebody held before may have been acknowledged after its claim was last seen:
-        // only of a new one is it known that nothing ever was.
+        // A previous owner may have committed since its claim was seen. Only a new run surely has no checkpoint.
         let new = local.prior.session.is_none() && !local.prior.checkpointed;
         if new && own.is_none_or(Branches::is_empty) {
             return self.start(env, io::Origin::Initial);
@@ -42,11 +43,11 @@ impl Task {
         let me = &env.config.me;
         let replicas = local.prior.replicas.iter().filter(|node| **node != me.node);
         let replicas = replicas.filter_map(|node| env.members.session_of(node));
-        // A peer that has said to hold this very checkpoint, and no other, has nothing to add.
+        // Do not ask a peer that has reported exactly this node's checkpoint, and no other.
         let only = own.and_then(Branches::only);
         let is_mine = |held: &HeldThere| only.is_some_and(|mine| held.is(mine));
         let replicas = replicas.filter(|s| !local.prior.holders.get(*s).is_some_and(is_mine));
-        // Of branches the one of the lower epoch may be the longer one.
+        // Compare the steps too, because the branch with the lower epoch may be the longer one.
         let mine = || own.into_iter().flat_map(Branches::iter).map(|header| header.position);
         let is_more = |held: &HeldThere| {
             let held = held.position;
@@ -108,7 +109,8 @@ impl Task {
         env.agenda.dirty.insert(self.name.clone());
     }
 
-    /// Have all answered who could? Is the best at or above the floor?
+    /// Fetches the best checkpoint at or above the floor, once the answers are in. If there is none, asks all peers,
+    /// and finally treats the state as lost.
     pub(crate) fn look_finding(&mut self, env: &mut Env) {
         if self.yields_before_it_starts(env) {
             return;
@@ -150,7 +152,7 @@ impl Task {
             {
                 local.parking.get_or_insert_default().found = branches;
             }
-            // What cannot be read here is fetched all the same, and kept for somebody who can.
+            // Fetch even a checkpoint that this build cannot read, to keep it for a node that can.
             return match readable {
                 Some(readable) if older && readable != best => {
                     env.tell_older(&self.name, best.state_version, &readable);
@@ -166,7 +168,7 @@ impl Task {
         if !finding.everyone {
             return self.ask_everyone(env);
         }
-        // Who has said to hold one may only be slow.
+        // A peer that has reported a checkpoint may only be slow to answer.
         let is_held = local.prior.holders.keys().any(|holder| finding.waiting.contains(holder));
         if !local.prior.checkpointed && !is_held && branches.is_empty() {
             return self.start(env, io::Origin::Initial);
@@ -194,8 +196,8 @@ impl Task {
         self.ask_silent(env);
     }
 
-    /// Asks those that have not answered. The claim is as before: nothing is known to be lost, and an owner that is back
-    /// goes on.
+    /// Repeats the request to the peers that have not answered. The claim's phase is left alone, because no state is
+    /// known to be lost, and a returning owner may continue.
     fn ask_silent(&mut self, env: &mut Env) {
         let until = env.now.at + ASK_AGAIN + env.members.lag() * 4;
         let Some(local) = &mut self.local else { return };
@@ -208,14 +210,14 @@ impl Task {
         env.alarm(&self.name, until);
     }
 
-    /// No state at or above the floor is to be had.
+    /// Applies `on_lost_state`, because no checkpoint at or above the floor was found.
     fn state_lost(&mut self, env: &mut Env, older: Option<Header>) {
-        // It is looked for once more, and its loss told of, when it is to run.
+        // A task that stays paused or parked needs no state yet. The search is repeated when it is to run.
         if self.keep_instead(env) {
             let parked = Phase::Parked { until_resumed: true };
             if let Some(local) = self.local.as_deref_mut().filter(|local| *local.phase() == parked)
             {
-                // The next order to resume it means without.
+                // The next `resume` then accepts the loss of the state.
                 local.parking.get_or_insert_default().lost = true;
             }
             return;
@@ -254,7 +256,7 @@ impl Task {
         self.start(env, io::Origin::Initial);
     }
 
-    /// Gets one checkpoint's bytes, from here or from who has it.
+    /// Requests a checkpoint's state from the local store, or else from a peer that has it.
     pub(crate) fn fetch(&mut self, env: &mut Env, header: Header) {
         let here = self.holds(&header);
         let Some(local) = &mut self.local else { return };
@@ -268,7 +270,7 @@ impl Task {
             _ => (local.arrival.from.clone(), BTreeSet::new()),
         };
         let from = if here { None } else { from };
-        // The store answers in any case, however long its disk takes.
+        // The local store always answers eventually, so it gets the longest timeout.
         let patience = from
             .as_ref()
             .map_or(Timing::LONGEST, |from| transfer_time(header.len) + env.members.slack(from));
@@ -306,14 +308,14 @@ impl Task {
         writer: &SessionId,
     ) {
         let header = self.checkpoints(run).find(|held| held.key() == (position, writer)).cloned();
-        // Silence makes the asker look elsewhere after its deadline; a bounded list of readers.
+        // Ignore an unknown checkpoint, which keeps `readers` bounded. The asker tries elsewhere after its timeout.
         if let Some(header) = header {
             self.rare.readers.insert((writing(&header), from.clone()));
             env.push(Action::Load { header });
         }
     }
 
-    /// The peers that wait for a checkpoint, and do so no longer.
+    /// Removes and returns the peers that wait for this checkpoint.
     fn take_readers(&mut self, header: &Header) -> Vec<SessionId> {
         let readers = std::mem::take(&mut self.rare.readers).into_iter();
         let (these, others): (BTreeSet<_>, _) = readers.partition(|(of, _)| *of == writing(header));
@@ -321,8 +323,8 @@ impl Task {
         these.into_iter().map(|(_, reader)| reader).collect()
     }
 
-    /// A checkpoint could not be read, and is still there for all that is known: peers look elsewhere when
-    /// their patience ends, and what waits for it here asks again.
+    /// Handles a failed read of a checkpoint that presumably still exists. Waiting peers time out and ask elsewhere,
+    /// and a local fetch is retried.
     pub(crate) fn on_load_failed(&mut self, env: &mut Env, header: &Header) {
         self.take_readers(header);
         let due = env.now.at + ASK_AGAIN;
@@ -335,7 +337,7 @@ impl Task {
         }
     }
 
-    /// A checkpoint's bytes have come from the store.
+    /// Passes a loaded state to the peers, reconciliation, deliveries and local fetch that wait for it.
     pub(crate) fn on_loaded(&mut self, env: &mut Env, header: Header, state: Option<Bytes>) {
         for reader in self.take_readers(&header) {
             let message = Message::StateData { header: header.clone(), state: state.clone() };
@@ -356,7 +358,7 @@ impl Task {
         self.on_state_data(env, header, state);
     }
 
-    /// The bytes a taker waits for, from the store or from a peer.
+    /// Starts the task from the fetched state, or parks it if this build cannot read that state.
     pub(crate) fn on_state_data(&mut self, env: &mut Env, header: Header, state: Option<Bytes>) {
         let Some(local) = &self.local else { return };
         let Doing::Fetching { header: wanted, .. } = &local.doing else { return };
@@ -381,7 +383,7 @@ impl Task {
         }
     }
 
-    /// The chosen checkpoint did not come: from another holder of it, or the next best.
+    /// Repeats the search after a failed fetch, to find another holder or the next best checkpoint.
     fn fetch_failed(&mut self, env: &mut Env) {
         let doing = self.local.as_deref_mut().map(|local| &mut local.doing);
         if let Some(Doing::Fetching { from: Some(from), failed, .. }) = doing {
@@ -396,7 +398,7 @@ impl Task {
         self.recover(env);
     }
 
-    /// A fetch that nobody answered.
+    /// Checks whether a fetch has timed out, or its peer is gone.
     pub(crate) fn look_fetching(&mut self, env: &mut Env) {
         if self.yields_before_it_starts(env) {
             return;
@@ -418,9 +420,10 @@ impl Task {
         }
     }
 
-    /// Runs it: the claim says so first (L6).
+    /// Starts the task's loop, unless the task must be cancelled, kept or voted on first. The claim is published before
+    /// the loop starts (L6).
     pub(crate) fn start(&mut self, env: &mut Env, mut from: io::Origin) {
-        // A retry ends every earlier wait, also in the copy of a node that had not heard of the retry.
+        // A retry ends every earlier wait, even in a checkpoint from a node that did not know of the retry.
         if let io::Origin::Checkpoint { header, .. } = &mut from
             && self.claims.retried(header.run) >= Some(header.position.epoch)
         {
@@ -428,15 +431,14 @@ impl Task {
         }
         let header = from.header().cloned();
         let Some(local) = &self.local else { return };
-        // Others may know of later owners than I did when I claimed it: what is written from now on must
-        // be above what they have (L3).
+        // The checkpoint may be from a later owner than was known at the claim. Commits need a higher epoch (L3).
         if header.as_ref().is_some_and(|header| header.position.epoch >= local.draft.epoch) {
             self.remint(env);
         }
         let Some(local) = &mut self.local else { return };
         local.latest = header.clone().map(Into::into);
         if let Some(header) = &header {
-            // They need not be sent what they have.
+            // Peers that already have this checkpoint count as having acknowledged it.
             let have = local.prior.holders.iter().filter(|(_, held)| held.is(header));
             let have = have.map(|(session, _)| session).filter(|s| !env.members.is_gone(s));
             have.for_each(|session| local.replicas.copies.acknowledge(session, header.position));
@@ -448,7 +450,7 @@ impl Task {
         if self.isolate_instead(env) {
             return;
         }
-        // The last thing before it runs: until here it was in nobody's way.
+        // Votes come last, because they block other claimants.
         let may_run = |local: &Local| env.has_votes(local) && env.is_noted(local);
         if !self.local.as_deref().is_some_and(may_run) {
             return self.ask_for_votes(env, from);
@@ -488,7 +490,7 @@ impl Task {
         self.publish(env);
         let epoch = lease.epoch;
         env.push(Action::Start { spec, lease, from, lineage, seq, as_is, failed, closely, proof });
-        // It only stood still, to be reconciled: it has not moved.
+        // A task that only stopped for a reconciliation has not moved, so no start is reported.
         if !ran_here {
             let reason = self.local.as_deref().and_then(|local| self.start_reason(env, local));
             let (name, from) = (self.name.clone(), source);
@@ -498,7 +500,7 @@ impl Task {
 }
 
 impl Env {
-    /// Whether somebody who has not answered is said to hold a newer one than the best that was found.
+    /// Whether a peer that has not answered may have a newer checkpoint than `best`.
     fn is_newer_awaited(&self, local: &Local, finding: &Finding, best: &Header) -> bool {
         let Prior { replicas, holders, epoch, .. } = &local.prior;
         let me = &self.config.me;

@@ -15,17 +15,18 @@ use crate::mode::Mode;
 use crate::restart::{self, Present, RestartStatus, StopRecord, bounded};
 use crate::time::Time;
 
+/// This node's view of a restart of the whole cluster.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Restart {
     pub own: RestartStatus,
     pub peers: BTreeMap<SessionId, RestartStatus>,
-    /// The peers that were sent `own` as it is now.
+    /// The peers that were sent the current value of `own`.
     pub told: BTreeSet<SessionId>,
     missing_successors: BTreeSet<NodeId>,
     missing_companions: BTreeSet<NodeId>,
-    /// The end of the last wait of this node's files.
+    /// Found runs may be claimed from this time on, when the wait for absent nodes is over.
     pub waited_until: Time,
-    /// The nodes for which this node has waited in vain.
+    /// The awaited nodes without which the cluster has resumed.
     given_up: BTreeSet<NodeId>,
     /// The cluster may have resumed without this node's newer states.
     pub may_be_ahead: bool,
@@ -60,7 +61,7 @@ impl Machine {
         self.env.awaited_nodes()
     }
 
-    /// The same, as the reason why a call has failed.
+    /// The error for a call that must wait for absent nodes, if any are awaited.
     pub fn restart_wait(&self) -> Option<CallError> {
         self.env.restart.missing().next().map(|_| self.env.awaits_nodes())
     }
@@ -123,7 +124,7 @@ impl Env {
         self.tick_restart();
     }
 
-    /// The operator, or `on_lost_state`, accepts the states that the present nodes have.
+    /// Continues without the absent nodes, on the decision of an operator or of `on_lost_state`.
     pub(crate) fn stop_waiting(&mut self) {
         let missing = bounded(self.awaited_nodes());
         if missing.is_empty() {
@@ -180,7 +181,7 @@ impl Env {
         }
     }
 
-    /// The answer to a call that has to wait.
+    /// The error for a call that must wait for absent nodes.
     pub(crate) fn awaits_nodes(&self) -> CallError {
         let nodes = listed(self.restart.missing());
         CallError::AwaitsNodes { nodes, here: self.config.me.node.clone() }
@@ -218,7 +219,7 @@ impl Env {
         (self.restart.missing_successors, self.restart.missing_companions) = missing;
     }
 
-    /// No successor is missing: this node becomes current, and keeps its record equal to its peers'.
+    /// Marks this node as current, and copies its peers' stop record. Call this only when no successor is missing.
     fn follow_cluster(&mut self) {
         let own = &self.restart.own;
         if own.is_current || self.present().values().any(|it| it.continues(&own.record)) {

@@ -1,6 +1,8 @@
-//! Nothing starts without settling (Rule 13): the claim is published, all live peers are asked at
-//! once, and the task starts when all have answered or `R_eta` has passed for those that have not.
-//! For a new name, the [`witnesses`] may answer for all peers.
+//! Settling: before a task starts, its claimant makes sure that no peer runs or claims it too (Rule 13).
+//!
+//! `Task::claim` publishes a claim, and asks all live peers in parallel. `Task::look_settling` withdraws the claim if a
+//! better one appears. Otherwise the claim is settled when all peers have answered, or after `R_eta`, the time that
+//! gossip needs to reach all nodes. For a new name, the [`witnesses`] may answer for all peers.
 
 use std::collections::BTreeSet;
 
@@ -22,12 +24,12 @@ use crate::planted::{Bug, planted};
 use crate::time::Time;
 
 impl Task {
-    /// Publishes a claim above everything seen of the name and asks about it.
+    /// Publishes a claim with an epoch above all that were seen for the name, and asks the peers about it.
     pub(crate) fn claim(&mut self, env: &mut Env, spec: Spec, cause: Cause, purpose: Purpose) {
         self.claim_quietly(env, spec, (cause, purpose), None);
     }
 
-    /// The same, but with `quiet_until` the claim is neither published nor asked about (Rule 30).
+    /// Like [`Self::claim`], but with `quiet_until` the claim is neither published nor asked about (Rule 30).
     pub(super) fn claim_quietly(
         &mut self,
         env: &mut Env,
@@ -43,14 +45,14 @@ impl Task {
         let mut prior = self.prior(spec.run, top);
         let (arrival, strikes, deaths);
         match self.local.as_deref().filter(|old| old.draft.run == spec.run) {
-            // A claim that steps over another one is the same attempt as before.
+            // A claim that only raises the epoch of a settling claim continues the same attempt.
             Some(old) if old.is_settling() => {
                 (prior.epoch, prior.unseen) = (old.prior.epoch, old.prior.unseen);
                 arrival = Arrival { cause, purpose, ..old.arrival.clone() };
                 (strikes, deaths) = (old.draft.strikes, old.draft.deaths.clone());
             }
             old => {
-                // A node that only kept it, as one whose state was out of reach, has not run it.
+                // A node that only kept the task parked has not run it, so the earlier epoch still applies.
                 let kept = old.filter(|old| matches!(old.doing, Doing::Kept(_)));
                 prior.epoch = kept.and_then(|old| old.prior.epoch).or(prior.epoch);
                 prior.unseen = is_takeover(cause) && !self.has_witnessed(env);
@@ -117,14 +119,14 @@ impl Task {
         env.alarm(&self.name, until);
     }
 
-    /// Claims the run that this node has once more, under a new epoch: one epoch never starts twice.
+    /// Claims this node's run again under a new epoch, because no epoch may start twice.
     pub(crate) fn claim_again(&mut self, env: &mut Env, cause: Cause, purpose: Purpose) {
         if let Some(local) = &self.local {
             self.claim(env, local.spec.clone(), cause, purpose);
         }
     }
 
-    /// Puts a new claim in the place of this node's last one, and publishes it. Callers go on waiting.
+    /// Replaces this node's claim by a new one, and publishes that. Waiting callers move to the new claim.
     pub(crate) fn replace_local(&mut self, env: &mut Env, mut local: Local) {
         if let Some(old) = self.local.take() {
             env.numbers.holding.remove(old.draft.number);
@@ -138,11 +140,11 @@ impl Task {
         self.publish(env);
     }
 
-    /// From where a run comes that is claimed now, and whether it is to stay parked.
+    /// Determines the previous owner of a run that is being claimed, and whether the run must stay paused or parked.
     fn arrival(&self, env: &Env, run: RunId, cause: Cause, purpose: Purpose) -> Arrival {
         let top = self.claims.top_of(run).filter(|_| cause != Cause::Unparked);
         let keep = top.and_then(|top| Still::until_resumed(&top.phase));
-        // An offer that was accepted before it is settled still says both.
+        // If this claim follows an accepted offer, that offer supplies the previous owner and the phase.
         let accepted =
             self.local.as_deref().filter(|old| matches!(old.doing, Doing::Incoming { .. }));
         let offer = accepted.map(|old| &old.arrival);
@@ -155,11 +157,10 @@ impl Task {
         }
     }
 
-    /// An epoch above every one seen; where no claim of the name is known, also above what a forgotten
-    /// past can have reached (Rule 10): a checkpoint does not tell how often the name changed hands
-    /// after it.
+    /// Returns an epoch above all that were seen for the name. If no claim is known, it is at least the Unix time,
+    /// because a checkpoint does not show how often the owner changed afterwards (Rule 10).
     pub(crate) fn next_epoch(&self, env: &Env) -> Epoch {
-        // Of what is held here too: no checkpoint is kept but its epoch is seen.
+        // `claims.epoch()` also covers the epochs of all local checkpoints.
         let retired = env.tombstone(&self.name).map(|tombstone| tombstone.epoch);
         let above = self.claims.epoch().max(retired).map_or(Epoch(1), Epoch::next);
         match self.claims.top() {
@@ -170,14 +171,13 @@ impl Task {
         }
     }
 
-    /// The other session that has had a run last. What this one had accepted, and not begun, is no
-    /// having had it.
+    /// The run's last owner, unless that was this node. An offer accepted here but never started does not count.
     fn had_before(&self, env: &Env, run: RunId, cause: Cause) -> Option<SessionId> {
         let mine = self.local.as_deref().filter(|local| local.draft.run == run);
         let ran_here = mine.is_some_and(|local| local.steps.began.is_some());
         let counts =
             |claim: &&Claim| claim.run == run && (ran_here || claim.session != env.config.me);
-        // Nor has a node that accepted the offer of the dead one, and let go again.
+        // Also skip a live node that accepted the dead owner's offer, and then released the task.
         let let_go =
             |claim: &Claim| cause == Cause::Crash && claim.phase.is_free() && !env.is_void(claim);
         let last = self
@@ -189,22 +189,22 @@ impl Task {
         Some(last.session.clone()).filter(|last| *last != env.config.me)
     }
 
-    /// What is known of the state of a run that is to be taken over.
+    /// Collects what is known about the checkpoints of a run that is being claimed.
     fn prior(&self, run: RunId, top: Option<&Claim>) -> Prior {
         let Some(top) = top else {
             let held = self.held.get(&run);
             let held = held.is_some_and(|branches| !branches.is_empty());
             let found = self.found.as_deref();
-            // What the disk shows of another run says nothing of this one.
+            // Another run on the disk says nothing about this one.
             let on_disk = found.filter(|found| found.spec.run == run);
-            // Whoever has said that it has one may be gone again.
+            // A peer that has reported a checkpoint counts, even if it is gone by now.
             let replicas = found.map(|found| found.holders(run)).unwrap_or_default();
             let checkpointed =
                 on_disk.is_some_and(|found| held || found.is_damaged()) || !replicas.is_empty();
             let floor = on_disk.and_then(|found| found.floor.clone());
             return Prior { checkpointed, replicas, floor, ..Prior::default() };
         };
-        // Claims of one run can differ in what they know of its state: take the safest of all.
+        // The claims of one run can differ in what they know about its state, so combine them in the safest way.
         let same = || self.claims.iter().filter(|claim| claim.run == top.run);
         let mut replicas = top.replicas.clone();
         for claim in same() {
@@ -240,7 +240,7 @@ impl Task {
         new.into_iter().for_each(|to| env.out.ask(to, local));
     }
 
-    /// The nodes of the callers look the name up next, so they are asked beside the witnesses.
+    /// Asks the callers' nodes in addition to the witnesses, because those nodes look up the name next.
     pub(crate) fn ask_callers(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         if !matches!(&local.doing, Doing::Settling(settling) if settling.ask_all_at.is_some()) {
@@ -253,7 +253,7 @@ impl Task {
         self.ask(env, nodes.collect::<Vec<_>>());
     }
 
-    /// The witnesses cannot settle the claim alone. The other peers get their full time to answer.
+    /// Asks all peers, because the witnesses cannot settle the claim alone. The timeout starts again.
     pub(crate) fn ask_beyond_witnesses(&mut self, env: &mut Env) {
         if let Some(Doing::Settling(settling)) = self.local.as_deref_mut().map(|it| &mut it.doing)
             && settling.ask_all_at.take().is_some()
@@ -265,7 +265,7 @@ impl Task {
         }
     }
 
-    /// `run` returns once a peer knows the spec, where one lives: until then it is asked again.
+    /// Repeats the question while callers wait, because `run` returns only once a live peer, if any, knows the spec.
     pub(crate) fn look_callers(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         if local.callers.is_empty() {
@@ -314,13 +314,13 @@ impl Task {
         }
         let Doing::Settling(settling) = &mut local.doing else {
             self.wake(env);
-            // It started unanswered; now a peer knows the spec.
+            // The task started without any answer. A peer now knows the spec, so `run` can return.
             return self.answer_callers(env, Ok(run));
         };
         settling.has_rival |= has_rival;
         match &answer.verdict {
             Verdict::Held(claim) if claim.name != name => return,
-            // A run before mine had ended where mine was numbered: whoever still runs it steps back.
+            // The peer holds an earlier run that is known to have ended, so the peer's copy is the one to stop.
             Verdict::Held(claim) if claim.run.number < run.number => {
                 settling.answered |= settling.waiting.remove(from);
                 self.learn_claim(env, (**claim).clone());
@@ -330,7 +330,7 @@ impl Task {
             Verdict::Found(found, best) => {
                 return self.leave_to_found(env, from, (**found).clone(), *best);
             }
-            // Steps back, and asks again before long.
+            // Withdraw for now. The claim is repeated after a short delay.
             Verdict::Later => {
                 let mine = local.claim();
                 return self.withdraw(env, mine);
@@ -347,7 +347,7 @@ impl Task {
         env.agenda.dirty.insert(name);
     }
 
-    /// Steps back for a run that was found on a disk: whoever asked for the name joins it.
+    /// Withdraws the claim for a run that a peer has found on its disk. The callers join that run.
     fn leave_to_found(
         &mut self,
         env: &mut Env,
@@ -365,9 +365,9 @@ impl Task {
         self.on_found_elsewhere(env, from, found, position);
     }
 
-    /// A peer has buried the session that a name would be taken over from: its claims are void, and
-    /// where nobody else ever spoke of the name there is nothing to take over (Rule 24). False if
-    /// that session was heard of lately, or others have had the name.
+    /// Handles the answer that a peer has forgotten the previous owner. This node forgets that session too, and
+    /// abandons the takeover unless another session claims the name (Rule 24). Returns false if the takeover continues,
+    /// which it also does if the session was seen recently.
     fn is_laid_to_rest(&mut self, env: &mut Env) -> bool {
         let Some(dead) = self.local.as_deref().and_then(|local| local.prior.session.clone()) else {
             return false;
@@ -382,37 +382,37 @@ impl Task {
         if self.claims.iter().any(stands) {
             return false;
         }
-        // Not released: nobody is to take it up.
+        // Use `Superseded`, because a released claim would be taken over.
         self.close(env, Last::SUPERSEDED);
         self.answer_callers(env, Err(CallError::Superseded));
         true
     }
 
-    /// Steps back for a claim that holds the name, and lets `run` return that run.
+    /// Withdraws this node's claim in favour of `holder`, whose run the waiting callers then join.
     pub(crate) fn withdraw(&mut self, env: &mut Env, holder: Claim) {
         let (run, won) = (holder.run, holder.has_won() || holder.session == env.config.me);
         if holder.session != env.config.me {
             self.learn_claim(env, holder);
         }
         self.close(env, Last::RELEASED);
-        // What it steps back for may be gone, or not be heard of here, as soon as that: it does not ask without pause.
+        // Pause before the next claim, or this node would retry in a tight loop if `holder` is gone or unreachable.
         let until = env.now.at + env.config.timing.gossip_interval;
         self.rare.left_to_others = Some(until);
-        // Another job has the name: this one has ended (Rule 8), and nobody takes it up again.
+        // Another run has the name, so this run ends and no node takes it over (Rule 8).
         if self.local.as_ref().is_some_and(|local| local.draft.run != run) {
             self.close(env, Last::SUPERSEDED);
         }
         if won {
             return self.answer_callers(env, Ok(run));
         }
-        // Nor is the other one settled.
+        // The other claim is not settled either, so the callers wait for its outcome.
         if let Some(local) = &mut self.local {
             let (spec, callers) = (local.spec.clone(), std::mem::take(&mut local.callers));
             self.follow(env, spec, run, callers);
         }
     }
 
-    /// A settling task: is it settled, or has something better turned up?
+    /// Advances a settling claim: withdraws it for a better claim, keeps waiting, or declares it settled.
     pub(crate) fn look_settling(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let Doing::Settling(settling) = &local.doing else { return };
@@ -420,7 +420,7 @@ impl Task {
         if let Some(better) = self.better_than(env, &mine) {
             return self.withdraw(env, better);
         }
-        // A claim that need only be stepped over: claim again above it.
+        // A higher claim that is released or void does not hold the name. Claim again with a higher epoch.
         let above = self.claims.epoch().is_some_and(|seen| seen > mine.epoch);
         let over = self
             .claims
@@ -447,7 +447,7 @@ impl Task {
         } else if env.expects_late_answer(settling, &local.arrival) {
             self.ask_late_peers(env);
         } else if self.may_be_on_a_disk(env, local, settling.past) {
-            // Whoever has come meanwhile is asked too.
+            // Also ask the peers that have joined meanwhile.
             let come: Vec<SessionId> = env.members.asked().cloned().collect();
             self.ask(env, come);
             env.alarm_in(&self.name, env.config.timing.gossip_interval);
@@ -474,7 +474,7 @@ impl Task {
             && !env.may_miss_a_disk()
     }
 
-    /// After a restart of all nodes a name that nobody knows can be on the disk of one that is not back yet (Rule 14).
+    /// Whether a seemingly new name may be on the disk of a node that has not returned from a full restart (Rule 14).
     fn may_be_on_a_disk(&self, env: &Env, local: &Local, told: Past) -> bool {
         let past = env.boot.past(env.now.at, env.config.timing.boot_wait).max(told);
         let begun = |claim: &Claim| claim.run == local.draft.run && claim.phase.has_begun();
@@ -501,7 +501,7 @@ impl Task {
         }
     }
 
-    /// Waits for answers as long again.
+    /// Restarts the timeout for the peers' answers.
     pub(crate) fn wait_to_be_heard(&mut self, env: &mut Env) {
         let until = env.now.at + env.config.timing.convergence();
         match self.local.as_deref_mut().map(|local| &mut local.doing) {
@@ -514,7 +514,7 @@ impl Task {
         env.alarm(&self.name, until);
     }
 
-    /// A claim of a live session, or an end, that a claimant must step back for.
+    /// Returns a claim for which `mine` must withdraw: a better claim of a live session, or the run's end.
     pub(crate) fn better_than(&self, env: &Env, mine: &Claim) -> Option<Claim> {
         self.claims
             .iter()
@@ -527,8 +527,8 @@ impl Task {
             .cloned()
     }
 
-    /// Steps back for a claim above this one's that has begun, as that of an owner that has met it and runs on, or for
-    /// an end: what has not started is in nobody's way.
+    /// Withdraws a settled claim that has not started yet, if a higher claim has begun or the run has ended. For
+    /// example, the old owner may have seen this claim and raised its epoch. Returns whether the claim was withdrawn.
     pub(crate) fn yields_before_it_starts(&mut self, env: &mut Env) -> bool {
         let local = self.local.as_deref();
         let better = local.and_then(|local| self.better_than(env, &local.claim()));
@@ -536,7 +536,7 @@ impl Task {
         better.map(|better| self.withdraw(env, better)).is_some()
     }
 
-    /// All have answered: the name is mine.
+    /// Continues once the claim is settled: answers the callers, and then recovers the state or keeps the task.
     fn settled(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         let Doing::Settling(settling) = &local.doing else { return };
@@ -547,7 +547,7 @@ impl Task {
             self.answer_callers(env, Ok(run));
         }
         if purpose == Purpose::Custody && env.drain.is_some() && env.keepers() == 0 {
-            // Whoever still has its state goes as well: there is nothing to look for, nor anybody to keep it for.
+            // All nodes are draining, so there is no state to search for and no node to keep the task for.
             return self.part(env);
         }
         if purpose == Purpose::Custody
@@ -562,8 +562,8 @@ impl Task {
 }
 
 impl Machine {
-    /// Asks a peer again whose link has come up; and one that was given up when it should have been asked, and is
-    /// back, whether it still has what is about to be taken over.
+    /// Repeats the open questions to a peer that has reconnected or returned. A takeover also asks a peer that it had
+    /// skipped as gone, because that peer may still run the task.
     pub(crate) fn ask_again(&mut self, session: &SessionId) {
         let is_live = self.env.members.live().any(|live| live == session);
         self.each(|task, env| {
@@ -577,7 +577,7 @@ impl Machine {
         });
     }
 
-    /// This node stood still, and answers lie unread: whoever was asked has as long again.
+    /// Restarts the timeouts of all claims after this node has stalled, because the answers may be waiting unread.
     pub(crate) fn wait_anew(&mut self) {
         self.env.note_instability();
         let is_claiming = |task: &Task| task.local.as_deref().is_some_and(Local::is_claiming);
@@ -600,7 +600,7 @@ impl Env {
     /// Whether a missing answer is probably only late. It may say that the peer runs the task.
     fn expects_late_answer(&self, settling: &Settling, arrival: &Arrival) -> bool {
         let (now, timing) = (self.now.at, &self.config.timing);
-        // Starts and crashes have documented delays. Otherwise a link that stands is proof enough.
+        // Starts and crash takeovers have documented time limits. Other claims wait as long as the link is up.
         let trusts_links = match arrival.cause {
             Cause::Start => settling.has_rival,
             cause => matches!(cause, Cause::Released | Cause::Drain | Cause::Rollback),
@@ -619,21 +619,21 @@ impl Env {
             && settling.waiting.iter().any(is_late)
     }
 
-    /// Whether a name that others have had is not to be taken on for lack of answers: nobody hears this node, which
-    /// may be cut off from who has the name by now (S2).
+    /// Whether a takeover must keep waiting for answers, because no peer echoes this node. It may be partitioned from
+    /// the task's current owner (S2).
     pub(crate) fn is_unheard(&self, local: &Local) -> bool {
         is_takeover(local.arrival.cause)
             && !self.members.may_settle_unanswered(self.now.at, local.draft.terms.mode)
     }
 
-    /// A claim of a session that is gone or buried holds nothing.
+    /// Whether a claim's session is gone or forgotten, so that the claim no longer holds the name.
     pub(crate) fn is_void(&self, claim: &Claim) -> bool {
         claim.session != self.config.me
             && (self.members.is_gone(&claim.session) || self.is_buried(&claim.session))
     }
 }
 
-/// Whether others have had a name, and did not hand it over.
+/// Whether the task had a previous owner, which did not hand it over.
 const fn is_takeover(cause: Cause) -> bool {
     matches!(cause, Cause::Crash | Cause::Released)
 }

@@ -1,4 +1,4 @@
-//! How many new runs a node may keep for itself when it fetches them from a store, without placement.
+//! Decides how many new runs a node may claim for itself when it polls a store, without going through placement.
 
 use crate::compat::Feature;
 use crate::ids::Kind;

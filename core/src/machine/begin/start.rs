@@ -1,5 +1,6 @@
-//! `run`: joins the run that exists, or finds a node that starts one. A run that is only claimed may
-//! still step back for another one: whoever joins it waits until it is settled.
+//! Handles a call of `run`: joins the name's existing run, or finds a node to start a new one.
+//!
+//! An unsettled claim may still withdraw for another run, so a caller that joins it waits until it is settled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,10 +18,10 @@ use crate::placement::Candidate;
 use crate::record::{Check, Load, NodeState, Versions};
 use crate::time::Time;
 
-/// The calls of users that wait for something other than this node's own claim of the task.
+/// The users' calls that wait for something other than this node's own claim of the task.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Calls {
-    /// Starts that another node was asked for, by the number that its answer will carry.
+    /// The starts that another node was asked to make, by the id of the request.
     placing: BTreeMap<u64, Placing>,
     /// Callers that wait until another node's claim is settled.
     following: Option<Following>,
@@ -35,20 +36,21 @@ impl Calls {
 
 #[derive(Clone, Debug)]
 struct Following {
-    /// What to start if no run of that number or a higher one comes of the claim.
+    /// The run to start if the claim leads to no run with this number or a higher one.
     spec: Spec,
     callers: Vec<Caller>,
-    /// Since when the claim has stopped, for all that is known here.
+    /// When the followed claim was first seen withdrawn or void.
     stopped: Option<Time>,
 }
 
+/// A new run that is offered to one node after another, until one starts it.
 #[derive(Clone, Debug)]
 struct Placing {
     spec: Spec,
     callers: Vec<Caller>,
     target: Option<SessionId>,
     tried: BTreeSet<SessionId>,
-    /// What the last one asked said.
+    /// The last target's reason for refusing.
     refusal: Option<Refusal>,
     until: Time,
 }
@@ -120,14 +122,14 @@ impl Task {
         }
     }
 
-    /// Whether a claim is of the dead, and later runs of the name have been asked for: it had ended by then.
+    /// Whether a claim's session is gone and a later run has been claimed, which shows that the claim's run had ended.
     fn is_outlived(&self, env: &Env, claim: &Claim) -> bool {
         let stands = |other: &&Claim| other.phase != Phase::Superseded;
         let mut others = self.claims.iter().filter(stands);
         env.is_void(claim) && others.any(|other| other.run.number > claim.run.number)
     }
 
-    /// What a call for a task of a kind is told of the run that has its name.
+    /// The result for a call that joins `run`. It is an error if the run is of another kind than `asked`.
     fn joined(&self, run: RunId, asked: &Kind) -> Result<RunId, CallError> {
         match self.spec_of(run) {
             Some(known) => same_kind(asked, &known.kind).map(|()| run),
@@ -135,7 +137,7 @@ impl Task {
         }
     }
 
-    /// The newest run of a name of which anything is known.
+    /// The newest run that appears in a claim or a spec.
     fn last_run(&self) -> Option<RunId> {
         self.claims.last_run().max(self.spec.as_ref().map(|spec| spec.run))
     }
@@ -150,7 +152,7 @@ impl Task {
         let commanded = self.desired.as_deref().map(|desired| desired.run);
         let returns = |run: &RunId| env.config.has_ledger && run.uuid == spec.run.uuid;
         let last = last.max(commanded.filter(returns));
-        // A run that has stepped back did so for another one, which has perhaps not ended: that one is not numbered over.
+        // Reuse the number of a withdrawn run, so as not to outrank the run that beat it, which may be active.
         let stepped_back = |run| {
             let top = self.claims.top();
             top.is_some_and(|c| c.run == run && c.phase == Phase::Superseded)
@@ -160,9 +162,8 @@ impl Task {
         self.place(env, spec, callers);
     }
 
-    /// A new run that another node claims and has not settled, as far as is known here: it may step
-    /// back for one that is not known here, or has done so. One that has stopped has done so, or has
-    /// ended, and a header said so first. One whose node has died is taken up, if it is the first.
+    /// A peer's claim of a new run whose outcome is still open. A settling claim may withdraw for a run unknown here. A
+    /// released claim has withdrawn or ended, and only a header has said so yet. A dead node's claim may be taken over.
     fn claimed_elsewhere(&self, env: &Env) -> Option<&Claim> {
         let owner = self.claims.owner()?;
         let unsettled = match &owner.phase {
@@ -173,7 +174,7 @@ impl Task {
         (unsettled && owner.session != env.config.me).then_some(owner)
     }
 
-    /// Has anything come of the claim that callers wait for?
+    /// Answers the callers that wait for a peer's claim, once its outcome is known.
     pub(crate) fn look_following(&mut self, env: &mut Env) {
         let Some(following) = self.calls.as_ref().and_then(|calls| calls.following.as_ref()) else {
             return;
@@ -186,7 +187,7 @@ impl Task {
         if found.is_none_or(|claim| !claim.has_won())
             && let Some(claimed) = self.claimed_elsewhere(env)
         {
-            // It tells what has become of it when gossip comes round.
+            // If the claim has stopped, allow gossip the time to bring its outcome.
             let stopped = claimed.phase != Phase::Claimed || env.is_void(claimed);
             let stopped = stopped.then(|| since.unwrap_or(env.now.at));
             let due = stopped.map(|at| at + env.config.timing.convergence());
@@ -206,12 +207,12 @@ impl Task {
                 let result = self.joined(run, &spec.kind);
                 env.reply_to_all(callers, result);
             }
-            // It came to nothing. Under its number: there may be one on a disk that it stepped back for (Rule 14).
+            // The claim led to no run. Reuse its number, because it may have withdrawn for a run on a disk (Rule 14).
             (None, None) => self.place(env, spec, callers),
         }
     }
 
-    /// Waits for what comes of a claim.
+    /// Makes `callers` wait for the outcome of a peer's claim of the run `claimed`.
     pub(crate) fn follow(
         &mut self,
         env: &mut Env,
@@ -247,7 +248,7 @@ impl Task {
     fn place_next(&mut self, env: &mut Env, id: u64, mut placing: Placing) {
         let Some(target) = self.choose(env, &placing.spec, None, &placing.tried) else {
             let Placing { spec, callers, refusal, .. } = placing;
-            // Who did not answer in time may have it all the same, or wait for the disks of others.
+            // A target that timed out may have claimed the run anyway, and may be waiting for other nodes' disks.
             let run = spec.run;
             let has_it = |claim: &Claim| {
                 claim.run == run && (claim.phase.is_held() || claim.phase.is_terminal())
@@ -271,7 +272,7 @@ impl Task {
         env.agenda.starts.insert(id, self.name.clone());
     }
 
-    /// The node that was asked to start a run has answered, or will not; `is_of` tells whether it is that node.
+    /// Handles a target's answer to a start request, or its timeout. Requests that fail the predicate are left alone.
     fn placed(
         &mut self,
         env: &mut Env,
@@ -284,13 +285,13 @@ impl Task {
         env.agenda.starts.remove(&id);
         match result {
             Ok(run) => {
-                // The caller's node keeps the spec too: one more copy outlives the owner.
+                // The caller's node keeps the spec too, so that one more copy survives a crash of the owner.
                 if placing.spec.run == run {
                     self.learn(env, placing.spec);
                 }
                 env.reply_to_all(placing.callers, Ok(run));
             }
-            // No other node would say otherwise.
+            // Every other node would give the same answer.
             Err(Refusal::OtherKind(kind)) => {
                 env.reply_to_all(placing.callers, Err(CallError::OtherKind(kind)));
             }
@@ -330,11 +331,11 @@ impl Task {
         if env.said.state == NodeState::Up && self.is_full_here(env, spec) {
             return Refusal::Full;
         }
-        // Nothing else is against it but that this node is fenced.
+        // If no other reason applies, this node is fenced.
         self.refuses(env, &env.config.me, spec, version).unwrap_or(Refusal::NotUp)
     }
 
-    /// The node to start or to receive a task, other than those tried.
+    /// Chooses the node that starts or receives a task, excluding the nodes in `tried`.
     pub(crate) fn choose(
         &mut self,
         env: &mut Env,
@@ -360,7 +361,7 @@ impl Task {
         Some(chosen)
     }
 
-    /// The nodes that could, other than those tried.
+    /// The nodes that can take the task, excluding the nodes in `tried`.
     pub(crate) fn candidates<'a>(
         &self,
         env: &'a Env,
@@ -384,7 +385,7 @@ impl Task {
             .collect();
         if self.may_take(env, spec, state_version) && !tried.contains(&env.config.me) {
             let load = env.load_now();
-            // What is soon over counts as it does for others, or all of it would stay here.
+            // Count this node's recent placements as for peers. Otherwise all short tasks would stay on this node.
             let running = load.running.max(env.balance.placed.of_late(now, late));
             candidates.push(env.as_candidate(Load { running, ..load }));
         }
@@ -395,8 +396,8 @@ impl Task {
         self.begin(env, spec, vec![Caller::There(from.clone(), call)]);
     }
 
-    /// Starts a new run here, or joins what has come of the name since it was placed here: a
-    /// `Start` can be long on its way, and what runs meanwhile must not be claimed over.
+    /// Claims a new run on this node, or joins a run that has appeared since the placement. A `Start` message can
+    /// arrive late, and must not displace a run that began meanwhile.
     fn begin(&mut self, env: &mut Env, mut spec: Spec, callers: Vec<Caller>) {
         let here = self.local.as_deref_mut().filter(|t| !t.is_over());
         if let Some(local) = here {
@@ -409,7 +410,7 @@ impl Task {
                 }
                 return;
             }
-            // An older run that others saw end still goes on here: it ends by theirs.
+            // An older run that has ended elsewhere is still active here. Refuse until that end arrives and stops it.
             let older = local.draft.run.number < spec.run.number;
             let result = match older {
                 true => Err(CallError::NoNode(Refusal::Held(local.draft.epoch))),
@@ -427,7 +428,7 @@ impl Task {
             // A late `Start` must not repeat its own run, which another node has finished meanwhile.
             if !retired.in_ledger && (!retired.is_expired() || retired.run == spec.run) {
                 let result = same_kind(&spec.kind, &retired.kind).map(|()| retired.run);
-                // That node learns of the end from gossip.
+                // Publish the end again, so that the node that placed the run learns of it.
                 self.thaw(env, &retired);
                 return env.reply_to_all(callers, result);
             }
@@ -469,7 +470,7 @@ impl Task {
         env.reply_to_all(callers, result);
     }
 
-    /// Lets everybody who waits for `run` of a name go on.
+    /// Replies to all calls of `run` that wait for this node's claim.
     pub(crate) fn answer_callers(&mut self, env: &mut Env, result: Result<RunId, CallError>) {
         self.edit(|local| env.reply_to_all(std::mem::take(&mut local.callers), result));
     }
@@ -487,7 +488,8 @@ impl Machine {
         self.on(&name, |task, env| task.placed(env, id, is_asked, result));
     }
 
-    /// A target is gone or cut off: the next one is asked. Two claims of one run settle.
+    /// Sends the open starts to other nodes, because their target is gone or unreachable. If both nodes claim a run,
+    /// settling picks one.
     pub(crate) fn starts_lost(&mut self, session: &SessionId) {
         self.give_up_starts(|placing| placing.target.as_ref() == Some(session));
     }
@@ -514,7 +516,7 @@ impl Env {
         !self.unresponsive.contains(node.session)
     }
 
-    /// Why there is no node to start a task on.
+    /// Why no node can start the task.
     pub(crate) fn why_nobody(&self, spec: &Spec, version: Option<u32>) -> Refusal {
         let suits = |session, record| {
             Candidate { session, record, load: Load::default() }.can_run(spec, version)

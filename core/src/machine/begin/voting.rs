@@ -1,5 +1,6 @@
-//! Votes (Rule 25): in `quorum` nothing runs that a majority of the voters has not given to this session. A task is
-//! settled and its state found first; what is asked for last is the right to run it.
+//! In `quorum`, a session runs a task only if a majority of the voters has granted it the name (Rule 25).
+//!
+//! A claimant asks for votes last, after it has settled the claim and fetched the state. This file has both sides.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,24 +24,24 @@ use crate::record::NodeState;
 use crate::time::Time;
 use crate::votes::{Ballot, Denial, Echoes, Seen, Voter};
 
-/// A task that is ready to run, but for votes, or for the disk.
+/// A task that is ready to run, and waits for votes or for the disk to record its start.
 #[derive(Clone, Debug)]
 pub(crate) struct Voting {
     pub phase: Holds,
     from: io::Origin,
-    /// When to let others try.
+    /// When to give up, so that other claimants can try.
     until: Time,
 }
 
-/// This node as a voter, and what it has to say to others that are.
+/// This node's state as a voter, and its outgoing messages to other voters.
 #[derive(Clone, Debug)]
 pub(crate) struct Ballots {
     voter: Voter,
-    /// Sent with what else is decided in one `handle`.
+    /// The ballots and releases for each voter, batched until the end of `handle`.
     out: BTreeMap<SessionId, ToVoter>,
 }
 
-/// As in [`Message::Vote`].
+/// The contents of one [`Message::Vote`].
 #[derive(Clone, Debug, Default)]
 struct ToVoter {
     ballots: Vec<Ballot>,
@@ -73,10 +74,10 @@ impl Ballots {
 }
 
 impl Task {
-    /// Everything else about a task is settled: it starts once it has the votes.
+    /// Enters the state `Voting`. The task starts from `from` once it has the votes, and the start is on disk.
     pub(crate) fn ask_for_votes(&mut self, env: &mut Env, from: io::Origin) {
         let until = env.now.at + PATIENCE;
-        // `run` has returned, votes can take long, and no checkpoint has brought the run to a disk.
+        // Store a new run now: `run` has returned, voting can take long, and no checkpoint has put the run on a disk.
         let is_new = from.header().is_none();
         let Some(local) = &mut self.local else { return };
         let Some(phase) = local.doing.same_phase() else { return };
@@ -99,7 +100,7 @@ impl Task {
         let late = env.now.at >= until;
         if may_run && (late || env.is_noted(local)) {
             let from = voting.from.clone();
-            // A disk that hangs keeps nothing from running.
+            // A hung disk must not keep the task from running.
             self.edit(|local| local.steps.noted = true);
             return self.start(env, from);
         }
@@ -110,12 +111,12 @@ impl Task {
         env.alarm_in(&self.name, env.config.timing.gossip_interval / 2);
     }
 
-    /// Some have voted for another one, which has too few as well, or too few are there: what votes this node has are
-    /// free again, and it waits for longer or shorter than others do. (Else split votes never heal.)
+    /// Releases a claim that got no majority, which frees its votes. The next attempt comes after a pseudo-random
+    /// delay, or split votes would never resolve.
     fn lose(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let (run, epoch) = (local.draft.run, local.draft.epoch);
-        // The core has no randomness; the nonce of a session is nothing else.
+        // The core has no random generator, but a session's nonce is random.
         let seed = env.config.me.nonce.as_u128() as u64 ^ self.name.digest();
         let part = xxh3_64_with_seed(&epoch.0.to_le_bytes(), seed) % 1024;
         let delay = env.config.timing.takeover_delay;
@@ -125,7 +126,7 @@ impl Task {
         self.close(env, Last::RELEASED);
     }
 
-    /// Asks those for a name whose echoes do not count for it, each once in a while.
+    /// Sends a ballot to each voter whose vote is missing or has lapsed, at most once per `every`.
     fn ask_voters(&mut self, env: &mut Env, voters: &[SessionId], every: Duration) {
         let (now, me) = (env.now.at, env.config.me.clone());
         let Some(local) = &self.local else { return };
@@ -138,7 +139,7 @@ impl Task {
             return;
         }
         let mut stopped = self.known_to_have_stopped(env);
-        // Its source has decided, and says so here first.
+        // The source of a handover has stopped, and this ballot may be the voters' first news of that.
         if let Phase::Incoming { from } = local.phase() {
             let theirs = self.claims.get(from).map(Claim::lease);
             stopped.extend(theirs.map(|lease| (lease.session, lease.epoch)));
@@ -161,14 +162,14 @@ impl Task {
         }
     }
 
-    /// Claims of a name that hold it no longer.
+    /// The sessions and epochs of the claims that no longer hold the name.
     fn known_to_have_stopped(&self, env: &Env) -> Vec<(SessionId, Epoch)> {
         let left = |claim: &Claim| env.members.has_left(&claim.session);
         let over = self.claims.iter().filter(|claim| !claim.phase.is_held() || left(claim));
         over.map(|claim| (claim.session.clone(), claim.epoch)).take(limits::OF_ONE - 1).collect()
     }
 
-    /// This node's vote.
+    /// Casts this node's vote on a ballot from the session `to`.
     fn vote(&mut self, env: &mut Env, to: &SessionId, mut ballot: Ballot) -> Vote {
         let name = ballot.name.clone();
         ballot.stopped.extend(self.known_to_have_stopped(env));
@@ -204,7 +205,7 @@ impl Task {
         let Vote { name, epoch, sent, result } = vote;
         let has_it = |local: &&mut Local| local.phase().is_held();
         let Some(local) = self.local.as_deref_mut().filter(has_it) else {
-            // It was let go of before this answer came.
+            // The claim was released before this vote arrived, so give the vote back.
             if result.is_ok() && *from != env.config.me {
                 env.ballots.out.entry(from.clone()).or_default().stopped.push((name, epoch));
             }
@@ -220,7 +221,7 @@ impl Task {
                 }
             }
             Err(Denial::Outbid(above)) => {
-                // What is to stop anyway has no claim to defend.
+                // A task that is stopping anyway needs no higher epoch.
                 let goes_on = local.goes_on();
                 let waits = goes_on || matches!(local.doing, Doing::Voting(_));
                 self.claims.raise(above);
@@ -235,14 +236,13 @@ impl Task {
 }
 
 impl Machine {
-    /// To whom this node has given a name, as a voter.
+    /// The session to which this node has granted a name, as a voter.
     #[cfg(test)]
     pub(crate) fn voted_for(&self, name: &Name) -> Option<&SessionId> {
         self.env.ballots.voter.given(name).map(|(to, _)| to)
     }
 
-    /// What runs here asks those voters as well that have not given it the name, or whose echoes were missing: others
-    /// may be lost next.
+    /// Renews the missing or lapsed votes of each running task, because other voters may fail next.
     pub(crate) fn tick_votes(&mut self) {
         if self.env.config.voters.is_empty() {
             return;
@@ -277,33 +277,33 @@ impl Machine {
 }
 
 impl Env {
-    /// Whether a task may run here as far as the voters are concerned.
+    /// Whether the task has a current majority, or its mode needs none.
     pub(crate) fn has_votes(&self, local: &Local) -> bool {
         let heard = || self.heard_by_voters(local);
         local.draft.terms.mode != Mode::Quorum
             || heard().is_some_and(|at| self.now.at.since(at) < self.config.timing.fence_after)
     }
 
-    /// s* of a claim in `quorum`: when the newest datagram was sent that a majority has echoed of those that have given
-    /// it the name. None as long as no majority has.
+    /// Returns s* for a claim in `quorum`: the send time of the newest datagram that a majority has echoed, counting
+    /// only voters that granted the name. `None` without such a majority.
     pub(crate) fn heard_by_voters(&self, local: &Local) -> Option<Time> {
         local.votes.evidence(self.config.voters.quorum(), |voter| self.echoes_of(voter))
     }
 
     fn echoes_of(&self, voter: &SessionId) -> Option<Echoes> {
         if *voter == self.config.me {
-            // It hears itself.
+            // This node's own vote is always fresh.
             return Some(Echoes { newest: self.now.at, unbroken: Time::ZERO });
         }
         self.members.get(voter)?.echoes()
     }
 
-    /// The voters that are there, this node among them if it is one.
+    /// The voters that are not gone, including this node if it is a voter.
     pub(crate) fn voters(&self) -> Vec<SessionId> {
         let voters = &self.config.voters;
         let digest = voters.digest();
         let others = self.members.iter().filter(|(session, peer)| {
-            // Whoever has other voters is none here (Rule 11).
+            // A node that is configured with a different set of voters does not count (Rule 11).
             let same = peer.record.as_ref().is_some_and(|record| record.voters == digest);
             peer.gone.is_none() && same && voters.contains(&session.node)
         });
@@ -312,7 +312,7 @@ impl Env {
         others.chain(me).cloned().collect()
     }
 
-    /// A claim of mine does not hold its name any more: its voters may give it to others at once.
+    /// Tells the voters that this node's claim no longer holds its name, so that they may grant the name again at once.
     pub(crate) fn tell_voters(&mut self, claim: &Claim, asked: impl Iterator<Item = SessionId>) {
         for voter in asked {
             if voter == self.config.me {
@@ -324,7 +324,7 @@ impl Env {
         }
     }
 
-    /// Sends what was gathered.
+    /// Sends the batched ballots and releases.
     pub(crate) fn send_ballots(&mut self) {
         for (to, mut out) in std::mem::take(&mut self.ballots.out) {
             let ToVoter { ballots, stopped } = &mut out;
@@ -336,8 +336,7 @@ impl Env {
         }
     }
 
-    /// Whoever was given a name may have let go of it, and the word of that been lost: it answers a vote that it has no
-    /// use for.
+    /// Repeats this voter's grant to the name's holder. If the holder's release was lost, the holder resends it.
     fn remind_holder(&mut self, name: &Name) {
         let Some((holder, epoch)) = self.ballots.voter.given(name) else { return };
         let (holder, name) = (holder.clone(), name.clone());
@@ -348,7 +347,7 @@ impl Env {
     }
 }
 
-/// When there was news of a session last (Rule 4); of this one there always is.
+/// The time of a session's last sign of life (Rule 4). For this node, that is `now`.
 fn news(
     members: &crate::members::Members,
     me: &SessionId,

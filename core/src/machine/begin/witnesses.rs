@@ -91,7 +91,7 @@ impl Env {
             && self.members.iter().any(|(session, _)| self.has_disk(session) == Some(true))
     }
 
-    /// Whether gossip has had the time to deliver every claim about which today's witnesses were not asked.
+    /// Whether the cluster has been stable long enough for gossip to deliver the claims that other witnesses settled.
     fn is_stable(&self) -> bool {
         let (now, timing) = (self.now.at, &self.config.timing);
         self.members.live().count() > limits::ALWAYS_ASKED
