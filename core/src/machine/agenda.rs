@@ -1,4 +1,4 @@
-//! Which names are to be looked at, and when.
+//! Schedules the evaluation of names. `Task::look` lists the rules that one evaluation applies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,33 +16,33 @@ use crate::members::Peer;
 use crate::message::Message;
 use crate::time::Time;
 
-/// Names of [`Agenda::vacant`] or [`Agenda::later`] that are looked at in one `handle`.
+/// The most names from [`Agenda::vacant`] or [`Agenda::later`] that are evaluated in one batch.
 pub(super) const PORTION: usize = 64;
 
-/// Names and times only: the work to be done follows from the task itself.
+/// The names that need evaluation, and when. The work to do always follows from the task's own record.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Agenda {
-    /// Before `handle` returns.
+    /// Names to evaluate before `handle` returns.
     pub dirty: BTreeSet<Name>,
-    /// The session that had them is gone. In portions, so that the first tasks go on while the last are still being claimed.
+    /// Names claimed by a session that is gone. They are evaluated in batches, so that the first tasks start early.
     pub vacant: BTreeSet<Name>,
-    /// When nothing else is to be done: there may be very many.
+    /// Names to evaluate in batches once `vacant` is empty. There may be very many.
     pub later: BTreeSet<Name>,
-    /// Until then `later` waits for the takeover of many tasks.
+    /// During a takeover of many tasks, `Agenda::later` waits until this time.
     pub takeover_until: Time,
     pub window: Window,
     pub postponed: Postponed,
     pub alarms: BTreeSet<(Time, Name)>,
     pub alarm_of: BTreeMap<Name, Time>,
-    /// When what this node holds is looked at because of who is there, and when at the latest.
+    /// After a change of membership, the earliest and the latest time to review this node's own tasks and copies.
     pub review: Option<(Time, Time)>,
-    /// Vacant names that this node had no room for.
+    /// Vacant names that this node could not take over for lack of a slot.
     pub passed_over: BTreeSet<Name>,
-    /// Ends that may want another copy.
+    /// The names whose end records may need another copy.
     pub copies_due: BTreeSet<Name>,
     /// Tasks with a [`Task::found`].
     pub found: BTreeSet<Name>,
-    /// Tasks that another node was asked to start, by the number that its answer will carry.
+    /// The tasks that another node was asked to start, by the id of the request.
     pub starts: BTreeMap<u64, Name>,
     pub next_start: u64,
     /// Tasks with a command whose callers wait for its confirmation.
@@ -50,7 +50,7 @@ pub(crate) struct Agenda {
 }
 
 impl Task {
-    /// Everything that may follow from what is known of a name now.
+    /// Applies every rule to the current knowledge about this task.
     fn look(&mut self, env: &mut Env) {
         if self.is_in_good_hands(env) {
             self.look_children(env);
@@ -78,8 +78,8 @@ impl Task {
         self.show(env);
     }
 
-    /// Whether another node that lives runs it, and this one has nothing of it but copies, if that: then nothing follows.
-    /// After a crash that is soon so of most names, and all are looked at again and again.
+    /// Whether a live peer runs the task, and this node has at most copies of it, so that no rule applies. This is a
+    /// fast path: after a crash all names are evaluated repeatedly, and it soon covers most of them.
     fn is_in_good_hands(&self, env: &Env) -> bool {
         let has_no_part = self.local.is_none()
             && self.end.is_none()
@@ -107,7 +107,7 @@ impl Task {
             && self.held.keys().all(|run| *run == owner.run)
     }
 
-    /// Goes on with what this node is doing about a name.
+    /// Advances this node's own claim of the task, according to its current state.
     fn look_task(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         match &local.doing {
@@ -155,7 +155,7 @@ impl Task {
 }
 
 impl Machine {
-    /// Looks at every name something was learned about, and sends what was gathered.
+    /// Evaluates all dirty names, and then sends the batched messages and replies.
     pub(crate) fn finish(&mut self) {
         self.look_at_dirty();
         while self.start_due_retry() || self.env.resume_deferred_offer() || self.env.end_serving() {
@@ -168,14 +168,14 @@ impl Machine {
             self.tell_state();
         }
         self.drain_progress();
-        // Whoever has been answered looks the name up.
+        // Replies go last, because a caller looks up the name as soon as it has its reply.
         for (call, result) in std::mem::take(&mut self.env.out.replies) {
             self.env.push(Action::Reply { call, result });
         }
     }
 
-    /// A session is gone: looks at every name that it has claimed, some at once. If there are many, the
-    /// names for which this node is first come before all other work that can wait.
+    /// Schedules the evaluation of all names that a gone session has claimed. If there are many, the names for which a
+    /// peer is the first taker are deferred (Rule 13).
     pub(crate) fn touch_vacant(&mut self, session: &SessionId) {
         let mut names = self.env.known.claims.names_of(session);
         if names.len() > PORTION {
@@ -199,8 +199,8 @@ impl Machine {
 
     fn look_at_dirty(&mut self) {
         let mut rounds = 0;
-        // Looking at a name can make it dirty again; each rule makes progress, so a few rounds are enough, and the bound
-        // keeps a mistake from becoming a livelock.
+        // An evaluation can make a name dirty again. Each rule makes progress, so a few rounds suffice, and the limit
+        // keeps a bug from becoming a livelock.
         while !self.env.agenda.dirty.is_empty() && rounds < 8 {
             rounds += 1;
             for name in std::mem::take(&mut self.env.agenda.dirty) {
@@ -212,7 +212,7 @@ impl Machine {
         }
     }
 
-    /// Takes at most `max` of the alarms that are due.
+    /// Marks the names of at most `max` due alarms as dirty.
     pub(crate) fn ring(&mut self, max: usize) {
         if let Some((at, latest)) = self.env.agenda.review {
             self.review(at, latest);
@@ -244,7 +244,7 @@ impl Machine {
 }
 
 impl Env {
-    /// Sends the questions that have been gathered, so many in a message.
+    /// Sends the batched questions, at most `per_message` in each message.
     pub(crate) fn send_questions(&mut self, per_message: usize) {
         for (to, asks) in std::mem::take(&mut self.out.asks) {
             for chunk in asks.chunks(per_message) {
@@ -253,19 +253,19 @@ impl Env {
         }
     }
 
-    /// Looks at every name a session has claimed.
+    /// Marks every name that `session` has claimed as dirty.
     pub(crate) fn touch_all_of(&mut self, session: &SessionId) {
         self.agenda.dirty.extend(self.known.claims.names_of(session));
     }
 
-    /// A session's state has changed: what it held is looked at, and what waits for a node.
+    /// A peer's state has changed. Evaluates its claims, and schedules a review of the tasks that wait for a node.
     pub(crate) fn on_state(&mut self, of: &SessionId) {
         self.touch_all_of(of);
         self.review_later();
     }
 
-    /// Rings at `at` for a name, or earlier if it already would: whoever waits rings anew whenever
-    /// it is looked at too early.
+    /// Schedules an evaluation of `name` at `at`. A name has one alarm, and the earlier time wins, so a waiting rule
+    /// must set its alarm again on each evaluation.
     pub(crate) fn alarm(&mut self, name: &Name, at: Time) {
         match self.agenda.alarm_of.get(name) {
             Some(set) if *set <= at => {}
@@ -285,19 +285,19 @@ impl Env {
         }
     }
 
-    /// An overloaded node polls and repeats less often (Rule 37).
+    /// Sets an alarm after a delay. The node's lag is added, so that an overloaded node retries less often (Rule 37).
     pub(crate) fn alarm_in(&mut self, name: &Name, after: Duration) {
         self.alarm(name, self.now.at + after + self.members.lag());
     }
 
-    /// Who is there has changed. What runs or is kept here is not in a hurry, and there is much of it:
-    /// names that nobody runs now come first.
+    /// Schedules a review of this node's own tasks after a change of membership. The review is delayed because it is
+    /// large, and vacant names are more urgent.
     pub(crate) fn review_later(&mut self) {
         let now = self.now.at;
         self.agenda.review.get_or_insert((now + TICK, now + self.config.timing.convergence()));
     }
 
-    /// Looks at the next names of those that are looked at in portions.
+    /// Moves the next batch of vacant or deferred names to the dirty set.
     pub(crate) fn touch_some(&mut self) {
         let Agenda { vacant, later, dirty, takeover_until, window, .. } = &mut self.agenda;
         let mut next_later = || (self.now.at >= *takeover_until).then(|| later.pop_first())?;

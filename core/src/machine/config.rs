@@ -1,4 +1,4 @@
-//! How a machine is made: who it is, what its disk holds, what it may take.
+//! The inputs of a new machine: the node's identity, its settings and limits, and the contents of its disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,36 +38,36 @@ pub struct RolloutRules {
     pub waits_for_successor: bool,
 }
 
-/// What the machine must know before it starts.
+/// The settings and the stored data from which a machine is created.
 #[derive(Clone, Debug)]
 pub struct MachineConfig {
-    /// My session.
+    /// This node's session.
     pub me: SessionId,
-    /// My static record.
+    /// The record that this node publishes about itself.
     pub record: NodeRecord,
-    /// All durations; already checked.
+    /// All timeouts and intervals. The caller has validated them.
     pub timing: Timing,
-    /// My mode.
+    /// The node's default mode.
     pub mode: Mode,
-    /// Of kinds that have one of their own.
+    /// The modes of the kinds that override the default.
     pub kind_modes: BTreeMap<Kind, Mode>,
-    /// Who decides in `quorum`.
+    /// The nodes that vote in the mode `quorum`.
     pub voters: Voters,
     /// How many other nodes get each checkpoint.
     pub replicas: usize,
     /// Whether any seed is configured.
     pub seeds: bool,
-    /// How strictly the node starts and stops.
+    /// The safeguards for starting and stopping during a rollout.
     pub rollout: RolloutRules,
-    /// The sessions the data directory remembers.
+    /// The sessions that the data directory lists as members.
     pub members: Vec<SessionId>,
     /// The data directory's record of the last stop.
     pub last_stop: StopRecord,
-    /// What the data directory holds.
+    /// The runs in the data directory.
     pub boot: Vec<StoredRun>,
     /// The tombstones that the data directory holds, and their budget.
     pub archive: Archive,
-    /// When the process before this one last showed on the disk that it lived, in unix milliseconds.
+    /// The previous process's last sign of life on the disk, in Unix milliseconds.
     pub alive_ms: Option<u64>,
     /// Whether checkpoints survive this process.
     pub durable: bool,
@@ -77,22 +77,22 @@ pub struct MachineConfig {
     pub import: ImportStage,
     /// Whether a refused reconnect proves death (Rule 5).
     pub known_dead: bool,
-    /// How many tasks of a kind this node takes at most; none where there is no limit.
+    /// The most tasks of each kind that this node runs. A kind without an entry has no limit.
     pub kind_limits: BTreeMap<Kind, usize>,
-    /// Kinds whose tasks a draining node finishes itself if it can.
+    /// The kinds whose tasks a draining node finishes itself if it can.
     pub finish_here: BTreeSet<Kind>,
-    /// Bound on names known.
+    /// The most task names that this node tracks.
     pub max_names: usize,
-    /// The fate of a task whose state cannot be found.
+    /// The policy for a task whose state cannot be found.
     pub on_lost_state: OnLostState,
-    /// Where tasks go.
+    /// How to choose the node for a task.
     pub strategy: Strategy,
-    /// Whether, and how, tasks move to where there is less to do.
+    /// Whether and how tasks move to less loaded nodes.
     pub rebalancing: Option<Rebalancing>,
 }
 
 impl MachineConfig {
-    /// In which mode tasks of a kind run here.
+    /// The mode in which this node runs tasks of a kind.
     pub fn mode_of(&self, kind: &Kind) -> Mode {
         match self.configured_mode_of(kind) {
             Mode::External if self.import == ImportStage::Waiting => Mode::Available,
@@ -110,12 +110,12 @@ impl MachineConfig {
         self.mode_of(kind) == Mode::External && !self.import.is_before_switch()
     }
 
-    /// The same as [`Self::mode_of`], once every node has the store.
+    /// The mode that [`Self::mode_of`] returns once every node has the store.
     pub(crate) fn configured_mode_of(&self, kind: &Kind) -> Mode {
         self.kind_modes.get(kind).copied().unwrap_or(self.mode)
     }
 
-    /// In which modes tasks can run here.
+    /// The modes of all kinds that this node can run.
     pub fn modes(&self) -> BTreeSet<Mode> {
         // A node with a ledger has the queue and the inboxes only for an import.
         let is_for_import = |kind: &Kind| {
@@ -126,7 +126,7 @@ impl MachineConfig {
         if modes.is_empty() { BTreeSet::from([self.mode]) } else { modes }
     }
 
-    /// What a claim of a task of a kind promises.
+    /// The mode and timeouts that this node's claims publish for tasks of a kind (Rule 11).
     pub fn terms_of(&self, kind: &Kind) -> Terms {
         let (mode, timing) = (self.mode_of(kind), &self.timing);
         match mode.fences() {

@@ -1,7 +1,7 @@
-//! The one record of copies: which peers are to have something that this node holds, and which have said that they do.
+//! Tracks replication: which peers should get a copy, and which have acknowledged one.
 //!
-//! Commits, the sealed state of a handover, a loser's branch, what a drain gives away and the end of a run all use it. Their
-//! rules differ only in which peers they choose, and in how many acknowledgements they wait for.
+//! It serves commits, final checkpoints of handovers, branches that lost a conflict, a draining node's copies and end
+//! records. Their rules differ only in the choice of peers, and in the number of acknowledgements that they wait for.
 
 use litemap::LiteMap;
 
@@ -12,24 +12,23 @@ use crate::lease::Epoch;
 use crate::members::Peer;
 use crate::time::Time;
 
-/// The position of an end: it comes after every checkpoint of its run.
+/// The position that stands for an end record. It sorts after every checkpoint.
 pub(crate) const END: Position = Position { epoch: Epoch(u64::MAX), seq: u64::MAX };
 
-/// See the module.
+/// The progress of one replication.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Copies {
-    /// The peers that are to have a copy.
+    /// The peers that should get a copy.
     pub to: Vec<SessionId>,
-    /// The position that their answers are awaited for.
+    /// The position that those peers must acknowledge.
     pub awaited: Position,
-    /// When that was sent.
+    /// When the awaited checkpoint was sent.
     pub sent: Time,
     /// The newest position that each peer has acknowledged, whether or not it is in `to`.
     acked: LiteMap<SessionId, Position>,
 }
 
 impl Copies {
-    /// Copies that nobody has yet.
     pub(crate) fn new(
         to: impl IntoIterator<Item = SessionId>,
         awaited: Position,
@@ -38,21 +37,21 @@ impl Copies {
         Self { to: to.into_iter().collect(), awaited, sent, acked: LiteMap::new() }
     }
 
-    /// Waits for a position from now on.
+    /// Starts to wait for acknowledgements of `awaited`.
     pub(crate) const fn expect(&mut self, awaited: Position, now: Time) {
         (self.awaited, self.sent) = (awaited, now);
     }
 
     pub(crate) fn acknowledge(&mut self, by: &SessionId, position: Position) {
         if self.acked.is_empty() {
-            // A map would make room for four, and most tasks have two replicas.
+            // By default the map would allocate four entries, but most tasks have two replicas.
             self.acked = LiteMap::with_capacity(self.to.len());
         }
         let newest = self.acked.entry(by.clone()).or_default();
         *newest = (*newest).max(position);
     }
 
-    /// A peer may have lost its copy. Returns whether it had one.
+    /// Drops the acknowledgement of a peer that may have lost its copy. Returns whether there was one.
     pub(crate) fn forget(&mut self, peer: &SessionId) -> bool {
         self.acked.remove(peer).is_some()
     }
@@ -76,7 +75,7 @@ impl Copies {
         self.to.iter().filter(move |to| !self.has(to, position))
     }
 
-    /// The peers that [lack](Self::lacking) the awaited position.
+    /// The peers in `to` that have not acknowledged the awaited position.
     pub(crate) fn silent(&self) -> impl Iterator<Item = &SessionId> {
         self.lacking(self.awaited)
     }
@@ -87,12 +86,12 @@ impl Copies {
 }
 
 impl Env {
-    /// Whether a peer has a data directory, if its record tells.
+    /// Whether a peer has a data directory. `None` if its record is unknown or does not say.
     pub(crate) fn has_disk(&self, session: &SessionId) -> Option<bool> {
         self.members.get(session)?.record.as_ref()?.durable
     }
 
-    /// Whether a peer is there to stay: one that drains takes its copies with it.
+    /// Whether a peer remains in the cluster. A copy on a draining peer would soon be lost.
     pub(crate) fn stays(&self, session: &SessionId) -> bool {
         self.members.get(session).is_some_and(Peer::keeps)
     }

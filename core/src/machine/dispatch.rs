@@ -1,4 +1,4 @@
-//! Which rule an event or a message is for.
+//! Passes each event, and each message from a peer, to its handler.
 
 use super::handover::incoming::OfferTerms;
 use super::local::Caller;
@@ -105,7 +105,7 @@ impl Machine {
             Event::CheckPassed => self.set_check(Check::Passed),
             Event::Blocked(by) => {
                 self.env.pulse.blocked_by = by;
-                // This process may end next, and others are to know whom to blame.
+                // The process may terminate next, so peers must learn now which tasks block it.
                 self.env.said.due = true;
                 self.env.agenda.dirty.append(&mut self.env.agenda.passed_over);
             }
@@ -194,7 +194,7 @@ impl Machine {
 
     fn on_message(&mut self, from: &SessionId, message: Message) {
         self.env.note_response(from);
-        // Else two that hold each other for silent step over each other's claims without end.
+        // A message is a sign of life. Otherwise two nodes that consider each other silent would raise epochs forever.
         if self.env.members.frame(self.env.now.at, from) {
             self.on_back(from);
         }
@@ -228,7 +228,7 @@ impl Machine {
             Message::Leave => {
                 self.env.send(from, Message::LeaveHeard);
                 self.gone(from, Gone::Left);
-                // Who leaves as well has nothing to hear of this node, and may be no more.
+                // A peer that leaves will not acknowledge this node's own goodbye, so stop waiting for it.
                 self.env.on_leave_heard(from);
             }
             Message::LeaveHeard => self.env.on_leave_heard(from),
@@ -275,7 +275,7 @@ impl Machine {
                 });
                 self.env.backpressure.answered(self.env.now.at, from, &name, position);
                 self.send_waiting_checkpoints(from);
-                // There may be room for what else a drain gives away.
+                // The reply may have freed capacity for further copies that a drain must send.
                 self.give_on();
             }
             Message::Obsolete { header } => {
@@ -299,7 +299,7 @@ impl Machine {
                 self.on(&name, |task, env| task.on_get_state(env, from, run, position, &writer));
             }
             Message::StateData { header, state } => {
-                // Not as its header says, it is as good as none (H4).
+                // A state that does not match its header counts as missing (H4).
                 let state = state.filter(|state| header.describes(state));
                 self.on(&header.name.clone(), |task, env| task.on_state_data(env, header, state));
             }
@@ -336,13 +336,13 @@ impl Machine {
         }
     }
 
-    /// Takes in what a session says by the word of another.
+    /// Handles a message from `writer` that `by` has relayed.
     fn on_relayed(&mut self, by: &SessionId, writer: &SessionId, message: Message) {
         self.relayed(writer, by);
         if !matches!(message, Message::Leave) {
             return self.on_message(writer, message);
         }
-        // A goodbye frees all that its writer runs: what is heard of itself outweighs it.
+        // A goodbye frees all of its writer's tasks, so direct signs of life outweigh a relayed goodbye.
         if self.env.members.told_gone(self.env.now.at, writer, Gone::Left) {
             self.on_gone(writer, Gone::Left);
         }
@@ -353,8 +353,8 @@ impl Machine {
 }
 
 impl Env {
-    /// Gossip about a session that is buried here. Its claims are kept, void; nothing else of it
-    /// counts before a datagram of its own, fresh and echoed, ends the burial (Rule 24).
+    /// Whether an event is gossip about a forgotten session, and must be ignored. The session's record is saved, and
+    /// its claims are kept as void, in case a fresh datagram with an echo brings the session back (Rule 24).
     fn is_from_the_grave(&mut self, event: &Event) -> bool {
         if let Event::Record { of, record } = event
             && self.is_buried(of)

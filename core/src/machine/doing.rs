@@ -1,4 +1,4 @@
-//! The states of a task on this node. The state is the only source of the phase that the node's claim says.
+//! The states of a task on this node. The phase that the node's claim publishes is derived from the state alone.
 
 use std::collections::BTreeSet;
 
@@ -16,68 +16,69 @@ use crate::time::Time;
 
 /// The state of a task on this node.
 ///
-/// Others see a coarser phase, which lags on purpose: a task that is being sealed still says `Running`, since nobody
-/// else may have it before the decision. A state that goes on saying an earlier phase carries that phase.
+/// A claim normally passes `Settling`, `Finding`, `Fetching` and `Voting`, as far as it needs them, and then runs.
+///
+/// Peers see a coarser [`Phase`], which lags on purpose. For example, a task that has stopped for a handover still
+/// publishes `Running`, because no other node may take it before the transfer. Such a state stores its earlier phase.
 #[derive(Clone, Debug)]
 pub(crate) enum Doing {
-    /// Asking every live peer (Rule 13).
+    /// The claim is published, and the peers are asked whether the name is free (Rule 13).
     Settling(Box<Settling>),
-    /// Settled; looking for its state (Rule 20).
+    /// The claim is settled, and the peers are asked for their checkpoints (Rule 20).
     Finding(Finding),
-    /// Settled; the state is on its way from a peer or the store.
+    /// The chosen checkpoint is being fetched from a peer, or from the local store if `from` is `None`.
     Fetching {
         phase: Holds,
         header: Box<Header>,
         from: Option<SessionId>,
         until: Time,
-        /// Peers that did not deliver what they hold: others are asked first.
+        /// The peers that failed to deliver a checkpoint. Other holders are asked first.
         failed: BTreeSet<SessionId>,
     },
-    /// Settled, and its state is here; asking the voters (Rule 25), or waiting for the disk to know (Rule 28).
+    /// The task is ready to start, but waits for votes (Rule 25), or for the disk to record the start (Rule 28).
     Voting(Box<Voting>),
-    /// Its loop runs.
+    /// The task's loop runs.
     Running,
-    /// Its loop was told to stop.
+    /// The task's loop was asked to stop, and has not stopped yet.
     Stopping(Why),
-    /// Accepted from a source that still has it (Rule 18).
+    /// This node has accepted a handover, and waits for the source to complete it (Rule 18).
     Incoming {
         phase: Accepted,
-        /// The source has decided.
+        /// The source has written `Transferred`.
         transferred: bool,
-        /// The source itself ran the task when it made the offer: nobody else is asked (Rule 13).
+        /// The source was running the task when it made the offer, so the claim needs no settling (Rule 13).
         from_runner: bool,
-        /// When the source was last told that it is accepted.
+        /// When the acceptance was last sent to the source.
         said: Time,
     },
-    /// It has stopped to take in what others have done of it (Rule 22).
+    /// The task has stopped to merge the branches that other copies of it have written (Rule 22).
     Reconciling(Reconciling),
-    /// Holds; nothing runs.
+    /// This node owns the task but does not run it, because the task is paused, parked or quarantined.
     Kept(Still),
-    /// Stopped for handing over: the target is getting the sealed state.
+    /// The task has stopped for a handover, and its final checkpoint is being sent to the target.
     Sealing { phase: Sealed, since: Time },
-    /// Stopped for good: its last commit goes to a replica before it is released.
+    /// The task has stopped, and is released as soon as a replica has its last commit.
     Parting { phase: Open, until: Time },
-    /// `Transferred` is written: this epoch never runs again.
+    /// `Transferred` is written, so this epoch never runs again. The target has yet to take the task.
     Moving { phase: Decided, sent: Time },
-    /// Ended; the record is being replicated before anybody is told (Rule 12).
+    /// The run has ended. Its end record is replicated before the end is published (Rule 12).
     Ending {
         phase: Holds,
         output: Option<Bytes>,
         copies: Copies,
-        /// Others than the replicas have been asked to keep it.
+        /// Peers other than the replicas were asked to store the end record.
         widened: bool,
     },
-    /// Only my record is left.
+    /// This node has finished with the task, and only its last claim remains.
     Over { phase: Last, dominated: Option<Time> },
 }
 
 impl Doing {
-    /// This node's part has just ended.
     pub(crate) const fn over(phase: Last) -> Self {
         Self::Over { phase, dominated: None }
     }
 
-    /// The phase that the claim says in this state.
+    /// The phase that the claim publishes in this state.
     pub(crate) fn phase(&self) -> &Phase {
         match self {
             Self::Settling(_) => &Phase::Claimed,
@@ -95,14 +96,14 @@ impl Doing {
         }
     }
 
-    /// The phase, for a next state that goes on saying it. None if that state may not follow this one, which is a bug.
+    /// The current phase, converted for a next state that keeps publishing it. `None` means an illegal transition.
     pub(crate) fn same_phase<S: Subset>(&self) -> Option<S> {
         let same = S::of(self.phase());
         debug_assert!(same.is_some(), "{self:?} is not {}", std::any::type_name::<S>());
         same
     }
 
-    /// Its loop has ended, and it is on its way to somebody else, or over.
+    /// Whether the loop has stopped permanently on this node, because the task is moving away or has ended.
     pub(crate) const fn has_stopped(&self) -> bool {
         matches!(
             self,
@@ -115,53 +116,55 @@ impl Doing {
     }
 }
 
-/// Why a loop was told to stop.
+/// Why a task's loop was asked to stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Why {
-    /// To hand it over.
+    /// A handover to a chosen target.
     Transfer,
-    /// To let anybody take it.
+    /// A release, after which any node may take the task.
     Release,
-    /// Another claim of the run won.
+    /// The claim of session `to` has won a conflict over the same run.
     Yield { to: SessionId },
     /// Another run won, or this run has ended elsewhere.
     Lost,
-    /// To make one state of its branches.
+    /// The task's branches must be merged into one state.
     Reconcile,
-    /// As desired.
+    /// A user's pause.
     Pause,
-    /// As desired.
+    /// A user's cancel.
     Cancel,
 }
 
+/// The progress of asking the peers about a new claim.
 #[derive(Clone, Debug)]
 pub(crate) struct Settling {
     /// Set while only the witnesses are asked: the time at which all peers are asked instead.
     pub ask_all_at: Option<Time>,
     pub asked: BTreeSet<SessionId>,
     pub waiting: BTreeSet<SessionId>,
-    /// One of them has answered, and so knows the spec.
+    /// At least one peer has answered, and therefore knows the spec.
     pub answered: bool,
     /// An answer has shown another claimant, past or present.
     pub has_rival: bool,
-    /// The past, as far as the peers that have answered can tell it (Rule 14).
+    /// Whether the peers that have answered know all names from before a restart (Rule 14).
     pub past: Past,
     /// When the claim was made.
     pub since: Time,
     pub until: Time,
 }
 
+/// The progress of searching the peers for a task's checkpoints.
 #[derive(Clone, Debug)]
 pub(crate) struct Finding {
     pub phase: Holds,
     pub waiting: BTreeSet<SessionId>,
     pub found: Vec<(SessionId, Header)>,
-    /// When to stop waiting for those that have not answered.
+    /// When to stop waiting for the missing answers.
     pub until: Time,
-    /// When to give up looking.
+    /// When to treat the state as lost.
     pub give_up: Time,
     /// Every live peer has been asked, not only the replicas.
     pub everyone: bool,
-    /// As in [`Doing::Fetching`].
+    /// The peers that failed to deliver a checkpoint. Other holders are asked first.
     pub failed: BTreeSet<SessionId>,
 }

@@ -1,4 +1,4 @@
-//! All that belongs to no single task: who this node is, who else is there, what is to be done next.
+//! The part of the machine's state that belongs to no single task.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,7 +18,7 @@ use crate::limits;
 use crate::members::Members;
 use crate::message::Question;
 
-/// See the module.
+/// The node-wide state that every rule can use: settings, time, members, alarms and queued actions.
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone))]
 pub(crate) struct Env {
@@ -26,15 +26,14 @@ pub(crate) struct Env {
     pub now: Now,
     pub members: Members,
     pub unresponsive: Unresponsive,
-    /// The dead whose claims are void.
+    /// The dead sessions whose claims no longer count.
     pub graves: takeover::Graves,
-    /// Signs of other nodes, and their absence.
+    /// Observations about peers that `members` does not track.
     pub evidence: evidence::Evidence,
     /// The state, header and load that this node publishes.
     pub said: publish::Said,
-    /// The names that are known, and who claims them.
+    /// The counts of known names, and an index of the claims by session.
     pub known: knowledge::Known,
-    /// The claims of this node.
     pub numbers: holding::Numbers,
     pub versions: versions::Revisions,
     pub boot: boot::Boot,
@@ -50,21 +49,21 @@ pub(crate) struct Env {
     pub fencing: fence::Fencing,
     pub drain: Option<drain::Drain>,
     pub leave: Option<drain::Goodbye>,
-    /// Whether this process runs as it should.
+    /// Stalls of this process, and tasks that block its runtime.
     pub pulse: standstill::Pulse,
-    /// Which names are to be looked at, and when.
+    /// Which names to evaluate, and when.
     pub agenda: agenda::Agenda,
     pub out: Outbox,
 }
 
-/// Decisions, sent when all that follows from an event is known.
+/// The machine's output. Replies and questions are collected until an event is fully processed.
 #[derive(Debug, Default)]
 #[cfg_attr(test, derive(Clone))]
 pub(crate) struct Outbox {
     pub actions: VecDeque<Action>,
-    /// Results of calls: whoever has been answered looks the name up.
+    /// The results of calls. They are sent last, because a caller looks up the name as soon as it has its reply.
     pub replies: Vec<(u64, Result<RunId, CallError>)>,
-    /// Sent as one message to each peer.
+    /// The questions about this node's claims, batched for each peer.
     pub asks: BTreeMap<SessionId, Vec<Question>>,
 }
 
@@ -79,7 +78,7 @@ impl Env {
     pub(crate) fn new(now: Now, mut config: MachineConfig) -> Self {
         config.replicas = config.replicas.min(limits::OF_ONE);
         let modes = config.modes();
-        // Where all that runs here stops when it is not heard, a refusal is no death (Rule 5).
+        // If every mode in use self-fences, a refused connection does not count as proof of death (Rule 5).
         let known_dead = config.known_dead && modes.iter().any(|mode| !mode.fences());
         let members = Members::new(
             now.at,

@@ -1,15 +1,15 @@
-//! The claims of this node that hold a name: their numbers, and how many of each kind run.
+//! Tracks this node's own claims: their numbers, and the slots that each kind uses.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::ids::Kind;
 
-/// They ascend; what a header says of them is how others learn that a claim has stopped (Rule 2).
+/// This node numbers its claims in ascending order. Datagram headers announce the stopped claims by number (Rule 2).
 #[derive(Clone, Debug)]
 pub(crate) struct Numbers {
     pub next: u64,
     pub holding: Holding,
-    /// The latest that hold nothing any more.
+    /// The numbers of the most recently released claims.
     pub released: VecDeque<u64>,
 }
 
@@ -22,7 +22,7 @@ impl Default for Numbers {
 /// How a claim counts against `max_running`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Use {
-    /// The task is only kept here, or is one of the library's own.
+    /// The task is kept without a loop, or is one of the library's own.
     None,
     /// The task has no loop here, and is expected to wait: it adds to the load, and takes no slot.
     Waits,
@@ -30,17 +30,17 @@ pub(crate) enum Use {
     Slot,
 }
 
-/// The numbers that hold a name.
+/// The claims that currently hold their names, by number.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Holding {
     by_number: BTreeMap<u64, (Kind, Use)>,
-    /// The claims that are not [`Use::None`].
+    /// The number of claims that are not [`Use::None`].
     running: usize,
-    /// The claims that are [`Use::Slot`].
+    /// For each kind, the number of claims that are [`Use::Slot`].
     of_kind: BTreeMap<Kind, usize>,
-    /// The loops that neither hold nor want a slot.
+    /// For each kind, the number of loops that neither hold nor need a slot.
     idle: BTreeMap<Kind, usize>,
-    /// Transferred and not known to be taken, or ended and not known to others: not held, nor released.
+    /// Claims that are transferred or ended, but not confirmed by a peer. The header must not release them yet.
     decided: BTreeSet<u64>,
 }
 
@@ -62,22 +62,21 @@ impl Holding {
         }
     }
 
-    /// Another session is to have the name. Until it knows, this claim does not count as released: what a
-    /// header says of it would overtake the decision.
+    /// Marks a claim as transferred. It does not count as released until the target knows, because a release in the
+    /// header could overtake the transfer.
     pub(crate) fn decide(&mut self, number: u64) {
         self.remove(number);
         self.decided.insert(number);
     }
 
-    /// The run has ended and nobody else has its end: until somebody does, the claim does not count as released
-    /// either, or what has been done would be done again.
+    /// Marks a claim as ended. It is not released until a peer has the end record, or the run would be repeated.
     pub(crate) fn end(&mut self, number: u64) {
         if self.remove(number) {
             self.decided.insert(number);
         }
     }
 
-    /// Whether the claim held its name until now.
+    /// Removes a claim. Returns whether it was held or unconfirmed.
     pub(crate) fn remove(&mut self, number: u64) -> bool {
         let decided = self.decided.remove(&number);
         let Some((kind, used)) = self.by_number.remove(&number) else { return decided };
@@ -85,7 +84,7 @@ impl Holding {
         true
     }
 
-    /// The lowest number: all claims below it have stopped.
+    /// The lowest number that is not released. All claims below it have stopped.
     pub(crate) fn first(&self) -> Option<u64> {
         let held = self.by_number.keys().next();
         held.into_iter().chain(self.decided.first()).min().copied()
@@ -96,12 +95,12 @@ impl Holding {
         self.by_number.len()
     }
 
-    /// How many run, or are about to.
+    /// The number of tasks that run, or are about to.
     pub(crate) const fn running(&self) -> usize {
         self.running
     }
 
-    /// How many hold a slot, want one, or are about to.
+    /// The number of tasks that hold a slot, wait for one, or are about to need one.
     pub(crate) fn busy(&self) -> usize {
         self.of_kind.keys().map(|kind| self.busy_of(kind)).sum()
     }
@@ -119,7 +118,7 @@ impl Holding {
         self.idle = idle;
     }
 
-    /// A loop starts idle. The runner's next counts include it.
+    /// Counts a loop that starts idle, until the runner's next counts include it.
     pub(crate) fn add_idle(&mut self, kind: &Kind) {
         *self.idle.entry(kind.clone()).or_default() += 1;
     }

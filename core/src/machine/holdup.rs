@@ -1,4 +1,4 @@
-//! The reason why a task does not simply run, as far as this node knows. Changes nothing.
+//! Explains to operators why a task is not running, as far as this node knows. All methods here are queries.
 
 use std::collections::BTreeSet;
 
@@ -16,66 +16,66 @@ use crate::placement::Candidate;
 use crate::record::NodeState;
 use crate::time::Time;
 
-/// See the module.
+/// The reason why a task is not running normally.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Holdup {
-    /// It is parked for want of a node.
+    /// The task is parked, because no node can run it.
     NoNode(Lack),
-    /// The builds that run its kind cannot read its state or its args.
+    /// The builds that run the task's kind cannot read its state or its arguments.
     Unread(String),
-    /// Its newest state is nowhere to be found; `resume` goes on without it.
+    /// The task's newest state cannot be found. `resume` continues without that state.
     StateLost,
     /// These nodes stopped after this one, and have not returned (Rule 14).
     LastNodes(Vec<NodeId>),
-    /// It waits for its trial (Rule 28).
+    /// The task waits for its isolated retry (Rule 28).
     Trial {
-        /// Since when it is parked.
+        /// When the task was parked.
         since: Time,
-        /// The trial cannot begin before another node has joined.
+        /// The retry cannot begin before another node has joined.
         needs_node: bool,
     },
-    /// These nodes have not said yet whether it may start, or what they hold of it.
+    /// These nodes have not answered yet whether the task may start, or which checkpoints they have.
     Answers(Vec<NodeId>),
-    /// Its checkpoint is on the way.
+    /// The task's checkpoint is being transferred.
     Checkpoint,
-    /// Too few voters have voted for it.
+    /// The claim lacks a majority of the votes.
     Votes,
-    /// It was told to stop, and its step has not ended.
+    /// The task was asked to stop, and its step has not ended.
     Stops(Stopping),
-    /// Its code did not stop in the time that it had.
+    /// The task's code did not stop within its grace period.
     Unstoppable,
-    /// No live node holds it.
+    /// No live node holds the task.
     Vacant {
-        /// Why its last owner is gone, if it is.
+        /// Why the last owner is gone, if it is.
         gone: Option<Gone>,
-        /// Since when.
+        /// When the task became vacant.
         since: Time,
-        /// The reason why this node does not take it.
+        /// Why this node does not take the task over.
         bar: Option<Bar>,
     },
 }
 
-/// The node that a task lacks.
+/// Describes the node that a task needs, and that the cluster lacks.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Lack {
-    /// Why no node will do.
+    /// Why no present node qualifies.
     pub refusal: Refusal,
     /// The task's kind.
     pub kind: Kind,
-    /// The version of its state, if some node runs the kind and reads other versions.
+    /// The task's state version, if some node runs the kind but reads only other versions.
     pub version: Option<u32>,
-    /// The nodes that may run it.
+    /// The task's placement filter.
     pub nodes: Option<Nodes>,
 }
 
-/// The purpose of a stop.
+/// Why a task is stopping.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Stopping {
-    /// A handover or a release, to this node if one has accepted.
+    /// A handover or a release, with the target if one has accepted.
     Move(Option<NodeId>),
     /// A pause.
     Pause,
-    /// A pause that was taken back before it began.
+    /// A pause was revoked before the task had stopped, so the task will start again.
     Restart,
     /// A cancellation.
     Cancel,
@@ -83,21 +83,21 @@ pub enum Stopping {
     Conflict,
 }
 
-/// Keeps this node from a takeover.
+/// A condition that keeps this node from taking a task over.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Bar {
-    /// Too few nodes hear this one for the task's mode.
+    /// This node has self-fenced for the task's mode.
     Fenced(Mode),
-    /// Nobody hears this node, so it may be the one that is cut off.
+    /// No peer echoes this node, so this node may be the isolated one.
     Alone,
-    /// Too many nodes fell silent at once (Rule 7).
+    /// Takeovers are paused until this time, because too many nodes fell silent at once (Rule 7).
     Brake(Time),
-    /// No node can run it.
+    /// No node can run the task.
     NoNode(Lack),
 }
 
 impl Machine {
-    /// The holdup of a task; none if it runs, has ended, or only its owner can tell.
+    /// Why a task is not running. `None` if it runs, has ended, or only its owner knows the reason.
     pub fn holdup(&self, name: &Name) -> Option<Holdup> {
         let task = self.tasks.get(name)?;
         match task.mine() {
@@ -123,7 +123,7 @@ impl Machine {
         .collect()
     }
 
-    /// Since when this node has been running a task, keeping it, or holding its end.
+    /// When this node started to run a task or to keep it, or when the task ended here.
     pub fn since(&self, name: &Name) -> Option<Time> {
         let task = self.tasks.get(name)?;
         let local = task.local.as_deref()?;
@@ -164,7 +164,7 @@ impl Task {
                     needs_node: self.needs_node_for_retry(env),
                 },
                 Needs::State if local.draft.lost => Holdup::StateLost,
-                // The claim's note tells these, on every node.
+                // The claim's note explains these cases on every node.
                 Needs::State | Needs::Quarantine => return None,
             },
         })
@@ -187,10 +187,10 @@ impl Task {
         Some(Holdup::Vacant { gone, since, bar })
     }
 
-    /// Why no node runs the task.
+    /// Why no node can run the task.
     fn lack(&self, env: &Env, spec: &Spec, version: Option<u32>) -> Lack {
         let refusal = env.why_nobody(spec, version);
-        // Any version of the state is beside the point where nobody has the kind.
+        // Mention the state version only if it changes the reason for the refusal.
         let version = version.filter(|_| env.why_nobody(spec, None) != refusal);
         Lack { refusal, kind: spec.kind.clone(), version, nodes: spec.nodes.as_deref().cloned() }
     }

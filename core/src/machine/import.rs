@@ -1,4 +1,4 @@
-//! Which runs still need a row in the ledger, and when an import enters its next stage (Rule 43).
+//! The import into a ledger: finds the runs that still need a row, and advances the import's stage (Rule 43).
 
 use std::time::Duration;
 
@@ -23,17 +23,17 @@ use crate::time::Time;
 /// The most buckets of the archive that one search reads.
 const BUCKETS_AT_ONCE: u32 = 512;
 
-/// This node's part of an import, beside [`MachineConfig::import`](super::MachineConfig::import).
+/// This node's progress within its stage, which is [`MachineConfig::import`](super::MachineConfig::import).
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Import {
-    /// The work that this node has left in its stage. `None` until that is reported.
+    /// The amount of work that remains in this stage. `None` before the first report.
     left: Option<u32>,
     stage_began: Time,
-    /// A peer had switched to the ledger before this stage began, so the cluster does not wait for it.
+    /// A peer had switched to the ledger before this stage began, so the cluster does not wait for this node.
     is_late: bool,
-    /// This node has had nothing left in this stage, at least for a moment.
+    /// This node has had no work left at some moment in this stage.
     was_done: bool,
-    /// Since when no node has had anything left in this stage.
+    /// Since when all nodes have been done with this stage.
     complete_since: Option<Time>,
     /// One of this node's claims may lack a row. Saves a pass over all tasks in the stage `Done`.
     may_lack_rows: bool,
@@ -50,7 +50,7 @@ pub struct ImportedRun {
     pub latest: Option<Header>,
     /// The output or the last state, if a tombstone has it.
     pub output: Option<Bytes>,
-    /// The time since the end, or else the length of all pauses.
+    /// The time since the run ended. For a run that has not ended, the total length of its pauses.
     pub elapsed: Duration,
 }
 
@@ -62,16 +62,16 @@ impl From<Tombstone> for ImportedRun {
     }
 }
 
-/// The work of this node in its stage of an import.
+/// The work that remains for this node in its stage of an import.
 #[derive(Clone, Debug, Default)]
 pub struct ImportWork {
     /// The next runs to write.
     pub runs: Vec<ImportedRun>,
     /// The number of tasks that the stage still waits for, including `runs`.
     pub left: usize,
-    /// How many of those this node has to write.
+    /// How many of the tasks in `left` this node has to write.
     pub unwritten: usize,
-    /// One of those tasks.
+    /// One of the tasks in `left`, to show to operators.
     pub example: Option<Name>,
 }
 
@@ -114,7 +114,7 @@ impl Env {
         self.members.iter().any(|(_, peer)| is_member(peer) && peer.load.import > stage)
     }
 
-    /// The number that this node publishes. It is not 0 before the stage's first report.
+    /// The amount of remaining work that this node publishes. It is never 0 before the stage's first report.
     pub(crate) fn import_left(&self) -> u32 {
         if self.config.import.is_importing() { self.import.left.unwrap_or(1) } else { 0 }
     }
@@ -165,7 +165,7 @@ impl Task {
         let is_awaited = match stage {
             _ if env.import.is_late && stage.is_before_switch() => has_time && self.found.is_some(),
             ImportStage::Claiming => true,
-            // Calls wait in this stage.
+            // Users' calls are blocked during this stage, so the wait is limited.
             ImportStage::Copying => has_time,
             // Only the inboxes and forwarders are left, which have no rows themselves.
             ImportStage::Finishing => self.spec.as_ref().is_some_and(|it| it.kind.is_internal()),
@@ -185,9 +185,9 @@ impl Task {
                         has_time && !owner.expired && !self.claims.iter().any(is_published)
                     }
                     _ if env.is_void(owner) || owner.lost => true,
-                    // Under traffic, some task is always starting or stopping until the calls wait.
+                    // Under traffic, some task is always starting or stopping until calls are blocked.
                     _ if stage == ImportStage::Claiming => false,
-                    // Its row lacks a pause or a cancel until it has stopped.
+                    // The row lacks a pause or a cancel until the task has stopped.
                     Phase::Running => self.desired_of(owner.run).is_some_and(is_stopping),
                     phase => !phase.is_kept(),
                 },
@@ -209,7 +209,7 @@ impl Task {
         Some(ImportedRun { claim, spec, latest, output: None, elapsed })
     }
 
-    /// The ledger has the run of this claim.
+    /// Records that the ledger has a row for this claim's run.
     pub(crate) fn on_imported(&mut self, env: &mut Env, claim: &Claim) {
         let is_same =
             |it: Claim| (it.run, it.epoch, &it.phase) == (claim.run, claim.epoch, &claim.phase);
@@ -247,7 +247,7 @@ impl Machine {
         self.env.peers_without_store().cloned().collect()
     }
 
-    /// Finds up to `most` of this node's runs that are due for their rows.
+    /// Finds up to `limit` of this node's runs whose rows are due.
     pub fn import_work(&self, most: usize) -> ImportWork {
         let (env, mut work) = (&self.env, ImportWork::default());
         let stage = env.config.import;
@@ -270,11 +270,11 @@ impl Machine {
         work
     }
 
-    /// Adds the archive's runs to `work`, until that has about `most`. The search continues at `bucket`.
+    /// Adds archived runs to `work`, until it has about `limit` runs. The search continues at `bucket`.
     pub fn add_archived_work(&self, work: &mut ImportWork, bucket: &mut u32, most: usize) {
         let (env, archives) = (&self.env, self.archives().read());
         let phases = match env.config.import {
-            // A late write of a failure could undo a retry, so failures go while the calls wait.
+            // Import failed runs while calls are blocked, or a late write could overwrite a retry.
             ImportStage::Copying => &[Phase::Failed][..],
             // A peer without a store would forget the runs.
             ImportStage::Done if env.peers_without_store().next().is_some() => return,
@@ -346,7 +346,7 @@ impl Machine {
         }
     }
 
-    /// The node reports what it has left to do in its stage.
+    /// Handles the node's report of its remaining work, and enters the next stage once all nodes are done.
     pub(crate) fn on_import_progress(&mut self, left: usize) {
         let (stage, now) = (self.env.config.import, self.env.now.at);
         if self.env.said.state == NodeState::Joining {
@@ -359,7 +359,7 @@ impl Machine {
         let env = &mut self.env;
         let awaited = match stage {
             ImportStage::Waiting => env.peers_without_store().count(),
-            // Their disks may have runs that no other node knows (Rule 14).
+            // The disks of absent nodes may have runs that no other node knows (Rule 14).
             _ if stage.is_before_switch() => env.awaited_nodes().len(),
             _ => 0,
         };
@@ -382,7 +382,7 @@ impl Machine {
             _ if env.import.is_late => is_complete,
             // The tasks that this node has released would get no rows before the switch.
             _ if env.drain.is_some() && !env.has_peer_past(stage) => false,
-            // That peer has seen the stage complete. Its new work must not keep this node's calls waiting.
+            // A peer in a later stage has seen this stage complete. New work must not keep this node's calls blocked.
             _ => has_lasted || (env.import.was_done && env.has_peer_past(stage)),
         };
         if advances {
@@ -390,8 +390,8 @@ impl Machine {
         }
     }
 
-    /// Starts each loop again that has begun without a row. This is a handover without a target,
-    /// which ends where it began: it cuts no step, and serves the open calls first.
+    /// Restarts each loop that began without a row. It does so by a handover without a target, which interrupts no step
+    /// and serves the open calls first.
     fn restart_without_rows(&mut self) {
         let is_due = |task: &&Task| {
             task.without_row(&self.env)

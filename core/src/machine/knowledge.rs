@@ -1,4 +1,4 @@
-//! What is known of names: other sessions' claims, and specs, within bounds (Rule 26).
+//! Records the claims and specs that this node learns from its peers, within the limit on names (Rule 26).
 
 use super::task::Task;
 use super::{Env, MAX_OTHER_SPECS};
@@ -7,25 +7,25 @@ use crate::ids::{RunId, SessionId};
 use crate::io::Notice;
 use crate::published::Published;
 
-/// See the module.
+/// Node-wide counts and indexes of the known names.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Known {
     /// Which session claims which names.
     pub claims: Published,
     /// How many names count as known, against [`super::MachineConfig::max_names`].
     pub names: usize,
-    /// How many of those have ended.
+    /// How many of the known names have ended.
     pub ended: usize,
-    /// Also those of which only the past is known.
+    /// The number of all task records, including those that hold only an epoch, a spec or a command.
     pub remembered: usize,
-    /// One was refused for want of room, and a person was told.
+    /// A warning was logged that a name was refused because of `max_names`.
     pub crowded: bool,
-    /// Nobody takes what is free, and a person was told.
+    /// A warning was logged that no node takes vacant tasks, because all are cordoned.
     pub unclaimed: bool,
 }
 
 impl Task {
-    /// Takes another session's claim in, however it came.
+    /// Records another session's claim, whether it came by gossip or in a message.
     pub(crate) fn learn_claim(&mut self, env: &mut Env, claim: Claim) {
         if claim.session == env.config.me {
             return;
@@ -34,8 +34,7 @@ impl Task {
         self.merge(env, claim);
     }
 
-    /// Adds a claim to the view, within bounds. A session first heard of this way is silent from
-    /// now on (Rule 4).
+    /// Adds a claim to the record, within the limits. The silence of an unknown session counts from now (Rule 4).
     pub(crate) fn merge(&mut self, env: &mut Env, claim: Claim) {
         let name = claim.name.clone();
         if self.is_echo(env, &claim) || !self.admits(env) {
@@ -51,8 +50,8 @@ impl Task {
         }
     }
 
-    /// Whether a name is known, or one more can be: checked before anything of it is kept. When there
-    /// is no room a person is told, once.
+    /// Whether the name is already known, or fits within `max_names`. Call this before storing anything about the name.
+    /// The first refusal logs a warning.
     pub(crate) fn admits(&mut self, env: &mut Env) -> bool {
         let limit = env.config.max_names;
         let known = !self.claims.is_empty() || self.local.is_some();
@@ -72,15 +71,15 @@ impl Task {
         false
     }
 
-    /// Drops a session's claim. What stepped back was nobody's, and once nobody speaks of it a call must not join it.
+    /// Removes a session's claim and its dependent data, such as a withdrawn run's spec, which no call may join.
     pub(crate) fn drop_claim(&mut self, env: &mut Env, session: &SessionId) {
         let Some(dropped) = env.known.claims.remove(&mut self.claims, session) else { return };
         env.agenda.dirty.insert(self.name.clone());
         self.expect_tombstone(env, &dropped);
-        // Whoever publishes an end knows how old it is: who heard of it late forgets it with that one.
+        // The publisher of an end record knows its true age. So drop a copy when the publisher drops its expired claim.
         let is_expired = dropped.expired && self.claims.is_empty();
-        // The same holds for an end of the ledger whose tombstone was lost on its way. With that end,
-        // this node would refuse every takeover of a released claim, and its peers would ask for ever.
+        // Likewise drop an end that is in the ledger, in case its tombstone was lost. Otherwise this node would refuse
+        // every takeover of a released claim, and its peers would ask forever.
         let is_retired = dropped.phase.is_terminal()
             && self.is_in_ledger(env)
             && self.mine().is_none()
@@ -92,7 +91,7 @@ impl Task {
             self.drop_end(env);
             self.discard(env, dropped.run);
         }
-        // A replica that a partition has kept from the tombstone sees only the retraction.
+        // A replica that missed the tombstone during a partition sees only that the claim is retracted.
         if self.claims.is_empty()
             && self.is_in_ledger(env)
             && self.found.is_none()
@@ -101,7 +100,7 @@ impl Task {
         {
             self.discard(env, dropped.run);
         }
-        // With the last record of an end goes all that is known of its run, as where the end was kept.
+        // When the last claim of an ended run goes, forget the whole run, as the holders of its end record do.
         if dropped.phase.is_terminal() && !self.is_in_use() {
             return self.forget(env);
         }
@@ -135,7 +134,7 @@ impl Task {
         }
     }
 
-    /// Makes a spec the name's, and keeps the one of another run that it replaces.
+    /// Makes `spec` the name's current spec. The replaced spec is kept if it belongs to another run.
     pub(crate) fn set_spec(&mut self, spec: Spec) {
         let run = spec.run;
         if let Some(old) = self.spec.replace(spec)
@@ -156,8 +155,7 @@ impl Task {
         }
     }
 
-    /// The run of a name that matters here, whatever others are spoken of: the one this node has in
-    /// hand, or whose claim stands, or that its disk offers.
+    /// The name's current run: the one claimed here, or else that of the leading claim, or else one found on disk.
     pub(crate) fn standing_run(&self) -> Option<RunId> {
         let mine = self.mine();
         mine.map(|local| local.draft.run)
@@ -166,7 +164,6 @@ impl Task {
             .or_else(|| self.found_run())
     }
 
-    /// The spec of one run of a name, whichever others are known.
     pub(crate) fn spec_of(&self, run: RunId) -> Option<&Spec> {
         let newest = self.spec.as_ref().filter(|spec| spec.run == run);
         newest.or_else(|| self.rare.other_specs.get(&run))

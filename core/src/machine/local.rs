@@ -1,4 +1,4 @@
-//! One name on this node, from its first claim to its last record.
+//! The state that this node keeps for a task that it has claimed, from the first claim until that claim is removed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,36 +20,36 @@ use crate::time::Time;
 use crate::timeline::FlowRecord;
 use crate::votes::Votes;
 
-/// My claim of a name, and what this node is doing about it.
+/// This node's claim to a name, and the work in progress for that claim.
 #[derive(Clone, Debug)]
 pub(crate) struct Local {
-    /// The next claim that this node publishes, except for its phase, which follows from `doing`.
+    /// The next claim that this node publishes, except for its phase, which follows from `Local::doing`.
     pub draft: Claim<()>,
     /// The claimed run's spec. [`Task::spec`](super::task::Task::spec) may be that of a newer run.
     pub spec: Spec,
     pub doing: Doing,
     pub arrival: Arrival,
     pub steps: Steps,
-    /// Who waits for `run` to return.
+    /// The calls of `run` that wait for this claim to settle.
     pub callers: Vec<Caller>,
-    /// Where its state may be, by the claim it was taken from.
+    /// What the previous claims and the peers' answers say about the task's checkpoints.
     pub prior: Prior,
-    /// The newest commit of it under my lease, or the one it was started from or is kept with.
+    /// The last commit under this lease, or else the checkpoint with which the task started or was parked.
     pub latest: Option<Arc<Header>>,
-    /// Its bytes, while they are on their way to a replica or a target.
+    /// The state in `latest`, kept in memory while it is sent to a replica or a handover's target.
     pub bytes: Option<Bytes>,
-    /// A flow's record, as its last loop here has left it.
+    /// A flow's record, as last reported by its loop on this node.
     pub record: Option<Box<FlowRecord>>,
     pub replicas: Replicas,
-    /// What is known of it while it cannot run here.
+    /// Details about a task that is parked here.
     pub parking: Option<Box<Parking>>,
-    /// Live claims above mine, and when I first saw each (Rule 21).
+    /// The sessions whose live claims outrank this one, and when each claim was first seen (Rule 21).
     pub rivals: LiteMap<SessionId, Time>,
-    /// From when on it may be numbered above a run of the same job whose node has died (Rule 8).
+    /// When this run may get a higher number, to outrank a duplicate run whose node has died (Rule 8).
     pub outlives: Option<Time>,
-    /// The handover under way.
+    /// The handover in progress, with this node as its source.
     pub hand: Option<Box<Hand>>,
-    /// Who has voted for my claim (Rule 25).
+    /// The votes for this claim (Rule 25).
     pub votes: Votes,
     /// An import has written the row for this claim (Rule 43).
     pub is_imported: bool,
@@ -57,18 +57,18 @@ pub(crate) struct Local {
     pub quiet_until: Option<Time>,
 }
 
-/// How the task came to this node, and what for. It stays the same when a claim steps over another one.
+/// How and why the task came to this node. It is preserved when the claim is renewed with a higher epoch.
 #[derive(Clone, Debug)]
 pub(crate) struct Arrival {
     pub cause: Cause,
     pub purpose: Purpose,
-    /// The session that had it before.
+    /// The session of the previous owner.
     pub from: Option<SessionId>,
-    /// Since when it had been known to be free, if it was released.
+    /// When this node first saw the task released, if it took over a released task.
     pub freed: Option<Time>,
-    /// The phase in which this node is to keep it, instead of running it.
+    /// The phase in which to keep the task, such as paused, instead of running it.
     pub keep: Option<Still>,
-    /// Somebody has resumed it.
+    /// Set if a user's `resume` caused this claim.
     pub resumed: Option<Resumed>,
 }
 
@@ -82,26 +82,25 @@ impl Arrival {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Resumed {
     FromState,
-    /// Its state was found to be lost: it does without, if that is still so.
+    /// The task's state was lost. If one more search fails, the task continues without that state.
     WithoutState,
 }
 
 /// The task's loop on this node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Steps {
-    /// The epoch that the loop began under, if one has; the claim may have been re-minted since.
+    /// The epoch under which the loop started, if it has started. The claim's epoch may have been raised since.
     pub began: Option<Epoch>,
-    /// When it began.
     pub since: Time,
-    /// When it began, or last left a wait that its claim told of (Rule 28).
+    /// When the loop started, or last woke from a wait that its claim had announced (Rule 28).
     pub woke: Time,
-    /// It has asked to leave a wait, and has no answer yet (Rule 28).
+    /// The loop has asked for permission to leave a wait, and has no answer yet (Rule 28).
     pub waking: bool,
-    /// When it began, or last committed.
+    /// When the loop last started, woke or committed.
     pub went_on: Time,
-    /// The first commit since that shows that the task has got past what ended its processes (Rule 28).
+    /// The first commit after the loop ran long enough to show that it no longer crashes its process (Rule 28).
     pub past: Option<Position>,
-    /// The disk knows that it runs here, or has not said so for long (Rule 28).
+    /// The disk has recorded that the task runs here, or the wait for that write has timed out (Rule 28).
     pub noted: bool,
     /// See [`Task::is_untried`](super::task::Task::is_untried).
     pub untried: bool,
@@ -109,68 +108,67 @@ pub(crate) struct Steps {
     pub undoes: bool,
     /// The version of the run's command when the loop began. A later resume restarts an undo (Rule 39).
     pub command_version: u64,
-    /// It did not stop in its grace (Rule 15).
+    /// The loop did not stop within its grace period (Rule 15).
     pub unstoppable: bool,
-    /// In `quorum`, it was told to stop: the process ends if the loop still runs then (Rule 15).
+    /// In `quorum`, the deadline for a requested stop. The process terminates if the loop still runs then (Rule 15).
     pub stop_by: Option<Time>,
 }
 
-/// What a settled claim is for.
+/// What this node does with a task once its claim is settled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// To run it.
     Run,
-    /// To keep it for others (Rule 24).
+    /// Keep the task parked until some node can run it (Rule 24).
     Custody,
-    /// To run it, from a state of an older version if nobody reads the newest.
+    /// Run the task, from a state of an older version if no node can read the newest.
     Older,
-    /// To run it on trial (Rule 28).
+    /// Run a suspected poison task as an isolated retry (Rule 28).
     Trial,
 }
 
-/// What the claim before mine said of the state.
+/// Where to search for the task's state, according to the previous claims and the peers' answers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Prior {
     pub replicas: Vec<NodeId>,
-    /// The peers that have said that they hold a checkpoint of it.
+    /// The peers that have reported a checkpoint of the run.
     pub holders: LiteMap<SessionId, HeldThere>,
     pub floor: Option<Ancestor>,
     pub checkpointed: bool,
     pub session: Option<SessionId>,
-    /// Under which epoch it ran last.
+    /// The epoch of the previous claim.
     pub epoch: Option<Epoch>,
-    /// This node joined too late to judge the last death, and no witness has answered yet.
+    /// This node joined too late to observe the last crash, and no peer that observed it has answered yet (Rule 28).
     pub unseen: bool,
 }
 
-/// The newest checkpoint that a peer has said to hold.
+/// The newest checkpoint that a peer has reported.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HeldThere {
     pub position: Position,
-    /// Its mark, if the peer holds no other one.
+    /// The checkpoint's [`Header::mark`], if the peer has no other checkpoint of the run.
     pub only: Option<u64>,
 }
 
 impl HeldThere {
-    /// Whether it is this checkpoint, and the peer holds no other.
+    /// Whether the peer has exactly this checkpoint, and no other.
     pub(crate) fn is(&self, header: &Header) -> bool {
         (self.position, self.only) == (header.position, Some(header.mark()))
     }
 }
 
-/// A task that is kept, or is to be, since it cannot run here.
+/// Details about a task that is parked, or is about to be, because it cannot run here.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Parking {
-    /// Since when it is kept.
     pub since: Option<Time>,
-    /// It is, since its state was not to be had.
+    /// The task is parked because its state could not be found.
     pub lost: bool,
-    /// When others were last asked whether they have it after all.
+    /// When the peers were last asked again for the lost state.
     pub asked: Option<Time>,
-    /// Checkpoints of it that this node and others were found to hold.
+    /// The checkpoints that the search has found, on this node and on peers.
     pub found: Branches,
 }
 
+/// An open offer to hand the task over to the session `to`, which would run it under `epoch`.
 #[derive(Clone, Debug)]
 pub(crate) struct Hand {
     pub to: SessionId,
@@ -180,7 +178,7 @@ pub(crate) struct Hand {
     pub tried: BTreeSet<SessionId>,
 }
 
-/// Who waits for `run` to return.
+/// A call that waits for `run` to return.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Caller {
     /// A call on this node.
@@ -194,7 +192,7 @@ pub(crate) enum Caller {
 }
 
 impl Local {
-    /// A claim with nothing behind it yet.
+    /// Creates the state for a new claim.
     pub(crate) fn new(draft: Claim<()>, spec: Spec, doing: Doing, arrival: Arrival) -> Self {
         Self {
             draft,
@@ -227,7 +225,7 @@ impl Local {
         self.draft.clone().with_phase(self.phase().clone())
     }
 
-    /// Whether it may be started, for those who are to be asked.
+    /// The question that asks a peer whether this claim may start the task (Rule 13).
     pub(crate) fn question(&self) -> Question {
         let taken = self.arrival.cause == Cause::Crash;
         Question {
@@ -238,7 +236,7 @@ impl Local {
         }
     }
 
-    /// Looks for the state, from now on, where this node's own commits went: `prior` is of the time before them.
+    /// Adds the replicas of this node's own commits to `prior`, so that a new search for the state asks those too.
     pub(crate) fn renew_prior(&mut self, latest: &Header) {
         self.prior.replicas.clone_from(&self.draft.replicas);
         self.prior.floor.clone_from(&self.draft.floor);
@@ -248,13 +246,13 @@ impl Local {
             if !self.prior.replicas.contains(&holder.node) {
                 self.prior.replicas.push(holder.node.clone());
             }
-            // Another branch may be further, and would take the place of this line unreconciled.
+            // Raise the floor, or a longer branch could replace this node's own branch without being reconciled.
             let line = Ancestor { seq: 0, ..latest.point() };
             self.prior.floor = higher(self.prior.floor.take(), Some(line));
         }
     }
 
-    /// The peers whose answers are waited for.
+    /// The peers whose answers are missing, while the claim settles or searches for the state.
     pub(crate) fn waiting(&mut self) -> Option<&mut BTreeSet<SessionId>> {
         match &mut self.doing {
             Doing::Settling(settling) => Some(&mut settling.waiting),
@@ -267,44 +265,45 @@ impl Local {
         matches!(self.doing, Doing::Settling(_))
     }
 
-    /// Whether only this node's record of it is left.
+    /// Whether this node has finished with the task, and only its last claim remains.
     pub(crate) const fn is_over(&self) -> bool {
         matches!(self.doing, Doing::Over { .. })
     }
 
-    /// Whether code of the task may be running now.
+    /// Whether the task's code may be running.
     pub(crate) fn runs(&self) -> bool {
         matches!(self.doing, Doing::Running | Doing::Stopping(_))
     }
 
-    /// Whether its claim says that it waits for a node that can run it, or for its trial.
+    /// Whether the task is parked until a node can run it, or until its isolated retry.
     pub(crate) fn is_parked(&self) -> bool {
         *self.phase() == Phase::Parked { until_resumed: false }
     }
 
-    /// Whether the task is held back, or was and waits for its new trial (Rule 28).
+    /// Whether the task is quarantined, or has left quarantine and waits for a new isolated retry (Rule 28).
     pub(crate) fn owes_trial(&self) -> bool {
         *self.phase() == Phase::Quarantined || self.is_parked() && self.draft.deaths.is_reopened()
     }
 
-    /// Makes a suspect of a task that is held back: its new trial then follows it to any node, and through a restart.
+    /// Turns a quarantined task back into a suspect. The claim records this, so the new isolated retry happens on any
+    /// node, and after a restart.
     pub(crate) fn reopen(&mut self) {
         self.draft.reprieve();
         self.draft.strikes = SUSPECTS;
     }
 
-    /// Says in its claim whether it is on trial (Rule 28).
+    /// Records in the claim whether the task is in an isolated retry (Rule 28).
     pub(crate) fn set_on_trial(&mut self, on_trial: bool) {
         self.draft.deaths = std::mem::take(&mut self.draft.deaths).tried(on_trial);
     }
 
-    /// Whether an event under this epoch is of the loop that runs, or ran, it now: a re-mint can
-    /// overtake it.
+    /// Whether an event with this epoch comes from the current loop. The claim's epoch may have been raised since the
+    /// loop sent the event.
     pub(crate) fn is_of_loop(&self, epoch: Epoch) -> bool {
         self.runs() && self.steps.began <= Some(epoch) && epoch <= self.draft.epoch
     }
 
-    /// Checks the invariants between two events that the types do not keep.
+    /// Checks the invariants that hold between two events, and that the types cannot enforce.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         let may_be_offered = matches!(
             self.doing,
@@ -322,7 +321,7 @@ impl Local {
         }
     }
 
-    /// Whether this node has claimed it by itself, and has not begun to run it.
+    /// Whether this node has made its own claim, and has not started the loop yet. An incoming handover does not count.
     pub(crate) const fn is_claiming(&self) -> bool {
         matches!(
             self.doing,
@@ -330,37 +329,36 @@ impl Local {
         )
     }
 
-    /// On its way to running here.
+    /// Whether the task is about to run here, by a claim or by a handover.
     pub(crate) const fn is_starting(&self) -> bool {
         self.is_claiming() || matches!(self.doing, Doing::Incoming { .. })
     }
 
-    /// Whether its loop runs and is to go on, here or after a handover.
+    /// Whether the loop runs, and the task is to continue here or on a handover's target.
     pub(crate) const fn goes_on(&self) -> bool {
         matches!(self.doing, Doing::Running | Doing::Stopping(Why::Transfer))
     }
 
-    /// Whether it is kept here, and offered to nobody.
+    /// Whether the task is kept here without a loop, and no handover is in progress.
     pub(crate) const fn lies_here(&self) -> bool {
         matches!(self.doing, Doing::Kept(_)) && self.hand.is_none()
     }
 
-    /// Whether it is only kept here, until somebody resumes it.
+    /// Whether the task is kept here until a user resumes it.
     pub(crate) fn waits_for_resume(&self) -> bool {
         matches!(self.doing, Doing::Kept(_)) && self.phase().waits_for_resume()
     }
 
-    /// Whether it is offered to this session.
     pub(crate) fn is_offered_to(&self, session: &SessionId) -> bool {
         self.hand.as_deref().is_some_and(|hand| hand.to == *session)
     }
 
-    /// The target that has accepted it.
+    /// The handover's target, once it has accepted the offer.
     pub(crate) fn target(&self) -> Option<&SessionId> {
         self.hand.as_deref().filter(|hand| hand.accepted).map(|hand| &hand.to)
     }
 
-    /// The version of the state in its newest commit.
+    /// The state version of the newest checkpoint.
     pub(crate) fn version(&self) -> Option<u32> {
         self.latest.as_deref().map(|header| header.state_version)
     }

@@ -1,7 +1,14 @@
-//! The machine that decides: events in, actions out (`handle`, `poll`, `next_timeout`).
+//! The state machine that decides which tasks this node runs. It takes `Event`s and returns `Action`s, without any I/O.
 //!
-//! It owns everything a decision depends on: all that is known of one task is a `Task`, all else is in `Env`. Rule
-//! numbers are those of `docs/internals/protocol.md`.
+//! Its state is one `Task` record for each known name, plus one `Env` for everything else. An event passes three
+//! stages:
+//!
+//! 1. `dispatch.rs` passes the event to its handler, which records the facts and marks the affected names as dirty.
+//! 2. `Task::look` in `agenda.rs` applies all rules to each dirty name. A rule that has to wait sets an alarm.
+//! 3. The rules queue actions in the `Outbox`, from which the caller polls them.
+//!
+//! `Doing` lists the states of a task on this node, and each folder handles one situation. Rule numbers, invariants
+//! such as L6, and the symbols T, F, S, s* and `R_eta` are defined under `docs/internals/`.
 
 mod agenda;
 mod config;
@@ -67,23 +74,29 @@ use super::placement::{self, Candidate};
 use super::record::{Load, NodeState};
 use super::time::Time;
 
-/// See the module.
+/// Decides which tasks this node runs. Make the calls in this order:
+///
+/// 1. Create the machine with [`new`](Self::new), from the settings and the contents of the data directory.
+/// 2. Call [`poll`](Self::poll) until it returns `None`, and carry out the actions in that order.
+/// 3. Wait for the next event, but no longer than until [`next_timeout`](Self::next_timeout).
+/// 4. Pass the event, or [`Event::Tick`] after a timeout, to [`handle`](Self::handle). Continue with step 2.
+///
+/// The result of an action, such as a stored checkpoint, comes back as an event. Methods that take `&self` are queries,
+/// and may be called at any time.
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone))]
 pub struct Machine {
-    /// All that belongs to no single task.
     env: Env,
-    /// All that is known of each task.
     tasks: Tasks,
 }
 
-/// Between looks at the clock.
+/// The interval at which the machine checks its timeouts.
 const TICK: Duration = Duration::from_millis(100);
-/// Bound on the sessions remembered as buried.
+/// The most forgotten sessions for which this node keeps a tombstone.
 const MAX_BURIED: usize = 10_000;
-/// Bound on specs kept of runs of a name other than the newest.
+/// The most specs that are kept for a name's older runs.
 const MAX_OTHER_SPECS: usize = 4;
-/// Bound on the revisions remembered.
+/// The most revisions that this node remembers.
 const MAX_REVISIONS: usize = 256;
 
 impl Task {
@@ -103,17 +116,17 @@ impl Task {
 }
 
 impl Machine {
-    /// Has something done with one task, and with what belongs to none.
+    /// Runs `change` on the record of one task. See [`Tasks::on`].
     fn on<R>(&mut self, name: &Name, act: impl FnOnce(&mut Task, &mut Env) -> R) -> R {
         self.tasks.on(&mut self.env, name, act)
     }
 
-    /// The same with each task of which anything is known.
+    /// Runs `change` on the record of every known task.
     fn each(&mut self, act: impl FnMut(&mut Task, &mut Env)) {
         self.tasks.each(&mut self.env, act);
     }
 
-    /// A joining node that knows nothing but its own disk.
+    /// Creates the machine of a joining node, which knows only the contents of its own disk.
     pub fn new(now: Now, config: MachineConfig) -> Self {
         let env = Env::new(now, config);
         let mut machine = Self { env, tasks: Tasks::default() };
@@ -123,7 +136,7 @@ impl Machine {
         machine
     }
 
-    /// Takes one event in.
+    /// Processes one event, and queues the resulting actions for [`poll`](Self::poll).
     pub fn handle(&mut self, now: Now, event: Event) {
         self.env.now = now;
         if now.at >= self.env.next_tick() {
@@ -138,7 +151,7 @@ impl Machine {
         for session in self.env.members.take_displaced() {
             self.forget_session(&session);
         }
-        // On an overloaded node, timeouts take turns with the answers that they wait for.
+        // An overloaded node fires alarms only in batches, so that it also reads the answers that they wait for.
         self.ring(match self.env.members.lag().is_zero() {
             true => usize::MAX,
             false => usize::from(is_tick) * agenda::PORTION,
@@ -146,13 +159,13 @@ impl Machine {
         self.finish();
     }
 
-    /// The next thing to do, in order.
+    /// Returns the next action to carry out.
     pub fn poll(&mut self) -> Option<Action> {
         self.env.out.actions.pop_front()
     }
 
-    /// When `handle` must be called with [`Event::Tick`] at the latest. At once if there is more to
-    /// decide: what has been decided is to be carried out first, and what has happened is to be told.
+    /// The latest time at which to call `handle` with [`Event::Tick`]. It is the present time if a batch of names still
+    /// awaits evaluation: the caller can carry out actions and deliver events between batches.
     pub fn next_timeout(&self) -> Time {
         let has_later = !self.env.agenda.later.is_empty();
         let (has_vacant, window) = (!self.env.agenda.vacant.is_empty(), &self.env.agenda.window);
@@ -174,7 +187,7 @@ impl Machine {
         self.env.members.lacking(feature).map(|session| session.node.clone())
     }
 
-    /// What a session said came by way of that one: the answer goes back as it came.
+    /// Records that `by` has relayed a message from `writer`, so that replies take the same route.
     pub fn relayed(&mut self, writer: &SessionId, by: &SessionId) {
         if let Some(peer) = self.env.members.entry(writer, self.env.now.at) {
             peer.via = Some((by.clone(), self.env.now.at));
@@ -251,7 +264,7 @@ impl Env {
         self.pulse.ticked + lag.min(self.config.timing.gossip_interval).max(TICK)
     }
 
-    /// Who is linked to this node and, as it has said (Rule 2), to a session that no link leads to from here.
+    /// The linked peer that can relay messages to `session` (Rule 2). `None` if `session` has a direct link.
     pub(crate) fn relay_to(&self, session: &SessionId) -> Option<&SessionId> {
         let peer = self.members.get(session).filter(|peer| !peer.linked)?;
         let (via, _) = peer.via.as_ref()?;
@@ -266,7 +279,7 @@ impl Env {
         self.push(Action::Tell(notice));
     }
 
-    /// Sends over the link, or by one hop where the link is cut (Rule 13).
+    /// Sends a message over the link to `to`, or through one relay if that link is down (Rule 13).
     fn send(&mut self, to: &SessionId, message: Message) {
         if matches!(
             message,
@@ -280,7 +293,7 @@ impl Env {
         }
         let via = match self.is_linked(to) || !message.may_be_relayed() {
             true => None,
-            // Who is known to have a link to it, or else anybody.
+            // Prefer a peer that is known to have a link to the receiver, and else take any linked peer.
             false => {
                 let others = self.members.live().filter(|v| *v != to && self.is_linked(v));
                 let reads = |via: &&SessionId| {
@@ -304,18 +317,18 @@ impl Env {
         to.into_iter().for_each(|to| self.send(to, message.clone()));
     }
 
-    /// Whether this node comes first in a name's rendezvous order of all that live.
+    /// Whether this node is the first live node in the name's rendezvous order.
     fn is_home_of(&self, name: &Name) -> bool {
         let live = self.members.live().chain([&self.config.me]);
         placement::rendezvous(name, live).first() == Some(&&self.config.me)
     }
 
-    /// Whether this node's code reads a version of a kind's state.
+    /// Whether this build can read a version of a kind's state.
     pub(crate) fn reads(&self, kind: &Kind, version: u32) -> bool {
         self.config.record.kinds.get(kind).is_some_and(|versions| versions.reads(version))
     }
 
-    /// This node, as it stands beside others.
+    /// This node as a candidate for placement.
     fn as_candidate(&self, load: Load) -> Candidate<'_> {
         Candidate { session: &self.config.me, record: &self.config.record, load }
     }

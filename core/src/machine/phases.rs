@@ -1,4 +1,5 @@
-//! Subsets of [`Phase`]. Each state of [`Doing`](super::doing::Doing) holds the subset that its claim may say.
+//! Subsets of [`Phase`]. Each variant of [`Doing`](super::doing::Doing) stores one of these types, so it cannot publish
+//! a phase that contradicts it.
 
 use std::ops::Deref;
 
@@ -6,9 +7,9 @@ use crate::claim::Phase;
 use crate::ids::SessionId;
 use crate::lease::Epoch;
 
-/// Some of the phases. The field is private, so that no other phase gets in.
+/// A `Phase` that is restricted to some of its variants. The wrapped value is private, so the restriction always holds.
 pub(crate) trait Subset: Sized {
-    /// None if the phase is not among them.
+    /// Returns `None` if `phase` is not in the subset.
     fn of(phase: &Phase) -> Option<Self>;
 }
 
@@ -45,17 +46,17 @@ subset! {
 }
 
 subset! {
-    /// The task is this node's, and no loop runs. A task that has only stopped, as for a move, still says `Running`.
+    /// This node owns the task, but no loop runs. Includes `Running`, which a task still publishes during a brief stop.
     Still: |phase| phase.is_kept() || *phase == Phase::Running
 }
 
 subset! {
-    /// The task is a target's (Rule 18).
+    /// This node has transferred the task to a handover's target (Rule 18).
     Decided: |phase| matches!(phase, Phase::Transferred { .. })
 }
 
 subset! {
-    /// The task has stopped for a target. A decision for an earlier target stands until the next one.
+    /// The task has stopped for a handover. It stays `Transferred` to an earlier target until the next transfer.
     Sealed: |phase| Still::of(phase).is_some() || Decided::of(phase).is_some()
 }
 
@@ -65,7 +66,7 @@ subset! {
 }
 
 subset! {
-    /// This node's last word on the task. The last node of a cluster leaves a task that waits for a person as it is.
+    /// The phase of a closed claim. The cluster's last node leaves a task that waits for `resume` in its phase.
     Last: |phase| !phase.is_held() || phase.waits_for_resume()
 }
 
@@ -87,7 +88,7 @@ impl Still {
         Self(Phase::Parked { until_resumed })
     }
 
-    /// The phase, if the next owner is to keep the task in it.
+    /// Returns the phase if it lasts until a `resume`, so that the next owner must preserve it.
     pub(crate) fn until_resumed(phase: &Phase) -> Option<Self> {
         Self::of(phase).filter(|still| still.waits_for_resume())
     }

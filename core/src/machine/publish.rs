@@ -1,4 +1,4 @@
-//! What this node says of itself and of its names: claims, the header, what lookups answer from.
+//! Publishes this node's claims, state, load and datagram header, and reports each task's owner to the registry.
 
 use std::mem::{Discriminant, discriminant, take};
 
@@ -17,22 +17,22 @@ use crate::placement::Placed;
 use crate::record::{Load, NodeState};
 use crate::votes::Votes;
 
-/// Bound on the list of single releases in the header.
+/// The most claim numbers that a header lists as released individually.
 const MAX_RELEASED: usize = 32;
 /// A message of this many claims is small, so later messages do not overtake it.
 pub(super) const CLAIMS_PER_MESSAGE: usize = 12;
 
-/// See the module.
+/// What this node has published about itself.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Said {
     pub state: NodeState,
-    /// Since when this node has had its revision, as far as it knows itself.
+    /// When this node started with its revision, before any correction from its predecessor's record.
     pub since_ms: u64,
-    /// The newest header, and its version, which ascends with every change.
+    /// The last published header: state, watermark and released numbers. Each change increments `version`.
     pub header: Option<(NodeState, u64, Vec<u64>)>,
     pub version: u64,
     pub load: Load,
-    /// Peers are to be told at once, rather than by gossip.
+    /// The state must be sent over the links right after this event, because gossip would be too slow.
     pub due: bool,
 }
 
@@ -42,8 +42,8 @@ impl Said {
     }
 }
 
-/// Tells a claim from any other: whoever writes one counts its changes, and a release can be counted
-/// here before it is written.
+/// Identifies one version of a claim. It includes the phase, because a header can release a claim before its writer
+/// publishes a new version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Shown {
     session: SessionId,
@@ -64,7 +64,7 @@ impl Shown {
 }
 
 impl Task {
-    /// Publishes my claim of a name as the task has it now.
+    /// Publishes the current state of this node's claim, and updates the slot counts and votes to match.
     pub(crate) fn publish(&mut self, env: &mut Env) {
         self.mark_if_without_row(env);
         let Some(local) = &mut self.local else { return };
@@ -83,7 +83,7 @@ impl Task {
             env.note_released(claim.number);
         }
         if env.numbers.holding.busy() < busy {
-            // There may be room for one more.
+            // A slot was freed, so evaluate the names that wait for one.
             env.agenda.dirty.append(&mut env.agenda.passed_over);
         }
         env.known.claims.merge(&mut self.claims, claim.clone());
@@ -94,7 +94,7 @@ impl Task {
         env.agenda.dirty.insert(self.name.clone());
     }
 
-    /// Ends this node's part in the task: only its record is left, and others act on that alone.
+    /// Closes this node's claim with a last phase. From then on, peers act only on that published claim.
     pub(crate) fn close(&mut self, env: &mut Env, phase: Last) {
         self.edit(|local| local.doing = Doing::over(phase));
         self.publish(env);
@@ -112,7 +112,7 @@ impl Task {
         }
     }
 
-    /// Keeps what lookups answer from.
+    /// Reports a change of the task's owner to the registry, which answers lookups. An owner in doubt is not reported.
     pub(crate) fn show(&mut self, env: &mut Env) {
         let owner = self.claims.holder();
         if owner.is_some_and(|owner| {
@@ -137,8 +137,8 @@ impl Task {
         env.push(Action::Owner { name: self.name.clone(), claim: owner });
     }
 
-    /// Whether the run that was shown so far runs as well, and is the same job: it may outlive the owner's (Rule 8), and
-    /// who waits for it is not to be told that it was replaced.
+    /// Whether the last reported owner still runs a duplicate of `owner`'s job. That run may yet win (Rule 8), so its
+    /// waiters must not be told that it was replaced.
     fn is_undecided(&self, env: &Env, owner: &Claim) -> bool {
         let shown = self.shown.as_ref();
         let shown = shown.and_then(|shown| self.claims.get(&shown.session));
@@ -149,7 +149,7 @@ impl Task {
 }
 
 impl Machine {
-    /// Tells every peer that is linked.
+    /// Sends this node's state to every linked peer.
     pub(crate) fn tell_state(&mut self) {
         let peers = self.env.members.iter().filter(|(_, peer)| peer.linked);
         for peer in peers.map(|(session, _)| session.clone()).collect::<Vec<_>>() {
@@ -204,7 +204,7 @@ impl Env {
         }
     }
 
-    /// The header says so until its watermark does: what was said of the claim before may arrive late.
+    /// Lists a claim as released in the header until the watermark passes it, in case older gossip arrives late.
     pub(crate) fn note_released(&mut self, number: u64) {
         self.numbers.released.push_back(number);
         if self.numbers.released.len() > MAX_RELEASED {
@@ -212,7 +212,7 @@ impl Env {
         }
     }
 
-    /// The state, watermark and releases that every datagram carries (Rule 2).
+    /// Publishes the header that every datagram carries (Rule 2), and the load, if they have changed.
     pub(crate) fn publish_header(&mut self) {
         let watermark = self.numbers.holding.first().unwrap_or(self.numbers.next).saturating_sub(1);
         self.numbers.released.retain(|number| *number > watermark);

@@ -1,4 +1,4 @@
-//! A short job that a poll has claimed stays out of gossip, because its row has already decided (Rule 30).
+//! Quiet runs: a short job that a poll has claimed stays out of gossip, because its row names the owner (Rule 30).
 
 use std::time::Duration;
 
@@ -21,12 +21,13 @@ use crate::record::NodeState;
 pub const QUIET: Duration = Duration::from_millis(100);
 
 impl Local {
-    /// Whether no peer has been told of this claim.
+    /// Whether this claim is still unpublished.
     pub(crate) const fn is_quiet(&self) -> bool {
         self.quiet_until.is_some()
     }
 
-    /// Replicas keep an output that a tombstone cannot, because a follow-up may replace its row at once.
+    /// Whether the run can end without entering gossip. An output too large for a tombstone needs replicas, because a
+    /// follow-up may replace the row at once.
     pub(crate) fn may_finish_quietly(&self, env: &Env, output: &Bytes) -> bool {
         self.is_quiet() && output.len() <= CACHED_OUTPUT && env.allows_quiet_runs()
     }
@@ -57,7 +58,7 @@ impl Task {
             && self.claims.iter().all(|claim| claim.session == env.config.me)
     }
 
-    /// Reveals a quiet run if its time is over, or if it does more than run. Call it after each change.
+    /// Publishes a quiet run once its time is up, or it commits, fails, waits or moves. Call after each change.
     pub(crate) fn check_quiet(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref() else { return };
         let Some(until) = local.quiet_until else { return };
@@ -74,8 +75,8 @@ impl Task {
         }
     }
 
-    /// Publishes a quiet run. The questions bring it to the peers ahead of gossip, and make them
-    /// drop any tombstone that would hide it.
+    /// Publishes a quiet run, and sends each peer a question about it. The question arrives before gossip, and makes
+    /// the peer drop any tombstone that would hide the run.
     fn reveal(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref_mut().filter(|local| local.is_quiet()) else {
             return;
@@ -102,14 +103,14 @@ impl Task {
 }
 
 impl Env {
-    /// An older node's watchers would miss a quiet run.
+    /// Whether all peers support quiet runs. An older node's watchers would miss them.
     fn allows_quiet_runs(&self) -> bool {
         self.members.all_support(Feature::QuietRuns)
     }
 }
 
 impl Machine {
-    /// Reveals the quiet run of a name, or all quiet runs. No later message overtakes them.
+    /// Publishes the quiet run of `name`, or all quiet runs, ahead of any later message.
     pub(crate) fn on_reveal(&mut self, name: Option<&Name>) {
         let is_quiet = |task: &Task| task.local.as_deref().is_some_and(Local::is_quiet);
         match name {

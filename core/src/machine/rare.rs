@@ -15,7 +15,7 @@ use crate::claim::{Desired, Spec};
 use crate::ids::{RunId, SessionId};
 use crate::time::Time;
 
-/// Reads as [`RareFacts`]. A write allocates them.
+/// Dereferences to [`RareFacts`], which are allocated on the first write.
 #[derive(Debug, Default)]
 #[cfg_attr(test, derive(Clone))]
 pub(crate) struct Rare(Option<Box<RareFacts>>);
@@ -23,12 +23,12 @@ pub(crate) struct Rare(Option<Box<RareFacts>>);
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone))]
 pub(crate) struct RareFacts {
-    /// Of other runs: the newest is not always the one that stands.
+    /// The specs of older runs. One of them may still be the current run, if the newest run withdraws.
     pub other_specs: BTreeMap<RunId, Spec>,
     /// The last commands that peers have sent here, so that a repetition is recognised.
     pub answered: Vec<Desired>,
-    /// Checkpoints on their way to the store: held by nobody before they are there (C5). Until then the
-    /// store has those whose place they take.
+    /// The checkpoints that are being written, each with the older checkpoints that it replaces in the store. A
+    /// checkpoint counts as a copy only once it is stored (C5).
     pub writing: LiteMap<Written, Vec<Header>>,
     /// Peers that wait for a checkpoint to be read from the store.
     pub readers: BTreeSet<(Written, SessionId)>,
@@ -36,25 +36,25 @@ pub(crate) struct RareFacts {
     pub retiring: Option<Retiring>,
     /// See [`Event::LastProgress`](crate::io::Event::LastProgress).
     pub last_progress: Option<Box<(RunId, Progress)>>,
-    /// Runs kept here that another run has replaced, and since when (Rule 8).
+    /// The runs stored here that another run has replaced, and when that happened (Rule 8).
     pub outdated: LiteMap<RunId, Time>,
-    /// The branch that this node lost a conflict with (Rule 21).
+    /// The branch that this node must deliver to the winner of a conflict (Rule 21).
     pub owed: Option<Box<Owed>>,
-    /// The copy that this node gives to others while it drains (Rule 18).
+    /// The copy that this node sends to peers while it drains (Rule 18).
     pub relief: Option<Box<Gift>>,
-    /// It runs here, and a branch may be held that is not of its line: from when on to look at that (Rule 22).
+    /// When to check whether the running task has other branches to reconcile (Rule 22).
     pub forked: Option<Time>,
-    /// Whose branches were reconciled here, until that is in other hands.
+    /// The writers of the branches that were reconciled here. They are notified once a replica has the result.
     pub reconciled: Option<BTreeSet<SessionId>>,
-    /// Since when nothing but its past is known.
+    /// Since when the record has been unused. An unused record is eventually dropped.
     pub idle: Option<Time>,
-    /// Sessions that asked about it, until their claim is visible or they are gone (Rule 13).
+    /// The sessions that asked about the name, each until its claim is visible or it is gone (Rule 13).
     pub askers: BTreeSet<SessionId>,
-    /// This build could not read that run, with the version of the order that was known then.
+    /// A run that this build could not read, with the version of the run's command at that time.
     pub unread_here: Option<Box<(RunId, u64)>>,
-    /// This node tried to take it and others came before it: until when it does not try again.
+    /// This node's last claim lost to another node. It does not try to take the task over before this time.
     pub left_to_others: Option<Time>,
-    /// When it was first seen free, if nobody holds it.
+    /// When this node first saw that the task was released, if no node has claimed it since.
     pub free_since: Option<Time>,
 }
 

@@ -1,4 +1,4 @@
-//! Admission by `max_running` (Rule 29). A task that waits takes no slot.
+//! Decides whether a node has a free slot for a task (`max_running`, Rule 29). A sleeping task takes no slot.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::members::Peer;
 use crate::record::Load;
 
 impl Task {
-    /// Whether a run mostly waits, by its claim or by a checkpoint that is here.
+    /// Whether a run spends most of its time waiting, according to its claim or to a local checkpoint.
     pub(crate) fn waits(&self, run: RunId) -> bool {
         let top = self.claims.top_of(run);
         let is_long = |header: &Header| header.wait.is_some_and(Wait::is_long);
@@ -35,13 +35,13 @@ impl Task {
                 && self.needs_slot(spec)
     }
 
-    /// Whether a peer has said that it has no capacity for the task.
+    /// Whether a peer has reported that it has no capacity for the task.
     pub(crate) fn is_full_at(&self, peer: &Peer, spec: &Spec) -> bool {
         let is_blocked = spec.takes_place() && !peer.blocking.is_empty();
         peer.load.full && (is_blocked || self.needs_slot(spec))
     }
 
-    /// The task's loop has begun, or ceased, to mostly wait.
+    /// Publishes whether the task's loop now spends most of its time waiting.
     pub(crate) fn on_waiting(&mut self, env: &mut Env, epoch: Epoch, waits: bool) {
         let Some(local) = self.local.as_deref_mut().filter(|local| local.is_of_loop(epoch)) else {
             return;
@@ -74,7 +74,7 @@ impl Env {
         }
     }
 
-    /// The tasks that this node runs, or is about to run, and whether it has a free slot.
+    /// This node's current load: how many tasks it runs or is about to run, and whether it is full.
     pub(crate) fn load_now(&self) -> Load {
         let running = u32::try_from(self.numbers.holding.running()).unwrap_or(u32::MAX);
         let full = self.pulse.blocked_by.is_some() || self.free_slots() == 0;
@@ -86,7 +86,7 @@ impl Env {
         (self.config.record.max_running as usize).saturating_sub(self.numbers.holding.busy())
     }
 
-    /// By the kind's own limit alone.
+    /// The free slots under the kind's own limit, ignoring `max_running`.
     pub(crate) fn free_slots_of(&self, kind: &Kind) -> usize {
         let limit = self.config.kind_limits.get(kind);
         limit.map_or(usize::MAX, |limit| limit.saturating_sub(self.numbers.holding.busy_of(kind)))
@@ -99,7 +99,7 @@ impl Env {
 }
 
 impl Machine {
-    /// How many limits, the node's and those of kinds, have no free slot.
+    /// How many limits are reached, counting `max_running` and each kind's limit.
     pub fn limits_reached(&self) -> usize {
         self.env.limits_reached()
     }

@@ -1,4 +1,4 @@
-//! Which peers get the copies of a task, and whose acknowledgements suffice (Rule 35).
+//! Chooses the peers that get a task's copies, and decides whose acknowledgements suffice (Rule 35).
 
 use std::cmp::Reverse;
 
@@ -20,32 +20,32 @@ pub(crate) struct Spread<'a> {
     owner: &'a NodeRecord,
 }
 
-/// The reasons to avoid a peer, the weightiest first.
+/// The reasons to avoid a peer as a replica, the most serious first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Doubts {
-    /// Its checkpoint store has failed.
+    /// The peer's checkpoint store has failed.
     pub refused: bool,
-    /// This node drains, and cannot tell that the peer lives.
+    /// This node drains, and has no recent proof that the peer is alive.
     pub may_be_dead: bool,
-    /// It has left a commit unanswered for the failure timeout.
+    /// The peer has left a commit unanswered for the failure timeout.
     pub slow: bool,
-    /// See Rule 36.
+    /// The peer has stopped answering recently (Rule 36).
     pub unresponsive: bool,
 }
 
 impl Doubts {
-    /// A short silence is no reason to give up the only other zone, or the only disk.
+    /// Unresponsiveness does not count: a short silence is no reason to give up the only other zone or disk.
     const fn are_grave(self) -> bool {
         self.refused || self.may_be_dead || self.slow
     }
 }
 
-/// The value of a copy on one peer.
+/// How well a copy on one peer protects the task.
 #[derive(Clone, Copy, Debug, Default)]
 struct Protection {
     can_run: bool,
     has_disk: bool,
-    /// From the task's owner.
+    /// The peer's distance from the task's owner.
     distance: Distance,
 }
 
@@ -103,7 +103,7 @@ impl Choice<'_> {
 }
 
 impl Task {
-    /// The spread around this node, for the run that it has or else for the newest run.
+    /// Prepares the choice of replicas with this node as the owner, for the run that it claims or else the newest run.
     pub(crate) fn spread<'a>(&'a self, env: &'a Env) -> Spread<'a> {
         let spec = self.local.as_deref().map(|local| &local.spec).or(self.spec.as_ref());
         Spread { env, name: &self.name, spec, owner: &env.config.record }
@@ -115,14 +115,14 @@ impl<'a> Spread<'a> {
         Self { spec: Some(spec), ..self }
     }
 
-    /// The spread around a peer that owns the task.
+    /// Measures distances from the peer `owner` instead of from this node.
     pub(crate) fn around(self, owner: &SessionId) -> Self {
         let owner = self.env.members.get(owner).and_then(|peer| peer.record.as_ref());
         Self { owner: owner.unwrap_or(self.owner), ..self }
     }
 
-    /// Chooses `wanted` peers beside `holders`, and then each further peer that no holder covers.
-    /// `judge` returns `None` for a peer that must not be chosen.
+    /// Chooses `wanted` peers in addition to `holders`, and then each further peer that would protect the task better
+    /// than every holder. The closure returns `None` for a peer that must not be chosen.
     pub(crate) fn choose(
         &self,
         holders: &[&SessionId],

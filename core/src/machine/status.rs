@@ -1,4 +1,4 @@
-//! The questions that the node asks the machine. None of them changes anything.
+//! The read-only queries that the rest of the node makes of the machine.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::members::{Members, Peer};
 use crate::mode::Mode;
 use crate::record::{NodeRecord, NodeState};
 
-/// A task of which this node publishes a claim.
+/// A view of a task for which this node publishes a claim.
 #[derive(Clone, Copy, Debug)]
 pub struct Own<'a> {
     claim: &'a Claim,
@@ -38,12 +38,12 @@ impl<'a> Own<'a> {
         self.kind
     }
 
-    /// The need of a task that is kept here; none if it waits for nothing, or only for an order.
+    /// What a task that is kept here needs in order to run. `None` if it needs nothing, or only a user's command.
     pub fn needs(self) -> Option<Needs> {
         self.task.needs(self.env)
     }
 
-    /// Whether another node that is there could run it.
+    /// Whether another live node could run the task.
     pub fn is_runnable_elsewhere(self) -> bool {
         self.task.is_runnable_elsewhere(self.env)
     }
@@ -53,7 +53,7 @@ impl<'a> Own<'a> {
         self.task.local.as_deref()?.latest.as_deref()
     }
 
-    /// When its run ended, if it has.
+    /// When the run ended, if it has.
     pub fn ended_at(self) -> Option<crate::time::Time> {
         self.task.published_end()
     }
@@ -63,7 +63,7 @@ impl<'a> Own<'a> {
         self.latest()?.trail.clone()
     }
 
-    /// Whether its run has failed before, and somebody retried it.
+    /// Whether the run has failed before, and was retried.
     pub fn is_retried(self) -> bool {
         self.task.claims.retried(self.claim.run).is_some()
     }
@@ -83,12 +83,12 @@ impl<'a> Own<'a> {
         self.task.has_sole_claim(self.env)
     }
 
-    /// Why it has come here.
+    /// Why the task came to this node.
     pub fn cause(self) -> Option<Cause> {
         Some(self.task.local.as_deref()?.arrival.cause)
     }
 
-    /// The session that had it before, unless that one is only silent, and may run it still.
+    /// The previous owner's session, unless that session is merely silent and may still run the task.
     pub fn stopped_predecessor(self) -> Option<&'a SessionId> {
         let arrival = &self.task.local.as_deref()?.arrival;
         arrival.from.as_ref().filter(|from| {
@@ -97,35 +97,35 @@ impl<'a> Own<'a> {
         })
     }
 
-    /// Whether it was taken over from a session whose port refuses connections, as a firewall also can.
+    /// Whether the task was taken over because its owner's port refused connections. A firewall can cause that too.
     pub fn follows_refusal(self) -> bool {
         let gone = self.stopped_predecessor().and_then(|from| self.env.members.get(from)?.gone);
         self.cause() == Some(Cause::Crash) && matches!(gone, Some((Gone::Dead, _)))
     }
 
-    /// The mode in which a session has claimed it.
+    /// The mode in a session's claim of this task.
     pub fn mode_of(self, session: &SessionId) -> Option<Mode> {
         Some(self.task.claims.get(session)?.terms.mode)
     }
 
-    /// Whether its newest state outlasts this node on its disk.
+    /// Whether the newest state is on this node's disk, and so survives the process.
     pub fn is_on_disk(self) -> bool {
         self.task.is_on_disk(self.env)
     }
 
-    /// Whether a node that is there, or was lately, cannot go on from its newest state.
+    /// Whether some current or recent node cannot read the task's newest state, so that a rollback would lose work.
     pub fn is_one_way(self) -> bool {
         self.task.is_one_way(self.env)
     }
 }
 
 impl Machine {
-    /// A task, if this node publishes a claim of it.
+    /// The view of a task, if this node publishes a claim of it.
     pub fn own(&self, name: &Name) -> Option<Own<'_>> {
         Own::of(self.tasks.get(name)?, &self.env)
     }
 
-    /// All such tasks.
+    /// All tasks for which this node publishes a claim.
     pub fn all_own(&self) -> impl Iterator<Item = Own<'_>> {
         let names = self.env.known.claims.names_of(&self.env.config.me);
         names.into_iter().filter_map(|name| self.own(&name))
@@ -136,12 +136,12 @@ impl Machine {
         self.env.known.claims.has_any_of(&self.env.config.me)
     }
 
-    /// Whether a session is known to be gone, also once it is buried.
+    /// Whether a session is known to be gone, or has been forgotten.
     pub fn is_gone(&self, session: &SessionId) -> bool {
         self.env.members.is_gone(session) || self.env.is_buried(session)
     }
 
-    /// Whether a session [has ended](Peer::has_ended), or is buried: it is not dialled.
+    /// Whether a session [has ended](Peer::has_ended) or has been forgotten, so that there is no point in dialling it.
     pub fn has_ended(&self, session: &SessionId) -> bool {
         self.env.members.get(session).map_or_else(|| self.env.is_buried(session), Peer::has_ended)
     }
@@ -151,12 +151,12 @@ impl Machine {
         self.env.members.get(session).is_some_and(Peer::is_listed)
     }
 
-    /// My state.
+    /// This node's state.
     pub fn state(&self) -> NodeState {
         self.env.said.state
     }
 
-    /// Whether this node has lost the right to what a node of its mode holds while it is heard, such as locks.
+    /// Whether this node has self-fenced, wholly or in its default mode. It then loses its locks and similar rights.
     pub fn is_fenced(&self) -> bool {
         self.env.said.state.is_fenced() || self.env.fencing.is_fenced(self.env.config.mode)
     }
@@ -174,7 +174,7 @@ impl Machine {
         self.tasks.get(name)?.claims.get(session)
     }
 
-    /// How many names a session has, for all that is known here.
+    /// The number of names that a session holds, as far as this node knows.
     pub fn held_by(&self, session: &SessionId) -> usize {
         let names = self.env.known.claims.names_of(session);
         let has = |name: &&Name| {
@@ -184,19 +184,18 @@ impl Machine {
         names.iter().filter(has).count()
     }
 
-    /// Whether this node does its part in `quorum`: a voter that has just started gives no votes, and if another one stopped
-    /// now, tasks would stand still.
+    /// False while this node is a voter that is too new to vote. Stopping another voter then would stall tasks.
     pub fn may_vote(&self) -> bool {
         let is_voter = self.env.config.voters.contains(&self.env.config.me.node);
         !is_voter || self.env.now.at >= self.env.ballots.begins()
     }
 
-    /// Whether what runs here would go on if this process ended.
+    /// Whether this node's tasks could continue after this process ends, from its disk or on a peer that stays.
     pub fn may_end(&self) -> bool {
         self.env.config.durable || self.env.members.iter().any(|(_, peer)| peer.keeps())
     }
 
-    /// The settings that it was made with.
+    /// The settings with which the machine was created.
     pub const fn config(&self) -> &MachineConfig {
         &self.env.config
     }
@@ -216,7 +215,7 @@ impl Machine {
             && self.names() < env.config.max_names
     }
 
-    /// How many more tasks this node takes now: of all kinds together, and of each kind that it runs in this mode.
+    /// How many more tasks this node accepts: in total, and for each kind that it runs in `mode`.
     pub fn room_in(&self, mode: Mode) -> (usize, Vec<(Kind, usize)>) {
         let (env, config) = (&self.env, &self.env.config);
         let takes = self.state() == NodeState::Up && env.drain.is_none() && !env.load_now().full;
@@ -226,17 +225,17 @@ impl Machine {
         (all, kinds.map(|kind| (kind.clone(), of_kind(kind))).collect())
     }
 
-    /// All sessions known.
+    /// All known sessions.
     pub const fn members(&self) -> &Members {
         &self.env.members
     }
 
-    /// The record of a session, also of one that is buried.
+    /// The record of a session, even of a forgotten one.
     pub fn record_of(&self, session: &SessionId) -> Option<&NodeRecord> {
         self.env.record_of(session)
     }
 
-    /// The revision of a session, also of one that is buried.
+    /// The revision of a session, even of a forgotten one.
     pub fn revision_of(&self, session: &SessionId) -> Option<&str> {
         self.env.record_of(session).map(|record| record.revision.as_str())
     }
@@ -256,18 +255,18 @@ impl Machine {
         self.env.config.seeds && self.env.members.asked().next().is_none()
     }
 
-    /// The run of a name that was ordered to be cancelled. The run may not have ended yet.
+    /// The run of a name that has a cancel command. The run may not have ended yet.
     pub fn cancelled_run(&self, name: &Name) -> Option<RunId> {
         self.run_wanted(name, crate::claim::Want::Cancel)
     }
 
-    /// The run of a name whose last command is `want`, or goes beyond it.
+    /// The run of a name whose last command is `want`, or a command that implies it.
     pub fn run_wanted(&self, name: &Name, want: crate::claim::Want) -> Option<RunId> {
         let order = self.tasks.get(name)?.desired.as_deref()?;
         order.want.fulfils(want).then_some(order.run)
     }
 
-    /// Whether a task is parked only until a node can take it. A resume then consents to no loss.
+    /// Whether a task is parked only until a node can take it. A `resume` then does not accept a loss of state.
     pub fn waits_for_node(&self, name: &Name) -> bool {
         let owner = self.tasks.get(name).and_then(|task| task.claims.holder());
         owner.is_some_and(|it| {
@@ -277,7 +276,7 @@ impl Machine {
         })
     }
 
-    /// The header of a checkpoint that is held here, by its [key](Header::key).
+    /// The header of a checkpoint that this node stores, by its [key](Header::key).
     pub fn held_checkpoint(
         &self,
         name: &Name,
@@ -292,7 +291,7 @@ impl Machine {
         self.tasks.get(name)?.spec_of(run)
     }
 
-    /// The sessions that are there and have no link to this node, each with its relay if that has confirmed it of late.
+    /// The sessions that are not gone but have no link to this node, each with its recently confirmed relay.
     pub fn unlinked(&self) -> BTreeMap<SessionId, Option<SessionId>> {
         let (now, patience) = (self.env.now.at, self.env.config.timing.unheard_after());
         let lately =
@@ -304,7 +303,7 @@ impl Machine {
         all.map(relay).collect()
     }
 
-    /// See `Env::relay_to`.
+    /// The linked peer that can relay messages to a session without a direct link.
     pub fn relay_to(&self, session: &SessionId) -> Option<&SessionId> {
         self.env.relay_to(session)
     }

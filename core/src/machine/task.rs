@@ -1,6 +1,6 @@
-//! Everything this node knows of one task, in one place. What a task's code decides on stands here and in [`Env`].
+//! The record of one task. The rules about a task read only this record and [`Env`].
 //!
-//! The votes that this node has given are the exception: `Voter` keeps them, also for names that have no record here.
+//! The votes that this node has granted are kept in `Voter` instead, because their names may have no record here.
 
 use litemap::LiteMap;
 
@@ -19,33 +19,33 @@ use crate::claims::Claims;
 use crate::ids::{Name, RunId};
 use crate::planted::{Bug, planted};
 
-/// See the module.
+/// Everything that this node knows about one task name, whichever node runs the task.
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone))]
 pub(crate) struct Task {
     pub name: Name,
     /// All sessions' claims, this node's included.
     pub claims: Claims,
-    /// This node's part in the task, also when that is over.
+    /// This node's own claim and state, if it has claimed the task. It remains for a while after the claim is closed.
     pub local: Option<Box<Local>>,
-    /// Of the newest run.
+    /// The spec of the newest run.
     pub spec: Option<Spec>,
-    /// The order of a user: a pause, say.
+    /// The latest command from a user, such as a pause.
     pub desired: Option<Box<Desired>>,
-    /// Checkpoints held here, of my own and as a replica.
+    /// The checkpoints that this node stores for each run, as its owner or as a replica.
     pub held: LiteMap<RunId, Branches>,
-    /// A run that lies on a disk, until somebody has claimed it (Rule 14).
+    /// A run that was found on a disk after a restart, and that no node has claimed yet (Rule 14).
     pub found: Option<Box<Found>>,
     pub calls: Option<Box<Calls>>,
     pub blame: Blame,
-    /// The terminal record held here.
+    /// This node's copy of the end record, if a run has ended.
     pub end: Option<Box<End>>,
     /// The run was retired while a stale copy was active here.
     pub purge_when_stopped: bool,
     pub counted: Counted,
-    /// It is vacant, and its owner's mode is unknown here.
+    /// The task needs a takeover, but this build does not support its last owner's mode. A warning was logged.
     pub left_alone: bool,
-    /// The claim that lookups were last told of.
+    /// The owner's claim that was last reported to the registry, which answers lookups.
     pub shown: Option<Shown>,
     pub rare: Rare,
 }
@@ -71,12 +71,12 @@ impl Task {
         }
     }
 
-    /// This node's part in the task, unless that is over.
+    /// This node's own claim and state, unless that claim is closed.
     pub(crate) fn mine(&self) -> Option<&Local> {
         self.local.as_deref().filter(|local| !local.is_over())
     }
 
-    /// Changes this node's part in the task, if it has one.
+    /// Applies `change` to [`Task::local`], if this node has claimed the task.
     pub(crate) fn edit(&mut self, change: impl FnOnce(&mut Local)) {
         if let Some(local) = &mut self.local {
             change(local);
@@ -87,7 +87,7 @@ impl Task {
         self.held.get(&run)?.best().map(|header| header.position)
     }
 
-    /// The checkpoints of a run that are held here.
+    /// The checkpoints of a run that this node stores.
     pub(crate) fn checkpoints(&self, run: RunId) -> impl Iterator<Item = &Header> {
         self.held.get(&run).into_iter().flat_map(Branches::iter)
     }
@@ -96,22 +96,22 @@ impl Task {
         self.checkpoints(header.run).any(|held| held == header)
     }
 
-    /// The version of the state in the best checkpoint of a run that is held here.
+    /// The state version of the run's best checkpoint on this node.
     pub(crate) fn held_version(&self, run: RunId) -> Option<u32> {
         Some(self.held.get(&run)?.best()?.state_version)
     }
 
-    /// Whether it counts as known, against [`super::MachineConfig::max_names`].
+    /// Whether the name counts against [`super::MachineConfig::max_names`].
     pub(crate) fn is_known(&self) -> bool {
         !self.claims.is_empty() || self.has_copies()
     }
 
-    /// Whether anybody claims it, or this node holds something of it. Otherwise only its epoch, spec and order are left.
+    /// Whether the task has a claim, or data on this node. Otherwise only its epoch, spec and command remain.
     pub(crate) fn is_in_use(&self) -> bool {
         self.is_known() || self.local.is_some() || self.found.is_some()
     }
 
-    /// Whether this node has something of it that others may rely on.
+    /// Whether this node has a checkpoint or an end record of the task, on which peers may rely.
     pub(crate) fn has_copies(&self) -> bool {
         !self.held.is_empty() || self.end.is_some()
     }
@@ -137,7 +137,7 @@ impl Task {
                 "a checkpoint is of another run, or above the highest epoch",
             ),
             (
-                // The planted bug is for the simulations' judge to find.
+                // The planted bug must get past this check, so that the simulations can detect it.
                 local.map(to_say) == published.map(said) || planted(Bug::TransferredIgnored),
                 "this node's claim is not the one that it has published",
             ),
@@ -154,13 +154,13 @@ impl Task {
         }
     }
 
-    /// Frees what is empty: a set or a map keeps its room, and every node has a record of every task.
+    /// Frees empty collections. They would keep their capacity, and every node has a record of every task.
     pub(crate) fn shrink(&mut self) {
         self.calls.take_if(|calls| calls.is_empty());
         self.rare.shrink();
     }
 
-    /// Whether there is nothing to remember.
+    /// Whether the record is empty, and can be dropped.
     pub(crate) fn is_blank(&self) -> bool {
         !self.is_in_use()
             && self.claims.epoch().is_none()

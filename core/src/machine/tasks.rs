@@ -1,4 +1,4 @@
-//! All tasks of which anything is known here, by name.
+//! The records of all tasks that this node knows, by name.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -8,16 +8,16 @@ use super::local::Local;
 use super::task::Task;
 use crate::ids::Name;
 
-/// See the module.
+/// All changes to a record go through this type, which keeps the counts in `Env` up to date.
 #[derive(Debug, Default)]
 #[cfg_attr(test, derive(Clone))]
 pub(crate) struct Tasks {
-    /// Boxed: a tree moves its values about.
+    /// The records are boxed, because a B-tree moves its values.
     by_name: BTreeMap<Name, Box<Task>>,
 }
 
 impl Tasks {
-    /// Has something done with one task. The task is known from then on if that leaves anything to remember.
+    /// Runs `change` on the task's record, which is created if needed, and dropped if it ends up empty.
     pub(crate) fn on<R>(
         &mut self,
         env: &mut Env,
@@ -46,12 +46,12 @@ impl Tasks {
         result
     }
 
-    /// The same with each task of which anything is known, in the order of their names.
+    /// Runs `change` on every record, in the order of the names.
     pub(crate) fn each(&mut self, env: &mut Env, act: impl FnMut(&mut Task, &mut Env)) {
         self.each_of(env, |_| true, act);
     }
 
-    /// The same with the tasks that pass a test. The others cost far less than an `act` that does nothing.
+    /// Runs `change` on the records that pass `test`. Skipping a record is far cheaper than an empty `change`.
     pub(crate) fn each_of(
         &mut self,
         env: &mut Env,
@@ -79,8 +79,8 @@ impl Tasks {
         self.by_name.range::<Name, _>(range).map(|(_, task)| &**task)
     }
 
-    /// The first task that passes a test: from a name on, and then from the beginning. A search that is repeated goes on where
-    /// it ended, and so passes each task about once.
+    /// Returns the first task that passes `test`, starting at `from` and wrapping around, so that repeated searches
+    /// visit each task about once.
     pub(crate) fn find_from(
         &self,
         from: Option<&Name>,
@@ -95,28 +95,27 @@ impl Tasks {
         self.by_name.values().map(|task| &**task)
     }
 
-    /// This node's part in a task.
     pub(crate) fn local(&self, name: &Name) -> Option<&Local> {
         self.get(name)?.local.as_deref()
     }
 
-    /// The tasks that this node has to do with.
+    /// The local states of all tasks that this node has claimed.
     pub(crate) fn locals(&self) -> impl Iterator<Item = &Local> {
         self.iter().filter_map(|task| task.local.as_deref())
     }
 
-    /// The names of those that pass a test.
+    /// The names of the tasks whose local state passes `test`.
     pub(crate) fn local_names(&self, test: impl Fn(&Local) -> bool) -> Vec<Name> {
         self.locals().filter(|local| test(local)).map(|local| local.draft.name.clone()).collect()
     }
 
-    /// The names that anybody claims.
+    /// The names that any session claims.
     pub(crate) fn claimed(&self) -> impl Iterator<Item = &Name> {
         self.iter().filter(|task| !task.claims.is_empty()).map(|task| &task.name)
     }
 }
 
-/// Counts the names that are known, and checks what must hold between two events.
+/// Runs `change`, then updates the counts that depend on the task and checks its invariants.
 fn act_on<R>(task: &mut Task, env: &mut Env, act: impl FnOnce(&mut Task, &mut Env) -> R) -> R {
     let was_known = task.is_known();
     let result = act(task, env);

@@ -34,7 +34,7 @@ impl Unresponsive {
         self.watches.get(peer).is_some_and(|watch| watch.is_unresponsive)
     }
 
-    /// Such a peer has a backlog and may stall again, yet its low load would attract all new tasks.
+    /// Whether the peer has just resumed answering. It may stall again, yet its low load would attract all new tasks.
     pub(crate) fn has_just_woken(&self, peer: &SessionId) -> bool {
         self.woken.contains_key(peer)
     }
@@ -54,7 +54,7 @@ impl Unresponsive {
 }
 
 impl Env {
-    /// A datagram or a message of a peer has arrived.
+    /// Stops watching a peer, because a datagram or a message has arrived from it.
     pub(crate) fn note_response(&mut self, from: &SessionId) {
         if self.unresponsive.watches.remove(from).is_some_and(|watch| watch.is_unresponsive) {
             self.unresponsive.woken.insert(from.clone(), self.now.at);
@@ -62,7 +62,7 @@ impl Env {
         }
     }
 
-    /// Returns whether a peer has just become unresponsive.
+    /// Probes the watched peers. Returns whether one of them has just become unresponsive.
     fn probe_watched(&mut self) -> bool {
         let (now, round) =
             (self.now.at, self.config.timing.gossip_interval + self.members.lag() * 2);
