@@ -1,5 +1,5 @@
-//! Nobody holds a name before the others were asked (Rule 13): all that are there, at once, many names in one
-//! question. Of those who ask at the same time the one that was first goes on.
+//! Asks the peers before this node registers a name (Rule 13). One request goes to all peers at once, and lists many
+//! names. Of concurrent requests for a name, the earliest wins.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,19 +10,19 @@ use super::registrar::Registrar;
 use crate::ids::{Name, SessionId};
 use crate::time::Time;
 
-/// See the module.
+/// This node's open requests for names, and the reservations that it has given to peers.
 #[derive(Debug, Default)]
 pub(super) struct Asking {
-    /// To be asked in this turn.
+    /// The names for which the next turn sends a request.
     gathered: Vec<Wanted>,
     asks: BTreeMap<u64, Ask>,
     next: u64,
-    /// Names that are being asked for: in which question, or none yet, and at which place there.
+    /// For each requested name, the id of its request (`None` before that is sent) and its index there.
     pending: BTreeMap<Name, (Option<u64>, usize)>,
     calls: BTreeMap<u64, Call>,
-    /// Others that were told that they may have a name, until it is seen that they have it.
+    /// The names that this node has allowed a peer to register, until the peer's record arrives.
     promised: BTreeMap<Name, Promise>,
-    /// When promises end.
+    /// The reservations by their time of expiry.
     ends: BTreeSet<(Time, Name)>,
 }
 
@@ -31,9 +31,9 @@ struct Wanted {
     call: u64,
     name: Name,
     meta: Meta,
-    /// By who has it.
+    /// A session that has itself said that it holds the name or asked first.
     refused: Option<SessionId>,
-    /// Who has it, as others say. That one may be asked itself, and know better.
+    /// The name's holder according to another peer. This counts only if that holder does not answer itself.
     hearsay: Option<SessionId>,
 }
 
@@ -44,16 +44,16 @@ struct Ask {
     waiting: BTreeSet<SessionId>,
     answered: BTreeSet<SessionId>,
     until: Time,
-    /// When to ask those again that have not answered.
+    /// When to repeat the request to the peers that have not answered.
     again: Time,
-    /// How often it was put anew because this node had stood still.
+    /// How often the request was restarted because this node had stalled.
     anew: u8,
 }
 
-/// A node that is late all the time would never have an answer: after so many times those count that there are.
+/// The most restarts of a request after stalls. Without a limit, a node that stalls constantly would never finish one.
 const ANEW: u8 = 3;
 
-/// What has become of the names of one call.
+/// The progress of one `Event::Register`, whose names may be spread over several requests.
 #[derive(Debug)]
 struct Call {
     born: u64,
@@ -66,7 +66,7 @@ struct Promise {
     born: u64,
     to: SessionId,
     until: Time,
-    /// The question, and the name's place in it.
+    /// The id of the peer's request, and the name's index in it.
     asked: (u64, u32),
 }
 
@@ -100,7 +100,7 @@ impl Registrar {
         self.asking.calls.insert(call, result);
     }
 
-    /// Why a name cannot be had, as far as is known here.
+    /// Returns why this node cannot register a name, judged without asking its peers.
     fn refusal(&self, name: &Name) -> Option<Refusal> {
         if self.asking.pending.contains_key(name) {
             return Some(Refusal::Taken(self.me.session.clone()));
@@ -117,12 +117,12 @@ impl Registrar {
         }
     }
 
-    /// Asks for what was wanted in this turn, and has what was asked for and nobody refuses.
+    /// Sends the new requests and repeats unanswered ones. Then finishes the requests and reservations that are over.
     pub(super) fn ask(&mut self) {
         let mut gathered = std::mem::take(&mut self.asking.gathered).into_iter().peekable();
         while gathered.peek().is_some() {
             let names = batch(&mut gathered, |wanted| wanted.name.as_str().len());
-            // All of one turn are equally old.
+            // All calls of one turn have the same registration time.
             let born = names.first().and_then(|wanted| self.asking.calls.get(&wanted.call));
             let born = born.map_or(0, |call| call.born);
             self.open(born, names, 0);
@@ -154,7 +154,8 @@ impl Registrar {
         }
     }
 
-    /// This node stood still: answers lie unread, and who said yes may have given the name away since.
+    /// Restarts the open requests after a stall. Answers may be unread, and a peer that agreed may since have allowed
+    /// the name to another session.
     pub(super) fn ask_anew(&mut self) {
         for (id, mut ask) in std::mem::take(&mut self.asking.asks) {
             if ask.anew < ANEW {
@@ -162,7 +163,7 @@ impl Registrar {
                 continue;
             }
             if ask.anew == ANEW {
-                // They may lie unread: once more they are waited for.
+                // Answers may still be unread, so extend the deadline one last time.
                 (ask.anew, ask.until) = (ANEW + 1, self.now + self.rounds.patience);
             }
             self.asking.asks.insert(id, ask);
@@ -190,7 +191,7 @@ impl Registrar {
             if refused.is_some() {
                 withdrawn.push(name.clone());
             } else {
-                // Above what those have had who have answered.
+                // The answers have advanced the clock, so this epoch exceeds all that those peers know.
                 let epoch = self.next_epoch();
                 self.hold(name.clone(), ask.born, epoch, meta);
             }
@@ -225,7 +226,7 @@ impl Registrar {
         self.send(from, Message::Answer { ask, clock, refused });
     }
 
-    /// Who has a name before somebody who asks for it.
+    /// Returns the session that blocks a peer's request for a name, because it holds the name or asked earlier.
     fn in_the_way(&mut self, from: &SessionId, born: u64, name: &Name) -> Option<SessionId> {
         let top = self.standing(name);
         if let Some(top) = top.filter(|top| top.holder.session != *from) {
@@ -239,7 +240,7 @@ impl Registrar {
             wanted.refused = Some(from.clone());
         }
         let Some(promise) = self.asking.promised.get(name) else {
-            // No more can be promised than all of them may hold.
+            // Bound the reservations by the number of names that all peers together may hold.
             let most = self.limit.saturating_mul(self.peers.len().max(1));
             return (self.asking.promised.len() >= most).then_some(me);
         };
@@ -248,7 +249,7 @@ impl Registrar {
         (stands && first).then(|| promise.to.clone())
     }
 
-    /// Whoever was promised the name before, and may not hear of this one, is told.
+    /// Reserves a name for a peer, and sends a refusal to any peer that it displaces: the two may have no link.
     fn promise(&mut self, to: &SessionId, born: u64, name: &Name, asked: (u64, u32)) {
         let until = self.now + self.rounds.patience * 2;
         let promise = Promise { born, to: to.clone(), until, asked };
@@ -279,7 +280,7 @@ impl Registrar {
 }
 
 impl Asking {
-    /// Questions are numbered from there: an answer to one of a former life is none.
+    /// Numbers requests from `at`, so that a late answer to an earlier registrar of this session matches none.
     pub(super) fn beginning(at: u64) -> Self {
         Self { next: at, ..Self::default() }
     }
@@ -297,7 +298,7 @@ impl Asking {
         ]
     }
 
-    /// What this node wants of a name itself, and since when.
+    /// Returns this node's own open request for a name, with its registration time.
     fn wanted(&mut self, name: &Name) -> Option<(u64, &mut Wanted)> {
         let (ask, place) = *self.pending.get(name)?;
         let Some(ask) = ask else {
@@ -308,7 +309,7 @@ impl Asking {
         Some((ask.born, ask.names.get_mut(place)?))
     }
 
-    /// Nobody waits for an answer of who is gone.
+    /// Stops waiting for the answers of a session that is gone.
     pub(super) fn gone(&mut self, session: &SessionId) {
         for ask in self.asks.values_mut() {
             ask.waiting.remove(session);
@@ -319,7 +320,7 @@ impl Asking {
         names.iter().for_each(|name| self.kept(from, name));
     }
 
-    /// It is seen that somebody has a name, or does not want it any more: there is nothing left to promise.
+    /// Ends a peer's reservation, because the peer has registered the name or withdrawn its request.
     pub(super) fn kept(&mut self, to: &SessionId, name: &Name) {
         if self.promised.get(name).is_some_and(|promise| promise.to == *to) {
             self.forget(name);

@@ -1,4 +1,4 @@
-//! Who holds which name, for readers that never wait: written by the registrar alone.
+//! The concurrent map from each name to its winning record. Only the registrar writes it, and callers read it directly.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -12,13 +12,13 @@ use foldhash::quality::RandomState;
 use super::record::{Holder, Record};
 use crate::ids::{Name, SessionId};
 
-/// Fixed, so that a replayed run is the same; many, so that readers on many cores seldom meet.
+/// The number of shards is fixed, so that a replayed run behaves the same, and high, so that readers rarely contend.
 const SHARDS: usize = 64;
 
-/// What stands between the name of a group and what tells its members apart.
+/// Separates the group's name from the member's id, in the name under which a group member is registered.
 pub const MEMBER: &str = "/~";
 
-/// A record that is found by the text of its name. Eight bytes: the fewer there are, the fewer of them a search waits for.
+/// A record that is hashed and compared by its name. It is only one pointer wide, which keeps cache misses low.
 #[derive(Debug)]
 struct Listed(Arc<Record>);
 
@@ -44,7 +44,7 @@ impl Borrow<str> for Listed {
 
 type List = DashMap<Listed, (), RandomState>;
 
-/// In place of what is listed under the same name, which is returned.
+/// Inserts a record, and returns the record of the same name that it replaces.
 fn list(list: &List, record: Arc<Record>) -> Option<Arc<Record>> {
     match list.entry(Listed(record)) {
         Entry::Occupied(held) => Some(held.replace_entry(()).0.0),
@@ -59,15 +59,15 @@ fn find(list: &List, name: &str) -> Option<Arc<Record>> {
     list.get(name).map(|found| Arc::clone(&found.key().0))
 }
 
-/// See the module.
+/// The winning record of each name in one scope, also indexed by group.
 #[derive(Debug)]
 pub struct Book {
     names: List,
-    /// How many of them are of holders that are there.
+    /// The number of entries in `names` whose holders are not gone.
     held: AtomicUsize,
-    /// Those of them that are members, by their group.
+    /// The entries of `names` that are group members, by group.
     groups: DashMap<Box<str>, BTreeMap<Name, Arc<Record>>, RandomState>,
-    /// What this node holds although another one stands for it, until that is settled.
+    /// This node's own records of the names that are in a conflict. `names` may have another session's record for them.
     contested: List,
 }
 
@@ -83,60 +83,60 @@ fn map<K: Eq + Hash, V>() -> DashMap<K, V, RandomState> {
 
 fn group(name: &Name) -> Option<&str> {
     let text = name.as_str();
-    // To look for one character takes a fraction of the time, and most names have none.
+    // Searching for one character is much faster than for the whole separator, and most names lack it.
     let may_be = text.contains('~');
     may_be.then(|| text.rsplit_once(MEMBER).map(|(group, _)| group)).flatten()
 }
 
 impl Book {
-    /// Who holds a name; nobody whose holder is gone. Allocates nothing.
+    /// Returns the winning record of a name, unless its holder is gone. Allocates nothing.
     pub fn get(&self, name: &str) -> Option<Arc<Record>> {
         let found = self.names.get(name)?;
         let record = &found.key().0;
         (!record.holder.is_gone()).then(|| Arc::clone(record))
     }
 
-    /// What this node holds of a name, whoever stands for it.
+    /// Returns this node's own record of a name, even if another session's record wins.
     pub fn own(&self, name: &str, me: &SessionId) -> Option<Arc<Record>> {
         let stands = || self.get(name).filter(|record| record.holder.session == *me);
         let contested = || find(&self.contested, name);
-        // It may have moved from there to here meanwhile.
+        // Read `names` a second time, because the record may have moved there from `contested` meanwhile.
         let found = stands().or_else(contested).or_else(stands);
         found.filter(|record| !record.holder.is_gone())
     }
 
-    /// How many names are held.
+    /// The number of names whose holders are not gone.
     pub fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// How many are listed, also of holders that are gone.
+    /// The number of entries, including those of holders that are gone.
     #[cfg(test)]
     pub(super) fn size(&self) -> usize {
         self.names.len()
     }
 
-    /// How many groups there are, and names that others stand for here.
+    /// The number of groups plus the number of contested names.
     #[cfg(test)]
     pub(super) fn beside(&self) -> usize {
         self.groups.len() + self.contested.len()
     }
 
-    /// What `choose` wants of all that is held, in no order. It must not wait, nor look anything up here.
+    /// Returns the held records that pass `choose`, in no order. `choose` must neither block nor use this map.
     pub fn collect(&self, mut choose: impl FnMut(&Arc<Record>) -> bool) -> Vec<Arc<Record>> {
         let mut chosen = |record: &Arc<Record>| !record.holder.is_gone() && choose(record);
         let found = self.names.iter().filter(|found| chosen(&found.key().0));
         found.map(|found| Arc::clone(&found.key().0)).collect()
     }
 
-    /// Who is in a group, in no order.
+    /// Returns the members of a group, in no order.
     pub fn members(&self, group: &str) -> Vec<Arc<Record>> {
         let members = self.groups.get(group);
         let there = members.iter().flat_map(|members| members.values());
         there.filter(|member| !member.holder.is_gone()).map(Arc::clone).collect()
     }
 
-    /// The groups that somebody is in, in no order.
+    /// Returns the groups that have a member, in no order.
     pub fn groups(&self) -> Vec<String> {
         let there = |members: &BTreeMap<Name, Arc<Record>>| {
             members.values().any(|member| !member.holder.is_gone())
@@ -145,7 +145,7 @@ impl Book {
         groups.map(|group| group.key().to_string()).collect()
     }
 
-    /// Forgets everything.
+    /// Removes all records.
     pub fn clear(&self) {
         self.names.retain(|listed, _| {
             self.unlisted(&listed.0);
@@ -155,7 +155,7 @@ impl Book {
         self.contested.clear();
     }
 
-    /// What is listed, its holder gone or not.
+    /// Returns the entry of a name, even if its holder is gone.
     pub(super) fn listed(&self, name: &Name) -> Option<Arc<Record>> {
         find(&self.names, name.as_str())
     }
@@ -193,7 +193,7 @@ impl Book {
         }
     }
 
-    /// A holder has gone: nothing of what is still listed of it counts from now on.
+    /// Stops counting the records of a holder that is gone. They stay in the map until the registrar sweeps them.
     pub(super) fn left(&self, holder: &Holder) {
         self.held.fetch_sub(holder.listed.load(Ordering::Relaxed), Ordering::Relaxed);
     }

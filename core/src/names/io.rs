@@ -1,4 +1,4 @@
-//! Events and actions of the machine of names.
+//! The inputs and outputs of a `Registrar`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,12 +8,12 @@ use super::record::{Meta, Record};
 use crate::ids::{Name, SessionId};
 use crate::io::Gone;
 
-/// How long things take.
+/// The interval and the timeout of a registrar's exchanges with its peers.
 #[derive(Clone, Copy, Debug)]
 pub struct Rounds {
-    /// Between two rounds of saying who has come how far.
+    /// The time between two anti-entropy rounds, and between repetitions of an unanswered request.
     pub every: Duration,
-    /// After that, who has not answered will not.
+    /// How long a request waits for the peers' answers.
     pub patience: Duration,
 }
 
@@ -27,77 +27,76 @@ pub enum Consent {
     Local,
 }
 
-/// Why a name was not given.
+/// Why a name could not be registered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// That session holds it, or was earlier.
+    /// This session holds the name, or asked for it first.
     Taken(SessionId),
-    /// That session held it when it was last heard.
+    /// This session held the name when it was last reachable.
     Unreachable(SessionId),
-    /// This session holds as many names as it may.
+    /// The local session has reached its limit of names.
     Full,
 }
 
-/// What happens.
+/// An input of the registrar.
 #[derive(Debug)]
 pub enum Event {
-    /// Names are wanted, each with what is to be said of it.
+    /// A caller asks to register these names, each with its metadata.
     Register { call: u64, names: Vec<(Name, Meta)>, consent: Consent },
-    /// Something else is to be said of what is held since `born`.
+    /// Replaces the metadata of the registration that was made at this time.
     Update { name: Name, born: u64, meta: Meta },
-    /// These are held no longer.
+    /// Releases these registrations, each given by its name and its registration time.
     Release { names: Vec<(Name, u64)> },
-    /// Somebody waits until so many peers know all that is held now.
+    /// A caller waits until this many peers have received all of this node's present registrations.
     Reach { call: u64, peers: usize },
-    /// Somebody waits until all is known here that is held by those that can be spoken to.
+    /// A caller waits until this node has received the whole table of every reachable peer.
     Know { call: u64 },
-    /// A session is there.
+    /// A peer has joined the scope.
     Up(SessionId),
-    /// A link to it stands.
+    /// The link to a peer is up.
     Linked(SessionId),
-    /// The link is broken.
+    /// The link to a peer has broken.
     Cut(SessionId),
-    /// It has left, or is given up.
+    /// A peer has left, or was declared dead.
     Gone(SessionId, Gone),
-    /// It says something.
+    /// A message from a peer's registrar has arrived.
     Message { from: SessionId, message: Message },
 }
 
-/// What is to be done.
+/// An output of the registrar, for the node to carry out.
 #[derive(Debug)]
 pub enum Action {
-    /// Say this to each of them.
+    /// Send the message to each of these peers.
     Send { to: Vec<SessionId>, message: Box<Message> },
-    /// The names of a call are held since `born`, but for these.
+    /// Answers `Event::Register`: this node holds all names of the call, except the refused ones.
     Registered { call: u64, born: u64, refused: Vec<(Name, Refusal)> },
-    /// As many as were to know do, or this node does.
+    /// Ends the wait of an `Event::Reach` or an `Event::Know`.
     Reached { call: u64 },
-    /// For watchers.
+    /// Report a change to the watchers.
     Tell(Change),
-    /// This node holds a name no longer that others hold as well: for who waits for that.
+    /// This node has released or lost a name. If other sessions hold the name too, watchers may see no change.
     LetGo(Name),
-    /// A session holds more names than are kept here of any: so many were left out.
+    /// A peer holds more names than this node's limit for one session, so this many were ignored.
     LeftOut { of: SessionId, names: usize },
 }
 
-/// What has become of a name, as this node sees it.
+/// A change of a name's registration, as this node sees it. At least one of the two records is present.
 #[derive(Clone, Debug)]
 pub struct Change {
-    /// Who stood before.
+    /// The record that won the name before the change.
     pub before: Option<Arc<Record>>,
-    /// Who stands now. One of the two is there.
+    /// The record that wins the name after the change.
     pub after: Option<Arc<Record>>,
-    /// By what.
     pub why: Why,
 }
 
-/// Why a name is held otherwise than before.
+/// Why a name's registration has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Why {
-    /// Its holder says so.
+    /// The holder has registered, updated or released the name.
     Said,
-    /// Two held it, and one of them does no longer.
+    /// Two sessions held the name, and one of them has lost it.
     Conflict,
-    /// Its holder is gone.
+    /// The holder has left, or was declared dead.
     Gone(Gone),
 }

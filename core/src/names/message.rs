@@ -1,4 +1,4 @@
-//! What registrars say to each other over links.
+//! The messages that registrars exchange over links.
 //!
 //! Other releases read this too: see "How formats may grow" in CONTRIBUTING.md before you change it.
 
@@ -12,112 +12,108 @@ use crate::ids::{Name, SessionId};
 use crate::later::grows;
 use crate::limits;
 
-/// Names in one message.
+/// The most names in one message.
 pub const LISTED: usize = 4096;
-/// Names and what is said of them in one message: others wait for it on their way.
+/// The most bytes of names and metadata in one message. A larger message would delay the others on its link.
 const MAX_BYTES: usize = 256 << 10;
 
-/// A message from session to session. Lost with the link; every exchange is repeated.
+/// A message between two registrars. It is lost if the link breaks, so every exchange is repeated.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Message {
-    /// "Of that session's table I have everything up to here": it, or somebody else, sends what follows.
+    /// Reports the sender's position in a table. The table's writer, or a relay, replies with the entries that follow.
     #[serde(rename = "h")]
     Have {
-        /// Whose.
+        /// The session that writes the table.
         of: SessionId,
-        /// How much.
+        /// The sender has all entries up to this sequence number.
         #[serde(deserialize_with = "limits::count")]
         upto: u64,
-        /// As in the [`Message::Delta`] with which it began to read it.
+        /// The table's head when the sender began to read it, copied from the first [`Message::Delta`].
         #[serde(deserialize_with = "limits::count")]
         begun: u64,
-        /// "Say so if that is all": whose table it is answers then, too.
+        /// The table's writer must reply even if the sender lacks nothing.
         ask: bool,
     },
-    /// What follows a point of a table.
+    /// The entries of a table that follow a position.
     #[serde(rename = "d")]
     Delta {
-        /// Whose.
+        /// The session that writes the table.
         of: SessionId,
-        /// Who has not come that far cannot use it. At 0 the table begins anew.
+        /// The position that a reader must have reached to apply the delta. 0 replaces the reader's whole copy.
         #[serde(deserialize_with = "limits::count")]
         after: u64,
-        /// Who has applied it has everything up to here.
+        /// The reader's position after it has applied the delta.
         #[serde(deserialize_with = "limits::count")]
         upto: u64,
-        /// How far the table was when the reader began with it.
+        /// The table's head when the reader began to read it.
         #[serde(deserialize_with = "limits::count")]
         begun: u64,
-        /// What was dropped up to here is not told of; 0 if the reader knows it.
+        /// The releases up to this position were pruned, and cannot be sent. 0 if the reader has missed none of them.
         #[serde(default, deserialize_with = "limits::count", skip_serializing_if = "is_zero")]
         forgotten: u64,
-        /// Nothing of that had a higher epoch.
+        /// The highest epoch among the pruned releases.
         #[serde(default, deserialize_with = "limits::count", skip_serializing_if = "is_zero")]
         outdone: u64,
-        /// The sender wants to know when that is.
+        /// The reader must acknowledge the delta with a `Message::Have`.
         ack: bool,
-        /// More follows.
+        /// The table has further entries after `upto`.
         more: bool,
-        /// In order.
+        /// The entries, by ascending sequence number.
         #[serde(deserialize_with = "limits::list::<_, _, { LISTED }>")]
         changes: Vec<Change>,
     },
-    /// "May I have these?" (Rule 13)
+    /// Asks whether the sender may register these names (Rule 13).
     #[serde(rename = "q")]
     Ask {
-        /// Matches the answer.
+        /// The request's id, which the answer repeats.
         ask: u64,
-        /// As in the records that they would have.
+        /// The registration time that the new records would have. The earlier of two requests wins.
         #[serde(deserialize_with = "limits::count")]
         born: u64,
-        /// Which.
         #[serde(deserialize_with = "limits::list::<_, _, { LISTED }>")]
         names: Vec<Name>,
     },
-    /// "Yes, but for these."
+    /// Allows all names of a `Message::Ask`, except the refused ones.
     #[serde(rename = "r")]
     Answer {
-        /// Of the question.
+        /// The id of the request.
         ask: u64,
-        /// The latest time at which the sender knows of anything registered: what is held from now on is later.
+        /// The sender's logical clock, which the receiver's new epochs must exceed.
         #[serde(deserialize_with = "limits::count")]
         clock: u64,
-        /// By their place in the question, with who has them.
+        /// Each refused name's index in the request, and the session that holds the name or asked first.
         #[serde(deserialize_with = "limits::rows::<_, _, { LISTED }>")]
         refused: Vec<(u32, SessionId)>,
     },
-    /// "I do not want these any more", from who asked for them.
+    /// Withdraws the sender's request for these names, so that peers drop their reservations.
     #[serde(rename = "w")]
     Withdraw {
-        /// Which.
         #[serde(deserialize_with = "limits::list::<_, _, { LISTED }>")]
         names: Vec<Name>,
     },
-    /// "We both hold these, and they are yours: do you live?"
+    /// Tells the winner of a conflict that the sender holds these names too, and will release them on `Message::Kept`.
     #[serde(rename = "y")]
     Concede {
-        /// Which.
         #[serde(deserialize_with = "limits::list::<_, _, { LISTED }>")]
         names: Vec<Name>,
     },
-    /// "While you were away names were held, up to this epoch, by some who are gone": any of them may have been yours.
+    /// Tells a returning peer that sessions which are gone have held names in its absence, possibly the peer's own.
     #[serde(rename = "p")]
     Passed {
-        /// The highest.
+        /// The highest epoch of those sessions' names. The peer raises its own epochs above it.
         #[serde(deserialize_with = "limits::count")]
         epoch: u64,
     },
-    /// "I hold these."
+    /// Answers `Message::Concede`: the sender keeps these names.
     #[serde(rename = "k")]
     Kept {
-        /// Which.
         #[serde(deserialize_with = "limits::list::<_, _, { LISTED }>")]
         names: Vec<Name>,
     },
 }
 
-/// One change of a table: its place there, the name, and what is held of it, or was; then also whether it was lost to
-/// somebody else who turned out to hold it.
+/// One entry of a table: its sequence number, the name and the record. The last field is `None` for a registration. For
+/// a release, it says whether the name was lost in a conflict.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct Change(
@@ -129,17 +125,17 @@ pub struct Change(
 
 grows!(Change);
 
-/// A record without what its table says already. Three values in a row: there may be millions.
+/// A `Record` without its name, holder and sequence number. It is a tuple to save bytes, because there may be millions.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct Held(
-    /// When it was registered.
+    /// The registration time.
     #[serde(deserialize_with = "limits::count")]
     pub u64,
     /// The epoch, for fencing.
     #[serde(deserialize_with = "limits::count")]
     pub u64,
-    /// What the holder says of it.
+    /// The holder's metadata for the name.
     pub Meta,
 );
 
@@ -156,7 +152,7 @@ impl Held {
     }
 }
 
-/// As many of these as fit into one message, the first in any case.
+/// Takes as many items as fit into one message, but at least one.
 pub(super) fn batch<T>(
     items: &mut Peekable<impl Iterator<Item = T>>,
     len: impl Fn(&T) -> usize,

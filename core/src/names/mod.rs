@@ -1,9 +1,12 @@
-//! Names that sessions hold: each session says what it holds, in order, and everybody keeps all of it.
+//! Registered names, groups and locks: names that a session holds without running a task (Rule 27).
 //!
-//! A session's table is written by that session alone, so that copies of it need no merging: who lacks
-//! something lacks what follows a point. Changes are pushed over links; who was away, or behind a cut, says
-//! how far it has come, to the session itself or to anybody who hears it (anti-entropy; A. Demers et al.,
-//! 1987). Before a name is held the others are asked, as for tasks (Rule 13), unless its user does without.
+//! Each session is the only writer of an ordered *table* of its names, and every node has a copy of every table. Copies
+//! need no merging, because a copy can only lack a suffix. Changes are pushed over links. A node that has missed some
+//! reports its position, to the writer or to any peer that reaches the writer (anti-entropy; A. Demers et al., 1987).
+//!
+//! A name is *requested* while the peers are asked for it (`requests.rs`, Rule 13; `Consent::Local` skips this), and
+//! then *held*. If several sessions hold it, the name is *contested* until only the *winner* is left (`conflicts.rs`).
+//! Start reading at `Registrar::handle` and `Registrar::turn`.
 
 mod asking;
 mod book;
@@ -21,17 +24,17 @@ use serde::{Deserialize, Serialize};
 use super::ids::Name;
 use super::later::grows;
 
-/// Which names are meant: those in one scope have nothing to do with those in another.
+/// A namespace. Equal names in different scopes are unrelated.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum Scope {
-    /// The registry of all nodes.
+    /// The scope to which all nodes belong.
     #[serde(rename = "a")]
     All,
-    /// One that some nodes have joined.
+    /// A named scope, which only some nodes have joined.
     #[serde(rename = "j")]
     Joined(Name),
-    /// Tasks, of which the machine knows who has them: here they have mailboxes only.
+    /// The names of tasks. `Machine` decides their owners, so this scope has only their mailboxes.
     #[serde(rename = "t")]
     Tasks,
 }

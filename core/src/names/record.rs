@@ -1,4 +1,4 @@
-//! What is known of a name that somebody holds.
+//! The record of one registered name, and the state of the session that holds it.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -12,45 +12,43 @@ use crate::lease::Epoch;
 use crate::limits;
 use crate::time::Time;
 
-/// A session that holds names. All its records share it: what becomes of it is known of all of them at
-/// once, however many there are.
+/// A session that holds names. All its records share this value, so one write changes the reachability of them all.
 #[derive(Debug)]
 pub struct Holder {
-    /// Who.
     pub session: SessionId,
     reach: AtomicU8,
-    /// When the last link to it broke, or it was first heard of; 0 once all that it holds is known.
+    /// Since when this node's copy of the holder's table may be incomplete, in microseconds. 0 while it is complete.
     behind: AtomicU64,
-    /// Names for which it stands in the book.
+    /// The number of the holder's records in the `Book`.
     pub(super) listed: AtomicUsize,
 }
 
-/// Whether a holder can be spoken to.
+/// Whether this node can reach a holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// It answers.
+    /// The link to the holder is up.
     Linked,
-    /// No link to it stands. It may well hold what it held: its names are not free.
+    /// This node has no link to the holder. The holder may be alive, so its names are not free.
     Cut,
-    /// It has left, or is given up: it holds nothing.
+    /// The holder has left or was declared dead, so it holds no names.
     Gone,
 }
 
 impl Holder {
-    /// This node.
+    /// Creates a holder that counts as linked and up to date, as this node itself always is.
     pub fn here(session: SessionId) -> Arc<Self> {
         let (reach, behind, listed) = Default::default();
         Arc::new(Self { session, reach, behind, listed })
     }
 
-    /// Another one, to which there is no link yet.
+    /// Creates the holder for a peer to which there is no link yet.
     pub(super) fn elsewhere(session: SessionId, now: Time) -> Arc<Self> {
         let holder = Self::here(session);
         holder.away(Reach::Cut, now);
         holder
     }
 
-    /// Whether it can be spoken to now.
+    /// Whether this node can reach the holder at present.
     pub fn reach(&self) -> Reach {
         match self.reach.load(Memory::Relaxed) {
             0 => Reach::Linked,
@@ -59,7 +57,7 @@ impl Holder {
         }
     }
 
-    /// Since when it may hold something else than is known.
+    /// Since when this node may have missed changes: from the link's failure, or from the first news of the holder.
     pub fn behind_since(&self) -> Option<Time> {
         let behind = self.behind.load(Memory::Relaxed);
         (behind > 0).then_some(Time::from_micros(behind))
@@ -69,7 +67,7 @@ impl Holder {
         self.reach.store(Reach::Linked as u8, Memory::Relaxed);
     }
 
-    /// It has said over a link that this is all.
+    /// Records that the holder has confirmed over its link that this node has its whole table.
     pub(super) fn known(&self) {
         if self.reach() == Reach::Linked {
             self.behind.store(0, Memory::Relaxed);
@@ -83,35 +81,32 @@ impl Holder {
         self.reach.store(reach as u8, Memory::Relaxed);
     }
 
-    /// Whether it holds nothing any more.
+    /// Whether the holder has left or was declared dead, which frees its names.
     pub fn is_gone(&self) -> bool {
         self.reach() == Reach::Gone
     }
 }
 
-/// One registration. There may be millions: see the size of it before adding to it.
+/// One registration of a name. There may be millions, so check the struct's size before adding a field.
 #[derive(Debug)]
 pub struct Record {
-    /// The name.
     pub name: Name,
-    /// Who holds it.
     pub holder: Arc<Holder>,
-    /// When it was registered, on the clock that all nodes advance (L. Lamport, 1978).
+    /// The registration time, on the logical clock that all nodes advance (L. Lamport, 1978).
     pub born: u64,
-    /// For fencing: above that of everybody who held the name before.
+    /// The fencing epoch, which exceeds those of the name's earlier holders.
     pub epoch: Epoch,
-    /// Its place in the holder's table.
+    /// The record's sequence number in the holder's table.
     pub seq: u64,
-    /// What the holder says of it.
     pub meta: Meta,
 }
 
-/// What the holder of a name says of it, encoded. Little is kept where it stands: most names come with nothing.
+/// The encoded metadata of a registration. Only 16 bytes are stored inline, because most names have none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Meta(SmallVec<[u8; 16]>);
 
 impl Meta {
-    /// The longest allowed, in bytes (Rule 26).
+    /// The longest metadata, in bytes (Rule 26).
     pub const MAX_LEN: usize = 1 << 10;
 }
 
@@ -140,8 +135,7 @@ impl<'de> Deserialize<'de> for Meta {
 }
 
 impl Record {
-    /// Less is what stands where two hold a name: what was registered first, of the older session if that
-    /// is a tie.
+    /// Orders two registrations of a name, the winner first: the earlier one, or in a tie the older session's.
     pub fn order(&self, other: &Self) -> Ordering {
         self.key().cmp(&other.key())
     }

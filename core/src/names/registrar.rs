@@ -1,4 +1,4 @@
-//! The machine of names (Rule 27): events in, actions out, once per turn of its driver.
+//! The state machine for the names of one scope (Rule 27): its state, its entry points, and its copies of tables.
 
 mod push;
 
@@ -19,96 +19,96 @@ use crate::lease::Epoch;
 use crate::limits;
 use crate::time::Time;
 
-/// Records of who is gone that are removed in one turn.
+/// The most records of departed sessions that one turn removes.
 const SWEPT: usize = 8192;
 /// After a change was sent, the next ones are sent together when this is over: each message costs as much as a hundred
 /// changes in it (J. Nagle, 1984; RFC 896).
 const GATHERED: Duration = Duration::from_millis(1);
-/// Sessions that are remembered after they were given up.
+/// How many departed sessions are remembered, in case they return.
 const FORMER: usize = 64;
 
-/// Another session.
+/// This node's copy of a peer's table, and the peer's progress in reading this node's table.
 #[derive(Debug)]
 pub(super) struct Registrant {
     pub(super) holder: Arc<Holder>,
     pub(super) table: Table,
-    /// As it was given up before.
+    /// What this node remembers from the peer's last departure, if it has returned.
     former: Former,
-    /// Up to which epoch of those that are gone it was told over this link.
+    /// The highest epoch of departed sessions when the present link came up, which the peer was sent if it lacked it.
     told: Epoch,
-    /// What it held before its table began anew, until that is complete.
+    /// The peer's records from before its table was restarted. They are removed when the new copy is complete.
     stale: Vec<Arc<Record>>,
     linked: bool,
-    /// How far it has come with the table of this node; unknown until it has said so over this link.
+    /// The peer's confirmed position in this node's table. `None` until it has reported one over the present link.
     has: Option<u64>,
-    /// How far it was sent it, and how far that was when it began to read.
+    /// The position up to which the peer was sent this node's table, and the table's head when the peer began to read.
     sent: (u64, u64),
-    /// When it had come further, or was sent something again.
+    /// When the peer's position last advanced, or entries were last resent to it.
     moved: Time,
-    /// So many messages that it was sent ask for an answer.
+    /// The number of deltas that the peer has yet to acknowledge.
     flying: u32,
-    /// It wants to be told when it has everything.
+    /// The peer waits for a delta that confirms that it has the whole table.
     asks: bool,
 }
 
-/// What was known when a session was given up.
+/// What this node remembers of a session that has left or was declared dead.
 #[derive(Clone, Copy, Debug)]
 struct Former {
-    /// How far its table was known.
+    /// This node's position in the session's table.
     seen: u64,
-    /// The highest epoch of those that had gone before it was last in step.
+    /// The highest epoch of departed sessions that the session is known to have received.
     passed: Epoch,
 }
 
-/// See the module.
+/// Decides which session holds each name of a scope. Call `handle` for each event, then `turn`, then `poll`.
 #[derive(Debug)]
 pub struct Registrar {
     pub(super) me: Arc<Holder>,
     pub(super) rounds: Rounds,
-    /// Names that a session may hold.
+    /// The most names that one session may hold.
     pub(super) limit: usize,
     pub(super) now: Time,
-    /// The latest time at which anybody is known to have registered anything (L. Lamport).
+    /// The logical clock: the highest registration time or epoch that this node knows of (L. Lamport).
     clock: u64,
-    /// By how much this node's wall clock is ahead of its own time, in microseconds. Times of registrations follow it, so that
-    /// who was first is known also of those that did not hear each other (S. Kulkarni et al., 2014: hybrid logical clocks).
+    /// The wall clock minus the monotonic clock, in microseconds. Registration times follow the wall clock, so they
+    /// also order registrations across a partition (S. Kulkarni et al., 2014: hybrid logical clocks).
     ahead: u64,
-    /// Of all that is registered in this turn.
+    /// The registration time that all registrations of the present turn share.
     turn: Option<u64>,
-    /// Of what is held from now on, until somebody is heard of who has come as far, or a name is given up.
+    /// The epoch for new records. It is reused until this node releases a name, or learns of a time or epoch as high.
     epoch: Option<u64>,
     pub(super) book: Arc<Book>,
     pub(super) mine: Table,
     pub(super) peers: BTreeMap<SessionId, Registrant>,
-    /// Those that were given up last: they may have been missed for a while only.
+    /// The sessions that departed most recently. They may only have been unreachable, and may return.
     former: VecDeque<(SessionId, Former)>,
-    /// No name of anybody who is gone had a higher epoch.
+    /// The highest epoch of any name that a departed session held.
     passed: Epoch,
-    /// Names that others let go of unseen had no higher epoch than this node's have by now,
+    /// This node has raised all its epochs above this one, because other sessions may have held its names unnoticed.
     outdone: Epoch,
-    /// but for this one, which was heard of in this turn.
+    /// The epoch above which the next turn must raise all of this node's epochs.
     undone: Epoch,
-    /// Who has asked in this turn for what of another session's table, and how far it has come.
+    /// This turn's requests to relay a table: (reader, writer), and the reader's position and starting head.
     wanted: BTreeMap<(SessionId, SessionId), (u64, u64)>,
-    /// Those that hold a name for which another one stands.
+    /// For each name with several holders, the records that do not win.
     pub(super) rivals: BTreeMap<Name, Rivals>,
-    /// Names of which this node is one of several holders.
+    /// The names of which this node is one of several holders.
     pub(super) contested: BTreeMap<Name, Contest>,
-    /// Whose name it is, where the order is not to say.
+    /// The user's function that decides conflicts. Without one, the earlier registration wins.
     pub resolver: Option<Resolver>,
     pub(super) asking: Asking,
-    /// Calls that wait until so many peers have come so far.
+    /// The calls that wait for peers to receive this node's table: (call, position, number of peers).
     reaches: Vec<(u64, u64, usize)>,
-    /// Calls that wait until this node has come as far as all peers.
+    /// The calls that wait until this node has all peers' tables.
     knowing: Vec<u64>,
     swept: VecDeque<(Gone, std::vec::IntoIter<Arc<Record>>)>,
     round: Time,
     turned: Time,
-    /// When a change was last sent, and whether others wait since.
+    /// When changes were last pushed. Further changes are batched for a short time after that.
     pushed: Time,
     gathers: bool,
     last_asked: Option<SessionId>,
-    /// Who was last asked for what no link leads to.
+    /// The peer that was last asked for the tables of sessions to which this node has no link.
     relay: Option<SessionId>,
     actions: VecDeque<Action>,
 }
@@ -117,8 +117,8 @@ pub struct Registrar {
 const LOOKS: Duration = Duration::from_millis(100);
 
 impl Registrar {
-    /// One that holds nothing. `clock` is what it is `now`, above that of any former life of this cluster, as wall-clock
-    /// time in microseconds is.
+    /// Creates a registrar without names. `clock` is the logical time at `now`. It must exceed all times from before a
+    /// restart of the cluster, as the wall clock in microseconds does.
     pub fn new(
         me: SessionId,
         (now, clock): (Time, u64),
@@ -126,7 +126,7 @@ impl Registrar {
         limit: usize,
         book: Arc<Book>,
     ) -> Self {
-        // Whoever knows the table of a former life of this session, as of a scope that it had left, begins anew.
+        // If this session has left the scope and joined it again, peers that have its old table must start over.
         let mine = Table::beginning(clock);
         Self {
             me: Holder::here(me),
@@ -162,12 +162,12 @@ impl Registrar {
         }
     }
 
-    /// What the wall clock says, in microseconds: it may be set at any time.
+    /// Takes a reading of the wall clock, in microseconds. That clock may jump at any time.
     pub const fn set_clock(&mut self, now: Time, clock: u64) {
         self.ahead = clock.saturating_sub(now.as_micros());
     }
 
-    /// Takes one event in. What follows from it is decided by [`Self::turn`].
+    /// Applies one event. Most of its consequences wait for the next [`Self::turn`].
     pub fn handle(&mut self, now: Time, event: Event) {
         self.now = now;
         match event {
@@ -202,7 +202,7 @@ impl Registrar {
         }
     }
 
-    /// Decides what is to be done after everything that has been handled: once for all of it.
+    /// Decides on the actions for all events since the last turn together, and for the timers that are due.
     pub fn turn(&mut self, now: Time) {
         let stood_still = now.since(self.turned) > LOOKS.max(self.rounds.patience / 2);
         (self.now, self.turned) = (now, now);
@@ -221,16 +221,16 @@ impl Registrar {
         self.push();
         self.pass_on();
         self.look_reached();
-        // What is registered from here on is later than what was held just now.
+        // Later registrations must get a later time than those of this turn.
         self.turn = None;
     }
 
-    /// The next thing to do, in order.
+    /// Returns the next action to carry out.
     pub fn poll(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
 
-    /// When there is more to decide, if nothing happens meanwhile.
+    /// When the next turn is needed even without an event, apart from the regular turns.
     pub fn next_turn(&self) -> Option<Time> {
         match self.swept.is_empty() {
             false => Some(self.now),
@@ -250,7 +250,7 @@ impl Registrar {
         self.act(Action::Send { to, message: Box::new(message) });
     }
 
-    /// Later than all that was ever registered, and the same for all that is registered in this turn.
+    /// Returns the registration time for this turn, which is later than every registration of earlier turns.
     pub(super) fn present(&mut self) -> u64 {
         let next = (self.clock + 1).max(self.now.as_micros().saturating_add(self.ahead));
         let present = *self.turn.get_or_insert(next);
@@ -259,14 +259,14 @@ impl Registrar {
     }
 
     pub(super) fn learn_time(&mut self, time: u64) {
-        // Somebody errs who is further ahead than that: following would take everybody to the end of time.
+        // Ignore absurd times. Adopting one would push the clocks of all nodes to their limit.
         if time < limits::COUNT / 2 {
             self.clock = self.clock.max(time);
             self.epoch = self.epoch.filter(|epoch| time < *epoch);
         }
     }
 
-    /// Above every epoch that this node has heard of.
+    /// Returns an epoch above every epoch that this node has learnt of.
     pub(super) fn next_epoch(&mut self) -> Epoch {
         let next = *self.epoch.get_or_insert(self.clock + 1);
         self.clock = self.clock.max(next);
@@ -277,7 +277,7 @@ impl Registrar {
         self.clock
     }
 
-    /// Above all that this session has said of names: where its next life has to begin.
+    /// Returns a clock for this session's next registrar in the scope, above all times and sequence numbers so far.
     pub fn end(&self) -> u64 {
         self.clock.max(self.mine.head) + 1
     }
@@ -307,7 +307,7 @@ impl Registrar {
         }
         let passed = self.passed;
         let peer = self.peer(session);
-        // Told again over a link that stands, it has what it has.
+        // A repeated event for a link that is up must not reset the peer's position.
         if !peer.linked {
             (peer.linked, peer.has, peer.flying) = (true, None, 0);
         }
@@ -336,7 +336,7 @@ impl Registrar {
         self.asking.gone(session);
     }
 
-    /// Removes what those held that are gone. Readers have not seen it since they are.
+    /// Removes a batch of the records of departed sessions. Lookups already ignore those records.
     fn sweep(&mut self) {
         for _ in 0..SWEPT {
             let Some((why, records)) = self.swept.front_mut() else {
@@ -367,7 +367,7 @@ impl Registrar {
                     self.wanted.insert((from.clone(), of), (upto, begun));
                 }
             }
-            // A table is not begun anew by an older copy of it, nor by any if it can be had itself.
+            // A relayed copy must not restart a table if it is older than this node's, or if the writer is linked.
             Message::Delta { of, after: 0, begun, .. }
                 if of != *from
                     && self.peers.get(&of).is_some_and(|p| p.linked || begun < p.table.head) => {}
@@ -397,18 +397,18 @@ impl Registrar {
         }
     }
 
-    /// A peer has come so far with the table of this node.
+    /// Takes a peer's report of its position in this node's table.
     fn has(&mut self, from: &SessionId, (upto, begun): (u64, u64), ask: bool) {
         let (now, every) = (self.now, self.rounds.every);
         let Some(peer) = self.peers.get_mut(from) else {
             return;
         };
-        // An answer: what it was told when the link came up has arrived.
+        // A further report over this link means that the peer has the `Message::Passed` from when the link came up.
         if peer.has.is_some() {
             peer.former.passed = peer.told;
         }
         peer.flying = peer.flying.saturating_sub(1);
-        // It has begun anew, or nothing of what it was sent has arrived in a whole round.
+        // Resend after the link's first report, if the peer has started over, or after a round without progress.
         let again = peer.has.is_none_or(|before| {
             upto < before || (upto == before && now.since(peer.moved) >= every)
         });
@@ -421,8 +421,8 @@ impl Registrar {
         (peer.has, peer.asks) = (Some(upto), ask);
     }
 
-    /// A session has let go of names that nobody tells of any more. Where this node has not seen that either, any that it
-    /// holds may have been among them.
+    /// Plans to raise this node's epochs if it has missed releases that a peer has pruned. The peer may have held any
+    /// of this node's names, under an epoch up to `epoch`.
     fn outdo_forgotten(&mut self, of: &SessionId, forgotten: u64, epoch: Epoch) {
         let seen = self.peers.get(of).map(|peer| peer.former.seen.max(peer.table.head));
         if seen.is_some_and(|seen| forgotten > seen) {
@@ -430,7 +430,7 @@ impl Registrar {
         }
     }
 
-    /// Once for all of a turn: it says everything anew that this node holds.
+    /// Raises this node's epochs where that was planned. This may republish every name, so it runs only once per turn.
     fn outdo_undone(&mut self) {
         let epoch = std::mem::replace(&mut self.undone, Epoch(0));
         if epoch <= self.outdone {
@@ -443,14 +443,14 @@ impl Registrar {
         }
     }
 
-    /// Answers who asked for what another session holds.
+    /// Answers the peers that have asked this node to relay another session's table.
     fn pass_on(&mut self) {
         for ((from, of), (upto, begun)) in std::mem::take(&mut self.wanted) {
             let Some(peer) = self.peers.get(&of) else {
                 continue;
             };
-            // What is read here only in part is no more than that for others; and an older copy than the one that somebody
-            // has begun to read still has what was dropped since.
+            // Relay a partial copy as partial. Never relay a copy that is older than the one that the reader began
+            // with, because it still has names that were released since.
             let whole = peer.table.head.max(peer.table.begun);
             if peer.table.head > upto && whole >= begun {
                 let next = peer.table.after(upto, begun);
@@ -459,7 +459,7 @@ impl Registrar {
         }
     }
 
-    /// Takes in what follows a point of a session's table.
+    /// Applies a delta to this node's copy of a peer's table.
     fn apply(
         &mut self,
         of: &SessionId,
@@ -474,7 +474,7 @@ impl Registrar {
         if after == 0 {
             stale.extend(peer.table.take().into_values());
             peer.table.begin(begun, outdone);
-            // However often it begins anew, everything is kept once.
+            // Keep only the records in use, so that repeated restarts of the table do not pile up copies.
             let stands = |old: &Arc<Record>| {
                 let now = self.record_of(&old.holder, &old.name);
                 now.is_some_and(|now| Arc::ptr_eq(&now, old))
@@ -521,16 +521,16 @@ impl Registrar {
         }
     }
 
-    /// Whether one more name of a session can be kept.
+    /// Whether this node may store a peer's record of `name`, given the limit of names per session.
     fn has_room(&self, holder: &Arc<Holder>, name: &Name) -> bool {
         let peer = self.peers.get(&holder.session);
         peer.is_some_and(|peer| peer.table.len() < self.limit)
             || self.record_of(holder, name).is_some()
-            // Two that hold one name have to meet.
+            // The limit must not hide a conflict over one of this node's own names.
             || self.record_of(&self.me, name).is_some()
     }
 
-    /// This node holds a name from now on, or says something else of it.
+    /// Writes a registration or an update to this node's own table.
     pub(super) fn hold(&mut self, name: Name, born: u64, epoch: Epoch, meta: Meta) {
         let (holder, seq) = (Arc::clone(&self.me), self.mine.head + 1);
         let record = Record { name, holder, born, epoch, seq, meta };
@@ -541,7 +541,7 @@ impl Registrar {
         let (holder, seq) = (Arc::clone(&self.me), self.mine.head + 1);
         let epoch = self.record_of(&holder, name).map_or(Epoch(0), |record| record.epoch);
         self.take_from(&holder, name, (seq, epoch), why);
-        // Whoever has it next, this node too, is above.
+        // The name's next holder needs a higher epoch, even if that is this node.
         self.epoch = None;
         self.contested.remove(name);
         self.act(Action::LetGo(name.clone()));
@@ -551,26 +551,26 @@ impl Registrar {
         self.record_of(&self.me, name).filter(|record| record.born == born)
     }
 
-    /// Whether a session takes part, as far as this node knows.
+    /// Whether a session is a peer in this scope, as far as this node knows.
     pub fn knows(&self, session: &SessionId) -> bool {
         self.peers.contains_key(session)
     }
 
-    /// Those that do, and whether they can be spoken to.
+    /// Returns the peers in this scope, each with its reachability.
     pub fn peers(&self) -> impl Iterator<Item = (SessionId, Reach)> {
         self.peers.iter().map(|(session, peer)| (session.clone(), peer.holder.reach()))
     }
 
-    /// How many records are kept here.
+    /// The number of records in all tables.
     #[cfg(test)]
     pub fn known(&self) -> usize {
         self.mine.len() + self.peers.values().map(|peer| peer.table.len()).sum::<usize>()
     }
 
-    /// The size of everything that is kept beside what is held.
+    /// The sizes of all other collections, for the test that nothing leaks.
     #[cfg(test)]
     pub(super) fn sizes(&self) -> Vec<(&'static str, usize)> {
-        // Whoever adds something says here how it is bounded.
+        // The pattern is exhaustive, so that a new field cannot be left out of the leak test.
         let Self {
             me: _,
             rounds: _,
@@ -628,7 +628,7 @@ impl Registrar {
     }
 }
 
-/// Whoever still reads here learns that this node holds nothing any more.
+/// Marks this node as gone, so that remaining readers of the `Book` no longer find its names.
 impl Drop for Registrar {
     fn drop(&mut self) {
         self.me.away(Reach::Gone, self.now);

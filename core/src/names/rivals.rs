@@ -1,4 +1,5 @@
-//! Several sessions hold one name: who stands, and how the others let go of it (Rule 21).
+//! Keeps the `Book` in step with the tables, and resolves conflicts in which several sessions hold one name (Rule 21).
+//! The earliest registration wins. Each loser asks the winner to confirm, and then releases the name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,7 +14,7 @@ use crate::lease::Epoch;
 use crate::time::Time;
 
 impl Registrar {
-    /// Somebody holds a name, or says something else of it.
+    /// Records a registration, or an update of its metadata or epoch.
     pub(super) fn put(&mut self, record: Arc<Record>, why: Why) {
         let name = record.name.clone();
         self.asking.kept(&record.holder.session, &name);
@@ -26,7 +27,7 @@ impl Registrar {
         let same = |top: &Arc<Record>| Arc::ptr_eq(&top.holder, &record.holder);
         if alone && before.as_ref().is_none_or(|top| same(top) || top.holder.is_gone()) {
             self.book.put(Arc::clone(&record));
-            // Whoever is given a table anew has heard most of it.
+            // A table that is sent again repeats known records, which are no change for watchers.
             let is_known = before.as_ref().is_some_and(|top| same(top) && top.seq == record.seq);
             if !is_known {
                 self.tell(before, Some(record), why);
@@ -39,7 +40,7 @@ impl Registrar {
         self.list(&name, all, why);
     }
 
-    /// Somebody holds a name no longer.
+    /// Records that a session has released or lost a name.
     pub(super) fn take_from(
         &mut self,
         holder: &Arc<Holder>,
@@ -47,7 +48,7 @@ impl Registrar {
         (seq, epoch): (u64, Epoch),
         why: Why,
     ) {
-        // Who is told everything anew may hear of what was dropped before it was held again.
+        // A table that is sent again may have a release that is older than the name's present record.
         let old = self.record_of(holder, name).filter(|old| old.seq < seq);
         self.table_of(holder, |table| {
             if let Some(old) = &old {
@@ -60,17 +61,17 @@ impl Registrar {
         }
     }
 
-    /// Another one had that epoch, and gave the name up before the two could meet: what this node holds is later.
+    /// Raises this node's epoch of a name above `epoch`, under which a rival held the name unnoticed.
     pub(super) fn outdo(&mut self, name: &Name, epoch: Epoch) {
         let mine = self.record_of(&Arc::clone(&self.me), name);
-        // Nothing is above one that errs beyond all measure.
+        // An epoch above the clock was ignored as absurd, and cannot be exceeded.
         if let Some(mine) = mine.filter(|mine| mine.epoch <= epoch && epoch.0 <= self.clock()) {
             let above = self.next_epoch();
             self.hold(name.clone(), mine.born, above, mine.meta.clone());
         }
     }
 
-    /// Takes one record off the book.
+    /// Removes one record from the `Book` or from the name's rivals, and notifies the watchers.
     pub(super) fn strike(&mut self, record: &Arc<Record>, why: Why) {
         let name = &record.name;
         if !self.rivals.contains_key(name) {
@@ -93,21 +94,21 @@ impl Registrar {
         self.list(name, all, why);
     }
 
-    /// Who stands for a name: the first of those that are there.
+    /// Returns the winning record of a name, among the holders that are not gone.
     pub(super) fn standing(&self, name: &Name) -> Option<Arc<Record>> {
         let listed = self.book.listed(name)?;
         let first = || self.holders(name).into_iter().min_by(|a, b| a.order(b));
         if listed.holder.is_gone() { first() } else { Some(listed) }
     }
 
-    /// All that hold a name and are there.
+    /// Returns the records of all holders of a name that are not gone.
     fn holders(&self, name: &Name) -> Vec<Arc<Record>> {
         let others = self.rivals.get(name).into_iter().flat_map(|rivals| &rivals.others);
         let all = self.book.listed(name).into_iter().chain(others.cloned());
         all.filter(|record| !record.holder.is_gone()).collect()
     }
 
-    /// Lists who holds a name by now. As long as several do, watchers are told only who of them has lost it.
+    /// Stores the holders of a name, and indexes the winner. While there are several, watchers learn only of losses.
     fn list(&mut self, name: &Name, mut all: Vec<Arc<Record>>, why: Why) {
         all.sort_by(|a, b| a.order(b));
         let mine = all.iter().find(|record| Arc::ptr_eq(&record.holder, &self.me)).cloned();
@@ -120,7 +121,7 @@ impl Registrar {
         let first = all.next();
         let others: Vec<Arc<Record>> = all.collect();
         if !others.is_empty() {
-            // First: a reader finds what this node holds at any moment.
+            // Do this before the winner is replaced, so that `Book::own` finds this node's record at every moment.
             self.book.contest(name, mine.clone());
         }
         match &first {
@@ -147,7 +148,7 @@ impl Registrar {
         if !same {
             self.tell(told, first, why);
         } else if shown.is_some() {
-            // Whoever has looked meanwhile believes in that one.
+            // Lookups have returned another winner meanwhile, so report the change back.
             self.tell(shown, first, why);
         }
     }
@@ -156,12 +157,12 @@ impl Registrar {
         self.act(Action::Tell(Change { before, after, why }));
     }
 
-    /// What a session holds of a name.
+    /// Returns one session's record of a name, whether or not it wins.
     pub(super) fn record_of(&self, holder: &Arc<Holder>, name: &Name) -> Option<Arc<Record>> {
         self.record_beside(self.book.listed(name).as_ref(), holder, name)
     }
 
-    /// The same, of a name for which that record stands.
+    /// Like `Registrar::record_of`, for a caller that has already looked up the name's entry in the `Book`.
     fn record_beside(
         &self,
         listed: Option<&Arc<Record>>,
@@ -181,8 +182,8 @@ impl Registrar {
         }
     }
 
-    /// Where this node holds what others hold too: it lets go of what is not its own, once whoever stands for
-    /// it has said so; and what it keeps it has later than anybody else had it.
+    /// Advances the conflicts of this node. As the winner, it raises its epoch above its rivals'. As a loser, it asks
+    /// the winner to confirm, or releases the name after a timeout if it has no link to the winner.
     pub(super) fn meet_rivals(&mut self) {
         let mut concede: BTreeMap<SessionId, Vec<Name>> = BTreeMap::new();
         let mut lost = Vec::new();
@@ -190,14 +191,14 @@ impl Registrar {
         let (clock, may_give) = (self.clock(), self.resolver.is_some());
         let hears_others = self.peers.values().any(|peer| peer.holder.reach() == Reach::Linked);
         for (name, contest) in &mut self.contested {
-            // Whoever is gone keeps nothing: what it held is about to be removed.
+            // Never concede to a winner that is gone: its records are about to be swept.
             let Some(top) = self.book.listed(name).filter(|top| !top.holder.is_gone()) else {
                 continue;
             };
             if Arc::ptr_eq(&top.holder, &self.me) {
                 let rivals = self.rivals.get(name).into_iter().flat_map(|rivals| &rivals.others);
                 let above = rivals.map(|record| record.epoch).max();
-                // Nothing is above one that errs beyond all measure.
+                // An epoch above the clock was ignored as absurd, and cannot be exceeded.
                 if above.is_some_and(|above| above >= top.epoch && above.0 <= clock) {
                     kept.push(top);
                 }
@@ -208,13 +209,13 @@ impl Registrar {
             }
             if top.holder.reach() == Reach::Linked {
                 concede.entry(top.holder.session.clone()).or_default().push(name.clone());
-                // Asked again if no answer comes.
+                // Repeat the message after a round without an answer.
                 (contest.next, contest.since) = (self.now + self.rounds.every, self.now);
                 contest.may_be_given |= may_give;
                 continue;
             }
-            // No link leads there, and gossip has not given it up: it lives, and keeps the name. If it has left the name to
-            // this node, others tell before that time is over.
+            // The winner is unlinked but not declared dead, so it keeps the name. If its resolver may have chosen this
+            // node, wait longer, so that other peers can relay the winner's release.
             let patience = self.rounds.patience * if contest.may_be_given { 5 } else { 1 };
             if self.now.since(contest.since) >= patience && (hears_others || !contest.may_be_given)
             {
@@ -237,7 +238,8 @@ impl Registrar {
         }
     }
 
-    /// Decides once for each rival, and alone, whatever a resolver says and however often: so one is left.
+    /// Answers a loser of a conflict. Only the winner calls the resolver, and once for each rival, so even an
+    /// inconsistent resolver leaves one holder.
     pub(super) fn on_concede(&mut self, from: &SessionId, names: Vec<Name>) {
         let (mut kept, mut left) = (Vec::new(), Vec::new());
         for name in names {
@@ -251,7 +253,7 @@ impl Registrar {
             };
             let rivals = self.rivals.get(&name).map(|rivals| &rivals.others);
             let its = rivals.into_iter().flatten().find(|its| its.holder.session == *from);
-            // What it says of the name is on its way, and it will ask again.
+            // The rival's record has not arrived yet. The rival will ask again.
             let (Some(its), Some(contest)) = (its, self.contested.get_mut(&name)) else {
                 continue;
             };
@@ -280,31 +282,31 @@ impl Registrar {
     }
 }
 
-/// Several sessions hold a name.
+/// The state of a name that several sessions hold.
 #[derive(Debug)]
 pub(super) struct Rivals {
-    /// All but the one that stands.
+    /// The records of all holders except the winner.
     pub(super) others: Vec<Arc<Record>>,
-    /// Who holds it, for all that watchers were told.
+    /// The record that was last reported to watchers.
     told: Option<Arc<Record>>,
-    /// Another one that readers have found since.
+    /// A different winner that lookups have returned since that report.
     shown: Option<Arc<Record>>,
 }
 
-/// This node and others hold one name.
+/// This node's part in a conflict over one of its own names.
 #[derive(Debug)]
 pub(super) struct Contest {
-    /// When it began, or whoever stands for it was last asked.
+    /// When the conflict began, or the winner was last asked to confirm.
     since: Time,
-    /// When to ask whoever stands for it.
+    /// When to ask the winner next.
     next: Time,
-    /// Somebody was asked who may, by a resolver, have left the name to this node.
+    /// A winner was asked while a resolver was set, so that winner may have left the name to this node.
     may_be_given: bool,
-    /// Those that were told that it is this node's.
+    /// The rivals that were told that this node keeps the name.
     won: BTreeSet<SessionId>,
 }
 
-/// Whether this node keeps a name that another one holds too: its own record, and the other one.
+/// The user's function for conflicts. Given this node's record and a rival's, it returns whether this node's wins.
 #[derive(Clone)]
 pub struct Resolver(pub Arc<Keeps>);
 

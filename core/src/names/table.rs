@@ -1,5 +1,5 @@
-//! Everything one session holds, in the order in which it said so: what is after a point is what
-//! somebody lacks who has come that far.
+//! One session's registrations and releases, ordered by sequence number. A reader's *position* is the last number that
+//! it has, so the reader lacks exactly the entries after that position.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -10,51 +10,51 @@ use super::record::{Meta, Record};
 use crate::ids::Name;
 use crate::lease::Epoch;
 
-/// Names that a session has let go of are remembered for those who have not heard of it, up to so many or as many as it
-/// holds: who is further behind gets everything anew, which takes less time than as many others need to go.
+/// A table remembers this many releases for readers that lag, or as many as it has names if that is more. A reader that
+/// is further behind gets the whole table again, which is cheaper than sending it more releases.
 const MAX_DROPPED: usize = 10_000;
 
-/// See the module.
+/// The names that one session holds or has recently released, by sequence number.
 #[derive(Debug, Default)]
 pub(super) struct Table {
     held: BTreeMap<u64, Arc<Record>>,
     dropped: BTreeMap<u64, Dropped>,
-    /// All up to here is known.
+    /// This copy is complete up to this sequence number.
     pub(super) head: u64,
-    /// What was dropped up to here is not known here.
+    /// This copy does not have the releases up to this sequence number.
     forgotten: u64,
-    /// Nothing of that had a higher epoch.
+    /// The highest epoch among the releases that were pruned.
     outdone: Epoch,
-    /// How far it was when its beginning was read: what had been dropped by then was never in it.
+    /// The writer's head when this node began to read the table. This copy may lack the releases before that position.
     pub(super) begun: u64,
 }
 
-/// A name that the session holds no more.
+/// A name that the session has released or lost.
 #[derive(Debug)]
 struct Dropped {
     name: Name,
-    /// Its last one.
+    /// The last epoch under which the session held the name.
     epoch: Epoch,
-    /// Somebody else turned out to hold it.
+    /// The session lost the name in a conflict.
     lost: bool,
 }
 
-/// What follows a point of a table.
+/// The entries that follow a position, as many as fit into one `Message::Delta`.
 #[derive(Debug)]
 pub(super) struct Next {
-    /// Whoever is at an earlier point than this one has to begin anew.
+    /// The position that the entries follow. It is 0 if the reader has to start over.
     pub(super) after: u64,
     pub(super) upto: u64,
     pub(super) begun: u64,
-    /// What was dropped up to here is not told of,
+    /// The releases up to this position were pruned. 0 if the reader has missed none of them.
     pub(super) forgotten: u64,
-    /// and had no higher epoch.
+    /// The highest epoch among the pruned releases.
     pub(super) outdone: Epoch,
     pub(super) changes: Vec<Change>,
 }
 
 impl Table {
-    /// Of a session that may have had one before, which ended before this point.
+    /// Creates an empty table whose head is `at`, which must exceed the head of any earlier table of the session.
     pub(super) fn beginning(at: u64) -> Self {
         Self { head: at, forgotten: at, ..Self::default() }
     }
@@ -68,18 +68,18 @@ impl Table {
         self.dropped.len()
     }
 
-    /// The session holds this from now on.
+    /// Adds a registration.
     pub(super) fn put(&mut self, record: Arc<Record>) {
         self.head = self.head.max(record.seq);
         self.held.insert(record.seq, record);
     }
 
-    /// It has said something newer of the same name.
+    /// Removes a record that an update or a release of the same name has superseded.
     pub(super) fn replace(&mut self, old: &Record) {
         self.held.remove(&old.seq);
     }
 
-    /// It does not hold this any more.
+    /// Adds a release, and prunes the oldest releases beyond the limit.
     pub(super) fn drop(&mut self, seq: u64, name: Name, epoch: Epoch, lost: bool) {
         self.head = self.head.max(seq);
         self.dropped.insert(seq, Dropped { name, epoch, lost });
@@ -91,21 +91,22 @@ impl Table {
         }
     }
 
-    /// Its beginning was read when it had come so far: what was dropped before is not known.
+    /// Notes the writer's head when this copy was started, because the copy may lack the releases before that position.
     pub(super) fn begin(&mut self, begun: u64, outdone: Epoch) {
         (self.begun, self.forgotten) = (begun, self.forgotten.max(begun));
         self.outdone = outdone;
     }
 
-    /// What is held under such an epoch, or a lower one.
+    /// Returns the names that are held under `epoch` or a lower one.
     pub(super) fn names_upto(&self, epoch: Epoch) -> Vec<Name> {
         let held = self.held.values().filter(|record| record.epoch <= epoch);
         held.map(|record| record.name.clone()).collect()
     }
 
-    /// What is after a point, as far as a message holds it, for who has begun to read when the table was at `begun`.
+    /// Returns one message's worth of entries after `point`, for a reader that started when the head was `begun`.
     pub(super) fn after(&self, point: u64, begun: u64) -> Next {
-        // Who lacks what nobody knows any more begins anew: a beginner has nothing that could have been dropped.
+        // A reader that has missed a pruned release starts over. Releases from before its start do not matter, because
+        // it never had those records.
         let anew = point == 0 || point.max(begun) < self.forgotten;
         let (after, begun) = if anew { (0, self.head) } else { (point, begun) };
         let range = (Bound::Excluded(after), Bound::Unbounded);
@@ -131,7 +132,7 @@ impl Table {
         Next { after, upto: last.unwrap_or(self.head), begun, forgotten, outdone, changes }
     }
 
-    /// Everything, in order; nothing is left.
+    /// Empties the table, and returns its registrations.
     pub(super) fn take(&mut self) -> BTreeMap<u64, Arc<Record>> {
         std::mem::take(self).held
     }
@@ -144,7 +145,7 @@ enum Entry<'a> {
 
 type Item<'a> = (u64, Entry<'a>);
 
-/// Two ascending sequences as one.
+/// Merges two sequences that ascend by sequence number.
 fn merge<'a>(
     one: impl Iterator<Item = Item<'a>>,
     other: impl Iterator<Item = Item<'a>>,

@@ -1,4 +1,4 @@
-//! Bringing everybody as far as this node's table goes, and this node as far as theirs.
+//! Replication of tables: pushes this node's changes to its peers, and asks the peers for theirs.
 
 use std::collections::BTreeMap;
 
@@ -7,24 +7,24 @@ use crate::ids::SessionId;
 use crate::names::io::Action;
 use crate::names::message::Message;
 
-/// Messages that a peer is sent ahead of its answers: all of them together are less than a link holds.
+/// The most unacknowledged deltas per peer. Together they must fit into a link's buffer.
 const WINDOW: u32 = 32;
-/// More changes than this wait for no others.
+/// A peer that lacks this many changes gets them at once, without the delay for batching.
 const FEW: u64 = 256;
-/// Peers that are told in each round how far this node has come with them.
+/// The number of peers to which each round reports this node's position in their tables.
 const ASKED: usize = 3;
 
 impl Registrar {
-    /// Sends everybody what it lacks of this node's table, as far as it can take it.
+    /// Sends each peer the entries of this node's table that it lacks, as far as its window allows.
     pub(super) fn push(&mut self) {
         let head = self.mine.head;
-        // Whoever waits until others know it waits for nothing else.
+        // Skip the delay for batching while a caller waits for peers to receive the table.
         let gathers = self.now.since(self.pushed) < GATHERED && self.reaches.is_empty();
         let waits =
             |peer: &Registrant| gathers && !peer.asks && head.saturating_sub(peer.sent.0) < FEW;
         self.gathers = false;
         loop {
-            // Nearly always all have come equally far: one message for all.
+            // Group the peers by position. Nearly always they share one, so one message serves them all.
             let mut behind: BTreeMap<(u64, u64), Vec<SessionId>> = BTreeMap::new();
             for (session, peer) in &self.peers {
                 let ready = peer.linked && peer.has.is_some() && peer.flying < WINDOW;
@@ -57,7 +57,7 @@ impl Registrar {
         }
     }
 
-    /// Those that were sent everything, and have not said yet that they have it, are asked.
+    /// Requests an acknowledgement from each peer that was sent the whole table and has not confirmed it.
     pub(super) fn ask_how_far(&mut self) {
         let head = self.mine.head;
         let open = |peer: &&mut Registrant| {
@@ -76,14 +76,14 @@ impl Registrar {
         }
     }
 
-    /// Nobody waits any more for other calls of `Event::Reach` and `Event::Know` to be answered.
+    /// Drops the calls of `Event::Reach` and `Event::Know` whose callers no longer wait.
     pub fn retain_reaches(&mut self, waits: impl Fn(u64) -> bool) {
         self.reaches.retain(|(call, ..)| waits(*call));
         self.knowing.retain(|call| waits(*call));
     }
 
-    /// Tells some peers, in turn, how far this node has come with their tables, and asks for those of
-    /// sessions that no link leads to.
+    /// Runs one anti-entropy round: reports this node's position to the next few linked peers, and asks a relay for the
+    /// tables of the unlinked ones.
     pub(super) fn say_how_far(&mut self) {
         let linked = self.peers.iter().filter(|(_, peer)| peer.linked);
         let linked: Vec<SessionId> = linked.map(|(session, _)| session.clone()).collect();
@@ -101,7 +101,7 @@ impl Registrar {
         }
         let cut = self.peers.iter().filter(|(_, peer)| !peer.linked);
         let cut: Vec<Message> = cut.map(|(session, peer)| have(session, peer)).collect();
-        // One after the other: not everybody has a link to it either.
+        // Rotate the relay, because any one peer may also lack a link to those sessions.
         self.relay = linked.get(after(&self.relay)).or(linked.first()).cloned();
         if let Some(relay) = self.relay.clone() {
             for have in cut {
@@ -123,7 +123,7 @@ impl Registrar {
             self.act(Action::Reached { call });
         }
         let (now, patience) = (self.now, self.rounds.patience);
-        // Who cannot be spoken to is waited for no longer than for an answer.
+        // The table of an unlinked peer is awaited only until the timeout.
         let known = |peer: &Registrant| {
             let behind = peer.holder.behind_since();
             behind.is_none_or(|since| !peer.linked && now.since(since) >= patience)

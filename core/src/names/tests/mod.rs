@@ -1,4 +1,4 @@
-//! Registrars in a world of virtual time: links that keep the order of what they carry, and break.
+//! Tests of registrars in virtual time, over links that deliver in order and can break.
 
 #![allow(clippy::unwrap_used)]
 
@@ -25,18 +25,18 @@ const MS: Duration = Duration::from_millis(1);
 const ROUNDS: Rounds =
     Rounds { every: Duration::from_millis(500), patience: Duration::from_secs(2) };
 
-/// Names that a session may hold.
+/// The most names that one session may hold.
 const LIMIT: usize = 100_000;
 
 struct World {
     now: Time,
     rng: SmallRng,
     nodes: BTreeMap<SessionId, Node>,
-    /// What is on its way, in order for each two.
+    /// The messages in flight from one node to another, in order.
     links: BTreeMap<(SessionId, SessionId), VecDeque<(Time, Message)>>,
     cuts: BTreeSet<(SessionId, SessionId)>,
     calls: u64,
-    /// Messages, so far.
+    /// The number of messages sent so far.
     sent: usize,
 }
 
@@ -46,7 +46,7 @@ struct Node {
     replies: BTreeMap<u64, (u64, Vec<(Name, Refusal)>)>,
     reached: BTreeSet<u64>,
     changes: Vec<Change>,
-    /// Names that were too many.
+    /// The number of peers' names that were ignored because of the limit.
     left_out: usize,
 }
 
@@ -74,7 +74,7 @@ impl World {
         self.join_as(number, 0, None)
     }
 
-    /// A node that joins with that clock, and knows of somebody by others alone.
+    /// Adds a node with this clock. It has no link to `apart`, and knows that node only through others.
     fn join_as(&mut self, number: usize, clock: u64, apart: Option<&SessionId>) -> SessionId {
         let node = NodeId::new(format!("n{number}")).unwrap();
         let me = SessionId::new(node, Uuid::from_u128(self.rng.random()));
@@ -97,14 +97,14 @@ impl World {
         me
     }
 
-    /// One that joins on the other side of a cut.
+    /// Adds a node that is partitioned from `others`.
     fn join_apart(&mut self, number: usize, others: &[&SessionId]) -> SessionId {
         let me = self.join_as(number, 0, others.first().copied());
         others.iter().for_each(|other| self.cut(&me, other));
         me
     }
 
-    /// The same session, holding nothing and knowing nobody but those that it has links to.
+    /// Replaces a session's registrar with an empty one, as when the session leaves a scope and joins it again.
     fn begin_anew(&mut self, me: &SessionId) {
         let others: Vec<SessionId> =
             self.nodes.keys().filter(|other| *other != me).cloned().collect();
@@ -131,7 +131,7 @@ impl World {
         }
     }
 
-    /// Neither hears the other, and each notices.
+    /// Breaks the link between two nodes, and informs both.
     fn cut(&mut self, a: &SessionId, b: &SessionId) {
         for (one, other) in [(a, b), (b, a)] {
             self.cuts.insert((one.clone(), other.clone()));
@@ -148,7 +148,7 @@ impl World {
         }
     }
 
-    /// Each gives up who it does not hear.
+    /// Makes each node declare its unlinked peers dead.
     fn give_up(&mut self) {
         for (one, other) in self.cuts.clone() {
             self.give(&one, Event::Gone(other, Gone::Silent));
@@ -215,7 +215,7 @@ impl World {
         }
     }
 
-    /// One stands still: what it is sent waits, and it looks at the time before it reads that.
+    /// Stalls a node. Its messages queue up, and afterwards it takes a turn before it reads them.
     fn stand_still(&mut self, node: &SessionId, millis: u64) {
         let asleep = self.nodes.remove(node).unwrap();
         let mut unread: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
@@ -264,7 +264,7 @@ impl World {
         }
     }
 
-    /// What it says in one turn, which goes nowhere.
+    /// Runs one turn of a node, and returns its messages without delivering them.
     fn says(&mut self, me: &SessionId) -> Vec<Message> {
         let node = self.nodes.get_mut(me).unwrap();
         node.registrar.turn(self.now);
@@ -276,12 +276,12 @@ impl World {
         said.collect()
     }
 
-    /// Who has a name, as this node sees it.
+    /// The holder of a name, as the node `at` sees it.
     fn holder(&self, at: &SessionId, text: &str) -> Option<SessionId> {
         self.nodes[at].book.get(text).map(|record| record.holder.session.clone())
     }
 
-    /// Those that believe to hold a name.
+    /// The sessions that believe that they hold a name.
     fn holding(&self, text: &str) -> Vec<SessionId> {
         let name = name(text);
         let holds = |node: &&Node| node.registrar.record_of(&node.registrar.me, &name).is_some();
@@ -289,7 +289,7 @@ impl World {
         all.filter(|(_, node)| holds(node)).map(|(session, _)| session.clone()).collect()
     }
 
-    /// Who believes what watchers are told, one change after the other, knows what is held.
+    /// Asserts that replaying each node's changes for watchers gives the names that it has.
     fn assert_told(&self, context: &str) {
         for (session, node) in &self.nodes {
             let mut told = BTreeMap::new();
@@ -306,7 +306,7 @@ impl World {
         }
     }
 
-    /// Everybody sees the same, and that is what its holders hold.
+    /// Asserts that all nodes see the same holders, and that each name has exactly that holder.
     fn assert_agreed(&self, context: &str) {
         let seen = |node: &Node| -> BTreeMap<Name, (SessionId, Epoch)> {
             let all = node.book.collect(|_| true);
@@ -340,7 +340,7 @@ fn what_is_registered_updated_and_released_is_seen_by_all_in_order() {
     let meta = Meta::copied(b"new");
     world.give(&nodes[0], Event::Update { name: name("a"), born, meta });
     world.give(&nodes[0], Event::Release { names: vec![(name("b"), born)] });
-    // Of another registration: nothing.
+    // A release with another registration time has no effect.
     world.give(&nodes[0], Event::Release { names: vec![(name("a"), born + 1)] });
     world.run(50);
     world.assert_agreed("after all");
@@ -410,7 +410,7 @@ fn who_stood_still_while_it_asked_takes_no_name_that_was_refused_meanwhile() {
     }
 }
 
-/// As on a machine that is always overloaded.
+/// A node stalls like this on a machine that is always overloaded.
 #[test]
 fn who_is_late_all_the_time_is_answered_in_the_end() {
     let (mut world, nodes) = World::new(1, 3);
@@ -477,7 +477,7 @@ fn after_a_split_one_holder_of_each_name_is_left_and_the_earlier_one() {
         world.split(&nodes[..2], &nodes[2..]);
         world.give_up();
         world.run(50);
-        // How much is registered on a side does not make it later.
+        // Many registrations on one side must not make that side's times later.
         for i in 0..50 {
             world.register(&nodes[2], [format!("other{i}")], Consent::Arbitrated);
             world.run(1);
@@ -498,14 +498,14 @@ fn after_a_split_one_holder_of_each_name_is_left_and_the_earlier_one() {
         world.assert_agreed(&format!("seed {seed}"));
         for (text, lost) in lost {
             assert_eq!(world.holder(&nodes[1], text).as_ref(), Some(&nodes[2]), "it was first");
-            // A sink that has seen the other one's token refuses that one from now on.
+            // A database that has seen the loser's token must accept the winner's.
             assert!(token(&world, text) > lost, "{text}");
         }
         assert_eq!(world.holder(&nodes[0], "kept").as_ref(), Some(&nodes[3]), "it was first");
     }
 }
 
-/// The one who would have it by the order decides, and once: also a resolver that says whatever it likes leaves one.
+/// Only the earlier holder calls its resolver, and only once, so even a random resolver leaves one holder.
 #[test]
 fn a_resolver_that_contradicts_itself_leaves_one_holder_of_each_name() {
     for seed in 0..50 {
@@ -526,7 +526,7 @@ fn a_resolver_that_contradicts_itself_leaves_one_holder_of_each_name() {
         }
         world.heal();
         world.run(40);
-        // Half of what was said is lost, and asked again.
+        // Lose some of the messages, so that they have to be repeated.
         world.cut(&nodes[1], &nodes[2]);
         world.run(700);
         world.heal();
@@ -546,7 +546,7 @@ fn who_waits_to_know_all_names_is_told_when_it_does() {
     world.register(&nodes[0], &all, Consent::Local);
     world.run(200);
     let late = world.join(9);
-    // Nobody reaches this one.
+    // The late node has no link to this one.
     let away = world.join_as(10, 0, Some(&late));
     for node in [&nodes[0], &nodes[1], &nodes[2], &late] {
         world.give(node, Event::Know { call: 1 });
@@ -582,7 +582,7 @@ fn a_name_whose_holder_cannot_be_reached_is_not_free_until_that_is_given_up() {
     assert_eq!(world.nodes[&nodes[0]].replies[&call].1, []);
 }
 
-/// One of three does not see another one: what it must know comes by the third.
+/// Two of three nodes have no link, and learn each other's names through the third.
 #[test]
 fn behind_a_single_cut_link_names_are_known_and_taken_all_the_same() {
     let (mut world, nodes) = World::new(4, 3);
@@ -618,7 +618,7 @@ fn who_joins_late_and_who_was_away_for_long_gets_everything_and_nothing_that_is_
     assert!(world.nodes[&nodes[1]].book.get("t5").is_none());
 }
 
-/// More is held than a message takes, and more has been released than anybody remembers.
+/// The table has more names than fit into a message, and more releases than it remembers.
 #[test]
 fn who_reads_a_long_table_from_its_beginning_comes_to_its_end() {
     let (mut world, nodes) = World::new(5, 2);
@@ -630,7 +630,7 @@ fn who_reads_a_long_table_from_its_beginning_comes_to_its_end() {
         let born = world.nodes[&nodes[0]].replies[&call].0;
         let gone = names("short", 1_000).iter().map(|text| (name(text), born)).collect();
         world.give(&nodes[0], Event::Release { names: gone });
-        // Something is let go of while it is read, too.
+        // A name is also released while the new node reads the table.
         if round == 10 {
             let late = world.join(9);
             world.run(5);
@@ -646,7 +646,7 @@ fn who_reads_a_long_table_from_its_beginning_comes_to_its_end() {
     world.assert_agreed("after all");
 }
 
-/// Each node has a clock of its own, and what was let go of behind a cut is known to nobody but who had it.
+/// The nodes' clocks differ, and the name is held and released during a partition.
 #[test]
 fn a_name_is_held_under_a_higher_token_than_any_that_those_who_answer_know_of() {
     let (mut world, nodes) = World::new(7, 2);
@@ -684,7 +684,7 @@ fn who_takes_a_name_again_has_a_higher_token_than_all_before() {
     let (mut world, nodes) = World::new(3, 2);
     let (a, b) = (&nodes[0], &nodes[1]);
     world.register(a, ["a"], Consent::Local);
-    // Time goes on by what is wanted, and by nothing that is held under it.
+    // Refused requests advance the logical clock, although no record carries their times.
     for _ in 0..20 {
         world.register(a, ["a"], Consent::Arbitrated);
         world.run(1);
@@ -701,7 +701,7 @@ fn who_takes_a_name_again_has_a_higher_token_than_all_before() {
     assert!(epoch(&world) > first, "{} after {first}", epoch(&world));
 }
 
-/// A scope that a node quits and joins again while a link is broken.
+/// A node leaves a scope and joins it again while its links are broken.
 #[test]
 fn who_begins_anew_under_its_old_session_is_known_as_it_is() {
     let (mut world, nodes) = World::new(4, 3);
@@ -768,7 +768,7 @@ fn what_is_read_in_part_is_passed_on_as_a_part() {
     }
 }
 
-/// As when it was asked for just before there was a link.
+/// This happens if a relay was asked just before the link to the writer came up.
 #[test]
 fn an_older_copy_of_a_table_does_not_replace_what_its_session_says_itself() {
     let (mut world, nodes) = World::new(7, 2);
@@ -846,7 +846,7 @@ fn who_keeps_a_name_has_it_later_than_others_that_held_it_behind_a_cut_and_let_g
             world.register(a, ["x", "y"], Consent::Local);
             world.run(50);
         };
-        // Who has heard of them does not have them before their holder is given up.
+        // A node that knows of the names can register them only after it has declared their holder dead.
         if given_up {
             register(&mut world);
             world.cut(a, b);
@@ -866,7 +866,7 @@ fn who_keeps_a_name_has_it_later_than_others_that_held_it_behind_a_cut_and_let_g
             world.run(50);
         }
         if forgotten {
-            // More than anybody remembers of a table.
+            // Release more names than a table remembers.
             world.register(b, (0..10_100).map(|i| format!("n{i}")), Consent::Local);
             world.release_all(b);
         }
@@ -880,10 +880,10 @@ fn who_keeps_a_name_has_it_later_than_others_that_held_it_behind_a_cut_and_let_g
     }
 }
 
-/// A lock's token is above that of everybody who had the lock, also of one that nobody who comes back can ask.
+/// A lock's token exceeds those of all earlier holders, even of one that died before the partition healed.
 #[test]
 fn who_keeps_a_name_has_it_later_than_one_that_held_it_behind_a_cut_and_died() {
-    // Who holds it is given up before the other one has it, after that one's death, or was never heard of there.
+    // The survivor is declared dead before the rival registers, or after the rival's death, or was never known there.
     for (case, newcomer) in [("before", false), ("after", false), ("new", true)] {
         let (mut world, nodes) = World::new(9, 3);
         let [a, b, c] = nodes.as_slice() else { unreachable!() };
@@ -935,7 +935,7 @@ fn who_is_told_everything_anew_hears_nothing_of_what_was_dropped_and_is_held_aga
     world.assert_agreed("after all");
 }
 
-/// They know of each other by a third one, and no link ever came about.
+/// The two holders know of each other only through a third node.
 #[test]
 fn of_two_that_never_had_a_link_one_lets_go() {
     let (mut world, nodes) = World::new(8, 2);
@@ -952,7 +952,7 @@ fn of_two_that_never_had_a_link_one_lets_go() {
     assert!(seen.holder.session == first && seen.holder.reach() == Reach::Cut);
 }
 
-/// The order gives it to the first one, the resolver to the other one: that one has it all the time.
+/// The earlier holder's resolver chooses the later holder, whose own record stays visible throughout.
 #[test]
 fn who_wins_a_name_by_the_resolver_never_takes_it_for_lost() {
     let (mut world, nodes) = World::new(9, 2);
@@ -980,7 +980,7 @@ fn who_wins_a_name_by_the_resolver_never_takes_it_for_lost() {
     }
 }
 
-/// A reader that has looked in between has seen the other one, and is told who holds the name after all.
+/// Lookups have returned the other holder meanwhile, so watchers must learn which holder is left.
 #[test]
 fn who_has_seen_the_loser_of_a_conflict_is_told_of_the_winner() {
     let (mut world, nodes) = World::new(9, 3);
@@ -992,7 +992,7 @@ fn who_has_seen_the_loser_of_a_conflict_is_told_of_the_winner() {
     world.run(10);
     world.register(last, ["x"], Consent::Local);
     world.run(10);
-    // Neither of the two hears of the other.
+    // The two holders stay partitioned from each other.
     world.cuts.retain(|(one, other)| one == last || other == last);
     world.meet(first, reader);
     world.run(300);
@@ -1005,7 +1005,7 @@ fn who_has_seen_the_loser_of_a_conflict_is_told_of_the_winner() {
     assert_eq!((of(&told.before), of(&told.after)), (Some(first.clone()), Some(last.clone())));
 }
 
-/// Two bring it the same table from its beginning.
+/// A node receives a table that it already has, from the beginning.
 #[test]
 fn who_is_told_of_the_same_names_again_hears_of_no_change() {
     let (mut world, nodes) = World::new(1, 2);
@@ -1048,7 +1048,7 @@ fn a_call_is_told_when_as_many_peers_as_it_wants_know_what_it_has_registered() {
     assert!(nodes.iter().all(|node| world.holder(node, "a").is_some()));
 }
 
-/// Registrations, releases, deaths, cuts and heals in any order: afterwards all agree.
+/// Runs registrations, releases, deaths, partitions and heals in random order.
 #[test]
 fn whatever_happens_everybody_agrees_in_the_end() {
     for seed in 0..60 {
@@ -1115,7 +1115,7 @@ fn nobody_holds_more_names_than_it_may_and_nobody_keeps_more_of_it() {
         world.release_all(&nodes[0]);
         world.run(50);
     }
-    // It may hold more than the others keep.
+    // One node has a higher limit than its peers.
     world.nodes.get_mut(&nodes[0]).unwrap().registrar.limit = LIMIT * 2;
     world.register(&nodes[0], names(0, LIMIT + 5), Consent::Local);
     world.run(50);
@@ -1123,7 +1123,7 @@ fn nobody_holds_more_names_than_it_may_and_nobody_keeps_more_of_it() {
         assert_eq!(world.nodes[node].book.held(), LIMIT);
         assert_eq!(world.nodes[node].left_out, 5);
     }
-    // What it lets go of makes room.
+    // Releases free capacity on the peers.
     world.release_all(&nodes[0]);
     world.run(50);
     world.register(&nodes[0], names(LIMIT, LIMIT + 5), Consent::Local);
@@ -1131,7 +1131,7 @@ fn nobody_holds_more_names_than_it_may_and_nobody_keeps_more_of_it() {
     world.assert_agreed("there is room again");
 }
 
-/// As while a deploy raises the limit.
+/// Limits differ like this while a deploy raises them.
 #[test]
 fn two_that_hold_one_name_meet_though_one_holds_more_than_the_other_keeps() {
     let (mut world, nodes) = World::new(2, 2);
@@ -1147,7 +1147,7 @@ fn two_that_hold_one_name_meet_though_one_holds_more_than_the_other_keeps() {
     assert_eq!(world.holding("t14"), std::slice::from_ref(new));
 }
 
-/// A member that says anything at all, as far as it can be decoded.
+/// One member sends random messages, limited only by what can be decoded.
 #[test]
 #[ignore = "slow"]
 fn whatever_a_member_says_nothing_panics_and_the_others_go_on() {
@@ -1191,7 +1191,7 @@ fn anything(rng: &mut SmallRng, nodes: &[SessionId]) -> Message {
             let changes = (0..rng.random_range(0..4)).map(|_| change(rng)).collect();
             let (after, upto, begun) = (number(rng), number(rng), number(rng));
             let (ack, more) = (rng.random(), rng.random());
-            // Of itself: who speaks for others in bad faith is believed (one trust domain).
+            // Only its own table: members trust each other, so a false copy of another table would be believed.
             Message::Delta {
                 of: nodes[2].clone(),
                 after,
@@ -1216,7 +1216,7 @@ fn anything(rng: &mut SmallRng, nodes: &[SessionId]) -> Message {
     }
 }
 
-/// Every name is a new one, and all but the first node are replaced by and by: what is remembered of them passes.
+/// No name is used twice, and all nodes but the first are replaced over time. No collection may keep growing.
 #[test]
 #[ignore = "slow"]
 fn a_day_of_names_and_nodes_that_come_and_go_leaves_nothing_behind() {
@@ -1244,7 +1244,7 @@ fn a_day_of_names_and_nodes_that_come_and_go_leaves_nothing_behind() {
             _ => {}
         }
         world.pass(60, MS * 1000);
-        // The test's own.
+        // Clear the test's own log.
         world.nodes.values_mut().for_each(|node| node.changes.clear());
     }
     nodes.iter().for_each(|node| world.release_all(node));
@@ -1254,7 +1254,7 @@ fn a_day_of_names_and_nodes_that_come_and_go_leaves_nothing_behind() {
         for (what, size) in node.registrar.sizes() {
             let most = match what {
                 "peers" => 3,
-                // For those who have not heard of it.
+                // Tables remember releases for readers that lag.
                 "dropped" | "dropped by others" => 10_000,
                 "former" => 64,
                 _ => 0,

@@ -1,8 +1,8 @@
-//! Orders of events that seldom come about.
+//! Tests of rare orders of events.
 
 use super::*;
 
-/// Two that reach each other must not ask each other for ever for what only a third one knows.
+/// Two linked nodes must not keep asking each other for a table that only a third node can relay.
 #[test]
 fn who_is_reached_through_one_node_alone_is_known_by_all() {
     let (mut world, nodes) = World::new(4, 4);
@@ -18,7 +18,7 @@ fn who_is_reached_through_one_node_alone_is_known_by_all() {
     assert_eq!(world.holding("x"), std::slice::from_ref(d));
 }
 
-/// An older copy still has what was released since, and the reader would never hear of that.
+/// An older copy still has names that were released since, and the reader would never learn of those releases.
 #[test]
 fn nobody_passes_on_a_table_that_is_older_than_what_has_been_read_of_it() {
     let (mut world, nodes) = World::new(6, 2);
@@ -48,7 +48,7 @@ fn nobody_passes_on_a_table_that_is_older_than_what_has_been_read_of_it() {
     }
 }
 
-/// A sink that has seen the token of the one that died refuses a lower one.
+/// A database that has seen the dead holder's token refuses a lower one.
 #[test]
 fn who_is_left_with_a_name_when_its_other_holder_dies_has_it_above_that_one() {
     let (mut world, nodes) = World::new(8, 2);
@@ -80,7 +80,7 @@ fn who_is_left_with_a_name_when_its_other_holder_dies_has_it_above_that_one() {
     assert!(token(&world, a) > other, "{} after {other}", token(&world, a));
 }
 
-/// Its own records stand in the book until they are swept.
+/// The dead holder's records stay in the `Book` until they are swept.
 #[test]
 fn a_holder_refuses_its_name_while_what_a_dead_one_held_is_removed() {
     let (mut world, nodes) = World::new(9, 3);
@@ -102,7 +102,7 @@ fn a_holder_refuses_its_name_while_what_a_dead_one_held_is_removed() {
     assert!(world.says(c).iter().any(refuses));
 }
 
-/// A faulty member may repeat itself as often as it likes.
+/// A faulty member may repeat a message any number of times.
 #[test]
 fn all_that_a_node_holds_is_said_anew_once_in_a_turn_at_most() {
     let (mut world, nodes) = World::new(10, 2);
@@ -131,7 +131,7 @@ fn all_that_a_node_holds_is_said_anew_once_in_a_turn_at_most() {
     assert!(least.unwrap() > Epoch(clock + 99));
 }
 
-/// What nobody would pass on unharmed is refused where it comes from.
+/// A position that could not be relayed intact is refused when it is first decoded.
 #[test]
 fn a_table_is_never_longer_than_can_be_said() {
     let of = SessionId::new(NodeId::new("far").unwrap(), Uuid::from_u128(1));
@@ -143,7 +143,7 @@ fn a_table_is_never_longer_than_can_be_said() {
     assert!(!reads(&have(u64::MAX, 0)) && !reads(&have(0, u64::MAX)));
 }
 
-/// A scope that is quit and joined again while an answer is on its way.
+/// A node leaves a scope and joins it again while an answer is in flight.
 #[test]
 fn an_answer_to_a_question_of_a_former_life_gives_no_name() {
     let (mut world, nodes) = World::new(11, 2);
