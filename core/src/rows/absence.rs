@@ -1,40 +1,40 @@
-//! When the tasks of a session are taken from it in an external store (Rule 30).
+//! Decides when to evict a session, which takes its runs from it in the store (Rule 30).
 //!
-//! A session counts a number up in the store each second. The count decides nothing but when to try: the store accepts a
-//! write by its epoch alone. Beats are counted in this node's own answered polls, so a store that was away makes nobody look
-//! absent.
+//! Each session increments a heartbeat counter in the store every second. The counter only decides when to evict:
+//! safety rests on the epochs, by which the store accepts writes. Stalls are measured in this node's own answered
+//! polls, so an outage of the store makes no session look absent.
 
 use std::collections::BTreeMap;
 
-/// Gossip's word on a session.
+/// Whether a session is alive, according to gossip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// It is there.
+    /// Gossip reaches the session.
     Present,
-    /// It has left or died.
+    /// The session has left or died.
     Ended,
-    /// It is silent, or was never heard of.
+    /// The session is silent, or gossip has never known it.
     Missed,
 }
 
-/// A session that gossip holds for dead may be behind a firewall that refuses: it gets so many polls to beat.
+/// The polls without a beat before a dead session is evicted. A firewall can make a live session look dead.
 const AFTER_DEATH: u32 = 2;
 
-/// The beats of the sessions, and for how many polls each has stood still.
+/// Each session's heartbeat counter, and the number of polls for which the counter has not changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Absences(BTreeMap<String, (u64, u32)>);
 
 /// The conclusions from one poll.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Roll {
-    /// Sessions whose tasks are to be taken from them.
+    /// The sessions that are to lose their runs.
     pub evict: Vec<String>,
-    /// A session beats that gossip does not hear: it may take this node for dead, too.
+    /// A session that gossip cannot reach still beats. That session may also consider this node dead.
     pub is_cut: bool,
 }
 
 impl Absences {
-    /// Takes the beats of one poll in. A missed session gets `patience` polls to beat.
+    /// Takes one poll's heartbeat counters. A silent session is evicted after `timeout_polls` polls without a beat.
     pub(super) fn look(
         &mut self,
         beats: Vec<(String, u64)>,
@@ -61,7 +61,7 @@ impl Absences {
 mod tests {
     use super::*;
 
-    /// The first poll, from 0, after which the session is evicted.
+    /// Returns the index of the first poll after which the session is evicted.
     fn evicted_at(heard: Heard, beat: impl Fn(u64) -> u64) -> Option<u64> {
         let mut absences = Absences::default();
         (0..100).find(|poll| {

@@ -1,4 +1,4 @@
-//! The conclusions from each regular beat: whom to evict, and what to review.
+//! Compares each regular beat's answer with gossip, to decide which sessions to evict and what to check again.
 
 use std::collections::BTreeSet;
 use std::mem::{replace, take};
@@ -8,32 +8,33 @@ use super::{BEAT, Beat, Cluster, Heard, Output};
 use crate::ids::SessionId;
 use crate::time::Time;
 
-/// Every so many beats a node fetches its runs without a grant again, in case gossip has dropped one.
+/// The beats between two regular reviews. In a review, a node fetches its runs without a grant again, in case gossip
+/// has dropped one.
 const REVIEW: u32 = 60;
-/// The same review, this many beats after a failed poll or write. That request may still reach the
-/// store, and assign runs that the node never learns of. Also after a task has lost to another claim.
+/// The beats until an extra review, after a task has lost to another claim, or a poll or write has failed. A failed
+/// request may still reach the store, and assign runs that the node never learns of.
 const REVIEW_AFTER_FAILURE: u32 = 4;
-/// Every so many beats a node checks whether nodes without a link to it have got its tasks.
+/// The beats between two checks of whether nodes without a link to this node have taken its tasks.
 const REVIEW_UNLINKED: u32 = 10;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Beats {
     absences: Absences,
-    /// The last beat that was answered: its boot time, and the store's generation.
+    /// The send time of the last answered beat on the boot clock, and the store's generation in its answer.
     last: Option<(Time, u64)>,
     /// The beats until the next regular review.
     until_review: u32,
-    /// The beats until the review for each recent failed write or lost task.
+    /// For each recent failed write or lost task, the beats until its extra review.
     until_extra_reviews: Vec<u32>,
     /// A poll has failed since the last regular review.
     may_have_late_poll: bool,
     write_failed_at: Option<Time>,
-    /// Peers would take this node for dead if a firewall refused connections in its name.
+    /// Peers would declare this node dead if a firewall refused connections to its port.
     may_seem_dead: bool,
     pub(super) has_tasks: bool,
     /// A pause in gossip may have been lifted in its row since the last review of the pauses.
     pub(super) doubts_pauses: bool,
-    /// The beats since the runs on this node's disk were claimed.
+    /// The number of beats since the runs on this node's disk were claimed or dropped.
     since_disk: u32,
     /// The peers whose claims await a review.
     relinked: BTreeSet<SessionId>,
@@ -46,17 +47,17 @@ pub(super) struct NextPoll {
 }
 
 impl Beats {
-    /// Whether the node also beats between its regular beats, so that a firewall cannot cost it its tasks.
+    /// Whether the node needs extra beats, to prove that it is alive if a firewall refuses connections to it.
     pub(super) const fn must_be_quick(&self) -> bool {
         self.may_seem_dead && self.has_tasks
     }
 
-    /// A poll has failed, and may reach the store as late as the next review.
+    /// Schedules a review after a failed poll, which may reach the store at any time until that review.
     pub(super) const fn expect_late_poll(&mut self) {
         (self.until_review, self.may_have_late_poll) = (REVIEW_AFTER_FAILURE, true);
     }
 
-    /// Returns true once after a failed poll: at the review by which that poll has arrived.
+    /// Returns true once after a failed poll, at the first review by which that poll must have reached the store.
     pub(super) fn take_late_poll(&mut self) -> bool {
         self.until_review == 0 && take(&mut self.may_have_late_poll)
     }
@@ -74,7 +75,7 @@ impl Beats {
 
         let timeout_beats =
             u32::try_from(cluster.silence_floor.as_secs()).unwrap_or(u32::MAX).max(2);
-        // An eviction skips locked rows, so the first one may have left some.
+        // The predecessors count as ended. An eviction skips locked rows, so their first one may have left some.
         let heard = |session: &str| match predecessors.iter().any(|it| it == session) {
             true => Heard::Ended,
             false => sessions.get(session).copied().unwrap_or(Heard::Missed),
@@ -89,7 +90,7 @@ impl Beats {
         let has_failed_over = last.is_some_and(|(_, before)| before != generation);
         let was_absent = last.is_some_and(|(before, _)| sent.since(before) >= BEAT * 2);
         let is_review_due = self.count_down(&cluster);
-        // Only the store can give the stopped tasks to nodes without a link, so return them at once.
+        // Only the store can pass a draining node's tasks to nodes without a link, so return the tasks to it at once.
         let drains_to_unlinked = cluster.is_draining && reachable.len() == 1 && has_unlinked;
 
         self.begin_reviews(&mut cluster, out);

@@ -9,18 +9,17 @@ use crate::claim::Want;
 use crate::io::{Outcome, Stuck};
 use crate::time::Time;
 
-/// How the task has come to this node.
+/// How the task came to this node, and the settings that its claim of the row depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Terms {
-    /// The task's run.
     pub run: Uuid,
-    /// A session that has handed the task over, or has died.
+    /// The previous owner, if it has handed the task over or has died.
     pub predecessor: Option<String>,
-    /// The only evidence of that death is a port that refuses connections, as a firewall also can.
+    /// The only evidence of the previous owner's death is a refused connection, which a firewall can also cause.
     pub follows_refusal: bool,
     /// A caller has retried the run.
     pub is_retry: bool,
-    /// Gossip stops one of two copies that reach each other within this time.
+    /// The time within which gossip stops one of two copies whose nodes reach each other.
     pub settles_in: Duration,
     /// The store is a `Ledger`.
     pub has_ledger: bool,
@@ -35,7 +34,7 @@ pub enum Input {
     Heartbeat { has_stopped: bool },
     /// The store has granted the claim.
     Granted,
-    /// The store has refused the claim in favour of this session, which gossip may reach.
+    /// The store has refused the claim, because `holder` has the grant. Gossip may or may not reach that session.
     HeldBy { holder: String, is_reachable: bool },
     /// The store has refused the claim, because the run is paused.
     Paused,
@@ -67,28 +66,28 @@ pub enum Step {
     Claim { over: Option<String>, revives: bool },
     /// Read why the row is paused.
     ReadPause,
-    /// Pass on the news, and wait for the node's next beat.
+    /// Report the news to the cluster, if there is any, and wait for the node's next beat.
     Standby(Option<News>),
     /// Run the task.
     Run,
     /// End the run in gossip.
     End(Outcome),
-    /// Leave the task to an operator.
+    /// Park the task until an operator acts.
     Park(Stuck),
 }
 
-/// What the row says and the cluster may not know.
+/// A fact from the row that the cluster may not know.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum News {
     /// This session has the grant.
     Holder(String),
-    /// The run is paused, without a version. A store without a ledger does not say why.
+    /// The run is paused, by a command without a version. A store without a ledger does not record the cause.
     Paused { is_cause_known: bool },
-    /// The run has this command.
+    /// The row has this command for the run.
     Command { run: Uuid, want: Want, version: u64 },
 }
 
-/// The decisions of one task loop, from its start to its first step.
+/// Decides how one task loop gets its row's grant, before the task's first step.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Claimant {
     terms: Terms,
@@ -96,7 +95,7 @@ pub struct Claimant {
     over: Option<String>,
     /// The session that the last refusal named.
     holder: Option<String>,
-    /// Since when gossip has reached the holder at each refusal.
+    /// Since when the holder has been reachable by gossip at every refusal.
     reachable_since: Option<Time>,
 }
 
@@ -106,7 +105,7 @@ impl Claimant {
         Self { over: terms.predecessor.take(), terms, holder: None, reachable_since: None }
     }
 
-    /// Takes the result of the last step at a boot time, and returns the next step.
+    /// Takes the result of the last step, and returns the next step. `now` is on the boot clock.
     pub fn step(&mut self, now: Time, input: Input) -> Step {
         let standby = |news| Step::Standby(Some(news));
         match input {
@@ -124,7 +123,7 @@ impl Claimant {
             Input::Paused => standby(News::Paused { is_cause_known: false }),
             Input::Pause(None) => Step::Standby(None),
             Input::Pause(Some(Pause::Quarantined(why))) => Step::Park(Stuck::Quarantined(why)),
-            // As a paused task, it would no longer call for an operator.
+            // Park the task again. If it were only paused, operators would no longer be alerted to it.
             Input::Pause(Some(Pause::Parked(why))) => Step::Park(Stuck::Unkeepable(why)),
             Input::Pause(Some(Pause::Commanded { version: 0, .. })) => {
                 standby(News::Paused { is_cause_known: true })
@@ -132,7 +131,7 @@ impl Claimant {
             Input::Pause(Some(Pause::Commanded { run, version })) => {
                 standby(News::Command { run, want: Want::Pause, version })
             }
-            // A node ignores a cancel without a version if it has the run's tombstone beside this copy.
+            // The cancel needs a version: a node that has the run's tombstone beside this copy ignores one without.
             Input::Ended(Outcome::Cancelled) => standby(News::Command {
                 run: self.terms.run,
                 want: Want::CancelWithoutUndo,
@@ -153,7 +152,7 @@ impl Claimant {
     fn stand_by(&mut self, now: Time, holder: String, is_reachable: bool) -> Step {
         debug_assert!(self.over.is_none(), "a refusal without a claim");
         self.reachable_since = is_reachable.then(|| self.reachable_since.unwrap_or(now));
-        // Gossip would have stopped one of two copies by now, so the holder has none.
+        // If the holder still ran the task, gossip would have stopped one of the two copies by now. So take the row.
         if self.reachable_since.is_some_and(|since| now.since(since) > self.terms.settles_in) {
             self.over = Some(holder.clone());
         }

@@ -1,4 +1,4 @@
-//! What the clocks, gossip and the store say, as far as the decisions need it.
+//! Simplified views of the clocks, of gossip and of a row, with only the facts that the decisions need.
 
 use uuid::Uuid;
 
@@ -9,16 +9,15 @@ use crate::time::Time;
 pub struct Clocks {
     /// The clock of the runtime's timers. All deadlines refer to it.
     pub timer: Time,
-    /// The boot clock, which also counts a suspend. It measures stalls.
+    /// The boot clock, which keeps running while the machine is suspended. It measures stalls.
     pub boot: Time,
 }
 
 /// The winning claim of a name in this node's gossip, or the name's tombstone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gossiped {
-    /// The run. A later run of the name has a greater id.
+    /// The run's id. A later run of the name has a greater id.
     pub run: Uuid,
-    /// The run's state.
     pub state: Shown,
     /// The run's mode is `external`, so it has a row.
     pub has_row: bool,
@@ -26,28 +25,26 @@ pub struct Gossiped {
     pub expired: bool,
 }
 
-/// The library's `TaskState`, without the distinctions that no decision needs.
+/// A run's state in gossip: the library's `TaskState`, without the distinctions that no decision needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shown {
-    /// A node has claimed the run, and asks its peers.
+    /// A node has claimed the run, and is asking its peers whether the name is free.
     Starting,
-    /// A node runs it.
     Running,
-    /// It is being handed over, taken over, or resumed from a disk.
+    /// The run is being handed over, taken over, or resumed from a disk.
     InTransit,
-    /// Its node has stopped it, and no other has taken it.
+    /// The run's node has stopped it, and no other node has taken it.
     Released,
-    /// It is paused, parked or quarantined.
+    /// The run is paused, parked or quarantined.
     Halted,
-    /// It sleeps in the store.
+    /// The run sleeps in the store.
     Asleep,
     /// The claim has lost a conflict.
     Superseded,
-    /// It ended with an output.
+    /// The run ended with an output.
     Finished,
-    /// It ended with an error.
+    /// The run ended with an error.
     Failed,
-    /// It was cancelled.
     Cancelled,
 }
 
@@ -60,7 +57,7 @@ impl Shown {
         matches!(self, Self::Starting | Self::Running)
     }
 
-    /// Whether another node's start of the same name may win, whose run then has another id.
+    /// Whether a concurrent start on another node may still win the name, with a different run id.
     pub const fn may_lose_its_name(self) -> bool {
         matches!(self, Self::Starting | Self::Superseded)
     }
@@ -69,9 +66,7 @@ impl Shown {
 /// A name's row in the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// The row's run.
     pub run: Uuid,
-    /// The run has ended.
     pub is_ended: bool,
     /// The run sleeps in the store.
     pub is_asleep: bool,

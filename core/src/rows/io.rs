@@ -12,10 +12,10 @@ use crate::ids::{Kind, Name, NodeId, SessionId};
 use crate::lease::Epoch;
 use crate::time::Time;
 
-/// Something that has happened.
+/// An event for the reconciler.
 #[derive(Debug)]
 pub enum Input {
-    /// The node's capacity now. Only this input causes a poll.
+    /// The node's present capacity. Only this input causes a poll.
     Capacity(Capacity),
     /// The store has answered the poll.
     Answered(Poll, Answer),
@@ -25,7 +25,7 @@ pub enum Input {
     Exchanged { fetched: Fetched, has_stored_pause: bool },
     /// The answer to [`Output::Survey`].
     Surveyed(Beat, Cluster),
-    /// The [`Output::Place`] of this name has ended.
+    /// The placement that [`Output::Place`] began for this name has ended.
     Placed(Name, Placed),
     /// The store has answered the releases of an [`Output::ReleaseUnused`] or an [`Output::ReleaseAndReport`].
     Released,
@@ -37,29 +37,28 @@ pub enum Input {
     Timeout,
 }
 
-/// Something for the node to do, after all earlier outputs.
+/// An action for the node to carry out, after all earlier outputs.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Output {
     /// Send the poll, and reply with [`Input::Answered`] or [`Input::PollFailed`].
     Poll(Poll),
-    /// Reply with [`Input::Surveyed`].
+    /// Collect the present state of this node and its peers, and reply with [`Input::Surveyed`].
     Survey(Beat),
-    /// Wait for [`delay_for_others`](super::delay_for_others).
+    /// Wait for [`delay_for_others`](super::delay_for_others), so that less busy workers poll first.
     GiveWay,
-    /// Keep the grant of the poll that was sent at this boot time, for the run's task to take.
+    /// Keep a poll's grant until the run's task takes it. `sent` is the poll's time on the boot clock.
     KeepGrant { name: Name, run: Uuid, kind: Kind, epoch: Epoch, sent: Time },
-    /// Release the run's kept grant, if it has one.
+    /// Release the grant that is kept for this run, if there is one.
     Release(Name, Uuid),
-    /// The same, and report such a release with [`Input::Released`].
+    /// Like [`Output::Release`], but reply with [`Input::Released`] if there was a grant.
     ReleaseAndReport(Name, Uuid),
-    /// Release those of these grants that are neither kept nor used by a task. If there are any,
-    /// report [`Input::Released`].
+    /// Release those of these grants that are neither kept nor in use. If there are any, reply [`Input::Released`].
     ReleaseUnused(Vec<(Name, Uuid, Epoch)>),
-    /// Follow the placement in the background, and report [`Input::Placed`].
+    /// Carry out the placement's steps in the background, and reply with [`Input::Placed`].
     Place(Spec, Placement),
     /// End the run in the store with this error.
     Fail(Name, Uuid, String),
-    /// Have these tasks, or else all tasks, read their inboxes.
+    /// Make these tasks read their inboxes. `None` means all tasks.
     RefreshSignals(Option<Vec<Name>>),
     /// End these runs in gossip, because their rows are cancelled.
     DropCancelled(Vec<(Name, Uuid)>),
@@ -71,9 +70,9 @@ pub enum Output {
     Evicting(String),
     /// Compare the paused tasks with their rows, in the background.
     ReviewPauses,
-    /// Follow a [`ClaimReview`](super::stale::ClaimReview) of these peers' claims, in the background.
+    /// Run a [`ClaimReview`](super::stale::ClaimReview) for each claim of these peers, in the background.
     ReviewClaims(BTreeSet<SessionId>),
-    /// Ask the store whether each task's grant still stands.
+    /// Ask the store whether each task's grant is still valid.
     CheckGrants,
     /// Tell the tasks that the store has answered the beat that was sent at this boot time.
     AnnounceBeat { sent: Time, reachable: BTreeSet<String>, older_node: Option<NodeId> },
@@ -84,15 +83,15 @@ pub enum Output {
 pub struct Wait {
     /// The time for [`Input::Timeout`].
     pub until: Time,
-    /// When a task starts.
+    /// Wake the reconciler when a task starts.
     pub for_task: bool,
-    /// When a task frees its slot, or a placement ends.
+    /// Wake the reconciler when a task frees its slot, or a placement ends.
     pub for_slot: bool,
-    /// When the node's state changes, which may let it take tasks.
+    /// Wake the reconciler when the node's state changes, which may let the node take tasks.
     pub for_node_state: bool,
 }
 
-/// What a node can take, apart from the runs that it is still placing.
+/// How many runs a node can take. The reconciler itself subtracts the runs that it is still placing.
 #[derive(Clone, Debug)]
 pub struct Capacity {
     /// The free slots for all kinds together.
@@ -105,31 +104,30 @@ pub struct Capacity {
     pub is_store_up: bool,
 }
 
-/// The runs of a kind that a node may claim when it fetches them, without placement.
+/// Which runs of a kind a node may claim for itself when it fetches them, without placement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Share {
     /// Every run needs a placement.
     None,
-    /// Those that are expected to be short.
+    /// The runs that are expected to be short. Without a backlog, `at_least` runs need no credits.
     Short { at_least: usize },
-    /// No other node would get any.
+    /// All runs, because placement would choose no other node.
     All,
 }
 
-/// What a node can take of one kind.
+/// How many runs of one kind a node can take.
 #[derive(Clone, Debug)]
 pub struct KindCapacity {
-    /// The kind.
     pub kind: Kind,
-    /// Its free slots.
+    /// The free slots for the kind.
     pub slots: usize,
-    /// Its tasks on this node that wait for a slot.
+    /// The number of the kind's tasks on this node that wait for a slot.
     pub waiting_for_slot: usize,
     /// The runs that a poll may claim: `Machine::share_of_poll`.
     pub share: Share,
-    /// Its short runs that have ended here since the last [`Capacity`].
+    /// The number of the kind's short runs that have ended on this node since the last [`Capacity`].
     pub new_short_ends: usize,
-    /// Its short runs that have just ended here.
+    /// The number of the kind's short runs that have recently ended on this node.
     pub short_ends: usize,
     /// An operator has paused the kind.
     pub is_paused: bool,
@@ -137,14 +135,14 @@ pub struct KindCapacity {
     pub is_shared: bool,
 }
 
-/// A request for work. The library's `store::Poll` describes the fields that it shares.
+/// A request to the store for work. The library's `store::Poll` has details on the fields of the same meaning.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Poll {
-    /// Count a heartbeat.
+    /// Increment this session's heartbeat counter.
     pub beat: bool,
     /// The sessions that lose their runs.
     pub evict: Vec<String>,
-    /// Unassign this session's runs that have no grant.
+    /// Unassign this session's runs that have no grant, so that they are fetched again.
     pub again: bool,
     /// The most runs to assign.
     pub room: usize,
@@ -152,7 +150,7 @@ pub struct Poll {
     pub kinds: Vec<(Kind, usize)>,
     /// The most runs to claim for each of `kinds`, or empty.
     pub claims: Vec<usize>,
-    /// The boot time of the request.
+    /// When the poll was sent, on the boot clock.
     pub sent: Time,
     pub(super) is_regular: bool,
     /// A kind is missing from `kinds`, because the node has no capacity even for its sleepers.
@@ -164,13 +162,13 @@ pub struct Poll {
 pub struct Answer {
     /// The timer clock when the answer arrived.
     pub received: Time,
-    /// The store's generation, which a failover changes.
+    /// The store's generation, which changes with each failover.
     pub generation: u64,
     /// Each session's heartbeat counter.
     pub counters: Vec<(String, u64)>,
     /// The runs that are now assigned to this session.
     pub runs: Vec<Assignment>,
-    /// The poll has woken as many sleepers as one poll may.
+    /// The poll has reached its limit of woken sleepers, so more may be due.
     pub has_more_sleepers: bool,
     /// The time until another poll may find work.
     pub next: Option<Duration>,
@@ -182,35 +180,28 @@ pub struct Answer {
     pub cancelled: Vec<(Name, Uuid)>,
     /// The commands for this session's runs.
     pub commands: Vec<Command>,
-    /// This node's copy of the pauses and rates is as new as the answer.
+    /// This node's copy of the pauses and rates is at least as new as the store's was at this poll.
     pub knows_controls: bool,
 }
 
 /// A run that a poll has assigned to this session.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Assignment {
-    /// The task.
     pub name: Name,
-    /// The run.
     pub run: Uuid,
-    /// Its kind.
     pub kind: Kind,
-    /// What to start, or why no node can start it.
+    /// The task to start, or the reason why no node can start it.
     pub spec: Result<Spec, String>,
-    /// Why the store has assigned it.
     pub origin: Origin,
     /// The token epoch, if the poll has claimed the run.
     pub grant: Option<Epoch>,
 }
 
-/// A pause, resume or cancel in a run's row.
+/// A pause, resume or cancel that is recorded in a run's row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Command {
-    /// The task.
     pub name: Name,
-    /// The run.
     pub run: Uuid,
-    /// What the run is to do.
     pub want: Want,
     /// Of two commands, the higher version wins.
     pub version: u64,
@@ -233,7 +224,7 @@ pub struct Beat {
     pub(super) counters: Vec<(String, u64)>,
 }
 
-/// This node and its peers, just after a regular beat.
+/// The state of this node and its peers, just after a regular beat.
 #[derive(Clone, Debug, Default)]
 pub struct Cluster {
     /// Each session that gossip knows, including this one.
@@ -246,15 +237,15 @@ pub struct Cluster {
     pub silence_floor: Duration,
     /// A port that refuses connections counts as evidence of a death.
     pub trusts_refusals: bool,
-    /// This node has tasks of the store.
+    /// This node has tasks that have rows in the store.
     pub has_tasks: bool,
-    /// This node drains.
+    /// This node is draining.
     pub is_draining: bool,
     /// Since the last survey, a task has stopped here because it lost to another claim.
     pub has_lost_task: bool,
     /// The runs on this node's disk have all been claimed or dropped.
     pub has_settled_disk: bool,
-    /// The timer clock at the last write that failed.
+    /// When a write last failed, on the timer clock.
     pub write_failed_at: Option<Time>,
     /// The last [`Output::ReviewClaims`] has not ended.
     pub is_reviewing_claims: bool,

@@ -1,7 +1,7 @@
-//! The machine that reconciles the rows of an external store with gossip (Rule 30).
+//! The state machine that reconciles the rows of an external store with gossip (Rule 30).
 //!
-//! The store's answers, relinks and time go in. Polls, claims and releases come out. Each node has
-//! one [`Reconciler`]. Work that waits for answers of its own has a state of its own, so that it
+//! The store's answers, restored links and time go in. Polls, claims and releases come out. Start reading at
+//! [`Reconciler`], of which each node has one. Work that waits for other answers has a separate state, so that it
 //! neither delays a poll nor waits for one:
 //!
 //! | state | one for each | decides |
@@ -12,8 +12,9 @@
 //! | [`ClaimReview`](stale::ClaimReview) | claim of a relinked peer | whether the row overrules the claim |
 //! | [`Observer`](owner::Observer) | feed of events | who owns the run |
 //!
-//! A node *claims* a task in gossip, and then claims its row. A *grant* is the store's permission
-//! to write that row. Sessions are strings here, as the store names them.
+//! A node *claims* a task in gossip, and then claims its row. A *grant* is the store's permission to write that row. A
+//! *beat* is a poll that increments the session's heartbeat counter. Sessions are strings here, as the store names
+//! them.
 
 mod absence;
 mod beats;

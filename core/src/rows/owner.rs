@@ -1,42 +1,42 @@
-//! Who owns a run, for an observer to whom gossip and the row may each be out of date.
+//! Finds the owner of a run for a subscriber to its events. Gossip and the row may each be out of date.
 
 use uuid::Uuid;
 
 use super::{Gossiped, Row, Shown};
 
-/// The owner of a run, as far as gossip tells.
+/// The owner of a run, according to gossip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owner {
-    /// The claim's node runs it.
+    /// The task runs on the node of the winning claim.
     RunningOnNode,
-    /// The claim's node keeps it until an operator acts.
+    /// The task stays on the node of the winning claim until an operator acts.
     HaltedOnNode,
-    /// It is on its way to a node.
+    /// The task is on its way to a node.
     NextNode,
-    /// It sleeps in the store.
+    /// The task sleeps in the store.
     Store,
-    /// It has ended on the claim's node. With `may_be_outdated`, ask [`row_overrules_end`].
+    /// The run has ended on the node of the winning claim. If `may_be_outdated` is set, check [`row_overrules_end`].
     LastNode { may_be_outdated: bool },
     /// Another run has taken the name.
     Replaced,
     /// It is not yet decided which run gets the name.
     Contested,
-    /// Gossip does not tell: ask [`Observer::by_row`].
+    /// Gossip has no answer: use [`Observer::by_row`].
     Unknown,
 }
 
-/// What the name's row says about a run that gossip shows on no node.
+/// Which run the name's row belongs to, relative to the observed run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RowOf {
-    /// The row is that of an earlier run, so the run has not begun.
+    /// The row belongs to an earlier run, so the observed run has not begun.
     EarlierRun,
     /// Another run has taken the name.
     OtherRun,
-    /// The row is the run's.
+    /// The row belongs to the observed run.
     ThisRun,
 }
 
-/// What an observer has seen of one run. In all calls, `run` is None while any run of the name will do.
+/// Remembers where a subscriber has seen its run. In all methods, a `run` of `None` accepts any run of the name.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Observer {
     seen: Seen,
@@ -63,12 +63,12 @@ impl Observer {
     pub fn by_gossip(&mut self, run: Option<Uuid>, gossiped: Gossiped) -> Owner {
         let was_in_gossip = self.seen == Seen::InGossip;
         let owner = match (run, gossiped.state) {
-            // Gossip has not brought the run yet.
+            // The observed run has not reached this node's gossip yet.
             (Some(run), _) if run > gossiped.run && !was_in_gossip => Owner::Unknown,
             (Some(run), _) if run != gossiped.run => Owner::Replaced,
             (None, _) if gossiped.expired => Owner::Unknown,
             (None, state) if state.may_lose_its_name() => Owner::Contested,
-            // One node's claim has lost. That is no end of the run, which may sleep in the store.
+            // One node's claim has lost, but the run itself has not ended, and may sleep in the store.
             (_, Shown::Superseded) => Owner::Unknown,
             (_, Shown::Finished | Shown::Failed | Shown::Cancelled) => {
                 Owner::LastNode { may_be_outdated: !was_in_gossip }
@@ -84,7 +84,7 @@ impl Observer {
         owner
     }
 
-    /// Returns whose row this is.
+    /// Returns which run the name's row belongs to.
     pub fn by_row(&self, run: Option<Uuid>, row: &Row) -> RowOf {
         match run {
             Some(run) if row.run < run && !self.was_open() => RowOf::EarlierRun,

@@ -31,7 +31,7 @@ pub enum Origin {
 /// The result of a placement. Unless the run is taken, the next poll returns it to the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Placed {
-    /// The cluster has the run.
+    /// A node of the cluster has taken the run.
     Taken,
     /// The run has lost its slot to another task. If this node kept the run, other nodes would give
     /// their next free slots to tasks that are behind it in the queue.
@@ -47,25 +47,25 @@ pub enum Step {
     End(Placed),
     /// Offer the run to the cluster. If no node takes it, back off and ask for the next step.
     Offer,
-    /// Cancel the earlier run that gossip shows, and then offer this one. The store has ended that
-    /// run, which writes nothing from which it could learn of its end.
+    /// Cancel the earlier run that gossip shows, and then offer this one. The store has ended the earlier run, but a
+    /// halted run makes no write from which it could learn that.
     CancelEarlier,
-    /// Write the end that gossip shows to the row. Offer the run if gossip has lost the result, or
-    /// with `unless_undoing` if the row has undos left.
+    /// Write the end that gossip shows to the row. Offer the run instead if gossip has lost the result, or if
+    /// `unless_undoing` is set and the row has undos left.
     StoreEnd { unless_undoing: bool },
-    /// Ask for the next step when gossip changes. Without a change by `until`, drop the claim if
-    /// `drops_claim`, and then end with `result`, or else offer the run.
+    /// Ask for the next step when gossip changes. If nothing changes by `until`, drop the claim if `drops_claim` is
+    /// set. Then end with `result`, or offer the run if that is `None`.
     AwaitNews { until: Time, drops_claim: bool, result: Option<Placed> },
 }
 
-/// The decisions about one assigned run, until the cluster has it.
+/// Decides the steps for one assigned run, until a node of the cluster has taken it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Placement {
     run: Uuid,
     origin: Origin,
     has_ledger: bool,
     is_short: bool,
-    /// The boot time of the last step, or of the poll.
+    /// The time of the last step on the boot clock, or of the poll before the first step.
     last_step: Time,
     first_step: Option<Time>,
     backoff: Duration,
@@ -88,7 +88,7 @@ impl Placement {
         Self { is_short, ..self }
     }
 
-    /// Whether the run is expected to end before its peers need to know it.
+    /// Whether the run is expected to end before the peers need to know of it.
     pub const fn is_short(&self) -> bool {
         self.is_short
     }

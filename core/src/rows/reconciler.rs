@@ -17,7 +17,7 @@ use super::{
 use crate::ids::{Kind, Name};
 use crate::time::Time;
 
-/// The most runs on their way from the store to a node.
+/// The most runs that one poll fetches. Runs that are still being placed count against their kind's share of this.
 const AT_ONCE: usize = 256;
 /// The shortest time between two polls of a node that has no capacity, and only looks for commands.
 const WHILE_FULL: Duration = Duration::from_millis(200);
@@ -27,7 +27,7 @@ const WHILE_FULL: Duration = Duration::from_millis(200);
 pub struct Settings {
     /// The store is a `Ledger`.
     pub has_ledger: bool,
-    /// The rows are the authority for commands.
+    /// The rows store each command with a version, and overrule the commands in gossip.
     pub versions_commands: bool,
     /// The most sleepers of a kind that a poll wakes beyond the free slots.
     pub max_woken: usize,
@@ -41,8 +41,8 @@ pub struct Settings {
 /// 2. Pass [`Input::Capacity`] to [`handle`](Self::handle).
 /// 3. Wait as [`wait`](Self::wait) says, and report what has ended the wait.
 ///
-/// It carries out the outputs of each input, and gives their replies, before it takes the next
-/// step. So at most one poll is open.
+/// The node carries out the outputs of each input, and passes in their replies, before it takes the next step. So at
+/// most one poll is open.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Reconciler {
     settings: Settings,
@@ -53,9 +53,9 @@ pub struct Reconciler {
     postponed_until: Option<Time>,
     /// The runs that are assigned to this session, and that the cluster does not have yet.
     placing: BTreeMap<Name, Placing>,
-    /// Each poll repeats these evictions until one is answered.
+    /// The sessions to evict. Each poll repeats them until a poll is answered.
     evict: Vec<String>,
-    /// The same for [`Poll::again`].
+    /// Each poll sets [`Poll::again`] until a poll is answered.
     again: bool,
     /// The store may have runs that this node has not asked for.
     has_more: bool,
@@ -163,7 +163,7 @@ impl Reconciler {
         });
         let room = slots.min(kinds.iter().map(|it| it.slots).sum());
         let mut claims: Vec<_> = kinds.iter().map(|it| self.max_claims(it).min(it.slots)).collect();
-        // A poll with `again` returns the node's paused and parked runs, and has to get them back.
+        // Do not limit a refetch: it unassigns the node's paused and parked runs, and has to get them all back.
         self.sharing.limit(now, kinds.iter_mut().filter(|it| it.is_shared && !self.again));
         self.is_full = room == 0;
 
@@ -199,7 +199,7 @@ impl Reconciler {
     fn max_claims(&self, KindCapacity { kind, share, slots, .. }: &KindCapacity) -> usize {
         match *share {
             Share::None => 0,
-            // The other runs of a batch need a write anyway.
+            // In a backlog, ignore `at_least`: the batch's other runs need a write anyway.
             Share::Short { .. } if self.short_runs.has_backlog && *slots > 1 => {
                 self.short_runs.credits(kind)
             }
@@ -208,7 +208,7 @@ impl Reconciler {
         }
     }
 
-    /// Lowers the room of a poll that expects short runs. One that recovers runs has to get them all.
+    /// Lowers the number of runs for a poll that expects short runs. A poll that evicts or refetches is not limited.
     fn paced(&mut self, now: Time, room: usize, is_beat: bool) -> usize {
         self.postponed_until = None;
         match self.short_runs.pace(now, is_beat) {
@@ -222,7 +222,7 @@ impl Reconciler {
     }
 
     fn subtract_placing(&self, now: Time, capacity: &mut Capacity) {
-        // After a beat, runs that no node may take keep only their own kind waiting.
+        // A run that is still unplaced after a beat blocks only its own kind, because no node may be able to take it.
         let recent = self.placing.values().filter(|it| now.since(it.since) < BEAT).count();
         capacity.slots = capacity.slots.saturating_sub(recent).min(AT_ONCE);
         for KindCapacity { kind, slots, waiting_for_slot, .. } in &mut capacity.kinds {
@@ -237,7 +237,7 @@ impl Reconciler {
         if !answer.earlier_grants.is_empty() {
             out.push(Output::ReleaseUnused(answer.earlier_grants));
         }
-        // The lost answer to a poll may have named any task.
+        // The lost answer to a poll may have reported a signal for any task.
         if take(&mut self.last_poll_failed) || (poll.again && self.beats.take_late_poll()) {
             out.push(Output::RefreshSignals(None));
         } else if !answer.signalled.is_empty() {
@@ -288,7 +288,8 @@ impl Reconciler {
             if let Assignment { ref name, run, ref kind, grant: Some(epoch), .. } = assignment {
                 let kind = kind.clone();
                 out.push(Output::KeepGrant { name: name.clone(), run, kind, epoch, sent });
-                // A task's own claim waits for the controls (Rule 34).
+                // The node may have missed a pause. Unlike this grant, a task's own claim awaits the controls (Rule
+                // 34).
                 out.extend((!knows_controls).then(|| Output::Release(name.clone(), run)));
             }
             self.place(now, sent, assignment, is_short, out);

@@ -11,24 +11,24 @@ use crate::ids::Kind;
 use crate::time::Time;
 
 pub(super) const ROUND: Duration = Duration::from_millis(50);
-/// A round takes one run, and another for every so many that the node took within [`RECENT`].
+/// A round takes one run, plus one for every this many runs that the node has taken within [`RECENT`].
 const RECENT_PER_RUN: usize = 5;
 const RECENT: Duration = Duration::from_secs(1);
-/// Short runs do not matter for the balance, so the end of each allows this many more.
+/// Each short run that has ended allows this many more runs in a round, because short runs do not affect the balance.
 const PER_SHORT_END: usize = 4;
 /// A node answers a notification this much later for each busy task, up to a round.
 const DELAY_PER_TASK: Duration = Duration::from_millis(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Sharing {
-    /// The beginnings of each kind's recent rounds, with the numbers of runs taken.
+    /// For each kind, the start time of each recent round, and the number of runs taken in it.
     rounds: BTreeMap<Kind, VecDeque<(Time, usize)>>,
-    /// The kinds of which the poll asks for fewer runs than the node could take.
+    /// The kinds for which the poll asks for fewer runs than the node could take.
     limited: BTreeSet<Kind>,
 }
 
 impl Sharing {
-    /// Lowers the slots of these kinds, but not to 0, which would say that the node is full.
+    /// Lowers the slots of shared kinds to one round's share, but never to 0, which would mean that the node is full.
     pub(super) fn limit<'a>(
         &mut self,
         now: Time,
@@ -70,7 +70,7 @@ impl Sharing {
     }
 }
 
-/// How long a node with so many busy slots waits, so that less busy workers answer a notification first.
+/// How long a node waits after a notification, so that workers with fewer busy slots poll first.
 pub fn delay_for_others(busy_slots: u32) -> Duration {
     DELAY_PER_TASK.saturating_mul(busy_slots).min(ROUND)
 }

@@ -10,11 +10,11 @@ use super::Assignment;
 use crate::ids::Kind;
 use crate::time::Time;
 
-/// A kind keeps this many credits while the queue is empty, so a burst of long runs finds few.
+/// The most credits of a kind while the queue is empty. The limit is low, so that a burst of long runs is still spread.
 const IDLE_CREDITS: usize = 8;
-/// The same while the queue has a backlog. One batch runs while a poll fetches the next.
+/// The most credits of a kind during a backlog: one batch runs while a poll fetches the next.
 const MAX_CREDITS: usize = 2 * BATCH;
-/// The most short runs in one poll. The nodes then take turns, and a run ends before it is revealed.
+/// The most short runs in one poll. Small batches let nodes take turns, and let runs end before they enter gossip.
 const BATCH: usize = 32;
 /// A node that has used its credits on a backlog waits this long for new ones.
 const PATIENCE: Duration = Duration::from_millis(100);
@@ -24,11 +24,11 @@ const BUSY: Duration = Duration::from_millis(250);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct ShortRuns {
     credits: BTreeMap<Kind, Credits>,
-    /// The last poll that asked for runs got all that it asked for.
+    /// The last poll that asked for runs got as many as it asked for.
     pub(super) has_backlog: bool,
-    /// That poll could claim nothing, so it says nothing about short runs.
+    /// The last poll that asked for runs was a beat. A beat claims nothing, so its runs say nothing about short runs.
     pub(super) was_beat: bool,
-    /// The last runs that were fetched, if most were of kinds that used credits.
+    /// The last fetched batch, if it was mostly short runs.
     last: Option<Batch>,
 }
 
@@ -41,14 +41,14 @@ struct Credits {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Batch {
     at: Time,
-    /// The credits that it used.
+    /// The credits that the batch used, by kind.
     used: BTreeMap<Kind, usize>,
 }
 
 /// How many runs the next poll should fetch.
 pub(super) enum Pace {
     AtMost(usize),
-    /// None. Ask again at this time, or when a run has ended.
+    /// Fetch no runs. Decide again at this time, or when a run has ended.
     Wait(Time),
 }
 
@@ -60,7 +60,7 @@ impl ShortRuns {
     /// Counts the ends of short runs. In a backlog each earns two credits, so that batches grow.
     pub(super) fn earn(&mut self, now: Time, kind: &Kind, ends: usize) {
         let (each, most) = if self.has_backlog { (2, MAX_CREDITS) } else { (1, IDLE_CREDITS) };
-        // The next runs after a lull may be long. One of them does not upset the balance.
+        // After a lull the next runs may be long, so keep only one credit. One long run does not upset the balance.
         if let Some(old) = self.credits.get_mut(kind).filter(|it| now >= it.earned_at + BUSY) {
             old.count = old.count.min(1);
         }
@@ -68,7 +68,7 @@ impl ShortRuns {
             let count = most.min(self.credits(kind) + ends * each);
             self.credits.insert(kind.clone(), Credits { count, earned_at: now });
             if !self.has_backlog {
-                // The runs may have been placed here.
+                // Expect more short runs even without a fetched batch: other nodes may have placed these here.
                 self.last.get_or_insert_with(|| Batch {
                     at: Time::ZERO,
                     used: [(kind.clone(), 0)].into(),
@@ -106,7 +106,7 @@ impl ShortRuns {
         if credits < IDLE_CREDITS && expects_credits && now < *at + PATIENCE {
             Pace::Wait(*at + PATIENCE)
         } else if is_beat && now < *at + BUSY {
-            // A beat claims nothing.
+            // A beat claims nothing, so leave the runs to the poll that follows it.
             Pace::Wait(now)
         } else {
             Pace::AtMost(credits.clamp(IDLE_CREDITS, BATCH))

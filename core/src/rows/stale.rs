@@ -15,7 +15,7 @@ use crate::claim::Phase;
 /// The time between two reads of a row. Meanwhile a run that has just started gets its row, and the
 /// news of one that has just ended arrives. Also the wait after a read has failed.
 pub const BETWEEN_READS: Duration = Duration::from_secs(2);
-/// How often a row is read at most, while its task is on its way to another node.
+/// The most reads of a row in one review. A row can stay inconclusive while its task moves to another node.
 const READS: u8 = 5;
 
 /// The comparison of one peer's claim with its row.
@@ -31,16 +31,16 @@ pub struct ClaimReview {
 /// What to do with the claim.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Leave it to gossip.
+    /// Keep the claim, and let gossip update it.
     Keep,
-    /// Pass it to the machine as [`Event::Overruled`](crate::io::Event::Overruled).
+    /// The claim is stale: report [`Event::Overruled`](crate::io::Event::Overruled) to the machine.
     Drop,
     /// Read the row again after [`BETWEEN_READS`].
     ReadAgain(ClaimReview),
 }
 
 impl ClaimReview {
-    /// Returns None unless a claim in this phase ends with its run's sleep or end, and is no part of a handover.
+    /// Starts a review. Returns `None` for a phase that is part of a handover, or that outlasts the run's sleep or end.
     pub fn begin(run: Uuid, session: String, phase: &Phase) -> Option<Self> {
         matches!(phase, Phase::Claimed | Phase::Recovering | Phase::Running | Phase::Released)
             .then_some(Self { run, session, reads: 0, seemed_stale: false })

@@ -1,4 +1,4 @@
-//! The decisions that the model check in the library (`src/store/memory/model_check`) does not reach.
+//! Tests of the decisions that the library's model check (`src/store/memory/model_check`) does not reach.
 #![allow(clippy::unwrap_used)]
 
 mod polls;
