@@ -1,11 +1,13 @@
-//! Votes (Rule 25): in `quorum` a session has a name only while a majority of the voters hears it and has given
-//! the name to it, and to nobody since.
+//! Voting in the mode `quorum` (Rule 25): a session runs a task only while a majority of the voters reaches it, has
+//! granted it the name, and has granted that name to no other session since.
 //!
-//! A vote is a lease that echoes renew. A [`Voter`] gives a name that it has given to somebody else only when that
-//! session has let go of it, or has been silent for T; and a session counts a voter's echoes only as long as none
-//! has been missing for F since it asked ([`Votes`]). So whoever was replaced at a voter has ceased to count it
-//! F + S + ε ≤ T after it was last heard there, and of two majorities one voter is in both: two sessions never have
-//! a name at once.
+//! A vote is a lease that echoes renew. A [`Voter`] grants a name to another session only when the present holder has
+//! released it, or has been silent for the failure timeout T. The holder counts a vote only while the voter's echoes
+//! have never lapsed for the self-fencing timeout F since the request ([`Votes`]). With the time to stop S and the
+//! scheduling lag ε, a replaced holder has therefore stopped F + S + ε ≤ T after its last contact with the voter. Any
+//! two majorities share a voter, so two sessions never run a task at once.
+//!
+//! Start reading at `Voter::vote` for the voter's side, and at `Votes::evidence` for the claimant's.
 
 mod support;
 #[cfg(test)]

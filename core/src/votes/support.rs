@@ -1,4 +1,4 @@
-//! Whose votes a claim has, and by which of them it stands.
+//! The claimant's side of voting: which voters have granted a claim, and which of those votes still count.
 
 use std::time::Duration;
 
@@ -8,18 +8,18 @@ use crate::ids::SessionId;
 use crate::lease::Epoch;
 use crate::time::Time;
 
-/// What a session has echoed of mine.
+/// A peer's echoes of this node's datagrams, which prove that the peer receives them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Echoes {
-    /// When the newest datagram was sent that it has echoed.
+    /// The send time of the newest datagram that the peer has echoed.
     pub newest: Time,
-    /// Since when none has been missing for F.
+    /// Since when the echoes have never lapsed for the self-fencing timeout.
     pub unbroken: Time,
 }
 
 impl Echoes {
-    /// Takes an echo in that came `now`, of what was sent at `sent`. Where the one before it is too old, whoever
-    /// echoes may have given away meanwhile what it had given to this session.
+    /// Adds an echo that arrived `now`, of a datagram sent at `sent`. A lapse of `fence_after` starts a new period,
+    /// because the peer may meanwhile have given its votes to another session.
     #[must_use]
     pub fn after(before: Option<Self>, now: Time, sent: Time, fence_after: Duration) -> Self {
         match before {
@@ -34,21 +34,21 @@ impl Echoes {
 /// The votes for one claim of this node.
 #[derive(Clone, Debug, Default)]
 pub struct Votes {
-    /// The epoch they were first asked for under: the name has not been let go of since.
+    /// The epoch of the first request. This node has not released the name since.
     since: Epoch,
     by: LiteMap<SessionId, Asked>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Asked {
-    /// When it was asked last.
+    /// When the voter was last asked.
     at: Time,
-    /// When it was asked what it has said yes to.
+    /// The send time of the latest request that the voter has granted.
     yes: Option<Time>,
 }
 
 impl Votes {
-    /// A voter is being asked.
+    /// Records that a request is being sent to a voter.
     pub fn ask(&mut self, voter: &SessionId, epoch: Epoch, now: Time) {
         if self.by.is_empty() {
             self.since = epoch;
@@ -61,8 +61,8 @@ impl Votes {
         }
     }
 
-    /// A voter has said yes to what was sent at `sent`. Under a later epoch of the same claim that counts as well:
-    /// the voter gives the name to nobody else as long as this session lives and has not let go of it.
+    /// Records that a voter has granted the request sent at `sent`. The vote also counts for later epochs of the same
+    /// claim, because the voter refuses other sessions until this one dies or releases the name.
     pub fn yes(&mut self, voter: &SessionId, epoch: Epoch, sent: Time) {
         let asked = self.by.get_mut(voter).filter(|asked| sent <= asked.at);
         if let Some(asked) = asked.filter(|_| epoch >= self.since) {
@@ -70,30 +70,30 @@ impl Votes {
         }
     }
 
-    /// When a voter was asked last.
+    /// When a voter was last asked.
     pub fn asked(&self, voter: &SessionId) -> Option<Time> {
         self.by.get(voter).map(|asked| asked.at)
     }
 
-    /// Whom this node has asked.
+    /// The voters that this node has asked.
     pub fn voters(&self) -> impl Iterator<Item = &SessionId> {
         self.by.keys()
     }
 
-    /// Whether a voter's echoes count: none has been missing since it was asked.
+    /// Whether a voter has granted the claim, and its echoes have not lapsed since that request.
     pub fn counts(&self, voter: &SessionId, echoes: Option<Echoes>) -> bool {
         let yes = self.by.get(voter).and_then(|asked| asked.yes);
         yes.zip(echoes).is_some_and(|(yes, echoes)| echoes.unbroken <= yes)
     }
 
-    /// s*: the send time of the freshest datagram that so many voters have echoed, it or a later one. None where
-    /// fewer have voted for the claim.
+    /// Returns the latest send time up to which `quorum` granting voters have echoed (s* in Rule 25), or `None` if
+    /// fewer votes count. The self-fencing timeout runs from that time.
     pub fn evidence(
         &self,
         quorum: usize,
         echoes: impl Fn(&SessionId) -> Option<Echoes>,
     ) -> Option<Time> {
-        // Of a voter that was started again both lives may be here, and it is still one.
+        // A restarted voter may appear with two sessions, and must count only once.
         let mut newest: LiteMap<&str, Time> = LiteMap::new();
         for voter in self.by.keys() {
             if let Some(echoes) = echoes(voter).filter(|echoes| self.counts(voter, Some(*echoes))) {

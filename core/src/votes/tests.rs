@@ -1,7 +1,7 @@
-//! Every order of events, exhaustively: three voters, some of which want the name, at any time and under ever higher
-//! epochs. In every tick each path between two of them carries something or nothing; answers are lost, or come late or
-//! twice; a voter is started again at any time; whoever has lost the name takes a while to stop. Ages and epochs are
-//! only compared, so there are finitely many states, however long it goes on.
+//! An exhaustive model check of three voters, some of which claim one name at any time, under rising epochs. In each
+//! tick, each path between two nodes may lose its messages. Answers can be lost, late or repeated, a voter can restart,
+//! and a node that has lost the name takes time to stop. Ages and epochs are only compared, so the number of states is
+//! finite.
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -18,34 +18,34 @@ use crate::time::Time;
 
 const TICK: Duration = Duration::from_secs(1);
 const VOTERS: usize = 3;
-/// F, in ticks.
+/// The self-fencing timeout F, in ticks.
 const FENCE: u64 = 2;
-/// Longer ago than anything matters.
+/// Longer than every timeout.
 const LONG: Duration = Duration::from_secs(100);
 
 /// The part of Rule 25 that is left out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Without {
     Nothing,
-    /// Whoever has the name is asked for, or else silent for T.
+    /// A voter waits until the holder has released the name, or has been silent for the failure timeout.
     Silence,
-    /// Echoes that were missing end a vote.
+    /// A lapse of the echoes ends a vote.
     Unbroken,
-    /// Echoes count from those alone that have voted for the session.
+    /// Only the echoes of voters that have granted the name count.
     Votes,
-    /// A voter that was started again waits for T.
+    /// A restarted voter does not vote for one failure timeout.
     Waiting,
 }
 
-/// What a path carries in a tick.
+/// What the path between a claimant and a voter delivers in one tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Path {
     Nothing,
-    /// A ballot arrives, and no answer.
+    /// The ballot arrives, but the answer is lost.
     Out,
-    /// An echo of what has arrived before.
+    /// Only an echo of an earlier datagram arrives.
     Back,
-    /// The answer comes in some later tick, or never, or twice.
+    /// The ballot arrives, and the answer comes in a later tick, twice, or never.
     Late,
     Both,
 }
@@ -53,16 +53,16 @@ enum Path {
 #[derive(Clone, Copy, Debug)]
 struct Case {
     claimants: usize,
-    /// How often the voter that claims nothing is started again.
+    /// How often the voter that claims nothing restarts.
     restarts: usize,
     paths: &'static [Path],
-    /// S, in ticks.
+    /// The time S that a task takes to stop, in ticks.
     stop: u64,
     without: Without,
 }
 
 impl Case {
-    /// T = F + S.
+    /// The failure timeout T = F + S, in ticks.
     const fn floor(&self) -> u64 {
         FENCE + self.stop
     }
@@ -83,22 +83,22 @@ struct Model {
     restarts: usize,
 }
 
-/// A node as one that wants the name.
+/// A node's state as a claimant.
 #[derive(Clone)]
 struct Node {
-    /// Under which epoch it claims it.
+    /// The epoch of the node's present claim.
     epoch: Option<Epoch>,
-    /// Under which it has let go of it last.
+    /// The epoch of the claim that the node released last.
     spent: Epoch,
     votes: Votes,
-    /// What each voter has echoed, the last in its life before at the end.
+    /// Each voter's echoes. The last element is for the previous session of the restarted voter.
     echoes: [Option<Echoes>; VOTERS + 1],
     runs: bool,
-    /// When it will have stopped.
+    /// When the stopping task will have stopped.
     stops: Option<Time>,
-    /// When each voter heard it last.
+    /// When each voter last received a datagram from this node.
     heard: [Time; VOTERS],
-    /// An answer that is still under way: of whom, to what.
+    /// An answer in flight: its voter, and the epoch and send time of its ballot.
     late: Option<(SessionId, Epoch, Time)>,
 }
 
@@ -143,7 +143,7 @@ impl Model {
         self.now.since(at) < TICK * FENCE as u32
     }
 
-    /// What a node has of the echoes of a session.
+    /// The echoes that node `of` has received from a voter.
     fn echoes(&self, of: usize, voter: &SessionId) -> Option<Echoes> {
         match self.sessions.iter().position(|session| session == voter) {
             Some(at) if at == of => Some(Echoes { newest: self.now, unbroken: Time::ZERO }),
@@ -151,7 +151,7 @@ impl Model {
         }
     }
 
-    /// A ballot arrives: what the answer says, if it is a yes.
+    /// Delivers a ballot, and returns the answer if the voter grants it.
     fn ask(&mut self, of: usize, voter: usize) -> Option<(SessionId, Epoch, Time)> {
         let epoch = self.nodes[of].epoch?;
         let (to, id, now) = (&self.sessions[of], self.sessions[voter].clone(), self.now);
@@ -183,7 +183,7 @@ impl Model {
         }
     }
 
-    /// One path in one tick.
+    /// Delivers what one path carries in one tick.
     fn carry(&mut self, of: usize, voter: usize, path: Path) {
         match path {
             Path::Nothing => return,
@@ -192,7 +192,7 @@ impl Model {
         }
         self.nodes[of].heard[voter] = self.now;
         self.voters[voter].stopped(&name(), &self.sessions[of], self.nodes[of].spent);
-        // What is asked after an echo has come counts from then on.
+        // Echo first, because a vote counts only if it was requested after the echoes resumed.
         if path == Path::Both {
             self.echo(of, voter);
         }
@@ -215,7 +215,7 @@ impl Model {
         evidence.is_some_and(|at| self.is_fresh(at))
     }
 
-    /// What a node does by itself at the end of a tick.
+    /// Starts or stops the node's task at the end of a tick, according to its votes.
     fn decide(&mut self, of: usize) {
         let heard = self.is_heard(of);
         let stopped = self.now + TICK * self.case.stop as u32;
@@ -227,7 +227,7 @@ impl Model {
         }
     }
 
-    /// Has let go of the name: nothing of it runs there.
+    /// Releases the node's claim. Its task must have stopped.
     fn let_go(&mut self, of: usize) {
         let node = &mut self.nodes[of];
         if let Some(epoch) = node.epoch.take() {
@@ -246,7 +246,7 @@ impl Model {
         self.now = self.now + TICK;
     }
 
-    /// The voter that claims nothing is started again.
+    /// Restarts the voter that claims nothing.
     fn restart(&mut self) {
         let at = VOTERS - 1;
         self.restarts -= 1;
@@ -262,8 +262,8 @@ impl Model {
         self.case.claimants * VOTERS + 1
     }
 
-    /// All that can happen next. A tick is walked through node by node and path by path, so that what leads to the same
-    /// state is gone on with once.
+    /// Returns all successor states. A tick is split into a stage for each node and each path, so that equal
+    /// intermediate states are explored only once.
     fn next(&self, stage: usize) -> Vec<Self> {
         let claimants = self.case.claimants;
         let mut next = vec![self.clone()];
@@ -311,8 +311,7 @@ impl Model {
         next
     }
 
-    /// What tells this state from others by what can follow from it: of ages whether they are over what they are
-    /// compared with, of epochs which is above which.
+    /// Hashes only what affects the future: ages up to their timeouts, and the order of epochs.
     fn key(&self, stage: usize) -> u128 {
         let age = |at: Time, most: u64| self.now.since(at).as_secs().min(most) as u8;
         let floor = self.case.floor();
@@ -357,13 +356,13 @@ impl Model {
 #[derive(Debug, Default)]
 struct Found {
     states: usize,
-    /// Each claimant has run it.
+    /// For each claimant, whether it has run the task in some state.
     ran: Vec<bool>,
-    /// Two have at once.
+    /// Two claimants have run the task at once.
     overlaps: bool,
 }
 
-/// All states there are, up to the first in which two run it.
+/// Explores all states, but stops at the first in which two nodes run the task.
 fn explore(case: Case) -> Found {
     let mut seen = HashSet::new();
     let mut queue = VecDeque::from([(Model::new(case), 0)]);
@@ -385,7 +384,7 @@ fn explore(case: Case) -> Found {
     found
 }
 
-/// Two that want the name, and paths that carry all or nothing.
+/// Two claimants, and paths that deliver everything or nothing.
 const CASE: Case = Case {
     claimants: 2,
     restarts: 0,
@@ -401,14 +400,14 @@ fn assert_never_two(case: Case) {
     assert!(found.ran.iter().all(|ran| *ran), "{case:?} {found:?}");
 }
 
-/// F1.
+/// Checks the invariant F1: copies never overlap.
 #[test]
 fn two_sessions_never_have_a_name_at_once() {
     assert_never_two(CASE);
 }
 
-/// F1 again: with code that takes a while to stop, answers that come late and twice, loss in one direction, a voter that
-/// is started again, and three that want the name.
+/// Checks the invariant F1 with slow stops, late and repeated answers, loss in one direction, a restarted voter, and
+/// three claimants.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "takes minutes unless optimised: cargo test --release")]
 fn two_sessions_never_have_a_name_at_once_whatever_else_goes_wrong() {
@@ -420,7 +419,7 @@ fn two_sessions_never_have_a_name_at_once_whatever_else_goes_wrong() {
     assert_never_two(Case { claimants: 3, ..CASE });
 }
 
-/// The controls: each of the rules is needed.
+/// Shows that each part of the rule is needed, and that the check can fail.
 #[test]
 fn without_any_one_of_the_rules_two_run_it() {
     for without in [Without::Silence, Without::Unbroken, Without::Votes, Without::Waiting] {
@@ -434,7 +433,7 @@ fn ballot(epoch: u64, sent: Time) -> Ballot {
     Ballot { name: name(), epoch: Epoch(epoch), silence_floor, stopped: Vec::new(), sent }
 }
 
-/// A voter that gave n0 the name, and when.
+/// Returns a voter that has granted the name to n0, and the time of that vote.
 fn gave() -> (Voter, Time) {
     let now = Time::from_micros(1_000_000_000);
     let mut voter = Voter::new(now.back(LONG), TICK * 10, 2);

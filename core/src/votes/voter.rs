@@ -1,4 +1,4 @@
-//! A voter: to which session it gives a name, and when it refuses (Rule 25).
+//! The voter's side of voting: to which session it grants a name, and when it refuses (Rule 25).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,19 +12,18 @@ use crate::limits;
 use crate::planted::{Bug, planted};
 use crate::time::Time;
 
-/// "Vote for me": what a session asks a voter for.
+/// A session's request for a vote on one name.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Ballot {
-    /// The name.
     pub name: Name,
-    /// Under which epoch the session claims it.
+    /// The epoch of the session's claim.
     pub epoch: Epoch,
-    /// T, by the session's terms.
+    /// The failure timeout of the session's claim.
     pub silence_floor: Duration,
-    /// Claims of other sessions that have stopped, as the session knows: the voter may not have heard.
+    /// Claims of other sessions that the sender knows to have stopped. The voter may not know that yet.
     #[serde(deserialize_with = "limits::rows::<_, _, { limits::OF_ONE }>")]
     pub stopped: Vec<(SessionId, Epoch)>,
-    /// When it is sent, by the session's clock: to be repeated in the answer.
+    /// The send time on the sender's clock, which the answer repeats.
     pub sent: Time,
 }
 
@@ -32,68 +31,67 @@ pub struct Ballot {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum Denial {
-    /// Another one has the name, for all that the voter knows.
+    /// Another session has the name, as far as the voter knows.
     Held(SessionId),
-    /// It has seen this epoch of the name, which is not below the one claimed.
+    /// The voter has seen this epoch of the name, which is at least the ballot's.
     Outbid(Epoch),
-    /// It does not vote yet: it may have done so in a life before this one. To be asked again after this long.
+    /// The voter has just started, and votes of its previous process may still count. Ask again after this time.
     Later(Duration),
-    /// It knows as many names as it may.
+    /// The voter has reached its limit of names.
     Full,
 }
 
 grows!(Denial, "Full");
 
-/// What is known besides of a name that a vote is asked for.
+/// What the voter's node knows of other sessions' claims to the name of a ballot.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
-    /// The highest epoch under which another session has claimed it.
+    /// The highest epoch under which another session has claimed the name.
     pub epoch: Option<Epoch>,
-    /// Other sessions that have the name, under which epoch, and their T.
+    /// The other sessions that own the task, each with its claim's epoch and failure timeout.
     pub owners: Vec<(SessionId, Epoch, Duration)>,
 }
 
-/// The votes of this node, in this life.
+/// The votes that this node has given since its process started.
 #[derive(Clone, Debug)]
 pub struct Voter {
-    /// T.
+    /// This node's failure timeout.
     floor: Duration,
-    /// The start of this life: what was promised before it is not known.
+    /// When this voter started. It does not know the votes of its previous process.
     born: Time,
-    /// How many names at most.
+    /// The most names for which votes are remembered.
     limit: usize,
     swept: Time,
     given: BTreeMap<Name, Given>,
 }
 
-/// To whom a name was given last.
+/// The latest vote for a name.
 #[derive(Clone, Debug)]
 pub(super) struct Given {
     pub(super) to: SessionId,
     pub(super) epoch: Epoch,
-    /// The silence after which it may be given to another.
+    /// How long the holder must be silent before another session can get the vote.
     pub(super) floor: Duration,
     pub(super) at: Time,
-    /// It has let go of it: nobody has the name, and this epoch is spent.
+    /// The holder has released the name. The name is free, but this epoch cannot be granted again.
     pub(super) stopped: bool,
 }
 
 impl Voter {
-    /// Has given nothing yet in this life.
+    /// Creates a voter that has given no votes.
     pub const fn new(born: Time, floor: Duration, limit: usize) -> Self {
         Self { floor, born, limit, swept: born, given: BTreeMap::new() }
     }
 
-    /// When it gives its first votes: what it gave in its last life may still count until then.
+    /// When this voter begins to vote. Until then, the votes of its previous process may still count.
     pub fn begins(&self) -> Time {
         self.born + self.floor
     }
 
-    /// Gives a name to a session, or says why not. `news` tells when there was news of a session last, by
-    /// whatever path (Rule 4).
+    /// Grants a name to a session. `news` returns a session's last sign of life, by any path (Rule 4).
     ///
     /// # Errors
-    /// See [`Denial`]. Nothing has changed then.
+    /// See [`Denial`]. A denial leaves the voter unchanged.
     pub fn vote(
         &mut self,
         now: Time,
@@ -116,7 +114,7 @@ impl Voter {
             now.since(heard) < floor.max(self.floor)
         };
         if let Some(given) = self.given.get(&ballot.name) {
-            // It asks again: an answer was lost, or echoes were.
+            // The holder asks again, because an answer was lost or its echoes have lapsed.
             if given.to == *to && given.epoch == ballot.epoch && !given.stopped {
                 return Ok(());
             }
@@ -148,7 +146,7 @@ impl Voter {
         Ok(())
     }
 
-    /// A session has let go of a name, or never had it: nothing of it runs there under this epoch or a lower one.
+    /// Records that a session has released a name, or never had it, under `epoch` and all lower epochs.
     pub fn stopped(&mut self, name: &Name, of: &SessionId, epoch: Epoch) {
         if let Some(given) = self.given.get_mut(name)
             && given.to == *of
@@ -165,14 +163,14 @@ impl Voter {
         }
     }
 
-    /// To whom a name is given, and under which epoch.
+    /// Returns the session that has this voter's vote for a name, and the epoch.
     pub fn given(&self, name: &Name) -> Option<(&SessionId, Epoch)> {
         let given = self.given.get(name).filter(|given| !given.stopped)?;
         Some((&given.to, given.epoch))
     }
 
-    /// Forgets what binds nobody any more: whoever has been silent for twice as long as it takes to replace it
-    /// has long ceased to count this voter.
+    /// Forgets each vote that is twice the failure timeout old, if its holder has released the name or has been silent
+    /// for that long. No session counts on such a vote any more.
     pub fn sweep(&mut self, now: Time, news: impl Fn(&SessionId) -> Option<Time>) {
         let floor = self.floor;
         if now.since(self.swept) < floor {
@@ -186,7 +184,7 @@ impl Voter {
         });
     }
 
-    /// How many names have been given.
+    /// The number of names with a remembered vote.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.given.len()
