@@ -27,7 +27,7 @@ impl Declined {
     pub(super) const HEARTBEAT: u64 = 0;
 }
 
-/// Declines, in a message to a peer, what that peer has told of; as much of it as the message has room for.
+/// Adds the declined sessions to a message for the peer that reported them, as many as fit.
 ///
 /// In a reply only what is dead: the peer could take the word of a reply for all that there is of a session.
 pub(super) fn decline(message: Vec<u8>, declined: &[Declined]) -> Vec<u8> {

@@ -4,10 +4,10 @@
 //! magic number (2 bytes), protocol version, type, number of entries (2), and then per entry an id
 //! and three numbers: heartbeat, last collected version, newest version.
 //!
-//! The engine's digest has to fit into one message, and lists the dead for some time. Each node that joins
-//! begins that time anew, so as long as nodes join, the dead are told of for ever. Therefore whoever is known
-//! to this node only as dead is not let in once there are many, and nobody whom the engine has done with. Peers
-//! that go on telling of them are answered with [`Declined`].
+//! The engine's digest has to fit into one message, and lists dead sessions for some time. Each node that joins
+//! restarts that time, so while nodes keep joining, dead sessions are gossiped forever. Therefore, once the digest is
+//! large, it admits no session that this node knows only as dead. It never admits a session that the engine has
+//! dropped. Peers that keep sending such sessions are answered with [`Declined`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -67,7 +67,7 @@ pub(super) struct Screen {
     /// The bytes of those that the engine's digest lists.
     bytes: usize,
     limit: usize,
-    /// A session that lives is heard of again within this time.
+    /// News of a live session arrives at least this often.
     beat: Duration,
     /// This node's clock when it started, Unix milliseconds, and the same moment in boot time. A
     /// clock that is set while the node runs changes nothing (C4).
@@ -132,9 +132,9 @@ impl Screen {
         self.origin.0.saturating_add(now.since(self.origin.1).as_millis() as u64)
     }
 
-    /// Takes entries out of the digest of a message of `from` that are implausible or too many, and holds
-    /// heartbeats to what time explains. An entry is taken out rather than the message refused, or one bad id
-    /// that others have taken in would cut this node off from them.
+    /// Removes implausible and surplus entries from the digest in a message of `from`, and caps heartbeats at what the
+    /// elapsed time explains. The message itself is accepted, or one bad id that peers have admitted would isolate this
+    /// node from them.
     pub(super) fn check(
         &mut self,
         message: &mut Vec<u8>,
@@ -249,7 +249,7 @@ impl Screen {
         self.list(id, heartbeat, now).map(Some)
     }
 
-    /// Lets the engine list an id from now on, if there is room.
+    /// Lets the engine list an id from now on, unless the digest is full.
     fn list(&mut self, id: &ChitchatId, heartbeat: u64, now: Time) -> Result<u64, Rejected> {
         let bytes = self.bytes + entry_len(id);
         let listed = || self.ids.values().filter(|seen| seen.listed.is_some()).count();
@@ -495,8 +495,8 @@ pub(super) mod tests {
         assert_eq!(screen.hear(&mut message, at(3)).unwrap().len(), 1);
     }
 
-    /// A node among a hundred hears this of a deploy that replaces a thousand pods, each under a new id: one every
-    /// 600 ms. Others tell of the dead for as long as the first release does.
+    /// One node among a hundred sees a deploy that replaces a thousand pods, each under a new id: one every 600 ms. Its
+    /// peers gossip dead sessions for as long as the first release does.
     #[test]
     #[ignore = "slow"]
     fn a_thousand_replaced_within_ten_minutes_leave_room_for_each_newcomer() {

@@ -236,7 +236,7 @@ impl Reassembly {
         self.next_due.filter(|_| !self.is_empty())
     }
 
-    /// Forgets the sessions that `keep` does not want.
+    /// Forgets the sessions for which `keep` returns false.
     pub(super) fn retain(&mut self, keep: impl Fn(&SessionId) -> bool) {
         let held = &mut self.held;
         self.sessions.retain(|session, incoming| {

@@ -45,7 +45,7 @@ impl Kept {
         Self { peers: BTreeMap::new(), held: 0, limit }
     }
 
-    /// Keeps a message that was sent in `count` fragments of `chunk` bytes, unless there is no room.
+    /// Keeps a message that was sent in `count` fragments of `chunk` bytes, unless the limit is reached.
     pub(super) fn keep(
         &mut self,
         to: SocketAddr,

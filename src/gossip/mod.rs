@@ -1,9 +1,8 @@
 //! Gossip: who is there, and what every node publishes, over chitchat.
 //!
-//! Nothing outside this module knows chitchat. Data flows one way: the *pump* owns the socket,
-//! seals and opens datagrams, answers probes and puts fragments together; the *runner* owns the
-//! engine, writes this node's pages into it and reads everybody else's out of it; both tell the
-//! node what they learn as [`GossipEvent`]s.
+//! Nothing outside this module knows chitchat. Data flows one way: the *pump* owns the socket, encrypts and decrypts
+//! datagrams, answers probes and puts fragments together; the *runner* owns the engine, writes this node's pages into
+//! it and reads the other nodes' pages out of it; both report to the node as [`GossipEvent`]s.
 
 mod catchup;
 mod declined;
@@ -59,7 +58,7 @@ use self::shared::Shared;
 pub(crate) struct GossipConfig {
     /// Nodes of different clusters cannot open each other's datagrams.
     pub(crate) cluster: String,
-    /// The first key seals, all of them open.
+    /// The first key encrypts, and all keys decrypt.
     pub(crate) keyring: Keyring,
     /// Of this process.
     pub(crate) session: SessionId,
@@ -167,7 +166,7 @@ pub(crate) enum Table {
     Claims,
     /// What is to be run.
     Specs,
-    /// What users want of it.
+    /// The users' commands to runs.
     Desires,
 }
 
@@ -199,7 +198,7 @@ pub(crate) enum GossipEvent {
         version: u64,
         /// Claims numbered at most this have stopped.
         watermark: u64,
-        /// Later ones that have stopped too, as many as the datagram had room for.
+        /// Later claims that have stopped too, as many as fitted into the datagram.
         released: Vec<u64>,
         /// When the newest of my datagrams was sent that this one is the first to echo; never
         /// later than it really was.
@@ -221,7 +220,7 @@ pub(crate) enum GossipEvent {
         /// What is wrong, and what to do.
         why: &'static str,
     },
-    /// A peer is heard, and has answered no message for many rounds.
+    /// A peer's datagrams arrive, but it has answered no message for many rounds.
     Unanswered {
         /// Where it is.
         by: SocketAddr,
@@ -275,7 +274,7 @@ pub(crate) enum GossipEvent {
     Ended {
         /// Why, for people.
         reason: String,
-        /// Whether it goes on under a new generation; otherwise nothing more will come.
+        /// Whether gossip continues under a new generation. Otherwise no further event comes.
         restarted: bool,
     },
 }

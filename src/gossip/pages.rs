@@ -157,7 +157,7 @@ pub(super) fn decode(value: &str) -> Result<Page, Rejected> {
         return Ok(Page::Split);
     }
     let bytes = STANDARD_NO_PAD.decode(value).map_err(|_| Rejected::Malformed)?;
-    // Unlike serde's own, this makes no room for as many records as a page says that it has.
+    // Unlike serde's own reader, this does not allocate for the number of records that a page announces.
     let mut reader = rmp_serde::Deserializer::from_read_ref(&bytes);
     let records = limits::rows::<_, (&str, Bytes), MOST>(&mut reader);
     let records = records.map_err(|_| Rejected::Malformed)?.into_iter();
@@ -376,7 +376,7 @@ mod tests {
         crate::fuzz::survives("pages", |damaged| drop(decode(&String::from_utf8_lossy(damaged))));
     }
 
-    /// Names that are not heard of look free.
+    /// A name whose record is lost would look free.
     #[test]
     fn what_a_later_build_writes_of_one_name_costs_no_other_record() {
         let page = |records: &[(&str, &[u8], u64)]| {

@@ -1,4 +1,4 @@
-//! Who has been heard, and where each session is to be reached.
+//! The sessions from which datagrams have arrived, and the address of each.
 //!
 //! What a session advertises is believed once an echo has come from there (see [`Places`]). Until
 //! then it is reached where its own datagrams come from, if that is verified. So a peer behind NAT or
@@ -36,7 +36,7 @@ const TIDY_EVERY: Duration = Duration::from_secs(1);
 /// The longest datagram that all strangers together are reckoned with.
 const DATAGRAM: u32 = 1400;
 
-/// Everybody this node has heard or remembers.
+/// All sessions that this node has seen or remembers.
 pub(super) struct Peers {
     own: SessionId,
     sessions: BTreeMap<SessionId, Contact>,
@@ -97,9 +97,9 @@ struct Advert {
 /// Paths that seem to be open in one direction alone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct OneWay {
-    /// Sessions that are heard and go on without echoing what was sent to them.
+    /// Sessions whose datagrams keep arriving, but do not echo this node's.
     pub(super) unechoed: usize,
-    /// Sessions that others hear, since their hearts beat, and this node does not.
+    /// Sessions whose heartbeats arrive through other nodes, but from which this node receives no datagram.
     pub(super) unheard: usize,
 }
 
@@ -302,14 +302,14 @@ impl Peers {
         self.sessions.contains_key(session)
     }
 
-    /// Where a session has proved to be: what it advertises, or else where it was heard last.
+    /// A session's verified address: the one that it advertises, or else the source of its last datagram.
     fn reach(&self, session: &SessionId) -> Option<SocketAddr> {
         let advert = self.adverts.get(session).map(|advert| advert.address);
         let source = self.sessions.get(session).and_then(|peer| peer.address);
         advert.into_iter().chain(source).find(|address| self.places.is_there(*address, session))
     }
 
-    /// Where sessions heard lately are reached.
+    /// The addresses of the sessions that were seen recently.
     #[cfg(test)]
     pub(super) fn reachable(&self, now: Time) -> Vec<SocketAddr> {
         self.heard_within(now, self.silent_after)
@@ -363,8 +363,8 @@ impl Peers {
         if *session == self.own {
             return Err(Rejected::Own);
         }
-        // What a session tells a third is no news of it here, or each of its datagrams that was recorded
-        // would be one (X2): only who has heard this session writes to it.
+        // A datagram for a third node is no sign of life here, or anyone could replay a recorded one (X2). A peer
+        // addresses this session only after it has received from it.
         if header.echo.is_some_and(|echo| echo.nonce != self.own.nonce) {
             return Err(Rejected::Misdirected);
         }
@@ -418,14 +418,14 @@ impl Peers {
         Ok(accepted)
     }
 
-    /// A session was heard where it has proved to be.
+    /// Records a datagram from a session's verified address.
     fn place(&mut self, session: &SessionId, from: SocketAddr, now: Time) {
         match self.adverts.get(session) {
             Some(advert) if advert.address == from && !advert.confirmed => {
                 self.confirm(session, from, now);
             }
             Some(advert) if advert.confirmed => {
-                // Heard from elsewhere, as behind NAT: what it advertises lasts longer.
+                // The source differs from the advertised address, as behind NAT. The advertised one lasts longer.
                 let address = advert.address;
                 self.remember(session, address, now);
                 self.places.heard_elsewhere(address, now);
@@ -440,7 +440,7 @@ impl Peers {
         let lately = |at: Time| now.since(at) <= patience;
         let heard = |session| self.sessions.get(session).is_some_and(|peer| lately(peer.heard));
         let unechoed = self.sessions.values().filter(|peer| {
-            // Heard a round after that was sent which it does not echo.
+            // The peer still sent a round after the datagram that it does not echo.
             let ignores =
                 |(_, sent): (u64, Time)| !lately(sent) && peer.heard > sent + patience / 2;
             lately(peer.heard) && peer.unechoed.is_some_and(ignores)
@@ -451,7 +451,7 @@ impl Peers {
         OneWay { unechoed: unechoed.count(), unheard: unheard.count() }
     }
 
-    /// Makes room for one more session by dropping the one not heard for longest, if it is silent.
+    /// Drops the session that was seen longest ago, if it is silent, so that one more fits.
     fn make_room(&mut self, now: Time) -> Result<(), Rejected> {
         if self.sessions.len() < self.limit {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Addresses: who was heard there, whether that is proved, and which of them are probed.
+//! Addresses: which session was seen at each, whether that is verified, and which of them are probed.
 //!
 //! An address is *verified* for a session once a datagram of that session has come from there that
 //! echoes a counter sent to that very address: whoever spoofs an address, or repeats from elsewhere
@@ -51,18 +51,18 @@ pub(super) struct Place {
     /// When somebody had proved to be there, last.
     proven: Option<Time>,
     sent: Sent,
-    /// Sealed datagrams that may bear this source: anybody can write it on one.
+    /// Limits the datagrams from this source before decryption, because a source address can be forged.
     sealed: Bucket,
     /// Authentic ones.
     bucket: Bucket,
-    /// Last heard, or else since when it matters.
+    /// When the last datagram came from this address, or else since when the address is tracked.
     since: Time,
     heard: bool,
     /// Whether it is looked for while it is silent.
     target: bool,
     /// When that was done last.
     probed: Option<Time>,
-    /// When it was first done since somebody was heard there.
+    /// The time of the first probe since the last datagram from this address.
     sought: Option<Time>,
     /// Never given up.
     seed: bool,
@@ -109,7 +109,7 @@ impl Places {
         }
     }
 
-    /// Probes an address from now on, where `session` is said to be. False if there is no room.
+    /// Starts probing an address at which `session` is reported. Returns false if the table is full.
     pub(super) fn add(
         &mut self,
         address: SocketAddr,
@@ -127,7 +127,7 @@ impl Places {
         true
     }
 
-    /// Keeps an address that is asked for again from being given up unheard.
+    /// Postpones the expiry of a silent address that is requested again.
     pub(super) fn renew(&mut self, address: SocketAddr, now: Time) {
         if let Some(place) = self.all.get_mut(&address).filter(|place| !place.heard) {
             place.since = place.since.max(now.back(FORGET / 2));
@@ -208,8 +208,8 @@ impl Places {
         sought.is_some_and(|since| now.since(since) > MISSED_AFTER)
     }
 
-    /// An authentic datagram of a session has come from there, echoing `echo`. Returns whether the
-    /// session has proved to be there; none if there is no room to remember the address.
+    /// Records an authentic datagram of a session from this address, which echoes `echo`. Returns whether the session
+    /// is verified to be there, or `None` if the table is full.
     pub(super) fn hear(
         &mut self,
         from: SocketAddr,
@@ -235,7 +235,7 @@ impl Places {
         Some(place.verified)
     }
 
-    /// A session that is remembered here was heard from elsewhere: no need to probe it.
+    /// Stops probing an address, because its session was seen at another one.
     pub(super) fn heard_elsewhere(&mut self, address: SocketAddr, now: Time) {
         if let Some(place) = self.all.get_mut(&address) {
             place.since = now;
@@ -251,7 +251,7 @@ impl Places {
         }
     }
 
-    /// Makes room for an address: one that nobody answers at, or that is silent, gives way.
+    /// Frees an entry for `address`, by dropping an address that never answered or is silent.
     fn make_room(&mut self, address: SocketAddr, now: Time) -> bool {
         if self.all.len() < self.limit || self.all.contains_key(&address) {
             return true;
@@ -280,7 +280,7 @@ impl Places {
         }
     }
 
-    /// Gives up addresses that nobody was heard at for long, but for those `remembered`.
+    /// Drops the addresses that have long been silent, except those in `remembered`.
     pub(super) fn tidy(&mut self, remembered: &BTreeSet<SocketAddr>, now: Time) {
         self.all.retain(|address, place| {
             place.seed || remembered.contains(address) || now.since(place.since) <= FORGET
@@ -342,7 +342,7 @@ impl Place {
         now.since(self.since) > silent_after
     }
 
-    /// Whether it is to be looked for: it was never heard, or is silent.
+    /// Whether the address needs probing, because it has never answered or is silent.
     fn is_sought(&self, silent_after: Duration, now: Time) -> bool {
         self.target && (!self.heard || self.is_silent(silent_after, now))
     }

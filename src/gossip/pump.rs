@@ -1,5 +1,5 @@
-//! The task that owns the datagram socket: seals and opens, answers probes, sends probes, puts
-//! fragments together and asks for lost ones.
+//! The task that owns the datagram socket. It encrypts and decrypts, sends and answers probes, reassembles fragments
+//! and requests lost ones.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -79,7 +79,7 @@ pub(super) struct Pump {
     kept: Kept,
     sent: SentLog,
     next_message: u64,
-    /// Room for a fragment's bytes in a datagram.
+    /// The most bytes of a fragment that fit into a datagram.
     fragment_room: usize,
     /// The longest datagram sent.
     room: usize,
@@ -157,7 +157,8 @@ impl Pump {
         }
     }
 
-    /// Runs until it is cancelled, whatever happens to it. Its counters go on: peers take none twice.
+    /// Runs the pump until it is cancelled, also after a failure. The counters continue, because peers accept no value
+    /// twice.
     pub(super) async fn keep(mut self, mut watch: Watch) {
         loop {
             watch.begin();

@@ -125,7 +125,7 @@ fn encode_message(state: &NodeState, from: u64, all: &[(&str, &VersionedValue)])
     (message.into(), count)
 }
 
-/// Returns false if the message has no room for the block.
+/// Returns false if the block does not fit into the message.
 fn append(message: &mut Vec<u8>, block: &[u8]) -> bool {
     let compressed = (block.len() >= WORTH_COMPRESSING).then(|| zstd::bulk::compress(block, 1));
     let (tag, bytes) = match &compressed {

@@ -35,8 +35,8 @@ const fn has_depth(depths: u32, prefix: pages::Prefix) -> bool {
 }
 
 impl Reader {
-    /// Goes on with a newer incarnation, whose versions start afresh. What the old one published
-    /// holds until the new one is complete.
+    /// Switches to a newer incarnation, whose versions start afresh. The old one's records stay valid until the new one
+    /// is complete.
     pub(super) fn succeed(&mut self) {
         for (key, page) in std::mem::take(&mut self.pages) {
             for (name, hash) in page.records {
@@ -127,8 +127,8 @@ mod tests {
         Name::new(format!("task-{number}")).unwrap()
     }
 
-    /// An owner's pages and a reader of them, with the engine's rule in between: newer keys come in
-    /// the order of their present versions, and may be cut off anywhere.
+    /// An owner's pages and a reader of them, with the engine's rule in between: newer keys come in the order of their
+    /// present versions, and a message may be truncated anywhere.
     struct Pair {
         pages: Pages,
         keys: BTreeMap<PageKey, u64>,

@@ -5,11 +5,11 @@
 pub(super) enum Rejected {
     /// Its source has sent more than its share. Not even looked at.
     Rate,
-    /// Too short to be sealed.
+    /// Too short to be an encrypted datagram.
     Short,
-    /// Sealed in another format.
+    /// Encrypted in another format.
     Version,
-    /// Sealed under a key this node does not hold.
+    /// Encrypted with a key that this node does not have.
     Key,
     /// Forged, damaged, or of another cluster.
     Seal,
@@ -21,7 +21,7 @@ pub(super) enum Rejected {
     Misdirected,
     /// Seen before, or older than the window.
     Replayed,
-    /// Its sender has not yet shown that it hears this node, so it may be a recording.
+    /// The sender has not yet echoed a datagram of this node, so this may be a replay.
     Unverified,
     /// More sessions or records than the limits allow.
     Limit,

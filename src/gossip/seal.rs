@@ -1,4 +1,4 @@
-//! Sealed datagrams: authenticated encryption under the cluster's keys.
+//! Authenticated encryption of datagrams with the cluster's keys.
 //!
 //! On the wire: version (1 byte), key id (4), nonce (24), ciphertext, tag (16). The nonce is 192 random
 //! bits from the kernel, because what this process could draw or count repeats where its machine is
@@ -24,10 +24,10 @@ const NONCE: usize = 24;
 const TAG: usize = 16;
 const CLEAR: usize = 1 + KEY_ID + NONCE;
 
-/// Bytes that sealing adds.
+/// The bytes that encryption adds.
 pub(super) const OVERHEAD: usize = CLEAR + TAG;
 
-/// Seals with the keyring's first key, opens with all of them.
+/// Encrypts with the keyring's first key, and decrypts with any of its keys.
 pub(super) struct Sealer {
     sending: Lane,
     receiving: Vec<Lane>,
@@ -41,7 +41,7 @@ struct Lane {
 
 impl Lane {
     fn new(key: &Key, cluster: &str) -> Self {
-        // A key of its own, so that nothing sealed for links can be replayed as a datagram.
+        // Datagrams have their own derived key, so that a link's frame cannot be replayed as a datagram.
         let mut derived = [0; 32];
         // The only error is an output over 255 hashes long.
         let _ = Hkdf::<Sha256>::new(None, key.bytes()).expand(b"handover gossip v1", &mut derived);
@@ -73,7 +73,7 @@ impl Sealer {
         }
     }
 
-    /// Writes the sealed datagram into `out`, replacing what is there.
+    /// Replaces the content of `out` with the encrypted datagram.
     pub(super) fn seal(&self, plaintext: &[u8], out: &mut Vec<u8>) -> Result<(), Unspecified> {
         let mut nonce = [0; NONCE];
         OsRng.try_fill_bytes(&mut nonce).map_err(|_| Unspecified)?;

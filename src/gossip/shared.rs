@@ -88,7 +88,7 @@ impl Shared {
         }
     }
 
-    /// Panics if a test wants that part to.
+    /// Panics if a test has asked for this part to fail.
     #[cfg(test)]
     pub(super) fn trip(&self, part: super::watch::Part) {
         let doomed = lock(&self.doomed).take_if(|doomed| *doomed == part);
@@ -121,7 +121,7 @@ impl Shared {
         *lock(&self.own) = Own { state, version, watermark, released };
     }
 
-    /// What to say of oneself, with as many released numbers as there is room for.
+    /// This node's own fields of a header, with at most `released` released numbers.
     pub(super) fn own(&self, released: usize) -> Own {
         let own = lock(&self.own);
         Own {

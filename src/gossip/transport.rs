@@ -33,7 +33,7 @@ pub(super) struct Inbound {
     pub(super) undecided: bool,
 }
 
-/// A message to be split and sealed.
+/// A message to be split and encrypted.
 pub(super) struct Outbound {
     pub(super) to: SocketAddr,
     pub(super) message: Bytes,
@@ -52,7 +52,7 @@ impl Outbound {
 pub(super) enum Note {
     /// The engine has taken a message in.
     Processed(Processed),
-    /// A peer is heard again: gossip with it at once.
+    /// A peer is reachable again, so the engine should gossip with it at once.
     Returned(SocketAddr),
     /// A peer's push was dropped, because this node lacks earlier changes.
     Behind(SocketAddr),

@@ -116,8 +116,8 @@ impl Session {
         }
     }
 
-    /// Goes on with a newer incarnation. What the old one published holds until the new one is
-    /// complete: nothing is gone only because gossip was restarted.
+    /// Switches to a newer incarnation. The old one's records stay valid until the new one is complete, so that a
+    /// restart of gossip removes nothing.
     fn succeed(&mut self, id: &ChitchatId, now: Time) {
         self.pages.succeed();
         self.reading = id.clone();

@@ -1,5 +1,5 @@
-//! Every part of gossip is watched: one that ends without being told to, or panics, is reported and
-//! goes on. What this node has published, and the counters that its peers check, outlive that.
+//! Supervises the parts of gossip. A part that panics or ends unexpectedly is reported and restarted. This node's
+//! published records, and the counters that its peers check, survive the restart.
 
 use std::any::Any;
 use std::future::Future;

@@ -63,8 +63,8 @@ pub(super) struct Connection {
     pub(super) patience: Option<Duration>,
 }
 
-/// How often a peer with such patience is to hear something, where each time may come one late: five times before it would
-/// give up, and often enough for a host that is gone to be noticed.
+/// The interval of pings for a peer with this timeout. Even if each ping is one interval late, the peer receives
+/// something five times before it gives up, and a host that is gone is noticed soon.
 fn ping_every(patience: Duration) -> Duration {
     (patience / 5).clamp(Duration::from_millis(50), Duration::from_secs(1))
 }
@@ -116,7 +116,7 @@ async fn ended(work: impl Future<Output = Result<Broken, Broken>>) -> Broken {
     }
 }
 
-/// Whether the peer was heard.
+/// Whether anything was received from the peer since the last tick.
 #[derive(Debug, Default)]
 struct Pulse {
     heard: AtomicBool,
@@ -125,15 +125,15 @@ struct Pulse {
 }
 
 impl Pulse {
-    /// Returns when nothing was heard for `dead_after`, or up to a fifth less. Counts its own ticks
-    /// rather than reading a clock: while this process does not run, its peers are not silent.
-    /// An overloaded node waits twice as long, because a new link would cost it more (Rule 37).
+    /// Returns when nothing was received for `dead_after`, or up to a fifth less. Counts its own ticks rather than
+    /// reading a clock: while this process does not run, its peers are not silent. An overloaded node waits twice as
+    /// long, because a new link would cost it more (Rule 37).
     async fn stops(&self, dead_after: Duration, is_overloaded: impl Fn() -> bool) {
         const TICKS: u32 = 10;
         let mut tick = interval((dead_after / TICKS).max(Duration::from_millis(1)));
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut silent = 0;
-        // What was heard right after a tick is seen a tick late.
+        // Data that arrives right after a tick is noticed one tick late.
         while silent < if is_overloaded() { TICKS * 2 } else { TICKS } - 1 {
             tick.tick().await;
             let heard = self.heard.swap(false, Ordering::Relaxed);

@@ -1,5 +1,5 @@
-//! What stands inside a sealed frame: records, each a ping or a piece of a message. The pieces of one
-//! class are in order; the classes interleave, so that a short control message overtakes a bulk transfer.
+//! The content of an encrypted frame: records, each a ping or a piece of a message. The pieces of one class are in
+//! order; the classes interleave, so that a short control message overtakes a bulk transfer.
 
 use bytes::Bytes;
 
@@ -64,8 +64,8 @@ pub(super) fn put_ping(frame: &mut Vec<u8>) {
     frame.push(PING);
 }
 
-/// Appends as much of `message` from `packed` on as the frame has room for. Returns how many bytes of
-/// it are packed now, none if there was no room.
+/// Appends as much of `message`, from `packed` on, as fits into the frame. Returns how many of its bytes are packed
+/// now, or `None` if nothing fits.
 pub(super) fn put_piece(
     frame: &mut Vec<u8>,
     class: Class,

@@ -127,11 +127,11 @@ pub(crate) struct LinkLimits {
     pub(crate) answers: QueueLimits,
     /// The queue of bulk messages. Default 8,192 messages, 64 MiB.
     pub(crate) bulk: QueueLimits,
-    /// How often a link looks whether anything was sent since it last looked, and sends a ping if not, where the peer
-    /// does not state its `dead_after`: the peer hears something at least every other time. Default 500 ms, which has
-    /// to be far below half of its `dead_after`.
+    /// How often a link checks whether it has sent anything since the last check, and sends a ping if not. Applies if
+    /// the peer does not state its `dead_after`. The peer receives something at least every second interval. Default
+    /// 500 ms, which has to be far below half of the peer's `dead_after`.
     pub(crate) ping_every: Duration,
-    /// A link on which nothing was heard for this long is broken. Default 5 s (T/2).
+    /// A link on which nothing was received for this long is broken. Default 5 s (T/2).
     pub(crate) dead_after: Duration,
     /// A link whose peer takes not a byte of what waits for so long is broken, and what waited is
     /// dropped: it would be kept for ever. Default 60 s, since a busy node may be slow.
@@ -363,7 +363,7 @@ impl Mailer {
     }
 }
 
-/// All links of this process. Dropping it cuts them; [`Links::shutdown`] sends first what is queued.
+/// All links of this process. A drop closes them at once, whereas [`Links::shutdown`] first sends the queued messages.
 #[derive(Debug)]
 pub(crate) struct Links {
     shared: Arc<Shared>,
@@ -426,8 +426,7 @@ impl Links {
         }
     }
 
-    /// This session was heard again after silence: its link is dialled now, if it is wanted and there is
-    /// none.
+    /// Dials a session at once that is reachable again, if a link to it should exist and is down.
     pub(crate) fn hasten(&self, session: &SessionId) {
         if let Some(peer) = self.shared.peers().map.get(session) {
             peer.hasten();
@@ -441,8 +440,8 @@ impl Links {
         }
     }
 
-    /// Cuts the link, forgets what was queued, and reports nothing more of this session (what is in the
-    /// events' channel already stays there), unless it dials again: that is a new link.
+    /// Closes the link, drops its queued messages, and reports nothing more of this session. Events that are already in
+    /// the channel stay there. If the session dials again, that is a new link.
     pub(crate) fn unwant(&self, session: &SessionId) {
         let forgotten = self.shared.peers().map.remove(session);
         drop(forgotten);
@@ -510,7 +509,7 @@ impl Links {
                 peer.finished().await;
             }
         };
-        // Whoever is not done is cut by being dropped.
+        // Links that have not finished by then are closed by their drop.
         let _ = timeout(LAST_WRITE, all).await;
         sessions.iter().for_each(|session| self.shared.mail.lost(session, true));
         // An aborted task keeps its socket until a worker gets round to dropping the task.

@@ -194,7 +194,7 @@ impl Outbox {
         Ok(())
     }
 
-    /// Waits for room, and pushes a message in one way or the other. Cancel-safe: nothing is queued then.
+    /// Waits until the queue has capacity, and then pushes a message. Cancel-safe: nothing is queued then.
     pub(super) async fn when_there_is_room(
         &self,
         push: fn(&Self, Class, Bytes) -> Result<(), SendError>,

@@ -32,7 +32,7 @@ const HUNG_UP_PAUSE: Duration = Duration::from_millis(1);
 /// How often a peer may prefer a connection of its own that never comes.
 const MAX_REJECTIONS: u32 = 5;
 
-/// What the rest of the process holds of a peer. Dropping it cuts the link.
+/// The handle of the link to one peer. Dropping it closes the link.
 #[derive(Debug)]
 pub(super) struct Link {
     outbox: Arc<Outbox>,
@@ -43,7 +43,7 @@ pub(super) struct Link {
     task: AbortOnDropHandle<()>,
 }
 
-/// Whoever waits for room in its queues waits in vain.
+/// Closes the queues, so that senders stop waiting for capacity.
 impl Drop for Link {
     fn drop(&mut self) {
         self.outbox.finish();
@@ -399,7 +399,7 @@ impl Keeper {
         }
     }
 
-    /// Waits; cut short by a connection that the peer makes, or by another address.
+    /// Waits for `pause`. Returns early if the peer connects, or if its address changes.
     async fn pause(&mut self, pause: Duration) -> Option<Connection> {
         if pause.is_zero() {
             return None;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Room for so many bytes.
+/// A limit on the bytes of received messages that are held at once.
 #[derive(Clone, Debug)]
 pub(super) struct Room {
     bytes: Arc<Semaphore>,
@@ -20,7 +20,7 @@ impl Room {
         Self { bytes: Arc::new(Semaphore::new(size as usize)), size }
     }
 
-    /// Waits until there is room; what is larger than the whole room takes all of it. Cancel-safe.
+    /// Waits until `len` bytes are free. A message above the whole budget takes all of it. Cancel-safe.
     async fn enter(&self, len: usize) -> Option<OwnedSemaphorePermit> {
         let len = u32::try_from(len).unwrap_or(u32::MAX).min(self.size);
         // Nobody closes it.
@@ -28,7 +28,7 @@ impl Room {
     }
 }
 
-/// A message, and the room it takes until it is dropped.
+/// A received message, which counts against the budgets until it is dropped.
 #[derive(Clone)]
 pub(crate) struct Payload {
     bytes: Bytes,
@@ -36,14 +36,14 @@ pub(crate) struct Payload {
 }
 
 impl Payload {
-    /// Waits for room, first among what is `own` to the peer. Cancel-safe: the message is lost.
+    /// Waits for the peer's `own` budget, and then for the shared one. Cancel-safe, but the message is lost.
     pub(super) async fn new(bytes: Bytes, own: &Room, all: &Room) -> Self {
         let own = own.enter(bytes.len()).await;
         let all = all.enter(bytes.len()).await;
         Self { bytes, _room: Arc::new([own, all]) }
     }
 
-    /// The message without its claim to room.
+    /// Returns the message, and releases its share of the budgets.
     #[cfg(test)]
     pub(super) fn into_bytes(self) -> Bytes {
         self.bytes

@@ -1,4 +1,4 @@
-//! Noise: who may speak, and the two directions of a sealed stream.
+//! The Noise protocol: the handshake that authenticates a peer, and the two directions of an encrypted stream.
 
 use std::sync::Arc;
 
@@ -15,12 +15,12 @@ use crate::key::Key;
 pub(super) const VERSION: u8 = 1;
 /// The longest Noise message, which also bounds a frame's length field.
 pub(super) const MAX_SEALED: usize = 65_535;
-/// What sealing adds.
+/// The bytes that encryption adds.
 pub(super) const TAG: usize = 16;
 
 const PATTERN: &str = "Noise_NNpsk0_25519_AESGCM_SHA256";
 
-/// A frame could not be sealed or opened. The link is closed.
+/// A frame could not be encrypted or decrypted. The link is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a frame failed authentication")]
 pub(super) struct SealError;
@@ -60,7 +60,7 @@ pub(super) fn handshake(
     key: &Key,
     cluster: &str,
 ) -> Result<HandshakeState, snow::Error> {
-    // The cluster's key also seals datagrams: no two protocols share a key.
+    // The cluster's key also encrypts datagrams, so each protocol derives a key of its own.
     let mut psk = [0; 32];
     Hkdf::<Sha256>::new(None, key.bytes())
         .expand(b"handover link psk v1", &mut psk)
@@ -86,14 +86,14 @@ pub(super) fn split(handshake: HandshakeState) -> Result<(Sealer, Opener), snow:
     Ok((sealer, opener))
 }
 
-/// Seals what goes out, in order.
+/// Encrypts outgoing frames, in order.
 pub(super) struct Sealer {
     transport: Arc<StatelessTransportState>,
     nonce: u64,
 }
 
 impl Sealer {
-    /// Appends `plain`, sealed and with its length before it.
+    /// Encrypts `plain`, and appends it to `out` with a length prefix.
     pub(super) fn seal(&mut self, plain: &[u8], out: &mut Vec<u8>) -> Result<(), SealError> {
         let len = u16::try_from(plain.len() + TAG).map_err(|_| SealError)?;
         out.extend(len.to_be_bytes());
@@ -114,7 +114,7 @@ pub(super) struct Opener {
 }
 
 impl Opener {
-    /// The content of a sealed frame.
+    /// Returns the content of an encrypted frame.
     pub(super) fn open(&mut self, sealed: &[u8]) -> Result<&[u8], SealError> {
         let len = self
             .transport

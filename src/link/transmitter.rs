@@ -1,4 +1,4 @@
-//! The sending end of a connection: what waits is packed into frames, sealed and written.
+//! The sending end of a connection, which packs queued messages into frames, and encrypts and writes those.
 
 use std::fmt;
 use std::io;
@@ -14,7 +14,7 @@ use super::frame;
 use super::outbox::Outbox;
 use super::seal::{SealError, Sealer};
 
-/// How much is sealed before it is written: what a control message waits for at most, in this process.
+/// The bytes that are encrypted for one write. A control message waits behind at most so many in this process.
 const BATCH: usize = 128 * 1024;
 
 /// Of the link's own task, which lends it to the outbox while nothing waits.
@@ -22,9 +22,9 @@ pub(super) struct Transmitter {
     writer: Box<dyn AsyncWrite + Send + Unpin>,
     sealer: Sealer,
     plain: Vec<u8>,
-    /// Sealed and not written.
+    /// Encrypted bytes that are not written yet.
     out: Vec<u8>,
-    /// Nothing was sealed since somebody last looked.
+    /// No frame was encrypted since the last call of `keep_alive`.
     idle: bool,
 }
 
@@ -81,7 +81,7 @@ impl Transmitter {
         is_all && self.out.is_empty()
     }
 
-    /// Seals a ping, if nothing else was sealed since the last time.
+    /// Adds a ping, unless another frame was encrypted since the last call.
     pub(super) fn keep_alive(&mut self) -> Result<(), SealError> {
         if std::mem::replace(&mut self.idle, true) {
             frame::put_ping(&mut self.plain);
@@ -95,7 +95,7 @@ impl Transmitter {
         self.writer.shutdown().await
     }
 
-    /// Seals what waits, as much as is written at once. Whether there is anything to write.
+    /// Encrypts queued messages, up to one batch. Returns whether there is anything to write.
     fn fill(&mut self, outbox: &Outbox) -> Result<bool, SealError> {
         while self.out.len() < BATCH && outbox.pack(&mut self.plain) {
             self.seal()?;
