@@ -75,7 +75,8 @@ impl StoreBackend for BasicBackend {
 
     async fn join_run(&self, joined: Summary) -> Result<TaskRef, RunError> {
         let (StoreAccess { node, client }, Summary { name, run, status, .. }) = (&self.0, joined);
-        // A task that waits keeps its place in the queue. Others are shown to the cluster, so that all orders reach them.
+        // A task that waits keeps its place in the queue. Others are shown to the cluster, so that all commands reach
+        // them.
         if (status == Status::Active || status.is_ended())
             && let Some(record) = client.read(&name).await?.filter(|record| record.run == run)
             && let Ok(spec) = record.work.into_spec(name.clone(), run)

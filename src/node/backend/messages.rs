@@ -54,9 +54,9 @@ enum Taker {
     Asleep,
     /// The store has given the task to a node that gossip does not reach.
     Unlinked(Unlinked),
-    /// Nobody here has heard of it.
+    /// This node does not know the task.
     Unknown,
-    /// It has ended, or waits for an order.
+    /// The task has ended, or waits for a command.
     Nobody,
 }
 

@@ -182,7 +182,7 @@ async fn start_stored(
         let write =
             Write { name: name.clone(), run: run.uuid, change: Change::Start(Work::of(&spec)) };
         if store.make_record(write).await?.0 != run.uuid {
-            // A node that this node has yet to hear of has started the name first.
+            // A node that is still unknown here has started the name first.
             let first = backend.previous_run(&name, false).await?.filter(|_| !again);
             return backend.join(spec, first.ok_or(RunError::Superseded)?).await;
         }

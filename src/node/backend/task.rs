@@ -27,7 +27,8 @@ pub(crate) const STATE_DEADLINE: Duration = Duration::from_secs(10);
 pub(crate) const ATTEMPTS: usize = 6;
 /// Between attempts: a task that is moving has arrived by then.
 pub(crate) const RETRY: Duration = Duration::from_millis(100);
-/// How often the kind of a task is asked for before its order or its output: its holder, then a replica.
+/// The attempts to learn a task's kind before a command or a read of its output: first from its owner, then from a
+/// replica.
 const KNOW_THE_KIND: usize = 2;
 
 /// A task by its name, and perhaps one run of it. This is a `Handle` without its Rust type.
@@ -169,7 +170,8 @@ impl TaskRef {
         Ok(tasks.iter().any(|it| it.node == entry.node && !it.state.is_ended()))
     }
 
-    /// What a failed run goes on from: none if nobody answers who has it, and nothing if it had no state yet.
+    /// The state from which a failed run would resume. `None` if no node that has it answers, and `Some(None)` if the
+    /// run had no state yet.
     pub(super) async fn last_state(
         &self,
 

@@ -50,7 +50,7 @@ impl<T> Backlog<T> {
 mod tests {
     use super::*;
 
-    /// Takes as many as it has room for.
+    /// A receiver that takes a limited number of items.
     fn into<'a>(taken: &'a mut Vec<u32>, room: &'a mut usize) -> impl FnMut(u32) -> Option<u32> {
         move |item| match room.checked_sub(1) {
             Some(left) => {
@@ -68,7 +68,7 @@ mod tests {
         for item in 0..4 {
             assert_eq!(backlog.submit(item, true, into(&mut taken, &mut 0)), None);
         }
-        // There is room for three by now: what waits has it, and the next one waits.
+        // Three items fit by now. The queued ones go first, and the new one waits.
         assert_eq!(backlog.submit(4, true, into(&mut taken, &mut 3)), None);
         assert_eq!(taken, [0, 1, 2]);
         assert_eq!(backlog.submit(5, true, into(&mut taken, &mut 9)), None);

@@ -1,5 +1,5 @@
-//! Code that does not return to the runtime of the tasks. Once it has taken all threads, this node is heard and does
-//! nothing: nobody else would take its tasks.
+//! Detects code that does not yield to the tasks' runtime. Once such code has taken all threads, this node stays
+//! reachable but does no work, so no peer would take its tasks over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -80,7 +80,7 @@ impl Control {
             let by = blocking.into_iter().map(|blocking| blocking.name).collect();
             self.on_blocked(is_blocked, by);
         } else if is_blocked && self.runtime.ends && self.machine.may_end() {
-            // Others have heard since the last look whom they are to blame.
+            // Since the last check, the peers have been told which tasks to blame.
             (self.abort)();
         }
     }

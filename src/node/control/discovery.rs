@@ -116,8 +116,8 @@ impl Named {
             && self.addresses.iter().all(SocketAddr::is_ipv6)
     }
 
-    /// Whether this node waits for others that are not there yet. Only a name that stands for this node too is known to
-    /// stand for all, and who is not linked may be there and be cut off.
+    /// Whether this node waits for nodes that do not exist yet. A DNS name is known to list all nodes only if it lists
+    /// this one too. A listed node without a link may exist, and only be unreachable.
     pub(crate) fn lack_nodes(
         &self,
         own: SocketAddr,

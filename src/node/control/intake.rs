@@ -46,7 +46,7 @@ impl Control {
                 self.want(&from);
                 if returned {
                     self.links.hasten(&from);
-                    // Whoever has said goodbye is heard for a while.
+                    // Datagrams of a session still arrive for a while after its goodbye.
                     if self.peers.is_linked(&from) && !self.machine.is_gone(&from) {
                         self.names.feed(&*self.clock, || names::Event::Linked(from.clone()));
                     }
@@ -148,7 +148,7 @@ impl Control {
         }
     }
 
-    /// Cuts the link to a session that is no more.
+    /// Closes the link to a session that has ended.
     pub(crate) fn unwant(&mut self, session: &SessionId) {
         self.links.unwant(session);
         self.peers.unwanted(session);

@@ -360,7 +360,7 @@ impl Control {
         self.board.tell(event);
     }
 
-    /// Says of each peer that is heard and not linked that it cannot be worked with.
+    /// Reports each peer that is reachable by gossip, but to which no link comes up.
     fn report_unlinked(&mut self, now: Time) {
         for (peer, address) in self.peers.unlinked(self.silence_floor, self.machine.members()) {
             if let Some(unsaid) = self.telemetry.log.unlinked.speak(now) {

@@ -22,7 +22,7 @@ struct Route {
     advertised: Option<SocketAddr>,
     /// Where an echo has come from that it advertises: what is dialled.
     located: Option<SocketAddr>,
-    /// Where it was heard or linked; good for showing until its record comes.
+    /// The address of the peer's last datagram or link. It is shown until the peer's record arrives.
     heard_at: Option<SocketAddr>,
     /// A socket is open. It can outlast the session's goodbye.
     linked: bool,
@@ -32,7 +32,7 @@ struct Route {
     alive: Option<Time>,
     /// When its link broke last.
     broke: Option<Time>,
-    /// Since when it has been heard without a link to it having stood.
+    /// Since when the peer's datagrams have arrived without a link coming up.
     unlinked: Option<Time>,
     /// That has been told.
     told_unlinked: bool,
@@ -205,8 +205,8 @@ impl Peers {
         linked.filter(move |session| members.get(session).is_some_and(stays))
     }
 
-    /// Who is there and has been heard for longer than `patience` without a link, and where it should be
-    /// reached: each once, until a link has stood.
+    /// Returns the present peers that have been reachable for longer than `patience` without a link, with their
+    /// addresses. Each is returned once, until a link to it has come up.
     pub(crate) fn unlinked(
         &mut self,
         patience: Duration,
@@ -294,8 +294,8 @@ impl Peers {
         members.iter().filter(is_shown).map(show).collect()
     }
 
-    /// Forgets who is neither linked nor dialled, the longest unheard first: gossip does not say of a
-    /// session that it never carried when that is over.
+    /// Forgets one peer that is neither linked nor dialled, preferring the one that was seen longest ago. Gossip does
+    /// not report the end of a session that it never listed.
     fn make_room(&mut self) -> bool {
         let idle = self.all.iter().filter(|(_, peer)| !peer.linked && peer.wanted.is_none());
         let least = idle.min_by_key(|(_, peer)| (peer.advertised.is_some(), peer.alive));

@@ -35,7 +35,7 @@ pub(crate) enum Written {
         run: RunId,
         from: Option<SessionId>,
     },
-    /// A run without a checkpoint, or an order: nobody waits.
+    /// The write of a run without a checkpoint, or of a command. No caller waits for it.
     Run {
         name: Name,
     },

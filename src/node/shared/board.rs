@@ -37,7 +37,7 @@ pub(crate) struct View {
     pub(crate) ready: bool,
     /// The service's own check has yet to pass.
     pub(crate) is_unchecked: bool,
-    /// Not ready, for want of nodes that do not exist yet.
+    /// The node is not ready, because it waits for nodes that do not exist yet.
     pub(crate) lacks_nodes: bool,
     /// It votes, or is no voter.
     pub(crate) votes: bool,
@@ -131,7 +131,7 @@ struct Told {
 }
 
 impl Board {
-    /// With room for `backlog` events and changes that a reader has not read yet.
+    /// Buffers up to `backlog` events and changes that a reader has not read yet.
     pub(crate) fn new(backlog: usize) -> Self {
         let names = Arc::new(Directory::new(backlog));
         let offices = Arc::new(Offices::default());
@@ -210,7 +210,7 @@ impl Board {
         self.report.lock().unwrap_or_else(PoisonError::into_inner).clone().unwrap_or_else(unknown)
     }
 
-    /// There is one goodbye that is heard.
+    /// Records the result of the goodbye. Only the first call counts.
     pub(crate) fn left(&self, goodbye: Goodbye) {
         let _ = self.goodbye.set(goodbye);
     }

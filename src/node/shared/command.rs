@@ -44,7 +44,7 @@ pub(crate) enum Command {
         last: Option<Bytes>,
         reply: oneshot::Sender<Result<RunId, CallError>>,
     },
-    /// Go on with a run that has failed, from its last state.
+    /// Resume a failed run from its last state.
     Retry {
         name: Name,
         run: RunId,

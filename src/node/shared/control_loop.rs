@@ -27,7 +27,7 @@ pub(crate) trait ControlLoop: Any {
     /// The result of a retired run, within its retention.
     fn body_of(&self, name: &Name, run: RunId) -> Option<Body>;
 
-    /// Spreads a command that has its version already, ahead of the keeper's next poll (Rule 23).
+    /// Spreads a command that has its version already, ahead of the assignee's next poll (Rule 23).
     fn spread_command(&mut self, name: Name, run: Uuid, want: Want, version: u64);
 
     // Questions to other nodes.
@@ -128,8 +128,8 @@ pub(crate) struct Roll {
     pub(crate) deploy: Option<String>,
     /// Every node that is up is full.
     pub(crate) full: bool,
-    /// The nodes that do not answer, while nobody hears this one.
+    /// The nodes that do not answer, while this node is isolated.
     pub(crate) missed: Vec<NodeId>,
-    /// Tasks go on where their node is cut off.
+    /// Tasks continue on an isolated node, so they may run twice.
     pub(crate) twice: bool,
 }

@@ -50,10 +50,10 @@ pub(crate) struct LocalNode {
     pub(crate) started: Instant,
     /// How long after its start a node may find names on its disk.
     pub(crate) booting: Duration,
-    /// How long any node compares what it has found on its disk with what others have, before it goes on with that.
+    /// How long any node compares the runs on its disk with its peers' copies, before it resumes them.
     pub(crate) comparing: Duration,
     pub(crate) convergence: Duration,
-    /// After which a link that says nothing is cut.
+    /// A link that is silent for this long is closed.
     pub(crate) dead_after: Duration,
     pub(crate) kinds: Arc<Kinds>,
     /// The mode of kinds that have none of their own.

@@ -316,7 +316,7 @@ pub(crate) fn overlap(seen: Duration) {
     histogram!("handover_overlap_seconds").record(seen);
 }
 
-/// The age of the checkpoint that a task goes on from here.
+/// The age of the checkpoint from which a task resumes here.
 pub(crate) fn checkpoint_age(kind: &Kind, age: Duration) {
     let kind = kind.to_string();
     histogram!("handover_checkpoint_age_seconds", "kind" => kind, "at" => "start").record(age);

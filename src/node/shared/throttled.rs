@@ -35,8 +35,8 @@ impl ThrottledTasks {
     /// Counts a call of a task whose kind has this many slots. Once the group's tasks would fill
     /// them all, `hold_back` must start the background task that calls [`Self::excess`].
     ///
-    /// Returns `None` if the call has to keep its slot. That bounds the tasks where holding back has
-    /// no effect, as with the queue of an older release.
+    /// Returns `None` if the call has to keep its slot. That bounds the tasks where deferring has no effect, as with
+    /// the queue of an older release.
     pub(crate) fn count<'a>(
         &'a self,
         (group, task): (&'a Group, &'a Name),

@@ -125,7 +125,7 @@ impl Seeds {
         }
     }
 
-    /// Goes on resolving a name, until the handle is dropped.
+    /// Resolves a name repeatedly, until the handle is dropped.
     pub(crate) fn keep_resolving(
         &self,
         network: Arc<dyn Network>,

@@ -72,12 +72,12 @@ pub(crate) enum Wire {
         oldest: u64,
         /// The task.
         name: Name,
-        /// Who goes on.
+        /// The session whose copy continues.
         kept: SessionId,
         /// For how long both ran.
         overlap: Duration,
     },
-    /// The sender has heard of a [`Wire::Conflict`].
+    /// Acknowledges a [`Wire::Conflict`].
     #[serde(rename = "h")]
     ConflictHeard {
         /// Of what it was told.

@@ -1,8 +1,8 @@
 //! A second, slower reading of a frame that does not decode whole: one item that a later build writes differently must not
 //! cost the items beside it, and must not make a name look free.
 //!
-//! Serde cannot go on after an error. So the frame is written again, with each unreadable part left out or replaced by
-//! its cautious reading, and then decoded like any other frame.
+//! Serde cannot continue after an error. So the frame is written again, with each unreadable part left out or replaced
+//! by its cautious reading, and then decoded like any other frame.
 
 use rmp::Marker;
 use rmp::decode::{read_array_len, read_map_len, read_str_from_slice};

@@ -309,7 +309,7 @@ impl AnyTask {
 
     async fn note(&self, order: &str, node: Option<NodeId>) -> Result<(), HandleError> {
         let what = Happened::Ordered { order: order.to_owned(), node };
-        // The order stands, even if this node has closed since.
+        // The command has taken effect, even if this node has closed since.
         let _ = self.node.local().record(Some(self.name.clone()?), what).await;
         Ok(())
     }

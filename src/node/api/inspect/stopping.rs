@@ -1,4 +1,4 @@
-//! Asking whether a node may be stopped, and giving it orders.
+//! Asking whether a node may be stopped, and sending it commands.
 
 use crate::inspect::words::{list, ms};
 use crate::inspect::{DrainProgress, Happened, Obstacle, StopCheck, Unanswered, Verdict};

@@ -47,7 +47,7 @@ pub(crate) async fn failure(backend: &dyn Backend, task: &TaskRef) -> Result<Fou
                 continue;
             }
             _ if task.await_news(&entry).await? => continue,
-            // It goes on: somebody else has retried it.
+            // The run continues, because another caller has retried it.
             _ => return Ok(Found::Continues),
         }
         let Some(last) = task.last_state(run, attempt).await? else {

@@ -509,8 +509,8 @@ impl Source {
 
     /// Whether the batch lacks events because its loop was replaced, and not because of a rollback.
     ///
-    /// Gossip can show an earlier loop again after its node has stalled or was cut off. The epochs of a
-    /// task that sleeps in a store may fall, so they do not tell.
+    /// Gossip can show an earlier loop again after its node has stalled or was unreachable. The epochs of a task that
+    /// sleeps in a store may fall, so they do not tell.
     async fn is_outdated(&mut self, batch: &Batch, entry: &Entry) -> bool {
         let (lost, unproved) = self.buffer.read(|state| {
             let log = state.log.as_ref().filter(|log| !log.is_kept_by(&batch.page, state.saved));

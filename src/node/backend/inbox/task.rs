@@ -118,7 +118,7 @@ impl Task for InboxTask {
             }
             let entry = board.registry.get(task).filter(|it| it.run.uuid == cx.run().uuid);
             let mut is_over = entry.as_ref().is_some_and(|it| it.is_final());
-            // A retry must not read the signals that have gone on to the next run.
+            // A retry must not read the signals that were forwarded to the next run.
             is_over |= entry.as_ref().is_none_or(|it| it.state.is_ended())
                 && board.registry.get(&second_name).is_some();
             if Instant::now() >= audit {

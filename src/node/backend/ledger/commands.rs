@@ -1,7 +1,7 @@
 //! Pause, resume and cancel with a ledger: one versioned write to the task's row (Rule 23).
 //!
-//! The call returns when that write is durable. The task's keeper learns of it from the store, and
-//! gossip only makes that faster. During an outage, gossip alone takes the command to a running task.
+//! The call returns when that write is durable. The task's assignee learns of it from the store, and gossip only makes
+//! that faster. During an outage, gossip alone takes the command to a running task.
 
 use std::time::Duration;
 
@@ -158,9 +158,9 @@ impl LedgerBackend {
         Some(self.apply(Command::new(row.name.clone(), follow_up, action)).await.map(drop))
     }
 
-    /// Gives a versioned command to one batch of rows. The last pass tries locked rows again, because
-    /// the nodes themselves lock a row for a moment whenever its task wakes or saves its state.
-    /// It also waits for the keeper of a run that was paused without a version to write one.
+    /// Gives a versioned command to one batch of rows. The last pass tries locked rows again, because the nodes
+    /// themselves lock a row for a moment whenever its task wakes or saves its state. It also waits for the assignee of
+    /// a run that was paused without a version to write one.
     pub(super) async fn command_rows(
         &self,
         filter: &Filter,

@@ -18,7 +18,7 @@ pub(super) struct Incoming {
 }
 
 impl Incoming {
-    /// Returns false if there is no room.
+    /// Returns false if the queue is full.
     pub(super) fn push(&mut self, from: SessionId, delta: CheckpointDelta) -> bool {
         let bytes = self.bytes + weight(&delta);
         if bytes <= MAX_BYTES {

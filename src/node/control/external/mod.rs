@@ -41,7 +41,7 @@ const FAREWELL: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(crate) struct Stored {
     pub(crate) client: Arc<Client>,
-    /// A task has stopped here, which makes room.
+    /// A task has stopped here, which frees a slot.
     freed: Arc<Notify>,
     /// The drain has nothing left to move, and waits until the store has the last states.
     ends_drain: bool,

@@ -314,7 +314,7 @@ impl Control {
             promised: self.promised_to_other_than(&self.me),
         };
         let mut check = prospect.weigh(self.me.node.clone());
-        // The rehearsal counts on nodes until they are declared silent, which a node that nobody hears does late.
+        // The forecast counts on nodes until they are declared silent, and an isolated node declares that late.
         let missed = self.inspection.symptoms.missed();
         if !missed.is_empty() && self.shutdown.draining.is_none() && check.tasks > 0 {
             let text = format!(
@@ -331,7 +331,7 @@ impl Control {
         check
     }
 
-    /// None for an order that this build does not know.
+    /// Returns `None` for a command that this build does not know.
     pub(crate) fn obey(&mut self, order: NodeOrder) -> Option<()> {
         tracing::info!(target: "handover::node", session = %self.me, ?order, "received a command");
         match order {

@@ -104,7 +104,7 @@ impl Control {
         self.record(Some(name.clone()), what);
     }
 
-    /// Records that a task does not go on.
+    /// Records that a task has stopped and does not continue.
     pub(in crate::node) fn record_halt(&mut self, name: &Name, state: crate::TaskState, why: &str) {
         let why = limits::clipped(why.to_owned(), Claim::MAX_NOTE);
         self.record(Some(name.clone()), Happened::Halted { state, why });
@@ -128,7 +128,7 @@ impl Control {
     /// Records a peer that is gone without a goodbye.
     pub(in crate::node) fn record_crash(&mut self, peer: &SessionId, why: Gone, tasks: usize) {
         let silent = why == Gone::Silent;
-        // To a node that is cut off all others fall silent. They record it the right way round.
+        // An isolated node sees all its peers fall silent. They record the event correctly, as the loss of this node.
         let is_cut_off =
             self.inspection.symptoms.cut_off.as_ref().is_some_and(|missed| missed.len() > 1);
         if why != Gone::Left && !(silent && is_cut_off) && self.is_witness(WITNESSES) {

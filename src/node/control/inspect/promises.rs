@@ -1,7 +1,7 @@
 //! This node's memory of a "yes, you may stop".
 //!
-//! A yes needs the promise of every node that the asking node hears, the stopping node's own included. A node promises to one
-//! session at a time, so two askers that share a single node cannot both succeed.
+//! A yes needs the promise of every node that the asking node can reach, the stopping node's own included. A node
+//! promises to one session at a time, so two askers that share a single node cannot both succeed.
 
 use std::collections::VecDeque;
 

@@ -25,7 +25,7 @@ const ONCE: Duration = Duration::from_secs(3600);
 #[derive(Debug)]
 pub(in crate::node) struct Symptoms {
     pub(crate) started: Time,
-    /// The nodes that do not answer, while nobody hears this one.
+    /// The nodes that do not answer, while this node is isolated.
     pub(super) cut_off: Option<Vec<NodeId>>,
     stranger: Option<(Time, SocketAddr, String)>,
     /// The seeds that did not answer.
@@ -52,7 +52,7 @@ impl Symptoms {
         }
     }
 
-    /// The nodes that do not answer, while nobody hears this one; else none.
+    /// The nodes that do not answer. Empty unless this node is isolated.
     pub(crate) fn missed(&self) -> &[NodeId] {
         self.cut_off.as_deref().unwrap_or_default()
     }

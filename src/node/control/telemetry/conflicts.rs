@@ -1,4 +1,5 @@
-//! Conflicts, told once to everybody: the node that lost one tells all others until they have heard of it.
+//! Reports each conflict once on every node. The node that lost it repeats its report until all peers have acknowledged
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,7 +22,7 @@ const AGAIN: Duration = Duration::from_secs(1);
 const FORGET: Duration = Duration::from_secs(60);
 /// Bound on what is remembered; beyond it, the oldest is told no more.
 const MAX: usize = 65_536;
-/// The same for those who tell; one that is not remembered may be heard twice.
+/// The most peers whose reports are remembered. A report of any other peer may be shown twice.
 const MAX_TELLERS: usize = 1_024;
 
 impl Control {
@@ -97,7 +98,7 @@ impl Control {
         self.record(Some(conflict.name.clone()), what);
     }
 
-    /// Shows it to users here; those whose copy it was hear it from the node as well.
+    /// Shows a conflict to this node's users. The two nodes that ran the task also emit a node event.
     fn show_conflict(&mut self, conflict: Conflict, stopped: SessionId) {
         let Conflict { name, kept, overlap } = conflict;
         let event = TaskEvent::Conflict {
@@ -121,7 +122,7 @@ impl Control {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Conflict {
     pub(crate) name: Name,
-    /// Who goes on.
+    /// The session whose copy continues.
     pub(crate) kept: SessionId,
     /// For how long both ran.
     pub(crate) overlap: Duration,
@@ -179,7 +180,7 @@ impl Conflicts {
         due
     }
 
-    /// A peer has heard of a conflict that was lost here.
+    /// Records that a peer has acknowledged a conflict that this node lost.
     pub(crate) fn confirmed(&mut self, by: &SessionId, number: u64) {
         if let Some(untold) = self.untold.get_mut(&number) {
             untold.left.remove(by);

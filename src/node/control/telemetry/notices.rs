@@ -20,11 +20,11 @@ use crate::rules::time::Time;
 const MOST_NAMED: usize = 10;
 /// How many tasks one line of the log names; the event names all.
 const LOGGED: usize = 20;
-/// From so many drains in a row on that cut off one step a person is to know.
+/// An operator is warned once so many drains in a row have interrupted the same step.
 const CUT_TOO_OFTEN: u32 = 3;
 
 impl Control {
-    /// Passes on what the machine wants to be known.
+    /// Passes a notice of the machine on to the log, the metrics and the node's events.
     pub(crate) fn tell(&mut self, notice: Notice) {
         let event = match notice {
             Notice::State(state) => {
@@ -235,14 +235,14 @@ impl Control {
             _ => tracing::info!(target: "handover::node", %peer, ?why, "peer gone"),
         }
         match why {
-            // Its own end of the link closes it; cutting it now would cut off our answer.
+            // The peer closes the link itself. Closing it here could drop this node's answer.
             Gone::Left => self.gossip.retire(&peer),
-            // Nothing of it is ever heard again, so nothing asks for the link again.
+            // No datagram of this session arrives again, so nothing reopens the link.
             Gone::Superseded => {
                 self.gossip.retire(&peer);
                 self.unwant(&peer);
             }
-            // If it is heard again after all, it is dialled again.
+            // The peer is dialled again if a datagram of it arrives after all.
             Gone::Dead => self.unwant(&peer),
             // A silent peer may only be partitioned: gossip tries its address until it forgets it.
             _ => {}

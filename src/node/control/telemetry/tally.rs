@@ -70,7 +70,7 @@ struct Losing {
 /// A copy that has stopped because another node runs the task too.
 #[derive(Clone, Debug)]
 struct Lost {
-    /// Who goes on.
+    /// The session whose copy continues.
     kept: SessionId,
     begun: Time,
     seen: Time,
@@ -122,13 +122,13 @@ impl Tally {
         }
     }
 
-    /// Since when a task runs here, also while it stands still to go on from what its copies have done.
+    /// Since when a task has run here, including a stop to reconcile its copies.
     pub(crate) fn runs_since(&self, name: &Name) -> Option<Time> {
         let stopped = || self.stopped.get(name).map(|stopped| &stopped.begun);
         Some(self.running.get(name).or_else(stopped)?.at)
     }
 
-    /// A task has stopped here, with this as its last state; `dropped` if a step was cut short.
+    /// Records that a task has stopped here with this final checkpoint. `dropped` means that a step was interrupted.
     pub(crate) fn stopped(
         &mut self,
         (now, wall_ms): (Time, u64),
@@ -199,8 +199,8 @@ impl Tally {
         ask
     }
 
-    /// The answer, if there will ever be one: for how long the other copy had been running when it
-    /// was asked. Who goes on, and for how long both ran.
+    /// Takes the other node's answer, if any: how long its copy had run when it was asked. Returns the session whose
+    /// copy continues, and how long both copies ran.
     pub(crate) fn overlapped(
         &mut self,
         name: &Name,
@@ -212,8 +212,8 @@ impl Tally {
         Some((lost.kept, overlap))
     }
 
-    /// A task that has stopped here is about to go on here, from what its copies have done: to others it
-    /// has been running all the time.
+    /// Records that a task that stopped here resumes here from its reconciled copies. To other nodes it has been
+    /// running all the time.
     pub(crate) fn reconciling(&mut self, name: &Name) {
         if let Some(stopped) = self.stopped.remove(name) {
             self.running.insert(name.clone(), stopped.begun);

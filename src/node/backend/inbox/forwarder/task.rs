@@ -58,7 +58,7 @@ pub(crate) struct Args {
     pub(super) keys: Vec<i64>,
 }
 
-/// A signal that no run has read yet. The reply to a letter says whether there was room for it.
+/// A signal that no run has read yet. The reply to a letter says whether the forwarder had capacity for it.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Letter {
     signal: StoredSignal,

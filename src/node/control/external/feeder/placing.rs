@@ -58,7 +58,7 @@ impl Feeder {
             if placement.is_overdue(self.now()) && !self.has_slot_for(spec.kind.clone()).await? {
                 return Some(Placed::NoSlot);
             }
-            // The end of the name's previous run cuts the pause short, but not below its minimum.
+            // The end of the name's previous run shortens the pause, but not below its minimum.
             sleep(MIN_BACKOFF).await;
             let rest = placement.back_off() - MIN_BACKOFF;
             if self.board.registry.get(&spec.name).is_some_and(|it| !it.state.is_ended()) {

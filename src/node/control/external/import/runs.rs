@@ -191,7 +191,7 @@ impl Feeder {
             && *phase != Phase::Cancelled
             && let Some(entry) = self.board.registry.get(name).filter(|it| it.run.uuid == id)
         {
-            // This node has only heard of the end.
+            // This node knows of the end, but has no copy of the output.
             bytes = self.output(&entry).await.unwrap_or_default();
         }
         let inbox = self.board.registry.get(&inbox_of(id).ok()?);
