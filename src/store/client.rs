@@ -100,7 +100,7 @@ const LATE_WRITE: Duration = Duration::from_secs(5);
 pub(crate) struct Sight {
     /// When the store last answered; none before its first answer.
     pub(crate) heard: Option<Time>,
-    /// The sessions that gossip hears.
+    /// The sessions that are reachable by gossip.
     pub(crate) present: BTreeSet<String>,
     /// A live node whose release lacks the features of a [`Ledger`].
     pub(crate) older: Option<NodeId>,

@@ -209,9 +209,9 @@ pub trait Ledger: Send + Sync {
     /// The store did not answer.
     async fn counts(&self) -> Result<Vec<Count>, StoreError>;
 
-    /// Applies [`Action::Cancel`], [`Action::Retry`], [`Action::Pause`] or [`Action::Resume`] to the
-    /// first [`Filter::limit`] runs, in the order of names, that match the filter and have no keeper.
-    /// The filter's order and offset are ignored. Returns once the changes are durable.
+    /// Applies [`Action::Cancel`], [`Action::Retry`], [`Action::Pause`] or [`Action::Resume`] to the first
+    /// [`Filter::limit`] runs, in the order of names, that match the filter and have no assignee. The filter's order
+    /// and offset are ignored. Returns once the changes are durable.
     ///
     /// # Errors
     /// After an error, any of the runs may have been changed.
@@ -247,13 +247,13 @@ pub trait Ledger: Send + Sync {
         false
     }
 
-    /// As [`Ledger::apply_all`], but also for runs that have a keeper, and as
-    /// [versioned commands](Command::version). Each run gets a version above its last one and above
-    /// the [store's time](Assigned::clock_us), odd for a pause and otherwise even.
+    /// As [`Ledger::apply_all`], but also for runs that have an assignee, and as [versioned
+    /// commands](Command::version). Each run gets a version above its last one and above the [store's
+    /// time](Assigned::clock_us), odd for a pause and otherwise even.
     ///
-    /// The call leaves out the kinds that begin with `handover.`, and runs that are being cancelled.
-    /// A run that is paused without a version is resumed without one, and only if it has no keeper.
-    /// Otherwise it is listed in [`Applied::still_paused`].
+    /// The call leaves out the kinds that begin with `handover.`, and runs that are being cancelled. A run that is
+    /// paused without a version is resumed without one, and only if it has no assignee. Otherwise it is listed in
+    /// [`Applied::still_paused`].
     ///
     /// # Errors
     /// After an error, any of the runs may have been changed.
@@ -374,7 +374,7 @@ pub trait Ledger: Send + Sync {
     /// not be durable. By default it is ignored, and those tasks then fill the nodes' slots.
     ///
     /// # Errors
-    /// After an error, any of the runs may be held back.
+    /// After an error, any of the runs may be deferred.
     async fn hold_back(&self, _keys: &[(Kind, Name, Duration)]) -> Result<(), StoreError> {
         Ok(())
     }
@@ -413,8 +413,8 @@ pub struct Applied {
     pub changed: usize,
     /// The number of selected runs that were skipped, because a transaction has locked them.
     pub locked: usize,
-    /// The runs that a resume by [`Ledger::command_all`] has skipped, because they have a keeper
-    /// and are paused without a version. They are sorted by the bytes of their names.
+    /// The runs that a resume by [`Ledger::command_all`] has skipped, because they have an assignee and are paused
+    /// without a version. They are sorted by the bytes of their names.
     pub still_paused: Vec<Name>,
     /// The value of [`Filter::after`] for the next call, or `None` if no further run matches.
     pub last: Option<Name>,
@@ -436,10 +436,10 @@ pub struct Command {
     /// - A pause or resume applies only if its version is above the [record's](Summary::version), so a
     ///   late or repeated write changes nothing. A cancel always applies. After a cancel, a pause or
     ///   resume is answered as if the run had ended as cancelled.
-    /// - The run's keeper [learns](Assigned::commands) of the command in its next poll. It also learns
-    ///   of the record's command if a refused command contradicts it.
-    /// - After a pause, every new claim is answered [`Answer::Paused`]. The claimant becomes the
-    ///   keeper, unless the run is held or sleeps.
+    /// - The run's assignee [learns](Assigned::commands) of the command in its next poll. It also learns of the
+    ///   record's command if a refused command contradicts it.
+    /// - After a pause, every new claim is answered [`Answer::Paused`]. The claimant becomes the assignee, unless the
+    ///   run is held or sleeps.
     /// - A queued run can be paused too. It then does not count against its limit, and a resume
     ///   returns it to its place in the queue.
     pub version: Option<u64>,
@@ -457,9 +457,9 @@ impl Command {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Action {
-    /// Saves a checkpoint and gives up the run, which then has neither holder nor keeper until its
-    /// time comes. The run still counts against its limit. Any session's next claim succeeds, with
-    /// any lease, and ends the sleep. Answers as [`Change::Keep`](super::Change::Keep) does.
+    /// Saves a checkpoint and gives up the run, which then has neither holder nor assignee until its time comes. The
+    /// run still counts against its limit. Any session's next claim succeeds, with any lease, and ends the sleep.
+    /// Answers as [`Change::Keep`](super::Change::Keep) does.
     Sleep(Sleep),
     /// Notes whether the holder's task only waits. If its node dies meanwhile, the next claim resets
     /// the count of [crashes](super::MAX_DEATHS). A claim clears the note. Nodes send this only for
@@ -502,9 +502,9 @@ pub enum Action {
     /// Makes a failed run wait for its limit and a node again, with its id and its checkpoint.
     /// Clears its pause and its count of crashes. Changes nothing in a run that has not ended.
     Retry,
-    /// Adds a signal to the run's inbox, also if the run has failed. The next poll of the run's
-    /// keeper [reports](Assigned::signalled) the signal. A run that sleeps until this
-    /// [signal](Sleep::signals), and is not paused, becomes due with the next poll of any session.
+    /// Adds a signal to the run's inbox, also if the run has failed. The next poll of the run's assignee
+    /// [reports](Assigned::signalled) the signal. A run that sleeps until this [signal](Sleep::signals), and is not
+    /// paused, becomes due with the next poll of any session.
     ///
     /// A signal is ignored if its id is unconsumed, or among the last
     /// [`MAX_SIGNALS`](super::MAX_SIGNALS) consumed ids. The answer is then [`Answer::Run`], even
@@ -587,7 +587,7 @@ pub struct Assigned {
     /// run's id. A ledger whose [polls claim](Ledger::assign_and_claim) lists them, so that the nodes
     /// do not take a short run and its follow-up for rivals.
     pub replaced: Vec<(Name, Uuid)>,
-    /// Runs that were cancelled while this session was their keeper. Each is reported once.
+    /// Runs that were cancelled while this session was their assignee. Each is reported once.
     pub cancelled: Vec<(Name, Uuid)>,
     /// The [versioned commands](Command::version) of runs that this session keeps: the new ones, those
     /// of the assigned runs, and with [`Poll::again`] all. A claim ends the reports of a resume. The
@@ -672,7 +672,7 @@ pub struct Summary {
     pub has_children: bool,
     /// The [version](Command::version) of the run's last command or retry, or 0.
     pub version: u64,
-    /// The run's keeper, or else the session of its last claim. A ledger may leave it out.
+    /// The run's assignee, or else the session of its last claim. A ledger may leave it out.
     pub session: Option<String>,
     /// Whether the run has failed, and that failure was [dismissed](Ledger::dismiss).
     pub dismissed: bool,
@@ -682,8 +682,8 @@ pub struct Summary {
     pub paused_for: Duration,
     /// Whether the run is cancelling, and has [undos](Ledger::keeps_undos). It may wait for a node.
     pub is_undoing: bool,
-    /// The last [report](Ledger::report) since the run's last claim, while the run is active. That of
-    /// a parked run also outlasts its keeper, and a pause without a version.
+    /// The last [report](Ledger::report) since the run's last claim, while the run is active. That of a parked run also
+    /// outlasts its assignee, and a pause without a version.
     pub report: Option<Box<Report>>,
 }
 
@@ -728,7 +728,7 @@ pub enum Status {
     Ready,
     /// The run sleeps until this time, in Unix milliseconds.
     Sleeping(u64),
-    /// The run has a keeper, and is neither paused nor quarantined. Gossip knows more.
+    /// The run has an assignee, and is neither paused nor quarantined. Gossip knows more.
     Active,
     /// The run is active, and was asked to end after its current step.
     Cancelling,

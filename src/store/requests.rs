@@ -68,8 +68,8 @@ pub enum Change {
     /// Creates a waiting record, unless the name already has a record. With [`Enqueue::again`], it
     /// replaces the record of a different run that has ended. Answers [`Answer::Run`].
     Enqueue(Work, Enqueue),
-    /// Creates a started record with this session as its keeper, unless the name already has a
-    /// record. It replaces the record of an earlier run that has ended. Answers [`Answer::Run`].
+    /// Creates a started record with this session as its assignee, unless the name already has a record. It replaces
+    /// the record of an earlier run that has ended. Answers [`Answer::Run`].
     Start(Work),
     /// Creates the record as [`Change::Start`] does, and then requests the right to run the task.
     Claim(Claim),
@@ -231,14 +231,14 @@ pub struct Poll {
     /// Whether to increment this session's heartbeat counter, list the counters of all sessions,
     /// and delete some records whose retention has expired.
     pub beat: bool,
-    /// Sessions that are gone. The store deletes their heartbeat counters, and their runs lose both
-    /// keeper and holder.
+    /// Sessions that are gone. The store deletes their heartbeat counters, and their runs lose both assignee and
+    /// holder.
     pub evict: Vec<String>,
     /// Whether to unassign the runs that this session keeps but that no session holds in the
     /// current generation.
     pub again: bool,
-    /// The maximum number of runs to assign to this session as their keeper. Started runs without a
-    /// keeper come first. Waiting runs that may start follow, by priority and then by age.
+    /// The maximum number of runs to assign to this session, which becomes their assignee. Started runs without an
+    /// assignee come first. Waiting runs that may start follow, by priority and then by age.
     pub room: usize,
     /// The kinds that the session runs, each with the maximum number of runs to assign.
     pub kinds: Vec<(Kind, usize)>,

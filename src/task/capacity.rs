@@ -94,7 +94,7 @@ impl Capacity {
         Arc::new(Self { state, is_wanted: AtomicBool::new(false), freed: Notify::new() })
     }
 
-    /// The seat of a task that starts. A task that `waits` counts as idle from the start.
+    /// Returns the handle for a task that starts. A task that `waits` counts as idle from the start.
     pub(super) fn seat(self: &Arc<Self>, kind: &Kind, limit: Option<usize>, waits: bool) -> Seat {
         let mut state = self.lock();
         let index = state.kinds.iter().position(|of| of.kind == *kind).unwrap_or_else(|| {
@@ -115,7 +115,7 @@ impl Capacity {
         Seat { capacity: Arc::clone(self), kind: index, status }
     }
 
-    /// The seat of a task that needs no slot.
+    /// Returns the handle for a task that needs no slot.
     pub(super) fn exempt(self: &Arc<Self>) -> Seat {
         Seat { capacity: Arc::clone(self), kind: 0, status: Mutex::new(Status::Exempt) }
     }

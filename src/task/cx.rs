@@ -135,7 +135,7 @@ pub(crate) struct Shared {
     pub(crate) account: SharedAccount,
     pub(crate) host: Host,
     pub(crate) controls: watch::Receiver<Arc<Controls>>,
-    /// How many waits of the present step have yielded to the order to leave.
+    /// How many waits of the present step have yielded to the command to leave.
     pub(crate) yielded: AtomicU32,
     /// The task has forced a checkpoint on this node.
     pub(super) has_forced: std::sync::atomic::AtomicBool,
@@ -194,7 +194,7 @@ impl Shared {
     /// See [`Cx::leaving`].
     pub(super) async fn leaving(&self) {
         let _waiting = Waiting::new(self, Wait::Leaving);
-        // Other orders, such as an acknowledgement, must not wake the step: it would need a slot.
+        // Other commands, such as an acknowledgement, must not wake the step: it would need a slot.
         self.stopping.cancelled().await;
         let mut orders = self.orders.clone();
         let halt = orders.wait_for(|orders| orders.halt.is_some()).await.map(|orders| orders.halt);

@@ -112,7 +112,8 @@ pub(crate) trait AnyKind: std::any::Any + Send + Sync {
     /// What the code calls its state.
     fn state_type(&self) -> &'static str;
 
-    /// What state goes on of two. More progress decides where the code has no say.
+    /// Chooses the state with which a task continues after a conflict. More progress wins, unless the task's code
+    /// decides.
     fn reconcile(
         &self,
         args: &[u8],
@@ -220,8 +221,8 @@ pub(crate) fn open(
     })
 }
 
-/// Why this build should not go on with what another one wrote, although it reads it. Code that panics meanwhile says so
-/// when the task is opened.
+/// Why this build should not resume a state of another build, although it can decode it. A panic of the task's code is
+/// reported later, when the task is opened.
 pub(crate) fn loses(
     kind: &dyn AnyKind,
     args: &[u8],

@@ -45,11 +45,11 @@ pub(crate) struct Arrival {
     pub(crate) without_rows: Vec<Spec>,
     /// The store keeps its record for so long after its end.
     pub(crate) retention: Duration,
-    /// Gossip settles two copies that hear each other within this time.
+    /// Gossip resolves a conflict within this time, if the two nodes can reach each other.
     pub(crate) settles_in: Duration,
 }
 
-/// See the module. The store's word reaches the loop through its orders.
+/// One loop's hold on its run in the store. The store's answers reach the loop through its `Orders`.
 #[derive(Debug)]
 pub(crate) struct Hold {
     pub(super) arrival: Arrival,

@@ -10,7 +10,7 @@ use crate::rules::branch::{Header, Progress};
 use crate::rules::limits;
 use crate::rules::timeline::FlowRecord;
 
-/// None if the state leaves no room for its header: an end carries no more than a state may have.
+/// Returns `None` if the state and its header together exceed the limit for a state, which also applies to an end.
 pub(crate) fn pack(sealed: Option<&(Header, Bytes)>) -> Option<Bytes> {
     let Some((header, state)) = sealed else {
         return Some(Bytes::new());

@@ -330,8 +330,8 @@ impl Line {
         self.desk.roll_back();
     }
 
-    /// Goes on from the state that an external store has chosen, as a state of this lease that is not committed yet. Its
-    /// lineage stays that of the state from gossip, so that replicas drop that one.
+    /// Continues from the state that an external store has chosen, as an uncommitted state of this lease. The lineage
+    /// stays that of the state from gossip, so that replicas drop that one.
     pub(crate) fn adopt(&mut self, mut chosen: Option<(Header, Bytes)>) {
         let attachment = detach(&mut chosen);
         self.take_over(chosen);
@@ -350,8 +350,8 @@ impl Line {
         (self.kept, self.kept_seq) = (chosen, self.seq);
     }
 
-    /// It begins now. A task that goes on from a checkpoint commits again when that is an interval old: after a crash all nodes
-    /// have more urgent things to do.
+    /// Records that the task begins. A task that resumes from a checkpoint commits again only after an interval,
+    /// because all nodes have more urgent work after a crash.
     pub(crate) fn begin(&mut self, now: Time) {
         self.committed_at = self.stepped().map(|_| now);
     }
@@ -410,7 +410,7 @@ impl Line {
         Some((header, state, age))
     }
 
-    /// Goes on under a higher epoch.
+    /// Continues under a higher epoch.
     pub(crate) fn reepoch(&mut self, lease: &Lease) {
         if lease.epoch <= self.lease.epoch {
             return;

@@ -22,7 +22,7 @@ use crate::rules::time::Time;
 /// What a task's loop is to do. Only the newest counts, so nothing can queue up.
 #[derive(Clone, Debug)]
 pub(crate) struct Orders {
-    /// Under which lease to go on.
+    /// The lease under which the task continues.
     pub(crate) lease: Lease,
     /// How to stop.
     pub(crate) halt: Option<Halt>,
@@ -39,12 +39,12 @@ pub(crate) struct Orders {
 }
 
 impl Orders {
-    /// The orders with which a loop begins.
+    /// The commands with which a loop begins.
     pub(crate) const fn new(lease: Lease, is_blamed: bool) -> Self {
         Self { lease, halt: None, commits: 0, acknowledged: None, token: None, wakes: 0, is_blamed }
     }
 
-    /// Adds an order to stop: a boundary overrides a slot, the earlier deadline the later.
+    /// Adds a command to stop. `Halt::By` overrides `Halt::WithSlot`, and an earlier deadline overrides a later one.
     pub(crate) fn stop(&mut self, halt: Halt) {
         self.halt = Some(match (self.halt, halt) {
             (Some(Halt::By(old)), Halt::By(new)) => Halt::By(old.min(new)),
@@ -57,13 +57,13 @@ impl Orders {
 /// How to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Halt {
-    /// At a boundary at which a slot is free. Meanwhile steps go on that should end by this time.
+    /// At a step boundary at which a slot is free. Until then, steps that should end by this time still begin.
     WithSlot(Time),
     /// At the next boundary; the step is dropped at this time.
     By(Time),
 }
 
-/// How long a node's tasks may go on without hearing from the control loop (Rule 17).
+/// How long a node's tasks may run without a renewal from the control loop (Rule 17).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Permit {
     /// No step or commit begins after this.
@@ -72,9 +72,9 @@ pub(crate) struct Permit {
     pub(crate) fences: Fences,
 }
 
-/// Keeps the code of a task whose mode fences from running while nobody may hear its node, until it has been told to
-/// stop, and has time left for that: what was begun before the machine slept must not go on before anybody has looked at
-/// the clock (F5), nor once others may have the task.
+/// Suspends the code of a task in a self-fencing mode while its node may be unreachable. The code runs again if the
+/// task is told to stop and has time left for that. So a step that began before the host was suspended does not
+/// continue before the clock is checked (F5), nor once another node may have the task.
 #[derive(Clone, Debug)]
 pub(crate) struct Gate {
     mode: Mode,
@@ -162,7 +162,7 @@ impl Wires {
         now < permit.until && self.gate.as_ref().is_none_or(is_open)
     }
 
-    /// Sends an event, waiting for room. Never returns once nobody receives: the loop is about to
+    /// Sends an event, waiting while the channel is full. Never returns once the receiver is gone: the loop is about to
     /// be cancelled then, and must do nothing more.
     pub(crate) async fn send(&self, event: Event) {
         if self.events.send(event).await.is_err() {

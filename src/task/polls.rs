@@ -69,7 +69,7 @@ impl Polls {
             seen.retain(|seen| seen.turns.strong_count() > 0);
         }
         if seen.is_empty() {
-            // Most tasks have only their loop, and a vector would make room for four.
+            // Most tasks have only their loop, and a vector would allocate for four.
             seen.reserve_exact(1);
         }
         seen.push(Seen { turns: Arc::downgrade(&turns), at: 0, same: 0 });

@@ -200,8 +200,8 @@ struct Post {
     forced: bool,
 }
 
-/// Which checkpoint has been dealt with, and what goes on after it. The number keeps an answer to a
-/// checkpoint whose future was dropped from being taken for one to the next.
+/// The loop's answer to a checkpoint, which says how the run continues. The number keeps the answer to a checkpoint
+/// whose future was dropped from being mistaken for the answer to the next.
 struct Answer {
     number: u64,
     turn: Turn,
@@ -480,7 +480,7 @@ impl<R: Run> Instance for Suspended<R> {
                 std::mem::replace(&mut self.stage, Stage::Over)
             {
                 drop(turns);
-                // Whatever it returns: it goes on elsewhere from its last checkpoint.
+                // The result is ignored, because the run resumes elsewhere from its last checkpoint.
                 let _ = future.await;
             }
         })

@@ -109,8 +109,8 @@ impl Scrutiny {
     }
 }
 
-/// Half of the steps after which a state reaches a length, if it goes on growing as it did. So a few states are looked at
-/// on the way, however fast it grows, and every one close to the mark.
+/// Half of the steps that a state needs to reach `mark`, if it keeps growing at the same rate. So a few states are
+/// checked on the way, however fast the state grows, and every one close to the mark.
 fn next(before: Length, now: Length, mark: usize) -> Option<u64> {
     let grown = now.bytes.checked_sub(before.bytes).filter(|grown| *grown > 0)? as u64;
     let steps = now.seq.saturating_sub(before.seq).max(1);

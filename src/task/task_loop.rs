@@ -112,7 +112,7 @@ pub(crate) struct TaskLoop {
     failures: Failures,
     /// A forced commit that is not acknowledged yet.
     awaited: Option<Position>,
-    /// Orders to commit that have been carried out.
+    /// The number of commands to commit that have been carried out.
     commits: u64,
     pace: Pace,
     /// How long the steps took whose state is not kept.
@@ -375,7 +375,7 @@ impl TaskLoop {
         Ok(())
     }
 
-    /// One attempt at a step, under the permit and the order to stop.
+    /// One attempt at a step, subject to the permit and to a command to stop.
     async fn attempt(&mut self) -> Attempt {
         if let Some(error) = self.manners.timeouts.of_run(self.wires.now()) {
             return Attempt::Aborted(error);
@@ -442,7 +442,7 @@ impl TaskLoop {
                 // A caller or a subscriber may have begun to wait for the commit.
                 () = served, if uncommitted && !wait.is_zero() => {}
                 room = room(&self.wires.events, wait), if uncommitted && permitted => {
-                    // The permit may have lapsed while there was no room.
+                    // The permit may have lapsed while the event channel was full.
                     if self.wires.is_permitted()
                         && let Some(event) =
                             committed(&mut self.line, &self.meters, self.wires.now(), false)
@@ -585,7 +585,7 @@ impl TaskLoop {
         self.cx.shared().has_forced.fetch_or(forced, std::sync::atomic::Ordering::Relaxed);
         self.keep()?;
         while self.permitted().await {
-            // Room comes first: what waits for it would be part of every task's future.
+            // Reserve the channel's capacity first. An event that waited for it would enlarge every task's future.
             let room = room(&self.wires.events, Duration::ZERO).await;
             if !self.wires.is_permitted() {
                 continue;
@@ -642,7 +642,7 @@ fn lost(
     Some(format!("kind {}, {why}", spec.kind))
 }
 
-/// Reads the orders. A new lease holds at once for what is committed; a step sees it when it begins.
+/// Reads the commands. A new lease applies to commits at once, and to a step when that begins.
 fn obey(wires: &mut Wires, line: &mut Line, awaited: &mut Option<Position>) -> (Option<Halt>, u64) {
     let orders = wires.orders.borrow_and_update();
     if orders.lease.epoch > line.lease().epoch {
@@ -651,7 +651,7 @@ fn obey(wires: &mut Wires, line: &mut Line, awaited: &mut Option<Position>) -> (
         Span::current().record("epoch", orders.lease.epoch.0);
     }
     let (halt, commits, acknowledged) = (orders.halt, orders.commits, orders.acknowledged);
-    // Answers are not sent while the control loop may wait for the orders.
+    // Release the lock before answers are sent, because the control loop may be waiting to write the commands.
     drop(orders);
     if *awaited <= acknowledged {
         *awaited = None;
@@ -660,7 +660,7 @@ fn obey(wires: &mut Wires, line: &mut Line, awaited: &mut Option<Position>) -> (
     (halt, commits)
 }
 
-/// Waits, then for room among the events.
+/// Sleeps for `wait`, and then reserves capacity for one event.
 async fn room(events: &mpsc::Sender<Event>, wait: Duration) -> mpsc::Permit<'_, Event> {
     // A timer that is due already still waits for the next tick of the wheel.
     if !wait.is_zero() {

@@ -21,8 +21,8 @@ impl Client {
         self.session_requests.acquire().await.map_err(|_| StoreError::new("the node has left"))
     }
 
-    /// Waits for the polls and announcements on their way, and holds back all later ones. A request
-    /// that was only dropped could reach the store after `end_session`, and record the session again.
+    /// Waits for the polls and announcements on their way, and blocks all later ones. A request that was only dropped
+    /// could reach the store after `end_session`, and record the session again.
     pub(crate) async fn stop_polls(&self) {
         if let Ok(permits) = self.session_requests.acquire_many(SESSION_REQUESTS).await {
             permits.forget();

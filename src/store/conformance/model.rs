@@ -172,7 +172,7 @@ impl Side<'_> {
         Ok((answers.into_iter().next(), then))
     }
 
-    /// The order among runs without a keeper is free, so each poll has room for all.
+    /// A store may assign unassigned runs in any order, so each poll has capacity for all of them.
     async fn poll(&self, session: &str, poll: &Poll) -> Result<String, Violation> {
         let (mut admitted, mut commands) = (BTreeMap::new(), BTreeMap::new());
         let (mut runs, mut retried, mut cancelled) = match self.ledger {

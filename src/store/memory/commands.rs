@@ -260,7 +260,7 @@ impl Tables {
             return self.request_undo(name, retention);
         }
         let (run, at_ms) = (row.run, self.now_ms);
-        // A paused run has no keeper while all nodes are full, and any of them may have it in memory.
+        // A paused run has no assignee while all nodes are full, and any of them may have it in memory.
         let sessions = match row.keeper.take() {
             None if row.paused && row.sleep.is_none() && informed.is_none() => {
                 self.beats.keys().cloned().collect()

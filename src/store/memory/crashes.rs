@@ -79,7 +79,7 @@ impl Row {
         }
     }
 
-    /// The session whose poll made the last claim of a run without a keeper, and that saved nothing.
+    /// The session whose poll made the last claim of a run without an assignee, and that saved nothing.
     pub(super) fn abandoned_by(&self) -> Option<&String> {
         let (by, held) = self.owner.as_ref()?;
         let is_unsaved = self.started && self.checkpoint.is_none() && !self.lease_is_void;
@@ -102,7 +102,7 @@ impl Row {
         crashes.lived_ms.take_if(|_| self.deaths <= 1);
     }
 
-    /// The run's keeper is evicted.
+    /// The run's assignee is evicted.
     pub(super) fn end_life(&mut self, last_beat_ms: u64) {
         let Crashes { is_waiting, awake_ms, lived_ms, .. } = self.crashes;
         if self.held && self.deaths > 0 && !is_waiting {

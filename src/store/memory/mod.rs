@@ -82,7 +82,7 @@ impl Tables {
     }
 }
 
-/// A cancellation or a command that the run's keeper has not fetched yet.
+/// A cancellation or a command that the run's assignee has not fetched yet.
 #[derive(Clone, Debug)]
 struct Notice {
     keeper: String,

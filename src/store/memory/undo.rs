@@ -86,8 +86,8 @@ impl Tables {
         self.send_cancel(name, "cancel");
     }
 
-    /// Gives the keeper of a cancelling run its cancel, with a new version. `logged` is what the caller asked for.
-    /// An odd version tells a resume from a repeated cancel.
+    /// Gives the assignee of a cancelling run its cancel, with a new version. `logged` is what the caller asked for. An
+    /// odd version tells a resume from a repeated cancel.
     pub(super) fn send_cancel(&mut self, name: &Name, logged: &str) {
         let Some(version) = self.rows.get(name).map(|row| self.next_version(row, Want::Cancel))
         else {

@@ -61,7 +61,7 @@ impl TaskLoop {
             Some(last) => {
                 Event::Ended { name, epoch, outcome: Outcome::Failed(text), last: Some(last) }
             }
-            // It could not be gone on from after a failure: it is parked instead, and nothing is thrown away.
+            // A failed run could not be retried from this state, so the task is parked instead, and nothing is lost.
             None => Event::Stuck { name, epoch, sealed, why: Stuck::Unkeepable(text) },
         }
     }
@@ -80,7 +80,7 @@ impl TaskLoop {
         self.ended(Outcome::Failed(error)).await
     }
 
-    /// This build cannot go on with the task. What it leaves behind is its last kept state.
+    /// Stops a task that this build cannot continue, leaving its last kept state.
     pub(super) async fn stuck(mut self: Box<Self>, why: Stuck) -> Event {
         self.joined().await;
         self.permitted().await;
@@ -97,8 +97,8 @@ impl TaskLoop {
         Event::Stuck { name, epoch, sealed: self.line.into_sealed(), why }
     }
 
-    /// The task was told to stop: returns when nothing of it runs any more (Rule 15). What it seals
-    /// is its newest state, or if a step was cut, and work lost, the one kept before.
+    /// Stops the task, and returns when none of its code runs any more (Rule 15). The final checkpoint is the newest
+    /// state. If a step was interrupted and work was lost, it is the state that was kept before.
     pub(super) async fn stop(mut self: Box<Self>, mut lost: Option<Duration>) -> Event {
         if lost.is_none() {
             if self.instance.as_mut().is_some_and(|instance| instance.prepare_to_stop()) {
@@ -110,7 +110,7 @@ impl TaskLoop {
                     self.resize_slot();
                     self.hand_over().await;
                 }
-                // Where it goes on it gets as far again, and is parked at the step that cannot be kept.
+                // The next owner repeats these steps, and parks the task at the step whose state cannot be kept.
                 Err(error) if error.is_stuck() && self.line.ahead() > 1 => {
                     tracing::warn!(
                         target: "handover::task", error = one_line(&error), "the newest state could not be kept"
@@ -135,12 +135,12 @@ impl TaskLoop {
         self.stopped(lost).await
     }
 
-    /// Seals the kept state, once nothing of the task runs any more.
+    /// Makes the kept state the final checkpoint, once none of the task's code runs any more.
     pub(super) async fn stopped(mut self: Box<Self>, lost: Option<Duration>) -> Event {
         self.report_backoff().await;
         self.joined().await;
         self.obey();
-        // No drain has cut off the step of a copy that the store has refused.
+        // The step of a copy that the store has refused does not count as interrupted by a drain.
         let is_refused = self.wires.hold.is_some() && self.wires.orders.borrow().token.is_none();
         let lost = lost.filter(|_| !is_refused);
         Event::Stopped {
@@ -169,7 +169,7 @@ impl TaskLoop {
         self.line.withdraw();
     }
 
-    /// Lets a run whose checkpoint is pending return, for no longer than a step could go on.
+    /// Lets a run whose checkpoint is pending return, for no longer than a step could run.
     async fn hand_over(&mut self) {
         let Some(instance) = &mut self.instance else { return };
         let code = gated(self.wires.gate.clone(), Contained(Some(instance.hand_over())));

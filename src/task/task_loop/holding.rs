@@ -201,7 +201,7 @@ impl TaskLoop {
         ))
     }
 
-    /// Goes on from the store's checkpoint.
+    /// Continues from the store's checkpoint.
     fn adopt(&mut self, stored: Option<Checkpoint>) -> Result<(), Unclaimed> {
         let damaged = |error| {
             let why = format!(

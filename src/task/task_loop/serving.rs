@@ -106,7 +106,7 @@ impl TaskLoop {
         let grace = began + self.manners.closure_grace;
         match self.obey().0 {
             Some(Halt::By(end)) if self.cx.draining() => (true, end.min(grace)),
-            // The task is paused or cancelled, or another copy goes on.
+            // The task is paused or cancelled, or another copy continues.
             Some(Halt::By(end)) => (false, end.min(began + LAST_SAVE)),
             _ => (true, grace),
         }

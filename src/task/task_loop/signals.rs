@@ -52,7 +52,7 @@ impl TaskLoop {
         }
     }
 
-    /// Keeps the step in which a flow was cut off, for the timeline of a run that is cancelled.
+    /// Keeps the step in which a flow was interrupted, for the timeline of a run that is cancelled.
     pub(super) fn keep_cut_step(&mut self) {
         let Some(trail) = self.cx.shared().account.lock().trail.clone() else { return };
         if self.wires.hold.is_some() && !self.line.is_ahead() {

@@ -42,7 +42,7 @@ pub(super) async fn guarded(
     result
 }
 
-/// A user's future, which may be dropped before its end: when a step is cut.
+/// A user's future, which is dropped before its end if a step is interrupted.
 pub(super) struct Contained<'a, T>(pub Option<BoxFuture<'a, T>>);
 
 impl<T> Future for Contained<'_, T> {
