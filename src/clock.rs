@@ -24,7 +24,7 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
 /// A shared clock.
 pub type SharedClock = Arc<dyn Clock>;
 
-/// Both clocks at once, as the core wants them.
+/// Reads both clocks, in the form that the core takes.
 pub(crate) fn now(clock: &dyn Clock) -> Now {
     Now { at: clock.boot(), wall_ms: clock.wall_ms() }
 }

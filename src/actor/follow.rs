@@ -72,8 +72,8 @@ impl<A: Actor> ActorRef<A> {
     /// until this node has joined one that runs the kind. Cancel-safe.
     ///
     /// # Errors
-    /// [`MailError::Closed`] if the last state was not kept: it exceeded 48 KiB, the actor was
-    /// cancelled, or the nodes needed the room. Otherwise as for [`ActorRef::ask`].
+    /// [`MailError::Closed`] if the last state was not kept: it exceeded 48 KiB, the actor was cancelled, or the nodes
+    /// needed the space. Otherwise as for [`ActorRef::ask`].
     pub async fn state(&self) -> Result<A::State, MailError> {
         Ok(Box::pin(self.snapshot()).await?.0)
     }

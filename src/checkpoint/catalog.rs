@@ -121,7 +121,7 @@ impl Plan {
 /// All runs of a store.
 #[derive(Debug, Default)]
 pub(super) struct Catalog {
-    /// Boxed: a tree leaves much of its room empty.
+    /// Boxed, because the nodes of a B-tree are often half empty.
     runs: BTreeMap<RunKey, Box<Run>>,
     /// Whether the checkpoint before the newest is kept.
     spares: bool,
@@ -296,8 +296,8 @@ impl Catalog {
     }
 }
 
-/// Whether a terminal claim makes a checkpoint of its run void. A failure is compared like a live
-/// claim (Rule 9), so work under a higher epoch goes on.
+/// Whether a terminal claim makes a checkpoint of its run void. A failure is compared like a live claim (Rule 9), so
+/// work under a higher epoch continues.
 fn ends(claim: &Claim, position: Position) -> bool {
     claim.phase != Phase::Failed || position.epoch <= claim.epoch
 }

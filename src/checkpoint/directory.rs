@@ -98,7 +98,7 @@ pub(crate) struct Member {
     pub(crate) session: SessionId,
     /// Its address.
     pub(crate) address: SocketAddr,
-    /// When it was last heard, Unix milliseconds.
+    /// When the member was last seen, in Unix milliseconds.
     pub(crate) seen_ms: u64,
 }
 
@@ -110,7 +110,7 @@ struct Identity {
     nonce: Uuid,
     /// The highest generation of gossip in use so far.
     generation: u64,
-    // Room is made for those that are there, whatever a damaged file says of their number.
+    // Allocates only for the members that are present, whatever count a damaged file states.
     #[serde(deserialize_with = "limits::list::<_, _, { 1 << 20 }>")]
     members: Vec<Member>,
     /// The revision that opened the directory last.
@@ -384,7 +384,8 @@ fn lock(path: &Path) -> Result<(FileLock, Option<u64>), DirectoryError> {
     let changed = file.metadata().and_then(|known| known.modified()).ok();
     // For the text of somebody else's error; the lock holds without it.
     let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
-    // This process may end before it is heard of: then the next one looks for the sign of the one before.
+    // Restores the modification time. If this process ends before any peer has seen it, the next one must still find
+    // the time that the previous process left.
     let _ = changed.map(|at| file.set_modified(at));
     let changed = changed.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
     Ok((lock, changed.and_then(|at| u64::try_from(at.as_millis()).ok())))

@@ -68,7 +68,7 @@ impl Inner {
             (self.states.get(&run_key).cloned(), self.outputs.get(&run_key).cloned());
         self.carry_out(&run_key, plan, write);
         let used = self.used - weighed + self.weight(&run_key);
-        // What frees room is never refused for want of it.
+        // A write that frees memory succeeds even above the limit.
         if used > limit && used > self.used {
             self.catalog.restore(run_key.clone(), before);
             restore(&mut self.states, run_key.clone(), states);
@@ -80,7 +80,7 @@ impl Inner {
     }
 
     fn carry_out(&mut self, run_key: &RunKey, plan: Plan, write: Write) {
-        // Nearly every run has one state, and a map would make room for four.
+        // Nearly every run has one state, and a map would allocate for four.
         let states =
             self.states.entry(run_key.clone()).or_insert_with(|| LiteMap::with_capacity(1));
         if plan.everything {

@@ -200,7 +200,7 @@ impl Write {
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub(crate) enum StoreError {
-    /// No room.
+    /// The store has no space left.
     #[error(
         "the checkpoint store is full ({0}): give it more space, or run fewer or smaller tasks"
     )]

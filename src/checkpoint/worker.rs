@@ -116,7 +116,7 @@ impl Default for Limits {
     }
 }
 
-/// A transaction is cut when it carries as many bytes: a large one delays those behind it.
+/// A transaction takes no further writes at this size, because a large one delays those behind it.
 const BATCH_BYTES: usize = 32 << 20;
 const BATCH_REQUESTS: usize = 512;
 

@@ -10,7 +10,7 @@ use crate::rules::timeline::FlowRecord;
 const ENTRY_BYTES: usize = 40;
 /// The bytes for the journal's own fields, and for the note on missing results.
 const RESERVED: usize = 200;
-/// Longer results are kept only if the others leave room.
+/// Longer results are kept only if the others leave space.
 const SHORT: usize = 2 << 10;
 
 /// Encodes a journal with as many results as fit, from the beginning and the end of the run.

@@ -198,7 +198,7 @@ impl Engine {
         if self.lock().journal.undo_state() != UndoState::Pending {
             return;
         }
-        // A store answers the commit with a cancel that this node has not heard of.
+        // A store answers the commit with any cancel that this node has not received yet.
         self.save_and_continue().await;
         if self.cx().is_leaving() {
             self.raise::<()>(Error::moved()).await;

@@ -21,8 +21,8 @@ use crate::store::Stats;
 pub struct KindCounts {
     /// The tasks that are due, and wait in the store or the queue.
     pub waiting: usize,
-    /// The waiting tasks that more nodes would start now: a node runs their kind, and no pause,
-    /// limit or rate holds them back.
+    /// The waiting tasks that more nodes would start now: a node runs their kind, and no pause, limit or rate delays
+    /// them.
     pub startable: usize,
     /// The longest time for which one of the waiting tasks has been due. `None` if no node runs
     /// the kind.

@@ -1,7 +1,7 @@
 //! One node's copy of the history, and how two copies become equal.
 //!
 //! Each process numbers the entries that it records. A copy knows up to which number it has seen the entries of each
-//! process, so it can ask for exactly the rest, and an entry that had to make room never comes back.
+//! process, so it can ask for exactly the rest, and an evicted entry never comes back.
 
 use std::collections::BTreeMap;
 
@@ -60,7 +60,7 @@ pub(crate) struct Page {
     /// Set in the last page of an answer.
     #[serde(rename = "h", default, skip_serializing_if = "Option::is_none")]
     horizon: Option<Horizon>,
-    /// The answer goes on: ask again.
+    /// The answer is incomplete, and the caller should ask again.
     #[serde(rename = "m", default)]
     pub(crate) more: bool,
 }
@@ -70,7 +70,7 @@ pub(crate) struct Page {
 struct Horizon {
     /// The start of the first process whose copy went into this one.
     began_ms: u64,
-    /// For each class, the time of the newest entry that had to make room.
+    /// For each class, the time of the newest evicted entry.
     #[serde(deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>")]
     evicted_ms: Vec<u64>,
 }
@@ -86,7 +86,7 @@ pub(crate) struct Merged {
     pub(crate) gap: bool,
 }
 
-/// Each class has its own room, so that a deploy's moves never push a conflict out.
+/// Each class has its own capacity, so that a deploy's moves never push a conflict out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Class {
     Conflicts,
@@ -112,7 +112,7 @@ impl Class {
         }
     }
 
-    /// So many entries are kept at least; an eighth more before room is made.
+    /// The number of entries that are always kept. Eviction begins at an eighth more.
     const fn room(self) -> usize {
         match self {
             Self::Moves => 20_000,

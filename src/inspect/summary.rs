@@ -96,8 +96,8 @@ pub(crate) fn deploy(records: &[&NodeRecord]) -> Option<String> {
     (have < all).then(|| format!("deploy {} > {newest}: {have} of {all} nodes", list(&older)))
 }
 
-/// The troubles that no single node reports. `full` tells whether every node that is up is full, `twice`
-/// whether tasks go on where their node is cut off.
+/// The troubles that no single node reports. `full` tells whether every node that is up is full, `twice` whether tasks
+/// continue on an isolated node.
 pub(crate) fn of_cluster(nodes: &[NodeInfo], full: bool, twice: bool) -> Vec<Trouble> {
     let trouble =
         |node: Option<&NodeId>, why| Trouble { task: None, node: node.cloned(), why, alike: 0 };

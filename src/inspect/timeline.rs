@@ -35,10 +35,9 @@ use crate::rules::{later, limits};
 /// The record travels with the checkpoints, so a crash or a cancel in SQL loses what happened after
 /// the last one.
 ///
-/// With Postgres, the record is in the run's row. Without a store, the nodes keep it with the run's
-/// end, and in their data directories. It then survives deploys and crashes as an output does. The
-/// nodes' memory for records is limited, and the oldest record makes room first. Only the number of
-/// its steps stays.
+/// With Postgres, the record is in the run's row. Without a store, the nodes keep it with the run's end, and in their
+/// data directories. It then survives deploys and crashes as an output does. The nodes' memory for records is limited,
+/// and the oldest record is dropped first. Only the number of its steps stays.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -46,8 +45,8 @@ pub struct Timeline {
     /// The steps in the order in which they began, with the commands among them.
     #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
     pub entries: Vec<TimelineEntry>,
-    /// The number of steps that are not among the entries. That is all of them if the nodes have
-    /// dropped the record to make room for newer ones.
+    /// The number of steps that are not among the entries. That is all of them if the nodes have dropped the record to
+    /// make space for newer ones.
     pub steps_left_out: u64,
     /// The number of commands before those among the entries.
     pub commands_left_out: u64,
@@ -122,7 +121,7 @@ pub enum TimelineOutcome {
     Failed,
     /// The call has reached its deadline, and `or_none` has returned `None`. This is no failure.
     Expired,
-    /// The run ended, began to undo or went on before the call had ended. The call may have had its effect.
+    /// The run ended, began to undo or continued before the call had ended. The call may have had its effect.
     Interrupted,
 }
 

@@ -34,7 +34,7 @@ pub(crate) struct Facts<'a> {
     pub(crate) holdup: Option<Holdup>,
     /// Its account, if it runs here, and how its kind retries.
     pub(crate) account: Option<(Account, Option<Retry>)>,
-    /// How many drains in a row have cut off its present step.
+    /// How many drains in a row have interrupted the task's present step.
     pub(crate) cut: u32,
     /// For how long its code has run without an `await`, if that is long.
     pub(crate) blocks: Option<Duration>,
@@ -42,7 +42,7 @@ pub(crate) struct Facts<'a> {
     pub(crate) blockers: Option<Vec<&'a Name>>,
     /// This node.
     pub(crate) me: &'a NodeId,
-    /// Nobody hears this node, nor does the task's owner.
+    /// This node is isolated, and the task's owner is among the nodes that do not answer it.
     pub(crate) cut_off: bool,
     /// The nodes that could run it if they were not cordoned.
     pub(crate) cordoned: Vec<NodeId>,

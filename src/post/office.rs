@@ -578,7 +578,7 @@ impl Office {
         }
         let holder = self.elsewhere(by, to.as_str());
         if let (None, Some(holder), Ok((_, mailer))) = (&from, holder, self.way()) {
-            // What is numbered is so for this node: the other one has room for it, or not.
+            // The number belongs to this node's flow control, and reserves no capacity on the other node.
             let letter = Post { number: None, ..post }.letter(Some(by.clone()));
             let letter = self.address((&holder, None), &to, &letter);
             if letter.is_ok_and(|(_, letter)| mailer.answer(&holder, Class::Mail, letter).is_ok()) {

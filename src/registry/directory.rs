@@ -47,7 +47,7 @@ struct Locks {
 }
 
 impl Directory {
-    /// With room for `backlog` changes that a watcher has not read yet.
+    /// Buffers up to `backlog` changes that a watcher has not read yet.
     pub(crate) fn new(backlog: usize) -> Self {
         Self::waking(Arc::default(), backlog)
     }
@@ -215,7 +215,7 @@ fn name_of(change: &Change) -> Option<&Name> {
     change.after.as_ref().or(change.before.as_ref()).map(|record| &record.name)
 }
 
-/// A change, with its turn; none where there was no room for what follows.
+/// A change with its sequence number. `None` marks the point at which the buffer overflowed.
 type Told = Option<(u64, Change)>;
 
 /// Somebody is told of all changes under a prefix.
@@ -223,7 +223,7 @@ type Told = Option<(u64, Change)>;
 struct Watcher {
     prefix: String,
     changes: mpsc::Sender<Told>,
-    /// What there was no room for. Nothing more is told before its reader has caught up.
+    /// The number of changes that did not fit into the buffer. No more are sent until the reader has caught up.
     missed: Arc<AtomicU64>,
 }
 
@@ -389,7 +389,7 @@ impl Snapshot {
         Self { upto: directory.turns.load(Ordering::SeqCst), names }
     }
 
-    /// Whether a change goes on from what is known; then that is known.
+    /// Applies a change if it follows from the known record, and returns whether it did.
     fn take(&mut self, name: &Name, change: &Change) -> bool {
         let which = |record: &Arc<Record>| (Arc::as_ptr(&record.holder), record.seq);
         let known = self.names.get(name).map(|known| which(&known.0));

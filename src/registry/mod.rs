@@ -38,7 +38,7 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    /// With room for `backlog` changes that a watcher has not read yet.
+    /// Buffers up to `backlog` changes that a watcher has not read yet.
     pub(crate) fn new(backlog: usize) -> Self {
         Self {
             entries: DashMap::with_capacity_and_hasher_and_shard_amount(
@@ -118,7 +118,7 @@ impl Registry {
         self.tell(Change { name: name.clone(), event });
     }
 
-    /// Something was found on this node's disk that nobody has been heard of yet.
+    /// Adds a run from this node's disk that no peer has reported yet.
     pub(crate) fn found(&self, entry: Entry) {
         let name = entry.name.clone();
         self.insert(entry);

@@ -26,7 +26,7 @@ impl BenchTask {
 }
 
 impl Bench {
-    /// Cancels a task and its attached descendants. A step of a flow with undos may go on for `grace`.
+    /// Cancels a task and its attached descendants. A step of a flow with undos may continue for `grace`.
     pub(super) fn cancel_within(
         &mut self,
         name: &Name,

@@ -77,7 +77,7 @@ impl FailingDisk {
         self.0.lock().unwrap()
     }
 
-    /// What a power cut leaves: what was synced, and any part of what was not.
+    /// The disk after a power loss: all synced writes, and any part of the others.
     pub(super) fn after_power_cut(&self, seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let disk = self.lock();

@@ -37,7 +37,7 @@ pub(super) struct Overlay(Arc<Mutex<Layers>>);
 #[derive(Debug)]
 struct Layers {
     file: Base,
-    /// The file counts up to here: a part that was cut off comes back as zeros.
+    /// The file's content is valid up to this offset. A truncated part reads as zeros if the file grows again.
     visible: u64,
     len: u64,
     /// By their offset.
@@ -80,7 +80,7 @@ fn read_below(file: &Base, visible: u64, offset: u64, out: &mut [u8]) -> io::Res
     }
 }
 
-/// Cuts a stretch at the borders of blocks: each block's offset, the part of the block, and the part of the stretch.
+/// Splits a byte range at block borders. Yields each block's offset, the part of the block, and the part of the range.
 fn pieces(offset: u64, len: usize) -> impl Iterator<Item = (u64, Range<usize>, Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {

@@ -130,8 +130,8 @@ pub(super) fn run_key((name, run): &RunKey) -> Vec<u8> {
     key
 }
 
-/// Where the last state of a failed run stands if it is longer than an output may be. The first release looks for outputs
-/// under [`run_key`], and offers what it finds to peers, which cut the link to a node that sends more than an output.
+/// The key of a failed run's last state, if that is longer than an output may be. The first release looks for outputs
+/// under [`run_key`] and offers them to peers, which close the link to a node that sends an oversized output.
 pub(super) fn long_key(run: &RunKey) -> Vec<u8> {
     let mut key = run_key(run);
     key.extend_from_slice(LONG);

@@ -88,7 +88,7 @@ impl Line {
 
     /// Takes a message's part of [`MEMORY`], unless that is used up.
     pub(super) fn reserve(&self, body: &Bytes) -> Option<OwnedSemaphorePermit> {
-        // It takes no more than four gigabytes, and an empty one takes room too.
+        // A message counts as at most four gigabytes, and an empty one uses memory too.
         let len = u32::try_from(body.len()).unwrap_or(u32::MAX).max(LEAST);
         Arc::clone(&self.memory).try_acquire_many_owned(len).ok()
     }

@@ -48,7 +48,7 @@ struct Desks {
     /// The oldest first, each with its bytes.
     closed: VecDeque<(Arc<Desk>, usize)>,
     closed_bytes: usize,
-    /// The newest run whose events were dropped to make room. The ids of runs begin with their time.
+    /// The newest run whose events were evicted. The ids of runs begin with their time.
     dropped_until: Option<Uuid>,
 }
 
