@@ -1,4 +1,4 @@
-//! Tasks move while nothing is wrong: to where somebody wants them, or from who has more to do than others.
+//! Tasks move in a healthy cluster: to a node that a caller asks for, or from busy nodes to less loaded ones.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,7 +33,7 @@ fn a_task_moves_to_the_node_that_is_asked_for_with_its_state_and_from_any_node()
     }
 }
 
-/// Its owner tells nobody how it went: whoever waits for the move would wait in vain.
+/// The owner does not report how a move went, so without this error the caller would wait forever.
 #[test]
 fn a_task_that_does_not_run_is_not_moved_and_any_node_says_so() {
     let (mut world, owner, others) = World::owned(7, 3, &Setup::default());
@@ -51,7 +51,7 @@ fn a_task_stays_where_it_is_if_the_node_that_is_asked_for_will_not_have_it() {
     let (mut world, owner, others) = World::owned(7, 3, &Setup::default());
     world.goal = 100_000;
     world.give(&others[0], Event::Cordon(true));
-    // Its owner does not know that yet, and offers.
+    // The owner does not know of the cordon yet, and sends an offer.
     world.move_to(&owner, "a", &others[0].node);
     world.run_for(S * 3);
     assert_eq!(world.runner("a"), owner, "nor does it go to anybody else");
@@ -130,7 +130,7 @@ fn tasks_stay_unless_somebody_wants_otherwise_and_then_they_move_once() {
     world.assert_no_overlap();
 }
 
-/// What is asked for once is not over because nothing has run for long enough yet, or nobody can take it.
+/// A one-time rebalancing does not end just because all tasks are too young to move, or no node can take them.
 #[test]
 fn tasks_that_have_just_started_move_once_they_have_stayed() {
     let (mut world, nodes) = World::cluster_of(4, 2, &Setup::default());
@@ -167,7 +167,7 @@ fn a_node_that_may_give_away_everything_at_once_keeps_its_part() {
     assert!(level.values().all(|n| (17..=23).contains(n)), "{level:?}");
 }
 
-/// Rule 18: it has stopped by then, and nobody else would begin it while its claim says that it runs.
+/// Rule 18: the task has stopped by then, and no other node would start it while its claim says that it runs.
 #[test]
 fn a_move_that_fails_after_the_stop_leaves_the_task_where_it_was() {
     for seed in 0..8 {
@@ -181,7 +181,7 @@ fn a_move_that_fails_after_the_stop_leaves_the_task_where_it_was() {
     }
 }
 
-/// Whoever has stopped for a move that comes to nothing holds up nobody else.
+/// A task that has stopped for a failed move does not delay later moves.
 #[test]
 fn moves_that_fail_leave_room_for_the_next_ones() {
     let (mut world, nodes) = World::cluster(3, 3);
@@ -189,7 +189,7 @@ fn moves_that_fail_leave_room_for_the_next_ones() {
     for i in 0..45 {
         world.start(&nodes[0], &format!("t{i}"));
     }
-    // In the middle of their steps.
+    // The tasks are in the middle of their steps.
     world.run_for(S * 11);
     let names = (0..45).map(|i| format!("t{i}"));
     let here: Vec<String> = names.filter(|task| world.runner(task) == nodes[0]).collect();
@@ -223,7 +223,7 @@ fn a_cordoned_node_keeps_a_task_whose_move_fails() {
     }
 }
 
-/// Where nodes had a checkpoint of it, and before an older run of the name was cancelled.
+/// Some nodes hold a checkpoint of the task, and an older run of the name was cancelled.
 #[test]
 fn a_cancelled_run_lets_nobody_have_the_next_one_who_may_not() {
     for seed in 0..8 {
@@ -248,7 +248,7 @@ fn a_cancelled_run_lets_nobody_have_the_next_one_who_may_not() {
     }
 }
 
-/// A checkpoint that was long on its way speaks of an owner that has handed the task over since.
+/// A delayed checkpoint carries the claim of an owner that has handed the task over since.
 #[test]
 fn a_late_checkpoint_does_not_bring_its_writers_claim_back() {
     for seed in 0..8 {
@@ -280,7 +280,7 @@ fn a_late_checkpoint_does_not_bring_its_writers_claim_back() {
     }
 }
 
-/// What is heard while it comes to run again is not the end of it.
+/// A claim that arrives while the task restarts after a failed move must not leave the task stopped.
 #[test]
 fn a_task_that_has_stopped_for_a_move_runs_again_whatever_takes_its_offer_back() {
     let (mut world, owner, _) = World::owned(3, 3, &Setup::default());
@@ -300,7 +300,7 @@ fn a_task_that_has_stopped_for_a_move_runs_again_whatever_takes_its_offer_back()
     world.runner("a");
 }
 
-/// Rule 2: whoever has handed it over says so until everybody has heard.
+/// Rule 2: the source publishes its handover until all nodes know of it.
 #[test]
 fn a_late_question_does_not_bring_its_writers_claim_back() {
     for seed in 0..8 {
@@ -357,7 +357,7 @@ fn a_task_that_has_moved_leaves_no_copy_behind_that_nobody_needs() {
     assert_eq!(world.living().iter().filter(keeps).count(), 2);
 }
 
-/// Rule 18, where the target dies while the last step is still under way.
+/// Rule 18: the target dies while the last step still runs.
 #[test]
 fn a_move_whose_target_dies_ends_where_it_began() {
     for seed in 0..4 {

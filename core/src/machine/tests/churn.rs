@@ -1,4 +1,4 @@
-//! A day of names and nodes that come and go: whatever a node remembers of them passes.
+//! Names and nodes come and go for a long time, and a node's memory of them must not grow.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ const S: Duration = Duration::from_secs(1);
 /// The size of every collection that a machine keeps.
 fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
     let Machine { env, tasks } = machine;
-    // Without `..`: whoever adds a collection has to say here how long it is.
+    // There is no `..`, so that a new collection does not compile until its size is listed here.
     let Env {
         import: _,
         members,
@@ -68,7 +68,7 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
         drain: _,
         leave: _,
         backpressure: _,
-        // See `rules_retiring`.
+        // `rules_retiring.rs` checks this field.
         retired: _,
         unresponsive,
     } = env;
@@ -112,14 +112,14 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
     ]
 }
 
-/// Names that start, run a little and end in every way, on nodes that are replaced in every way.
+/// Starts tasks that run briefly and end in various ways, while nodes drain, crash and are replaced.
 fn churn(setup: &Setup, rounds: usize, every: Duration) -> (World, Vec<SessionId>) {
     let (mut world, mut nodes) = World::cluster_of(71, 3, setup);
     world.step = MS * 300;
     for round in 0..rounds {
         let at = nodes[round % nodes.len()].clone();
         let task = format!("t{round}");
-        // Some have ended by themselves when the next one begins, others are in the midst of it.
+        // Some tasks have finished when the next one starts, and others still run.
         world.goal = [2, 70][usize::from(round % 8 > 1)];
         world.start(&at, &task);
         world.run_for(every / 2);
@@ -151,8 +151,8 @@ fn churn(setup: &Setup, rounds: usize, every: Duration) -> (World, Vec<SessionId
     (world, nodes)
 }
 
-/// Half an hour, with durations that are shorter by hundreds and thousands than the usual ones: as
-/// much passes as otherwise in months.
+/// Runs for half an hour with timeouts that are hundreds or thousands of times shorter than the defaults, which equals
+/// months of normal operation.
 #[test]
 #[ignore = "slow"]
 fn of_names_and_nodes_that_come_and_go_nothing_is_left_in_the_end() {
@@ -168,7 +168,7 @@ fn of_names_and_nodes_that_come_and_go_nothing_is_left_in_the_end() {
     for phase in [Phase::Finished, Phase::Cancelled, Phase::Failed] {
         assert!(ended(&phase) >= 80, "{} {phase:?}", ended(&phase));
     }
-    // As many as come in the time for which anything is remembered, and then some.
+    // Three times the number of names that start within the longest retention.
     let memory = timing.retention + timing.tombstone_retention + timing.dead_node_grace;
     let bound = 3 * (memory.as_secs() / every.as_secs()) as usize;
     for node in &nodes {

@@ -1,5 +1,5 @@
-//! Starts of one name on all nodes at once, while the node that would have it goes: it runs once, and
-//! whoever is answered is told of that run.
+//! All nodes start one name at once, while its home node (the first in rendezvous order) dies or leaves. The task runs
+//! once, and every caller gets that run.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,16 +11,16 @@ use crate::placement::rendezvous;
 const S: Duration = Duration::from_secs(1);
 const TASK: &str = "a";
 
-/// Something happens so many half milliseconds after the starts: from before the first message has
-/// arrived until long after the task runs.
+/// The fault strikes up to this many half milliseconds after the starts, which covers the time from before the first
+/// message arrives until long after the task runs.
 const MOMENTS: u32 = 40;
 
 fn home(nodes: &[SessionId]) -> SessionId {
     rendezvous(&name(TASK), nodes)[0].clone()
 }
 
-/// All nodes start the name, then `fault` befalls the home, and time passes. How often the calls of
-/// the others were answered before it did.
+/// Starts the name on all nodes, applies `fault` to the home node, and lets time pass. Returns how many of the other
+/// nodes' calls were answered before the fault.
 fn starts_while(moment: u32, fault: impl Fn(&mut World, &SessionId)) -> usize {
     let (mut world, nodes) = World::cluster(u64::from(moment), 4);
     let home = home(&nodes);
@@ -43,7 +43,7 @@ fn starts_while(moment: u32, fault: impl Fn(&mut World, &SessionId)) -> usize {
     before
 }
 
-/// The fault came before anybody was answered, and after all were.
+/// Checks that the fault came before any answer for one moment, and after all answers for another.
 fn assert_swept(answered: &[usize]) {
     assert!(answered.contains(&0) && answered.contains(&3), "{answered:?}");
 }

@@ -1,7 +1,7 @@
-//! Three or four real machines without faults, exhaustively: every order in which nodes begin to start a
-//! name, become up, and get each other's messages and gossip.
+//! Explores three or four real machines without faults, exhaustively: every order in which nodes start a name, become
+//! up, and receive each other's messages and gossip.
 //!
-//! No time passes: what is asked and answered has to be enough by itself.
+//! No time passes, so questions and answers alone must lead to the right result.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt::{Debug, Write};
@@ -26,7 +26,7 @@ use crate::record::{NodeRecord, NodeState, Versions};
 use crate::time::Time;
 use crate::timing::Timing;
 
-/// More than this in one case means that messages go on without end.
+/// A case with more states than this means that messages never stop.
 const MAX_STATES: usize = 1_000_000;
 
 /// What one node knows of another.
@@ -34,18 +34,18 @@ const MAX_STATES: usize = 1_000_000;
 pub(super) enum Knows {
     /// Live, and linked.
     Live,
-    /// Linked and heard, though not that it is up: it has only just become so.
+    /// Linked and reachable, but not yet known to be up.
     Joining,
-    /// Linked; nothing else was heard yet.
+    /// Linked, and nothing else was received yet.
     Linked,
-    /// Not at all: only a third node can pass a message on.
+    /// Unknown, so only a third node can relay a message.
     Nothing,
 }
 
-/// A row for each node: what it knows of each.
+/// A matrix: row `i` is what node `i` knows of each node.
 pub(super) type Views = Vec<Vec<Knows>>;
 
-/// The nodes that messages or relays can reach from each other, lowest first, by the lowest of each.
+/// Returns the connected component of each node, named by the component's lowest node.
 pub(super) fn parts(views: &Views) -> Vec<usize> {
     let mut parts: Vec<usize> = (0..views.len()).collect();
     for (row, knows) in views.iter().enumerate() {
@@ -60,9 +60,9 @@ pub(super) fn parts(views: &Views) -> Vec<usize> {
 /// How a node begins to start the name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Begin {
-    /// It claims it, for the run that all others claim it for, too.
+    /// The node claims the name for the same run as all other nodes.
     ClaimSame,
-    /// It claims it, for a run of its own.
+    /// The node claims the name for a run of its own.
     ClaimOwn,
     /// `run` is called.
     Run,
@@ -71,30 +71,29 @@ pub(super) enum Begin {
 /// When a node learns what another one publishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Gossip {
-    /// Never.
     Never,
-    /// Once nothing else happens any more.
+    /// After all other events.
     Last,
     /// At any time.
     Whenever,
 }
 
-/// What is explored.
+/// One scenario to explore.
 #[derive(Clone, Debug)]
 pub(super) struct Case {
     pub what: &'static str,
     pub views: Views,
-    /// Who begins.
+    /// The nodes that start the name.
     pub claimants: Vec<usize>,
     pub begin: Begin,
-    /// Who becomes up meanwhile; a claimant that does begins after that.
+    /// The nodes that become up during the scenario. A claimant among them starts the name afterwards.
     pub rising: Vec<usize>,
     pub gossip: Gossip,
-    /// Whether settling is what decides, or everybody says OK (the control).
+    /// False for the control, in which every node answers OK instead of settling.
     pub settling: bool,
 }
 
-/// One step and those before it.
+/// One step, linked to the steps before it.
 struct Step {
     what: String,
     before: Option<Rc<Step>>,
@@ -106,14 +105,14 @@ struct State {
     to_rise: BTreeSet<usize>,
     to_begin: BTreeSet<usize>,
     flying: Vec<(usize, usize, Message, u128)>,
-    /// What each node publishes of the name, and which version of it each other has read.
+    /// Each node's published claim with its version. `read` has the version that each other node has read.
     published: Vec<(u64, Option<Claim>)>,
     read: Vec<Vec<u64>>,
     started: BTreeSet<(usize, RunId)>,
     replies: BTreeMap<usize, Result<RunId, CallError>>,
-    /// Of each machine; recomputed when it has changed.
+    /// The digest of each machine, recomputed when the machine changes.
     digests: Vec<u128>,
-    /// How it came to this.
+    /// The steps that led to this state.
     path: Option<Rc<Step>>,
 }
 
@@ -237,7 +236,7 @@ pub(super) fn spec(uuid: u128, number: u64) -> Spec {
     }
 }
 
-/// A hash of everything that can be seen of a value.
+/// Hashes the `Debug` text of a value.
 pub(super) fn digest(of: &impl Debug) -> u128 {
     struct Hashed(Xxh3);
     impl Write for Hashed {
@@ -258,7 +257,7 @@ impl State {
             let mut machine = machine(i, &case.views[i], Timing::default(), Mode::Available);
             if !case.rising.contains(&i) {
                 rise(&mut machine);
-                // That it is up reaches nobody: whoever is to know it does.
+                // Drop the announcement that the node is up: the views alone decide which nodes know that.
                 while machine.poll().is_some() {}
             }
             machine
@@ -294,7 +293,7 @@ impl State {
                 let spec = spec(own, 0);
                 machine.handle(now(), Event::Run { call: own as u64, spec, again: false });
             }
-            // Who has heard of a claim meanwhile joins it.
+            // A node that has learned of a claim meanwhile joins that run.
             _ if machine.view().owner(&name("a")).is_some() => {}
             Begin::ClaimSame | Begin::ClaimOwn => {
                 let spec = spec(if begin == Begin::ClaimSame { 1 } else { own }, 1);
@@ -376,7 +375,7 @@ impl State {
     }
 
     fn fly(&mut self, from: usize, to: usize, message: Message) {
-        // Nothing follows from it here: whoever is to know it does.
+        // Drop announcements of node states: the views alone decide which nodes know them.
         if matches!(message, Message::State { .. }) {
             return;
         }
@@ -412,7 +411,7 @@ impl State {
         digest(&parts)
     }
 
-    /// All that can happen next.
+    /// Returns all possible next states.
     fn next(&self, case: &Case) -> Vec<Self> {
         let mut next = Vec::new();
         let mut step = |happens: &dyn Fn(&mut Self)| {
@@ -442,18 +441,18 @@ impl State {
     }
 }
 
-/// What was found.
+/// The result of exploring a case.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     pub states: usize,
     pub ends: usize,
-    /// The most copies that ever were.
+    /// The most copies of the task in any state.
     pub most: usize,
-    /// The fewest that there were at an end.
+    /// The fewest copies in any final state.
     pub fewest: Option<usize>,
-    /// Ends at which a caller was told of another run than the one that started, or of none.
+    /// Final states in which a caller got no run, or another run than the one that started.
     pub misled: usize,
-    /// How the first state with two copies came about, or the first misled caller.
+    /// The steps that led to the first state with two copies, or to the first misled caller.
     pub story: String,
 }
 

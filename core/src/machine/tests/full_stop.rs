@@ -445,7 +445,7 @@ fn new_name_waits_only_until_a_peer_has_reached_its_former_members() {
     it.nodes.iter().for_each(|node| it.world.crash(node));
     it.world.run_for(S * 2);
     it.boot(0);
-    // This node misses nobody itself.
+    // The new node has no former peers to wait for.
     let new = it.world.boot("new", it.setup.clone(), Disk::default());
     it.world.give(&it.nodes[0], Event::Cordon(true));
     it.world.run_until(S * 5, "up", |w| w.nodes[&new].machine.state() == NodeState::Up);

@@ -1,4 +1,5 @@
-//! Sessions that peers speak of and nobody has met: they are bounded, push nobody out, and pass.
+//! Sessions that are known only from peers' reports: their number is bounded, they evict no real session, and they
+//! expire.
 
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ fn sessions_known_are_bounded() {
     assert_eq!(members.iter().count(), Members::MAX_HEARSAY);
 }
 
-/// Sessions that somebody invents keep nobody out who is there, and push nobody out.
+/// Invented sessions neither keep real sessions out nor evict them.
 #[test]
 fn hearsay_makes_room_for_who_shows_itself_and_never_the_other_way_round() {
     let mut members = members();
@@ -59,7 +60,7 @@ fn hearsay_makes_room_for_who_shows_itself_and_never_the_other_way_round() {
     assert!(members.iter().filter(|(_, peer)| peer.is_hearsay()).count() <= Members::MAX_HEARSAY);
 }
 
-/// Rule 4: it counts from the first word of it; and gossip's failure detector will never speak.
+/// Rule 4: silence counts from the first report, and gossip's failure detector never reports such a session.
 #[test]
 fn a_session_that_nothing_shows_but_words_becomes_silent_and_is_forgotten_with_its_claims() {
     let setup = Setup { timing: short(), ..Setup::default() };

@@ -1,4 +1,4 @@
-//! What authenticated but wrong peers can say: nothing panics, and memory stays bounded.
+//! Messages from authenticated but faulty peers: nothing panics, and memory stays bounded.
 
 use std::time::Duration;
 
@@ -265,7 +265,7 @@ fn message() -> impl Strategy<Value = Message> {
     prop_oneof![8 => plain(), 1 => relay]
 }
 
-/// Not among the names that hostile messages speak of.
+/// A task that no hostile message names.
 const STEADY: &str = "steady";
 
 thread_local! {
@@ -275,7 +275,7 @@ thread_local! {
         for task in ["a", STEADY] {
             world.start(&nodes[0], task);
             world.run_for(Duration::from_secs(2));
-            // Only the owner of the first one takes the second.
+            // Cordon the other nodes, so that both tasks run on one node.
             let owner = world.runner("a");
             for node in nodes.iter().filter(|node| **node != owner) {
                 world.give(node, Event::Cordon(true));
@@ -298,8 +298,7 @@ fn machine() -> (Machine, Now, Vec<SessionId>) {
     })
 }
 
-/// What `run` and `pause` are told, and whether the task to be paused is, while all peers answer as
-/// they should.
+/// The replies to `run` and `pause`, and whether the paused task is asked to stop, while all peers answer correctly.
 #[derive(Debug, Default)]
 struct Told {
     run: Option<Result<RunId, CallError>>,
@@ -399,7 +398,7 @@ proptest! {
             }
             prop_assert!(actions < 500, "one message makes {actions} actions");
         }
-        // What it ran it still runs, and it is of use to its users.
+        // The node still runs its task, and still serves calls.
         let steady = super::world::name(STEADY);
         let owner = machine.view().owner(&steady).unwrap();
         prop_assert_eq!((&owner.session, &owner.phase), (&machine.env.config.me, &Phase::Running));
@@ -407,8 +406,8 @@ proptest! {
         let told = use_it(&mut machine, now, &nodes);
         prop_assert_eq!(told.pause, Some(Ok(run)));
         prop_assert!(told.stops, "it is to be paused");
-        // A peer that is invented never answers, and where all others have said goodbye there is nobody
-        // to tell it by (S2): the caller's own timeout ends that.
+        // An invented peer never answers, and if all other peers have said goodbye, the node has no evidence against it
+        // (S2). The caller's own timeout ends that wait.
         let live = |node: &SessionId| *node != machine.env.config.me && !machine.env.members.is_gone(node);
         match told.run {
             None => prop_assert!(!nodes.iter().any(live), "somebody could have answered"),
@@ -477,11 +476,11 @@ fn names_sessions_and_askers_without_number_fill_no_memory() {
     assert!(ends <= 60, "{ends} ends");
     let told = use_it(&mut machine, now, &nodes);
     assert!(matches!(told.pause, Some(Ok(_))) && told.stops, "{told:?}");
-    // It is full of names, and says so, or another node has taken it.
+    // Either the node answers that it has too many names, or another node has taken the task.
     assert!(told.run.is_some(), "{told:?}");
 }
 
-/// A relayed goodbye is the word of who relays it: who is heard has not left.
+/// A relayed goodbye is only the relay's claim: a peer that still sends datagrams has not left.
 #[test]
 fn a_goodbye_that_another_relays_does_not_outweigh_what_is_heard_of_its_writer() {
     let (machine, now, nodes) = machine();
@@ -512,7 +511,7 @@ fn a_goodbye_that_another_relays_does_not_outweigh_what_is_heard_of_its_writer()
     assert!(!lied_to.env.members.is_gone(&others[1]));
     assert!(!heard(&mut lied_to));
 
-    // Its own header says that it is leaving.
+    // Here the peer's own header says that it is leaving.
     let mut told = machine;
     told.handle(now, says(NodeState::Leaving, 1_000));
     told.handle(now, relayed(&others[1]));
@@ -520,7 +519,7 @@ fn a_goodbye_that_another_relays_does_not_outweigh_what_is_heard_of_its_writer()
     assert!(heard(&mut told));
 }
 
-/// Rule 5 wants two observers: one that relays what the other never said must not be both.
+/// Rule 5 requires two observers, so one peer must not count twice by forging a relayed report.
 #[test]
 fn one_peer_cannot_stand_for_two_observers_of_a_death() {
     let (mut machine, now, nodes) = machine();
@@ -548,14 +547,14 @@ fn one_peer_cannot_stand_for_two_observers_of_a_death() {
     assert!(machine.env.members.is_gone(&third), "two observers are enough");
 }
 
-/// Checkpoints and specs of runs that nobody runs: they are bounded, and the run that stands stays.
+/// Checkpoints and specs of runs that no node runs are bounded, and those of the current run stay.
 #[test]
 fn invented_runs_of_a_name_push_out_nothing_of_the_run_that_stands() {
     let (owner, now, nodes) = machine();
     let local = owner.local("a").unwrap();
     let (claim, spec) = (local.claim(), local.spec.clone());
     let latest = local.latest.as_deref().cloned().unwrap();
-    // One that keeps a replica, too.
+    // Test a replica as well as the owner.
     let replica = CLUSTER.with(|(world, nodes)| {
         let held = |node: &&SessionId| {
             let machine = &world.nodes[*node].machine;

@@ -1,9 +1,9 @@
 //! Random interleavings of everything that can happen to a small cluster.
 //!
-//! After every event: no task runs without its own published claim (L6), no session lowers an epoch
-//! it advertised (L2), none starts one (task, epoch) twice; the world itself checks these. At the
-//! end, once all is healed and has been quiet: what `run` has returned runs exactly once, and what
-//! has ended stays ended. While nothing but processes fails, nothing ever runs twice either.
+//! After every event, the world checks that no task runs without its own published claim (L6), that no session lowers
+//! an advertised epoch (L2), and that no session starts a task twice under one epoch. At the end, after all faults have
+//! healed, every run that `run` returned runs exactly once, and ended runs stay ended. If only processes fail, no task
+//! ever runs twice.
 //!
 //! A failing run prints the line that replays it.
 
@@ -57,7 +57,7 @@ struct Run {
     rng: SmallRng,
     weather: Weather,
     setup: Setup,
-    /// Those that have been told to drain, with when the budget ends.
+    /// The draining nodes, each with the end of its budget.
     draining: BTreeMap<SessionId, Time>,
     dead: BTreeSet<SessionId>,
     calls: Vec<(SessionId, u64, Name)>,
@@ -97,7 +97,7 @@ impl Run {
         self.world.nodes.values().filter(|n| n.alive).map(|n| n.session.clone()).collect()
     }
 
-    /// Alive and not told to go.
+    /// Returns the nodes that are alive and do not drain.
     fn staying(&self) -> Vec<SessionId> {
         self.alive().into_iter().filter(|s| !self.draining.contains_key(s)).collect()
     }
@@ -218,7 +218,7 @@ impl Run {
         self.note(format!("boot {session}"));
     }
 
-    /// Time passes; who has drained leaves, who has left exits.
+    /// Lets time pass. Drained nodes leave, and nodes that have left exit.
     fn pass(&mut self, time: Duration) {
         let end = self.world.now + time;
         while self.world.now < end {
@@ -228,7 +228,7 @@ impl Run {
                 let late = self.world.now.since(deadline);
                 if node.left.is_some() {
                     self.note(format!("exit {who}"));
-                    // Who leaves behind a cut may take along what it could give to nobody.
+                    // A node that leaves during a partition may take the only copy of a state with it.
                     let cut = self.alive().iter().any(|other| self.world.is_cut(&who, other));
                     self.losses += usize::from(cut);
                     self.draining.remove(&who);
@@ -266,10 +266,10 @@ impl Run {
                 Some(why) => assert!(self.world.now < limit, "{why}"),
             }
         }
-        // And it stays so.
+        // The cluster must stay settled.
         self.pass(S * 6);
         if self.unsettled().is_some() {
-            // One may just be ending.
+            // A task may just be ending.
             self.pass(S);
         }
         if let Some(why) = self.unsettled() {
@@ -291,7 +291,7 @@ impl Run {
         }
     }
 
-    /// What is not as it must be once the cluster has been left alone.
+    /// Describes what is still wrong with a cluster that should have settled, if anything.
     fn unsettled(&self) -> Option<String> {
         if !self.draining.is_empty() {
             return Some(format!("still draining: {:?}", self.draining));
@@ -343,7 +343,7 @@ impl Run {
         (!right).then(what)
     }
 
-    /// `run` has returned this name, and somebody who knows what to run has survived.
+    /// Whether `run` has returned this name, and a node with its spec has survived.
     fn promised(&self, task: &Name, alive: &[SessionId]) -> bool {
         self.calls.iter().any(|(at, call, of)| {
             of == task && matches!(self.world.nodes[at].replies.get(call), Some(Ok(_)))
@@ -360,9 +360,9 @@ fn template(made: &mut Templates, seed: u64) -> (World, Vec<SessionId>) {
     made.entry(n).or_insert_with(new).clone()
 }
 
-/// A change of structure changes no decision. After a change of behaviour HANDOVER_RECORD=1 writes the file anew; with
-/// HANDOVER_SEED and HANDOVER_TRACE the test prints the actions of one seed, to compare with those of the commit before.
-/// HANDOVER_RUNS records and compares more seeds than are committed.
+/// A refactoring must change no decision. After a change of behaviour, HANDOVER_RECORD=1 rewrites the file. With
+/// HANDOVER_SEED and HANDOVER_TRACE, the test prints the actions of one seed, to compare with those of the previous
+/// commit. HANDOVER_RUNS records and compares more seeds than are committed.
 #[test]
 fn machines_decide_as_recorded() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/src/machine/tests/decisions.txt");

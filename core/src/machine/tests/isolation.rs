@@ -1,4 +1,4 @@
-//! A node that nobody hears says so in every mode, and only then (Rule 7).
+//! An isolated node reports its isolation in every mode, and no other node does (Rule 7).
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ fn a_node_that_is_cut_off_says_so_after_f_and_once() {
         let missed = nodes[1..].iter().map(|node| node.node.clone()).collect();
         let told = Notice::CutOff { missed };
         assert_eq!(world.told(&nodes[0], |notice| *notice == told), 1, "{mode}");
-        // Also after the others were buried.
+        // No second report follows when the other nodes are forgotten.
         world.run_for(S * 800);
         assert_eq!((cut_off(&world, &nodes[0]), ended(&world, &nodes[0])), (1, 0), "{mode}");
         world.heal();
@@ -44,7 +44,7 @@ fn a_node_that_is_cut_off_says_so_after_f_and_once() {
     }
 }
 
-/// Nobody is missed who has left or is known to be dead; nor does whoever comes next find the node cut off.
+/// Peers that have left or are known dead do not count as missing, also when a new node joins later.
 #[test]
 fn a_node_that_is_the_last_one_is_not_cut_off() {
     for crashes in [true, false] {
@@ -63,7 +63,7 @@ fn a_node_that_is_the_last_one_is_not_cut_off() {
     }
 }
 
-/// What had been sent before is old by then, and its echoes come at once.
+/// After a stall the last echoes are old, but new ones arrive at once.
 #[test]
 fn a_process_that_stood_still_is_not_cut_off() {
     let (mut world, nodes) = World::cluster(3, 3);

@@ -1,4 +1,4 @@
-//! Thousands of names at once, and outboxes that are full: a message that finds no room is lost.
+//! Thousands of names at once, and full outboxes, which drop messages.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ fn text(i: usize) -> String {
     format!("t{i}")
 }
 
-/// Each runs on one node, of those given.
+/// Checks that each task runs on exactly one of the nodes in `on`.
 fn assert_run_once(world: &World, names: usize, on: &[SessionId]) {
     for i in 0..names {
         let running = world.running(&text(i));
@@ -29,7 +29,7 @@ fn assert_run_once(world: &World, names: usize, on: &[SessionId]) {
     world.assert_no_overlap();
 }
 
-/// What has moved since has begun at or above what a replica had acknowledged before.
+/// Checks that each task that moved since `before` resumed at or above its acknowledged step.
 fn assert_kept(world: &World, before: &World) {
     let mut moved = 0;
     for (name, (run, seq)) in &before.acknowledged {
@@ -79,7 +79,7 @@ fn full_outboxes_cost_time_and_nothing_else() {
     const NAMES: usize = 300;
     let (mut world, nodes) = cluster(71);
     world.outbox = 10;
-    // Their commits fall on different instants; starts, a crash and a drain make many messages at once.
+    // The tasks commit at different times. The starts, a crash and a drain each cause a burst of messages.
     for i in 0..NAMES {
         let step = S + MS * u32::try_from(i).unwrap() * 7;
         world.steps.insert(name(&text(i)), step);
@@ -87,7 +87,7 @@ fn full_outboxes_cost_time_and_nothing_else() {
     let mut calls: Vec<_> = (0..NAMES).map(|i| (i, world.start(&nodes[0], &text(i)))).collect();
     for _ in 0..6 {
         world.run_for(S * 20);
-        // Who is told that nobody answered calls again, as the error says.
+        // A caller that gets no answer in time calls again, as the error advises.
         for (i, call) in &mut calls {
             match world.nodes[&nodes[0]].replies.get(call) {
                 Some(Ok(_)) => {}

@@ -1,4 +1,6 @@
-//! The rules, one by one, in a world of virtual time.
+//! Tests of the machine, rule by rule, in virtual time. Start with `spine.rs` for the main paths, and with
+//! `world/mod.rs` for the simulated cluster that most tests use. Rule numbers, and labels such as L2 or H4, refer to
+//! the protocol in `docs/internals`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -67,7 +69,7 @@ use crate::claim::{Claim, Spec};
 use crate::ids::{Name, SessionId};
 use crate::lease::Epoch;
 
-/// Looks that tests take inside.
+/// Accessors for tests.
 impl Machine {
     fn at(&self, name: &str) -> &Task {
         self.tasks.get(&world::name(name)).unwrap()
@@ -77,7 +79,7 @@ impl Machine {
         self.tasks.local(&world::name(name))
     }
 
-    /// Whether the end of a task is here with what it brought.
+    /// Whether this node has a task's end together with its output.
     fn has_end_of(&self, name: &str) -> bool {
         let task = self.tasks.get(&world::name(name));
         task.is_some_and(|task| task.copied_run(&self.env).is_some())

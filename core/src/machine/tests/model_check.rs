@@ -11,7 +11,7 @@ use crate::mode::Mode;
 #[cfg(debug_assertions)]
 use crate::planted::Bug;
 
-/// Explores all of a bound. Returns what of the sometimes was found.
+/// Explores all states within a bound. Returns the `sometimes` properties that some state showed.
 fn check(bound: Bound) -> Vec<&'static str> {
     let begun = Instant::now();
     let checker =
@@ -49,7 +49,7 @@ fn every_property_holds_where_one_node_drains_after_another() {
     assert_eq!(found, ["a third epoch"]);
 }
 
-/// Each side of a cut begins the name without having heard of the other.
+/// Each side of a partition starts the name without knowing of the other.
 #[test]
 fn two_sides_of_a_cut_can_use_one_epoch() {
     let bound = Bound { faults: &[Fault::Cut], runs: 2, ..STEADY };
@@ -63,7 +63,7 @@ fn two_callers_start_one_copy() {
     assert!(check(Bound { runs: 2, ..STEADY }).is_empty());
 }
 
-/// F1. A step that is long goes on on a node that is cut off, until it is dropped.
+/// F1. A long step continues on an isolated node until it is dropped.
 #[test]
 fn nothing_runs_twice_in_quorum() {
     let quorum = Bound { mode: Mode::Quorum, ..STEADY };
@@ -72,7 +72,7 @@ fn nothing_runs_twice_in_quorum() {
     check(Bound { runs: 2, ..quorum });
 }
 
-/// The controls: with a rule that is not kept, a property does not hold.
+/// The controls: each planted bug must violate a property.
 #[test]
 #[cfg(debug_assertions)]
 fn bugs_are_noticed() {

@@ -22,7 +22,7 @@ fn is_checkpoint(message: &Message) -> bool {
 fn released_task_starts_once_although_its_takers_answer_each_other_late() {
     for late in [3, 8, 20] {
         let (mut world, owner, _) = World::owned(1, 3, &Setup::default());
-        // Each taker sees the release, but neither the other's claim nor its answer.
+        // Each claimant sees the release, but neither the other's claim nor its answer.
         world.blocked = Some(|_, _, message| matches!(message, Message::Offer { .. }));
         delay(&mut world, S * late, |message| matches!(message, Message::Ask { .. }));
         delay(&mut world, S * late, is_checkpoint);

@@ -1,4 +1,4 @@
-//! What random interleavings broke once, each in its smallest form.
+//! Minimal forms of failures that random interleavings have found.
 
 use std::time::Duration;
 

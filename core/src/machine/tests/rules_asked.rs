@@ -1,5 +1,5 @@
-//! A run that was only asked for, by a node that died before it was settled: Rules 8 and 9. Where that node's clock
-//! was behind, it ranks above the run of the same job that another node began.
+//! A run that never started, because its claimant died before settling (Rules 8 and 9). If that node's clock was
+//! behind, the run ranks above the run of the same job that another node started.
 
 use std::time::Duration;
 
@@ -14,14 +14,14 @@ use crate::message::{Answer, Message, Past, Verdict};
 
 const S: Duration = Duration::from_secs(1);
 
-/// The other run of the job of `begun`, as its dead claimant published it.
+/// Returns a dead claimant's unsettled claim of a rival run of `begun`.
 fn asked(begun: &Claim, of: &str) -> Claim {
     let asked = claim("a", run(begun.run.number, 0), begun.epoch.0 - 1, of, Phase::Claimed);
     assert!(asked.beats(begun));
     asked
 }
 
-/// How many claims of the name its nodes have numbered since.
+/// Returns the most claims that any of `nodes` has made since the claim number `before`.
 fn claims_since(world: &World, nodes: &[SessionId], before: u64) -> u64 {
     let numbers = nodes.iter().filter_map(|node| world.claim_of(node, "a"));
     numbers.map(|claim| claim.number.saturating_sub(before)).max().unwrap_or(0)
@@ -60,7 +60,7 @@ fn who_takes_over_beside_a_run_that_was_only_asked_for_claims_once() {
     for checkpointed in [true, false] {
         let (mut world, owner, others) = World::owned(5, 4, &Setup::default());
         let begun = Claim { checkpointed, ..world.claim_of(&owner, "a").unwrap().clone() };
-        // It is cut off while it asks, and not yet known to be gone when the owner dies.
+        // The claimant is isolated while it settles, and is not yet known to be gone when the owner dies.
         let claimant = &others[0];
         let asked = Claim { session: claimant.clone(), number: 1_000, ..asked(&begun, "ghost") };
         publish(&mut world, &[&others[1..], std::slice::from_ref(&owner)].concat(), &asked);
@@ -73,7 +73,8 @@ fn who_takes_over_beside_a_run_that_was_only_asked_for_claims_once() {
     }
 }
 
-/// A taker that is told again and again that somebody has the name, whom it takes for dead, does not ask without pause.
+/// A peer keeps answering that the name is held by a node that the claimant knows to be dead. The claimant must pause
+/// between its claims.
 #[test]
 fn who_stepped_back_leaves_a_name_to_others_for_a_while() {
     let (mut world, owner, _) = World::owned(6, 3, &Setup::default());

@@ -1,4 +1,4 @@
-//! Checkpoints at their replicas and in their stores: Rules 19 and 20.
+//! Checkpoints on replicas and on disk: Rules 19 and 20.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::record::NodeState;
 
 const S: Duration = Duration::from_secs(1);
 
-/// A cluster whose task "a" runs and has been acknowledged; its owner, its replica, the third.
+/// Returns a cluster in which a checkpoint of "a" was acknowledged, with the owner, the replica and a third node.
 pub(super) fn acknowledged(seed: u64, setup: &Setup) -> (World, SessionId, SessionId, SessionId) {
     let (mut world, nodes) = World::cluster_of(seed, 3, setup);
     world.goal = 100_000;
@@ -29,8 +29,7 @@ pub(super) fn acknowledged(seed: u64, setup: &Setup) -> (World, SessionId, Sessi
     (world, owner, replica, third)
 }
 
-/// Rule 20: whoever waits for a forced checkpoint does not wait for a peer that keeps nothing: as where there is
-/// none, this node's own store has to do.
+/// Rule 20: if the only peer refuses, the node's own store suffices, as in a cluster of one.
 #[test]
 fn a_forced_checkpoint_does_not_wait_for_a_peer_that_refuses_it() {
     for durable in [true, false] {
@@ -43,15 +42,15 @@ fn a_forced_checkpoint_does_not_wait_for_a_peer_that_refuses_it() {
         world.run_for(S);
         assert!(world.nodes[&owner].goes_on[&name("a")] > before + 10);
         assert_eq!(world.claim_of(&owner, "a").unwrap().floor.is_some(), durable);
-        // And is kept again as soon as that can be.
+        // Replication resumes as soon as the peer can store checkpoints again.
         world.nodes.get_mut(&others[0]).unwrap().disk_full = false;
         world.run_for(S * 11);
         assert!(world.acknowledged[&name("a")].1 > before);
     }
 }
 
-/// C5: nor does it return before this node's own store has it, nor when that has failed too, whichever is
-/// heard of first.
+/// C5: the checkpoint returns only once the node's own store has it, and not if that write fails too, in either order
+/// of the answers.
 #[test]
 fn a_forced_checkpoint_that_no_peer_keeps_waits_for_its_own_store() {
     let setup = Setup { durable: true, ..Setup::default() };
@@ -82,7 +81,7 @@ fn a_forced_checkpoint_that_no_peer_keeps_waits_for_its_own_store() {
     }
 }
 
-/// C5: it is tried again where nobody could keep it, here and there, until somebody does.
+/// C5: the checkpoint is retried locally and on the peer, until one of them stores it.
 #[test]
 fn a_forced_checkpoint_that_nobody_could_keep_is_tried_again() {
     for (leaves, heals) in [(false, 0), (false, 1), (true, 0)] {
@@ -117,7 +116,7 @@ fn a_forced_checkpoint_that_nobody_could_keep_is_tried_again() {
     }
 }
 
-/// Rule 20: a replica answers a lower epoch `Superseded`, and keeps what came as a branch.
+/// Rule 20: a replica answers a lower epoch with `Superseded`, and keeps the checkpoint as a branch.
 #[test]
 fn a_zombie_is_told_that_it_is_superseded() {
     let (mut world, owner, replica, third) = acknowledged(7, &Setup::default());
@@ -158,7 +157,7 @@ fn a_zombie_is_told_that_it_is_superseded() {
 #[test]
 fn an_owner_that_knows_of_a_later_one_relies_on_no_acknowledgement() {
     let (mut world, owner, _, third) = acknowledged(7, &Setup::default());
-    // Without a proof of its life, the later owner does not stop this one yet.
+    // Without proof that the later owner is alive, this owner does not stop yet.
     world.cut_both(&owner, &third);
     let claim = world.claim_of(&owner, "a").unwrap().clone();
     let later = Claim { session: third, number: 77, epoch: claim.epoch.next(), ..claim };
@@ -170,7 +169,7 @@ fn an_owner_that_knows_of_a_later_one_relies_on_no_acknowledgement() {
     assert_eq!(acknowledged(&world), before);
 }
 
-/// Replicas are moved when membership changes, and old ones are told to forget.
+/// Replicas change with the membership, and former replicas are asked to drop their copies.
 #[test]
 fn a_dead_replica_is_replaced() {
     let (mut world, ..) = World::owned(8, 4, &Setup::default());
@@ -187,8 +186,8 @@ fn a_dead_replica_is_replaced() {
     assert!(world.since("a", died)[0].from_seq > 40);
 }
 
-/// Cordoned nodes take no tasks, and at the start of a deploy every old node may be one. They go on
-/// keeping what others commit: else a crash or a drain costs everything since the cordon.
+/// At the start of a deploy, every old node may be cordoned. Cordoned nodes must still store checkpoints, or a crash or
+/// a drain would lose all work since the cordon.
 #[test]
 fn cordoned_nodes_keep_checkpoints_where_nobody_else_is_there() {
     for drains in [false, true] {
@@ -210,7 +209,7 @@ fn cordoned_nodes_keep_checkpoints_where_nobody_else_is_there() {
             world.run_until(S * 8, "runs again", |w| w.running("a").len() == 1);
             world.assert_no_overlap();
             let again = world.stretches.iter().rfind(|s| s.name == name("a")).unwrap();
-            // What a second brings at most is not committed yet.
+            // Up to a second of work is not committed yet.
             let second = S.as_micros() / world.step.as_micros();
             let from = u128::from(again.from_seq);
             assert!(from + second + 5 >= done, "{drains} {n}: {done} steps, and on from {from}");
@@ -218,7 +217,7 @@ fn cordoned_nodes_keep_checkpoints_where_nobody_else_is_there() {
     }
 }
 
-/// A node that is cordoned is likely to be the next to go.
+/// A cordoned node is likely to be the next to leave.
 #[test]
 fn a_node_that_takes_tasks_keeps_checkpoints_before_one_that_does_not() {
     let (mut world, ..) = World::owned(8, 3, &Setup::default());
@@ -263,7 +262,7 @@ fn a_replica_whose_disk_is_full_is_passed_over() {
     assert!(world.told(&owner, |n| matches!(n, Notice::Unstored { elsewhere: true, .. })) > 0);
 }
 
-/// C5: a write that fails costs nothing of what was stored before it, however many of them are under way.
+/// C5: failed writes do not damage earlier checkpoints, however many writes are in flight.
 #[test]
 fn a_write_that_fails_costs_nothing_that_was_acknowledged_before() {
     for (seed, step) in (40..44).flat_map(|seed| [MS / 20, MS * 50].map(|step| (seed, step))) {
@@ -286,7 +285,7 @@ fn a_write_that_fails_costs_nothing_that_was_acknowledged_before() {
         world.run_for(S * 2);
         let taken = world.since("a", died);
         assert!(taken.first().is_some_and(|s| s.from_seq >= acknowledged), "{seed}: {taken:?}");
-        // Its own writes fail too.
+        // The new owner's own writes fail too.
         world.run_for(S);
         assert_eq!(world.running("a"), [replica]);
     }
@@ -301,7 +300,7 @@ fn newest(world: &World, at: &SessionId) -> Option<Position> {
     runs.flat_map(|run| &run.checkpoints).map(|(header, _)| header.position).max()
 }
 
-/// A commit that a full queue or a broken link has swallowed goes out again.
+/// A full queue or a broken link can drop a commit.
 #[test]
 fn a_commit_that_is_lost_on_its_way_is_sent_again() {
     let (mut world, owner, replica, third) = acknowledged(21, &Setup::default());
@@ -316,7 +315,7 @@ fn a_commit_that_is_lost_on_its_way_is_sent_again() {
     assert_eq!(newest(&world, &owner), kept);
 }
 
-/// C5: without a replica only what the disk has taken is acknowledged.
+/// C5: without a replica, a commit is acknowledged only once it is on disk.
 #[test]
 fn a_commit_that_nobody_has_stored_is_not_acknowledged() {
     let setup = Setup { durable: true, ..Setup::default() };
@@ -334,7 +333,7 @@ fn a_commit_that_nobody_has_stored_is_not_acknowledged() {
     assert!(claim.checkpointed && claim.floor.is_some(), "{claim:?}");
 }
 
-/// C5: a checkpoint that comes again while it is being written is not held yet.
+/// C5: a checkpoint that arrives again while it is being written does not count as stored yet.
 #[test]
 fn a_checkpoint_is_acknowledged_once_it_is_written_and_not_before() {
     let (mut world, owner, replica, _) = acknowledged(23, &Setup::default());
@@ -371,7 +370,7 @@ fn a_checkpoint_is_acknowledged_once_it_is_written_and_not_before() {
     assert_eq!(replies, [false]);
 }
 
-/// C5: what a replica could not store it does not have, however often it is given it.
+/// C5: a replica does not have a checkpoint that it failed to store, however often the checkpoint is resent.
 #[test]
 fn a_replica_with_a_full_disk_acknowledges_nothing() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -395,7 +394,7 @@ fn a_replica_with_a_full_disk_acknowledges_nothing() {
     assert!(world.disk_of(replica).runs.values().any(|run| !run.checkpoints.is_empty()));
 }
 
-/// C1: a read that fails once (EIO, too many open files) is not the loss of what is on the disk.
+/// C1: one failed read (EIO, too many open files) does not mean that the file is lost.
 #[test]
 fn a_read_that_fails_once_does_not_make_a_replica_forget() {
     let setup = Setup { durable: true, ..Setup::default() };
@@ -406,7 +405,7 @@ fn a_read_that_fails_once_does_not_make_a_replica_forget() {
     let header = held.max_by_key(|header| header.position).unwrap();
     assert!(header.position.seq >= acknowledged);
     world.give(&others[0], Event::Loaded { header, state: None, failed: true });
-    // Before the next step has been committed.
+    // The owner dies before its next commit.
     let died = world.now;
     world.crash(&owner);
     world.run_for(S * 5);
@@ -414,8 +413,8 @@ fn a_read_that_fails_once_does_not_make_a_replica_forget() {
     assert!(after.first().is_some_and(|s| s.from_seq >= acknowledged), "{after:?}");
 }
 
-/// A replica that was told to keep its copy no longer has none, whatever it acknowledged before: when the one that took
-/// its place has gone too, it gets another, and a drain to it does not take it for sealed.
+/// A replica that was asked to drop its copy has none, whatever it acknowledged before. When its successor is gone too,
+/// it gets a new copy, and a drain does not assume that it has the final checkpoint.
 #[test]
 fn a_replica_that_was_told_to_forget_counts_as_a_holder_no_more() {
     let mut seen = 0;
@@ -463,7 +462,7 @@ fn a_replica_that_was_told_to_forget_counts_as_a_holder_no_more() {
     assert!(seen >= 9, "{seen}");
 }
 
-/// No commit follows, and its node may die before long.
+/// No commit follows, and the owner may die soon.
 #[test]
 fn what_a_stuck_task_leaves_behind_is_replicated_at_once() {
     let (mut world, owner, _) = World::owned(3, 3, &Setup::default());
@@ -482,13 +481,13 @@ fn what_a_stuck_task_leaves_behind_is_replicated_at_once() {
     assert_eq!(newest(&world, &replica).0.position, position);
 }
 
-/// Whether the n-th node of a cluster says that it has stored a checkpoint.
+/// Matches the replies of node `N` to checkpoints.
 fn is_stored_at<const N: usize>(from: &SessionId, _: &SessionId, message: &Message) -> bool {
     matches!(message, Message::CheckpointReply { .. }) && from.node.as_str() == format!("n{N}")
 }
 
-/// It neither stores a checkpoint nor says that it cannot: somebody else is to. Who is silent has refused nothing:
-/// where nobody else is there it is waited for.
+/// The replica neither stores a checkpoint nor refuses it, so another node takes its place. Silence is no refusal:
+/// without another node, the owner keeps waiting.
 #[test]
 fn a_replica_whose_disk_hangs_is_passed_over() {
     let hangs = [is_stored_at::<0>, is_stored_at::<1>, is_stored_at::<2>];
@@ -514,7 +513,7 @@ fn a_replica_whose_disk_hangs_is_passed_over() {
     }
 }
 
-/// Each has its turn, not the first two for ever.
+/// The owner tries every peer in turn, and does not alternate between the first two.
 #[test]
 fn a_replica_is_found_though_two_disks_hang() {
     for seed in 0..6 {
@@ -533,7 +532,7 @@ fn a_replica_is_found_though_two_disks_hang() {
     }
 }
 
-/// What it has stored counts, though it was not asked any more by the time it said so.
+/// A late acknowledgement counts, even if the node is no longer a replica by then.
 #[test]
 fn a_forced_checkpoint_is_over_when_a_slow_replica_has_it_after_all() {
     let hangs = [is_stored_at::<0>, is_stored_at::<1>, is_stored_at::<2>];
@@ -550,7 +549,7 @@ fn a_forced_checkpoint_is_over_when_a_slow_replica_has_it_after_all() {
     assert!(world.nodes[&owner].goes_on[&name("a")] > waits + 20);
 }
 
-/// A platform that sees it ready may stop the other one at once, or that one crashes.
+/// As soon as the new node is ready, a platform may stop the other node, or that node may crash.
 #[test]
 fn a_node_that_has_just_come_up_holds_what_the_only_other_one_runs() {
     for seed in 0..6 {

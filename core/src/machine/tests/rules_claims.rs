@@ -54,7 +54,7 @@ pub(super) const fn run(number: u64, uuid: u128) -> RunId {
     RunId { number, uuid: Uuid::from_u128(uuid) }
 }
 
-/// Everybody hears by gossip that `of` claims the name.
+/// Delivers a claim to `nodes` by gossip.
 pub(super) fn publish(world: &mut World, nodes: &[SessionId], claim: &Claim) {
     for node in nodes {
         let changes = vec![(claim.name.clone(), Some(claim.clone()))];
@@ -62,7 +62,7 @@ pub(super) fn publish(world: &mut World, nodes: &[SessionId], claim: &Claim) {
     }
 }
 
-/// Short durations, for what takes a day.
+/// Short timeouts, for tests that would otherwise span a day.
 pub(super) fn short() -> Timing {
     let timing = Timing {
         gossip_interval: MS * 200,
@@ -81,7 +81,7 @@ pub(super) fn short() -> Timing {
     timing
 }
 
-/// Rule 8: of what is above a claim only what has the name, or had it in the same run, makes the claim useless.
+/// Rule 8: a higher claim replaces another only if it holds the name, or held it in the same run.
 #[test]
 fn what_only_asks_or_stepped_back_replaces_no_other_run() {
     let of = |number, phase| claim("a", run(number, 1), 5, "a", phase);
@@ -98,7 +98,7 @@ fn what_only_asks_or_stepped_back_replaces_no_other_run() {
     assert!(!of(1, Phase::Running).replaces(&above(1, Phase::Running)), "it is lower");
 }
 
-/// Rule 9, its whole order.
+/// Rule 9: the complete order.
 #[test]
 fn claims_are_ordered_by_run_then_end_then_lease() {
     let of = |run, epoch, of, phase| claim("a", run, epoch, of, phase);
@@ -118,7 +118,7 @@ fn claims_are_ordered_by_run_then_end_then_lease() {
     above(of(run(1, 1), 1, "b", Phase::Finished), of(run(1, 1), 1, "a", Phase::Finished));
 }
 
-/// Rule 9 and its "Else": a minority whose database is away must not fail the majority's run.
+/// Rule 9: a minority that cannot reach its database must not fail the majority's run.
 #[test]
 fn a_minority_that_fails_a_run_does_not_end_the_majoritys() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -145,7 +145,7 @@ fn a_minority_that_fails_a_run_does_not_end_the_majoritys() {
     assert!(claims < 6, "no livelock of claims: {claims}");
 }
 
-/// Rule 9: a failure below a live claim does not keep the next taker out either.
+/// Rule 9: a failure below a live claim does not block the next takeover either.
 #[test]
 fn a_revoked_failure_ends_nothing_when_the_owner_dies() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -163,7 +163,7 @@ fn a_revoked_failure_ends_nothing_when_the_owner_dies() {
     assert_eq!(world.running("a").len(), 1);
 }
 
-/// Rule 9: a running owner claims anew above whatever neither runs nor has ended; it never stops.
+/// Rule 9: a running owner raises its epoch above any claim that neither runs nor has ended, and never stops for it.
 #[test]
 fn a_running_owner_steps_over_claims_that_do_not_run() {
     let (mut world, nodes) = World::cluster(5, 3);
@@ -192,8 +192,8 @@ fn a_running_owner_steps_over_claims_that_do_not_run() {
     assert!(stretches.windows(2).all(|w| w[0].end == Some(w[1].start)), "nothing stopped");
 }
 
-/// Rules 9 and 21: a higher running claim without proof of life stops nobody, and is stepped over
-/// once its session is gone.
+/// Rules 9 and 21: a higher running claim stops no task without proof that its node is alive. The owner raises its
+/// epoch above that claim once the claim's session is gone.
 #[test]
 fn a_running_owner_steps_over_a_corpse_that_ran() {
     let (mut world, nodes) = World::cluster(6, 3);
@@ -206,7 +206,7 @@ fn a_running_owner_steps_over_a_corpse_that_ran() {
     publish(&mut world, &nodes, &corpse);
     for node in &nodes {
         world.give(node, Event::Suspicion { of: corpse.session.clone(), suspected: true });
-        // Its last heartbeats come by relay, as they do after a heal.
+        // The dead node's last heartbeats arrive through other nodes, as they do after a partition.
         world.give(node, Event::Heartbeat { of: corpse.session.clone() });
     }
     world.run_for(S);
@@ -219,7 +219,7 @@ fn a_running_owner_steps_over_a_corpse_that_ran() {
     assert_eq!(world.told(&owner, |n| matches!(n, Notice::Conflict { .. })), 0);
 }
 
-/// Rule 9: who wins by its run mints above the loser's epochs.
+/// Rule 9: an owner that wins by its run raises its epoch above the loser's epochs.
 #[test]
 fn a_winner_by_run_claims_above_all_epochs_seen() {
     let (mut world, nodes) = World::cluster(7, 3);
@@ -234,13 +234,13 @@ fn a_winner_by_run_claims_above_all_epochs_seen() {
     world.run_for(S);
     assert!(world.claim_of(&owner, "a").unwrap().epoch > loser.epoch);
     assert_eq!(world.runner("a"), owner);
-    // Who hears the header before the new claim must not take the name for released: two owners that did minted above
-    // each other without end.
+    // A peer that receives the header before the new claim must not treat the name as released, or two owners could
+    // outbid each other forever.
     let (.., watermark, released) = &world.nodes[&owner].header;
     assert!(*watermark < mine.number && !released.contains(&mine.number));
 }
 
-/// Rule 9: two ends of one run: the higher lease stands, and somebody is told.
+/// Rule 9: of two ends of one run the higher lease wins, and one node reports the conflict.
 #[test]
 fn two_finished_copies_end_as_one_with_an_event() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -349,8 +349,8 @@ fn an_end_without_replicas_is_published_on() {
     assert_eq!(world.running("a").len(), 0);
 }
 
-/// Rule 18: a source waits for its target until that runs. Where the source is afterwards, perhaps
-/// gone before this node came, keeps no taker waiting.
+/// Rule 18: a source matters only until its target runs the task. Afterwards a takeover does not wait for the source,
+/// which may have left before this node joined.
 #[test]
 fn a_transfer_that_has_arrived_keeps_nobody_waiting_for_its_source() {
     let (mut world, runner, others) = World::owned(20, 3, &Setup::default());
@@ -363,7 +363,7 @@ fn a_transfer_that_has_arrived_keeps_nobody_waiting_for_its_source() {
     world.run_until(MS * 200, "it is taken over", |world| !world.running("a").is_empty());
 }
 
-/// Rule 18: a decision is heard of, and not yet the claim of its target: who takes over from both claims above the
+/// Rule 18: a node knows the decision, but not yet the target's claim. If it takes over from both, it claims above the
 /// epoch that the target may be running (H3).
 #[test]
 fn who_takes_over_from_a_target_it_has_not_heard_claims_above_its_epoch() {
@@ -385,7 +385,7 @@ fn who_takes_over_from_a_target_it_has_not_heard_claims_above_its_epoch() {
     assert!(taken > given, "{taken} after {given}");
 }
 
-/// Rule 9: a failure is no end once a live claim is above it, and is one beside any other.
+/// Rule 9: a failure stops being an end once a live claim is above it. No other claim revokes it.
 #[test]
 fn a_failure_is_revoked_by_a_live_claim_above_it_alone() {
     let (world, nodes) = World::cluster(19, 2);
@@ -415,7 +415,7 @@ fn a_failure_is_revoked_by_a_live_claim_above_it_alone() {
     }
 }
 
-/// Rule 12: who has not heard of the new owner yet would take the name for free.
+/// Rule 12: otherwise a node that does not know the new owner yet would treat the name as free.
 #[test]
 fn a_record_stays_until_everybody_has_had_the_time_to_hear_of_the_one_above_it() {
     let (mut world, owner, _) = World::owned(8, 3, &Setup::default());
@@ -427,7 +427,7 @@ fn a_record_stays_until_everybody_has_had_the_time_to_hear_of_the_one_above_it()
     assert!(world.claim_of(&owner, "a").is_none());
 }
 
-/// Rule 9: a store may have the other's token of the same epoch already: the winner mints above it.
+/// Rule 9: a store may already have the rival's token of the same epoch, so the winner raises its epoch.
 #[test]
 fn the_winner_of_a_tie_claims_above_it() {
     let (mut world, nodes) = World::cluster(7, 3);
@@ -442,8 +442,8 @@ fn the_winner_of_a_tie_claims_above_it() {
     world.run_for(S);
     assert!(world.claim_of(&owner, "a").unwrap().epoch > loser.epoch);
     assert_eq!(world.runner("a"), owner);
-    // Who hears the header before the new claim must not take the name for released: two owners that did minted above
-    // each other without end.
+    // A peer that receives the header before the new claim must not treat the name as released, or two owners could
+    // outbid each other forever.
     let (.., watermark, released) = &world.nodes[&owner].header;
     assert!(*watermark < mine.number && !released.contains(&mine.number));
 }

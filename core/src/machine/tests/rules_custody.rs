@@ -1,4 +1,4 @@
-//! The dead: custody and burial, Rule 24.
+//! Rule 24: the tasks of a dead node are parked if no node can run them, and its session is forgotten later.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ fn unable() -> Setup {
     Setup { kinds: vec![("count", 1)], timing: short(), ..Setup::default() }
 }
 
-/// Three nodes that cannot run "a" and one that does, which dies.
+/// Starts three nodes that cannot run "a", and one that runs it and then dies.
 fn orphan(seed: u64) -> (World, Vec<SessionId>, SessionId) {
     let mut world = World::new(seed);
     world.goal = 100_000;
@@ -32,7 +32,7 @@ fn orphan(seed: u64) -> (World, Vec<SessionId>, SessionId) {
     orphan_in(world, nodes)
 }
 
-/// The same in this cluster.
+/// Adds a node that runs "a" to a cluster, and crashes that node.
 fn orphan_in(mut world: World, nodes: Vec<SessionId>) -> (World, Vec<SessionId>, SessionId) {
     let runner = world.boot("runner", able(), Disk::default());
     world.run_for(S * 4);
@@ -55,7 +55,7 @@ fn assert_resumed(world: &World, by: &SessionId) {
     assert!(last.from_seq > 10, "resumed from {}", last.from_seq);
 }
 
-/// Nobody eligible takes it within T + K: one node keeps it, and an able one gets it when it comes.
+/// If no eligible node takes the task within T + K, one node parks it until an eligible node joins.
 #[test]
 fn a_task_that_no_node_runs_is_kept_for_one_that_does() {
     let (mut world, nodes, runner) = orphan(1);
@@ -65,7 +65,7 @@ fn a_task_that_no_node_runs_is_kept_for_one_that_does() {
     let keeper = keeper(&world, &nodes[0]);
     assert!(nodes.contains(&keeper));
     assert_eq!(world.told(&keeper, |n| matches!(n, Notice::Parked { .. })), 1);
-    // Long after gossip has forgotten the dead, and with the burial behind.
+    // The eligible node joins long after gossip and the machines have forgotten the dead session.
     world.gossip_forgets(&runner);
     world.run_for(S * 30);
     let able = world.boot("able", able(), Disk::default());
@@ -74,8 +74,8 @@ fn a_task_that_no_node_runs_is_kept_for_one_that_does() {
     world.assert_no_overlap();
 }
 
-/// A parked task is handed over, its target dies having been told, and the next one cannot keep the
-/// state: it waits for one that can, and is not left as decided in favour of the dead.
+/// A parked task is handed over, its target dies after the decision, and the next target cannot store the state. The
+/// task must wait for a node that can, and not stay transferred to the dead one.
 #[test]
 fn a_parked_task_whose_targets_fail_after_the_decision_is_still_to_be_had() {
     let (mut world, nodes, _) = orphan(1);
@@ -99,7 +99,6 @@ fn a_parked_task_whose_targets_fail_after_the_decision_is_still_to_be_had() {
     world.assert_no_overlap();
 }
 
-/// The custody holder dies in its turn.
 #[test]
 fn custody_outlives_its_holder() {
     let (mut world, nodes, _) = orphan(2);
@@ -114,7 +113,6 @@ fn custody_outlives_its_holder() {
     assert_resumed(&world, &able);
 }
 
-/// The custody holder drains.
 #[test]
 fn custody_outlives_its_holders_drain() {
     let (mut world, nodes, _) = orphan(3);
@@ -133,14 +131,14 @@ fn custody_outlives_its_holders_drain() {
     assert_resumed(&world, &able);
 }
 
-/// An able node that was full takes it when it has room, also where that node is the one that keeps it.
+/// The eligible node takes the task once it has a free slot, also if that node is the one that parked it.
 #[test]
 fn a_kept_task_goes_to_a_node_that_was_full() {
     let mut kept_there = 0;
     for i in 0..6 {
         let mut world = World::new(4);
         world.goal = 100_000;
-        // Another name is the first in line for the name each time.
+        // Each node id gives another rendezvous order for the task.
         let full = Setup { max_running: 1, ..able() };
         let full = world.boot(&format!("able{i}"), full, Disk::default());
         let nodes = vec![full.clone(), world.boot("n0", unable(), Disk::default())];
@@ -158,7 +156,6 @@ fn a_kept_task_goes_to_a_node_that_was_full() {
     assert!((1..6).contains(&kept_there), "{kept_there}");
 }
 
-/// What is kept, paused or parked, runs nowhere, and takes no room from what does.
 #[test]
 fn what_is_kept_counts_as_none_that_runs() {
     let (mut world, owner, _) = World::owned(5, 1, &Setup { max_running: 1, ..Setup::default() });
@@ -178,7 +175,7 @@ fn what_is_kept_counts_as_none_that_runs() {
     assert_eq!(world.runner("a"), owner);
 }
 
-/// A session is buried once its names are in other hands; its relayed heartbeat revives nothing.
+/// A dead session is forgotten once other nodes have its tasks, and its relayed heartbeats do not revive it.
 #[test]
 fn the_buried_stay_buried_whatever_gossip_says() {
     let (mut world, nodes, runner) = orphan(5);
@@ -194,7 +191,7 @@ fn the_buried_stay_buried_whatever_gossip_says() {
     assert_eq!(keeper(&world, &nodes[0]), parked);
 }
 
-/// A datagram of a buried session, fresh and echoed, ends the burial: its claims count again.
+/// A fresh datagram with an echo revives a forgotten session, and its claims count again.
 #[test]
 fn a_buried_session_that_comes_back_counts_again() {
     let (mut world, nodes, runner) = orphan(6);
@@ -213,7 +210,7 @@ fn a_buried_session_that_comes_back_counts_again() {
     assert!(world.nodes[at].machine.members().get(&runner).is_none(), "not echoed");
     let sent = world.now;
     world.run_for(MS * 5);
-    // What gossip brings of it meanwhile is kept, and void.
+    // Claims that gossip brings meanwhile are kept, but do not count yet.
     let higher = Claim { epoch: Epoch(claim.epoch.0 + 50), version: claim.version + 1, ..claim };
     let changes = vec![(name("a"), Some(higher.clone()))];
     world.give(at, Event::Claims { of: runner.clone(), changes });
@@ -222,7 +219,7 @@ fn a_buried_session_that_comes_back_counts_again() {
     assert_eq!(world.owner(at, "a"), Some(&higher));
 }
 
-/// Joiners are told who is buried: a corpse's claims start nothing there.
+/// So a dead node's claims start nothing on the new node.
 #[test]
 fn a_joiner_is_told_of_the_buried() {
     let (mut world, nodes, runner) = orphan(7);
@@ -235,14 +232,13 @@ fn a_joiner_is_told_of_the_buried() {
     assert_eq!(world.running("a").len(), 0);
 }
 
-/// What gossip may bring long after everybody has buried a session: a claim of it and a spec.
+/// Returns an invented session, whose claim and spec gossip could bring long after all nodes have forgotten it.
 fn ghost(world: &World, at: &SessionId) -> SessionId {
     let live = world.owner(at, "alive").unwrap().clone();
     SessionId::new(live.session.node, Uuid::from_u128(4711))
 }
 
-/// A claim of a session that the others have buried, and that nobody else ever spoke of, is no
-/// reason to start anything, though the asker never knew of the burial.
+/// The claim of a session that the peers have forgotten starts nothing, even on a node that never knew that session.
 #[test]
 fn a_claim_of_a_session_that_a_peer_has_buried_revives_nothing() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -272,7 +268,7 @@ fn a_claim_of_a_session_that_a_peer_has_buried_revives_nothing() {
     world.give(asker, Event::Specs { specs: vec![spec] });
     world.give(asker, Event::Claims { of: dead.clone(), changes: vec![(name("a"), Some(claim))] });
     world.give(asker, Event::Suspicion { of: dead.clone(), suspected: true });
-    // Whom it asks about the silent one does not tell it before it has claimed the name.
+    // The peers' reports of the forgotten session are lost, so the node claims the name first.
     world.blocked = Some(|_, _, message| matches!(message, Message::Buried { .. }));
     world.run_until(S * 5, "it has claimed the name", |w| w.claim_of(asker, "a").is_some());
     world.run_for(MS * 10);
@@ -290,7 +286,7 @@ fn a_claim_of_a_session_that_a_peer_has_buried_revives_nothing() {
     assert_eq!(world.claim_of(asker, "a"), None, "nothing of it is left");
 }
 
-/// Whoever has had news of the session knows better than who has buried it.
+/// A node that has recently seen a session knows better than a peer that has forgotten it.
 #[test]
 fn a_burial_elsewhere_is_no_reason_to_drop_what_a_session_heard_of_lately_held() {
     let setup = Setup { durable: true, known_dead: false, ..Setup::default() };
@@ -301,7 +297,7 @@ fn a_burial_elsewhere_is_no_reason_to_drop_what_a_session_heard_of_lately_held()
     world.crash(&owner);
     let now = world.now;
     world.nodes.get_mut(&mistaken).unwrap().machine.env.graves.buried.insert(owner.clone(), now);
-    // Its successor proves that it is gone, long before the silence floor.
+    // The successor proves that the session is gone, long before the failure timeout.
     world.boot(owner.node.as_str(), Setup { seeds: true, ..setup }, disk);
     world.run_for(S * 5);
     assert_eq!(world.running("a").len(), 1, "{:?}", world.owner(&mistaken, "a"));
@@ -309,8 +305,8 @@ fn a_burial_elsewhere_is_no_reason_to_drop_what_a_session_heard_of_lately_held()
     world.assert_no_overlap();
 }
 
-/// Rule 24: a dead session is not buried as long as nobody alive has what it had. A record below its claim is
-/// none of that.
+/// Rule 24: a dead session is not forgotten until a live node has its tasks. A lower claim does not count as having the
+/// task.
 #[test]
 fn a_dead_session_is_not_buried_for_a_claim_below_its_own() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -320,7 +316,7 @@ fn a_dead_session_is_not_buried_for_a_claim_below_its_own() {
     let below =
         Claim { epoch: Epoch(above.epoch.0 - 1), phase: Phase::Released, session, number, ..above };
     for other in &others {
-        // They take nothing over.
+        // The cordon prevents a takeover.
         world.give(other, Event::Cordon(true));
     }
     world.crash(&owner);
@@ -332,12 +328,12 @@ fn a_dead_session_is_not_buried_for_a_claim_below_its_own() {
     world.give(&others[0], Event::Cordon(false));
     world.run_for(S * 3);
     assert_eq!(world.runner("a"), others[0]);
-    // Now somebody has it.
+    // A live node has the task, so the session can be forgotten.
     world.run_for(setup.timing.dead_node_grace);
     assert!(world.nodes[&others[0]].machine.view().get(&name("a"), &owner).is_none());
 }
 
-/// Else tasks would stand still without a word.
+/// Otherwise tasks would stall without any message.
 #[test]
 fn where_all_nodes_are_cordoned_a_person_is_told_of_what_runs_nowhere() {
     let (mut world, owner, others) = World::owned(15, 3, &Setup::default());
@@ -357,7 +353,7 @@ fn where_all_nodes_are_cordoned_a_person_is_told_of_what_runs_nowhere() {
     assert_eq!(world.runner("a"), others[0]);
 }
 
-/// Rule 24: nor for one above it whose session is gone too. What it says of the state is all that is left.
+/// Rule 24: the first dead session's claim is the only record of the task's state, so it must stay.
 #[test]
 fn a_dead_session_is_not_buried_for_a_claim_of_another_that_is_dead() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -367,7 +363,7 @@ fn a_dead_session_is_not_buried_for_a_claim_of_another_that_is_dead() {
     let above =
         Claim { epoch: below.epoch.next(), phase: Phase::Claimed, session, number: 1, ..below };
     for other in &others {
-        // They take nothing over.
+        // The cordon prevents a takeover.
         world.give(other, Event::Cordon(true));
     }
     publish(&mut world, &others, &above);
@@ -383,7 +379,7 @@ fn a_dead_session_is_not_buried_for_a_claim_of_another_that_is_dead() {
     assert!(machine.members().is_gone(&above.session) && machine.members().is_gone(&owner));
 }
 
-/// Rules 20 and 24: whoever keeps it.
+/// Rules 20 and 24: the task stays parked on whichever node holds it.
 #[test]
 fn a_drain_does_not_start_what_waits_to_be_resumed() {
     let (mut world, nodes) = World::cluster(8, 3);
@@ -397,7 +393,7 @@ fn a_drain_does_not_start_what_waits_to_be_resumed() {
     assert!(world.running("a").is_empty());
 }
 
-/// Rule 20: also where its keeper has died since.
+/// Rule 20: this also holds if the node that parked the task has died since.
 #[test]
 fn one_order_is_enough_to_resume_a_task_without_its_state() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -415,7 +411,7 @@ fn one_order_is_enough_to_resume_a_task_without_its_state() {
     assert_eq!(world.running("a"), [last]);
 }
 
-/// Rules 20 and 24: also where nobody could be offered it.
+/// Rules 20 and 24: no node could be offered the task.
 #[test]
 fn what_waits_to_be_resumed_does_so_after_its_keeper_has_left_without_a_taker() {
     let (mut world, nodes) = World::cluster(8, 1);

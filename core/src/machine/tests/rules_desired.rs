@@ -1,4 +1,4 @@
-//! What the user wants of a run, and quarantine: Rules 23 and 26.
+//! Commands for a run (pause, resume, cancel), and quarantine: Rules 23 and 26.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::placement;
 
 const S: Duration = Duration::from_secs(1);
 
-/// The register is a join: the highest version, and cancel absorbs.
+/// Commands merge as a register: the highest version wins, but a cancel wins over everything.
 #[test]
 fn a_cancel_absorbs_whatever_comes_later() {
     let desired = |version, writer: &str, want| Desired {
@@ -38,11 +38,11 @@ fn a_cancel_absorbs_whatever_comes_later() {
     assert!(!same.replaces(&same));
 }
 
-/// Whoever asks for what can have no effect is told so, from the cancel until the run is forgotten.
+/// A command that can have no effect fails, from the cancel until the run is forgotten.
 #[test]
 fn a_cancelled_run_is_neither_paused_nor_resumed_and_whoever_tries_is_told() {
     let (mut world, nodes) = World::cluster(11, 3);
-    // It stops at the end of a step, which is long in coming.
+    // The task stops only at the end of its step, which is very long.
     world.step = S * 10_000;
     world.start(&nodes[0], "a");
     world.run_for(S * 2);
@@ -65,7 +65,6 @@ fn a_cancelled_run_is_neither_paused_nor_resumed_and_whoever_tries_is_told() {
     }
 }
 
-/// An owner that cannot be reached obeys at the heal.
 #[test]
 fn an_unreachable_owner_obeys_at_the_heal() {
     let (mut world, owner, others) = World::owned(1, 3, &Setup::default());
@@ -81,7 +80,7 @@ fn an_unreachable_owner_obeys_at_the_heal() {
     assert_eq!(world.owner(caller, "a").unwrap().phase, Phase::Cancelled);
 }
 
-/// An order outlives its caller: the home publishes it too, and the taker obeys.
+/// The name's home node publishes the command too, and the next owner obeys it.
 #[test]
 fn an_order_outlives_its_caller() {
     for want in [Want::Pause, Want::Cancel] {
@@ -103,7 +102,7 @@ fn an_order_outlives_its_caller() {
     }
 }
 
-/// Whoever is told that the task is paused or cancelled may end its process: a script, or a service that stops.
+/// A caller may exit as soon as it has its answer, as a script or a stopping service does.
 #[test]
 fn an_order_that_was_answered_outlives_the_node_that_gave_it() {
     for seed in 0..8 {
@@ -124,7 +123,7 @@ fn an_order_that_was_answered_outlives_the_node_that_gave_it() {
     }
 }
 
-/// A paused task stays paused when its keeper drains or dies, without a step in between.
+/// A paused task stays paused when its owner drains or dies, and runs no step in between.
 #[test]
 fn a_paused_task_stays_paused_wherever_it_goes() {
     let (mut world, owner, others) = World::owned(3, 4, &Setup::default());
@@ -147,7 +146,7 @@ fn a_paused_task_stays_paused_wherever_it_goes() {
     assert_eq!(world.since("a", paused)[0].from_seq, steps);
 }
 
-/// It can be paused for weeks: the next death must not be that of its last copy.
+/// A task can be paused for weeks, so the next crash must not take its last copy.
 #[test]
 fn what_is_paused_has_as_many_copies_as_what_runs_whoever_dies() {
     const TASKS: usize = 16;
@@ -181,7 +180,7 @@ fn what_is_paused_has_as_many_copies_as_what_runs_whoever_dies() {
             world.crash(&worker);
             world.run_for(S * 2);
         }
-        // Only the front end is left, which keeps them, and whoever comes gets them.
+        // Only the front end is left. It holds the tasks, and the next worker gets them.
         let worker = world.boot("d", Setup::default(), Disk::default());
         world.run_for(S * 15);
         for (task, done) in tasks.iter().zip(done) {
@@ -199,7 +198,8 @@ fn what_is_paused_has_as_many_copies_as_what_runs_whoever_dies() {
     }
 }
 
-/// Rule 28: a task whose process died on trial is held back; and only `resume` ends that, whoever dies meanwhile.
+/// Rule 28: a task whose process died in an isolated retry is quarantined. Only `resume` ends that, whichever nodes die
+/// meanwhile.
 #[test]
 fn a_task_that_kills_its_nodes_is_quarantined_until_resumed() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -225,7 +225,8 @@ fn a_task_that_kills_its_nodes_is_quarantined_until_resumed() {
     assert_eq!(world.running("a").len(), 1);
 }
 
-/// Rule 26: it has got on where it runs now, and says so, whatever whoever takes it over finds.
+/// Rule 26: the owner publishes that the task has made progress, so the count does not depend on what a later owner
+/// finds.
 #[test]
 fn what_a_task_does_where_it_runs_takes_its_strikes_away() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -244,10 +245,10 @@ fn what_a_task_does_where_it_runs_takes_its_strikes_away() {
     assert_eq!((world.running("a").len(), strikes(&world)), (1, 0));
 }
 
-/// Rules 23 and 26: an order that is given while nobody keeps the task is not lost with its keeper.
+/// Rules 23 and 26: a command that is given while the task has no live owner is not lost.
 #[test]
 fn an_order_to_resume_outlives_the_keeper_of_a_quarantined_task() {
-    // Its death is known after the silence floor: the order comes first.
+    // The owner's death is known only after the failure timeout, so the command comes first.
     let setup = Setup { timing: short(), known_dead: false, ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(4, 7, &setup);
     world.goal = 100_000;
@@ -267,7 +268,7 @@ fn an_order_to_resume_outlives_the_keeper_of_a_quarantined_task() {
     world.assert_no_overlap();
 }
 
-/// Rule 26: a drain is no order either.
+/// Rule 26: a drain is no resume.
 #[test]
 fn quarantine_survives_a_drain() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -289,7 +290,7 @@ fn quarantine_survives_a_drain() {
     assert!(world.since("a", before).is_empty());
 }
 
-/// Rule 26: progress between deaths is no strike, also for a taker that was no replica.
+/// Rule 26: deaths with progress between them do not add up, even if the new owner was no replica.
 #[test]
 fn a_task_that_gets_on_is_never_quarantined() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -308,7 +309,6 @@ fn a_task_that_gets_on_is_never_quarantined() {
     assert!(world.nodes.keys().all(|n| world.told(n, quarantined) == 0));
 }
 
-/// A cancel is obeyed while the state is still being looked for.
 #[test]
 fn a_cancel_ends_a_task_that_looks_for_its_state() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -324,8 +324,7 @@ fn a_cancel_ends_a_task_that_looks_for_its_state() {
     assert_eq!(world.owner(&third, "a").unwrap().phase, Phase::Cancelled);
 }
 
-/// Rule 26: a task that waits for its next attempt is not to blame for the deaths of its nodes.
-/// One after the other, each with as many attempts, and not the first once more.
+/// The task tries one node after the other, with the same number of attempts on each, and does not return to the first.
 #[test]
 fn a_task_that_fails_again_and_again_is_tried_on_every_node() {
     let (mut world, nodes) = World::cluster(32, 3);
@@ -337,7 +336,7 @@ fn a_task_that_fails_again_and_again_is_tried_on_every_node() {
         let owner = tried.last().cloned().unwrap();
         let epoch = world.claim_of(&owner, "a").unwrap().epoch;
         world.give(&owner, Event::Failing { name: name("a"), epoch, times });
-        // Steps end after a second, and show then that it goes on.
+        // Steps end after a second, so a move shows only then.
         for _ in 0..if moves { 200 } else { 5 } {
             world.run_for(MS * 10);
             let now = world.running("a").first().filter(|now| **now != owner).cloned();
@@ -353,7 +352,7 @@ fn a_task_that_fails_again_and_again_is_tried_on_every_node() {
     assert_eq!(tried.len(), 3, "{tried:?}");
 }
 
-/// Rule 26: what a run has committed ends the count, also where its next taker dies before it has gone on.
+/// Rule 26: a commit resets the count, even if the next owner dies before it resumes the task.
 #[test]
 fn deaths_before_a_run_went_on_are_not_counted_after_it() {
     let setup = Setup { replicas: 2, ..Setup::default() };
@@ -384,7 +383,7 @@ fn deaths_before_a_run_went_on_are_not_counted_after_it() {
     }
 }
 
-/// Rules 23 and 26: an order that was given before a task was quarantined says nothing of that.
+/// Rules 23 and 26.
 #[test]
 fn a_resume_from_before_ends_no_quarantine() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -411,7 +410,7 @@ fn a_resume_from_before_ends_no_quarantine() {
     assert_eq!(world.running("a").len(), 1, "and one from since then does");
 }
 
-/// Rules 20 and 23: nor does it make lost state acceptable.
+/// Rules 20 and 23.
 #[test]
 fn a_resume_from_before_does_not_make_up_for_lost_state() {
     let setup = Setup { durable: true, timing: short(), ..Setup::default() };
@@ -434,7 +433,7 @@ fn a_resume_from_before_does_not_make_up_for_lost_state() {
     assert_eq!(world.told(&third, lost), 1, "it looks again and again");
 }
 
-/// Rule 23: no step begins after the order, also where it comes while the state is still looked for.
+/// Rule 23: no step begins after the command, even if it arrives during the search for the state.
 #[test]
 fn a_task_that_is_paused_while_its_state_is_read_does_not_start() {
     let (mut world, owner, others) = World::owned(31, 3, &Setup::default());
@@ -454,8 +453,8 @@ fn a_task_that_is_paused_while_its_state_is_read_does_not_start() {
     assert!(again.len() == 1 && again[0].from_seq > 10, "and goes on from its state: {again:?}");
 }
 
-/// Rule 23: whoever takes over what is paused keeps it so. Its state is looked for then and when it is to go on, and
-/// that it cannot be found is told when it is to go on.
+/// Rule 23: a takeover keeps a task paused. The new owner looks for the state at the takeover and again at the resume,
+/// and reports the loss only at the resume.
 #[test]
 fn what_was_paused_stays_so_where_its_state_is_lost() {
     let (mut world, ..) = World::owned(32, 3, &Setup::default());
@@ -475,7 +474,7 @@ fn what_was_paused_stays_so_where_its_state_is_lost() {
     assert_eq!(world.told(&third, lost), 1);
 }
 
-/// Of those that hear of an order the home of its name publishes it too, and nobody else.
+/// Of the nodes that learn of a command, only the name's home node republishes it.
 #[test]
 fn an_order_is_published_by_the_home_of_its_name() {
     let (mut world, nodes) = World::cluster(33, 1);
@@ -511,7 +510,7 @@ fn an_order_is_published_by_the_home_of_its_name() {
     }
 }
 
-/// Of two orders the later one counts, also where whoever gave it had not heard of the first.
+/// The later of two commands wins, even if its caller did not know of the first.
 #[test]
 fn a_resume_right_after_a_pause_through_another_node_is_obeyed() {
     for seed in 0..4 {
@@ -526,7 +525,7 @@ fn a_resume_right_after_a_pause_through_another_node_is_obeyed() {
     }
 }
 
-/// The copy is there since the order.
+/// That replica got its copy after the pause.
 #[test]
 fn a_paused_task_stays_paused_when_only_a_later_replica_is_back() {
     let durable = || Setup { durable: true, ..Setup::default() };
@@ -549,7 +548,7 @@ fn a_paused_task_stays_paused_when_only_a_later_replica_is_back() {
     }
 }
 
-/// Gossip forgets who has died, with all that only they had published.
+/// Gossip forgets a dead node, together with everything that only this node had published.
 #[test]
 fn a_pause_outlives_whoever_ordered_it() {
     for seed in 0..4 {
@@ -597,7 +596,7 @@ fn of_three_quick_orders_the_last_one_counts() {
     }
 }
 
-/// Where task "a" is, and nodes that have come since, of which one is the home of the name now.
+/// Returns a cluster in which the home of "a" is not its owner, with the owner, the home and the other first nodes.
 fn home_elsewhere(seed: u64) -> Option<(World, SessionId, SessionId, Vec<SessionId>)> {
     let (mut world, owner, others) = World::owned(seed, 3, &Setup::default());
     for node in ["x", "y", "z"] {
@@ -609,7 +608,7 @@ fn home_elsewhere(seed: u64) -> Option<(World, SessionId, SessionId, Vec<Session
     (home != owner && world.runner("a") == owner).then_some((world, owner, home, others))
 }
 
-/// Only its owner can tell which of two orders came first: a copy for the home of the name may be long on its way.
+/// Only the owner can order two commands, because the copy for the name's home node may be delayed.
 #[test]
 fn a_pause_that_reaches_the_home_late_does_not_undo_the_resume_after_it() {
     let mut tried = 0;
@@ -631,7 +630,7 @@ fn a_pause_that_reaches_the_home_late_does_not_undo_the_resume_after_it() {
     assert!(tried > 2, "{tried}");
 }
 
-/// Whoever gives an order that has not heard of the one before, and does not reach the owner, gives it again on top.
+/// A caller that missed the previous command and cannot reach the owner repeats its own with a higher version.
 #[test]
 fn an_order_that_only_the_home_has_heard_of_counts_though_another_came_before() {
     let mut tried = 0;

@@ -21,7 +21,7 @@ use crate::timing::Timing;
 
 const S: Duration = Duration::from_secs(1);
 
-/// The living that can still say what a task brought.
+/// Returns the live nodes that have a task's output.
 pub(super) fn holders(world: &World, task: &str) -> Vec<SessionId> {
     let task = name(task);
     let has_output = |disk: &Disk| {
@@ -39,7 +39,7 @@ fn durable() -> Setup {
     Setup { durable: true, timing: short(), ..Setup::default() }
 }
 
-/// A durable cluster whose first owner of "a" is cut off for long enough that another one has it too; the first.
+/// Returns a durable cluster and the first owner of "a", which has been isolated long enough for a takeover.
 fn cut_off(seed: u64) -> (World, SessionId) {
     let (mut world, owner, _) = World::owned(seed, 3, &durable());
     world.isolate(&owner);
@@ -58,7 +58,7 @@ fn finished(seed: u64, nodes: usize, setup: &Setup, count: usize) -> (World, Vec
     (world, nodes)
 }
 
-/// Whoever of those that hold an output is told to stop, the other one may die as soon as it has gone.
+/// Whichever holder of an output drains, the other holder may die right after the drain.
 #[test]
 fn an_output_outlives_a_drain_and_the_loss_of_its_other_holder_right_after() {
     for publisher_drains in [true, false] {
@@ -78,7 +78,7 @@ fn an_output_outlives_a_drain_and_the_loss_of_its_other_holder_right_after() {
     }
 }
 
-/// The other holder may also die just after it has shown that it lives, before it could see to another copy.
+/// The other holder may also die just after its last sign of life, before it could make another copy.
 #[test]
 fn an_output_outlives_a_drain_and_the_loss_of_its_publisher_early_in_it() {
     let (mut world, nodes) = finished(3, 4, &Setup::default(), 4);
@@ -87,7 +87,7 @@ fn an_output_outlives_a_drain_and_the_loss_of_its_publisher_early_in_it() {
     let drains = holds(&world).into_iter().find(|node| *node != publisher).unwrap();
     world.drain(&drains, S * 25);
     world.run_for(MS * 60);
-    // Without a word, as a machine that loses its power.
+    // The publisher falls silent, as after a power loss.
     world.isolate(&publisher);
     world.run_until(S * 20, "drained", |w| w.nodes[&drains].drained.is_some());
     world.crash(&drains);
@@ -95,8 +95,8 @@ fn an_output_outlives_a_drain_and_the_loss_of_its_publisher_early_in_it() {
     assert!(!holds(&world).is_empty());
 }
 
-/// A run of the same number that stepped back ranks above the one that finished where it is the older one. It takes
-/// neither the end nor the output away, also when who had published it goes.
+/// A withdrawn run of the same number ranks above the finished run if it is older. It removes neither the end nor the
+/// output, even when the end's publisher dies.
 #[test]
 fn an_end_outlives_a_run_above_it_that_stepped_back() {
     let timing = Timing { dead_node_grace: S * 25, ..Timing::default() };
@@ -129,7 +129,7 @@ fn an_end_outlives_a_run_above_it_that_stepped_back() {
     assert_eq!(world.finished[&name].len(), 1);
 }
 
-/// As many nodes hold an output as hold a checkpoint, whoever dies: one after the other can.
+/// An output has as many copies as a checkpoint, and lost copies are replaced.
 #[test]
 fn an_output_outlives_its_holders_one_after_another() {
     for seed in 0..3 {
@@ -147,7 +147,6 @@ fn an_output_outlives_its_holders_one_after_another() {
     }
 }
 
-/// Nodes that leave in good order take no output with them either.
 #[test]
 fn an_output_outlives_a_rolling_restart() {
     let (mut world, nodes) = finished(7, 3, &Setup::default(), 9);
@@ -167,8 +166,8 @@ fn an_output_outlives_a_rolling_restart() {
     }
 }
 
-/// The same of nodes that come back under their names with nothing, long after one another: what claims of former
-/// lives say of copies is of no use then.
+/// The nodes restart under the same ids without their data, at long intervals. What their former sessions' claims say
+/// about copies is then wrong.
 #[test]
 #[ignore = "slow"]
 fn an_output_outlives_nodes_that_come_back_empty() {
@@ -198,8 +197,8 @@ fn an_output_outlives_nodes_that_come_back_empty() {
     }
 }
 
-/// Rule 9: a copy that ran on until it heard of the end leaves a last checkpoint beside the output that its node was
-/// given. The output stays when its publisher dies, and nobody but this node has it.
+/// Rule 9: a duplicate that ran until it learned of the end leaves a last checkpoint beside the output that its node
+/// received. The output must stay when its publisher dies, since only this node has it.
 #[test]
 fn an_output_outlives_its_publisher_on_a_node_that_ran_the_task_too() {
     for seed in 0..8 {
@@ -225,7 +224,6 @@ fn an_output_outlives_its_publisher_on_a_node_that_ran_the_task_too() {
     }
 }
 
-/// A copy that was lost on its way is sent again.
 #[test]
 fn a_copy_that_was_lost_is_sent_again() {
     let (mut world, _) = finished(8, 4, &Setup::default(), 4);
@@ -241,7 +239,6 @@ fn a_copy_that_was_lost_is_sent_again() {
     }
 }
 
-/// Where there was no other node, the first that comes is given a copy.
 #[test]
 fn a_lonely_end_is_copied_to_the_first_node_that_comes() {
     let setup = Setup::default();
@@ -254,7 +251,7 @@ fn a_lonely_end_is_copied_to_the_first_node_that_comes() {
     }
 }
 
-/// Copying an end makes it no younger: what is read no more is not passed on for ever.
+/// Copying does not reset an end's age, or expired ends would be passed on forever.
 #[test]
 fn a_copy_is_as_old_as_its_original() {
     let timing = Timing { retention: S * 60, ..Timing::default() };
@@ -294,8 +291,8 @@ fn the_output_of_a_second_run_is_kept_and_dropped_in_its_turn() {
     assert!(holders(&world, "t0").is_empty(), "the second is dropped");
 }
 
-/// A side of a cut that only heard of an end publishes it on, without its output. When both meet, the
-/// publisher is given the output, whoever wins: there is where it is looked for.
+/// One side of a partition knows an end only from gossip, and republishes it without its output. After the partition,
+/// the winning publisher receives the output, because callers look for it there.
 #[test]
 fn whoever_publishes_an_end_after_a_cut_has_its_output() {
     let mut passed_on = 0;
@@ -309,7 +306,7 @@ fn whoever_publishes_an_end_after_a_cut_has_its_output() {
         world.run_for(S * 50);
         world.heal();
         if seed % 2 == 1 {
-            // Whoever can give it keeps it until it has arrived.
+            // The node with the output keeps it until it has arrived.
             world.blocked = Some(|_, _, message| matches!(message, Message::Ended { .. }));
             world.run_for(S * 5);
             world.blocked = None;
@@ -325,14 +322,14 @@ fn whoever_publishes_an_end_after_a_cut_has_its_output() {
     assert!(passed_on > 0, "no end was ever published by another node");
 }
 
-/// Nodes that have an end from different publishers, one of them without its output: it comes to where it is missing,
-/// and nobody takes itself for a holder who is none.
+/// Nodes know an end from different publishers, one of which lacks the output. The output reaches that publisher, and
+/// no node wrongly counts itself as a holder.
 #[test]
 fn an_output_comes_to_who_knows_its_end_by_a_later_publisher() {
     let mut passed_on = 0;
     for seed in 0..10 {
         let (mut world, mut nodes) = finished(seed, 5, &Setup::default(), 10);
-        // Replicas publish now what the dead one had.
+        // The replicas republish the dead node's ends.
         let dead = nodes.remove(seed as usize % 5);
         world.crash(&dead);
         world.run_for(S * 20);
@@ -361,7 +358,7 @@ fn an_output_comes_to_who_knows_its_end_by_a_later_publisher() {
     assert!(passed_on > 0, "no end was ever published by another node");
 }
 
-/// The same, told by hand: a higher record of an end without its output neither keeps it out nor takes it away.
+/// With hand-made messages: a higher record of an end without an output neither blocks the output nor removes it.
 #[test]
 fn an_output_and_a_higher_record_of_its_end_are_kept_together() {
     let (mut world, nodes) = finished(3, 4, &Setup::default(), 1);
@@ -392,8 +389,8 @@ fn an_output_and_a_higher_record_of_its_end_are_kept_together() {
     }
 }
 
-/// Rule 2: a node that hears nobody can tell nobody how a task has ended, only that nothing of it runs any more.
-/// That is not taken for a release: it would be done again.
+/// Rule 2: a node that receives nothing can still send headers, but these cannot say how a task ended. Peers must not
+/// read that as a release, or the task would run again.
 #[test]
 fn an_end_that_nobody_could_be_told_of_is_no_release() {
     let (mut world, nodes) = World::cluster(9, 3);
@@ -417,14 +414,14 @@ fn an_end_that_nobody_could_be_told_of_is_no_release() {
         let end = world.owner(other, "a").unwrap();
         assert_eq!((&end.phase, &end.session), (&Phase::Finished, &owner));
     }
-    // Now that they know, nothing keeps what else ends from being told.
+    // Once the peers know the end, the watermark may pass its claim.
     let number = world.claim_of(&owner, "a").unwrap().number;
     let machine = &world.nodes[&owner].machine;
     assert!(machine.env.said.header.as_ref().is_some_and(|(_, watermark, _)| *watermark >= number));
 }
 
-/// Rule 12, C5: an end that is told again is acknowledged no sooner than it is stored: what was reported as
-/// finished is not born again.
+/// Rule 12, C5: a resent end is not acknowledged before it is stored, so a run that was reported as finished never
+/// restarts.
 #[test]
 fn an_end_that_nobody_has_stored_is_reported_by_nobody() {
     let setup = Setup { durable: true, ..Setup::default() };
@@ -448,7 +445,7 @@ fn an_end_that_nobody_has_stored_is_reported_by_nobody() {
     assert!(nodes.iter().all(|node| world.disk_of(node).runs.values().all(|r| r.end.is_some())));
 }
 
-/// Rule 12: an end that neither a disk nor a peer has is not reported; it is tried again.
+/// Rule 12: the node retries the write, and reports the end afterwards.
 #[test]
 fn an_end_that_nobody_has_stored_is_not_told() {
     let setup = Setup { durable: true, ..Setup::default() };
@@ -464,8 +461,7 @@ fn an_end_that_nobody_has_stored_is_not_told() {
     assert_eq!(world.told(&nodes[0], ended), 1);
 }
 
-/// Rule 12: the time that an end is kept goes on while its node is away, and does not begin anew with
-/// every start of it.
+/// Rule 12: an end's retention keeps running while its node is down, and does not restart with the node.
 #[test]
 fn an_end_keeps_its_age_through_restarts() {
     let setup = durable();
@@ -491,7 +487,7 @@ fn an_end_keeps_its_age_through_restarts() {
     assert!(world.owner(&node, "t0").is_none());
 }
 
-/// An end whose output is gone is not taken for one that has it after a restart.
+/// After a restart, an end without its output must not count as complete.
 #[test]
 fn an_output_that_is_gone_is_fetched_again_from_a_peer_after_a_restart() {
     let setup = Setup { durable: true, ..Setup::default() };
@@ -510,8 +506,8 @@ fn an_output_that_is_gone_is_fetched_again_from_a_peer_after_a_restart() {
     assert_eq!(holders(&world, "t0").len(), 2, "{again} has it again, {second} still");
 }
 
-/// Rules 12 and 14: a booting node buries no end before `boot_wait` has passed, however old: whoever
-/// comes with it may bring a copy of the run from before it ended.
+/// Rules 12 and 14: a starting node drops no end before `boot_wait` has passed, however old the end is. Another
+/// returning node may bring a checkpoint from before the end.
 #[test]
 fn an_old_end_is_kept_until_those_who_missed_it_are_back() {
     for apart in [Duration::ZERO, Duration::from_millis(700)] {
@@ -529,7 +525,7 @@ fn an_old_end_is_kept_until_those_who_missed_it_are_back() {
         assert_eq!(world.finished[&name("a")].len(), 1);
         let ahead = world.disk_of(&owner);
         world.crash(&owner);
-        // Longer than anything of an end is kept.
+        // Longer than any part of an end is retained.
         world.run_for(S * 40);
         let away = world.now;
         world.boot(owner.node.as_str(), setup.clone(), ahead);
@@ -540,9 +536,8 @@ fn an_old_end_is_kept_until_those_who_missed_it_are_back() {
     }
 }
 
-/// Rules 9 and 14: a failure that a live claim has risen above is no end, on no disk: a restart of all
-/// nodes goes on with what ran. Whether the node that failed it gets its checkpoints next or not, and
-/// whether others may still be given copies of the failure.
+/// Rules 9 and 14: a failure below a live claim is no end on any disk, so a restart of all nodes resumes the run. The
+/// cases vary whether the failing node becomes a replica, and whether copies of the failure may still be sent.
 #[test]
 fn a_revoked_failure_is_no_end_after_a_restart_of_all_nodes() {
     for seed in 0..3 {
@@ -578,8 +573,7 @@ fn a_revoked_failure_is_no_end_after_a_restart_of_all_nodes() {
     }
 }
 
-/// Rules 9 and 12: who is told of a failure below a live claim keeps the checkpoints of the run that goes
-/// on, and gives up none for it.
+/// Rules 9 and 12: a node that receives a failure below a live claim keeps all checkpoints of the live run.
 #[test]
 fn a_failure_below_a_live_claim_costs_no_checkpoint() {
     for seed in 0..3 {
@@ -621,7 +615,7 @@ fn a_failure_below_a_live_claim_costs_no_checkpoint() {
     }
 }
 
-/// Rule 9: nor is a failure an end where it is found on disk beside checkpoints of a later epoch.
+/// Rule 9: a failure on disk beside checkpoints of a later epoch is no end.
 #[test]
 fn a_failure_on_disk_below_a_checkpoint_is_no_end() {
     let (mut world, owner, _) = World::owned(13, 2, &durable());
@@ -647,8 +641,8 @@ fn a_failure_on_disk_below_a_checkpoint_is_no_end() {
     assert!(went_on.iter().all(|s| s.from_seq >= done), "{went_on:?}, {done}");
 }
 
-/// A durable cluster whose first owner of "a", cut off, fails it at the moment of the heal, and is made a
-/// replica of the copy that goes on while it still ends its own; that one, and the owner.
+/// Returns a durable cluster, the isolated first owner of "a", and the new owner. The first owner fails the task just
+/// as the partition heals, and becomes the new owner's replica while it is still ending its own copy.
 fn failing_at_the_heal(seed: u64) -> (World, SessionId, SessionId) {
     let (mut world, minority) = cut_off(seed);
     world.failing.insert((name("a"), minority.clone()));
@@ -661,7 +655,7 @@ fn failing_at_the_heal(seed: u64) -> (World, SessionId, SessionId) {
     (world, minority, owner)
 }
 
-/// Rules 9 and 20: such a node keeps what it has acknowledged when it forgets the failure.
+/// Rules 9 and 20: the node keeps the checkpoints that it acknowledged when it drops its failure.
 #[test]
 fn a_revoked_failure_takes_nothing_with_it_that_was_acknowledged() {
     let (mut world, minority, owner) = failing_at_the_heal(14);
@@ -677,7 +671,7 @@ fn a_revoked_failure_takes_nothing_with_it_that_was_acknowledged() {
     assert!(taken.iter().all(|s| s.from_seq >= done), "{taken:?}, {done}");
 }
 
-/// Rules 9 and 14: nor does the failure come to light again on its disk when its checkpoints go elsewhere.
+/// Rules 9 and 14: the failure must not reappear on the disk when the checkpoints move to other replicas.
 #[test]
 fn a_revoked_failure_goes_with_the_last_checkpoint_beside_it() {
     let (mut world, minority, _) = failing_at_the_heal(14);
@@ -701,7 +695,7 @@ fn a_revoked_failure_goes_with_the_last_checkpoint_beside_it() {
     assert!(went_on.iter().all(|s| s.from_seq >= done), "{went_on:?}, {done}");
 }
 
-/// Rule 12: of a name that is run again and again nothing of the earlier runs is kept for ever.
+/// Rule 12: the earlier runs of a name that runs repeatedly are all deleted in the end.
 #[test]
 fn reruns_leave_nothing_behind_in_the_store() {
     for (n, durable) in [(1, true), (3, true), (3, false)] {
@@ -720,7 +714,7 @@ fn reruns_leave_nothing_behind_in_the_store() {
     }
 }
 
-/// Rule 12: whoever keeps a copy of an end publishes nothing of it while its writer lives.
+/// Rule 12: a replica of an end does not publish it while the end's writer lives.
 #[test]
 fn an_end_is_published_by_its_writer_alone() {
     for seed in 0..4 {
@@ -743,8 +737,8 @@ fn an_end_is_published_by_its_writer_alone() {
     }
 }
 
-/// The header that says that a failed task has stopped may come before the page that says how: whoever keeps the end
-/// does not take the name for free, and nobody runs it again.
+/// The header that says that a failed task has stopped may arrive before the claim that says why. The end's replica
+/// must not treat the name as free.
 #[test]
 fn a_failure_whose_claim_is_heard_late_is_taken_up_by_nobody() {
     for seed in 0..4 {
@@ -779,7 +773,7 @@ fn a_failure_whose_claim_is_heard_late_is_taken_up_by_nobody() {
     }
 }
 
-/// Rule 9: the survivor has gone on above it, and stops for a reason of its own.
+/// Rule 9: the survivor has continued above the failure, and stops later because of a drain.
 #[test]
 fn a_failure_behind_a_cut_does_not_end_what_the_survivor_releases_later() {
     for seed in 0..8 {
@@ -804,7 +798,7 @@ fn a_failure_behind_a_cut_does_not_end_what_the_survivor_releases_later() {
     }
 }
 
-/// Rule 9: the node behind the cut is no replica, so the failure holds the only state.
+/// Rule 9: the isolated node is no replica, so the failure holds the only state.
 #[test]
 fn a_takeover_without_a_state_continues_from_the_failure_that_it_revokes() {
     let setup = Setup { timing: Timing { retention: S * 600, ..short() }, ..durable() };
@@ -874,7 +868,7 @@ fn a_revoked_failure_continues_its_wait() {
     assert_eq!(newest(&world).0.wait, wait);
 }
 
-/// Rule 9: until the owner has stepped over it, a failure above it is an end for nobody.
+/// Rule 9: until the owner has raised its epoch, no node treats a failure above it as an end.
 #[test]
 fn a_failure_above_a_live_claim_is_told_to_nobody() {
     for seed in 0..8 {
@@ -892,7 +886,7 @@ fn a_failure_above_a_live_claim_is_told_to_nobody() {
     }
 }
 
-/// Rule 9: whoever wakes up may have the only copy by then, and goes on from it.
+/// Rule 9: the stalled owner may have the only copy when it wakes, and continues from that copy.
 #[test]
 fn a_failure_while_the_owner_slept_costs_nothing_that_was_acknowledged() {
     for seed in 0..8 {
@@ -914,7 +908,7 @@ fn a_failure_while_the_owner_slept_costs_nothing_that_was_acknowledged() {
     }
 }
 
-/// Rule 9: what went on above a failure is on other disks.
+/// Rule 9: other disks have the checkpoints that followed the failure.
 #[test]
 fn a_failure_that_nobody_had_heard_of_is_no_end_after_a_restart_of_all_nodes() {
     for seed in 0..8 {
@@ -952,7 +946,7 @@ fn an_end_that_a_full_disk_refuses_is_kept_by_whoever_comes_later() {
     assert_eq!(world.told(&nodes[0], ended), 1);
 }
 
-/// The first run's end is kept where the second one ran, and is no end of that.
+/// The node that ran the second run still has the first run's end, which must not end the second.
 #[test]
 fn a_second_run_that_is_released_is_taken_up_although_the_first_has_ended() {
     let (mut world, nodes) = World::cluster(3, 3);
@@ -977,7 +971,8 @@ fn a_second_run_that_is_released_is_taken_up_although_the_first_has_ended() {
     assert_eq!(world.running("a").len(), 1);
 }
 
-/// The end that it waits to replicate was cleaned away, and the task never ended here.
+/// An expired end from a peer must not clear the end that this node is still replicating, or the task would never
+/// finish ending.
 #[test]
 fn an_old_end_from_a_peer_leaves_a_task_that_is_ending_its_end() {
     let setup = Setup::default();

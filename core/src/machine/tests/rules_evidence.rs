@@ -1,4 +1,4 @@
-//! Who may be taken for silent, by whom, and who may act on it: Rules 4, 7 and 17.
+//! When a node may declare a peer silent, and when it may act on that: Rules 4, 7 and 17.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -48,7 +48,7 @@ fn tasks_of(world: &World, node: &SessionId) -> Vec<String> {
     all.filter(|task| world.running(task) == [node.clone()]).collect()
 }
 
-/// Rule 4: whoever is not heard yet after an isolation is given the whole floor from its end.
+/// Rule 4: after an isolation, the failure timeout of each peer starts anew.
 #[test]
 fn a_node_back_from_isolation_gives_those_it_does_not_hear_yet_the_floor() {
     let (mut world, nodes) = busy(1, 3, &Setup::default());
@@ -56,7 +56,7 @@ fn a_node_back_from_isolation_gives_those_it_does_not_hear_yet_the_floor() {
     let cut = world.now;
     world.isolate(&nodes[0]);
     world.run_for(S * 40);
-    // The first that it hears again does not hear the other at that moment, and so relays nothing of it.
+    // The first peer that the node reaches again cannot reach the other peer, and so relays nothing about it.
     world.cut_both(&nodes[1], &nodes[2]);
     world.mend(&nodes[0], &nodes[1]);
     world.run_for(S * 5);
@@ -68,7 +68,7 @@ fn a_node_back_from_isolation_gives_those_it_does_not_hear_yet_the_floor() {
     assert_eq!(world.told(&nodes[0], silent), 0);
 }
 
-/// The same of a third that nobody has heard meanwhile: not even by word of the first is it news.
+/// Neither of the two nodes has any news of the third, not even second-hand.
 #[test]
 fn nodes_that_meet_again_give_a_third_that_neither_hears_the_floor() {
     let (mut world, nodes) = busy(1, 3, &Setup::default());
@@ -88,8 +88,8 @@ fn nodes_that_meet_again_give_a_third_that_neither_hears_the_floor() {
     assert_eq!(silent(&world), 2);
 }
 
-/// S2: a node that nobody echoes may be the one that is cut off. What it hears to be free it leaves to
-/// the others, whose claims it would not hear.
+/// S2: a node without echoes may be the isolated one. It leaves released tasks to the other nodes, whose claims it
+/// might not receive.
 #[test]
 fn a_node_that_nobody_hears_takes_nothing_that_is_released() {
     let (mut world, nodes) = busy(2, 3, &Setup::default());
@@ -98,7 +98,7 @@ fn a_node_that_nobody_hears_takes_nothing_that_is_released() {
     let cut = world.now;
     world.cut(&nodes[0], &nodes[1]);
     world.cut(&nodes[0], &nodes[2]);
-    // Its last echo is out of date, and it is not silent for the others yet.
+    // The node's last echo is outdated, and the others have not declared it silent yet.
     world.run_for(S * 6);
     world.drain(&nodes[1], S);
     world.run_for(S * 20);
@@ -110,8 +110,8 @@ fn a_node_that_nobody_hears_takes_nothing_that_is_released() {
     assert!(world.stretches.iter().all(|s| s.start < cut || s.session != nodes[0]));
 }
 
-/// The same where the last echo is out of date only once it has claimed the name: that nobody answers is no consent.
-/// It hears that the loser of a split has stopped, and cannot hear of the winner.
+/// Here the last echo becomes outdated only after the node has claimed the name, and missing answers are no consent.
+/// The node learns that the loser of a conflict has stopped, and cannot learn of the winner.
 #[test]
 #[ignore = "slow"]
 fn a_claim_that_nobody_hears_settles_nothing() {
@@ -124,7 +124,7 @@ fn a_claim_that_nobody_hears_settles_nothing() {
         let lost = |s: &&Stretch| s.session == *loser && s.end.is_none();
         let moved: BTreeSet<_> =
             world.stretches.iter().filter(lost).map(|s| s.name.to_string()).collect();
-        // A stream passes nothing where one direction is cut.
+        // A stream carries nothing if one direction is blocked.
         world.blocked = Some(|from, to, _| [from, to].iter().any(|of| of.node.as_str() == "n4"));
         let cut = world.now;
         world.cut(deaf, loser);
@@ -155,7 +155,7 @@ fn a_claim_that_nobody_hears_settles_nothing() {
     assert!(claimed > 0, "it could know at once that nobody hears it");
 }
 
-/// Nor does a taker give a state up for lost that others may hold, while they do not hear it.
+/// An isolated node must not declare a state lost that other nodes may have.
 #[test]
 fn a_taker_that_is_cut_off_goes_on_looking_for_the_state() {
     let (mut world, nodes) = World::cluster(5, 1);
@@ -166,7 +166,7 @@ fn a_taker_that_is_cut_off_goes_on_looking_for_the_state() {
     world.goal = 100_000;
     (0..9).for_each(|i| _ = world.start(&owner, &format!("t{i}")));
     world.run_for(S * 2);
-    // The new node would replace the keeper as the replica.
+    // The new node would otherwise become the replica.
     world.blocked =
         Some(|_, to, m| to.node.as_str() == "n2" && matches!(m, Message::Checkpoint { .. }));
     let taker = world.boot("n2", Setup::default(), Disk::default());
@@ -185,7 +185,7 @@ fn a_taker_that_is_cut_off_goes_on_looking_for_the_state() {
     };
     world.run_until(S * 5, "it looks for the state", looks);
     world.cut_both(&taker, &keeper);
-    // Longer than it looks for a state where it is heard.
+    // Longer than a node with reachable peers looks for a state.
     world.run_for(S * 12);
     assert!(looks(&world), "{:?}", world.claim_of(&taker, &task));
     world.blocked = None;
@@ -194,7 +194,7 @@ fn a_taker_that_is_cut_off_goes_on_looking_for_the_state() {
     assert_eq!(world.runner(&task), taker);
 }
 
-/// Rule 7: the brake is for what looks like a crash. What its owner has let go of is free for certain.
+/// Rule 7: the brake pauses takeovers after apparent crashes. A released task is free for certain.
 #[test]
 fn the_brake_does_not_hold_what_was_released() {
     let setup = Setup { known_dead: false, ..Setup::default() };
@@ -206,7 +206,7 @@ fn the_brake_does_not_hold_what_was_released() {
     world.run_until(S * 15, "the brake is pulled", braked);
     let moved = tasks_of(&world, &nodes[0]);
     assert!(!moved.is_empty());
-    // Offers are lost: it can only release them.
+    // Offers are lost, so the node can only release its tasks.
     world.blocked = Some(|_, _, m| matches!(m, Message::Offer { .. }));
     world.drain(&nodes[0], S);
     world.run_for(S * 8);
@@ -215,8 +215,8 @@ fn the_brake_does_not_hold_what_was_released() {
     }
 }
 
-/// Rule 17: after a visible gap no step starts before an echo of something that was sent after it:
-/// what was sent before shows nothing of what has happened meanwhile.
+/// Rule 17: after a stall, no step starts before the echo of a datagram that was sent after the stall. Earlier
+/// datagrams prove nothing about the time in between.
 #[test]
 fn an_echo_of_what_was_sent_before_a_gap_does_not_end_it() {
     let (mut world, nodes) = busy(4, 3, &Setup::default());
@@ -225,7 +225,7 @@ fn an_echo_of_what_was_sent_before_a_gap_does_not_end_it() {
     let seqs = |world: &World| -> Vec<u64> {
         mine.iter().map(|task| world.steps_done[&name(task)]).collect()
     };
-    // It hears the others when it wakes, and they do not hear it.
+    // When the node wakes, it receives the others' datagrams, but they do not receive its own.
     world.cut(&nodes[0], &nodes[1]);
     world.cut(&nodes[0], &nodes[2]);
     world.pause(&nodes[0], S * 6);
@@ -236,7 +236,7 @@ fn an_echo_of_what_was_sent_before_a_gap_does_not_end_it() {
     assert!(mine.iter().all(|task| world.running(task) == [nodes[0].clone()]), "all still there");
 }
 
-/// Rule 17: and one of what was sent after it does.
+/// Rule 17.
 #[test]
 fn steps_go_on_after_a_gap_with_the_first_echo_sent_after_it() {
     let (mut world, nodes) = busy(5, 3, &Setup::default());
@@ -249,13 +249,13 @@ fn steps_go_on_after_a_gap_with_the_first_echo_sent_after_it() {
     }
 }
 
-/// Rule 17: and one that nobody echoes any more does not stand still for ever: it goes on after `alone_after`.
+/// Rule 17: a node without echoes does not wait forever, but continues after `alone_after`.
 #[test]
 fn after_a_gap_an_isolated_node_goes_on_after_alone_after() {
     let setup = |kind| Setup { kinds: vec![(kind, 1)], timing: short(), ..Setup::default() };
     let mut world = World::new(6);
     world.goal = 100_000;
-    // Nobody else can run it.
+    // No other node can run the task.
     let node = world.boot("n0", setup("special"), Disk::default());
     for other in ["n1", "n2"] {
         world.boot(other, setup("count"), Disk::default());
@@ -291,8 +291,8 @@ fn an_old_echo_is_no_evidence() {
     assert!(members.may_take_over(now, Mode::Available));
 }
 
-/// Rule 4: what a process says that has lost its right to run is no news of it, by datagram or by link:
-/// what it has not released must not stay without an owner for as long as it lives.
+/// Rule 4: datagrams and frames of a fenced process are no sign of life. Otherwise its unreleased tasks would have no
+/// owner for as long as it lives.
 #[test]
 fn a_fenced_session_falls_silent_however_much_it_sends() {
     for state in [NodeState::Fencing, NodeState::Fenced] {
@@ -315,7 +315,7 @@ fn a_fenced_session_falls_silent_however_much_it_sends() {
     }
 }
 
-/// Rule 17: an echo brings no claims. What others have claimed meanwhile comes within a gossip interval of it.
+/// Rule 17: an echo carries no claims. The claims that peers made meanwhile arrive within a gossip interval of it.
 #[test]
 fn steps_start_a_gossip_interval_after_the_first_echo_sent_after_a_gap() {
     let b = session("b");
@@ -326,7 +326,7 @@ fn steps_start_a_gossip_interval_after_the_first_echo_sent_after_a_gap() {
     assert!(members.may_step(START));
     let woken = START + S * 6;
     members.tick(woken);
-    // What it had sent before comes back first.
+    // The echo of an earlier datagram arrives first.
     members.heard(woken + MS, &b, (NodeState::Up, 1), Some(START));
     assert!(!members.may_step(woken + interval * 2));
     let echoed = woken + interval * 3;
@@ -347,7 +347,7 @@ fn a_node_without_peers_starts_no_step_for_a_gossip_interval_after_a_gap() {
     assert!(members.may_step(woken + Timing::default().gossip_interval));
 }
 
-/// Its successor may not even have met it: nothing of it has been told that this could undo.
+/// The successor may never have seen the former process, and so has not marked it as gone.
 #[test]
 fn a_late_datagram_of_a_former_process_does_not_make_it_a_peer() {
     let setup = Setup { durable: true, ..Setup::default() };

@@ -1,4 +1,4 @@
-//! Who is not heard, stops: Rules 3, 4, 5, 7, 11 and 15 to 17 in `lonely` and `quorum`.
+//! Self-fencing, in which an isolated node stops its tasks: Rules 3, 4, 5, 7, 11 and 15 to 17 in `lonely` and `quorum`.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ fn last(world: &World, on: &SessionId) -> Stretch {
     world.stretches.iter().rfind(of).unwrap().clone()
 }
 
-/// Cuts what goes from a node to all others, or what comes to it.
+/// Blocks a node's outgoing traffic if `out`, and otherwise its incoming traffic.
 fn cut_one_way(world: &mut World, node: &SessionId, others: &[SessionId], out: bool) {
     for other in others {
         let (from, to) = if out { (node, other) } else { (other, node) };
@@ -66,7 +66,7 @@ fn a_node_that_is_cut_off_stops_its_tasks_and_is_an_ordinary_member_again_after_
     assert!(world.nodes[&owner].replies[&joined].is_ok());
 }
 
-/// Rules 2 and 16. Else it is heard for ever, runs nothing, and nobody takes its tasks.
+/// Rules 2 and 16. Otherwise the node would look alive forever, run nothing, and block the takeover of its tasks.
 #[test]
 fn a_node_that_hears_nobody_says_what_it_has_stopped_in_its_datagrams() {
     let (mut world, owner, others) = World::owned(2, 3, &lonely());
@@ -78,7 +78,7 @@ fn a_node_that_hears_nobody_says_what_it_has_stopped_in_its_datagrams() {
     world.assert_no_overlap();
 }
 
-/// Rule 16, V4: that a node is fencing says nothing of any task.
+/// Rule 16, V4: the state `Fencing` does not mean that any task has stopped.
 #[test]
 fn a_fencing_node_keeps_what_has_not_stopped() {
     let (mut world, owner, others) = World::owned(3, 3, &lonely());
@@ -92,14 +92,14 @@ fn a_fencing_node_keeps_what_has_not_stopped() {
         let claim = world.nodes[other].machine.view().get(&name("a"), &owner).unwrap();
         assert_eq!(claim.phase, Phase::Running);
     }
-    // Its step is dropped at F + S, and by T after it was last heard as a member others begin.
+    // The step is dropped at F + S. Other nodes take over T after the node was last seen as a member.
     world.run_for(T);
     assert!(others.contains(&world.runner("a")));
     let stopped = last(&world, &owner).end.unwrap();
     assert!(world.since("a", stopped).iter().all(|s| s.session != owner));
 }
 
-/// Rule 16: a claim that is never released may be taken F + S + ε after its node was first heard to be fencing.
+/// Rule 16: an unreleased claim may be taken over F + S + ε after its node was first seen fencing.
 #[test]
 fn what_never_stops_is_taken_once_it_should_have() {
     let timing = Timing { silence_floor: S * 60, stop_grace: S * 3, ..Timing::default() };
@@ -120,7 +120,8 @@ fn what_never_stops_is_taken_once_it_should_have() {
     assert!(after >= F + F + S * 3 + Timing::LAG - S && after < S * 17, "{after:?}");
 }
 
-/// 2.3 (4): one-way windows are bounded. In `available` the same cut lasts as long as itself.
+/// In `lonely`, the duplicate window of a one-way partition is bounded. In `available`, it lasts as long as the
+/// partition.
 #[test]
 fn a_node_that_nobody_hears_runs_on_no_longer_than_the_bound() {
     for (mode, bounded) in [(Mode::Lonely, true), (Mode::Available, false)] {
@@ -137,7 +138,7 @@ fn a_node_that_nobody_hears_runs_on_no_longer_than_the_bound() {
     }
 }
 
-/// Rule 7: of those that have left nobody is missed.
+/// Rule 7: peers that have left do not count as missing.
 #[test]
 fn a_node_without_company_does_not_stop() {
     let (mut world, nodes) = World::cluster_of(6, 1, &lonely());
@@ -157,7 +158,7 @@ fn a_node_without_company_does_not_stop() {
     assert_eq!(world.told(&first, |n| matches!(n, Notice::Fenced(_))), 0);
 }
 
-/// Of two neither knows who is cut off: both stop, and one goes on when they hear each other again.
+/// Neither of two nodes can tell which one is isolated. Both stop, and one resumes the task after the partition.
 #[test]
 fn each_of_two_stops_when_the_other_is_lost() {
     let (mut world, owner, others) = World::owned(7, 2, &lonely());
@@ -176,7 +177,7 @@ fn each_of_two_stops_when_the_other_is_lost() {
     world.assert_no_overlap();
 }
 
-/// What `lonely` does not promise: halves that hear themselves go on.
+/// The limit of `lonely`: groups of two or more nodes keep running.
 #[test]
 fn both_halves_of_a_cluster_go_on() {
     let (mut world, owner, others) = World::owned(8, 4, &lonely());
@@ -189,7 +190,7 @@ fn both_halves_of_a_cluster_go_on() {
     world.runner("a");
 }
 
-/// F5, A7: after a gap the first thing is to look whether this node was heard.
+/// F5, A7: after a stall, a node first checks whether it must fence itself.
 #[test]
 fn a_node_that_stood_still_for_longer_than_f_stops_before_it_takes_a_step() {
     let (mut world, owner, _) = World::owned(9, 3, &lonely());
@@ -210,7 +211,7 @@ fn a_node_that_stood_still_for_longer_than_f_stops_before_it_takes_a_step() {
 #[test]
 fn a_refusal_proves_no_death_in_lonely() {
     let kinds = vec![("count", 1), ("other", 1)];
-    // Whether all that runs there stops when it is not heard, or some of it.
+    // `lonely` is either the mode of the whole node, or of one kind.
     let mixed = Setup { kinds, kind_mode: Some(Mode::Lonely), ..Setup::default() };
     for setup in [lonely(), mixed] {
         let (mut world, owner, _) = World::owned(10, 3, &setup);
@@ -223,7 +224,6 @@ fn a_refusal_proves_no_death_in_lonely() {
     }
 }
 
-/// What an operator has said holds when the node is back.
 #[test]
 fn a_node_that_was_cordoned_while_nobody_heard_it_takes_nothing_afterwards() {
     let (mut world, owner, _) = World::owned(14, 3, &lonely());
@@ -235,7 +235,7 @@ fn a_node_that_was_cordoned_while_nobody_heard_it_takes_nothing_afterwards() {
     assert_eq!(state(&world, &owner), NodeState::Cordoned);
 }
 
-/// A node that goes on with other tasks must not look dead: only what has stopped is taken from it.
+/// A node that still runs other kinds must not look dead: only its stopped tasks are taken over.
 #[test]
 fn of_a_kind_that_stops_alone_the_others_tasks_go_on() {
     let kinds = vec![("count", 1), ("other", 1)];
@@ -254,7 +254,7 @@ fn of_a_kind_that_stops_alone_the_others_tasks_go_on() {
     let other = here.expect("one of them runs beside it");
     cut_one_way(&mut world, &owner, &others, false);
     let elsewhere = |w: &World| w.running("a").iter().any(|session| *session != owner);
-    // It is still asked, and does not answer: that takes its time.
+    // The claimant still asks the old owner, and waits in vain for its answer.
     world.run_until(F + S * 8, "it goes on elsewhere", elsewhere);
     assert_eq!(state(&world, &owner), NodeState::Up);
     world.run_for(T * 2);
@@ -271,7 +271,7 @@ fn quorum() -> Setup {
     Setup { mode: Mode::Quorum, voters, timing: Timing::of_mode(Mode::Quorum), ..Setup::default() }
 }
 
-/// F2: the minority is stopped by s* + F + S + ε, with company or without; the majority goes on.
+/// F2: a minority of any size stops by s* + F + S + ε, and the majority continues.
 #[test]
 fn a_minority_stops_what_it_runs() {
     for minority in [true, false] {
@@ -292,7 +292,7 @@ fn a_minority_stops_what_it_runs() {
     }
 }
 
-/// Rule 15: what cannot be stopped ends with its process, before anybody may begin it elsewhere.
+/// Rule 15: an unstoppable task ends with its process, before any other node may start it.
 #[test]
 fn in_quorum_a_process_ends_whose_code_does_not() {
     let (mut world, nodes) = World::cluster_of(13, 5, &quorum());
@@ -308,13 +308,13 @@ fn in_quorum_a_process_ends_whose_code_does_not() {
     assert!(within < quorum().timing.silence_floor);
 }
 
-/// It has stopped, and its target has not acknowledged its state yet.
+/// The task has stopped, and the target has not acknowledged its state yet.
 #[test]
 fn a_task_whose_node_is_fenced_in_the_middle_of_a_move_runs_again() {
     for seed in 0..4 {
         let (mut world, owner, _) = World::owned(seed, 3, &lonely());
         let (_, _, third) = world.roles("a");
-        // It takes as long as F to send that.
+        // A state of this size takes as long as F to send.
         (world.state_len, world.commit_every) = (5 << 20, 1000);
         world.run_for(MS * 100);
         world.blocked = Some(|_, _, message| matches!(message, Message::CheckpointReply { .. }));
@@ -331,7 +331,7 @@ fn a_task_whose_node_is_fenced_in_the_middle_of_a_move_runs_again() {
     }
 }
 
-/// The budget of a drain is not for who is not heard.
+/// A drain's budget does not extend the time in which an isolated node must stop.
 #[test]
 fn who_drains_while_it_is_cut_off_stops_as_soon_as_any_other() {
     let (mut world, owner, _) = World::owned(15, 3, &lonely());
@@ -345,7 +345,7 @@ fn who_drains_while_it_is_cut_off_stops_as_soon_as_any_other() {
     assert!(overlap <= F + Timing::default().stop_grace + Timing::LAG - T, "{overlap:?}");
 }
 
-/// Rules 20 and 24: a cut is no order.
+/// Rules 20 and 24: a partition is no resume.
 #[test]
 fn what_waits_to_be_resumed_is_not_started_by_a_fence() {
     let (mut world, nodes) = World::cluster_of(44, 3, &lonely());

@@ -1,4 +1,5 @@
-//! The floor, and where a taker looks for a state at or above it. Rule 20.
+//! Rule 20: the floor, which is the oldest checkpoint that a takeover may resume from, and where a new owner looks for
+//! a state.
 
 use std::time::Duration;
 
@@ -30,8 +31,8 @@ fn a_claim_carries_its_replicas_and_its_floor() {
     assert!(newest >= floor.map(|point| Position { epoch: point.epoch, seq: point.seq }));
 }
 
-/// Rule 20: the initial state is no state to start from once anything was acknowledged; a taker
-/// looks for `state_wait`, then parks, with an event, and goes on by itself once somebody brings the state back.
+/// Rule 20: once a checkpoint was acknowledged, the task must not restart from its initial state. The new owner
+/// searches for `state_wait`, then parks the task with an event, and resumes it when a node brings the state back.
 #[test]
 fn lost_state_parks_the_task_until_it_is_found_after_all() {
     let setup = Setup { durable: true, timing: short(), ..Setup::default() };
@@ -55,7 +56,7 @@ fn lost_state_parks_the_task_until_it_is_found_after_all() {
     world.assert_no_overlap();
 }
 
-/// Who kept a task for want of its state has died, and the next keeper has that state: it goes on.
+/// The node that parked a task for lack of its state has died. The next owner has that state, and resumes the task.
 #[test]
 fn lost_state_is_found_by_a_next_keeper_that_has_it() {
     for lost in [true, false] {
@@ -72,13 +73,13 @@ fn lost_state_is_found_by_a_next_keeper_that_has_it() {
         let from = world.now;
         publish(&mut world, &[replica, last], &kept);
         world.run_for(S * 90);
-        // What cannot be read or kept waits for an order.
+        // A task that was parked for an unreadable or unsavable state waits for a command.
         assert_eq!(world.running("a").len(), usize::from(lost));
         assert!(world.since("a", from).iter().all(|stretch| stretch.from_seq > 0));
     }
 }
 
-/// Rule 26: each time it goes on for a while before the next cut.
+/// Rule 26: the task makes progress between the partitions.
 #[test]
 fn a_task_that_is_cut_off_with_its_state_again_and_again_is_not_quarantined() {
     let setup = Setup {
@@ -102,7 +103,7 @@ fn a_task_that_is_cut_off_with_its_state_again_and_again_is_not_quarantined() {
     }
 }
 
-/// Rules 16 and 20: those who have it are fenced meanwhile, and nobody takes their word.
+/// Rules 16 and 20: the nodes with the state are fenced meanwhile, and their reports do not count.
 #[test]
 fn what_was_lost_with_a_minority_goes_on_once_that_is_back() {
     let setup = Setup {
@@ -127,7 +128,7 @@ fn what_was_lost_with_a_minority_goes_on_once_that_is_back() {
     }
 }
 
-/// Rule 20: whoever resumes a task whose state is gone for good wants it to run all the same.
+/// Rule 20: a resume means that the task should run even though its state is lost.
 #[test]
 fn a_task_that_is_resumed_without_its_state_begins_anew() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -162,8 +163,7 @@ fn a_recovering_taker_does_not_flood_its_peers() {
     assert!(asked > 0 && asked < 20, "{asked} questions");
 }
 
-/// Rule 20: a disk that shows that a task was checkpointed, and has nothing of it left, begins it anew no more
-/// than one that never had it.
+/// Rule 20: if the disk shows that a task had checkpoints, the task must not restart from its initial state.
 #[test]
 fn a_task_whose_checkpoints_are_all_damaged_is_parked_and_not_begun_anew() {
     for damaged in [true, false] {
@@ -189,7 +189,7 @@ fn a_task_whose_checkpoints_are_all_damaged_is_parked_and_not_begun_anew() {
     }
 }
 
-/// Rule 20: what to do instead is configured.
+/// Rule 20: `OnLostState` chooses what happens instead of parking.
 #[test]
 fn lost_state_restarts_the_task_where_that_is_configured() {
     let setup = Setup { timing: short(), on_lost_state: OnLostState::Restart, ..Setup::default() };
@@ -202,7 +202,7 @@ fn lost_state_restarts_the_task_where_that_is_configured() {
     assert_eq!(world.told(&third, |n| matches!(n, Notice::StateLost { .. })), 1);
 }
 
-/// Rule 20: a state below the floor is none, unless older ones are welcome.
+/// Rule 20: a state below the floor counts as lost, except with `OnLostState::UseOlder`.
 #[test]
 fn a_state_below_the_floor_is_used_only_where_configured() {
     for (on_lost_state, resumes) in [(OnLostState::Park, false), (OnLostState::UseOlder, true)] {
@@ -231,7 +231,7 @@ fn a_state_below_the_floor_is_used_only_where_configured() {
     }
 }
 
-/// Rule 20: an acknowledgement that the claim had no time to speak of still counts.
+/// Rule 20: an acknowledged checkpoint counts even if no claim has mentioned it yet.
 #[test]
 fn a_taker_asks_before_it_starts_afresh() {
     let (mut world, nodes) = World::cluster(6, 3);
@@ -239,7 +239,7 @@ fn a_taker_asks_before_it_starts_afresh() {
     world.start(&nodes[0], "a");
     world.run_until(S, "runs", |w| w.running("a").len() == 1);
     let owner = world.runner("a");
-    // Gossip is slower than links: nobody sees that the first commit was acknowledged.
+    // Gossip is slower than links, so no peer sees that the first commit was acknowledged.
     let claim = world.claim_of(&owner, "a").unwrap().clone();
     assert!(!claim.checkpointed);
     world.run_for(MS * 52);
@@ -252,12 +252,12 @@ fn a_taker_asks_before_it_starts_afresh() {
     assert!(world.since("a", died)[0].from_seq >= 1);
 }
 
-/// Whether the n-th node of a cluster sends a state.
+/// Matches the states that node `N` sends.
 fn is_state_of<const N: usize>(from: &SessionId, _: &SessionId, message: &Message) -> bool {
     matches!(message, Message::StateData { .. }) && from.node.as_str() == format!("n{N}")
 }
 
-/// Rule 20: where one of those that hold the state does not deliver it, another one does.
+/// Rule 20.
 #[test]
 fn a_state_that_one_holder_does_not_deliver_comes_from_another() {
     let setup = Setup { replicas: 2, timing: short(), ..Setup::default() };
@@ -272,7 +272,7 @@ fn a_state_that_one_holder_does_not_deliver_comes_from_another() {
         for node in nodes.iter().filter(|node| **node != owner) {
             match replicas.contains(&node.node) {
                 true => world.give(node, Event::Cordon(true)),
-                // The taker is to be one that holds nothing.
+                // The new owner must be a node without a copy.
                 false => world.nodes.get_mut(node).unwrap().disk_full = true,
             }
         }
@@ -286,8 +286,8 @@ fn a_state_that_one_holder_does_not_deliver_comes_from_another() {
     }
 }
 
-/// A claim of the run above the owner's, by a session that never ran it and has died: the last word of
-/// one that was cut off when it claimed. Told to `nodes`, who are to find it dead.
+/// Gives `nodes` a claim above `below` from a dead session that never ran the task, such as the last claim of an
+/// isolated node. The nodes then suspect that session.
 fn corpse_above(world: &mut World, nodes: &[SessionId], below: &Claim, replicas: Vec<NodeId>) {
     let corpse = Claim {
         number: 1,
@@ -306,7 +306,7 @@ fn corpse_above(world: &mut World, nodes: &[SessionId], below: &Claim, replicas:
     }
 }
 
-/// A node is given an old checkpoint of the task, as a replica of former times has it.
+/// Gives a node an old checkpoint of the task, as a former replica would have.
 fn give_old(world: &mut World, to: &SessionId, owner: &SessionId, replica: &SessionId, seq: u64) {
     let disk = &world.nodes[replica].disk.runs;
     let stored = disk.values().next().unwrap();
@@ -320,8 +320,8 @@ fn give_old(world: &mut World, to: &SessionId, owner: &SessionId, replica: &Sess
     world.run_for(MS * 20);
 }
 
-/// Rule 20: the floor of a run is the highest that any claim of it carries. A claim above that knows of
-/// none makes nothing acceptable that somebody was told is kept.
+/// Rule 20: a run's floor is the highest floor in any of its claims. A higher claim without a floor does not allow
+/// losing an acknowledged forced checkpoint.
 #[test]
 fn a_floor_holds_whichever_claim_carries_it() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -338,8 +338,8 @@ fn a_floor_holds_whichever_claim_carries_it() {
     assert_eq!(world.told(&third, |n| matches!(n, Notice::StateLost { .. })), 1);
 }
 
-/// Rules 19 and 20: a taker asks the replicas that any claim of the run names, not those of the highest
-/// alone: what it holds itself need not be the newest.
+/// Rules 19 and 20: a new owner asks the replicas of all claims of the run, not only those of the highest, because its
+/// own copy may be old.
 #[test]
 fn a_taker_asks_the_replicas_of_every_claim_of_the_run() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -358,8 +358,8 @@ fn a_taker_asks_the_replicas_of_every_claim_of_the_run() {
     assert!(taken.iter().all(|s| s.from_seq >= done), "{taken:?}: {done} were acknowledged");
 }
 
-/// Rule 20: a forced checkpoint counts once one of those that are its replicas now has it, and the floor
-/// says so then, although another node has said before that it has it.
+/// Rule 20: a forced checkpoint counts once a current replica has it. The floor then rises, even if a former replica
+/// acknowledged the checkpoint first.
 #[test]
 fn a_floor_is_that_of_the_last_forced_checkpoint_though_its_replica_has_changed() {
     let (mut world, nodes) = World::cluster(21, 3);
@@ -387,8 +387,7 @@ fn a_floor_is_that_of_the_last_forced_checkpoint_though_its_replica_has_changed(
     assert_eq!(floor.map(|point| point.seq), Some(seq));
 }
 
-/// Rule 20: whoever takes a task over asks for its state although the claim says that nothing was ever
-/// acknowledged, and although it holds nothing itself.
+/// Rule 20: a new owner asks for the state even if it has no copy and the claim mentions no checkpoint.
 #[test]
 fn a_taker_that_holds_nothing_asks_before_it_starts_afresh() {
     for seed in 23..26 {
@@ -403,7 +402,7 @@ fn a_taker_that_holds_nothing_asks_before_it_starts_afresh() {
         let (holders, rest): (Vec<_>, Vec<_>) =
             nodes.iter().filter(|node| **node != owner).partition(|node| has(node));
         let ([replica], [third]) = (&holders[..], &rest[..]) else { panic!("{holders:?}") };
-        // Gossip is slower than links, and who holds it takes nothing.
+        // Gossip is slower than links, and the replica is cordoned.
         let died = world.now;
         world.crash(&owner);
         world.give(replica, Event::Cordon(true));
@@ -415,8 +414,7 @@ fn a_taker_that_holds_nothing_asks_before_it_starts_afresh() {
     }
 }
 
-/// Rule 20: whether anything was ever acknowledged is what any claim of the run says of it. A claim above that
-/// knows of nothing starts nothing afresh.
+/// Rule 20: a run has a checkpoint if any of its claims says so, even if a higher claim does not.
 #[test]
 fn what_any_claim_says_was_acknowledged_is_not_begun_afresh() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -433,7 +431,7 @@ fn what_any_claim_says_was_acknowledged_is_not_begun_afresh() {
     assert_eq!(world.told(&third, |n| matches!(n, Notice::StateLost { .. })), 1);
 }
 
-/// The owner dies, and whoever takes over goes on from what was acknowledged.
+/// Crashes the owner, and checks that the next owner resumes from the acknowledged checkpoint.
 fn assert_outlives(world: &mut World, owner: &SessionId, task: &str) {
     let (_, acknowledged) = world.acknowledged[&name(task)];
     let died = world.now;
@@ -444,8 +442,8 @@ fn assert_outlives(world: &mut World, owner: &SessionId, task: &str) {
     assert!(goes_on, "{acknowledged} steps of {task} were acknowledged: {after:?}");
 }
 
-/// Rule 20: a newcomer becomes the replica and acknowledges a commit, and the owner dies before anybody hears its
-/// claim that says so: who takes over does not go on from the older copy that it has itself.
+/// Rule 20: a new node becomes the replica and acknowledges a commit, and the owner dies before its updated claim
+/// spreads. The next owner must not resume from its own older copy.
 #[test]
 fn a_newer_checkpoint_is_looked_for_with_whoever_says_to_hold_it() {
     let mut tried = 0;
@@ -477,7 +475,7 @@ fn a_newer_checkpoint_is_looked_for_with_whoever_says_to_hold_it() {
     assert!(tried > 0);
 }
 
-/// The same where of two new replicas one is slow, so that the claim goes on naming those before.
+/// One of two new replicas is slow, so the claim still names the former replicas.
 #[test]
 fn what_one_of_two_new_replicas_has_acknowledged_is_looked_for() {
     let mut tried = 0;
@@ -504,8 +502,8 @@ fn what_one_of_two_new_replicas_has_acknowledged_is_looked_for() {
     assert!(tried > 0);
 }
 
-/// Rule 20: the owner died before it knew that its first commit was kept. Who has said to hold it is waited for,
-/// though nothing was acknowledged and it does not answer at first.
+/// Rule 20: the owner died before it knew that its first commit was stored. The new owner waits for the node that
+/// reported a copy, although nothing was acknowledged and that node does not answer at first.
 #[test]
 fn a_holder_that_is_slow_to_answer_is_waited_for_before_the_first_step_is_done_again() {
     for seed in 0..4 {
@@ -535,7 +533,7 @@ fn a_holder_that_is_slow_to_answer_is_waited_for_before_the_first_step_is_done_a
     }
 }
 
-/// Rule 20: the floor names what must not be lost, and that is gone for good.
+/// Rule 20: after a restart without the state, the old floor must not park the task again.
 #[test]
 fn a_state_that_was_done_without_is_not_missed_again() {
     for on_lost_state in [OnLostState::Restart, OnLostState::Park] {
@@ -562,8 +560,7 @@ fn a_state_that_was_done_without_is_not_missed_again() {
     }
 }
 
-/// Rule 20: a taker that has an old copy of its own waits for the replica, which has the newest, as long as for a
-/// state that it could not do without.
+/// Rule 20: a new owner with an old copy waits for the replica's newer one as long as it would wait without any copy.
 #[test]
 fn an_old_copy_is_not_gone_on_from_while_the_replica_is_slow_to_answer() {
     let mut tried = 0;
@@ -571,7 +568,7 @@ fn an_old_copy_is_not_gone_on_from_while_the_replica_is_slow_to_answer() {
         let (mut world, owner, replica) = World::with_a_keeper(seed);
         world.commit_every = 1;
         world.run_for(S);
-        // The new node would replace the keeper as the replica.
+        // The new node would otherwise become the replica.
         world.blocked =
             Some(|_, to, m| to.node.as_str() == "n2" && matches!(m, Message::Checkpoint { .. }));
         let third = world.boot("n2", Setup::default(), Disk::default());

@@ -1,4 +1,4 @@
-//! Nodes that come later learn who has gone before, and nobody who lives is taken for gone.
+//! New nodes learn which sessions are gone, and no live session is declared gone because of a report.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ fn leave(world: &mut World, node: &SessionId) {
     world.run_for(S);
 }
 
-/// A joiner counts those that left as gone from the first moment, although gossip tells of them.
+/// A joiner treats nodes that have left as gone from the start, although gossip still lists them.
 #[test]
 fn a_joiner_learns_who_has_left() {
     let (mut world, nodes) = World::cluster(1, 3);
@@ -61,7 +61,7 @@ fn a_joiner_learns_who_has_left() {
     assert!((0..9).all(|i| world.running(&format!("t{i}")).len() == 1));
 }
 
-/// Also those that a later process of the same node has replaced, of which that one names only one.
+/// A process's record names only its direct predecessor, so peers report the earlier ones.
 #[test]
 fn a_joiner_learns_who_was_superseded() {
     let durable = Setup { durable: true, known_dead: false, ..Setup::default() };
@@ -74,7 +74,7 @@ fn a_joiner_learns_who_was_superseded() {
         former.push(world.boot("n2", durable.clone(), disk));
         world.run_for(S * 3);
     }
-    // Whose record says whom it replaced is not known any more.
+    // Gossip drops the record that names the first session as replaced.
     world.gossip_forgets(&former[1]);
     let joiner = world.boot("n3", durable, Disk::default());
     world.run_for(S * 2);
@@ -84,7 +84,7 @@ fn a_joiner_learns_who_was_superseded() {
     assert_eq!(world.nodes[&joiner].machine.state(), NodeState::Up);
 }
 
-/// Each observer repeats what it saw itself; the verdict is the joiner's own (Rule 5).
+/// Each observer reports what it saw itself, and the joiner draws its own conclusion (Rule 5).
 #[test]
 fn a_joiner_learns_who_has_died_from_those_who_saw_it() {
     let (mut world, nodes) = World::cluster(3, 3);
@@ -112,7 +112,7 @@ fn who_joins_while_somebody_dies_knows_it_as_soon_as_the_others() {
     assert_eq!(gone(&world, &joiner, &nodes[2]), Some(Gone::Dead));
 }
 
-/// A joiner that gossip has told of a buried session first buries it all the same (Rule 24).
+/// Rule 24: gossip tells the joiner of the session before a peer reports it as forgotten.
 #[test]
 fn a_joiner_buries_whom_it_knows_by_gossip_alone() {
     let (mut world, nodes) = World::cluster(4, 2);
@@ -128,7 +128,6 @@ fn a_joiner_buries_whom_it_knows_by_gossip_alone() {
     assert!(world.nodes[at].machine.members().get(&dead).is_none(), "it came back");
 }
 
-/// Nobody is gone, or buried, because others say so, while it is heard.
 #[test]
 fn who_is_heard_is_not_gone_whatever_others_say() {
     let (mut world, nodes) = World::cluster(5, 3);
@@ -153,7 +152,7 @@ fn who_is_heard_is_not_gone_whatever_others_say() {
     world.assert_no_overlap();
 }
 
-/// And an echo of its own, or a link, undoes what others said before it was heard.
+/// An echo or a link from the session refutes earlier reports that it is gone.
 #[test]
 fn an_echo_refutes_a_rumour_and_a_recording_does_not() {
     let (a, b) = (session("a"), session("b"));
@@ -173,7 +172,7 @@ fn an_echo_refutes_a_rumour_and_a_recording_does_not() {
     assert!(!members.is_gone(&b));
 }
 
-/// What a session itself has said stands, whatever comes later of it.
+/// A session's own goodbye stands, whatever arrives from it later.
 #[test]
 fn a_goodbye_of_its_own_is_final() {
     let a = session("a");
@@ -185,7 +184,6 @@ fn a_goodbye_of_its_own_is_final() {
     assert!(members.is_gone(&a));
 }
 
-/// A node that was cut off from a session when that left hears of it from others.
 #[test]
 fn a_goodbye_reaches_who_could_not_hear_it() {
     let (mut world, nodes) = World::cluster(6, 3);
@@ -200,7 +198,7 @@ fn a_goodbye_reaches_who_could_not_hear_it() {
     assert_eq!(gone(&world, c, a), Some(Gone::Left));
 }
 
-/// As when it has just joined, and not all links stood yet.
+/// As when the node has just joined, and not all of its links were up yet.
 #[test]
 fn a_goodbye_is_said_again_over_a_link_that_comes_up_meanwhile() {
     let (mut world, nodes) = World::cluster(8, 3);
@@ -216,7 +214,7 @@ fn a_goodbye_is_said_again_over_a_link_that_comes_up_meanwhile() {
     assert_eq!(gone(&world, &nodes[2], &nodes[0]), None, "its link has not come up again");
 }
 
-/// Its last word is in every datagram, too: nobody waits until alone_after for who has left.
+/// Every datagram also carries the state `Leaving`, so no peer waits for `alone_after`.
 #[test]
 fn who_was_leaving_and_then_refuses_has_left_although_its_goodbye_was_lost() {
     for nodes in [2, 3] {
@@ -235,8 +233,8 @@ fn who_was_leaving_and_then_refuses_has_left_although_its_goodbye_was_lost() {
     }
 }
 
-/// Rule 5: silence and death are for every node to see for itself, also of those whose life it knows of
-/// by gossip alone: what one peer says of them frees nothing that they run.
+/// Rule 5: each node judges silence and death for itself, also for sessions that it sees only through gossip. One
+/// peer's report frees none of their tasks.
 #[test]
 fn one_that_is_heard_by_gossip_alone_is_not_dead_because_a_peer_says_so() {
     let (mut world, nodes) = World::cluster(7, 3);
@@ -259,7 +257,7 @@ fn one_that_is_heard_by_gossip_alone_is_not_dead_because_a_peer_says_so() {
     assert!(world.stretches.iter().all(|s| s.start < told), "what it runs was taken");
 }
 
-/// An answer that does not come is waited for, a second long and no longer.
+/// A leaving node waits at most a second for a missing acknowledgement.
 #[test]
 fn whoever_leaves_is_told_how_many_of_its_peers_have_heard_the_goodbye() {
     let lost = |from: &SessionId, _: &SessionId, message: &Message| {
@@ -283,14 +281,14 @@ fn whoever_leaves_is_told_how_many_of_its_peers_have_heard_the_goodbye() {
     }
 }
 
-/// Rules 7 and 26: whoever says goodbye has stopped all that it had, in good order: what it had is taken over
-/// as what was released, and its steps are not to blame for anything.
+/// Rules 7 and 26: a node that says goodbye has stopped its tasks cleanly. They are taken over as released, and no
+/// crash counts against them.
 #[test]
 fn what_a_leaver_had_counts_as_released_although_its_claim_is_not() {
     for leaves in [true, false] {
         let (mut world, nodes) = World::cluster(31, 3);
         world.goal = 100_000;
-        // No step of it ever ends.
+        // No step of the task ever ends.
         world.step = S * 10_000;
         world.start(&nodes[0], "a");
         world.run_for(S);
@@ -312,7 +310,7 @@ fn what_a_leaver_had_counts_as_released_although_its_claim_is_not() {
     }
 }
 
-/// Two that leave at once: the one that has gone first acknowledges nothing, and needs no word any more.
+/// Two nodes leave at once. The one that leaves first acknowledges nothing, and needs no goodbye.
 #[test]
 fn who_leaves_as_well_is_not_waited_for() {
     let (mut world, nodes) = World::cluster(7, 4);
@@ -328,7 +326,7 @@ fn who_leaves_as_well_is_not_waited_for() {
     }
 }
 
-/// Rule 24: who buried it has not heard of it for as long as this one has.
+/// Rule 24: the other side forgot the owner only because it had not seen it for a long time.
 #[test]
 fn a_burial_elsewhere_does_not_take_along_a_task_that_only_few_knew() {
     for seed in 0..8 {
@@ -349,7 +347,7 @@ fn a_burial_elsewhere_does_not_take_along_a_task_that_only_few_knew() {
     }
 }
 
-/// Its record was on its way while it still counted as buried, and gossip tells that once.
+/// The session's record arrives while the session still counts as forgotten, and gossip delivers a record only once.
 #[test]
 fn who_comes_back_from_a_burial_is_known_as_before() {
     for seed in 0..8 {
@@ -368,7 +366,7 @@ fn who_comes_back_from_a_burial_is_known_as_before() {
     }
 }
 
-/// One datagram got through, and then the path was cut again.
+/// One datagram gets through, and then the partition continues.
 #[test]
 fn who_comes_back_from_a_burial_for_a_moment_is_given_up_again() {
     let setup = Setup { timing: short(), ..Setup::default() };

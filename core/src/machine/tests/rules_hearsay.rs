@@ -1,4 +1,4 @@
-//! Peers republish what they hear: Rule 2, and Rule 13 where a path is cut.
+//! Peers relay the headers of unreachable nodes: Rule 2, and Rule 13 in a partial partition.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ fn an_overtaken_header_takes_nothing_back() {
     assert!(members.get(&b).is_none());
 }
 
-/// Rule 4: what somebody else has heard says nothing of whether it still lives.
+/// Rule 4: a relayed header does not prove that its sender still lives.
 #[test]
 fn hearsay_is_no_news_of_life() {
     let mut members = Members::new(START, session("me"), Timing::default(), true, &[]);
@@ -63,7 +63,7 @@ fn hearsay_is_no_news_of_life() {
     assert!(members.is_gone(&a));
 }
 
-/// A fenced header is no news even if an earlier one that is not overtakes it.
+/// An older header from before the fencing arrives late, and must not count as a sign of life.
 #[test]
 fn an_overtaken_header_is_no_life_of_a_fenced_session() {
     let mut members = Members::new(START, session("me"), Timing::default(), true, &[]);
@@ -82,7 +82,7 @@ fn nobody_asks_while_everybody_hears_everybody() {
     assert!(world.sent.iter().all(|(.., message)| !is_inquiry(message)));
 }
 
-/// Rule 2: the header reaches who cannot hear it, and excludes what it is to exclude.
+/// Rule 2: the relayed header of a cordoned node keeps new tasks away from it.
 #[test]
 fn a_state_reaches_who_cannot_hear_it() {
     let (mut world, nodes) = World::cluster(2, 3);
@@ -93,7 +93,7 @@ fn a_state_reaches_who_cannot_hear_it() {
     world.give(a, Event::Cordon(true));
     world.run_for(MS * 1500);
     assert_eq!(state(&world, c, a), Some(NodeState::Cordoned));
-    // C places nothing there.
+    // Node `c` places no task on the cordoned node.
     world.goal = 100_000;
     for i in 0..20 {
         world.start(c, &format!("t{i}"));
@@ -105,7 +105,7 @@ fn a_state_reaches_who_cannot_hear_it() {
     assert_eq!(state(&world, c, a), Some(NodeState::Up));
 }
 
-/// By two hops, too: whoever has it by hearsay passes it on.
+/// A node also passes on headers that were relayed to it.
 #[test]
 fn a_state_travels_along_a_chain() {
     let (mut world, nodes) = World::cluster(3, 4);
@@ -121,7 +121,7 @@ fn a_state_travels_along_a_chain() {
     }
 }
 
-/// Rule 2: what a header that does not come here says to have stopped counts as released.
+/// Rule 2.
 #[test]
 fn a_watermark_passed_on_releases() {
     let (mut world, runner, others) = World::owned(4, 3, &Setup::default());
@@ -149,8 +149,7 @@ fn a_watermark_passed_on_releases() {
     assert_eq!(phase(&world), Phase::Released);
 }
 
-/// Rule 13: a node to which there is no direct path, in either direction, is asked by relay, also if
-/// nobody has hinted at it.
+/// Rule 13: a node without a direct path in either direction is asked through a relay, even if no answer has named it.
 #[test]
 fn a_node_known_only_by_hearsay_is_asked_by_relay() {
     let (mut world, nodes) = World::cluster(5, 2);
@@ -192,7 +191,7 @@ fn a_node_known_only_by_hearsay_is_asked_by_relay() {
     world.assert_no_overlap();
 }
 
-/// Datagrams pass, streams do not: what is for the other one goes by who has a link to it.
+/// Datagrams pass but streams do not, so messages go through a peer that has a link to the recipient.
 #[test]
 fn who_has_no_link_to_a_session_that_it_hears_learns_who_relays() {
     let (mut world, nodes) = World::cluster(7, 3);
@@ -210,7 +209,6 @@ fn who_has_no_link_to_a_session_that_it_hears_learns_who_relays() {
     assert_eq!(world.nodes[a].machine.relay_to(c), None, "it needs none");
 }
 
-/// The one who relays can die: others are asked then, and relay.
 #[test]
 fn another_peer_takes_over_the_relaying() {
     let (mut world, nodes) = World::cluster(6, 4);

@@ -35,8 +35,7 @@ fn a_joining_node_owns_nothing() {
     assert!(world.stretches.iter().all(|s| s.session != joining));
 }
 
-/// Whoever has not replied may hold what this node would take for free; one that never does is not waited for
-/// without end.
+/// A peer that has not replied may hold a name that this node would treat as free. The wait for such a peer is limited.
 #[test]
 fn a_node_is_up_once_everybody_it_has_heard_of_has_replied() {
     let (mut world, nodes) = World::cluster(5, 3);
@@ -91,8 +90,8 @@ fn a_node_joins_across_a_bridge() {
     }
 }
 
-/// Rule 14 and the whole of it: a cluster stopped and started again on its directories, in any
-/// order and with one of them stale, resumes every task once and revives no finished one.
+/// Rule 14 as a whole: a cluster restarts from its data directories, in any order and with one stale directory. It
+/// resumes every task once, and revives no finished task.
 #[test]
 fn a_whole_cluster_resumes_from_its_directories() {
     for (seed, order) in
@@ -138,8 +137,8 @@ fn a_whole_cluster_resumes_from_its_directories() {
     }
 }
 
-/// Rule 14: services call `run` with the names of their tasks whenever they start, on whatever node. What is on the
-/// disks of others goes on all the same, also of those that come back later.
+/// Rule 14: services call `run` with the names of their tasks at every start, on any node. The runs on other nodes'
+/// disks must still resume, also those on nodes that return later.
 #[test]
 #[ignore = "slow"]
 fn a_call_after_a_restart_of_all_nodes_joins_what_is_on_the_disks_of_others() {
@@ -192,7 +191,7 @@ fn a_restart_of_all_nodes_forgets_no_run_and_no_order() {
             world.start(&nodes[0], &format!("paused{i}"));
         }
         world.run_for(S);
-        // Longer than anybody lives.
+        // No step ends during the test.
         world.step = S * 1_000;
         for i in 0..3 {
             world.start(&nodes[0], &format!("slow{i}"));
@@ -222,8 +221,8 @@ fn a_restart_of_all_nodes_forgets_no_run_and_no_order() {
     }
 }
 
-/// L3: a node whose directory is stale has seen lower epochs than others, and nobody's directory tells
-/// under which epochs a task ran after its last checkpoint. Whoever goes on does so above all of them.
+/// L3: a stale directory has seen lower epochs than the others, and no directory records the epochs after a task's last
+/// checkpoint. The resumed task must still be above all of them.
 #[test]
 #[ignore = "slow"]
 fn a_cluster_started_again_goes_on_above_all_epochs_before() {
@@ -261,7 +260,7 @@ fn a_cluster_started_again_goes_on_above_all_epochs_before() {
     }
 }
 
-/// Rule 14: whoever is missing may know better, and may also never come back.
+/// Rule 14: a missing node may have a newer state, but may also never return.
 #[test]
 fn a_node_that_comes_back_alone_waits_for_the_others_until_alone_after() {
     let setup = Setup { durable: true, timing: short(), ..Setup::default() };
@@ -280,8 +279,8 @@ fn a_node_that_comes_back_alone_waits_for_the_others_until_alone_after() {
     assert!(world.stretches.last().unwrap().from_seq >= seq);
 }
 
-/// L3, C4: a node that died before the others comes back with its old directory, and a clock that is
-/// behind. Where it is the one to go on, it does so above the checkpoint that others give it.
+/// L3, C4: a node that died before the others returns with its old directory and a clock that is behind. If it resumes
+/// a task, its epoch must be above that of the checkpoint that it receives.
 #[test]
 fn a_stale_directory_goes_on_above_the_checkpoint_it_is_given() {
     let setup = Setup { replicas: 2, ..durable() };
@@ -300,7 +299,7 @@ fn a_stale_directory_goes_on_above_the_checkpoint_it_is_given() {
         let stopped = world.now;
         world.unix -= 3_600;
         world.blocked = Some(|_, _, m| matches!(m, Message::Found { .. }));
-        // Whoever has more runs no such tasks, and leaves them to the other.
+        // The node with the newer states cannot run this kind, and leaves the tasks to the stale node.
         let other = Setup { kinds: vec![("other", 1)], ..setup.clone() };
         world.boot("n1", other, world.disk_of(&nodes[1]));
         let stale = world.disk_of(&nodes[2]);
@@ -320,7 +319,7 @@ fn a_stale_directory_goes_on_above_the_checkpoint_it_is_given() {
     assert!(given > 10, "{given} checkpoints were given");
 }
 
-/// Rule 14: a directory that comes after `boot_wait` ends the copy that was born again (Rule 9).
+/// Rule 14: a directory that returns after `boot_wait` ends the finished run that was wrongly restarted (Rule 9).
 #[test]
 fn a_late_directory_ends_the_reborn_copy_with_an_event() {
     let setup = Setup { timing: short(), ..durable() };
@@ -347,14 +346,14 @@ fn a_late_directory_ends_the_reborn_copy_with_an_event() {
     assert_eq!(world.since("a", stopped).len(), 1, "born again");
     let reborn = world.runner("a");
     world.boot(holders[1].node.as_str(), setup, late);
-    // Not as long as the end is kept.
+    // Less than the end's retention.
     world.run_for(S * 4);
     assert!(world.running("a").is_empty());
     assert_eq!(world.told(&reborn, |n| matches!(n, Notice::Reborn { .. })), 1);
     assert_eq!(world.owner(&early, "a").unwrap().phase, Phase::Finished);
 }
 
-/// Rule 14: files are offers: where the owner lives they are a replica.
+/// Rule 14: if a task's owner lives, its files on another node are only a replica.
 #[test]
 fn files_of_a_task_that_runs_start_nothing() {
     let (mut world, nodes) = World::cluster_of(11, 3, &durable());
@@ -399,7 +398,7 @@ fn files_that_their_node_cannot_run_are_kept_for_one_that_can() {
     assert!(world.since("a", stopped)[0].from_seq > 0);
 }
 
-/// "Nobody can" is another answer than "not now", and than "no room".
+/// "No node can run this kind", "no node is up" and "all nodes are full" are different errors.
 #[test]
 fn whoever_cannot_start_a_task_is_told_why() {
     let unable = Setup { seeds: true, timing: short(), ..Setup::default() };
@@ -439,7 +438,7 @@ fn whoever_cannot_start_a_task_is_told_why() {
     assert_eq!(refused(&mut world, "c", "count"), Some(Refusal::NotUp), "the asker itself, too");
 }
 
-/// Unknown is not absent: what is on disk is shown, and can be given orders, before it is settled.
+/// A run on disk is shown, and accepts commands, before it is settled.
 #[test]
 fn what_a_booting_node_finds_is_known_and_obeys_before_it_is_settled() {
     let setup = Setup { seeds: false, timing: short(), ..durable() };
@@ -471,8 +470,8 @@ fn what_a_booting_node_finds_is_known_and_obeys_before_it_is_settled() {
     assert_eq!(world.running("a").len(), 1);
 }
 
-/// Rule 14: best branch first. Who has a worse one waits, also for a node that is still joining: nobody
-/// asks that one for its state.
+/// Rule 14: the best branch goes first. A node with a worse one also waits for a joining node, which no claimant would
+/// ask for its state.
 #[test]
 fn a_stale_directory_waits_for_a_better_one_that_joins() {
     for seed in 50..53 {
@@ -483,7 +482,7 @@ fn a_stale_directory_waits_for_a_better_one_that_joins() {
         let owner = world.runner("a");
         let has = |node: &&SessionId| !world.nodes[*node].disk.runs.is_empty();
         let replica = nodes.iter().filter(|n| **n != owner).find(has).unwrap().clone();
-        // Its list of members is as old.
+        // The stale directory's list of members is outdated too.
         let stale = Disk { members: BTreeSet::new(), ..world.disk_of(&replica) };
         let third = nodes.iter().find(|n| **n != owner && **n != replica).unwrap();
         world.run_for(S * 4);
@@ -506,7 +505,8 @@ fn a_stale_directory_waits_for_a_better_one_that_joins() {
     }
 }
 
-/// Rule 14: who hears a cluster that does not hear it is not up, however long it waits: it could settle nothing.
+/// Rule 14: a node that receives the cluster's datagrams but cannot answer could settle nothing, so it never becomes
+/// up.
 #[test]
 fn a_joiner_that_nobody_echoes_does_not_come_up() {
     let (mut world, nodes) = World::cluster(9, 3);
@@ -516,7 +516,7 @@ fn a_joiner_that_nobody_echoes_does_not_come_up() {
     }
     let joiner = world.boot("unheard", Setup::default(), Disk::default());
     world.run_for(S);
-    // What it was told of their records is of no use while nobody hears it.
+    // Having the peers' records does not help while no peer receives the joiner's datagrams.
     for of in nodes {
         world.give(&joiner, Event::CaughtUp { of });
     }
@@ -527,7 +527,7 @@ fn a_joiner_that_nobody_echoes_does_not_come_up() {
     world.run_until(S * 20, "up", |w| w.nodes[&joiner].machine.state() == NodeState::Up);
 }
 
-/// Its datagrams come, so that it is not mute, and its records never do.
+/// That node's datagrams arrive, so it is not silent, but its gossip is never accepted.
 #[test]
 fn a_node_whose_clock_is_days_ahead_keeps_nobody_out() {
     let (mut world, _) = World::cluster(8, 2);

@@ -13,7 +13,7 @@ use crate::record::Load;
 
 const S: Duration = Duration::from_secs(1);
 
-/// Joining it would give a handle of the wrong type, and the arguments to nobody.
+/// Joining would return a handle of the wrong type, and drop the arguments.
 #[test]
 fn a_name_is_not_joined_as_a_task_of_another_kind() {
     let setup = Setup { kinds: vec![("count", 1), ("other", 1)], ..Setup::default() };
@@ -23,7 +23,7 @@ fn a_name_is_not_joined_as_a_task_of_another_kind() {
         |world: &World, at: &SessionId, call: u64| world.nodes[at].replies.get(&call).cloned();
     let refused = || Some(Err(CallError::OtherKind(Kind::new("count").unwrap())));
     let first = world.start(&nodes[0], "a");
-    // While it settles, here or where it was placed.
+    // The first run is still settling, on this node or on the chosen one.
     let second = world.start_kind(&nodes[0], "a", "other", false);
     world.run_for(S);
     assert_eq!(answer(&world, &nodes[0], second), refused());
@@ -37,7 +37,7 @@ fn a_name_is_not_joined_as_a_task_of_another_kind() {
             assert_eq!(answer(&world, at, same), Some(Ok(run)), "{at}");
         }
     }
-    // A start that was sent on before the run was known.
+    // A start that was forwarded before the run was known.
     let owner = world.runner("a");
     let from = nodes.iter().find(|node| **node != owner).unwrap().clone();
     let kind = Kind::new("other").unwrap();
@@ -63,7 +63,7 @@ fn a_name_is_not_joined_as_a_task_of_another_kind() {
     assert!(anew.number > run.number, "an ended name is free for `rerun`");
 }
 
-/// Of tasks that are over before a report tells of them, each node gets its share, whoever starts them.
+/// These tasks end before a load report counts them. Each node still gets its share.
 #[test]
 fn short_tasks_are_spread_over_the_nodes() {
     for pause in [MS * 10, MS * 200] {

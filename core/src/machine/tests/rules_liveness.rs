@@ -1,4 +1,4 @@
-//! Who is there: Rules 1 to 7 and 11.
+//! Which nodes count as alive: Rules 1 to 7 and 11.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ fn session(node: &str) -> SessionId {
     SessionId::new(NodeId::new(node).unwrap(), Uuid::from_u128(1))
 }
 
-/// What one node knows of `peers`, all up and echoing it just now.
+/// Returns one node's view of `peers`, which are all up and have just sent an echo.
 fn members(peers: &[&str], known_dead: bool, persisted: &[&str]) -> Members {
     let persisted: Vec<SessionId> = persisted.iter().map(|node| session(node)).collect();
     let mut members = Members::new(START, session("me"), Timing::default(), known_dead, &persisted);
@@ -62,7 +62,7 @@ fn takers(world: &World, from: Time) -> Vec<SessionId> {
     world.stretches.iter().filter(|s| s.start > from).map(|s| s.session.clone()).collect()
 }
 
-/// Rule 1: what stands still for less than T, gossip's restart included, moves nothing.
+/// Rule 1: a silence shorter than T, including the restart of gossip, moves no task.
 #[test]
 fn a_session_outlives_a_short_silence() {
     let (mut world, nodes) = World::cluster(1, 3);
@@ -75,7 +75,7 @@ fn a_session_outlives_a_short_silence() {
     assert!(takers(&world, cut).is_empty());
 }
 
-/// Every peer that is heard is told of once: the member list on disk is made of these.
+/// The member list on disk is built from these notices.
 #[test]
 fn every_peer_that_is_heard_is_told_of() {
     let (world, nodes) = World::cluster(20, 4);
@@ -86,7 +86,7 @@ fn every_peer_that_is_heard_is_told_of() {
     }
 }
 
-/// Rule 2: the watermark counts for a claim that it has overtaken, and never goes back.
+/// Rule 2: the watermark also applies to a claim that arrives after it, and never decreases.
 #[test]
 fn a_watermark_releases_every_claim_up_to_it() {
     let claim = |task: &str, number, phase| Claim {
@@ -136,7 +136,7 @@ fn a_watermark_releases_every_claim_up_to_it() {
     assert_eq!(view.release(&session("a"), 6, &[]), vec![name("next"), name("one")]);
 }
 
-/// Rule 2: a record that says Finished or Transferred has not merely been released.
+/// Rule 2: a watermark does not turn `Finished` or `Transferred` into `Released`.
 #[test]
 fn a_watermark_leaves_ends_alone() {
     let (mut world, nodes) = World::cluster(2, 2);
@@ -148,7 +148,7 @@ fn a_watermark_leaves_ends_alone() {
     }
 }
 
-/// Rule 4 and its "Else": the first echo after an isolation makes nobody look silent.
+/// Rule 4: the first echo after an isolation makes no peer look silent.
 #[test]
 fn a_node_back_from_isolation_seizes_nothing() {
     let (mut world, nodes) = World::cluster(3, 3);
@@ -163,7 +163,7 @@ fn a_node_back_from_isolation_seizes_nothing() {
     assert_eq!(world.told(&nodes[0], silent), 0);
 }
 
-/// Rule 4: a visible gap in the node's own clock ends the spell, and is no loneliness either.
+/// Rule 4: a gap in the node's own clock restarts the peers' failure timeouts, and does not count as isolation.
 #[test]
 fn a_node_that_slept_for_long_takes_nothing_when_it_wakes() {
     let (mut world, nodes) = World::cluster(4, 3);
@@ -178,7 +178,7 @@ fn a_node_that_slept_for_long_takes_nothing_when_it_wakes() {
     }
 }
 
-/// Rule 4, case (b): with * -> n0 cut, n0 believes everyone dead and must not act on it.
+/// Rule 4, case (b): n0 receives nothing, so all peers look dead to it, and it must not act on that.
 #[test]
 fn a_node_that_hears_nobody_takes_nothing() {
     let (mut world, nodes) = World::cluster(5, 3);
@@ -190,7 +190,7 @@ fn a_node_that_hears_nobody_takes_nothing() {
     assert!(takers(&world, cut).is_empty(), "n0 is heard by the others, and hears nobody");
 }
 
-/// Rule 4, case (a): with n0 -> * cut, the others take over after T, and n0 nothing.
+/// Rule 4, case (a): n0 can send nothing. The others take over its tasks after T, and n0 takes over none.
 #[test]
 fn a_node_that_nobody_hears_is_taken_over_after_the_floor() {
     let (mut world, nodes) = World::cluster(6, 3);
@@ -215,7 +215,7 @@ fn a_bridge_keeps_both_of_its_ends_alive() {
     assert!(takers(&world, cut).is_empty());
 }
 
-/// Rule 4: news of a session first heard of second-hand counts from then.
+/// Rule 4.
 #[test]
 fn a_session_heard_of_second_hand_is_silent_from_then_on() {
     let mut members = members(&["b"], true, &[]);
@@ -232,7 +232,7 @@ fn a_session_heard_of_second_hand_is_silent_from_then_on() {
     }
 }
 
-/// Rule 5: one observer is not enough where two live; two are.
+/// Rule 5.
 #[test]
 fn known_dead_takes_two_observers_where_two_live() {
     let mut members = members(&["b", "c"], true, &[]);
@@ -243,14 +243,14 @@ fn known_dead_takes_two_observers_where_two_live() {
     assert!(members.is_gone(&session("b")));
 }
 
-/// Rule 5: one is, where only one lives.
+/// Rule 5.
 #[test]
 fn known_dead_takes_one_observer_where_only_one_lives() {
     let mut members = members(&["b"], true, &[]);
     assert!(members.observed_dead(START, &session("b"), &session("me")));
 }
 
-/// Rule 5: whatever two others report is between them and the suspect while the own link stands.
+/// Rule 5: reports of two other nodes do not count while this node's own link to the suspect is up.
 #[test]
 fn a_standing_link_outweighs_reports_of_death() {
     let mut members = members(&["b", "c", "d"], true, &[]);
@@ -260,7 +260,7 @@ fn a_standing_link_outweighs_reports_of_death() {
     assert!(members.link_broke(START, &session("b")));
 }
 
-/// Rule 5: a dead node is redialled for long, and refuses each time.
+/// Rule 5: a dead node is redialled for a long time, and refuses each connection.
 #[test]
 fn a_refusal_is_told_once_until_the_session_is_heard_again() {
     let (mut world, nodes) = World::cluster(7, 3);
@@ -277,10 +277,10 @@ fn a_refusal_is_told_once_until_the_session_is_heard_again() {
         world.run_for(MS * 50);
     }
     assert_eq!(told(&world), 1, "to the one other node");
-    // Who was not there gets to know when it is.
+    // A peer that missed the report gets it when its link comes up.
     world.give(witness, Event::LinkUp { with: other.clone() });
     assert_eq!(told(&world), 2);
-    // It was there again: what was seen before says nothing.
+    // The suspect has been seen again, so the earlier observation no longer counts.
     world.heal();
     world.run_for(S * 2);
     world.give(witness, Event::LinkUp { with: suspect.clone() });
@@ -289,7 +289,7 @@ fn a_refusal_is_told_once_until_the_session_is_heard_again() {
     assert_eq!(told(&world), 3);
 }
 
-/// Rule 5: a process that is closing has closed its listener, not died.
+/// Rule 5: a process that shuts down closes its listener before it exits.
 #[test]
 fn known_dead_is_void_for_who_drains_or_leaves() {
     for state in [NodeState::Draining, NodeState::Leaving] {
@@ -299,7 +299,7 @@ fn known_dead_is_void_for_who_drains_or_leaves() {
     }
 }
 
-/// Rule 5: any later datagram of the session voids it, that of a fencing one too.
+/// Rule 5: any later datagram of the session cancels the observations, even one in the state `Fencing`.
 #[test]
 fn a_later_datagram_voids_known_death() {
     for state in [NodeState::Up, NodeState::Fencing] {
@@ -313,14 +313,14 @@ fn a_later_datagram_voids_known_death() {
     }
 }
 
-/// Rule 5: what refuses is not the session, if the session has answered since its link broke, or has
-/// never had one.
+/// Rule 5: a refusal does not come from the session's own port if the session has answered since its link broke, or
+/// never had a link.
 #[test]
 fn a_refusal_by_something_else_is_no_death() {
     let (b, me) = (session("b"), session("me"));
     let mut members = members(&["b"], true, &[]);
     assert!(members.observed_dead(START, &b, &me));
-    // Sent before its end, and read after it.
+    // This datagram was sent before the process ended, and read afterwards.
     assert!(members.heard(START + MS, &b, (NodeState::Up, 1), Some(START)));
     assert!(members.observed_dead(START + MS, &b, &me));
     assert!(members.heard(START + MS * 3, &b, (NodeState::Up, 1), Some(START + MS * 2)));
@@ -369,7 +369,7 @@ fn a_corpses_heartbeat_does_not_revive_it() {
     assert!(members.is_gone(&session("b")));
 }
 
-/// Rule 5: it is itself evidence, so being alone does not delay it.
+/// Rule 5: the refused connection is evidence in itself, so being alone does not delay the takeover.
 #[test]
 fn of_two_nodes_the_survivor_takes_over_at_once() {
     let (mut world, nodes) = World::cluster(8, 2);
@@ -383,7 +383,7 @@ fn of_two_nodes_the_survivor_takes_over_at_once() {
     assert!(takers(&world, died).len() > 1);
 }
 
-/// Rule 5: behind a firewall that REJECTs it is a partition, and is switched off.
+/// Rule 5: a firewall that REJECTs makes a partition look like a death, unless `known_dead` is off.
 #[test]
 fn a_rejecting_firewall_is_no_death_where_known_dead_is_off() {
     for (known_dead, at_once) in [(true, true), (false, false)] {
@@ -398,7 +398,7 @@ fn a_rejecting_firewall_is_no_death_where_known_dead_is_off() {
     }
 }
 
-/// Rule 6: with proof at once; and the old process stops when it sees its successor.
+/// Rule 6: a successor with the same data directory is proof, and the old process stops when it sees its successor.
 #[test]
 fn a_proven_successor_ends_the_old_session_at_once() {
     let setup = Setup { durable: true, ..Setup::default() };
@@ -435,7 +435,7 @@ fn without_proof_the_old_session_keeps_its_tasks_for_the_floor() {
     assert!(taken.iter().all(|s| s.start.since(paused) >= T - MS * 500), "{taken:?}");
 }
 
-/// Rule 7: a node that nobody echoes waits for `alone_after`.
+/// Rule 7: a node without echoes waits for `alone_after`.
 #[test]
 fn an_isolated_node_takes_over_after_alone_after() {
     let (mut world, nodes) = World::cluster(12, 3);
@@ -469,7 +469,7 @@ fn a_proven_pair_waits_for_the_floor_only() {
     assert!(silent(&["b", "c"], false, 70));
 }
 
-/// Rule 7: a third node ends the exception even if the second was not heard yet.
+/// Rule 7: a third node ends the exception for pairs, even if the second node was not seen yet.
 #[test]
 fn a_stranger_in_the_place_of_the_second_node_is_no_pair() {
     let mut members = Members::new(START, session("me"), Timing::default(), true, &[session("b")]);
@@ -505,7 +505,7 @@ fn many_silent_at_once_look_like_a_fault_of_ones_own() {
     assert!(braked(3, 1, 6));
 }
 
-/// X2: datagrams of sessions that are no more, sent again by whoever has recorded them, make no peers.
+/// X2: replayed datagrams of sessions that no longer exist create no peers.
 #[test]
 fn a_recording_is_nobody_who_is_asked_missed_or_braked_for() {
     let mut members = Members::new(START, session("me"), Timing::default(), true, &[]);
@@ -521,13 +521,13 @@ fn a_recording_is_nobody_who_is_asked_missed_or_braked_for() {
         assert_eq!(members.tick(now).braked, None);
     }
     assert!(ghosts.iter().all(|ghost| members.is_gone(ghost)));
-    // It hears this node after all.
+    // This session turns out to be alive: it sends an echo.
     members.heard(now, &ghosts[0], (NodeState::Up, 2), Some(now));
     assert!(members.live().eq([&ghosts[0]]));
 }
 
-/// A node that starts where several have died is told of the dead by gossip. It never heard them, so that for it
-/// none has fallen silent.
+/// Gossip lists dead sessions to a new node. The node never received their datagrams, so they did not fall silent for
+/// it.
 #[test]
 fn the_dead_that_gossip_tells_a_newcomer_of_pull_no_brake() {
     let mut members = members(&["a"], true, &[]);
@@ -545,7 +545,7 @@ fn the_dead_that_gossip_tells_a_newcomer_of_pull_no_brake() {
     assert!(dead.iter().all(|corpse| members.is_gone(corpse)));
 }
 
-/// And it says no goodbye to them, whose acknowledgement it would wait for.
+/// The leaving node would otherwise wait for their acknowledgements.
 #[test]
 fn a_goodbye_is_said_to_nobody_that_was_never_met() {
     let (mut world, nodes) = World::cluster(5, 3);
@@ -557,7 +557,7 @@ fn a_goodbye_is_said_to_nobody_that_was_never_met() {
     assert!(world.nodes[&nodes[0]].left.is_some(), "all that are there have acknowledged it");
 }
 
-/// Rule 7: takeover pauses for 3 T, then goes on.
+/// Rule 7: takeovers pause for 3 T.
 #[test]
 fn takeover_goes_on_when_the_brake_lapses() {
     let setup = Setup { known_dead: false, ..Setup::default() };
@@ -579,7 +579,7 @@ fn takeover_goes_on_when_the_brake_lapses() {
     }
 }
 
-/// The brake is looked at every tick, names are at the moment it ends: that moment is not waited for again.
+/// The brake is checked at each tick, but tasks set their alarms for its exact end. That alarm must not be set again.
 #[test]
 fn a_brake_that_ends_between_two_ticks_is_not_waited_for_any_longer() {
     let setup = Setup { known_dead: false, ..Setup::default() };
@@ -596,7 +596,7 @@ fn a_brake_that_ends_between_two_ticks_is_not_waited_for_any_longer() {
     world.run_until(S * 15, "the brake is pulled", |world| ends(world).is_some());
     let until = ends(&world).unwrap();
     world.run_for(until.since(world.now) - MS * 300);
-    // Woken late, it has its last tick before that moment just before it.
+    // The machine is woken late, so its last tick comes just before the brake ends.
     let mut clock = world.clock();
     let machine = &mut world.nodes.get_mut(&nodes[0]).unwrap().machine;
     for wait in [150, 140, 10] {
@@ -611,7 +611,7 @@ fn a_brake_that_ends_between_two_ticks_is_not_waited_for_any_longer() {
     assert!(machine.next_timeout() > until, "{} {until}", machine.next_timeout());
 }
 
-/// S2: what has been released is not taken by a node that may be the one that is cut off.
+/// S2: a node that may be the isolated one does not take released tasks.
 #[test]
 fn a_node_without_evidence_does_not_take_what_was_released() {
     let mut members = members(&["b", "c"], true, &[]);
@@ -622,7 +622,7 @@ fn a_node_without_evidence_does_not_take_what_was_released() {
     assert!(members.may_take_over(now, Mode::Available));
 }
 
-/// Rule 7: who has left cannot be asked, and need not be waited for.
+/// Rule 7: peers that have left cannot be asked, and need not be waited for.
 #[test]
 fn the_last_of_a_cluster_may_take_over_at_once() {
     let mut members = members(&["b", "c"], true, &[]);
@@ -632,7 +632,7 @@ fn the_last_of_a_cluster_may_take_over_at_once() {
     assert!(members.may_take_over(now, Mode::Available));
 }
 
-/// Rule 11: a taker obeys the owner's T.
+/// Rule 11: a takeover waits for the owner's T.
 #[test]
 fn a_taker_obeys_a_longer_floor_of_the_owner() {
     let patient = Setup {
@@ -659,7 +659,7 @@ fn a_taker_obeys_a_longer_floor_of_the_owner() {
     assert!(taken.iter().all(|s| s.start.since(died) >= S * 19), "{taken:?}");
 }
 
-/// Rule 11: a taker obeys the owner's mode, or does not take.
+/// Rule 11: a node takes over only if it supports the owner's mode.
 #[test]
 fn what_is_held_in_a_mode_of_a_later_build_is_left_to_that_build() {
     let (mut world, nodes) = World::cluster(51, 2);
@@ -696,7 +696,7 @@ fn what_is_held_in_a_mode_of_a_later_build_is_left_to_that_build() {
     assert_eq!(world.owner(&nodes[0], "held").unwrap().session, newer, "and it is known");
 }
 
-/// Rule 6: nothing shows which of two processes with one id is to go; a person must be told.
+/// Rule 6: nothing shows which of two processes with one id should stop, so an operator must be warned.
 #[test]
 fn a_second_living_process_of_the_same_name_is_warned_about_once_by_both() {
     let (mut world, nodes) = World::cluster(31, 3);
@@ -714,7 +714,7 @@ fn a_second_living_process_of_the_same_name_is_warned_about_once_by_both() {
     assert_eq!(world.told(&back, warned), 0, "the other one is dead");
 }
 
-/// Rule 13: takers are ranked, replicas first, and each waits for those before it: only one claims.
+/// Rule 13: candidates are ranked, replicas first, and each waits for those before it, so only one claims.
 #[test]
 fn whoever_is_first_in_line_takes_over_before_the_others_try() {
     for seed in 0..5 {

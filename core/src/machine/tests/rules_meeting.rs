@@ -1,4 +1,4 @@
-//! Copies that meet again: Rule 21.
+//! Conflicts, in which two copies of a task meet after a partition: Rule 21.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub(super) fn setup() -> Setup {
     Setup { timing: short(), ..Setup::default() }
 }
 
-/// Branches of the name that a node's disk holds.
+/// Counts the branches of "a" on a node's disk.
 fn branches(world: &World, at: &SessionId) -> usize {
     let runs = world.nodes[at].disk.runs.iter().filter(|((task, _), _)| *task == name("a"));
     runs.map(|(_, run)| {
@@ -33,7 +33,7 @@ fn branches(world: &World, at: &SessionId) -> usize {
     .sum()
 }
 
-/// One side keeps the name for want of its state, the other one runs it: under one epoch, since a drain moved it there.
+/// One side parks the task for lack of its state. The other side runs it under the same epoch, after a drain moved it.
 #[test]
 fn who_keeps_a_name_and_who_runs_it_do_not_step_over_each_other_for_ever() {
     let mut tied = 0;
@@ -55,7 +55,7 @@ fn who_keeps_a_name_and_who_runs_it_do_not_step_over_each_other_for_ever() {
         let epochs = [&replica, &keeper].map(|node| world.claim_of(node, "a").unwrap().epoch);
         tied += usize::from(epochs[0] == epochs[1]);
         world.heal();
-        // Each holds the other one for dead until it has echoed something.
+        // Each node treats the other as dead until it receives an echo.
         world.run_for(S);
         let epoch = |world: &World| world.claim_of(&world.runner("a"), "a").unwrap().epoch;
         let settled = epoch(&world);
@@ -66,8 +66,8 @@ fn who_keeps_a_name_and_who_runs_it_do_not_step_over_each_other_for_ever() {
     assert!(tied > 0, "they never had the same epoch");
 }
 
-/// A cluster in which "a" runs on both sides of a cut around its first owner: the nodes, the old owner, and the
-/// new one, which wins.
+/// Returns a cluster in which "a" runs on both sides of a partition, with all nodes, the isolated old owner, and the
+/// new owner, which will win.
 pub(super) fn split(seed: u64, n: usize) -> (World, Vec<SessionId>, SessionId, SessionId) {
     let (mut world, old, _) = World::owned(seed, n, &setup());
     let nodes = world.living();
@@ -77,7 +77,7 @@ pub(super) fn split(seed: u64, n: usize) -> (World, Vec<SessionId>, SessionId, S
     (world, nodes, old, new)
 }
 
-/// Three nodes, each cut off from the others, that all run "a".
+/// Returns three isolated nodes that all run "a".
 fn split_in_three(seed: u64) -> World {
     let (mut world, ..) = World::owned(seed, 3, &Setup { replicas: 2, ..setup() });
     for node in world.living() {
@@ -88,12 +88,12 @@ fn split_in_three(seed: u64) -> World {
     world
 }
 
-/// Whose "a" is, for who has it: it need not run, as long as the code of the task chooses between branches.
+/// Whether a node sees itself as the owner of "a". The task need not run, since it stops while branches are reconciled.
 fn has(world: &World, node: &SessionId) -> bool {
     world.owner(node, "a").is_some_and(|claim| claim.session == *node)
 }
 
-/// The lower claim stops within moments of the heal, and its branch is kept at both ends.
+/// The lower claim stops soon after the partition heals, and both nodes keep its branch.
 #[test]
 fn the_loser_stops_and_its_branch_is_kept() {
     let (mut world, _, old, new) = split(1, 3);
@@ -108,7 +108,7 @@ fn the_loser_stops_and_its_branch_is_kept() {
     assert!(world.claim_of(&old, "a").is_none_or(|c| c.phase == Phase::Released));
 }
 
-/// The proof that the winner lives comes when the loser has ended its last step, and its target does not have it yet.
+/// The proof that the winner lives arrives after the loser's last step, and before the loser's target has the state.
 #[test]
 fn a_loser_that_is_being_handed_over_as_two_meet_leaves_in_time() {
     let (mut world, old, others) = World::owned(3, 4, &setup());
@@ -130,7 +130,7 @@ fn a_loser_that_is_being_handed_over_as_two_meet_leaves_in_time() {
     assert_eq!(world.running("a").len(), 1);
 }
 
-/// A loser whose last step fails has lost all the same: its branch is kept, and nothing is failed.
+/// A loser whose last step fails has still lost: its branch is kept, and the run does not fail.
 #[test]
 fn a_loser_that_fails_as_it_stops_keeps_its_branch() {
     let (mut world, _, old, new) = split(9, 3);
@@ -153,8 +153,8 @@ fn a_loser_that_fails_as_it_stops_keeps_its_branch() {
     assert_eq!(of_old(&new), of_old(&old));
 }
 
-/// Rule 12: a record is removed once another has dominated it for `R_eta`, and never while it says that its
-/// task still runs: others go by it.
+/// Rule 12: a claim is removed once another has outranked it for `R_eta`, but never while its task still runs, because
+/// peers rely on it.
 #[test]
 fn whoever_is_still_stopping_keeps_its_record_however_long_it_is_dominated() {
     let converged = setup().timing.convergence() + MS * 200;
@@ -182,8 +182,7 @@ fn whoever_is_still_stopping_keeps_its_record_however_long_it_is_dominated() {
     assert!(long > 0);
 }
 
-/// Whoever meets a rival asks it for proof of life, and does not wait until gossip happens to bring
-/// some: every moment until then is run twice.
+/// Waiting for gossip to bring the proof would prolong the time in which the task runs twice.
 #[test]
 fn a_rival_is_asked_for_proof_of_life_at_once() {
     for seed in 20..30 {
@@ -200,7 +199,7 @@ fn a_rival_is_asked_for_proof_of_life_at_once() {
     }
 }
 
-/// The loser's branch goes to the next winner too.
+/// The loser's branch also reaches the node that the winner hands the task to.
 #[test]
 fn the_losers_branch_follows_the_winner() {
     let (mut world, nodes, old, new) = split(2, 4);
@@ -223,7 +222,6 @@ fn the_losers_branch_follows_the_winner() {
     assert!(of_old(&old), "and stays with the loser");
 }
 
-/// Three copies: one survives, never none.
 #[test]
 fn of_three_copies_one_survives() {
     for seed in 3..6 {
@@ -247,7 +245,6 @@ fn a_rival_behind_a_bridge_is_yielded_to() {
     assert_eq!(world.runner("a"), new);
 }
 
-/// A claim whose session has died stops nobody.
 #[test]
 fn a_dead_winners_claim_stops_nobody() {
     let (mut world, _, old, new) = split(7, 3);
@@ -262,7 +259,7 @@ fn a_dead_winners_claim_stops_nobody() {
     assert!(world.now > died);
 }
 
-/// Two that merely keep a name (both paused) end as one, without claiming over each other for ever.
+/// Both copies are paused, and the nodes must not outbid each other forever.
 #[test]
 fn two_keepers_of_a_name_end_as_one() {
     let (mut world, nodes, old, new) = split(8, 3);
@@ -281,8 +278,8 @@ fn two_keepers_of_a_name_end_as_one() {
     assert_eq!(world.running("a").len(), 1);
 }
 
-/// Rules 8 and 13: a run that its node has let go of is not asked for while another run of the name lives:
-/// whoever holds that would say so each time, without end (V6).
+/// Rules 8 and 13: no node claims a released run while another run of the name lives. That run's owner would refuse
+/// each claim, without end (V6).
 #[test]
 fn a_released_run_asks_no_questions_while_another_run_lives() {
     let (mut world, nodes) = World::cluster_of(9, 4, &setup());
@@ -313,14 +310,14 @@ fn a_released_run_asks_no_questions_while_another_run_lives() {
     assert!(asks <= 4, "{asks} questions");
 }
 
-/// Rule 21: what a rival echoes has to be younger than its claim. The last echo from before a cut says
-/// nothing about a process that has died since.
+/// Rule 21: a rival's echo must be newer than its claim. An echo from before the partition does not prove that the
+/// rival still lives.
 #[test]
 fn an_echo_from_before_its_claim_proves_no_rivals_life() {
     for seed in 40..43 {
         let setup = Setup { known_dead: false, ..setup() };
         let (mut world, old, others) = World::owned(seed, 3, &setup);
-        // It hears everybody, and is heard by nobody.
+        // The old owner receives everything, but can send nothing.
         for other in &others {
             world.cut(&old, other);
         }
@@ -343,7 +340,7 @@ fn an_echo_from_before_its_claim_proves_no_rivals_life() {
     }
 }
 
-/// Rule 21: a winner that has nothing of the loser's branch gets it too.
+/// Rule 21.
 #[test]
 fn the_losers_branch_reaches_a_next_winner_that_has_nothing_of_it() {
     let (mut world, nodes, old, new) = split(9, 5);
@@ -373,8 +370,8 @@ fn the_losers_branch_reaches_a_next_winner_that_has_nothing_of_it() {
     assert!(holds(&world, &next), "{next} has nothing of what {old} did up to {lost}");
 }
 
-/// Rule 9: two sides can have taken one name under one epoch, and a store has admitted one of them: who
-/// goes on does so above both.
+/// Rule 9: both sides may have claimed the name under one epoch, and a store has admitted one of them. The survivor
+/// must continue above both.
 #[test]
 fn of_copies_under_one_epoch_the_survivor_goes_on_above_it() {
     let mut ties = 0;
@@ -396,7 +393,7 @@ fn of_copies_under_one_epoch_the_survivor_goes_on_above_it() {
     assert!(ties > 0, "no two copies had one epoch");
 }
 
-/// Rule 21: the loser's branch goes out again on a new link to the winner until that has it.
+/// Rule 21: the loser resends its branch on each new link until the winner has acknowledged it.
 #[test]
 fn a_branch_that_nobody_has_acknowledged_is_sent_again_on_a_new_link_to_the_winner() {
     for acknowledged in [false, true] {
@@ -420,22 +417,22 @@ fn a_branch_that_nobody_has_acknowledged_is_sent_again_on_a_new_link_to_the_winn
     }
 }
 
-/// Rule 9: whoever has begun to yield claims the name no more until it has released it, whatever becomes of
-/// its winner's claim meanwhile.
+/// Rule 9: a node that has begun to yield makes no new claim until it has released the name, whatever happens to the
+/// winner's claim.
 #[test]
 fn whoever_has_begun_to_yield_mints_nothing_above_its_winner() {
     for drains in [false, true] {
         let (mut world, _, old, new) = split(11, 4);
         world.steps.insert(name("a"), S * 5);
         world.run_for(S * 6);
-        // Its winner offers it to somebody else.
+        // The cordon makes the winner offer the task to a third node.
         world.give(&old, Event::Cordon(true));
         world.heal();
         let stops = |n: &Notice| matches!(n, Notice::Conflict { .. });
         world.run_until(S * 2, "a conflict", |w| w.told(&old, stops) > 0);
         let (yielded, met) = (world.claim_of(&old, "a").unwrap().epoch, world.now);
         if drains {
-            // Its winner lets go of it, and others claim it, while its last step still runs.
+            // The winner releases the task, and other nodes claim it, while the loser's last step still runs.
             world.drain(&new, S);
             world.give(&new, Event::DrainNow);
             world.run_for(MS * 800);
@@ -456,21 +453,21 @@ fn whoever_has_begun_to_yield_mints_nothing_above_its_winner() {
     }
 }
 
-/// Rule 21: a loser counts as a replica. When its winner dies the task goes on from the best branch, though
-/// the loser alone may have that, and though it is told of in one way only.
+/// Rule 21: a loser counts as a replica. When the winner dies, the task resumes from the best branch, even if only the
+/// loser has that branch and only one kind of message reveals it.
 #[test]
 fn after_a_winners_death_the_task_goes_on_from_the_losers_branch_if_that_is_the_best() {
     for (seed, mute, late) in [(11, false, false), (12, true, false), (13, false, true)] {
         let (mut world, nodes, old, new) = split(seed, 3);
         let third = nodes.iter().find(|node| **node != old && **node != new).unwrap();
-        // Nobody gets the loser's branch, and who asks it to settle may have no answer.
+        // No node receives the loser's branch, and with `mute` the loser's answers to claimants are lost too.
         world.blocked = Some(match mute {
             true => |_, _, m| matches!(m, Message::Checkpoint { .. } | Message::Answers { .. }),
             false => |_, _, m| matches!(m, Message::Checkpoint { .. }),
         });
         world.heal();
         world.run_until(S * 2, "it yields", |w| w.running("a") == [new.clone()]);
-        // The winner gets no further meanwhile.
+        // The winner makes no progress meanwhile.
         world.steps.insert(name("a"), S * 100);
         let lost = world.stretches.iter().rfind(|s| s.session == old).unwrap().to_seq;
         world.run_for(if late { S * 3 } else { MS * 100 });
@@ -491,13 +488,13 @@ fn after_a_winners_death_the_task_goes_on_from_the_losers_branch_if_that_is_the_
     }
 }
 
-/// Nobody is left who sees both ends of a cut: they take each other for dead in time, and two copies run;
-/// the heal ends one of them, and never both.
+/// Once the node between two partitioned nodes dies, these declare each other dead, and two copies run. The end of the
+/// partition stops one copy, and never both.
 #[test]
 fn copies_on_both_sides_of_a_dead_bridge_end_as_one_when_the_cut_heals() {
     for seed in 12..16 {
         let (mut world, owner, others) = World::owned(seed, 3, &Setup { replicas: 2, ..setup() });
-        // What it runs itself, or only relays.
+        // The bridge either runs the task or only relays.
         let bridge = if seed % 2 == 0 { &owner } else { &others[0] };
         let ends: Vec<_> = world.living().into_iter().filter(|node| node != bridge).collect();
         world.cut_both(&ends[0], &ends[1]);
@@ -527,8 +524,8 @@ fn copies_on_both_sides_of_a_dead_bridge_end_as_one_when_the_cut_heals() {
     }
 }
 
-/// Rules 9 and 21: whoever has lost against a copy that runs claims nothing above that because of another claim
-/// that it would have to step over: the winner goes on.
+/// Rules 9 and 21: a node that has lost to a running copy must not raise its epoch because of a third, released claim,
+/// since that would outrank the winner.
 #[test]
 fn a_loser_steps_over_nothing_before_it_has_heard_of_its_winner() {
     let (world, nodes, old, new) = split(14, 3);
@@ -541,7 +538,7 @@ fn a_loser_steps_over_nothing_before_it_has_heard_of_its_winner() {
         epoch: Epoch(won.epoch.0 + 5),
         ..won.clone()
     };
-    // Both become known, and neither of the sessions has been heard since.
+    // Both claims arrive, and neither session has sent an echo since.
     let mut machine = world.nodes[&old].machine.clone();
     std::iter::from_fn(|| machine.poll()).for_each(drop);
     for claim in [won, let_go] {
@@ -553,8 +550,8 @@ fn a_loser_steps_over_nothing_before_it_has_heard_of_its_winner() {
     assert!(!minted, "it runs on under the claim that it had");
 }
 
-/// A taker behind a cut that still looks for a checkpoint when the cut heals: the owner has stepped over its claim
-/// and runs on, so there is nothing to be taken any more, whenever the checkpoint comes.
+/// A node that took over during a partition still looks for a checkpoint when the partition heals. The old owner raises
+/// its epoch and keeps running, so the takeover must end, whenever the checkpoint arrives.
 #[test]
 fn a_taker_that_still_looks_for_the_state_yields_to_the_owner_that_is_back() {
     for seed in 0..3 {
@@ -568,7 +565,7 @@ fn a_taker_that_still_looks_for_the_state_yields_to_the_owner_that_is_back() {
                 w.claim_of(taker, "a").is_some_and(|claim| claim.phase == Phase::Recovering)
             })
         });
-        // What it asks for comes late.
+        // The answers about states are delayed.
         world.blocked = Some(|_, _, message| matches!(message, Message::States { .. }));
         world.heal();
         world.run_for(S * 4);
@@ -579,8 +576,8 @@ fn a_taker_that_still_looks_for_the_state_yields_to_the_owner_that_is_back() {
     }
 }
 
-/// A taker that waits for answers while nobody hears it asks the owner that is back, before it starts: gossip may take
-/// longer to tell either of the other.
+/// A claimant that waited for answers while isolated asks the returning owner before it starts, because gossip may take
+/// longer to inform either node.
 #[test]
 fn a_taker_that_still_waits_for_answers_asks_the_owner_that_is_back() {
     let mut tried = 0;

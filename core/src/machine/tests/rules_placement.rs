@@ -1,4 +1,4 @@
-//! Where a task may run it runs, whatever happens to the nodes.
+//! A task runs only on the nodes that its placement filter allows, whatever happens to the nodes.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ fn a_task_for_some_nodes_is_started_and_taken_over_by_those_alone() {
         world.run_for(S * 15);
         let second = world.runner("a");
         assert!(special.contains(&second) && second != first);
-        // Nobody is left that may: it is kept, and runs once there is one.
+        // No matching node is left, so the task is parked until one joins.
         world.drain(&second, S * 5);
         world.run_for(S * 20);
         assert_eq!(world.running("a"), []);

@@ -1,4 +1,4 @@
-//! What state goes on where copies meet again: Rules 21 and 22.
+//! Which state a task continues from after a conflict: Rules 21 and 22.
 
 use std::time::Duration;
 
@@ -18,12 +18,12 @@ use crate::reconcile::{Choice, Side};
 
 const S: Duration = Duration::from_secs(1);
 
-/// How far a session's last copy of "a" has come.
+/// Returns the last step that a session's copy of "a" reached.
 fn reached(world: &World, of: &SessionId) -> u64 {
     world.stretches.iter().rfind(|s| s.name == name("a") && s.session == *of).unwrap().to_seq
 }
 
-/// The last stretch of "a", which runs.
+/// Returns the session that runs "a", and the step that it resumed from.
 fn goes_on(world: &World) -> (SessionId, u64) {
     let last = world.stretches.iter().rfind(|s| s.name == name("a")).unwrap();
     assert!(last.end.is_none(), "{last:?}");
@@ -45,7 +45,7 @@ fn merge(mine: &Side, theirs: &Side) -> Choice {
     Choice::Merged(mine.version, Bytes::copy_from_slice(&seq.to_le_bytes()))
 }
 
-/// Default: who has done more. Here the loser, which had a head start: the winner goes on with its state.
+/// By default the branch with more progress wins. Here that is the loser's, which had a head start.
 #[test]
 fn the_winner_goes_on_with_the_state_that_is_further() {
     for seed in 0..6 {
@@ -64,7 +64,7 @@ fn the_winner_goes_on_with_the_state_that_is_further() {
     }
 }
 
-/// The winner re-mints before its next effect: above all that any copy wrote under.
+/// The winner raises its epoch before its next step, above every epoch that any copy wrote under.
 #[test]
 fn what_was_reconciled_goes_on_under_an_epoch_above_all_copies() {
     let (mut world, _, old, new) = split(7, 3);
@@ -74,7 +74,7 @@ fn what_was_reconciled_goes_on_under_an_epoch_above_all_copies() {
     let before = of(&world, &old).max(of(&world, &new));
     world.heal();
     world.run_until(S * 3, "reconciled", |w| reconciled(w) == 1);
-    // Or a replica could take what came of it for something that it has.
+    // Otherwise a replica could mistake the result for a checkpoint that it already has.
     let held = world.nodes[&new].machine.at("a").held.values().flat_map(|run| run.iter());
     let written: Vec<_> = held.map(|header| header.position.epoch).collect();
     assert!(written.len() == 1 && written[0] > before, "{written:?}");
@@ -104,7 +104,7 @@ fn code_may_choose_either_side_or_merge() {
     }
 }
 
-/// Three copies: pairwise, and once.
+/// Three branches are merged in pairs, each of them once.
 #[test]
 fn of_three_copies_all_branches_are_merged() {
     for seed in 3..6 {
@@ -125,7 +125,7 @@ fn of_three_copies_all_branches_are_merged() {
     }
 }
 
-/// Code that does not return in the stop's grace: more progress decides, and what it says later counts no more.
+/// If the hook does not return within the grace period, progress decides, and its late result is ignored.
 #[test]
 fn code_that_does_not_return_keeps_nothing_standing_still() {
     let (mut world, _, _, new) = split(13, 3);
@@ -141,7 +141,7 @@ fn code_that_does_not_return_keeps_nothing_standing_still() {
     assert_eq!(goes_on(&world), (by, from), "the late word changes nothing");
 }
 
-/// The loser keeps its branch until what contains it is in other hands.
+/// The loser keeps its branch until another node has the reconciled state.
 #[test]
 fn a_loser_keeps_its_branch_until_it_is_reconciled() {
     let (mut world, _, old, new) = split(14, 3);
@@ -159,8 +159,8 @@ fn a_loser_keeps_its_branch_until_it_is_reconciled() {
     assert!(!of_old(&world, &old) && !of_old(&world, &new));
 }
 
-/// Before it has heard that it lost, the loser has found itself another replica, and tells the one before it, which is
-/// the winner by now, that it need keep nothing. Of what it has not done itself the winner does.
+/// Before it learns that it has lost, the loser chooses another replica, and asks the former one to drop its copy. That
+/// former replica is the winner by now, and must keep the branch.
 #[test]
 fn a_winner_keeps_a_losers_branch_that_another_replica_has_too() {
     for (seed, has_committed) in [(50, true), (51, true), (52, false), (53, false)] {
@@ -171,7 +171,7 @@ fn a_winner_keeps_a_losers_branch_that_another_replica_has_too() {
         }
         world.run_until(S * 20, "both run it", |w| w.running("a").len() == 2);
         let new = world.running("a").into_iter().find(|s| *s != old).unwrap();
-        // The branch comes while the winner is at a step.
+        // The branch arrives during the winner's step.
         world.steps.insert(name("a"), S * 3);
         world.run_for(S);
         world.heal();
@@ -192,7 +192,7 @@ fn a_winner_keeps_a_losers_branch_that_another_replica_has_too() {
     }
 }
 
-/// The winner dies while its code chooses: the loser counts as a replica, and one copy goes on from the better branch.
+/// The winner dies while its hook runs. The loser counts as a replica, and one copy resumes from the better branch.
 #[test]
 fn a_winner_that_dies_while_it_reconciles_costs_neither_branch() {
     for seed in 15..20 {
@@ -211,7 +211,7 @@ fn a_winner_that_dies_while_it_reconciles_costs_neither_branch() {
     }
 }
 
-/// The winner is told to stop while its code chooses: another goes on, and nothing of the better branch is lost.
+/// The winner drains while its hook runs. Another node resumes the task, and loses nothing of the better branch.
 #[test]
 fn a_winner_that_drains_while_it_reconciles_hands_over_what_comes_of_it() {
     for (seed, budget) in [(20, 25), (21, 25), (22, 1), (23, 0)] {
@@ -231,7 +231,7 @@ fn a_winner_that_drains_while_it_reconciles_hands_over_what_comes_of_it() {
     }
 }
 
-/// Orders that come while the code chooses are obeyed at once.
+/// Commands that arrive while the hook runs are obeyed at once.
 #[test]
 fn a_task_that_is_paused_or_cancelled_while_it_is_reconciled_obeys() {
     for (seed, want, phase) in
@@ -254,7 +254,7 @@ fn a_task_that_is_paused_or_cancelled_while_it_is_reconciled_obeys() {
     }
 }
 
-/// The winner's build does not read what the loser's wrote: the task goes to a node that reads both, and loses neither.
+/// The winner's build cannot read the loser's state. The task moves to a node that reads both, and neither is lost.
 #[test]
 fn a_branch_that_the_winner_cannot_read_takes_the_task_to_a_node_that_can() {
     for seed in 31..34 {
@@ -293,7 +293,7 @@ fn a_branch_that_the_winner_cannot_read_takes_the_task_to_a_node_that_can() {
     }
 }
 
-/// Nothing of this where no copy ran apart: no task stops for its own past.
+/// A task's own earlier checkpoints are no branch, and must not stop it.
 #[test]
 fn where_nothing_ran_apart_nothing_is_reconciled() {
     let (mut world, nodes) = World::cluster_of(30, 4, &setup());
@@ -313,7 +313,7 @@ fn where_nothing_ran_apart_nothing_is_reconciled() {
     assert_eq!(reconciled(&world), 0);
 }
 
-/// The loser is the winner's replica too: it keeps what was reconciled, in place of its branch.
+/// The loser replaces its branch with the reconciled state.
 #[test]
 fn a_loser_that_is_the_winners_replica_keeps_what_was_reconciled() {
     for seed in 40..44 {
@@ -322,7 +322,7 @@ fn a_loser_that_is_the_winners_replica_keeps_what_was_reconciled() {
         world.run_until(S * 20, "both run it", |w| w.running("a").len() == 2);
         world.run_for(S);
         world.chooses = merge;
-        // Nothing is committed soon after it.
+        // No commit follows soon.
         world.steps.insert(name("a"), S);
         world.heal();
         world.run_until(S * 5, "reconciled", |w| reconciled(w) == 1);
@@ -336,25 +336,24 @@ fn a_loser_that_is_the_winners_replica_keeps_what_was_reconciled() {
     }
 }
 
-/// As `split`, but nobody else has anything of what the old owner has done: the new one has begun anew.
+/// Like `split`, but without replicas, so the new owner has started from the beginning.
 fn split_without_replicas(seed: u64) -> (World, SessionId, SessionId) {
     let setup = Setup { replicas: 0, on_lost_state: OnLostState::Restart, ..setup() };
     let (mut world, old, _) = World::owned(seed, 4, &setup);
     world.isolate(&old);
-    // The old one is well ahead.
+    // The old owner is well ahead.
     world.run_for(S * 7);
     let new = world.running("a").into_iter().find(|s| *s != old).unwrap();
     (world, old, new)
 }
 
-/// A node that is told to stop while it is cut off has nobody to give its tasks to. When it is heard again others have
-/// them, and get what it has done.
+/// An isolated node that drains cannot hand its tasks over. When the partition heals, the new owners receive its work.
 #[test]
 fn what_a_node_has_done_that_drains_while_it_is_cut_off_reaches_whoever_goes_on() {
     for seed in 0..12 {
         let (mut world, old, new) = split_without_replicas(seed);
         world.drain(&old, S * 25);
-        // Not for so long that it takes itself for the last one.
+        // The partition is too short for the node to consider itself the last one.
         world.run_for(Duration::from_millis(100 + seed * 200));
         world.heal();
         world.run_for(S * 5);
@@ -363,7 +362,7 @@ fn what_a_node_has_done_that_drains_while_it_is_cut_off_reaches_whoever_goes_on(
     }
 }
 
-/// On the other side of a cut another run of the name may have been asked for. The one that goes on is this one.
+/// The loser also knows the spec of another run of the name, which never started.
 #[test]
 fn a_losers_branch_reaches_the_winner_though_another_run_was_asked_for() {
     for seed in 0..4 {
@@ -390,8 +389,8 @@ fn a_losers_branch_reaches_the_winner_though_another_run_was_asked_for() {
     }
 }
 
-/// A task comes back to a node that has kept its state of long ago, of which its line knows no more: it takes that for no
-/// branch, or it would stop for it again and again.
+/// A task returns to a node that still has a state older than the task's whole lineage. If that counted as a branch,
+/// the task would stop for it again and again.
 #[test]
 fn a_copy_older_than_all_that_a_line_remembers_is_no_branch() {
     let setup = Setup { replicas: 0, ..setup() };
@@ -409,8 +408,8 @@ fn a_copy_older_than_all_that_a_line_remembers_is_no_branch() {
     assert_eq!((reconciled(&world), world.runner("a")), (0, first));
 }
 
-/// On the other side of a long cut more owners follow each other than a line remembers. What was done meanwhile is a
-/// branch all the same.
+/// During a long partition, the task has more owners than a lineage records. The isolated node's work is still a
+/// branch.
 #[test]
 fn a_branch_is_taken_in_though_the_winners_line_has_forgotten_where_it_began() {
     let (mut world, first, others) = World::owned(61, 4, &setup());
@@ -430,7 +429,7 @@ fn a_branch_is_taken_in_though_the_winners_line_has_forgotten_where_it_began() {
     assert_eq!(reconciled(&world), 1, "once");
 }
 
-/// What a link loses, or a store refuses for the moment, is sent again.
+/// A link may lose the branch, or a store may refuse it for the moment.
 #[test]
 fn a_losers_branch_that_was_lost_on_its_way_is_sent_again() {
     for seed in 0..4 {
@@ -438,7 +437,7 @@ fn a_losers_branch_that_was_lost_on_its_way_is_sent_again() {
         world.blocked = Some(|_, _, message| matches!(message, Message::Checkpoint { .. }));
         world.heal();
         world.run_until(S * 5, "the loser has stopped", |w| w.running("a") == [new.clone()]);
-        // By then nobody hears of the loser's claim any more.
+        // By then the loser's claim has left gossip.
         world.run_for(S * 3);
         world.blocked = None;
         world.run_for(setup().timing.silence_floor + S * 2);
@@ -447,7 +446,7 @@ fn a_losers_branch_that_was_lost_on_its_way_is_sent_again() {
     }
 }
 
-/// The winner is not the only one that has it, even if the loser leaves before the winner's step is over.
+/// The winner must not have the only copy of the branch, even if the loser leaves before the winner's step ends.
 #[test]
 fn a_losers_branch_outlives_the_loser_and_the_winner() {
     for seed in 0..8 {
@@ -455,10 +454,10 @@ fn a_losers_branch_outlives_the_loser_and_the_winner() {
         world.isolate(&old);
         world.run_for(S * 7);
         let new = world.running("a").into_iter().find(|s| *s != old).unwrap();
-        // The branch comes while the winner is at a step.
+        // The branch arrives during the winner's step.
         world.steps.insert(name("a"), S * 5);
         world.run_for(S);
-        // And goes to nobody else.
+        // Block the writers' regular checkpoints, so that only the branch travels.
         world.blocked = Some(|from, _, message| {
             matches!(message, Message::Checkpoint { claim, header, .. }
                 if header.writer == *from && !claim.phase.is_free())
@@ -476,7 +475,7 @@ fn a_losers_branch_outlives_the_loser_and_the_winner() {
     }
 }
 
-/// Heals the cut, and runs until the winner is told to stop for reconciling.
+/// Heals the partition, and runs until the winner is asked to stop for reconciling.
 fn heal_during_a_long_step(world: &mut World, winner: &SessionId) {
     world.steps.insert(name("a"), S * 5);
     world.run_for(S);
@@ -497,7 +496,7 @@ fn a_winner_that_is_hurried_before_it_has_stopped_to_reconcile_releases_its_task
     world.run_until(S * 3, "drained", |w| w.nodes[&new].drained.is_some());
 }
 
-/// The loser's branch is the further one, and the only one that the winner's disk still has.
+/// The loser's branch has more progress, and is the only one left on the winner's disk.
 #[test]
 fn a_winner_whose_disk_has_lost_its_own_state_reconciles_that_of_a_replica() {
     let (mut world, _, old, new) = split(71, 3);
@@ -511,7 +510,7 @@ fn a_winner_whose_disk_has_lost_its_own_state_reconciles_that_of_a_replica() {
     world.steps.clear();
     world.end_loop(&new, "a");
     let epoch = mine.position.epoch;
-    // The first holder that it asks does not deliver.
+    // The first replica that the winner asks does not deliver.
     world.lose.push(|message| matches!(message, Message::GetState { .. }));
     world.give(&new, Event::Stopped { name: name("a"), epoch, sealed: None, lost: None });
     world.run_until(S * 5, "it goes on", |w| !w.running("a").is_empty());

@@ -1,5 +1,5 @@
-//! A node that leaves in good order takes no copy with it that its owner relies on: whoever dies right
-//! after it has left costs no acknowledged checkpoint and no output (Rules 12 and 18).
+//! A draining node replaces the copies that other nodes rely on. So a crash right after it has left loses no
+//! acknowledged checkpoint and no output (Rules 12 and 18).
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ fn text(i: usize) -> String {
     format!("t{i}")
 }
 
-/// Names that run for long, with commits far between: none is replicated by chance.
+/// Starts long tasks that commit rarely, so that none is replicated by chance.
 fn busy(seed: u64, nodes: usize) -> (World, Vec<SessionId>) {
     let (mut world, nodes) = World::cluster(seed, nodes);
     world.goal = 1_000_000;
@@ -32,7 +32,7 @@ fn busy(seed: u64, nodes: usize) -> (World, Vec<SessionId>) {
     (world, nodes)
 }
 
-/// Drains a node; at the very moment at which it is done its process ends.
+/// Drains a node, and ends its process as soon as the drain is done.
 fn drain_and_exit(world: &mut World, node: &SessionId) {
     world.drain(node, S * 25);
     world.run_until(S * 20, "drained", |w| w.nodes[node].drained.is_some());
@@ -40,7 +40,7 @@ fn drain_and_exit(world: &mut World, node: &SessionId) {
     world.crash(node);
 }
 
-/// Each name goes on, once, from what was acknowledged, or from later.
+/// Checks that each task runs once, and resumed at or above its acknowledged step.
 fn assert_nothing_lost(world: &World, before: &World, context: &str) {
     for (name, (run, seq)) in &before.acknowledged {
         let text = name.as_str();
@@ -59,7 +59,7 @@ fn an_owner_that_dies_right_after_its_replica_has_left_costs_no_acknowledged_che
     for seed in 0..4 {
         for victim in 1..4 {
             let (mut world, nodes) = busy(seed, 4);
-            // It runs nothing itself: no step holds it up.
+            // This node runs no task, so no step delays its drain.
             let keeper = world.boot("m0", Setup::default(), Disk::default());
             world.run_for(S * 3);
             drain_and_exit(&mut world, &keeper);
@@ -74,7 +74,7 @@ fn an_owner_that_dies_right_after_its_replica_has_left_costs_no_acknowledged_che
     }
 }
 
-/// A deploy in which the process that was just given everything dies.
+/// As in a deploy in which the process that has just received all tasks dies.
 #[test]
 fn a_target_that_dies_right_after_its_source_has_left_costs_no_acknowledged_checkpoint() {
     for seed in 0..4 {
@@ -116,8 +116,8 @@ fn the_last_holder_of_an_output_gives_it_away_before_it_leaves() {
     }
 }
 
-/// Whom a corpse names as a keeper may have come back since, without what it had, and a node that has just
-/// joined does not know a corpse yet.
+/// A replica that a dead node's claim names may have restarted without its data, and a new node does not know yet which
+/// sessions are dead.
 #[test]
 fn an_output_outlives_each_node_that_ever_held_it() {
     for seed in 0..4 {
@@ -127,7 +127,7 @@ fn an_output_outlives_each_node_that_ever_held_it() {
             world.start(&nodes[i % 3], &text(i));
         }
         world.run_for(S * 3);
-        // One leaves and another dies at that moment, and both come back: the last one has all there is.
+        // One node leaves while another dies, and both return, so the third node has the only copies.
         for round in 0..6 {
             let (leaves, dies) = (round % 3, (round + 1) % 3);
             world.drain(&nodes[leaves], S * 25);
@@ -146,7 +146,7 @@ fn an_output_outlives_each_node_that_ever_held_it() {
                 let all: Vec<SessionId> = world.nodes.keys().cloned().collect();
                 nodes[node] = world.boot(id.as_str(), Setup::default(), Disk::default());
                 world.run_for(S);
-                // Gossip speaks of the dead as of the living.
+                // Gossip lists dead sessions like live ones.
                 for of in all {
                     world.give(&nodes[node], Event::CaughtUp { of });
                 }
@@ -156,7 +156,7 @@ fn an_output_outlives_each_node_that_ever_held_it() {
     }
 }
 
-/// Nobody is waited for who could not help.
+/// The drain does not wait for a peer that could not take the copy.
 #[test]
 fn the_keeper_of_the_only_copy_leaves_at_once_where_nobody_else_is() {
     let (mut world, nodes) = World::cluster(1, 2);
@@ -173,7 +173,6 @@ fn the_keeper_of_the_only_copy_leaves_at_once_where_nobody_else_is() {
     assert!(world.now.since(begun) < MS * 500, "{:?}", world.now.since(begun));
 }
 
-/// An owner that cannot give its copy to anybody costs the budget, not more.
 #[test]
 fn a_copy_that_nobody_takes_over_holds_a_drain_up_to_its_budget() {
     let (mut world, ..) = World::owned(2, 3, &Setup::default());
@@ -187,8 +186,8 @@ fn a_copy_that_nobody_takes_over_holds_a_drain_up_to_its_budget() {
     assert!(world.nodes[&keeper].drained.is_some());
 }
 
-/// Whoever takes a task over may hold the last copy of its state: if it drains before it has started, that
-/// goes to another node first.
+/// A new owner may have the last copy of the state. If it drains before starting the task, it passes that copy on
+/// first.
 #[test]
 fn a_taker_that_drains_before_it_starts_leaves_its_state_to_another() {
     for seed in 60..63 {
@@ -207,14 +206,14 @@ fn a_taker_that_drains_before_it_starts_leaves_its_state_to_another() {
     }
 }
 
-/// A taker has a state once it runs, and not while it asks for it: who gives it stays until then.
+/// A new owner has the state only once it runs the task, and not while it fetches the state.
 #[test]
 fn the_last_holder_of_a_state_stays_until_a_taker_has_it() {
     for seed in 63..66 {
         let (mut world, ..) = World::owned(seed, 3, &Setup::default());
         let (owner, holder, _) = world.roles("a");
         let before = world.clone();
-        // It is on its way for a while.
+        // The state is delayed on its way.
         world.faults.push(Fault {
             hits: |m| matches!(m, Message::StateData { .. }),
             fate: Fate::Late(S),
@@ -228,8 +227,8 @@ fn the_last_holder_of_a_state_stays_until_a_taker_has_it() {
     }
 }
 
-/// What was released has no owner who sees to its copies: the node that it was sealed to takes it up before
-/// it leaves in its turn.
+/// A released task has no owner to maintain its copies. The replica with the final checkpoint claims the task before it
+/// leaves.
 #[test]
 fn the_last_holder_of_what_was_released_gives_it_away_before_it_leaves() {
     for seed in 80..83 {
@@ -256,7 +255,7 @@ fn the_last_holder_of_what_was_released_gives_it_away_before_it_leaves() {
                 world.run_for(MS * 300);
             }
             let took = world.now.since(begun);
-            // The goodbye of the first one was lost, and it is asked.
+            // The first node's goodbye was lost, so the claimant still asks that node.
             assert!(took < S * 5, "seed {seed}, {replicas}: no budget is used up: {took:?}");
             world.run_for(S * 15);
             world.boot("n9", able, Disk::default());
@@ -266,8 +265,8 @@ fn the_last_holder_of_what_was_released_gives_it_away_before_it_leaves() {
     }
 }
 
-/// What nobody has any more when the last node leaves is lost with it, or waits on its disk: it says so, whoever
-/// had it before.
+/// Tasks without an owner are lost with the last node, or wait on its disk. That node reports them, whichever node ran
+/// them.
 #[test]
 fn the_last_node_answers_for_what_those_before_it_have_left() {
     for (seed, crashes, commits) in [(90, false, true), (91, true, true), (92, false, false)] {
@@ -302,16 +301,15 @@ fn the_last_node_answers_for_what_those_before_it_have_left() {
     }
 }
 
-/// Nodes that go one right after another, as when a whole service is shut down: each is relieved at once
-/// of an end that it holds, also where it has itself stepped back for the run that ended; and the last
-/// one waits for nobody.
+/// Nodes leave one right after another, as in the shutdown of a service. Each passes its copy of an end on at once,
+/// even if it had stepped back for the ended run, and the last node waits for none.
 #[test]
 fn nodes_that_leave_one_after_another_keep_no_other_waiting_for_an_end() {
     let mut stepped_back = 0;
     for seed in 0..40 {
         let mut world = World::new(seed);
         world.goal = 5;
-        // All at once, so that some claim the name before they know of one another.
+        // The nodes start together, so that some claim the name before they know each other.
         let setup = Setup { seeds: true, ..Setup::default() };
         let nodes = ["n0", "n1", "n2"].map(|n| world.boot(n, setup.clone(), Disk::default()));
         let is_up = |w: &World, node: &SessionId| w.nodes[node].machine.state() == NodeState::Up;
@@ -339,8 +337,8 @@ fn nodes_that_leave_one_after_another_keep_no_other_waiting_for_an_end() {
     assert!(stepped_back > 0);
 }
 
-/// A cluster of five in which "a" has been acknowledged, and whose step lasts longer than a drain: its owner, its
-/// replica, and the step that was acknowledged.
+/// Returns a cluster of five in which the step of "a" outlasts a drain, with the owner and the replica, and the last
+/// acknowledged step.
 fn in_a_long_step(seed: u64, budget: u32, reads_take: Duration) -> (World, [SessionId; 2], u64) {
     let setup = Setup { durable: true, ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(seed, 5, &setup);
@@ -355,15 +353,15 @@ fn in_a_long_step(seed: u64, budget: u32, reads_take: Duration) -> (World, [Sess
     (world, [owner, replica], acknowledged)
 }
 
-/// Who of those that live holds anything of "a".
+/// Returns the live nodes that have a checkpoint.
 fn keepers(world: &World) -> Vec<SessionId> {
     let mut living = world.living();
     living.retain(|node| world.nodes[node].disk.runs.values().any(|r| !r.checkpoints.is_empty()));
     living
 }
 
-/// Owner and replica drain at once while a step lasts longer than the budget: what the replica alone has
-/// acknowledged goes to a node that stays, however slow the disks are.
+/// The owner and the replica drain at once, during a step that outlasts the budget. The acknowledged checkpoint reaches
+/// a staying node, however slow the disks are.
 #[test]
 fn an_owner_and_its_replica_that_drain_at_once_lose_nothing() {
     for (budget, reads) in [(1, 1), (1, 900), (5, 100), (5, 300), (25, 900)] {
@@ -406,8 +404,8 @@ fn a_draining_owner_that_waits_for_its_step_replaces_a_replica_that_goes() {
     }
 }
 
-/// The owner's host has lost its power and its replica leaves before that is known: the one copy goes to a
-/// node that stays, at any budget.
+/// The owner's host loses power, and its replica drains before that is known. The only copy goes to a staying node,
+/// with any budget.
 #[test]
 #[ignore = "slow"]
 fn a_replica_whose_owner_is_dead_and_not_yet_known_to_be_gives_its_copy_away() {
@@ -436,8 +434,8 @@ fn a_replica_whose_owner_is_dead_and_not_yet_known_to_be_gives_its_copy_away() {
     }
 }
 
-/// A node that alone can run "a", which has run for a while, and three that can only keep it, whose kernels say nothing
-/// when they die: the runner, the keepers, and the one of them that has a copy.
+/// Returns the only node that can run "a", three nodes that can only store it, and the replica among those. Crashes are
+/// not detected early.
 fn with_keepers(seed: u64) -> (World, SessionId, Vec<SessionId>, SessionId) {
     let able = Setup { known_dead: false, ..Setup::default() };
     let unable = Setup { kinds: vec![("other", 1)], ..able.clone() };
@@ -453,8 +451,8 @@ fn with_keepers(seed: u64) -> (World, SessionId, Vec<SessionId>, SessionId) {
     (world, nodes.remove(0), keepers, replica)
 }
 
-/// The replica's host has lost its power, and that is not known yet when its owner drains: what is released, whether
-/// it ran or had stopped before, is in other living hands first.
+/// The replica's host has lost power, unknown to the draining owner. A running or paused task is released only once a
+/// live node has its state.
 #[test]
 fn what_is_released_is_not_left_to_a_replica_that_is_silently_dead() {
     for seed in 0..4 {
@@ -487,7 +485,7 @@ fn what_is_released_is_not_left_to_a_replica_that_is_silently_dead() {
     }
 }
 
-/// A replica that has shown that it lives is not sent again what it has.
+/// A replica that has shown a sign of life is not sent its checkpoint again.
 #[test]
 fn what_had_stopped_before_a_drain_is_released_as_soon_as_its_replica_is_known_to_live() {
     for seed in 0..4 {
@@ -504,7 +502,7 @@ fn what_had_stopped_before_a_drain_is_released_as_soon_as_its_replica_is_known_t
     }
 }
 
-/// Whoever only looks for a state keeps nothing of it: the last holder stays until it has begun.
+/// The last holder stays until the new owner has started the task.
 #[test]
 fn an_owner_that_only_looks_for_a_state_keeps_no_copy_of_it() {
     for seed in 66..69 {
@@ -531,7 +529,7 @@ fn an_owner_that_only_looks_for_a_state_keeps_no_copy_of_it() {
     }
 }
 
-/// The checkpoints that a node gave away: when, and to whom.
+/// Returns the time and recipient of each checkpoint that a node forwarded for another owner.
 fn given_away(world: &World, by: &SessionId) -> Vec<(Time, SessionId)> {
     let given = world.sent.iter().filter(|(_, from, _, message)| {
         from == by && matches!(message, Message::Checkpoint { claim, .. } if claim.session != *by)
@@ -539,8 +537,8 @@ fn given_away(world: &World, by: &SessionId) -> Vec<(Time, SessionId)> {
     given.map(|(at, _, to, _)| (*at, to.clone())).collect()
 }
 
-/// An owner sees to its copies itself, and has had the time for that when a replica gives any away; who
-/// refuses one is asked no more.
+/// An owner replaces its replicas itself, so a draining replica first gives it time for that. A node that refuses a
+/// copy is not asked again.
 #[test]
 fn relief_waits_for_the_owner_and_passes_over_who_refuses() {
     for seed in 10..14 {
@@ -577,8 +575,8 @@ fn relief_waits_for_the_owner_and_passes_over_who_refuses() {
     }
 }
 
-/// With nobody up, whoever is joining keeps what is released: it may not be up before the budget ends, as when it
-/// waits for somebody who has just died.
+/// If no node is up, a joining node stores the released task. It may not be up before the budget ends, for example if
+/// it waits for a node that has just died.
 #[test]
 fn what_is_released_while_nobody_but_joiners_is_there_is_kept_by_them() {
     for seed in 0..4 {
@@ -612,8 +610,8 @@ fn what_is_released_while_nobody_but_joiners_is_there_is_kept_by_them() {
     }
 }
 
-/// A name that a draining node takes up for want of an owner is settled as fast as its budget wants it, whoever is
-/// silently dead and does not answer.
+/// A draining node that claims an ownerless task settles the claim within its budget, even if silently dead peers do
+/// not answer.
 #[test]
 fn what_a_node_takes_up_as_it_leaves_costs_it_no_more_than_its_budget_and_a_moment() {
     for seed in 0..4 {
@@ -633,8 +631,8 @@ fn what_a_node_takes_up_as_it_leaves_costs_it_no_more_than_its_budget_and_a_mome
     }
 }
 
-/// The publisher of an output has lost its power, and that is not known yet when the only other one that keeps it leaves:
-/// it is given to a third, also where it had not even been published.
+/// The publisher of an output has lost power, unknown to the only other holder, which drains. A third node gets the
+/// output, even if the end was not published yet.
 #[test]
 fn an_output_is_not_left_to_a_publisher_that_is_silently_dead() {
     for seed in 0..4 {
@@ -666,14 +664,14 @@ fn an_output_is_not_left_to_a_publisher_that_is_silently_dead() {
     }
 }
 
-/// Rule 18: whoever was named as a replica has only what was committed before.
+/// Rule 18: the former replicas have only the earlier commits.
 #[test]
 fn a_source_stays_until_another_one_than_the_target_has_what_was_sealed() {
     for seed in 0..4 {
         let (mut world, nodes) = busy(seed, 4);
         let newcomer = world.boot("m0", Setup::default(), Disk::default());
         world.run_for(S);
-        // As of long states.
+        // As with large states: rare commits and slow reads.
         (world.commit_every, world.reads_take) = (1_000_000, S);
         world.run_for(S * 4);
         drain_and_exit(&mut world, &nodes[0]);

@@ -1,4 +1,5 @@
-//! All nodes are restarted, and not all of them are back, or alike: calls, deaths and drains in between (Rule 14).
+//! Calls, crashes and drains while the nodes return from a restart of all nodes, some of them late or changed (Rule
+//! 14).
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ fn durable() -> Setup {
     Setup { durable: true, ..Setup::default() }
 }
 
-/// A node that runs no such tasks.
+/// A node that cannot run the test's tasks.
 fn front() -> Setup {
     Setup { kinds: vec![("other", 1)], ..durable() }
 }
@@ -28,7 +29,7 @@ struct Stopped {
     world: World,
     owner: SessionId,
     replica: SessionId,
-    /// Nothing of the task is on their disks.
+    /// The nodes that have nothing of the task on their disks.
     others: Vec<SessionId>,
     steps: u64,
     at: Time,
@@ -58,7 +59,7 @@ impl Stopped {
         self.world.run_until(S * 70, "up", |w| nodes.iter().all(|node| is_up(w, node)));
     }
 
-    /// It went on once, with its state, and whoever called for it was told of that run.
+    /// Checks that the task resumed once, with its state, and that each call returned that run.
     fn assert_resumed_once(&self, calls: &[(&SessionId, u64)]) {
         let again = self.world.since("a", self.at);
         assert_eq!(again.len(), 1, "{again:?}");
@@ -70,7 +71,7 @@ impl Stopped {
     }
 }
 
-/// The state is on the disk of a node that runs no such tasks any more: whoever was told of it asks for it.
+/// The state is on the disk of a node that no longer runs the kind. The claimant fetches it from there.
 #[test]
 fn a_call_waits_for_the_state_that_a_node_has_which_cannot_run_it() {
     for seed in 0..4 {
@@ -85,7 +86,7 @@ fn a_call_waits_for_the_state_that_a_node_has_which_cannot_run_it() {
     }
 }
 
-/// H1: what a node has found on its disk does not go with it when it is told to stop before that is settled.
+/// H1: a run that a node found on its disk is not lost if the node drains before the run is settled.
 #[test]
 fn a_drain_gives_away_what_is_on_the_disk_and_not_settled() {
     for (seed, called) in [(0, false), (1, false), (2, true), (3, true)] {
@@ -106,7 +107,7 @@ fn a_drain_gives_away_what_is_on_the_disk_and_not_settled() {
     }
 }
 
-/// A new node has never heard of the name, and that says nothing of those that are not back.
+/// A new node does not know the name, which proves nothing about the nodes that are still away.
 #[test]
 fn a_new_node_does_not_vouch_for_the_past() {
     for seed in 0..6 {
@@ -124,7 +125,7 @@ fn a_new_node_does_not_vouch_for_the_past() {
     }
 }
 
-/// A front end places its call on the node that has the state, before that one has settled what it has found.
+/// A front end places its call on the node with the state, before that node has settled the run on its disk.
 #[test]
 fn a_start_that_is_placed_where_the_state_is_joins_it() {
     for (seed, disk) in [(0, false), (1, true), (2, false), (3, true), (4, true)] {
@@ -149,7 +150,7 @@ fn a_start_that_is_placed_where_the_state_is_joins_it() {
         let worker = it.back(&owner, durable());
         let caller = it.back(&caller, front);
         it.until_up(&[&worker, &caller]);
-        // It knows of nobody who could, at first.
+        // At first the caller knows no node that can run the kind.
         let mut call = it.world.start(&caller, "a");
         while let Some(Err(_)) = it.world.nodes[&caller].replies.get(&call) {
             it.world.run_for(MS * 20);
@@ -160,7 +161,7 @@ fn a_start_that_is_placed_where_the_state_is_joins_it() {
     }
 }
 
-/// A claim that waits for the disks of others is taken over by one that waits for them, too.
+/// A claim waits for the disks of absent nodes, and the node that takes it over waits for them too.
 #[test]
 fn who_takes_over_a_waiting_claim_waits_as_well() {
     for seed in 0..8 {
@@ -188,7 +189,7 @@ fn who_takes_over_a_waiting_claim_waits_as_well() {
     }
 }
 
-/// The first caller stepped back for what was found, and died; its claim is no reason to begin another run.
+/// The first caller stepped back for the run on disk, and died. Its claim is no reason to start another run.
 #[test]
 fn a_call_joins_the_run_whose_state_is_still_being_read() {
     for seed in 0..4 {
@@ -213,7 +214,7 @@ fn a_call_joins_the_run_whose_state_is_still_being_read() {
     }
 }
 
-/// A directory that was away while its run ended and another one began: the later one goes on.
+/// One directory was away while its run ended and another run began.
 #[test]
 fn of_two_runs_on_different_directories_the_later_one_goes_on() {
     for seed in 0..8 {
@@ -226,7 +227,7 @@ fn of_two_runs_on_different_directories_the_later_one_goes_on() {
         world.run_for(S * 5);
         assert_eq!(world.finished[&name("a")].len(), 1);
         world.goal = 100_000;
-        // A deploy: those that saw the first run end are gone for good.
+        // A deploy replaces all nodes that saw the first run end.
         let later: Vec<SessionId> =
             (0..3).map(|i| world.boot(&format!("m{i}"), durable(), Disk::default())).collect();
         world.run_for(S * 3);
@@ -256,7 +257,7 @@ fn of_two_runs_on_different_directories_the_later_one_goes_on() {
     }
 }
 
-/// Nobody is missed and nothing was found: there is nothing to wait for.
+/// No node is missing and no disk has the name, so there is nothing to wait for.
 #[test]
 fn a_new_name_starts_at_once_when_everybody_is_back() {
     for n in [2, 3] {
@@ -350,7 +351,7 @@ fn each_task_goes_on_once_whatever_happens_while_the_nodes_come_back() {
     }
 }
 
-/// Rule 20: there is a checkpoint, as whoever had it has said; the first state is no state to go on from.
+/// Rule 20: a node has reported a checkpoint, so the task must not start from its initial state.
 #[test]
 fn a_call_waits_for_a_state_whose_finder_dies_again() {
     for seed in 0..8 {
@@ -370,7 +371,7 @@ fn a_call_waits_for_a_state_whose_finder_dies_again() {
     }
 }
 
-/// A run of the name that started elsewhere meanwhile has come here by then.
+/// Another run of the name started elsewhere meanwhile, and has moved to this node.
 #[test]
 fn what_is_found_on_a_disk_is_not_claimed_over_what_runs_here() {
     for seed in 0..16 {
@@ -396,7 +397,7 @@ fn what_is_found_on_a_disk_is_not_claimed_over_what_runs_here() {
     }
 }
 
-/// Rule 14: settled or not, and up or not.
+/// Rule 14: this holds whether or not the run is settled and the node is up.
 #[test]
 fn what_is_on_the_disk_of_a_node_that_is_not_to_stay_goes_to_another() {
     for (seed, joins) in [(0, true), (1, true), (2, false), (3, false)] {

@@ -1,4 +1,4 @@
-//! For how long an end, a record, a name is remembered. Rules 12 and 26.
+//! How long nodes remember ends, claims and names: Rules 12 and 26.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::timing::Timing;
 
 const S: Duration = Duration::from_secs(1);
 
-/// Rule 12 and its "Else": an old `Released`, however high its epoch, revives no finished task.
+/// Rule 12: an old `Released` claim revives no finished task, however high its epoch.
 #[test]
 fn a_finished_task_is_not_born_anew_by_an_old_release() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -26,7 +26,7 @@ fn a_finished_task_is_not_born_anew_by_an_old_release() {
     let old = claim("a", end.run, end.epoch.0 + 5, "ghost", Phase::Released);
     publish(&mut world, &nodes, &old);
     let ended = world.now;
-    // Past the retention, past the tombstone's own time: the release is still visible.
+    // The release is still visible after both the retention and the tombstone's retention.
     world.run_for(S * 40);
     assert!(world.since("a", ended).is_empty());
     assert!(
@@ -34,7 +34,7 @@ fn a_finished_task_is_not_born_anew_by_an_old_release() {
     );
 }
 
-/// Rule 12: output for the retention, the tombstone for longer, then nothing.
+/// Rule 12: the output is kept for the retention, and the tombstone for longer.
 #[test]
 fn an_end_is_forgotten_in_two_stages() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -59,7 +59,7 @@ fn an_end_is_forgotten_in_two_stages() {
     }
 }
 
-/// Rule 12: the tombstone of an old run goes without the run that lives.
+/// Rule 12.
 #[test]
 fn a_tombstones_end_leaves_the_next_run_alone() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -79,7 +79,7 @@ fn a_tombstones_end_leaves_the_next_run_alone() {
     assert_eq!(world.running("a").len(), 1);
 }
 
-/// Rule 12: a node removes its own record once another has dominated it for R_eta.
+/// Rule 12: a node removes its own claim once another has outranked it for R_eta.
 #[test]
 fn a_dominated_record_is_removed() {
     let (mut world, nodes) = World::cluster(17, 3);
@@ -96,7 +96,7 @@ fn a_dominated_record_is_removed() {
     }
 }
 
-/// Bounds: names asked about by a peer that is gone leave nothing behind.
+/// Memory is bounded: the claims of a peer that is gone leave nothing behind.
 #[test]
 fn what_is_known_of_a_name_is_forgotten_with_it() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -142,7 +142,7 @@ fn an_end_that_is_retained_no_longer_is_known_to_be_so_everywhere() {
     assert_eq!(world.finished[&name("a")].len(), 2);
 }
 
-/// Rule 26: names are bounded; whoever asks for one more is told why, and a person is told once.
+/// Rule 26: the number of names is bounded. The caller gets the reason, and each node warns once.
 #[test]
 fn a_name_too_many_is_refused_with_the_reason() {
     let setup = Setup { max_names: 10, ..Setup::default() };
@@ -164,7 +164,7 @@ fn a_name_too_many_is_refused_with_the_reason() {
             |notice: &Notice| matches!(notice, Notice::Warning(why) if why.contains("max_names"));
         assert_eq!(world.told(node, full), 1, "{node}");
     }
-    // What is known already is not refused.
+    // A known name is not refused.
     let call = world.start(&nodes[1], "t0");
     assert!(world.nodes[&nodes[1]].replies[&call].is_ok());
 }
@@ -212,7 +212,7 @@ fn an_order_for_a_buried_run_outranks_none_for_the_next() {
     assert!(world.running("a").is_empty());
 }
 
-/// Rule 12: whoever was restarted since tells that its output is no more, too.
+/// Rule 12: a restarted node also knows that the output has expired.
 #[test]
 fn a_restart_makes_no_end_younger() {
     let timing = Timing { tombstone_retention: S * 60, ..short() };
@@ -235,7 +235,7 @@ fn a_restart_makes_no_end_younger() {
     assert_eq!(world.finished[&name("a")].len(), 2);
 }
 
-/// The clock starts with its machine, and what is on the disk is older.
+/// The monotonic clock restarts with the host, so the end on the disk is older than that clock.
 #[test]
 fn a_machine_that_was_off_at_night_begins_its_daily_job_anew() {
     let setup = Setup { durable: true, seeds: false, ..Setup::default() };
@@ -253,7 +253,7 @@ fn a_machine_that_was_off_at_night_begins_its_daily_job_anew() {
     assert_eq!(world.finished[&name("a")].len(), 2);
 }
 
-/// Everybody else has forgotten that run, and begun to count anew.
+/// All other nodes have forgotten the old run, and number the runs from the start again.
 #[test]
 fn a_node_that_is_back_after_a_long_time_ends_nothing_that_has_begun_since() {
     for seed in 0..8 {
@@ -279,7 +279,7 @@ fn a_node_that_is_back_after_a_long_time_ends_nothing_that_has_begun_since() {
     }
 }
 
-/// A replica that was away when it ended.
+/// The replica was away when the run ended.
 #[test]
 fn an_end_that_was_heard_of_late_is_forgotten_with_the_others() {
     let setup = Setup { timing: short(), durable: true, ..Setup::default() };
@@ -304,7 +304,7 @@ fn an_end_that_was_heard_of_late_is_forgotten_with_the_others() {
     }
 }
 
-/// The end of an earlier run says nothing of the age of this one's.
+/// The age of an earlier run's end says nothing about the current run's end.
 #[test]
 fn a_retained_run_is_joined_also_where_the_end_of_an_earlier_one_is_kept() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -317,7 +317,7 @@ fn a_retained_run_is_joined_also_where_the_end_of_an_earlier_one_is_kept() {
     let keepers: Vec<SessionId> = nodes.iter().filter(keeps).cloned().collect();
     keepers.iter().for_each(|node| world.give(node, Event::Cordon(true)));
     world.run_for(S * 4);
-    // The first has expired by then, the second has not.
+    // By the last call, the first run has expired and the second has not.
     world.start(&keepers[0], "a");
     world.run_for(S * 2);
     world.start(&keepers[0], "a");
@@ -325,12 +325,13 @@ fn a_retained_run_is_joined_also_where_the_end_of_an_earlier_one_is_kept() {
     assert_eq!(world.finished[&name("a")].len(), 2);
 }
 
-/// A cluster in which "a" has begun anew while a node was away that had its end; that node, back, and the others.
+/// Returns a cluster in which "a" started anew while the node with its old end was away, with that node, which is back,
+/// and the others.
 fn long_away(goal: u64) -> (World, SessionId, Vec<SessionId>) {
     let timing = Timing { retention: S * 10, ..short() };
     let setup = Setup { timing, durable: true, ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(3, 4, &setup);
-    // The last of the order: no replica when it is back.
+    // The last node in rendezvous order does not become a replica when it returns.
     let old = (*rendezvous(&name("a"), &nodes).last().unwrap()).clone();
     let rest: Vec<_> = nodes.iter().filter(|node| **node != old).cloned().collect();
     world.goal = 5;
@@ -365,7 +366,6 @@ fn an_old_end_does_not_hide_a_younger_one() {
     assert_eq!(world.finished[&name("a")].len(), 2);
 }
 
-/// Nor what is left of it for a while.
 #[test]
 fn an_old_end_keeps_nobody_from_taking_up_the_run_that_goes_on() {
     let (mut world, _, _) = long_away(100_000);

@@ -172,7 +172,7 @@ fn late_gossip_revives_no_retired_run() {
 
 #[test]
 fn stale_copy_from_a_partition_is_stopped_by_the_tombstone() {
-    // Without the exchange of archives, the stale claim has to thaw the end.
+    // Without the exchange of archives, the stale claim has to restore the end from its tombstone.
     for is_exchanged in [true, false] {
         let (mut world, owner, others) = World::owned(5, 3, &setup());
         if !is_exchanged {

@@ -1,4 +1,4 @@
-//! A run that has failed keeps its last state, and goes on from it when somebody retries it (Rule 12).
+//! A failed run keeps its last state, and a retry resumes from that state (Rule 12).
 
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ fn a_run_whose_retries_ran_out_goes_on_from_its_last_state_when_somebody_retries
             let (mut world, owner, others, done) = failed(seed, &setup);
             let at = if seed % 2 == 0 { &owner } else { &others[0] };
             assert_goes_on(&mut world, at, done, &format!("seed {seed}"));
-            // What it does from then on is as safe as before.
+            // The retried run's checkpoints are replicated as before.
             let (runner, goes_on) = (world.runner("a"), world.steps_done[&name("a")]);
             world.crash(&runner);
             world.run_for(S * 5);
@@ -87,7 +87,7 @@ fn a_run_that_fails_in_its_last_step_before_a_handover_stays_failed() {
     }
 }
 
-/// A holder of the failure can hear of the claim before it hears of the retry, and then restores the wait.
+/// A holder of the failure can receive the new claim before it learns of the retry, and then restores the wait.
 #[test]
 fn a_retried_run_continues_no_wait_from_before_its_failure() {
     let (mut world, owner, others, _) = failed(0, &durable());
@@ -127,7 +127,7 @@ fn pause_that_came_too_late_for_the_last_attempt_does_not_stop_the_retry() {
     }
 }
 
-/// The mended build comes first, and with it all nodes are new.
+/// Users deploy the fix before they retry, which replaces all nodes.
 #[test]
 fn the_last_state_of_a_failed_run_outlives_a_deploy_of_all_nodes() {
     let (mut world, owner, others, done) = failed(3, &Setup::default());
@@ -175,7 +175,7 @@ fn only_a_failure_is_retried_and_only_once() {
     assert_eq!(world.nodes[&owner].replies[&999], Err(CallError::Cancelled));
 }
 
-/// Gossip goes on telling of the failure, to nodes that never see the retry at work.
+/// Gossip keeps spreading the failure, also to nodes that never see the retried run.
 #[test]
 fn a_retry_on_a_build_that_cannot_read_the_state_outlives_the_rollback() {
     for (seed, durable) in [(1, false), (2, true), (3, false)] {
@@ -205,7 +205,7 @@ fn a_retry_on_a_build_that_cannot_read_the_state_outlives_the_rollback() {
     }
 }
 
-/// The holders of the failure drop its state as soon as they hear of the retry.
+/// The holders of the failure drop its state as soon as they learn of the retry.
 #[test]
 fn a_retry_that_ends_its_process_at_once_keeps_its_state() {
     for seed in 0..4 {

@@ -1,4 +1,4 @@
-//! Runs of one name: joined, replaced, let go of. Rule 8.
+//! Runs of one name: how they are joined, replaced and released (Rule 8).
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ use crate::view::View;
 
 const S: Duration = Duration::from_secs(1);
 
-/// A run that its node has let go of, as one that began behind a cut, hides none that goes on from lookups, also
-/// where nobody is left who could take it back.
+/// A released run, such as one that began during a partition, does not hide a live run from lookups, even if no node is
+/// left to retract it.
 #[test]
 fn a_released_run_hides_no_run_that_goes_on() {
     let owner = |phase| {
@@ -29,15 +29,14 @@ fn a_released_run_hides_no_run_that_goes_on() {
     for phase in [Phase::Running, Phase::Paused, Phase::Recovering] {
         assert_eq!(owner(phase), session("b"));
     }
-    // What only asks, or stepped back, is not what goes on.
+    // An unsettled or superseded claim is no live run.
     for phase in [Phase::Claimed, Phase::Superseded] {
         assert_eq!(owner(phase), session("a"));
     }
 }
 
-/// The same job asked for twice, on nodes that do not hear of each other: where one run of it has ended, the other
-/// one, which nobody has seen begin, is that job no more. One that left a checkpoint has begun, and another number
-/// is another job.
+/// Two nodes that cannot reach each other start the same job. Once one run has ended, it hides the other run, unless
+/// that one has a checkpoint or another number.
 #[test]
 fn an_end_hides_a_run_of_its_number_that_was_let_go_of_before_it_began() {
     let owner = |number, checkpointed| {
@@ -52,7 +51,7 @@ fn an_end_hides_a_run_of_its_number_that_was_let_go_of_before_it_began() {
     assert_eq!(owner(2, false), session("a"));
 }
 
-/// And nobody starts it, whether the end is known or only told in answer.
+/// This holds whether the claimant knows the end, or only learns of it from an answer.
 #[test]
 fn a_job_that_has_ended_is_not_begun_again_for_a_run_of_its_number_that_never_did() {
     for known in [true, false] {
@@ -69,7 +68,7 @@ fn a_job_that_has_ended_is_not_begun_again_for_a_run_of_its_number_that_never_di
         let spec = world.nodes[&end.session].machine.spec(&name("a")).unwrap().clone();
         let taker = nodes.iter().find(|node| **node != end.session).unwrap();
         if !known {
-            // All it knows of the name is the run that was let go of.
+            // The claimant knows only the released run.
             let changes = vec![(name("a"), None)];
             world.give(taker, Event::Claims { of: end.session.clone(), changes });
         }
@@ -100,8 +99,8 @@ fn a_rerun_is_numbered_above_what_has_ended() {
     assert_eq!(world.finished[&name("a")].len(), 2);
 }
 
-/// Rule 8: a run that has stepped back says that another one goes on, which gossip may bring later. A call
-/// that comes between the two joins that one, and starts none above it.
+/// Rule 8: a superseded run implies that another run won, whose claim gossip may bring later. A call in between joins
+/// the winner, and starts no new run.
 #[test]
 fn a_call_that_knows_only_the_run_that_stepped_back_waits_for_the_one_that_goes_on() {
     let (mut world, nodes) = World::cluster(41, 3);
@@ -125,8 +124,7 @@ fn a_call_that_knows_only_the_run_that_stepped_back_waits_for_the_one_that_goes_
     assert!(world.stretches.is_empty(), "nothing was started");
 }
 
-/// A dead node's claim of an old run says nothing of a name that has had other runs since, though the newest one is
-/// only asked for.
+/// A dead node's claim of an old run is irrelevant once the name has a newer run, even an unsettled one.
 #[test]
 fn a_call_joins_no_run_of_the_dead_that_others_came_after() {
     let (mut world, nodes) = World::cluster(43, 4);
@@ -151,7 +149,7 @@ fn a_call_joins_no_run_of_the_dead_that_others_came_after() {
     }
 }
 
-/// If it never comes, it is gone by now: the call starts another.
+/// If the winning run's claim never arrives, the call starts another run.
 #[test]
 fn a_call_waits_no_longer_than_gossip_takes_for_the_run_that_goes_on() {
     let (mut world, nodes) = World::cluster(42, 3);
@@ -171,8 +169,8 @@ fn a_call_waits_no_longer_than_gossip_takes_for_the_run_that_goes_on() {
     assert_eq!(world.running("a").len(), 1);
 }
 
-/// Rule 8: of two jobs of one name, the older run goes on; the other ends `Superseded`, with an
-/// event, and its checkpoint is kept for the retention.
+/// Rule 8: of two runs of one name, the older continues. The other ends as `Superseded`, with an event, and its
+/// checkpoint is kept for the retention.
 #[test]
 fn of_two_runs_of_one_name_one_ends_superseded() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -202,7 +200,7 @@ fn of_two_runs_of_one_name_one_ends_superseded() {
     assert_eq!(world.since("a", world.now).len(), 0);
 }
 
-/// What lost against another run has lost, also where its last step was its last: it ends nothing.
+/// A run that lost a conflict stays superseded, even if its last step finishes it.
 #[test]
 fn a_run_that_has_lost_and_returns_done_ends_nothing() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -235,7 +233,7 @@ fn a_run_that_has_lost_and_returns_done_ends_nothing() {
     assert_eq!(world.told(&loser, superseded), 1);
 }
 
-/// Rule 8: a name nobody runs is not joined.
+/// Rule 8: a later call does not join a run that no node accepted.
 #[test]
 fn a_run_that_no_node_takes_leaves_no_trace() {
     let (mut world, nodes) = World::cluster(19, 2);
@@ -247,7 +245,7 @@ fn a_run_that_no_node_takes_leaves_no_trace() {
     assert!(world.nodes[&nodes[0]].replies[&call].is_ok());
 }
 
-/// Rule 8: another run has nothing to do with what a node finds of the one before on its disk when it comes back.
+/// Rule 8: a new run ignores the previous run's state on a restarted node's disk.
 #[test]
 fn a_rerun_on_a_node_that_has_just_come_back_begins_at_the_beginning() {
     let setup = Setup { durable: true, ..Setup::default() };
@@ -266,7 +264,7 @@ fn a_rerun_on_a_node_that_has_just_come_back_begins_at_the_beginning() {
         world.start_kind(&nodes[1], name, "count", true);
     }
     world.run_for(S * 5);
-    // When it is back it waits for this one, before it gives up what it offers.
+    // The restarted node waits for this peer before it drops the runs on its disk.
     world.crash(&nodes[3]);
     world.run_for(S * 15);
     assert_eq!(world.finished.len(), names.len());
@@ -283,7 +281,7 @@ fn a_rerun_on_a_node_that_has_just_come_back_begins_at_the_beginning() {
     assert!(world.stretches.iter().any(|s| s.session == back), "some began there");
 }
 
-/// Rule 8: a zombie that still runs what has ended elsewhere does not keep the next run from starting.
+/// Rule 8: a stale copy of a run that has ended elsewhere does not block the next run.
 #[test]
 fn a_zombie_of_an_older_run_ends_no_newer_one() {
     let (mut world, nodes) = World::cluster(32, 3);
@@ -294,7 +292,7 @@ fn a_zombie_of_an_older_run_ends_no_newer_one() {
     assert_eq!(ended.phase, Phase::Finished);
     world.goal = 100_000;
     world.await_no_late_answers();
-    // Nobody answers for a while.
+    // No answers arrive for a while.
     world.blocked = Some(|_, _, message| matches!(message, Message::Answers { .. }));
     let call = world.start_kind(&nodes[0], "a", "count", true);
     world.run_for(MS * 20);
@@ -333,8 +331,8 @@ fn a_zombie_of_an_older_run_ends_no_newer_one() {
     assert_eq!(world.stretches.last().unwrap().run, claim.run);
 }
 
-/// A peer says `number` as the version of a pause of a, and as the number of an ended run of b. Then
-/// the first node resumes a and runs b again. Returns that node, and the numbers of those two calls.
+/// A peer sends `number` as the version of a pause of "a", and as the number of an ended run of "b". Then the first
+/// node resumes "a" and reruns "b". Returns that node, and the ids of those two calls.
 fn after_a_peer_said(number: u64) -> (World, SessionId, [u64; 2]) {
     let (mut world, nodes) = World::cluster(41, 2);
     world.goal = 100_000;
@@ -374,7 +372,7 @@ fn the_highest_number_is_still_given_after_the_one_before_it() {
     assert_eq!((world.running("a").len(), world.running("b").len()), (1, 1));
 }
 
-/// No command or run can follow the highest number, but the node must survive a peer that says it.
+/// No command or run can follow the highest number, but the node must survive a peer that sends it.
 #[test]
 fn the_highest_numbers_of_a_peer_overflow_nothing() {
     let (mut world, at, _) = after_a_peer_said(u64::MAX);
@@ -384,8 +382,8 @@ fn the_highest_numbers_of_a_peer_overflow_nothing() {
     assert_eq!(world.running("c").len(), 1);
 }
 
-/// Rule 8: a run that stepped back for another one asks for nothing any more, and hides nobody: the one that
-/// went on is taken over when its owner dies, though it is the lower one.
+/// Rule 8: a superseded run hides no other run. The winning run is taken over when its owner dies, although it ranks
+/// lower.
 #[test]
 fn a_run_that_stepped_back_hides_no_run_that_is_to_be_taken_over() {
     let (mut world, owner, others) = World::owned(31, 4, &Setup::default());
@@ -394,7 +392,7 @@ fn a_run_that_stepped_back_hides_no_run_that_is_to_be_taken_over() {
     let stepped_back =
         Claim { session, number, phase, run: run(below.run.number, 0), ..below.clone() };
     assert!(stepped_back.run > below.run);
-    // Its writer takes nothing over.
+    // The cordon keeps the superseded claim's node from taking over.
     world.give(&others[2], Event::Cordon(true));
     publish(&mut world, &others[..2], &stepped_back);
     world.run_for(S);
@@ -407,8 +405,8 @@ fn a_run_that_stepped_back_hides_no_run_that_is_to_be_taken_over() {
     assert!(others[..2].contains(&after[0].session));
 }
 
-/// A start waits at a node that stands still, the name is started elsewhere meanwhile, and the first node is told to
-/// stop when it wakes: the run that it lets go of hides nothing, and comes in nobody's way.
+/// A start waits on a stalled node while the name starts elsewhere, and the stalled node drains when it wakes. The run
+/// that it releases must neither hide nor block the live run.
 #[test]
 fn a_run_that_is_let_go_of_before_it_ran_costs_the_one_that_runs_nothing() {
     for seed in 0..4 {
@@ -437,14 +435,14 @@ fn a_run_that_is_let_go_of_before_it_ran_costs_the_one_that_runs_nothing() {
         world.goal = acknowledged + 100;
         world.run_for(S * 90);
         let after = world.since("b", crashed);
-        // And when it has ended that is the end of it: who had asked for the other run has got this one.
+        // The other run must not start after this one ends, because its caller has joined this one.
         assert!(after.iter().all(|s| s.run == run), "seed {seed}: {after:?}");
         assert!(after[0].from_seq >= acknowledged, "seed {seed}: {after:?}");
         assert_eq!(world.finished[&name("b")].len(), 1, "seed {seed}");
     }
 }
 
-/// The word of a higher run that was let go of outlives whoever said it. What was at work is taken over all the same.
+/// The claim of a higher, released run outlives its node. The run that had started is still the one that is taken over.
 #[test]
 fn a_released_run_is_not_taken_before_one_that_was_at_work() {
     for seed in 0..3 {
@@ -465,8 +463,8 @@ fn a_released_run_is_not_taken_before_one_that_was_at_work() {
     }
 }
 
-/// Two runs of one name, begun on both sides of a cut, and the node of the higher one dies as they meet. The other copy
-/// goes on with what it has done, as a run above that one.
+/// Two runs of one name start on both sides of a partition, and the higher run's node dies as it heals. The other copy
+/// keeps its state, and continues with a higher run number.
 #[test]
 fn the_copy_that_lives_outlives_a_dead_nodes_higher_run() {
     let setup = Setup { known_dead: false, ..Setup::default() };
@@ -500,7 +498,7 @@ fn the_copy_that_lives_outlives_a_dead_nodes_higher_run() {
     }
 }
 
-/// Nor is the dead node's run taken over once the copy that lived has ended.
+/// The dead node's run is not taken over after the surviving copy has ended.
 #[test]
 fn a_job_that_outlived_a_dead_nodes_run_is_not_done_again() {
     let setup = Setup { timing: short(), known_dead: false, ..Setup::default() };
@@ -528,7 +526,7 @@ fn a_job_that_outlived_a_dead_nodes_run_is_not_done_again() {
     assert!(stretches.len() == 2 && stretches[1] > 0, "{stretches:?}");
 }
 
-/// It ends before the other node is known to be dead.
+/// The job ends before the other node is known to be dead.
 #[test]
 fn a_job_that_ends_beside_a_silent_nodes_run_is_not_done_again() {
     let setup = Setup { timing: short(), known_dead: false, ..Setup::default() };
@@ -552,7 +550,7 @@ fn a_job_that_ends_beside_a_silent_nodes_run_is_not_done_again() {
     assert_eq!(world.stretches.len(), 1, "{:?}", world.stretches);
 }
 
-/// What was paused goes on where it was, once it is resumed.
+/// After a resume, the task continues from where it was paused.
 #[test]
 fn a_paused_copy_outlives_a_dead_nodes_run_and_stays_paused() {
     outlive_while_paused(|_, _| {});

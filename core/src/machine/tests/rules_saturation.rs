@@ -1,5 +1,5 @@
-//! Rule 10 where there is no higher epoch: nobody steps over anybody, the order of sessions decides,
-//! and the cluster can go on claiming. No cluster gets there by itself; one wrong record does.
+//! Rule 10 at the highest possible epoch: no node can raise its epoch, the order of sessions decides, and claims still
+//! work. Only a corrupt claim brings a cluster to that epoch.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ fn numbers(world: &World, nodes: &[SessionId]) -> u64 {
     nodes.iter().filter_map(|node| world.claim_of(node, "a")).map(|claim| claim.number).sum()
 }
 
-/// V6: the world ends a livelock.
+/// V6: the world fails the test on a livelock.
 #[test]
 fn an_owner_at_the_highest_epoch_runs_on_and_claims_no_more() {
     for ghost in ["a-ghost", "z-ghost"] {
@@ -60,7 +60,7 @@ fn of_two_owners_at_the_highest_epoch_one_goes_on() {
     }
 }
 
-/// Whoever takes over cannot rise above the dead owner's claim.
+/// The new owner cannot claim above the dead owner's epoch.
 #[test]
 fn at_the_highest_epoch_a_dead_owners_task_is_taken_over_by_whoever_is_left() {
     for ghost in ["a-ghost", "z-ghost"] {

@@ -32,7 +32,7 @@ fn assert_one_run(world: &World, calls: &[(SessionId, u64)], seed: u64) {
     assert!(runs[0].is_some() && runs.windows(2).all(|w| w[0] == w[1]), "seed {seed}: {runs:?}");
 }
 
-/// Asks are relayed one hop where a link is cut.
+/// Questions are relayed over one hop where two nodes cannot reach each other.
 #[test]
 fn a_cut_link_does_not_hide_a_claimant() {
     for seed in 0..15 {
@@ -45,7 +45,7 @@ fn a_cut_link_does_not_hide_a_claimant() {
     }
 }
 
-/// A peer names any other asker it knows: two claimants that have never met find each other.
+/// An answer names all other askers that the peer knows, so two claimants that have never met find each other.
 #[test]
 fn a_third_node_names_the_other_asker() {
     for seed in 0..10 {
@@ -77,7 +77,7 @@ fn a_late_start_returns_the_holders_run() {
     world.assert_no_overlap();
 }
 
-/// Where answers are lost, two may start in the end: Rule 21 ends that.
+/// If all answers are lost, two copies may start in the end, and Rule 21 stops one.
 #[test]
 fn lost_answers_delay_a_start_and_a_double_start_ends() {
     let setup = Setup { kinds: vec![("count", 1)], ..Setup::default() };
@@ -108,7 +108,7 @@ fn who_said_ok_refuses_lower_offers() {
     let others: Vec<_> = nodes.iter().filter(|n| **n != owner).cloned().collect();
     let mine = world.claim_of(&owner, "a").unwrap().clone();
     let spec = world.nodes[&owner].machine.spec(&name("a")).unwrap().clone();
-    // Another node claims far above, and everybody has said OK to it.
+    // Another node claims far above, and gets the answer OK.
     let epoch = Epoch(mine.epoch.0 + 10);
     let asked = Claim {
         session: others[0].clone(),
@@ -146,7 +146,7 @@ fn who_said_ok_refuses_lower_offers() {
     assert_eq!(refused.count(), 2);
 }
 
-/// Released records are no reason for *Held*: the answer names them, the asker claims above.
+/// A released claim does not cause the answer *Held*. The answer names that claim, and the asker claims above it.
 #[test]
 fn a_released_name_is_claimed_above_its_release() {
     let (mut world, nodes) = World::cluster(3, 3);
@@ -163,7 +163,7 @@ fn a_released_name_is_claimed_above_its_release() {
     world.assert_no_overlap();
 }
 
-/// Whoever answers keeps claim and spec as if gossiped: a claimant that dies is taken over from.
+/// A node that answers keeps the claim and the spec as if gossiped, so it can take over if the claimant dies.
 #[test]
 fn an_asked_name_survives_its_claimant() {
     let (mut world, nodes) = World::cluster(4, 3);
@@ -195,7 +195,7 @@ fn a_joining_node_is_asked_and_answers() {
     assert!(world.sent.iter().any(|(_, _, to, m)| *to == joining && asked(m)));
 }
 
-/// One that joins and does not answer delays a start only until it is found unresponsive (Rule 36).
+/// A joining node that does not answer delays a start only until it is found unresponsive (Rule 36).
 #[test]
 fn a_joining_node_that_does_not_answer_is_not_waited_for() {
     let (mut world, nodes) = World::cluster(5, 2);
@@ -210,14 +210,14 @@ fn a_joining_node_that_does_not_answer_is_not_waited_for() {
     assert!((MS * 500..S).contains(&waited), "{waited:?}");
 }
 
-/// Nodes that have just become up, and have not heard that of each other, start no second copy, and
-/// `run` returns the same run on all of them.
+/// Nodes that have just become up, and do not know that of each other, start no second copy. `run` returns the same run
+/// on all of them.
 #[test]
 fn nodes_that_are_up_at_the_same_time_start_a_name_once() {
     for seed in 0..40 {
         let mut world = World::new(seed);
         world.goal = 100_000;
-        // Whoever becomes up tells nobody but in the header of its next datagram.
+        // A node that becomes up announces that only in the header of its next datagram.
         world.blocked = Some(|_, _, m| matches!(m, Message::State { .. }));
         let nodes: Vec<SessionId> = (0..3)
             .map(|i| world.boot(&format!("n{i}"), Setup::default(), Disk::default()))
@@ -237,8 +237,8 @@ fn nodes_that_are_up_at_the_same_time_start_a_name_once() {
     }
 }
 
-/// Rules 2 and 13: a header can say that a claim has stopped before anybody has read that its run has
-/// ended. Whoever waits for what comes of the claim starts no other run meanwhile.
+/// Rules 2 and 13: a header can release a claim before gossip says that its run has ended. A caller that follows the
+/// claim starts no other run meanwhile.
 #[test]
 fn a_claim_whose_end_is_overtaken_by_a_header_is_not_taken_for_nothing() {
     let (mut world, nodes) = World::cluster(6, 3);
@@ -279,7 +279,7 @@ fn a_claim_whose_end_is_overtaken_by_a_header_is_not_taken_for_nothing() {
     assert!(world.stretches.is_empty());
 }
 
-/// Rule 8: of two that start another run at once, both get the same one.
+/// Rule 8: concurrent reruns return the same run.
 #[test]
 fn two_reruns_at_once_are_one_run() {
     for apart in 0..25 {
@@ -304,7 +304,7 @@ fn two_reruns_at_once_are_one_run() {
     }
 }
 
-/// Rules 8 and 13: a run that stepped back for another one is over: it is not born when that ends.
+/// Rules 8 and 13: a superseded run does not start when the winning run ends.
 #[test]
 fn a_run_that_stepped_back_never_starts() {
     for apart in 0..25 {
@@ -312,7 +312,7 @@ fn a_run_that_stepped_back_never_starts() {
         world.goal = 10;
         world.start(&nodes[0], "a");
         world.run_for(MS / 5 * apart as u32);
-        // Its clock is behind: of the two, the later run is the older one.
+        // The second node's clock is behind, so its later run counts as the older one.
         let spec = Spec {
             name: name("a"),
             run: RunId { number: 0, uuid: Uuid::from_u128(1) },
@@ -331,8 +331,8 @@ fn a_run_that_stepped_back_never_starts() {
     }
 }
 
-/// Rule 13: it starts when all have answered what it asks now. What was answered to a claim that it has
-/// stepped over was said before others may have claimed above that.
+/// Rule 13: a run starts when all peers have answered its current claim. Other nodes may have claimed since they
+/// answered an earlier one.
 #[test]
 fn an_answer_to_an_earlier_claim_does_not_settle_a_later_one() {
     let (mut world, nodes) = World::cluster(8, 2);
@@ -367,8 +367,8 @@ fn an_answer_to_an_earlier_claim_does_not_settle_a_later_one() {
     assert!(waited >= S * 2, "it started on an answer to another question, after {waited:?}");
 }
 
-/// Rule 13: whoever has asked is asked, listed as live or not. Gossip that is older than the question
-/// makes nobody forget it.
+/// Rule 13: a claimant asks every node that has asked it, even one that is not listed as live. Gossip from before that
+/// question does not change this.
 #[test]
 fn a_claimant_asks_whoever_has_asked_it() {
     let (world, nodes) = World::cluster(7, 2);
@@ -396,7 +396,7 @@ fn a_claimant_asks_whoever_has_asked_it() {
     let question = Question { claim: theirs.clone(), spec: spec(7), from: None, unseen: false };
     let message = relayed(Message::Ask { asks: vec![question] });
     machine.handle(now, Event::Message { from: peer.clone(), message });
-    // It had retracted an earlier record of the name.
+    // The stranger had retracted an earlier claim of the name.
     let changes = vec![(name("a"), None)];
     machine.handle(now, Event::Claims { of: stranger.clone(), changes });
     assert!(machine.members().asked().all(|session| *session != stranger), "it is not listed");
@@ -437,8 +437,7 @@ fn a_claimant_asks_whoever_has_asked_it() {
     assert!(asked && !started);
 }
 
-/// Rule 13: `run` returns when a peer knows what is to run, where one lives: else it would be told of a
-/// run that is gone with the node that has begun it.
+/// Rule 13: if a peer lives, `run` returns only once a peer has the spec. Otherwise the run could vanish with its node.
 #[test]
 fn run_does_not_return_before_a_peer_knows_the_spec() {
     let (mut world, nodes) = World::cluster(9, 3);
@@ -455,7 +454,7 @@ fn run_does_not_return_before_a_peer_knows_the_spec() {
     world.assert_no_overlap();
 }
 
-/// A cluster in which "a" is claimed and no answer arrives: its claimant, another node, the claim.
+/// Returns a cluster in which "a" is claimed and no answer arrives, with the claimant, another node and the claim.
 fn unanswered(seed: u64, n: usize) -> (World, SessionId, SessionId, Claim) {
     let (mut world, nodes) = World::cluster(seed, n);
     world.goal = 100_000;
@@ -469,7 +468,7 @@ fn unanswered(seed: u64, n: usize) -> (World, SessionId, SessionId, Claim) {
     (world, claimant, other, claim)
 }
 
-/// What one peer answers to a claim.
+/// Builds a peer's answer to a claim.
 fn answered(claim: &Claim, verdict: Verdict, askers: Vec<SessionId>) -> Message {
     let (name, epoch) = (claim.name.clone(), claim.epoch);
     Message::Answers {
@@ -488,7 +487,7 @@ fn answered(claim: &Claim, verdict: Verdict, askers: Vec<SessionId>) -> Message 
     }
 }
 
-/// Rule 13: whoever an answer names as another asker is waited for too.
+/// Rule 13.
 #[test]
 fn whoever_an_answer_names_is_waited_for_too() {
     for named in [true, false] {
@@ -503,7 +502,7 @@ fn whoever_an_answer_names_is_waited_for_too() {
     }
 }
 
-/// Rule 13: an end of the run, heard of while nobody answers, is stepped back for.
+/// Rule 13: the end arrives by gossip while no peer answers.
 #[test]
 fn a_claimant_steps_back_for_an_end_of_its_run() {
     let (mut world, claimant, _, mine) = unanswered(12, 3);
@@ -512,8 +511,7 @@ fn a_claimant_steps_back_for_an_end_of_its_run() {
     assert_eq!(world.claim_of(&claimant, "a").unwrap().phase, Phase::Released);
 }
 
-/// Rule 8: the claim of a run that steps back for another run says that its own is over, or somebody would
-/// take it up when that one ends.
+/// Rule 8: the claim must say that its run is over, or a node would take it over when the other run ends.
 #[test]
 fn a_claim_that_steps_back_for_another_run_is_superseded() {
     let (mut world, claimant, peer, mine) = unanswered(13, 3);
@@ -531,7 +529,7 @@ fn a_claim_that_steps_back_for_another_run_is_superseded() {
     world.run_for(MS);
 }
 
-/// When it goes on, the answers lie unread, and its time to wait for them is over.
+/// When the claimant wakes, its timeout is over, and the answers are still unread.
 #[test]
 fn who_stood_still_while_it_asked_starts_no_second_copy() {
     for asleep in 0..2 {

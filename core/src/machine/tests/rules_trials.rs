@@ -1,4 +1,4 @@
-//! Tasks that end their process, and what that costs the others: Rule 28.
+//! Poison tasks, which crash their process, and their effect on other tasks: Rule 28.
 
 mod bystanders;
 mod evidence;
@@ -16,17 +16,17 @@ use crate::time::Time;
 const S: Duration = Duration::from_secs(1);
 const NEIGHBOURS: usize = 15;
 
-/// A cluster with healthy tasks whose processes a supervisor starts again.
+/// A cluster with healthy tasks, and a supervisor that restarts dead processes.
 struct Supervised {
     world: World,
     setup: Setup,
-    /// How long a process is away.
+    /// How long a restart takes.
     back: Duration,
     /// The last process of each node.
     nodes: Vec<SessionId>,
-    /// When each process that has died did.
+    /// The time of each process's death.
     deaths: BTreeMap<SessionId, Time>,
-    /// The fewest that lived at any time.
+    /// The lowest number of live nodes so far.
     fewest: usize,
 }
 
@@ -43,7 +43,7 @@ impl Supervised {
         Self { world, setup, back, nodes, deaths: BTreeMap::new(), fewest: n }
     }
 
-    /// Starts tasks that end their process after so long in their first step.
+    /// Starts tasks that crash their process `after` this time in their first step.
     fn poison(&mut self, poisons: &[&str], after: Duration) {
         for poison in poisons {
             self.world.poison.insert(name(poison));
@@ -73,7 +73,7 @@ impl Supervised {
         }
     }
 
-    /// Replaces the nodes by those of a revision that breaks the poisoned tasks: each as soon as the one before is up.
+    /// Rolls out a revision in which the poison tasks crash, replacing each node as soon as the previous one is up.
     fn release(&mut self, revision: &'static str) {
         self.world.poison_of = Some(revision);
         self.run_for(S * 3);
@@ -118,7 +118,7 @@ impl Supervised {
         names.collect()
     }
 
-    /// All neighbours run, from no further back than their last step.
+    /// Checks that all neighbours run, and that each move lost at most one step.
     fn assert_neighbours(&self, what: &str) {
         for i in 0..NEIGHBOURS {
             let task = neighbour(i);
@@ -133,7 +133,8 @@ impl Supervised {
     }
 }
 
-/// A test that fails tells where "p" and the tasks that were held back ran, and what each process counted against them.
+/// When a test fails, prints where "p" and the quarantined tasks ran, and the deaths that each process counted against
+/// them.
 impl Drop for Supervised {
     fn drop(&mut self) {
         if !std::thread::panicking() {
@@ -186,7 +187,7 @@ fn a_task_that_ends_its_process_costs_three_and_no_neighbour_is_held_back() {
     }
 }
 
-/// The first takeover is for everybody, and a suspect waits for as long as the last process lived with it, or little longer.
+/// The first takeover resumes all tasks. After that, a suspect waits little longer than the last process lived with it.
 #[test]
 fn neighbours_of_a_quick_killer_stand_still_for_seconds_at_most() {
     let setup = Setup { replicas: 2, ..Setup::default() };
@@ -205,7 +206,7 @@ fn neighbours_of_a_quick_killer_stand_still_for_seconds_at_most() {
     }
 }
 
-/// A resume is an order to try again; whoever gives it may have made the step safe.
+/// A resume asks for another try, because the operator may have fixed the cause.
 #[test]
 fn a_task_that_is_held_back_keeps_its_state_and_goes_on_when_it_is_resumed() {
     let setup = Setup { replicas: 2, ..Setup::default() };
@@ -227,7 +228,7 @@ fn a_task_that_is_held_back_keeps_its_state_and_goes_on_when_it_is_resumed() {
     assert!(from + 1 >= done, "{from} of {done}");
 }
 
-/// After three deaths within seconds the last node waits for another one before it runs what was in any of them.
+/// After three deaths within seconds, the last node waits for another node before it runs any task of those processes.
 #[test]
 #[ignore = "slow"]
 fn two_tasks_that_end_their_processes_at_different_times_leave_a_node_alive() {
@@ -270,7 +271,7 @@ fn two_tasks_that_end_their_processes_leave_a_node_alive() {
     }
 }
 
-/// It gets through steps that nobody is told of before it dies, and its next owner does them again.
+/// The task completes unpublished steps before it crashes, and its next owner repeats them.
 #[test]
 #[ignore = "slow"]
 fn a_task_that_ends_its_process_in_a_later_step_is_not_acquitted_by_an_earlier_one() {
@@ -302,7 +303,7 @@ fn crash_in_a_later_step(seeds: std::ops::Range<u64>) {
     }
 }
 
-/// Somebody believes that it is mended, and it is not.
+/// The operator wrongly believes that the cause is fixed.
 #[test]
 #[ignore = "slow"]
 fn a_task_that_is_resumed_and_still_ends_its_process_ends_one_more() {
@@ -326,7 +327,7 @@ fn a_task_that_is_resumed_and_still_ends_its_process_ends_one_more() {
     }
 }
 
-/// Each process commits its first step, and holds the next commits back: it gets a step further before it dies.
+/// Each process commits its first step and throttles later commits, so the task gets a step further each time.
 #[test]
 fn a_task_that_ends_its_process_some_steps_after_its_last_commit_costs_three_as_well() {
     let setup = Setup { replicas: 2, ..Setup::default() };
@@ -348,8 +349,7 @@ fn a_task_that_ends_its_process_some_steps_after_its_last_commit_costs_three_as_
     assert_eq!((cluster.phase("p"), cluster.deaths.len()), (Some(Phase::Quarantined), 3));
 }
 
-/// A process that comes back just before the next one dies is given the last commit again: that is no sign that the task
-/// has gone on since.
+/// A process that restarts just before the next crash receives the last commit again. That is no sign of progress.
 #[test]
 fn a_commit_that_is_sent_again_does_not_hide_how_long_a_step_had_run() {
     for back in [MS * 100, MS * 200, MS * 300, S] {
@@ -374,7 +374,7 @@ fn a_commit_that_is_sent_again_does_not_hide_how_long_a_step_had_run() {
     }
 }
 
-/// What is known of deaths outlives all processes, and a single one.
+/// The record of deaths survives the loss of all processes, also in a cluster of one.
 #[test]
 #[ignore = "slow"]
 fn with_data_directories_it_costs_three_processes_however_few_nodes_there_are() {
@@ -394,7 +394,7 @@ fn with_data_directories_it_costs_three_processes_however_few_nodes_there_are() 
     }
 }
 
-/// Whoever tells nodes to stop ends their steps, and no task is to blame for that; nor do two kills hold any back.
+/// Graceful restarts count against no task, and two kills are too few for a quarantine.
 #[test]
 fn restarts_of_all_nodes_hold_no_task_back() {
     for (gently, times) in [(true, 4), (false, 2)] {
@@ -438,7 +438,7 @@ fn processes_that_are_killed_in_their_drain_make_no_task_a_suspect() {
     }
 }
 
-/// A node has accepted the task, and waits for the end of its step.
+/// A target has accepted the task, and waits for the end of its step.
 #[test]
 fn a_process_that_dies_before_it_has_handed_a_task_over_is_the_one_that_is_named() {
     let setup = Setup { replicas: 2, ..Setup::default() };
@@ -459,8 +459,8 @@ fn a_process_that_dies_before_it_has_handed_a_task_over_is_the_one_that_is_named
     assert!(died.iter().all(|told| told.starts_with("n0 after")), "{died:?}");
 }
 
-/// Old processes stop before new ones start, so that for a while there are two nodes; the task runs well on the old build
-/// in between.
+/// Old processes stop before new ones start, so for a while there are two nodes. In between, the task runs well on the
+/// old build.
 #[test]
 fn a_release_that_breaks_one_task_costs_no_neighbour_in_a_rolling_restart() {
     for after in [MS * 10, MS * 100, S] {
@@ -514,7 +514,7 @@ fn a_release_that_breaks_two_tasks_costs_no_neighbour() {
     }
 }
 
-/// The last node of the old build has nobody else to give its tasks to, and gets them back each time.
+/// The last node of the old build has only one target, and gets its tasks back after each crash.
 #[test]
 fn a_drain_gives_a_task_to_three_processes_that_it_ends_at_most() {
     for after in [MS * 10, MS * 50, MS * 300] {
@@ -530,7 +530,7 @@ fn a_drain_gives_a_task_to_three_processes_that_it_ends_at_most() {
     }
 }
 
-/// A new revision may have made the step safe: it is tried there, and costs one process if not.
+/// A new revision may have fixed the step, so the task is retried there. That costs one process if it still crashes.
 #[test]
 fn a_task_that_is_held_back_is_tried_by_another_revision() {
     for mended in [true, false] {
@@ -563,7 +563,8 @@ fn a_task_that_is_held_back_is_tried_by_another_revision() {
     }
 }
 
-/// A deploy moves a task that ends each process it comes to: another node stays beside the source, and neighbours run on.
+/// A deploy moves a task that crashes every target. One more node survives beside the source, and the neighbours keep
+/// running.
 #[test]
 #[ignore = "slow"]
 fn a_task_that_ends_each_node_it_is_handed_to_does_not_end_the_last_one() {
@@ -575,7 +576,7 @@ fn a_task_that_ends_each_node_it_is_handed_to_does_not_end_the_last_one() {
         cluster.world.run_for(S * 2);
         let source = cluster.world.runner("fuse");
         cluster.world.drain(&source, S);
-        // Each target dies before anybody hears that it has the task.
+        // Each target dies before any peer learns that it has the task.
         cluster.world.pushed = MS * 100;
         let begins = |_: &SessionId, _, action: &Action| matches!(action, Action::Publish(claim) if claim.phase == Phase::Running);
         for _ in 0..12_000 {
@@ -584,7 +585,7 @@ fn a_task_that_ends_each_node_it_is_handed_to_does_not_end_the_last_one() {
             cluster.run_for(MS * 5);
         }
         assert!(cluster.deaths.len() <= 3, "seed {seed}: {:?}", cluster.deaths);
-        // The source among them, which drains.
+        // This count includes the draining source.
         assert!(cluster.fewest >= 2, "seed {seed}");
         for i in 0..NEIGHBOURS {
             let running = cluster.world.running(&neighbour(i));
@@ -593,8 +594,8 @@ fn a_task_that_ends_each_node_it_is_handed_to_does_not_end_the_last_one() {
     }
 }
 
-/// Each process gets it twenty steps further before it dies, so nothing holds it back. The log names it, and at most two
-/// that have moved with it.
+/// The task advances twenty steps in each process, so it is never quarantined. The log names it, and at most two tasks
+/// that moved with it.
 #[test]
 fn a_slow_leak_is_named_in_the_log() {
     let setup = Setup { replicas: 2, ..Setup::default() };
@@ -620,8 +621,8 @@ fn a_slow_leak_is_named_in_the_log() {
     assert_eq!(cluster.phase("leak"), Some(Phase::Running));
 }
 
-/// Somebody kills four of five processes one after the other: the last node waits for a moment, since a task might have done
-/// that, and then runs everything, whether or not anybody comes back.
+/// Four of five processes are killed one after the other. The last node waits briefly, since a task might be the cause,
+/// and then runs all tasks even if no node returns.
 #[test]
 fn the_last_of_many_nodes_goes_on_alone_after_a_while() {
     for durable in [false, true] {
@@ -637,7 +638,8 @@ fn the_last_of_many_nodes_goes_on_alone_after_a_while() {
     }
 }
 
-/// One node with many tasks, as a small service has: once the task is found that ends the process, nobody waits for a trial.
+/// One node with many tasks, as in a small service. Once the poison task is found, no other task waits for an isolated
+/// retry.
 #[test]
 fn neighbours_on_a_single_node_go_on_as_soon_as_the_killer_is_found() {
     let setup = Setup { replicas: 2, durable: true, ..Setup::default() };
@@ -652,7 +654,7 @@ fn neighbours_on_a_single_node_go_on_as_soon_as_the_killer_is_found() {
     cluster.assert_neighbours("two seconds after it was found");
 }
 
-/// A trial's length follows from how long a process lived with its tasks, not from how long the next one was in coming.
+/// The length of an isolated retry depends on how long the process lived, and not on how long its restart took.
 #[test]
 fn neighbours_on_a_single_node_wait_no_longer_because_it_was_away_for_long() {
     for back in [Duration::ZERO, S, S * 60] {
@@ -660,7 +662,7 @@ fn neighbours_on_a_single_node_wait_no_longer_because_it_was_away_for_long() {
             let what = format!("away for {back:?}, killed after {after:?}, a new task: {is_new}");
             let setup = Setup { replicas: 2, durable: true, ..Setup::default() };
             let mut cluster = Supervised::new(7, 1, &setup, S * 30, back);
-            // Names alone would have the killer tried last.
+            // In the order of names, the poison task would be tried last.
             let last = (0..NEIGHBOURS).map(neighbour).max_by_key(|task| name(task)).unwrap();
             let later = |task: &String| name(task) > name(&last);
             let new = (0..).map(|i| format!("killer{i}")).find(later).unwrap();
@@ -668,7 +670,7 @@ fn neighbours_on_a_single_node_wait_no_longer_because_it_was_away_for_long() {
             if is_new {
                 cluster.poison(&[killer], after);
             } else {
-                // All have run for as long as the killer when somebody ends the process.
+                // All tasks have run as long as the poison task when the process is killed.
                 cluster.world.poison.insert(name(killer));
                 cluster.world.steps.insert(name(killer), after);
                 let node = cluster.nodes[0].clone();
@@ -679,7 +681,7 @@ fn neighbours_on_a_single_node_wait_no_longer_because_it_was_away_for_long() {
                 assert!(cluster.world.now < Time::ZERO + S * 1200, "{what}");
             }
             let died: Vec<Time> = cluster.deaths.values().copied().collect();
-            // Each process first waits for others for 5 s.
+            // Each process first waits 5 s for other nodes.
             let within = back + if is_new { S * 7 } else { S * 14 };
             let found = died[2].since(died[1]);
             assert!(found <= within, "{what}: found after {found:?}");

@@ -1,4 +1,4 @@
-//! A build that cannot read a task's state or args: the task goes on where a build can, by itself.
+//! If a build cannot read a task's state or arguments, the task moves to a build that can, without an operator.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ fn old() -> Setup {
     Setup { timing: short(), revision: "old", since_ms: 1, ..Setup::default() }
 }
 
-/// The versions are the same: nothing but a try tells that it cannot read what `old` wrote.
+/// A build with the same state versions as `old`, so that only an attempt shows that it cannot read the state.
 fn careless() -> Setup {
     Setup { revision: "careless", since_ms: 2, ..old() }
 }
@@ -80,7 +80,7 @@ fn after_a_rollback_what_a_careless_release_parked_goes_on_by_itself() {
         let needs = world.nodes[&kept.session].machine.needs(&name("a")).unwrap();
         assert_eq!((needs.to_string().as_str(), needs.reason()), ("count", "unread"));
 
-        // Its keeper is replaced first, and the reason stays.
+        // The node that parked the task is replaced first, and the reason survives.
         let keeper = kept.session.clone();
         let back = Setup { since_ms: 3, ..old() };
         replace(&mut world, &keeper);

@@ -21,12 +21,12 @@ fn old() -> Setup {
     Setup { timing: timing(), revision: "old", since_ms: 1, ..Setup::default() }
 }
 
-/// Reads what `old` wrote, and writes it if it can.
+/// A build that reads the state version of `old`, and can also write it.
 fn new() -> Setup {
     Setup { kinds: vec![("count", 2)], revision: "new", since_ms: 2, ..old() }
 }
 
-/// As `new`, but what it writes `old` cannot read.
+/// Like `new`, but it writes only a version that `old` cannot read.
 fn one_way() -> Setup {
     Setup { downgrades: false, ..new() }
 }
@@ -74,7 +74,7 @@ fn state_lost(notice: &Notice) -> bool {
     matches!(notice, Notice::StateLost { .. })
 }
 
-/// One node of the old build runs "a"; one of the given build joins and takes it over by a drain.
+/// Runs "a" on the old build, and drains it to a node with `setup`. Returns the remaining old node and the new one.
 fn deployed(seed: u64, setup: Setup) -> (World, SessionId, SessionId) {
     let mut world = world(seed);
     let before = boot(&mut world, "n0", old());
@@ -98,7 +98,7 @@ fn a_newer_build_writes_what_the_older_reads_until_none_has_been_seen_for_long()
     assert_eq!(stored(&world, &new), [1]);
     assert!(!world.nodes[&new].machine.is_one_way(&name("a")));
 
-    // The older one is needed no more, and nobody knows that yet.
+    // The older version is no longer needed, but the node cannot know that yet.
     drain_and_leave(&mut world, &old);
     world.run_for(FINALIZE - S * 5);
     assert_eq!(stored(&world, &new), [1]);
@@ -154,7 +154,7 @@ fn a_rollback_goes_on_from_the_last_state_that_the_older_build_reads() {
     }
 }
 
-/// What a rollback leaves behind is kept as a branch, as long as the run lasts.
+/// The newer state is kept as a branch for as long as the run lasts.
 #[test]
 fn after_a_rollback_the_newest_state_is_still_there() {
     let (mut world, keeper, new) = deployed(4, one_way());
@@ -200,7 +200,7 @@ fn nothing_below_a_forced_checkpoint_is_gone_back_to() {
     assert_eq!(world.runner("a"), again, "parked, not lost");
 }
 
-/// The replica reads nothing of it, and the keeper holds nothing: it waits for a build that can.
+/// No remaining node can read the state, so the task waits for a build that can.
 #[test]
 fn a_state_that_nobody_reads_is_parked_and_never_destroyed() {
     for seed in 0..5 {
@@ -294,7 +294,7 @@ fn a_process_that_was_only_restarted_is_no_newer_than_before() {
     boot(&mut world, "n2", new());
     world.crash(&two);
     world.run_for(S);
-    // Without a disk its clock is all it has.
+    // Without a disk, the node can date its revision only by its clock.
     boot(&mut world, "n1", Setup { since_ms: 9, ..old() });
     world.start(&one, "a");
     world.run_for(S);
@@ -312,8 +312,8 @@ fn the_number_of_a_deploy_goes_before_the_clocks() {
     assert_eq!(world.runner("a"), one);
 }
 
-/// The most moves of one task in a roll of `n` nodes with ten tasks each: each node is replaced,
-/// the new one started before the old one stops, or after.
+/// Returns the most moves of any task in a rolling deploy of `n` nodes with ten tasks each. With `surge`, each new node
+/// starts before the old one stops.
 fn most_moves(seed: u64, n: usize, surge: bool) -> usize {
     let mut world = world(seed);
     let mut nodes: Vec<SessionId> =
@@ -362,7 +362,7 @@ fn a_rolling_deploy_in_place_moves_no_task_more_than_twice() {
     }
 }
 
-/// Its node is new with it: what is withdrawn gets nothing.
+/// A rollback counts as the newest deploy, so the withdrawn revision gets no tasks.
 #[test]
 fn a_node_that_goes_back_to_an_earlier_revision_is_among_the_newest() {
     let mut world = world(12);
@@ -372,7 +372,7 @@ fn a_node_that_goes_back_to_an_earlier_revision_is_among_the_newest() {
     let two = boot(&mut world, "n0", new());
     drain_and_leave(&mut world, &two);
     let back = boot(&mut world, "n0", Setup { since_ms: 3, ..old() });
-    // It knows that of itself, too.
+    // The rolled-back node knows that too.
     for (by, task) in [(&keep, "a"), (&back, "b")] {
         world.start(by, task);
         world.run_for(S);
@@ -396,7 +396,7 @@ fn a_state_is_written_as_the_build_before_reads_it_which_nobody_has_seen() {
     assert_eq!(stored(&world, &after), [1]);
 }
 
-/// The next commit may come before anybody has looked where copies belong.
+/// The next commit may come before the owner has checked where copies belong.
 #[test]
 fn a_new_replica_gets_what_is_pinned_as_well() {
     for seed in 0..4 {

@@ -1,4 +1,5 @@
-//! Nothing runs in `quorum` without the votes of a majority: Rule 25, and 4, 11, 13 and 16 as far as they speak of it.
+//! In `quorum`, no task runs without the votes of a majority: Rule 25, and the parts of Rules 4, 11, 13 and 16 about
+//! votes.
 
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ fn quorum(voters: &[&'static str]) -> Setup {
 
 const FIVE: [&str; 5] = ["n0", "n1", "n2", "n3", "n4"];
 
-/// V1, and A10: whoever may have voted in a life before waits for T.
+/// V1 and A10: a voter waits for T, because its previous process may have voted.
 #[test]
 fn a_new_cluster_starts_its_tasks_once_its_voters_vote() {
     let mut world = World::new(1);
@@ -78,7 +79,7 @@ fn a_long_step_of_a_minority_is_dropped_before_the_majority_goes_on() {
     world.assert_no_overlap();
 }
 
-/// A process that stood still has had no time to stop anything, and nothing of it ran: it is given that time.
+/// A stalled process ran nothing and had no chance to stop its tasks, so it gets that time when it wakes.
 #[test]
 fn a_node_that_stood_still_for_longer_than_the_silence_floor_lives_on() {
     let (mut world, owner, _) = World::owned(19, 3, &quorum(&FIVE[..3]));
@@ -105,7 +106,7 @@ fn a_minority_takes_nothing_and_starts_nothing() {
     world.assert_no_overlap();
 }
 
-/// Rule 18: what is handed over need not wait for T.
+/// Rule 18: a handover need not wait for T.
 #[test]
 fn a_drain_hands_over_within_moments() {
     let (mut world, owner, _) = World::owned(5, 3, &quorum(&FIVE[..3]));
@@ -122,7 +123,7 @@ fn a_drain_hands_over_within_moments() {
     assert!(world.gaps("a").iter().all(|gap| *gap < MS * 100), "{:?}", world.gaps("a"));
 }
 
-/// Rules 5 and 6: never at once, and after T.
+/// Rules 5 and 6: in `quorum` a takeover always waits for T.
 #[test]
 fn a_crash_is_taken_over_after_the_silence_floor() {
     let (mut world, owner, others) = World::owned(6, 3, &quorum(&FIVE[..3]));
@@ -134,7 +135,7 @@ fn a_crash_is_taken_over_after_the_silence_floor() {
     assert!(others.contains(&world.runner("a")), "after {:?}", world.now.since(crash));
 }
 
-/// A voter's restart takes its vote with it: the owner asks the new one, which answers after T.
+/// A restarted voter has lost its vote. The owner asks the new process, which answers after T.
 #[test]
 fn voters_that_are_started_again_one_by_one_stop_nothing() {
     let (mut world, owner, others) = World::owned(7, 3, &quorum(&FIVE[..3]));
@@ -149,7 +150,7 @@ fn voters_that_are_started_again_one_by_one_stop_nothing() {
     assert_eq!(world.since("a", Time::ZERO).len(), 1);
 }
 
-/// Two have settled without hearing of each other, and share the voters: neither has a majority, and soon one does.
+/// Two claimants settle without knowing of each other, and split the votes. Neither has a majority at first.
 #[test]
 fn split_votes_heal() {
     let mut split = 0;
@@ -210,7 +211,7 @@ fn no_task_runs_twice_whatever_the_network_does() {
     assert!(moves > 3, "it moved {moves} times");
 }
 
-/// Rule 25: the word that its owner has stopped was lost, and that one lives.
+/// Rule 25: the message that the old owner has stopped was lost, and that owner is still alive.
 #[test]
 fn a_voter_that_did_not_hear_of_a_stop_votes_for_the_next_owner_all_the_same() {
     for seed in 0..8 {
@@ -237,7 +238,7 @@ fn a_voter_that_did_not_hear_of_a_stop_votes_for_the_next_owner_all_the_same() {
     }
 }
 
-/// S7: it has lost the name, and is only waiting for its code to end.
+/// S7: the old owner has lost the name, and only waits for its code to end.
 #[test]
 fn who_wakes_up_and_cannot_stop_does_not_outbid_whoever_has_the_task_by_then() {
     for seed in 0..8 {
@@ -257,7 +258,7 @@ fn who_wakes_up_and_cannot_stop_does_not_outbid_whoever_has_the_task_by_then() {
     }
 }
 
-/// F2: the budget of a drain is not for who is not heard.
+/// F2: a drain's budget does not extend the time in which an isolated node must stop.
 #[test]
 fn a_long_step_of_a_draining_node_is_dropped_when_that_is_cut_off() {
     let (mut world, owner, others) = World::owned(3, 3, &quorum(&FIVE[..3]));
@@ -271,7 +272,7 @@ fn a_long_step_of_a_draining_node_is_dropped_when_that_is_cut_off() {
     assert!(world.living().contains(&owner), "there was no need to end the process");
 }
 
-/// Rule 15: what was to stop since another process has the data directory, and does not.
+/// Rule 15: another process has taken over the data directory, and the task does not stop.
 #[test]
 fn a_replaced_process_whose_code_does_not_stop_is_ended() {
     let setup = Setup { durable: true, ..quorum(&FIVE[..3]) };
@@ -315,7 +316,7 @@ fn a_node_without_its_quorum_does_not_claim_and_release_without_end() {
     assert!(world.told(&owner, released) + world.told(&others[0], released) <= 2);
 }
 
-/// Rule 24: whoever does not run the kind can keep the task for those who do.
+/// Rule 24: a node without the kind can park the task for nodes that have it.
 #[test]
 fn a_task_in_quorum_is_kept_by_nodes_that_do_not_run_its_kind() {
     let keeper = Setup { mode: Mode::Available, kinds: vec![("other", 1)], ..quorum(&FIVE[..3]) };
@@ -336,7 +337,7 @@ fn a_task_in_quorum_is_kept_by_nodes_that_do_not_run_its_kind() {
     assert_eq!(world.runner("a"), able);
 }
 
-/// One mode's fence is no other's.
+/// Each mode fences only its own tasks.
 #[test]
 fn a_lost_quorum_does_not_hold_up_tasks_in_lonely() {
     let kinds = vec![("count", 1), ("other", 1)];
@@ -349,14 +350,14 @@ fn a_lost_quorum_does_not_hold_up_tasks_in_lonely() {
     assert!(world.steps_done[&name("a")] > before + 10);
 }
 
-/// A voter ceases to count from one moment to the next: the task has its time to stop all the same.
+/// A voter can stop counting from one moment to the next. The task still gets its full time to stop.
 #[test]
 fn a_process_is_not_ended_before_its_code_has_had_its_time() {
     for seed in 0..8 {
         let (mut world, owner, others) = World::owned(seed, 3, &quorum(&FIVE[..3]));
         world.crash(&others[0]);
         world.run_for(T * 2);
-        // As a closure of two seconds.
+        // As if a blocking closure took two seconds.
         world.ends_late = S * 2;
         world.cut_both(&owner, &others[1]);
         let peer = world.nodes[&owner].machine.members().get(&others[1]).unwrap();
@@ -371,7 +372,7 @@ fn a_process_is_not_ended_before_its_code_has_had_its_time() {
     }
 }
 
-/// Voters that have just started give no votes, and `run` has returned all the same.
+/// Voters that have just started give no votes, but `run` has already returned.
 #[test]
 fn a_run_that_waits_for_its_first_votes_outlives_a_restart_of_all_nodes() {
     let timing = Timing::of_mode(Mode::Quorum);

@@ -1,5 +1,5 @@
-//! A node crashes and is started again, and then another one crashes: nothing stands still for what is known to be
-//! over (Rules 5, 13 and 24).
+//! A node crashes and restarts, and then another node crashes. No task waits for the first dead session (Rules 5, 13
+//! and 24).
 
 use std::time::Duration;
 
@@ -16,12 +16,12 @@ fn tasks() -> impl Iterator<Item = String> {
     (0..TASKS).map(|i| format!("t{i}"))
 }
 
-/// The last node of so many crashes and is started again, without a disk; it is up.
+/// Returns a cluster of `n` nodes whose last node has crashed, restarted without a disk, and is up again.
 fn restarted(seed: u64, n: usize) -> (World, Vec<SessionId>) {
     restarted_in(World::cluster(seed, n))
 }
 
-/// The same among nodes that tell nobody who has died.
+/// Like `restarted`, but the nodes send no reports of dead sessions.
 fn untold(n: usize) -> (World, Vec<SessionId>) {
     let (mut world, nodes) = World::cluster(6, n);
     world.blocked = Some(|_, _, message| matches!(message, Message::Gone { .. }));
@@ -40,7 +40,7 @@ fn restarted_in((mut world, mut nodes): (World, Vec<SessionId>)) -> (World, Vec<
     let setup = Setup { seeds: true, ..Setup::default() };
     let joiner = world.boot(dead.node.as_str(), setup, Disk::default());
     world.run_for(MS * 600);
-    // Gossip has all that the dead one had said.
+    // Gossip has delivered all that the dead session published.
     world.give(&joiner, Event::CaughtUp { of: dead });
     let is_up = |w: &World| w.nodes[&joiner].machine.state() == NodeState::Up;
     world.run_until(S, "up", is_up);
@@ -48,7 +48,7 @@ fn restarted_in((mut world, mut nodes): (World, Vec<SessionId>)) -> (World, Vec<
     (world, nodes)
 }
 
-/// For how long the task stood still that did so for longest, from now on.
+/// Runs until all tasks run again, and returns how long that took.
 fn longest_stand(world: &mut World) -> Duration {
     let began = world.now;
     let all_run = |w: &World| tasks().all(|task| w.running(&task).len() == 1);
@@ -56,7 +56,7 @@ fn longest_stand(world: &mut World) -> Duration {
     world.now.since(began)
 }
 
-/// Two nodes are left with the word of one who saw the first death; with four there are others who saw it.
+/// With two nodes, only one observer reports the first death. With four, there are several.
 #[test]
 fn a_second_crash_after_a_restart_costs_no_more_than_the_first() {
     for (n, seed, age) in [(2, 0, MS), (2, 1, S), (2, 2, S * 5), (3, 3, S), (4, 4, S)] {
@@ -70,22 +70,21 @@ fn a_second_crash_after_a_restart_costs_no_more_than_the_first() {
     }
 }
 
-/// The same where the one who saw the first death is of a build that tells nobody: whoever had the tasks after the dead
-/// session is the one to wait for.
+/// The observer of the first death sends no report. A takeover waits only for the owner that followed the dead session.
 #[test]
 fn a_claim_that_a_later_owner_has_replaced_holds_nobody_up() {
     let (mut world, nodes) = untold(2);
     let joiner = nodes.last().unwrap();
     let dead = world.nodes.keys().find(|node| node.node == joiner.node).unwrap().clone();
     assert!(!world.nodes[joiner].machine.members().is_gone(&dead), "it was not told");
-    // It has copies by then.
+    // The restarted node has copies by then.
     world.run_for(S);
     world.crash(&nodes[0]);
     let stood = longest_stand(&mut world);
     assert!(stood < S / 2, "{stood:?}");
 }
 
-/// Only the node that was restarted runs the kind, so nobody has replaced the dead session's claims.
+/// Only the restarted node runs the kind, so no node has replaced the dead session's claims.
 #[test]
 fn a_restarted_node_goes_on_at_once_with_what_nobody_else_can_run() {
     let mut world = World::new(5);
@@ -103,7 +102,7 @@ fn a_restarted_node_goes_on_at_once_with_what_nobody_else_can_run() {
     world.run_until(S * 2, "it goes on", |w| w.running("a") == [again.clone()]);
 }
 
-/// Neither of the two can have seen the other one die, and the third waits for the word of neither.
+/// Neither dead node can have observed the other's death, and the survivors wait for neither report.
 #[test]
 fn two_processes_that_are_killed_at_once_cost_no_more_than_one() {
     for n in [3, 4, 5] {

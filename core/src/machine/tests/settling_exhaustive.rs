@@ -1,11 +1,10 @@
-//! Settling (Rule 13), exhaustively: every order of events on three and on four nodes, for membership
-//! views that are equal, one-sided, bridged, in a ring, only just formed, and disjoint. Never two
-//! copies among nodes that a message can go between, never none, and whoever calls `run` is told the
-//! run that starts.
+//! Settling (Rule 13), exhaustively: every order of events on three and on four nodes, for membership views that are
+//! equal, one-sided, bridged, in a ring, only just formed, and disjoint. Among connected nodes exactly one copy starts,
+//! and every caller of `run` gets that run.
 //!
-//! Disjoint views are of two kinds. Where each half has links to the other and has heard nothing of
-//! it yet, one copy starts in all; where nothing at all goes between them, one starts in each half:
-//! the partition of which Rule 21 ends the second copy at the heal.
+//! There are two kinds of disjoint views. If the halves have links but no other knowledge of each other, one copy
+//! starts in all. If nothing passes between them, one copy starts in each half, and Rule 21 stops the second when the
+//! partition heals.
 
 use std::collections::BTreeSet;
 
@@ -36,26 +35,26 @@ fn views(nodes: usize) -> Vec<(&'static str, Views)> {
         ("just up", all(nodes, Joining)),
         ("just up, half of it known", late),
     ];
-    // A node that knows nobody is not up: halves have two nodes.
+    // A node that knows no peer is not up, so each half needs two nodes.
     if nodes == 4 {
         views.push(("disjoint, linked", halves(Linked)));
     }
     views
 }
 
-/// Four nodes: each half knows itself, and of the other one only this.
+/// Returns the views of four nodes, in which each half knows itself fully and the other half as `across`.
 fn halves(across: Knows) -> Views {
     let knows = |i: usize, j: usize| if i / 2 == j / 2 { Knows::Live } else { across };
     (0..4).map(|i| (0..4).map(|j| knows(i, j)).collect()).collect()
 }
 
-/// Every set of so many claimants.
+/// Returns every set of `many` claimants.
 fn claimants(nodes: usize, many: usize) -> Vec<Vec<usize>> {
     let sets = (0..1usize << nodes).map(|set| (0..nodes).filter(|i| set >> i & 1 == 1).collect());
     sets.filter(|set: &Vec<usize>| set.len() == many).collect()
 }
 
-/// Every view of so many nodes with every set of so many claimants.
+/// Returns every combination of a view and a set of `many` claimants.
 fn cases(nodes: usize, many: usize, begin: Begin, gossip: Gossip) -> Vec<Case> {
     let mut cases = Vec::new();
     for (what, views) in views(nodes) {
@@ -83,7 +82,7 @@ fn rising(begin: Begin, gossip: Gossip) -> Vec<Case> {
     cases
 }
 
-/// One copy starts in each part that has a claimant: where all can reach each other, exactly one.
+/// Checks that exactly one copy starts in each connected component that has a claimant.
 fn assert_exactly_one(case: &Case) -> Found {
     let found = explore(case);
     println!(
@@ -137,7 +136,7 @@ fn settling_lets_exactly_one_of_two_start_in_every_interleaving() {
 fn settling_lets_exactly_one_of_three_start_in_every_interleaving() {
     let explore = |begin| {
         let mut cases = cases(3, 3, begin, Gossip::Never);
-        // They have by far the most orders, and those of nodes that rise are explored below.
+        // These views have by far the most orders, and a later test explores nodes that become up.
         cases.retain(|case| !case.what.starts_with("just up"));
         assert_exactly_one_in_each(cases)
     };
@@ -149,7 +148,7 @@ fn settling_lets_exactly_one_of_three_start_in_every_interleaving() {
 #[ignore = "slow"]
 fn settling_lets_exactly_one_of_two_start_on_four_nodes() {
     let mut cases = cases(4, 2, Begin::ClaimOwn, Gossip::Never);
-    // Most differ in nothing but which node is called which: all are explored in release builds.
+    // Most cases differ only in the numbering of the nodes. Release builds explore all of them.
     cases.retain(|case| matches!(case.claimants[..], [0, 2 | 3]));
     assert_as_documented(assert_exactly_one_in_each(cases), "21,000");
 }
@@ -171,7 +170,7 @@ fn settling_lets_exactly_one_of_three_start_on_four_nodes() {
     assert_as_documented(assert_exactly_one_in_each(cases), "740,000");
 }
 
-/// Nothing goes between the halves: one copy in each, and never two.
+/// No message passes between the halves.
 #[test]
 fn each_half_of_a_partition_starts_exactly_one() {
     for begin in [Begin::ClaimSame, Begin::ClaimOwn] {
@@ -205,7 +204,7 @@ fn run_returns_the_run_that_starts_in_every_interleaving() {
 #[ignore = "slow"]
 fn run_returns_the_run_that_starts_whatever_gossip_brings_when() {
     let mut cases = cases(3, 2, Begin::Run, Gossip::Whenever);
-    // Where all know each other, calls go to one node, and there is little that can go wrong.
+    // If all nodes know each other, calls go to one node, and little can go wrong.
     cases.retain(|case| case.claimants == [0, 2] && case.what == "just up");
     assert_as_documented(assert_exactly_one_in_each(cases), "14,000");
 }

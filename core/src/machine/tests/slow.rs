@@ -1,4 +1,4 @@
-//! Disks, loops and peers that take their time: what is late is not lost.
+//! Slow disks, loops and peers: something that is late must not count as lost.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::record::NodeState;
 
 const S: Duration = Duration::from_secs(1);
 
-/// A claim of another session that makes the owner mint above it: it had the name, and let go of it.
+/// Returns a released claim of `other` above the owner's, which makes the owner raise its epoch.
 fn released_above(world: &World, owner: &SessionId, other: &SessionId) -> Event {
     let mine = world.claim_of(owner, "a").unwrap().clone();
     let claim = Claim {
@@ -29,8 +29,7 @@ fn released_above(world: &World, owner: &SessionId, other: &SessionId) -> Event 
     Event::Claims { of: other.clone(), changes: vec![(name("a"), Some(claim))] }
 }
 
-/// What a loop says when it ends is about the epoch it knows: a re-mint that it has not heard of does
-/// not make its end unsaid.
+/// A loop reports its end under the epoch that it knows. The end counts even if the epoch was raised meanwhile.
 #[test]
 fn an_end_that_a_remint_overtakes_still_counts() {
     for seed in 0..3 {
@@ -69,7 +68,7 @@ fn a_stop_that_a_remint_overtakes_still_moves_the_task() {
     }
 }
 
-/// C4: the store answers in the end, and what it holds is not given up before.
+/// C4: the store answers in the end, and its checkpoints are not declared lost before that.
 #[test]
 fn a_slow_disk_loses_no_checkpoint() {
     for seed in 0..3 {
@@ -100,8 +99,8 @@ fn a_slow_disk_loses_no_checkpoint() {
     }
 }
 
-/// Rule 24: names that no node may take for its limits are kept by one, and not forgotten with their
-/// dead owner.
+/// Rule 24: a node parks the tasks that exceed every node's limit, so that they are not forgotten with their dead
+/// owner.
 #[test]
 fn orphans_beyond_every_limit_are_kept_until_there_is_room() {
     let setup = Setup { kind_limit: Some(2), timing: short(), ..Setup::default() };
@@ -115,7 +114,7 @@ fn orphans_beyond_every_limit_are_kept_until_there_is_room() {
         |world: &World| (0..6).filter(|i| !world.running(&format!("t{i}")).is_empty()).count();
     assert_eq!(running(&world), 6);
     world.crash(&nodes[0]);
-    // Longer than anything is said of the dead.
+    // Longer than a dead session is remembered.
     world.run_for(S * 30);
     assert_eq!(running(&world), 4);
     let roomy = Setup { kind_limit: None, ..setup };
@@ -135,7 +134,7 @@ fn orphans_beyond_every_limit_are_kept_until_there_is_room() {
     world.assert_no_overlap();
 }
 
-/// Rule 18: where nobody can run a task, its last state still goes to a node that keeps it.
+/// Rule 18: if no node can run a task, its last state still goes to a node that stores it.
 #[test]
 fn what_is_released_is_sealed_to_a_replica_first() {
     let (mut world, owner, keeper) = World::with_a_keeper(6);
@@ -170,8 +169,8 @@ fn the_last_replica_reports_a_released_task_despite_an_outdated_claim() {
     assert_eq!(world.told(&keeper, |n| matches!(n, Notice::Released { replicas: 0, .. })), 1);
 }
 
-/// A cluster in which a drain has decided who gets "a", and the word of that meets a fault; the source, the
-/// target, the third.
+/// Returns a cluster in which a drain has decided the handover of "a", and the `Transferred` message meets `fate`, with
+/// the source, the target and a third node.
 fn decided(seed: u64, fate: Fate) -> (World, SessionId, SessionId, SessionId) {
     let (mut world, owner, others) = World::owned(seed, 3, &Setup::default());
     let hits: fn(&Message) -> bool = |m| matches!(m, Message::Transferred { .. });
@@ -187,8 +186,7 @@ fn decided(seed: u64, fate: Fate) -> (World, SessionId, SessionId, SessionId) {
     (world, owner, to, third)
 }
 
-/// Rule 18: a target that lets go before it hears of the decision has not taken the task; the source
-/// gives it to the next one.
+/// Rule 18: the source then gives the task to the next node.
 #[test]
 fn a_target_that_lets_go_before_it_hears_of_the_decision_has_not_taken_it() {
     let mut late = 0;
@@ -209,8 +207,8 @@ fn a_target_that_lets_go_before_it_hears_of_the_decision_has_not_taken_it() {
     assert!(late > 0);
 }
 
-/// Rule 18: a source that dies once it has decided is not waited for, nor is a target that lives and has
-/// let go of the task: whoever is left has it.
+/// Rule 18: a takeover waits neither for a source that died after its decision, nor for a live target that has
+/// withdrawn.
 #[test]
 fn a_task_whose_source_died_and_whose_target_let_go_is_taken_by_a_third() {
     let mut lost = 0;
@@ -221,7 +219,7 @@ fn a_task_whose_source_died_and_whose_target_let_go_is_taken_by_a_third() {
         let decided = world.now;
         world.drain(&to, S * 60);
         world.crash(&owner);
-        // Who drains is not dead before the silence floor has passed.
+        // A draining node is not declared dead before the failure timeout.
         world.run_for(S * 15);
         assert_eq!(world.runner("a"), third, "seed {seed}");
         assert!(world.nodes[&to].alive);
@@ -231,7 +229,8 @@ fn a_task_whose_source_died_and_whose_target_let_go_is_taken_by_a_third() {
     assert!(lost > 0);
 }
 
-/// Rule 23: who has a paused task says so to whoever comes, when the caller and the home are gone.
+/// Rule 23: the owner of a paused task passes the command to new nodes, even when the caller and the home node are
+/// gone.
 #[test]
 fn a_paused_task_stays_paused_when_only_its_keeper_is_left_of_those_who_knew() {
     let setup = Setup { timing: short(), ..Setup::default() };
@@ -254,7 +253,7 @@ fn a_paused_task_stays_paused_when_only_its_keeper_is_left_of_those_who_knew() {
     assert_eq!(world.owner(&last, "a").unwrap().phase, Phase::Paused);
 }
 
-/// Whoever waits for `run` is answered by the node that hands the task over.
+/// The node that hands the task over answers the callers that still wait for `run`.
 #[test]
 fn callers_are_answered_although_the_task_moves_on() {
     let (mut world, nodes) = World::cluster(8, 3);
@@ -270,7 +269,8 @@ fn callers_are_answered_although_the_task_moves_on() {
     assert!(world.nodes[&nodes[0]].replies[&call].is_ok());
 }
 
-/// A cluster in which "a" commits every two seconds a state of some length; its owner, its replica, the third.
+/// Returns a cluster in which "a" commits a state of `state_len` bytes every two seconds, with the owner, the replica
+/// and a third node.
 fn long_steps(seed: u64, state_len: usize) -> (World, SessionId, SessionId, SessionId) {
     let (mut world, nodes) = World::cluster(seed, 3);
     world.goal = 100_000;
@@ -283,17 +283,17 @@ fn long_steps(seed: u64, state_len: usize) -> (World, SessionId, SessionId, Sess
     (world, owner, replica, third)
 }
 
-/// So long that it takes five seconds over a link.
+/// A state of this size takes five seconds over a link.
 const LARGE: usize = 8 << 20;
 
-/// Rule 20: a peer that is offered a large state is given the time that it takes.
+/// Rule 20: a target gets as much time as its large state needs.
 #[test]
 fn a_large_state_is_sealed_for_as_long_as_it_takes() {
     let (mut world, owner, replica, third) = long_steps(11, LARGE);
     let state = |message: &Message| matches!(message, Message::Checkpoint { .. });
     world.faults.push(Fault { hits: state, fate: Fate::Late(S * 5), times: usize::MAX });
     world.record_messages = true;
-    // Who has it already is not given it.
+    // The replica already has the state, so it must not be the target.
     world.give(&replica, Event::Cordon(true));
     world.run_for(MS * 20);
     let seq = world.acknowledged[&name("a")].1;
@@ -306,14 +306,14 @@ fn a_large_state_is_sealed_for_as_long_as_it_takes() {
     assert_eq!(world.told(&owner, |n| matches!(n, Notice::Moved { .. })), 1);
 }
 
-/// Rule 20: nor does a taker give up a state that is on its way.
+/// Rule 20: a new owner does not give up on a state that is on its way.
 #[test]
 fn a_large_state_is_fetched_for_as_long_as_it_takes() {
     let (mut world, owner, replica, third) = long_steps(12, LARGE);
     let state = |message: &Message| matches!(message, Message::StateData { .. });
     world.faults.push(Fault { hits: state, fate: Fate::Late(S * 5), times: usize::MAX });
     world.record_messages = true;
-    // Who holds it takes nothing.
+    // The replica must not take the task over itself.
     world.give(&replica, Event::Cordon(true));
     world.run_for(MS * 20);
     let seq = world.acknowledged[&name("a")].1;
@@ -325,7 +325,7 @@ fn a_large_state_is_fetched_for_as_long_as_it_takes() {
     assert_eq!(asked.count(), 1, "it is asked for once");
 }
 
-/// H4: bytes that are not what their header says are as good as none.
+/// H4: bytes that do not match their header count as no state.
 #[test]
 fn a_state_that_does_not_fit_its_header_is_not_started_from() {
     for wrong in [Bytes::from_static(b"anything"), Bytes::new(), Bytes::from(vec![0; 9])] {
@@ -348,7 +348,7 @@ fn a_state_that_does_not_fit_its_header_is_not_started_from() {
     }
 }
 
-/// Rule 14: who holds a data directory has outlived all that held it, and waits for none of them.
+/// Rule 14: holding the data directory proves that all earlier processes with that directory have ended.
 #[test]
 fn a_restarted_node_does_not_wait_for_its_own_predecessor() {
     let setup = Setup { durable: true, known_dead: false, ..Setup::default() };

@@ -64,7 +64,7 @@ fn a_killed_nodes_tasks_go_on_from_the_last_replicated_checkpoint() {
     }
 }
 
-/// Who has been told that a task runs, asks where.
+/// A caller may look the task up as soon as `run` has returned.
 #[test]
 fn a_lookup_knows_the_name_before_the_call_is_answered() {
     let (mut world, nodes) = World::cluster(21, 1);

@@ -1,4 +1,4 @@
-//! What people are told is what happened: how an owner was lost, that a process stood still, why nobody runs a task.
+//! Reports name the true cause: how an owner was lost, that a process stalled, or why no node runs a task.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::reason::StartReason;
 
 const S: Duration = Duration::from_secs(1);
 
-/// Three nodes, and the one of them that runs "a", in steps of that length, which can be stopped or not.
+/// Returns three nodes and the owner of "a", whose steps take `step`, and cannot be stopped if `stuck`.
 fn owned(seed: u64, step: Duration, stuck: bool) -> (World, SessionId) {
     let (mut world, nodes) = World::cluster(seed, 3);
     world.goal = 100_000;
@@ -92,7 +92,7 @@ fn a_process_that_stood_still_tells_for_how_long_and_what_went_on_elsewhere() {
     }
 }
 
-/// One task runs on each node, which takes no more.
+/// Each node runs one task, which is its limit.
 #[test]
 fn nodes_that_are_full_are_not_said_to_lack_the_kind() {
     let setup = Setup { max_running: 1, ..Setup::default() };
@@ -115,7 +115,7 @@ fn nodes_that_are_full_are_not_said_to_lack_the_kind() {
     assert!(note.contains("is full"), "{note}");
 }
 
-/// The node that was to have the task has the highest claim, and lives.
+/// The target of the offer has the highest claim, and is alive.
 #[test]
 fn a_takeover_after_a_withdrawn_offer_names_the_node_that_had_the_task() {
     for seed in 0..8 {
@@ -125,7 +125,7 @@ fn a_takeover_after_a_withdrawn_offer_names_the_node_that_had_the_task() {
         world.run_until(S * 10, "the drain ends", |w| w.nodes[&owner].drained.is_some());
         world.run_for(MS * 5);
         world.crash(&owner);
-        // The node that had accepted it takes nothing any more.
+        // The former target drains, so it takes nothing over.
         let accepted = world.living().into_iter().find(|node| world.claim_of(node, "a").is_some());
         world.drain(&accepted.unwrap(), S * 3);
         world.run_for(S * 20);

@@ -109,7 +109,7 @@ fn task_whose_replicas_have_its_state_moves_without_a_checkpoint() {
     assert!(!world.sent.iter().any(|(.., it)| matches!(it, Message::Checkpoint { .. })));
 }
 
-/// The same node with a peer, after every task but `t0` has reported that it mostly waits.
+/// Like `loaded`, but with a peer, and after every task but `t0` has reported that it mostly waits.
 fn loaded_with_waiting_tasks(seed: u64) -> (World, SessionId) {
     let (mut world, source, setup) = loaded(seed);
     join(&mut world, "b", &setup);

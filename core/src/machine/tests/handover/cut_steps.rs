@@ -1,14 +1,14 @@
-//! Steps that drains cut off: how often in a row is known wherever the task goes (Rule 15).
+//! Steps that drains interrupt. The number of interruptions in a row follows the task to every node (Rule 15).
 
 use super::S;
 use crate::ids::SessionId;
 use crate::io::{CutStep, Notice};
 use crate::machine::tests::world::{Disk, MS, Setup, World, name};
 
-/// Deploys the node on which "a" runs, and returns what it tells of the step that it cut off.
+/// Replaces the node on which "a" runs, and returns that node's report of the step that it interrupted.
 fn deploy(world: &mut World, at: usize) -> Option<CutStep> {
     let owner: SessionId = world.runner("a");
-    // From now on nobody hears its gossip.
+    // From here on, no node receives the owner's gossip.
     if at.is_multiple_of(2) {
         world.implausible.insert(owner.clone());
     }
@@ -39,7 +39,7 @@ fn a_step_that_every_deploy_cuts_off_is_counted_on_whatever_node_it_is_done_agai
             let cut = deploy(&mut world, times).expect("a step was cut off");
             assert_eq!((cut.step, cut.times as usize), (1, times), "seed {seed}");
         }
-        // It gets through at last: the next one that is cut off is another.
+        // The step finishes at last, so the next interruption hits another step.
         world.run_for(S * 61);
         let cut = deploy(&mut world, 5).expect("a step was cut off");
         assert_eq!((cut.step, cut.times), (2, 1), "seed {seed}");
@@ -56,7 +56,7 @@ fn a_drain_that_waits_for_the_end_of_a_step_cuts_none_off() {
     assert_eq!(deploy(&mut world, 1), None);
 }
 
-/// A service of one node, or one whose nodes are all replaced at once.
+/// As in a service of one node, or one whose nodes are all replaced at once.
 #[test]
 fn a_step_that_every_restart_cuts_off_is_counted_on_disk() {
     for seed in 0..5 {
@@ -86,7 +86,7 @@ fn a_step_that_every_restart_cuts_off_is_counted_on_disk() {
     }
 }
 
-/// As one in `Cx::blocking`, which ends with its process.
+/// Such as a step in `Cx::blocking`, which ends only with its process.
 #[test]
 fn a_step_that_cannot_be_stopped_is_counted_as_cut_off() {
     let (mut world, nodes) = World::cluster(1, 3);

@@ -1,4 +1,4 @@
-//! A node that drains hands over or releases all it has, in time, and is heard until then (Rules 15 to 18).
+//! A draining node hands over or releases all its tasks in time, and sends heartbeats until then (Rules 15 to 18).
 
 use std::time::Duration;
 
@@ -26,8 +26,8 @@ fn with_no_peer_a_drain_ends_at_once_and_loses_no_name() {
     assert!(world.stretches[1].from_seq >= seq, "{:?}", world.stretches);
 }
 
-/// C4: what only its own disk is to have is on it before a drain is over; and is not said to be where it could not
-/// be written.
+/// C4: a drain ends only once a state without replicas is on disk. After a failed write, the state is not reported as
+/// on disk.
 #[test]
 fn a_drain_ends_when_the_disk_has_or_refuses_what_nobody_else_has() {
     for full in [false, true] {
@@ -50,7 +50,7 @@ fn a_drain_ends_when_the_disk_has_or_refuses_what_nobody_else_has() {
     }
 }
 
-/// Rule 14: of what has committed nothing yet the disk has the run, which begins again from there.
+/// Rule 14: the disk records a run that has not committed yet, so the run restarts from its beginning.
 #[test]
 fn a_run_without_a_commit_is_on_the_disk_of_the_last_node() {
     let setup = Setup { durable: true, ..Setup::default() };
@@ -71,7 +71,7 @@ fn a_run_without_a_commit_is_on_the_disk_of_the_last_node() {
     assert_eq!(world.running("a").len(), 1);
 }
 
-/// Its next process finds it as it was: nobody resumes it by that.
+/// The node's next process finds the task in the same phase, so a restart does not resume it.
 #[test]
 fn a_task_that_waits_for_a_person_is_left_as_it_is_by_the_last_node() {
     for (n, durable, held_back) in
@@ -157,8 +157,8 @@ fn all_nodes_that_drain_at_once_release_all_and_a_newcomer_takes_it_with_its_sta
     }
 }
 
-/// Every node is told to stop while its replacement is still joining: the budget is there to be used. Where they are told
-/// one after the other, the first ones have offered their tasks to those that are told next.
+/// Every node drains while its replacement is still joining, and uses its budget to wait. If the drains begin one after
+/// the other, the first nodes have offered their tasks to nodes that drain next.
 #[test]
 fn a_service_that_is_replaced_at_once_hands_all_to_those_that_are_joining() {
     for seed in 0..6 {
@@ -203,8 +203,8 @@ fn a_service_that_is_replaced_at_once_hands_all_to_those_that_are_joining() {
     }
 }
 
-/// The same, told just before the replacements are heard, and where a node only keeps another's copy: neither what
-/// has stopped meanwhile nor a copy is given up while somebody is about to be up.
+/// The drains begin just before the replacements are seen, and some nodes only hold copies. No node gives up a stopped
+/// task or a copy while a replacement is about to be up.
 #[test]
 fn a_replacement_that_is_heard_after_the_drain_began_is_waited_for_too() {
     for seed in 0..6 {
@@ -267,7 +267,7 @@ fn a_replica_whose_owner_waits_for_a_replacement_keeps_its_copy_for_it() {
     }
 }
 
-/// Every node is told to stop a moment before anything is heard of its replacement.
+/// Every node begins to drain just before the first sign of its replacement.
 #[test]
 fn a_whole_service_that_is_told_to_stop_waits_a_moment_for_replacements_to_show_themselves() {
     for seed in 0..6 {
@@ -298,7 +298,7 @@ fn a_whole_service_that_is_told_to_stop_waits_a_moment_for_replacements_to_show_
     }
 }
 
-/// Where none shows itself in that moment, all is given up: nothing else would come of it.
+/// If no replacement appears in that time, waiting longer is useless, so all tasks are released.
 #[test]
 fn a_whole_service_that_is_told_to_stop_for_good_waits_for_that_moment_only() {
     let (mut world, nodes) = World::cluster(3, 3);
@@ -312,7 +312,7 @@ fn a_whole_service_that_is_told_to_stop_for_good_waits_for_that_moment_only() {
     world.run_until(within, "drained", |w| nodes.iter().all(|n| w.nodes[n].drained.is_some()));
 }
 
-/// A name that a node has just been given, and still looks for, waits like what runs.
+/// A task that a node has just taken over, and whose state it still looks for, waits like a running task.
 #[test]
 fn a_name_on_its_way_into_a_node_that_drains_waits_for_a_replacement() {
     let mut met = 0;
@@ -354,8 +354,8 @@ fn a_name_on_its_way_into_a_node_that_drains_waits_for_a_replacement() {
     assert!(met > 5, "{met} were on their way");
 }
 
-/// A node on which "a" runs, with nobody else that is up, and one that is joining and does not get on: it hears
-/// nobody. Of that one only its datagrams are known, and its record if there is one.
+/// Returns the only node that is up, which runs "a", beside a joining node that is stuck because it receives nothing.
+/// The first node knows only the joiner's datagrams, and its record if `kinds` is given.
 fn with_a_joiner(seed: u64, kinds: Option<&'static str>) -> (World, SessionId) {
     let (mut world, owner, _) = World::owned(seed, 1, &Setup::default());
     let joiner = world.boot("m0", Setup::default(), Disk::default());
@@ -371,7 +371,7 @@ fn with_a_joiner(seed: u64, kinds: Option<&'static str>) -> (World, SessionId) {
     (world, owner)
 }
 
-/// Whoever joins is waited for as long as what is stopped afterwards can still move, and no longer.
+/// A drain waits for a joining node only as long as enough time remains to move the tasks afterwards.
 #[test]
 fn a_joiner_that_does_not_get_on_is_waited_for_within_the_budget() {
     for kinds in [None, Some("count")] {
@@ -387,7 +387,6 @@ fn a_joiner_that_does_not_get_on_is_waited_for_within_the_budget() {
     }
 }
 
-/// Who is joining and cannot run a task is not waited for on its account.
 #[test]
 fn a_joiner_that_does_not_know_the_kind_is_not_waited_for() {
     let (mut world, owner) = with_a_joiner(10, Some("other"));
@@ -418,7 +417,7 @@ fn a_second_signal_waits_for_no_step_boundary() {
     assert_eq!(world.stretches.last().unwrap().from_seq, 1, "the committed step is not redone");
 }
 
-/// A decision that is not acknowledged is safe: its target has the state.
+/// An unacknowledged decision is safe, because its target has the state.
 #[test]
 fn a_second_signal_waits_for_no_acknowledgement_either() {
     let (mut world, owner, _) = World::owned(8, 3, &Setup::default());
@@ -435,7 +434,7 @@ fn a_second_signal_waits_for_no_acknowledgement_either() {
     assert_moved(&world);
 }
 
-/// A loop that has ended with its runtime leaves its last commit: an offer that stands goes through.
+/// A loop that ends with its runtime leaves its last commit, so an open offer still succeeds.
 #[test]
 fn a_task_that_stops_unbidden_goes_to_whom_it_is_offered() {
     let (mut world, owner, _) = World::owned(44, 3, &Setup::default());
@@ -577,8 +576,8 @@ fn a_draining_node_answers_asks_and_is_heard_until_its_last_task_is_gone() {
     assert_eq!(world.running(&long).len(), 1);
 }
 
-/// A session that was superseded has nothing to move: its drain ends when all has stopped, and it
-/// does not come to life again by leaving.
+/// A superseded session has nothing to move. Its drain ends when all tasks have stopped, and leaving does not revive
+/// it.
 #[test]
 fn a_fenced_node_drains_at_once_and_stays_fenced() {
     let setup = Setup { durable: true, ..Setup::default() };
@@ -595,7 +594,7 @@ fn a_fenced_node_drains_at_once_and_stays_fenced() {
     assert!(world.nodes[&owner].machine.state().is_fenced());
 }
 
-/// What is lost if the node is killed in the middle of its drain is no more than a step.
+/// So a kill in the middle of the drain loses at most one step.
 #[test]
 fn a_drain_begins_with_a_commit_of_everything() {
     let (world, owner, _) = World::owned(45, 3, &Setup::default());
@@ -605,7 +604,7 @@ fn a_drain_begins_with_a_commit_of_everything() {
     assert_eq!(actions.filter(|action| matches!(action, Action::CommitAll)).count(), 1);
 }
 
-/// Rule 12: an end that only the draining node knows of is in other hands before it goes.
+/// Rule 12: an end that only the draining node knows is replicated before that node leaves.
 #[test]
 fn a_drain_waits_for_an_end_to_be_replicated() {
     let (mut world, nodes) = World::cluster(46, 3);
@@ -624,7 +623,7 @@ fn a_drain_waits_for_an_end_to_be_replicated() {
     assert_eq!(world.claim_of(&owner, "a").unwrap().phase, Phase::Finished);
 }
 
-/// A node that drains with one commit that is nowhere else, and a peer that does not get it.
+/// Returns a draining node with one unreplicated commit, and a peer that does not receive the commit.
 fn unacknowledged(seed: u64) -> (World, SessionId, SessionId) {
     let (mut world, owner, keeper) = World::with_a_keeper(seed);
     world.blocked = Some(|_, _, m| matches!(m, Message::Checkpoint { .. }));
@@ -647,7 +646,7 @@ fn what_no_replica_acknowledges_in_time_is_released() {
     assert_eq!(world.told(&owner, |n| matches!(n, Notice::Released { replicas: 0, .. })), 1);
 }
 
-/// The only one who could have it has died, and is started again before the budget is spent, or not.
+/// The only possible replica has died. It either restarts before the budget is spent, or stays away.
 #[test]
 fn what_was_to_go_to_a_node_that_has_died_waits_for_it_to_be_back() {
     for back in [true, false] {
@@ -667,7 +666,7 @@ fn what_was_to_go_to_a_node_that_has_died_waits_for_it_to_be_back() {
     }
 }
 
-/// Nobody sends it anything for want of a round of gossip.
+/// Otherwise peers would send the node tasks until the next round of gossip.
 #[test]
 fn a_drain_is_told_to_every_peer_at_once_over_its_link() {
     let (mut world, owner, others) = World::owned(46, 4, &Setup::default());
@@ -680,7 +679,7 @@ fn a_drain_is_told_to_every_peer_at_once_over_its_link() {
     };
     let told: Vec<&SessionId> = world.sent.iter().filter(told).map(|(_, _, to, _)| to).collect();
     assert_eq!(told, others.iter().collect::<Vec<_>>());
-    // Less than any datagram takes.
+    // This is less than any datagram takes.
     world.run_for(MS / 2);
     for other in &others {
         let peer = world.nodes[other].machine.members().get(&owner).unwrap();
@@ -688,7 +687,7 @@ fn a_drain_is_told_to_every_peer_at_once_over_its_link() {
     }
 }
 
-/// Whoever refuses an offer is no reason to let go of what a node that is joining may have.
+/// A refused offer is no reason to release a task that a joining node may take.
 #[test]
 fn what_is_refused_while_somebody_joins_runs_on() {
     let (mut world, owner) = with_a_joiner(12, Some("count"));
@@ -709,7 +708,7 @@ fn what_is_refused_while_somebody_joins_runs_on() {
     assert_moved(&world);
 }
 
-/// A copy is kept for a node that is joining as long as that can still be given it, and no longer.
+/// A replica keeps its copy for a joining node only as long as enough time remains to send it.
 #[test]
 fn a_keeper_waits_for_a_joiner_that_does_not_get_on_within_its_budget() {
     let (mut world, owner, keeper) = World::with_a_keeper(13);
@@ -728,7 +727,7 @@ fn a_keeper_waits_for_a_joiner_that_does_not_get_on_within_its_budget() {
     assert_eq!(world.runner("a"), owner);
 }
 
-/// Nor is that moment waited for when there is no time left in which anybody could be given anything.
+/// Waiting longer would leave no time to hand anything over.
 #[test]
 fn with_a_short_budget_no_replacement_is_waited_for_beyond_half_of_it() {
     for seed in 0..4 {
@@ -746,7 +745,7 @@ fn with_a_short_budget_no_replacement_is_waited_for_beyond_half_of_it() {
     }
 }
 
-/// All are told at once, and whoever had accepted the task lets go of it.
+/// All nodes drain at once, so the target withdraws its acceptance of the task.
 #[test]
 fn a_step_goes_on_while_a_replacement_is_joining_although_its_target_drains() {
     let (mut world, nodes) = World::cluster(3, 2);

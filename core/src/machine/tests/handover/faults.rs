@@ -1,4 +1,5 @@
-//! A message is lost, a process dies, a path is cut: one copy goes on, with its state (Rule 18, H1 to H6).
+//! A message is lost, a process dies or the network splits during a handover: one copy continues, with its state (Rule
+//! 18, H1 to H6).
 
 use super::{
     S, assert_moved, incoming, is_checkpoint_reply, is_offer, is_offer_reply, is_taken,
@@ -28,7 +29,7 @@ fn any_message_of_a_handover_may_be_lost_doubled_or_late() {
                 let mut world = world.clone();
                 world.faults.push(Fault { hits, fate, times });
                 if what == "Taken" {
-                    // Said only to who asks again.
+                    // A target sends `Taken` only in answer to a repeated decision.
                     let (hits, fate) = (is_transferred as Rule, Fate::Twice);
                     world.faults.push(Fault { hits, fate, times: 1 });
                 }
@@ -46,10 +47,9 @@ fn any_message_of_a_handover_may_be_lost_doubled_or_late() {
     }
 }
 
-/// The points of a handover, as (the acting session, whether it runs the task, its action).
+/// Matches a point of a handover, given the acting session, whether it runs the task, and its action.
 type Point = fn(&SessionId, bool, &Action) -> bool;
 
-/// The target is told of the decision.
 fn tells(_: &SessionId, _: bool, action: &Action) -> bool {
     matches!(action, Action::Send { message: Message::Transferred { .. }, .. })
 }
@@ -95,12 +95,12 @@ fn killed_at_any_point_of_a_handover_at_either_end_one_copy_goes_on() {
                     if world.trip.is_none() {
                         reached.insert(point);
                     } else {
-                        // The target was its replica: there is nothing left to seal.
+                        // The target is the task's replica, and already has the final checkpoint.
                         assert!(matches!(point, "seal" | "sealed"), "{point} is reached");
                     }
                     let what = format!("seed {seed}: {victim} killed at {point}");
-                    // Known dead is void for a session that drains (Rule 5): T + K + sigma (H5), and a
-                    // round for the evidence.
+                    // Rule 5 does not declare a draining session dead early, so the takeover takes T + K + sigma (H5),
+                    // plus a round for the evidence.
                     let fast = known_dead && *victim == target;
                     let limit = if fast { S * 2 } else { S * 13 };
                     world.run_until(limit, &what, |w| w.running("a").len() == 1);
@@ -153,8 +153,8 @@ fn the_target_of_a_dead_source_takes_over_first_and_keeps_the_state() {
     }
 }
 
-/// Decided, and the target is gone: so is the next one, before it has said a word or after. The task goes
-/// to the third, and where there is none it is released, once the time is up for one of them to be back.
+/// The target dies after the decision, and so does the next target, before or after it answers. The task goes to a
+/// third node. If there is none, the task is released once the time for a target to return is over.
 #[test]
 fn after_a_decision_any_number_of_targets_may_die() {
     for (n, answers) in [(3, false), (3, true), (4, false), (4, true)] {
@@ -171,7 +171,7 @@ fn after_a_decision_any_number_of_targets_may_die() {
             let mut sent = w.sent.iter();
             sent.any(|(_, from, _, m)| from == second && is_offer_reply(m))
         };
-        // The steps of the world are longer than a message takes.
+        // `run_until` advances in larger steps than a message takes.
         while !offered_again(&world).is_some_and(|second| !answers || answered(&world, &second)) {
             world.run_for(MS / 10);
         }
@@ -192,8 +192,8 @@ fn after_a_decision_any_number_of_targets_may_die() {
     }
 }
 
-/// The only one who could have it has died with the decision, and its replacement is joining: the source keeps the
-/// name for that one, and does not go.
+/// The only possible target dies after the decision, and its replacement is joining. The source stays, and keeps the
+/// task for that replacement.
 #[test]
 fn after_a_decision_for_the_dead_the_name_waits_for_one_that_joins() {
     for seed in 0..4 {
@@ -216,7 +216,8 @@ fn after_a_decision_for_the_dead_the_name_waits_for_one_that_joins() {
     }
 }
 
-/// Decided, the target is gone, and nobody else can keep the state: it is free for whoever can, later.
+/// The target dies after the decision, and no other node can store the state. The task is released, for a later
+/// takeover.
 #[test]
 fn after_a_decision_a_state_that_nobody_can_keep_is_released() {
     let (mut world, owner, others) = World::owned(14, 4, &Setup::default());
@@ -280,7 +281,7 @@ fn a_cut_target_aborts_before_the_task_stops() {
     assert!(world.gaps("a").iter().all(|gap| *gap < MS * 50), "H6: {:?}", world.gaps("a"));
 }
 
-/// Rule 18: a target that was given up, and does not hear of it, does not stand by for ever.
+/// Rule 18: a target that misses the withdrawal of an offer does not wait forever.
 #[test]
 fn an_accepted_offer_whose_withdrawal_is_lost_is_let_go() {
     let mut lost = 0;
@@ -297,7 +298,7 @@ fn an_accepted_offer_whose_withdrawal_is_lost_is_let_go() {
             fate: Fate::Lost,
             times: 1,
         });
-        // The sealed state never gets there, so the owner tries another.
+        // The target cannot store the final checkpoint, so the owner tries another node.
         world.nodes.get_mut(&target).unwrap().disk_full = true;
         world.blocked =
             Some(|_, _, m| matches!(m, Message::CheckpointReply { result: Err(_), .. }));
@@ -313,7 +314,7 @@ fn an_accepted_offer_whose_withdrawal_is_lost_is_let_go() {
 #[test]
 fn after_a_visible_gap_no_step_starts_before_an_echo_sent_after_it() {
     let (paused, owner, others) = World::owned(18, 3, &Setup::default());
-    // A short pause is no gap: the control.
+    // The short pause is the control: it is no gap.
     for (pause, goes_on) in [(S * 2, true), (S * 8, false)] {
         let mut world = paused.clone();
         world.split(std::slice::from_ref(&owner), &others);
@@ -321,7 +322,7 @@ fn after_a_visible_gap_no_step_starts_before_an_echo_sent_after_it() {
         world.run_for(pause + MS * 300);
         let before = world.steps_done[&name("a")];
         world.run_for(S + MS * 500);
-        // T is not over: nobody else has taken it.
+        // T has not passed, so no other node has taken the task over.
         assert_eq!(world.running("a"), std::slice::from_ref(&owner));
         let during = world.steps_done[&name("a")] - before;
         assert_eq!(during > 0, goes_on, "{during} steps without an echo after {pause:?}");
@@ -332,7 +333,7 @@ fn after_a_visible_gap_no_step_starts_before_an_echo_sent_after_it() {
     }
 }
 
-/// Rule 18: decided, and the target is gone: as long as its source lives, only that gives the task away.
+/// Rule 18: if the target dies after the decision, only the source may reassign the task, as long as the source lives.
 #[test]
 fn while_the_source_lives_nobody_else_takes_what_its_target_has_lost() {
     let (mut world, owner, _) = World::owned(15, 4, &Setup::default());

@@ -1,5 +1,5 @@
-//! Late in a handover: the target dies after the decision, lets go, or has not begun; what is released is
-//! on its way to a replica. Nothing acknowledged is lost, and somebody runs it (Rule 18, H5).
+//! Faults late in a handover: the target dies after the decision, withdraws, or has not started yet, or a released task
+//! is still on its way to a replica. Nothing acknowledged is lost, and some node runs the task (Rule 18, H5).
 
 use super::{S, assert_moved, incoming, is_offer, target_of};
 use crate::claim::{Claim, Phase};
@@ -9,7 +9,6 @@ use crate::machine::tests::world::{Disk, MS, Setup, Trip, World, name};
 use crate::message::Message;
 use crate::nodes::Nodes;
 
-/// The target is told of the decision.
 fn tells(_: &SessionId, _: bool, action: &Action) -> bool {
     matches!(action, Action::Send { message: Message::Transferred { .. }, .. })
 }
@@ -24,12 +23,12 @@ fn last(world: &World) -> (SessionId, u64) {
     (stretch.session.clone(), stretch.from_seq)
 }
 
-/// H5. The next target settles, and finds the state, under a claim that is `Claimed`. Its source takes that for
-/// taken and forgets the name; everybody else waits for the source, as long as it lives.
+/// H5. The second target settles and looks for the state in the phase `Claimed`. The risk is that the source treats the
+/// task as taken and forgets it, while all other nodes wait for the source.
 #[test]
 fn a_next_target_that_dies_before_it_has_begun_is_not_the_last_one() {
     let (mut world, owner, _) = World::owned(14, 5, &Setup::default());
-    // Something else keeps the source there.
+    // Another task keeps the source's drain open.
     let mut kept = false;
     for i in 0..30 {
         let task = format!("b{i}");
@@ -58,7 +57,8 @@ fn a_next_target_that_dies_before_it_has_begun_is_not_the_last_one() {
     assert_moved(&world);
 }
 
-/// A source, whose only replica is the only node that could run its "a", and a node that can only keep it.
+/// Returns the source, the only other node that can run "a", and a node that can only store it. `replica` says whether
+/// that target is the source's replica.
 fn with_one_target(replica: bool) -> (World, SessionId, SessionId, SessionId) {
     for seed in 0..50 {
         let (mut world, nodes) = World::cluster(seed, 2);
@@ -78,8 +78,8 @@ fn with_one_target(replica: bool) -> (World, SessionId, SessionId, SessionId) {
     panic!("no seed");
 }
 
-/// Rule 18: "what is released is sealed to a replica first, where one is up". Nor is what was decided for
-/// somebody who has died.
+/// Rule 18: a task's final checkpoint goes to a replica before the release, also if the task was transferred to a node
+/// that has died.
 #[test]
 fn what_was_decided_for_a_dead_target_is_on_a_replica_before_it_is_released() {
     let (mut world, owner, target, keeper) = with_one_target(true);
@@ -104,8 +104,8 @@ fn what_was_decided_for_a_dead_target_is_on_a_replica_before_it_is_released() {
     assert!(last(&world).1 >= acknowledged);
 }
 
-/// A second signal, or a spent budget: "a decision that its target has not acknowledged is safe: the target
-/// has the state" is not so of a target that is gone.
+/// After a second signal or a spent budget, a drain assumes that the target of an unacknowledged decision has the
+/// state. That does not hold for a dead target.
 #[test]
 fn a_second_signal_loses_nothing_that_was_decided_for_a_dead_target() {
     for seed in 0..20 {
@@ -120,7 +120,7 @@ fn a_second_signal_loses_nothing_that_was_decided_for_a_dead_target() {
         while world.trip.is_some() {
             world.run_for(MS / 10);
         }
-        // Offers to the third are lost, or late; nothing else is.
+        // Only the offers to the third node are lost.
         world.blocked = Some(|_, _, message| is_offer(message));
         world.run_for(MS * 300);
         assert!(world.nodes[&owner].machine.members().is_gone(&target));
@@ -143,7 +143,7 @@ fn a_second_signal_loses_nothing_that_was_decided_for_a_dead_target() {
     panic!("no seed");
 }
 
-/// Rule 18. The replica that was to have it dies; another one is up.
+/// Rule 18: the chosen replica dies while another node is up.
 #[test]
 fn what_was_to_go_to_a_replica_that_has_died_goes_to_another_one() {
     let (mut world, nodes) = World::cluster(48, 1);
@@ -172,8 +172,8 @@ fn what_was_to_go_to_a_replica_that_has_died_goes_to_another_one() {
     assert_eq!((holds, bare), (true, 0), "{acknowledged} acknowledged steps are gone");
 }
 
-/// Rule 18: who gives a task stays until its taker has begun. A taker that drains first, and is still giving the
-/// state away, has not.
+/// Rule 18: the source stays until its target has started the task. A target that drains first, and is still passing
+/// the state on, has not started it.
 #[test]
 fn a_taker_that_lets_go_of_what_it_has_not_begun_has_not_taken_it() {
     let (mut world, owner, others) = World::owned(12, 4, &Setup::default());
@@ -185,7 +185,7 @@ fn a_taker_that_lets_go_of_what_it_has_not_begun_has_not_taken_it() {
     });
     world.run_for(MS * 50);
     assert_eq!(incoming(&world), std::slice::from_ref(&target));
-    // Its state is long, or the link is slow: it takes a while to get to the next one.
+    // As with a large state or a slow link, the state takes a while to reach the next node.
     world.blocked = Some(|_, _, m| matches!(m, Message::Checkpoint { .. }));
     world.drain(&target, S * 60);
     world.run_for(MS * 1_200);
@@ -200,8 +200,8 @@ fn a_taker_that_lets_go_of_what_it_has_not_begun_has_not_taken_it() {
     assert_eq!((moved, drained), (0, false), "its source is done with it");
 }
 
-/// Rules 2 and 18: the header of a next target, which settles under a claim of its own, overtakes that claim. It
-/// has not let go of anything, and its source does not give up on it.
+/// Rules 2 and 18: a second target settles under a claim of its own, and its header overtakes that claim. The target
+/// has released nothing, so the source must keep waiting for it.
 #[test]
 fn a_header_that_overtakes_the_claim_of_a_next_target_does_not_undo_the_decision() {
     let (mut world, owner, _) = World::owned(14, 4, &Setup::default());
@@ -212,7 +212,7 @@ fn a_header_that_overtakes_the_claim_of_a_next_target_does_not_undo_the_decision
         let mut living = w.living().into_iter();
         living.find(|node| *node != owner && phase(w, node) == Some(Phase::Claimed))
     };
-    // The steps of the world are longer than a message takes.
+    // `run_until` advances in larger steps than a message takes.
     for _ in 0..100_000 {
         if claims(&world).is_some() {
             break;
@@ -236,8 +236,8 @@ fn a_header_that_overtakes_the_claim_of_a_next_target_does_not_undo_the_decision
     assert_eq!(offers.count(), 0, "offered to another, while the second settles");
 }
 
-/// Rule 18: as long as the target of a decision lives nobody else takes the name over, although its own claim
-/// has not been heard of and the source is dead.
+/// Rule 18: while the target of a decision lives, no other node takes the task over, even if the source is dead and the
+/// target's claim has not arrived.
 #[test]
 fn what_a_dead_source_has_decided_is_its_targets_as_long_as_that_lives() {
     let (mut world, owner, others) = World::owned(21, 3, &Setup::default());
@@ -247,7 +247,7 @@ fn what_a_dead_source_has_decided_is_its_targets_as_long_as_that_lives() {
     let phase = Phase::Transferred { to: target.clone(), epoch: next };
     let decided = Claim { phase, number: 1_000, ..claim };
     let changes = vec![(name("a"), Some(decided))];
-    // The target knows nothing of it, and takes nothing over.
+    // The target does not know of the decision, and takes nothing over.
     world.give(target, Event::Cordon(true));
     world.run_for(MS * 100);
     world.crash(&owner);
@@ -265,7 +265,7 @@ fn what_a_dead_source_has_decided_is_its_targets_as_long_as_that_lives() {
 #[test]
 fn a_next_target_that_leaves_before_it_has_begun_is_not_the_last_one() {
     let (mut world, owner, _) = World::owned(14, 5, &Setup::default());
-    // Something else keeps the source there.
+    // Another task keeps the source's drain open.
     world.steps.insert(name("b"), S * 600);
     let only = Some(Nodes::all().only([owner.node.as_str()]).unwrap());
     world.start_on(&owner, "b", "count", false, only);

@@ -1,4 +1,4 @@
-//! Handing over: what may fail on the way, who takes it, what is said (Rules 15 to 18, H1 to H6).
+//! Handovers: drains, the choice of a target, the messages, and faults on the way (Rules 15 to 18, H1 to H6).
 
 mod bursts;
 mod cut_steps;
@@ -18,7 +18,7 @@ use crate::message::Message;
 
 const S: Duration = Duration::from_secs(1);
 
-/// The target of the offer that a drain of `owner` makes, told by a rehearsal.
+/// Returns the node that a drain of `owner` would choose, by draining a clone of the world.
 fn target_of(world: &World, owner: &SessionId) -> SessionId {
     let mut rehearsal = world.clone();
     rehearsal.drain(owner, S * 25);
@@ -38,7 +38,7 @@ fn in_a_long_step(seed: u64) -> (World, SessionId, Vec<SessionId>) {
     (world, owner, others)
 }
 
-/// Who has accepted "a" and does not have it yet.
+/// Returns the nodes that have accepted "a" and do not run it yet.
 fn incoming(world: &World) -> Vec<SessionId> {
     let accepted = |node: &&SessionId| {
         let claim = world.claim_of(node, "a");
@@ -47,7 +47,8 @@ fn incoming(world: &World) -> Vec<SessionId> {
     world.nodes.keys().filter(accepted).cloned().collect()
 }
 
-/// One copy, nowhere two, no step lost that a replica had acknowledged (H1, H3, H4).
+/// Checks that exactly one copy runs, that no two ever ran at once, and that no acknowledged step was lost (H1, H3,
+/// H4).
 fn assert_moved(world: &World) {
     world.assert_no_overlap();
     assert_eq!(world.running("a").len(), 1, "exactly one copy");

@@ -1,5 +1,5 @@
-//! Every node of a service is told to stop, and nobody takes its place: each stops at once, and what is on the disks is
-//! there when they are started again.
+//! All nodes of a service stop, without replacements. Each stops promptly, and the tasks resume from the disks after a
+//! restart.
 
 use std::collections::BTreeMap;
 use std::slice;
@@ -18,7 +18,7 @@ fn tasks() -> impl Iterator<Item = String> {
     (0..TASKS).map(|i| format!("t{i}"))
 }
 
-/// One node for each of these, with its disk or without one, and tasks on all of them.
+/// Starts a node for each entry of `durable`, with or without a disk, and tasks on all nodes.
 fn service(seed: u64, durable: &[bool]) -> (World, Vec<SessionId>) {
     let mut world = World::new(seed);
     world.goal = 100_000;
@@ -38,7 +38,8 @@ fn service(seed: u64, durable: &[bool]) -> (World, Vec<SessionId>) {
     (world, nodes)
 }
 
-/// What a node's report calls abandoned: it holds it to the end, or has let go of it while nobody has its last state.
+/// Returns the tasks that a node would report as abandoned: it holds them to the end, or released them while their last
+/// state is stored nowhere.
 fn abandoned(world: &World, node: &SessionId) -> Vec<String> {
     let alone = |task: &str| {
         let released = |n: &Notice| matches!(n, Notice::Released { name: of, replicas: 0 } if *of == name(task));
@@ -54,7 +55,8 @@ fn abandoned(world: &World, node: &SessionId) -> Vec<String> {
     tasks().filter(is_left).collect()
 }
 
-/// Each node leaves as soon as it has drained, and ends. How long each took, and what it abandoned.
+/// Lets each node leave and exit as soon as it has drained. Returns how long each took, and the tasks that it
+/// abandoned.
 fn stop_all(
     world: &mut World,
     nodes: &[SessionId],
@@ -82,7 +84,7 @@ fn stop_all(
     ended
 }
 
-/// Nobody abandons anything, and nobody takes longer than that.
+/// Checks that all nodes stop `within` this time, and abandon no task.
 fn assert_stopped(world: &mut World, nodes: &[SessionId], within: Duration, context: &str) {
     for (node, (took, abandoned)) in stop_all(world, nodes) {
         assert!(abandoned.is_empty(), "{context}: {node} abandons {abandoned:?}");
@@ -90,7 +92,7 @@ fn assert_stopped(world: &mut World, nodes: &[SessionId], within: Duration, cont
     }
 }
 
-/// Each is told a moment after the one before it: by then it may have been offered something, or hold the last copy.
+/// The drains begin a moment apart, so a later node may have received offers, or hold a task's last copy.
 #[test]
 fn a_service_that_is_stopped_as_a_whole_abandons_nothing_and_ends_at_once() {
     for (n, seeds) in [(2, 2), (3, 6), (5, 3)] {
@@ -105,7 +107,7 @@ fn a_service_that_is_stopped_as_a_whole_abandons_nothing_and_ends_at_once() {
     }
 }
 
-/// Headers and goodbyes can be faster than the claims that say the same.
+/// Headers and goodbyes can overtake the claims that carry the same news.
 #[test]
 fn what_one_node_has_reported_is_reported_by_no_other() {
     for seed in 0..3 {
@@ -133,7 +135,6 @@ fn a_node_that_is_killed_while_all_stop_keeps_no_other() {
     }
 }
 
-/// What runs where there is no disk is on another node's when all have ended.
 #[test]
 fn a_node_without_a_disk_leaves_its_tasks_on_those_of_others() {
     for (seed, disks) in
@@ -158,7 +159,7 @@ fn a_node_without_a_disk_leaves_its_tasks_on_those_of_others() {
     }
 }
 
-/// The owner let go of it a moment before the last node was told to stop as well.
+/// The owner released the run just before the last node began to drain too.
 #[test]
 fn the_last_node_keeps_a_run_without_a_checkpoint_on_its_disk() {
     let (mut world, nodes) = World::cluster_of(1, 2, &Setup { durable: true, ..Setup::default() });

@@ -1,4 +1,4 @@
-//! Who is offered a task may refuse it, drain, or fail to keep its state: the next one gets it (Rule 18).
+//! The target of an offer may refuse it, drain, or fail to store the state. The next node then gets the task (Rule 18).
 
 use bytes::Bytes;
 
@@ -28,7 +28,7 @@ fn an_offer_that_is_refused_goes_to_the_next_node() {
     assert!(others.contains(&world.running("a")[0]));
 }
 
-/// The refusals of one node to take what it was offered.
+/// Returns the reasons for which a node has refused offers.
 fn refusals(world: &World, by: &SessionId) -> Vec<Refusal> {
     let said = world.sent.iter().filter(|(_, from, ..)| from == by);
     let refused = |message: &Message| match message {
@@ -38,8 +38,7 @@ fn refusals(world: &World, by: &SessionId) -> Vec<Refusal> {
     said.filter_map(|(.., message)| refused(message)).collect()
 }
 
-/// H6: what gossip says of a receiver can be wrong or old; the receiver checks for itself, and the
-/// task has not stopped for it.
+/// H6: gossip about a target can be wrong or outdated. The target checks for itself, before the task stops.
 #[test]
 fn a_receiver_that_is_full_after_all_refuses_and_the_next_one_takes_it() {
     // Limits per kind are not gossiped.
@@ -51,7 +50,7 @@ fn a_receiver_that_is_full_after_all_refuses_and_the_next_one_takes_it() {
     world.run_for(S * 2);
     let (owner, full) = (world.runner("a"), world.runner("b"));
     assert_ne!(owner, full);
-    // Busier, as far as gossip tells: the full one is asked first.
+    // According to gossip this node is busier, so the full node is asked first.
     let busy =
         Setup { max_running: 2, kinds: vec![("count", 1), ("special", 1)], ..Setup::default() };
     let third = world.boot("n9", busy, Disk::default());
@@ -72,7 +71,7 @@ fn a_receiver_that_is_full_after_all_refuses_and_the_next_one_takes_it() {
 #[test]
 fn a_receiver_that_cannot_run_it_after_all_refuses_before_the_task_stops() {
     let (mut world, owner, others) = World::owned(46, 3, &Setup::default());
-    // Gossip says of both that they read whatever there may be.
+    // Gossip says that both nodes read all state versions.
     let versions = |kind: &str, newest| (Kind::new(kind).unwrap(), Versions { oldest: 1, newest });
     let record = |kinds: Vec<_>| NodeRecord {
         retires: false,
@@ -101,7 +100,7 @@ fn a_receiver_that_cannot_run_it_after_all_refuses_before_the_task_stops() {
         world.give(&owner, Event::Record { of: other.clone(), record });
     }
     world.record_messages = true;
-    // The owner's state is of a version that they do not read.
+    // The owner's state has a version that the other nodes do not read.
     let spec = world.nodes[&owner].machine.spec(&name("a")).unwrap().clone();
     let claim = world.claim_of(&owner, "a").unwrap().clone();
     let header = Header {
@@ -138,7 +137,7 @@ fn a_receiver_that_cannot_run_it_after_all_refuses_before_the_task_stops() {
     }
     assert!(world.stretches[ran].end.is_none(), "nothing stops for an offer");
 
-    // The same for a start: the caller is told, and nothing runs.
+    // A start is refused in the same way: the caller gets the error, and nothing runs.
     let call = world.start_kind(&owner, "b", "special", false);
     world.run_for(S);
     let reply = world.nodes[&owner].replies[&call].clone();
@@ -161,7 +160,7 @@ fn a_target_that_cannot_run_the_kind_is_never_offered_and_the_task_is_released_p
     world.give(&nodes[0], Event::Leave);
     world.run_for(S);
     world.crash(&nodes[0]);
-    // Custody: nobody can run it, so the other keeps it until somebody can.
+    // No node can run the task, so the other node parks it until one can.
     world.run_for(S * 30);
     assert!(matches!(world.nodes[&other].owners[&name("a")].phase, Phase::Parked { .. }));
     world.boot("n9", Setup::default(), Disk::default());
@@ -171,14 +170,14 @@ fn a_target_that_cannot_run_the_kind_is_never_offered_and_the_task_is_released_p
     assert!(last.from_seq >= before, "the state was kept: {last:?}");
 }
 
-/// What a node shows of "a" from a point in time on.
+/// Returns the owners and phases of "a" that a node has shown since `from`.
 fn shown(world: &World, at: &SessionId, from: Time) -> Vec<(SessionId, Phase)> {
     let of = &world.nodes[at].shown[&name("a")];
     let since = of.iter().filter(|(at, ..)| *at >= from);
     since.map(|(_, by, phase)| (by.clone(), phase.clone())).collect()
 }
 
-/// An offer stands as long as a step may take, and may come to nothing.
+/// An offer stays open for as long as a step may take, and may fail.
 #[test]
 fn as_long_as_a_name_is_only_offered_everybody_sees_it_where_it_runs() {
     let (mut world, owner, _) = in_a_long_step(41);
@@ -194,14 +193,14 @@ fn as_long_as_a_name_is_only_offered_everybody_sees_it_where_it_runs() {
         assert_eq!(shown(&world, node, drained), [], "{node}: it runs where it ran");
         assert_eq!(world.owner(node, "a").unwrap().session, owner);
     }
-    // An order goes to where it runs.
+    // A command goes to the node that runs the task.
     world.record_messages = true;
     world.want(&nodes[1], "a", Want::Run);
     let ordered =
         |(_, _, to, m): &(_, _, SessionId, _)| *to == owner && matches!(m, Message::Desire { .. });
     assert!(owner == nodes[1] || world.sent.iter().any(ordered));
 
-    // The target drains in its turn: the offer has come to nothing, and the next one is made.
+    // The target drains too, so the offer fails and the source makes another.
     world.drain(&target, S * 30);
     world.run_for(MS * 500);
     for node in &nodes {
@@ -219,7 +218,7 @@ fn as_long_as_a_name_is_only_offered_everybody_sees_it_where_it_runs() {
     assert_moved(&world);
 }
 
-/// Whoever accepted a name must not hold it for a source that has let go of it.
+/// A target must not keep its acceptance once the source has released the task.
 #[test]
 fn an_offer_that_was_withdrawn_unheard_lapses_with_the_release() {
     let (mut world, owner, others) = in_a_long_step(43);
@@ -263,7 +262,7 @@ fn a_decision_that_reaches_a_draining_target_is_passed_on() {
         world.faults.push(Fault { hits: is_transferred, fate: Fate::Late(MS * 100), times: 1 });
         world.drain(&owner, S * 25);
         world.run_for(MS * 10 * when);
-        // Decided, and not yet there.
+        // The source has decided, and its message has not arrived yet.
         let decided = world.faults.is_empty() && world.running("a").is_empty();
         passed_on += usize::from(decided);
         let ran = |world: &World| world.stretches.iter().filter(|s| s.session == target).count();
@@ -282,8 +281,8 @@ fn a_decision_that_reaches_a_draining_target_is_passed_on() {
     assert!(passed_on >= 5, "the target began to drain {passed_on} times between the two");
 }
 
-/// Rule 18. Thousands of offers at once take their time, or are lost in part. There is no other node, it
-/// is heard, and there is time: releasing the task would only make a gap of its move.
+/// Rule 18. Thousands of simultaneous offers take time, and some are lost. If the only other node is reachable and time
+/// remains, releasing the task would only turn its move into an outage.
 #[test]
 fn a_target_that_is_slow_to_answer_is_waited_for_where_there_is_no_other() {
     for hits in [is_offer, is_offer_reply] {
@@ -298,7 +297,7 @@ fn a_target_that_is_slow_to_answer_is_waited_for_where_there_is_no_other() {
     }
 }
 
-/// Nor is it waited for beyond the time that a step may take to end.
+/// The source waits only as long as enough of the budget remains for a step to end.
 #[test]
 fn a_target_that_never_answers_costs_no_step() {
     let (mut world, owner, _) = World::owned(3, 2, &Setup::default());
@@ -322,7 +321,6 @@ fn a_target_that_is_not_heard_is_not_waited_for() {
     world.run_until(S * 4, "drained", |w| w.nodes[&owner].drained.is_some());
 }
 
-/// A target that refuses the sealed state itself is not left with an accepted offer either.
 #[test]
 fn a_target_that_cannot_keep_the_sealed_state_lets_the_name_go() {
     let mut refused = 0;

@@ -1,4 +1,4 @@
-//! What is said in a handover counts only of what it speaks of, and only from whom it concerns (Rule 18).
+//! A handover's message counts only for the offer that it names, and only from the right sender (Rule 18).
 
 use super::{
     S, assert_moved, in_a_long_step, incoming, is_offer, is_offer_reply, is_transferred, target_of,
@@ -12,7 +12,7 @@ use crate::machine::tests::rules_claims::claim;
 use crate::machine::tests::world::{Fate, Fault, MS, Setup, World, name};
 use crate::message::{Message, Question, Refusal, Verdict};
 
-/// H4: the decision waits for the sealed state, whatever else of the task its target has.
+/// H4: the decision waits for the final checkpoint, whatever older checkpoints the target has.
 #[test]
 fn a_late_acknowledgement_of_an_older_checkpoint_decides_nothing() {
     let (mut world, ..) = World::owned(51, 3, &Setup::default());
@@ -39,7 +39,7 @@ fn a_late_acknowledgement_of_an_older_checkpoint_decides_nothing() {
     assert_eq!(world.stretches.last().unwrap().from_seq, stopped.to_seq);
 }
 
-/// A cluster whose "a" is in a long step that one more node waits for: its owner, that node, another one.
+/// Returns a cluster in which "a" is offered during a long step, with its owner, the target and a third node.
 fn offered(seed: u64) -> (World, SessionId, SessionId, SessionId) {
     let (mut world, owner, others) = in_a_long_step(seed);
     world.drain(&owner, S * 30);
@@ -64,8 +64,8 @@ fn nobody_but_the_source_decides_a_handover() {
     assert_moved(&world);
 }
 
-/// Rule 13: from the decision until the target runs or is gone, the source answers for it: whoever asks may not hear
-/// the target. To the target itself the name is free.
+/// Rule 13: from the decision until the target runs or is gone, the source answers for the target, which the asker may
+/// be unable to reach. For the target itself the name is free.
 #[test]
 fn a_source_that_has_decided_answers_for_its_target() {
     let (mut world, owner, target, third) = offered(56);
@@ -97,7 +97,7 @@ fn a_source_that_has_decided_answers_for_its_target() {
     assert_eq!(verdict_for(&target), Verdict::Ok);
 }
 
-/// H3: one epoch is one owner's: an offer of the epoch under which the source has the name is none.
+/// H3: an epoch belongs to one owner, so an offer of the source's own epoch is invalid.
 #[test]
 fn an_offer_of_the_sources_own_epoch_is_refused() {
     let (mut world, owner, others) = World::owned(53, 3, &Setup::default());
@@ -130,8 +130,7 @@ fn an_offer_of_the_sources_own_epoch_is_refused() {
     assert_eq!(replies.filter(|(.., message)| is_refusal(message)).count(), 1);
 }
 
-/// Rule 18: who accepts what is no longer offered is told so, or it stands by for as long as the source
-/// lives, and refuses the name to everybody.
+/// Rule 18: otherwise the target would wait for as long as the source lives, and refuse the name to all other nodes.
 #[test]
 fn who_accepts_too_late_is_told_so() {
     let (mut world, owner, _) = World::owned(54, 3, &Setup::default());
@@ -149,7 +148,7 @@ fn who_accepts_too_late_is_told_so() {
     assert_eq!(incoming(&world), []);
 }
 
-/// Rule 18: a drain does not wait for a replica that has said that it keeps nothing.
+/// Rule 18: a drain does not wait for a replica that has refused the checkpoint.
 #[test]
 fn what_every_replica_refuses_is_released_at_once() {
     let (mut world, owner, keeper) = World::with_a_keeper(55);
@@ -161,7 +160,7 @@ fn what_every_replica_refuses_is_released_at_once() {
     assert_eq!(world.told(&owner, released), 1);
 }
 
-/// Rule 18: what was accepted lapses when its target takes nothing any more.
+/// Rule 18: an acceptance lapses when the target stops accepting tasks.
 #[test]
 fn a_target_that_is_cordoned_lets_go_of_what_it_has_accepted() {
     let (mut world, owner, target, _) = offered(57);
@@ -175,8 +174,8 @@ fn a_target_that_is_cordoned_lets_go_of_what_it_has_accepted() {
     world.assert_no_overlap();
 }
 
-/// A target that drains does not leave it to gossip to tell its source, and if that has decided meanwhile,
-/// says it again: it is the next one's.
+/// A draining target does not rely on gossip to inform the source. It repeats the refusal if the source has decided
+/// meanwhile, so that the next node gets the task.
 #[test]
 fn a_target_that_drains_tells_its_source() {
     let (mut world, owner, target, _) = offered(56);
@@ -195,7 +194,7 @@ fn a_target_that_drains_tells_its_source() {
     assert_eq!(refusals(&world), 2);
 }
 
-/// A cluster in which the word of a decision does not arrive: the source, its target, another node.
+/// Returns a cluster in which the `Transferred` message does not arrive, with the source, the target and a third node.
 fn decided(seed: u64) -> (World, SessionId, SessionId, SessionId) {
     let (mut world, owner, others) = World::owned(seed, 3, &Setup::default());
     world.blocked = Some(|_, _, message| is_transferred(message));
@@ -212,19 +211,19 @@ fn is_decided(world: &World, owner: &SessionId) -> bool {
     matches!(world.claim_of(owner, "a").unwrap().phase, Phase::Transferred { .. })
 }
 
-/// To whom a node has said something, in order.
+/// Returns the recipients of a node's matching messages, in order.
 fn told(world: &World, by: &SessionId, what: fn(&Message) -> bool) -> Vec<SessionId> {
     let said = world.sent.iter().filter(|(_, from, _, m)| from == by && what(m));
     said.map(|(_, _, to, _)| to.clone()).collect()
 }
 
-/// One node hears by gossip what another has published.
+/// Delivers a claim to one node by gossip.
 fn gossip(world: &mut World, at: &SessionId, claim: Claim) {
     let (of, name) = (claim.session.clone(), claim.name.clone());
     world.give(at, Event::Claims { of, changes: vec![(name, Some(claim))] });
 }
 
-/// Rule 18: a target that is seen to have let go of what it accepted has not taken it.
+/// Rule 18: a target whose claim is `Released` has not taken the task.
 #[test]
 fn what_a_target_has_let_go_of_goes_to_the_next_one() {
     let (mut world, owner, target, third) = decided(58);
@@ -233,14 +232,14 @@ fn what_a_target_has_let_go_of_goes_to_the_next_one() {
     gossip(&mut world, &owner, released);
     assert_eq!(world.told(&owner, |n| matches!(n, Notice::Moved { .. })), 0);
     assert_eq!(told(&world, &owner, is_offer), std::slice::from_ref(&third));
-    // Nor is the next one told of a decision before it has accepted.
+    // The next target gets no decision before it has accepted.
     world.sent.clear();
     world.give(&owner, Event::LinkUp { with: third });
     assert_eq!(told(&world, &owner, is_transferred), []);
 }
 
-/// Rule 18: decided, and the target is gone: the task goes to the next one, unless somebody has it above the
-/// target's claim.
+/// Rule 18: if the target is gone after the decision, the task goes to the next node, unless another claim is above the
+/// target's.
 #[test]
 fn after_the_death_of_a_target_only_a_claim_above_its_own_counts() {
     for (above, offers) in [(true, 0), (false, 1)] {
@@ -256,7 +255,7 @@ fn after_the_death_of_a_target_only_a_claim_above_its_own_counts() {
     }
 }
 
-/// A decision that was lost with a link is told again as soon as there is one, to whom it concerns.
+/// A decision that was lost with a link is resent as soon as the link is back, and only to its target.
 #[test]
 fn a_decision_is_told_again_on_a_new_link_to_its_target() {
     let (mut world, owner, target, third) = decided(60);
@@ -267,7 +266,7 @@ fn a_decision_is_told_again_on_a_new_link_to_its_target() {
     assert_eq!(told(&world, &owner, is_transferred), [target]);
 }
 
-/// The sealed state is at the target, which counts as one holder however often it was one.
+/// The target has the final checkpoint, and is listed once even though it was a replica before.
 #[test]
 fn a_target_that_was_a_replica_is_named_as_one_holder() {
     let (mut world, owner, others) = World::owned(61, 2, &Setup::default());
@@ -278,7 +277,7 @@ fn a_target_that_was_a_replica_is_named_as_one_holder() {
     assert_eq!(world.claim_of(&owner, "a").unwrap().replicas, [others[0].node.clone()]);
 }
 
-/// An offer of what is claimed by `claim`.
+/// Builds an offer of the task that `claim` names.
 fn offer(world: &World, claim: &Claim, epoch: Epoch) -> Message {
     Message::Offer {
         claim: claim.clone(),
@@ -303,7 +302,6 @@ fn an_offer_under_unknown_terms_is_refused() {
     assert_eq!(incoming(&world), []);
 }
 
-/// A session speaks for its own claims alone.
 #[test]
 fn nobody_offers_what_another_has() {
     let (mut world, owner, others) = World::owned(62, 3, &Setup::default());
@@ -315,7 +313,7 @@ fn nobody_offers_what_another_has() {
     assert_eq!(incoming(&world), []);
 }
 
-/// L2: what a target would have is above every epoch that it has seen, whoever had that.
+/// L2: a target's new epoch must be above every epoch that it has seen of any node.
 #[test]
 fn an_offer_below_an_epoch_that_was_seen_is_refused() {
     let (mut world, owner, others) = World::owned(63, 3, &Setup::default());
@@ -334,7 +332,7 @@ fn an_offer_below_an_epoch_that_was_seen_is_refused() {
     assert_eq!(incoming(&world), []);
 }
 
-/// H1: what was decided stands, whatever comes later of the time before.
+/// H1: a decision stands, even if older messages arrive after it.
 #[test]
 fn a_decision_cannot_be_withdrawn() {
     let (mut world, owner, _) = World::owned(64, 3, &Setup::default());
@@ -351,8 +349,8 @@ fn a_decision_cannot_be_withdrawn() {
     assert_eq!(world.claim_of(&target, "a").unwrap().epoch, epoch);
 }
 
-/// Rules 2 and 18: a header is faster than links and gossip under load. What is decided is not released,
-/// or the target would let go of it before it hears of the decision.
+/// Rules 2 and 18: under load a header is faster than links and gossip. It must not release a transferred claim, or the
+/// target would withdraw before it learns of the decision.
 #[test]
 fn a_header_that_overtakes_a_decision_does_not_undo_it() {
     let (mut world, owner, target, _) = offered(65);
@@ -376,7 +374,7 @@ fn a_header_that_overtakes_a_decision_does_not_undo_it() {
     assert_moved(&world);
 }
 
-/// What has stopped is not kept waiting for an answer as what runs is: whoever can may have it.
+/// A stopped task does not wait for an answer as a running one does: any eligible node may take it.
 #[test]
 fn what_has_stopped_waits_for_no_answer() {
     let (mut world, owner, others) = in_a_long_step(43);
@@ -393,7 +391,7 @@ fn what_has_stopped_waits_for_no_answer() {
     assert!(gap < S * 5, "{gap:?} without a copy, and the third one was there all the time");
 }
 
-/// An offer that is late is repeated once a second, whatever happens meanwhile to its name.
+/// An unanswered offer is repeated once a second, however often the task commits.
 #[test]
 fn an_offer_is_not_repeated_at_every_step() {
     let (mut world, owner, _) = World::owned(3, 2, &Setup::default());
@@ -406,7 +404,7 @@ fn an_offer_is_not_repeated_at_every_step() {
     assert!(offers <= 14, "{offers} offers in 12 seconds");
 }
 
-/// A target that has let go of a name, and forgotten it, says so: its source would tell it for ever.
+/// A target that has withdrawn and forgotten the name must refuse, or the source would resend the decision forever.
 #[test]
 fn a_decision_that_means_nothing_to_its_target_is_refused() {
     let (mut world, owner, others) = World::owned(67, 3, &Setup::default());
@@ -421,7 +419,7 @@ fn a_decision_that_means_nothing_to_its_target_is_refused() {
     assert!(world.sent.iter().any(|(_, from, to, m)| (from, to, m) == (&said.0, &said.1, &said.2)));
 }
 
-/// A withdrawal of an earlier offer may come after a newer one was accepted: it takes back nothing but its own.
+/// The withdrawal of an earlier offer may arrive after a newer offer was accepted.
 #[test]
 fn a_withdrawal_takes_back_its_own_offer_alone() {
     let (mut world, owner, _) = in_a_long_step(18);
@@ -439,7 +437,7 @@ fn a_withdrawal_takes_back_its_own_offer_alone() {
     assert_eq!(incoming(&world), []);
 }
 
-/// Rule 23: what is cancelled or paused while its state is on the way is not run where it arrives.
+/// Rule 23: the command arrives while the state is on its way.
 #[test]
 fn what_is_cancelled_or_paused_on_the_way_does_not_start_where_it_arrives() {
     for (seed, want) in [(70, Want::Cancel), (71, Want::Pause)] {
@@ -483,7 +481,7 @@ fn a_target_whose_source_dies_after_the_decision_waits_for_a_slow_replica() {
     assert_moved(&world);
 }
 
-/// The target is given up in the instant in which the drain has to end, and only it had the sealed state.
+/// The target is declared gone just as the drain has to end, and only the target had the final checkpoint.
 #[test]
 fn a_hurried_source_whose_target_has_just_gone_gives_the_state_to_a_replica() {
     let (mut world, owner, _) = World::owned(41, 3, &Setup::default());

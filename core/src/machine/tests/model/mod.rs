@@ -1,8 +1,8 @@
-//! One task on three real machines, for a model checker: messages in every order, crashes, cuts, drains and
-//! lost messages at every moment, as many of each as a bound allows.
+//! One task on three real machines, for a model checker. Messages arrive in every order, and crashes, partitions,
+//! drains and lost messages happen at every moment, as many of each as a `Bound` allows.
 //!
-//! Time passes only when every message has arrived, and then until something follows from it: what is late is
-//! lost. So a timeout means a fault, and there are few moments to tell apart.
+//! Time passes only when every message has arrived, and only until a machine reacts, so a late message counts as lost.
+//! A timeout therefore means a fault, which keeps the number of distinct states small.
 
 mod node;
 mod properties;
@@ -24,23 +24,22 @@ use properties::Observed;
 
 const NODES: usize = 3;
 
-/// What is checked.
+/// The limits of one model check.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bound {
     pub mode: Mode,
     /// Whether messages from one node to another arrive in the order in which they were sent, or in any.
     pub in_order: bool,
-    /// What goes wrong on a path, each as often as it is listed, at any moments and in any order.
+    /// The faults on a path. Each happens as often as it is listed, at any moment and in any order.
     pub faults: &'static [Fault],
     /// How many nodes drain.
     pub drains: u8,
-    /// Calls of `run`, one at a node; without any the task runs from the beginning.
+    /// The number of calls of `run`, each on one node. With zero, the task runs from the beginning.
     pub runs: u8,
-    /// A rule that is not kept (the controls).
+    /// A planted bug, for the controls.
     pub bug: Option<Bug>,
 }
 
-/// What can go wrong.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Fault {
     /// A message is lost.
@@ -49,13 +48,12 @@ pub(super) enum Fault {
     Twice,
     /// A process ends at once.
     Crash,
-    /// A node is cut off from all others, both ways, until some later time.
+    /// A node is isolated in both directions, until some later time.
     Cut,
-    /// A loop that is told to stop is in a long step: time passes before it ends, or is dropped.
+    /// A stopping loop is in a long step: time passes before the step ends or is dropped.
     LongStep,
 }
 
-/// A message under way.
 #[derive(Clone, Debug)]
 struct Flying {
     from: usize,
@@ -64,44 +62,44 @@ struct Flying {
     digest: u128,
 }
 
-/// All there is at one moment.
+/// One state of the model.
 #[derive(Clone)]
 pub(super) struct Cluster {
     now: Time,
     nodes: Vec<Node>,
     flying: Vec<Flying>,
-    /// Who is cut off.
+    /// The isolated node.
     cut: Option<usize>,
-    /// Left of the bound.
+    /// What remains of the bound.
     faults: Vec<Fault>,
     drains: u8,
     runs: u8,
-    /// Nothing follows any more from time that passes.
+    /// Whether the passing of time has no further effect.
     calm: bool,
     observed: Observed,
 }
 
-/// What happens next. A message is named by its place among those under way.
+/// A transition. A message is named by its index among the messages in flight.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Step {
     Arrives(usize),
     /// `run` is called.
     Run(usize),
-    /// The step under way ends, and with it the loop that was told to stop.
+    /// The current step ends, and with it the stopping loop.
     Boundary(usize),
     TimePasses,
-    /// All hear each other again.
+    /// The partition ends.
     Heal,
     Drain(usize),
     // The faults.
     Lost(usize),
-    /// It arrives, and will once more.
+    /// The message arrives, and a duplicate stays in flight.
     ArrivesTwice(usize),
     /// The process ends at once.
     Crash(usize),
-    /// A node is cut off from all others, both ways.
+    /// A node is isolated in both directions.
     Cut(usize),
-    /// The step of a loop that was told to stop is a long one.
+    /// A stopping loop turns out to be in a long step.
     Lingers(usize),
 }
 
@@ -143,7 +141,7 @@ impl Cluster {
         cluster
     }
 
-    /// Everything arrives in the order in which it was sent, and time passes, until nothing happens any more.
+    /// Delivers all messages in order and lets time pass, until nothing happens any more.
     fn settle(&mut self) {
         self.calm = false;
         while !self.calm {
@@ -172,7 +170,7 @@ impl Cluster {
         self.nodes[a].is_alive() && self.nodes[b].is_alive() && !apart
     }
 
-    /// The links of a node break, and what is under way on them is lost.
+    /// Breaks a node's links, and drops the messages in flight on them.
     fn unlink(&mut self, at: usize, refused: bool, break_off: impl FnOnce(&mut Self)) {
         let peers: Vec<usize> = (0..NODES).filter(|o| *o != at && self.reach(*o, at)).collect();
         break_off(self);
@@ -240,7 +238,7 @@ impl Cluster {
         self.nodes.iter_mut().for_each(|node| node.refresh(self.now));
     }
 
-    /// What a step is, for people.
+    /// Describes a step for a failure message.
     fn tell(&self, step: Step) -> String {
         match step {
             Step::Arrives(which) | Step::Lost(which) | Step::ArrivesTwice(which) => {
@@ -275,7 +273,7 @@ impl Step {
     }
 }
 
-/// How it came to the last state of a path, for people.
+/// Describes the steps of a path for a failure message.
 pub(super) fn story(path: Path<Cluster, Step>) -> String {
     let mut story = String::new();
     for (state, step) in path.into_vec() {
@@ -304,7 +302,7 @@ impl fmt::Debug for Cluster {
 }
 
 impl Bound {
-    /// In the thread that looks at it.
+    /// Plants the bug in the calling thread, since the checker uses several.
     fn plant(&self) {
         #[cfg(debug_assertions)]
         crate::planted::plant(self.bug);

@@ -27,11 +27,10 @@ pub(super) struct Running {
     pub lease: Lease,
     pub lineage: Vec<Ancestor>,
     pub seq: u64,
-    /// Its last commit.
     kept: Option<(Header, Bytes)>,
-    /// Told to stop, and when the step under way is dropped.
+    /// If the loop was asked to stop, the time at which its step is dropped.
     stop: Option<Time>,
-    /// The step under way is a long one.
+    /// Whether the current step is a long one.
     long: bool,
 }
 
@@ -48,18 +47,18 @@ pub(super) struct Published {
 #[derive(Clone)]
 pub(super) struct Node {
     me: usize,
-    /// None: its process has ended.
+    /// `None` once the process has ended.
     pub machine: Option<Arc<Machine>>,
-    /// Of all of it; none while it changes.
+    /// The digest of the whole node, or `None` while the node changes.
     digest: Option<u128>,
     pub copy: Option<Running>,
     /// State, version, watermark, released.
     pub header: (NodeState, u64, u64, Vec<u64>),
-    /// What gossip has brought of each, its own included.
+    /// What gossip has brought of each node, including this one.
     pub known: Vec<Arc<Published>>,
-    /// Send time of the newest datagram of each that has come.
+    /// The send time of the newest datagram received from each node.
     pub heard: Vec<Time>,
-    /// Whom its failure detector holds for dead.
+    /// The nodes that the failure detector suspects.
     pub suspects: Vec<bool>,
     /// What lookups answer.
     pub owner: Option<Claim>,
@@ -102,7 +101,7 @@ impl Node {
         self.machine.is_some()
     }
 
-    /// Takes tasks.
+    /// Whether the node accepts tasks.
     pub(crate) fn is_up(&self) -> bool {
         self.machine.as_ref().is_some_and(|machine| machine.state() == NodeState::Up)
     }
@@ -111,12 +110,12 @@ impl Node {
         self.copy.as_ref().is_some_and(|copy| copy.stop.is_some())
     }
 
-    /// Will have stopped before any time passes.
+    /// Whether the loop will stop before any time passes.
     pub(crate) fn is_about_to_stop(&self) -> bool {
         self.copy.as_ref().is_some_and(|copy| copy.stop.is_some() && !copy.long)
     }
 
-    /// The step under way takes long.
+    /// Makes the current step a long one.
     pub(crate) fn linger(&mut self) {
         if let Some(copy) = &mut self.copy {
             copy.long = true;
@@ -124,12 +123,12 @@ impl Node {
         }
     }
 
-    /// Its datagrams go, and its heart stands still: gossip is silent (Rule 2).
+    /// A fenced node sends datagrams, but no gossip and no heartbeats (Rule 2).
     pub(crate) fn is_fenced(&self) -> bool {
         self.header.0.is_fenced()
     }
 
-    /// What its process had is gone, but for what others know.
+    /// Ends the process. Only what other nodes know of it remains.
     pub(crate) fn end(&mut self) {
         self.machine = None;
         self.copy = None;
@@ -141,7 +140,7 @@ impl Node {
         self.digest.unwrap_or_default()
     }
 
-    /// To be called once it has changed.
+    /// Recomputes the digest. Call this after each change.
     pub(crate) fn refresh(&mut self, now: Time) {
         if self.digest.is_none() {
             let versions: Vec<u64> = self.known.iter().map(|known| known.version).collect();
@@ -151,12 +150,12 @@ impl Node {
     }
 }
 
-/// Every state is its number of commits.
+/// A task's state is its number of commits.
 fn state_of(seq: u64) -> Bytes {
     Bytes::copy_from_slice(&seq.to_le_bytes())
 }
 
-/// What only says who lives: it goes at once, like datagrams.
+/// Whether a message is only about liveness. Such messages arrive at once, like datagrams.
 fn is_ambient(message: &Message) -> bool {
     let decides =
         matches!(message, Message::Relay { .. } | Message::Vote { .. } | Message::Votes { .. });
@@ -174,7 +173,7 @@ impl Cluster {
         }
     }
 
-    /// The machine's actions are carried out, and what they bring about at once.
+    /// Carries out a machine's actions, and delivers the events that they cause at once.
     pub(super) fn perform(&mut self, at: usize) {
         let mut follows = VecDeque::new();
         while let Some(machine) = &mut self.nodes[at].machine
@@ -322,7 +321,7 @@ impl Cluster {
         self.stopped(at, sealed);
     }
 
-    /// Steps that are longer than their grace are dropped, and the last commit stands.
+    /// Drops the steps that have outlasted their grace period. The last commit stands.
     pub(super) fn drop_late(&mut self) {
         for at in 0..NODES {
             let copy = self.nodes[at].copy.as_ref();

@@ -1,4 +1,4 @@
-//! What must hold in every state, and what must be found in some.
+//! Properties that must hold in every state, and situations that some state must show.
 
 use stateright::Property;
 
@@ -12,13 +12,13 @@ use crate::lease::Epoch;
 use crate::message::Message;
 use crate::mode::Mode;
 
-/// The epoch of a name that nobody has heard of.
+/// The first epoch of a new name.
 const FIRST: u64 = 1_700_000_000;
 
-/// What a neutral observer has seen that the present does not show.
+/// Facts about the path so far that the current state does not show.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Observed {
-    /// Something has gone wrong that can make two copies.
+    /// Whether a fault has occurred that can lead to two copies.
     pub faulty: bool,
     /// The highest epoch that each node has published, and has read of others.
     published: [Epoch; NODES],
@@ -29,13 +29,13 @@ pub(super) struct Observed {
     lowered: bool,
     /// A source ran on beside its target (H1).
     beside: bool,
-    /// A source ran again, or still, what it had given away (H2).
+    /// A source ran a task that it had transferred (H2).
     again: bool,
     /// The epoch of the last copy that each node began.
     began: [Epoch; NODES],
     /// A node began a copy twice (H3).
     twice: bool,
-    /// The answer to a handover was lost: its source cannot tell what has come of it.
+    /// An answer in a handover was lost, so the source does not know the outcome.
     ambiguous: bool,
 }
 
@@ -86,7 +86,7 @@ impl Cluster {
         self.nodes.iter().filter(|node| node.copy.is_some()).count()
     }
 
-    /// All that live have had the time to hear all there is, and to do what follows.
+    /// Whether all live nodes have had time to receive everything and to react.
     fn is_settled(&self) -> bool {
         self.calm && self.cut.is_none()
     }
@@ -98,7 +98,7 @@ impl Cluster {
         owners.all(|owner| Some(owner) == first)
     }
 
-    /// Exactly one copy is left, if anybody can run it and it was ever begun.
+    /// Whether exactly one copy is left, provided that the task was started and some node can run it.
     fn has_one_copy(&self, bound: &Bound) -> bool {
         let begun = bound.runs == 0 || self.runs < bound.runs;
         self.copies() == usize::from(begun)
@@ -124,7 +124,7 @@ impl Cluster {
     }
 }
 
-/// By their identifiers in docs/internals/protocol.md, section 3.
+/// The properties are named by their identifiers in the protocol.
 pub(super) fn all() -> Vec<Property<Bound>> {
     vec![
         Property::always("L1", |_, cluster: &Cluster| !cluster.is_settled() || cluster.agrees()),

@@ -1,4 +1,4 @@
-//! Time: it passes for all at once, until something follows from it.
+//! Time in the model. It passes for all nodes at once, until a machine reacts.
 
 use std::fmt::{self, Debug, Write};
 use std::sync::Arc;
@@ -43,12 +43,12 @@ pub(super) fn timing(mode: Mode) -> Timing {
     }
 }
 
-/// A hash of everything that can be seen of a value, but for what time it is: only ages are compared.
+/// Hashes the `Debug` text of a value, with each point in time replaced by its distance from `now`.
 pub(super) fn digest_at(now: Time, of: &impl Debug) -> u128 {
     struct Hashed {
         now: i128,
         hash: Xxh3,
-        /// A point in time follows.
+        /// Whether the next text is a point in time.
         time: bool,
     }
     impl Write for Hashed {
@@ -71,7 +71,7 @@ pub(super) fn digest_at(now: Time, of: &impl Debug) -> u128 {
 }
 
 impl Cluster {
-    /// Longer than any time that a machine waits for something here.
+    /// The number of time steps that outlasts every timeout of a machine here.
     fn calm_after() -> u32 {
         let timing = timing(Mode::Available);
         let longest = timing.alone_after + timing.silence_floor * 2;
@@ -95,7 +95,7 @@ impl Cluster {
         self.calm = !self.nodes.iter().any(Node::is_stopping);
     }
 
-    /// Datagrams and gossip go between all that reach each other, and every machine looks at its clock.
+    /// Exchanges datagrams and gossip between all connected nodes, and ticks every machine.
     fn round(&mut self) {
         let now = self.now;
         let pairs = (0..NODES).flat_map(|to| (0..NODES).map(move |from| (from, to)));
@@ -121,7 +121,7 @@ impl Cluster {
         }
     }
 
-    /// One arrives that echoes what was sent then.
+    /// Returns the arrival of a datagram that echoes the send time `echoed`.
     pub(super) fn datagram(&mut self, from: usize, to: usize, echoed: Time) -> Event {
         self.nodes[to].heard[from] = self.now;
         let (state, version, watermark, released) = self.nodes[from].header.clone();
@@ -129,7 +129,7 @@ impl Cluster {
         Event::Heard { from, state, version, watermark, released, echoed }
     }
 
-    /// Brings all that is new, of third nodes too.
+    /// Delivers everything new that `from` knows, also about third nodes.
     pub(super) fn gossip(&mut self, from: usize, to: usize) {
         for of in (0..NODES).filter(|of| *of != to) {
             let new = self.nodes[from].known[of].clone();

@@ -27,7 +27,7 @@ impl Supervised {
         (0..count).map(neighbour).filter(|task| self.world.running(task).is_empty()).collect()
     }
 
-    /// Has a task that runs report that it waits, or that it wants to wake.
+    /// Makes a running task report that it waits, or that it wants to wake.
     fn report(&mut self, task: &str, resting: bool) {
         for at in self.world.running(task) {
             let epoch = self.world.claim_of(&at, task).unwrap().epoch;
@@ -57,7 +57,7 @@ fn healthy_tasks_in_long_steps_run_within_30_s_of_a_second_crash() {
             }
             cluster.run_for(apart);
             cluster.crash_with("n00");
-            // After the last process, a node first has to start, and to look for others.
+            // If the last process died, a node first has to start and to look for peers.
             let boot = if cluster.living().is_empty() { back + S * 5 } else { Duration::ZERO };
             cluster.run_for(S * 30 + boot);
             assert_eq!(cluster.stalled(100), [""; 0], "{what}");
@@ -115,7 +115,7 @@ fn a_suspect_that_has_resumed_is_not_parked_again_by_a_deploy() {
     assert_eq!(cluster.stalled(30), [""; 0]);
 }
 
-/// Its steps end only when it moves, as those of a task that serves messages in a loop do.
+/// The task's steps end only when it moves, like those of a task that serves messages in a loop.
 #[test]
 fn a_step_that_ends_in_a_handover_clears_the_deaths_of_its_task() {
     let mut cluster = crowded(3, false, S * 10, S, 0);
@@ -174,7 +174,7 @@ fn a_task_that_a_message_crashes_costs_three_processes() {
     }
 }
 
-/// A kill from outside comes first, so nothing tells the poison task from the other suspects beforehand.
+/// A kill from outside comes first, so nothing distinguishes the poison task from the other suspects.
 #[test]
 fn a_task_that_crashes_within_a_second_among_50_suspects_costs_three_processes() {
     // With three nodes, a sixth of all tasks is in both processes.

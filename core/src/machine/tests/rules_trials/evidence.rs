@@ -1,4 +1,4 @@
-//! Trials where the evidence is poor: the taker saw no death, gossip is late, or the task dies after another time each try.
+//! Isolated retries with poor evidence: the new owner saw no death, gossip is late, or the time until the crash varies.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn setup(durable: bool) -> Setup {
     Setup { replicas: 2, durable, ..Setup::default() }
 }
 
-/// Each taker is a process that was started after the death.
+/// Each new owner is a process that started after the death.
 #[test]
 #[ignore = "slow"]
 fn a_killer_that_only_one_node_can_run_costs_three_processes() {
@@ -32,7 +32,7 @@ fn a_killer_that_only_one_node_can_run_costs_three_processes() {
     }
 }
 
-/// Has "p" end its processes after these times, in milliseconds, and after the last of them from then on.
+/// Makes "p" crash its successive processes after these times, in milliseconds. The last time repeats.
 fn dies_after(cluster: &mut Supervised, times: &[u32]) {
     cluster.world.steps.insert(name("p"), S * 1000);
     cluster.world.start(&cluster.nodes[0].clone(), "p");
@@ -56,7 +56,7 @@ fn a_killer_that_was_quicker_the_second_time_costs_three_processes() {
     }
 }
 
-/// Its process dies while a neighbour is on trial.
+/// The poison task crashes its process during a neighbour's isolated retry.
 #[test]
 #[ignore = "slow"]
 fn a_killer_that_outlives_its_trial_costs_two_more_at_most_and_no_neighbour_stays_held_back() {
@@ -109,7 +109,7 @@ fn a_death_counts_although_the_task_was_last_heard_to_recover() {
     assert_eq!(world.claim_of(&world.runner("a"), "a").unwrap().deaths.all(), 1);
 }
 
-/// "q" runs beside a trial when it first ends a process: nobody can tell then that the task on trial did not.
+/// "q" first crashes a process during another task's isolated retry, so that task looks guilty at first.
 #[test]
 #[ignore = "slow"]
 fn no_neighbour_stays_held_back_for_a_second_killer_beside_its_trial() {
@@ -166,7 +166,7 @@ fn a_task_on_trial_does_not_stay_held_back_for_a_killer_that_came_by() {
     }
 }
 
-/// The first release reads the count, and would hold the task back at its next start.
+/// The first release reads the count, and would quarantine the task at its next start.
 #[test]
 fn old_deaths_do_not_count_against_a_task_that_was_mended_and_resumed() {
     for durable in [false, true] {
@@ -186,7 +186,7 @@ fn old_deaths_do_not_count_against_a_task_that_was_mended_and_resumed() {
     }
 }
 
-/// Their trials would take twice as long as somebody took to resume it, one after the other.
+/// Otherwise the neighbours' retries would run one after the other, each for twice the time until the resume.
 #[test]
 fn neighbours_in_long_steps_do_not_wait_for_trials_when_a_killer_is_resumed_in_vain() {
     for durable in [false, true] {
@@ -207,7 +207,7 @@ fn neighbours_in_long_steps_do_not_wait_for_trials_when_a_killer_is_resumed_in_v
     }
 }
 
-/// A cluster in which "p" is held back, and resumed in vain while these nodes are cordoned.
+/// Returns a cluster in which the quarantined "p" was resumed while its owner, or `all` nodes, were cordoned.
 fn resumed_behind_a_cordon(durable: bool, all: bool) -> Supervised {
     let mut cluster = Supervised::new(7, 3, &setup(durable), MS * 300, S);
     cluster.poison(&["p"], MS * 100);
@@ -234,7 +234,7 @@ fn a_resumed_killer_that_its_owner_cannot_run_ends_one_more_process() {
     }
 }
 
-/// The task neither stays held back, nor begins to count from zero.
+/// The task neither stays quarantined nor restarts its count from zero.
 #[test]
 fn a_new_trial_outlives_a_restart_of_all_nodes() {
     let mut cluster = resumed_behind_a_cordon(true, true);
@@ -247,7 +247,7 @@ fn a_new_trial_outlives_a_restart_of_all_nodes() {
     cluster.assert_neighbours("after the restart");
 }
 
-/// People resume again when nothing seems to happen.
+/// Operators resume again when nothing seems to happen.
 #[test]
 fn a_resumed_killer_says_that_it_needs_a_node_and_a_second_resume_forgives_nothing() {
     for durable in [false, true] {

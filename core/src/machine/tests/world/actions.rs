@@ -1,4 +1,4 @@
-//! Events into a machine, and its actions carried out.
+//! Delivers events to a machine, and carries out its actions.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -126,7 +126,7 @@ impl World {
                 let full = self.nodes[session].disk_full;
                 let error = full.then(|| "no space left".to_owned());
                 if let Some(node) = self.nodes.get_mut(session).filter(|_| !full) {
-                    // As the store does: the better end, and what any of its phase brought.
+                    // Like the real store, keep the better end, and the output of any end with the same phase.
                     let known = node.disk.runs.remove(&(name.clone(), run));
                     let known = known.and_then(|run| run.end).filter(|(known, _)| {
                         known.claim.phase == end.claim.phase || known.claim.beats(&end.claim)

@@ -1,4 +1,4 @@
-//! What a test breaks: the network, particular messages, a process at a particular moment.
+//! The faults that a test can inject: partitions, lost or delayed messages, and crashes at a chosen action.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ pub(in super::super) enum Fate {
     Late(Duration),
 }
 
-/// A fault of the links that a test orders: the next `times` messages that match.
+/// A fault that hits the next `times` matching messages.
 #[derive(Clone, Debug)]
 pub(in super::super) struct Fault {
     pub hits: fn(&Message) -> bool,
@@ -24,7 +24,7 @@ pub(in super::super) struct Fault {
     pub times: usize,
 }
 
-/// Faults of all links, by chance.
+/// The probabilities of random faults on all links.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in super::super) struct Noise {
     pub lose: f64,
@@ -36,14 +36,14 @@ pub(in super::super) struct Noise {
 #[derive(Clone, Debug)]
 pub(in super::super) struct Trip {
     pub task: &'static str,
-    /// The acting session, whether it runs the action's task at that moment, and the action.
+    /// Gets the acting session, whether it runs the action's task at that moment, and the action.
     pub at: fn(&SessionId, bool, &Action) -> bool,
-    /// None: whoever acts.
+    /// The session to kill. `None` kills the acting session.
     pub victim: Option<SessionId>,
 }
 
 impl World {
-    /// Cuts datagrams and streams from one node to another.
+    /// Blocks datagrams and streams from one node to another.
     pub(in super::super) fn cut(&mut self, from: &SessionId, to: &SessionId) {
         self.cuts.insert((from.node.clone(), to.node.clone()));
         self.at(Duration::from_secs(5), Due::LinkCheck { a: from.clone(), b: to.clone() });
@@ -54,7 +54,7 @@ impl World {
         self.cut(b, a);
     }
 
-    /// Cuts every path between two groups.
+    /// Blocks every path between two groups.
     pub(in super::super) fn split(&mut self, a: &[SessionId], b: &[SessionId]) {
         for x in a {
             for y in b {
@@ -83,7 +83,7 @@ impl World {
         }
     }
 
-    /// Cuts one node off from all others.
+    /// Blocks every path between one node and all others.
     pub(in super::super) fn isolate(&mut self, node: &SessionId) {
         for other in self.nodes.keys().cloned().collect::<Vec<_>>() {
             if other.node != node.node {
@@ -104,14 +104,14 @@ impl World {
         }
     }
 
-    /// Undoes the cuts between two nodes.
+    /// Ends the partition between two nodes.
     pub(in super::super) fn mend(&mut self, a: &SessionId, b: &SessionId) {
         self.cuts.remove(&(a.node.clone(), b.node.clone()));
         self.cuts.remove(&(b.node.clone(), a.node.clone()));
         self.at(MS * 100, Due::LinkCheck { a: a.clone(), b: b.clone() });
     }
 
-    /// Everybody's gossip has forgotten a dead session; only the machines remember it.
+    /// Removes a dead session from every node's gossip. Only the machines still remember it.
     pub(in super::super) fn gossip_forgets(&mut self, session: &SessionId) {
         for node in self.nodes.values_mut().filter(|node| node.session != *session) {
             node.gossip.remove(session);

@@ -13,7 +13,7 @@ use crate::ids::{Name, SessionId};
 use crate::io::Event;
 use crate::record::{Load, NodeRecord, NodeState};
 
-/// What a datagram says: state, version, watermark, released.
+/// A datagram's state, version, watermark and released claim numbers.
 pub(crate) type Says = (NodeState, u64, u64, Vec<u64>);
 
 /// What one session publishes, as gossip carries it.
@@ -29,7 +29,7 @@ pub(super) struct Published {
 }
 
 impl World {
-    /// Datagrams to everybody, and a gossip exchange with everybody.
+    /// Sends a datagram to every peer, and exchanges gossip with each.
     pub(super) fn round(&mut self, session: &SessionId) {
         if !self.is_alive(session) {
             return;
@@ -53,7 +53,7 @@ impl World {
         self.suspect(session);
     }
 
-    /// Sends a datagram; how long it takes.
+    /// Sends a datagram, and returns its delay.
     pub(super) fn datagram(&mut self, from: &SessionId, to: &SessionId, probe: bool) -> Duration {
         let delay = MS * self.rng.random_range(1..3);
         if let Some(node) = self.nodes.get(from).filter(|node| node.alive) {
@@ -91,8 +91,8 @@ impl World {
         }
     }
 
-    /// Both sides end with the newer of what each knows, third sessions included. Where only the
-    /// question arrives, the asked learns the heartbeats in its digest and nothing else.
+    /// Gives both sides the newer of what each knows, also of third sessions. If only the request arrives, its receiver
+    /// learns just the heartbeats in the digest.
     pub(super) fn exchange(&mut self, a: &SessionId, b: &SessionId) {
         if self.is_cut(a, b)
             || !self.is_alive(a)
@@ -102,7 +102,7 @@ impl World {
         {
             return;
         }
-        // What a fenced node sends of gossip is dropped (Rule 2).
+        // A fenced node's gossip is dropped (Rule 2).
         if self.nodes[a].header.0.is_fenced() {
             return;
         }
@@ -152,7 +152,7 @@ impl World {
                     events.push(Event::Heartbeat { of: of.clone() });
                 }
                 if new.version < old.version {
-                    // What is known here is newer; a question alone may have brought a heartbeat there.
+                    // This node's version is newer, but the peer may have a newer heartbeat from a digest.
                     if new.heartbeat > old.heartbeat {
                         Rc::make_mut(old).heartbeat = new.heartbeat;
                     }

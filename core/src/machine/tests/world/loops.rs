@@ -27,11 +27,11 @@ pub(super) struct Loop {
     pub stretch: usize,
     pub stuck: bool,
     pub resumed_at: u64,
-    /// Until then each step commits.
+    /// Until this time, every step commits.
     pub closely_until: Time,
-    /// And the first one from then on.
+    /// The first step after this time commits, to prove that the task has survived.
     pub proof_at: Time,
-    /// Nothing before the first commit of a run.
+    /// `None` before the run's first commit.
     pub committed_at: Option<Time>,
     /// The last commit, as an interrupted step would leave it.
     pub committed: Option<(Header, Bytes)>,
@@ -46,7 +46,7 @@ impl Loop {
     }
 }
 
-/// What a failed run leaves, as a real loop packs it: the machine does not look into it.
+/// Packs a failed run's last state as a real loop does. The machine does not read it.
 fn last_state(header: &Header, state: &Bytes) -> Bytes {
     rmp_serde::to_vec_named(&(header, state)).unwrap().into()
 }
@@ -160,9 +160,9 @@ impl World {
             let session = session.clone();
             return self.crash(&session);
         }
-        // A step that began under a permit that has lapsed must not commit; none starts.
+        // After the permit has lapsed, no step commits and none starts.
         let mut stopping = task.stop.is_some();
-        // A slot is taken at the boundary, not while waiting for it: without one, another step.
+        // The loop takes a transfer slot at a step's boundary. If none is free, it runs another step.
         if task.stop == Some(Stop::WithSlot) && !node.slots.contains(name) {
             stopping = node.slots.admits(name);
             if stopping {
@@ -249,7 +249,7 @@ impl World {
         self.give(session, event);
     }
 
-    /// The step did not end in its grace: it is dropped, and the last commit stands.
+    /// Drops a step that has outlasted its grace period. The last commit stands.
     pub(super) fn grace_over(&mut self, session: &SessionId, name: &Name, generation: u64) {
         if self.is_paused(session) {
             let again = Due::Grace { node: session.clone(), name: name.clone(), generation };
@@ -267,7 +267,7 @@ impl World {
         self.give(session, Event::Stopped { name, epoch, sealed: task.committed, lost });
     }
 
-    /// A task's loop is dropped where it stands, with the runtime it ran on.
+    /// Drops a task's loop at once, as when its runtime shuts down.
     pub(in super::super) fn end_loop(&mut self, at: &SessionId, task: &str) {
         let node = self.nodes.get_mut(at).unwrap();
         let task = node.loops.remove(&name(task)).unwrap();

@@ -1,4 +1,5 @@
-//! A world for the machine alone: virtual time, a network of directed cuts, task loops that count.
+//! A simulated cluster for the machine alone: virtual time, a network with one-way partitions, and task loops that
+//! count.
 //!
 //! Gossip, links, stores and loops are the simplest that keep their contracts, so that a failing
 //! test points at a rule. The same seed gives the same run.
@@ -57,30 +58,30 @@ pub(super) struct Node {
     beaten: BTreeMap<SessionId, Time>,
     suspected: BTreeSet<SessionId>,
     permit: Time,
-    /// From when on what fences stands still.
+    /// The times from which tasks in the fencing modes may start no step.
     fences: Fences,
     /// When its machine is woken next.
     wakes: Time,
-    /// What each kind is to be written in, where that was said.
+    /// The state version that the machine has chosen for each kind.
     pub writes: BTreeMap<Kind, u32>,
     pub notices: Vec<(Time, Notice)>,
     pub replies: BTreeMap<u64, Result<RunId, CallError>>,
     pub owners: BTreeMap<Name, Claim>,
-    /// What was found on disk.
+    /// The runs that were found on disk, each with its best checkpoint.
     pub found: BTreeMap<Name, Option<Header>>,
-    /// Who each name was shown to be with, and since when.
+    /// The owners and phases that lookups have shown for each name, with their times.
     pub shown: BTreeMap<Name, Vec<(Time, SessionId, Phase)>>,
     /// The newest run of each name that this node has shown as ended, and since when.
     pub ended: BTreeMap<Name, (RunId, Time)>,
     pub drained: Option<Time>,
     pub left: Option<Time>,
-    /// How many acknowledged its goodbye, of how many that were told.
+    /// How many peers acknowledged the goodbye, and how many were sent one.
     pub goodbye: Option<(usize, usize)>,
     /// Checkpoints written from now on fail.
     pub disk_full: bool,
-    /// Paused by SIGSTOP until then.
+    /// The end of a pause by SIGSTOP.
     paused: Option<Time>,
-    /// The newest commit of each task that whoever waits for it need wait for no longer.
+    /// For each task, the newest commit for which a forced checkpoint would have returned.
     pub goes_on: BTreeMap<Name, u64>,
     /// Tasks that hold a transfer slot.
     slots: TransferWindow,
@@ -95,7 +96,7 @@ pub(super) struct Node {
 #[derive(Clone, Debug)]
 pub(super) struct World {
     pub now: Time,
-    /// What everybody's wall clock showed when time began, in seconds.
+    /// The wall clock of all nodes at time zero, in seconds.
     pub unix: u64,
     pub nodes: BTreeMap<SessionId, Node>,
     pub stretches: Vec<Stretch>,
@@ -103,9 +104,9 @@ pub(super) struct World {
     queue: BTreeMap<(Time, u64), Due>,
     order: u64,
     cuts: BTreeSet<(NodeId, NodeId)>,
-    /// Of whom gossip takes nothing in: their clocks are days ahead.
+    /// Sessions whose gossip is ignored, as if their clocks were days ahead.
     pub implausible: BTreeSet<SessionId>,
-    /// Pushes on their way: changes within two milliseconds go together.
+    /// Gossip pushes in flight. Changes within two milliseconds travel together.
     pushes: BTreeSet<(SessionId, SessionId)>,
     links: BTreeSet<(SessionId, SessionId)>,
     pub rng: SmallRng,
@@ -119,7 +120,7 @@ pub(super) struct World {
     pub unreadable: BTreeSet<Name>,
     /// Names that the code of a revision cannot open.
     pub unreadable_by: BTreeSet<(Name, &'static str)>,
-    /// How often each of them was tried.
+    /// How often each unreadable task was tried.
     pub refused: BTreeMap<Name, u64>,
     /// Names whose code kills its process.
     pub poison: BTreeSet<Name>,
@@ -127,26 +128,26 @@ pub(super) struct World {
     pub crash_on_wake: BTreeSet<Name>,
     /// How often each other task was allowed to leave a wait.
     pub wakes: BTreeMap<Name, u64>,
-    /// At the end of this step, and of each later one.
+    /// Poison tasks crash at the end of this step, and of each later one.
     pub poison_step: u64,
-    /// Only on nodes of this revision, if any.
+    /// If set, poison tasks crash only on nodes of this revision.
     pub poison_of: Option<&'static str>,
-    /// Messages dropped once, by a test's own rule.
+    /// Each of these drops the next matching message.
     pub lose: Vec<fn(&Message) -> bool>,
-    /// What a test does to particular messages.
+    /// Faults of particular messages.
     pub faults: Vec<Fault>,
-    /// What happens to any message.
+    /// Random faults of all messages.
     pub noise: Noise,
     pub trip: Option<Trip>,
-    /// A tenth of a second, and what has happened in it: a livelock must end a test.
+    /// The current tenth of a second and its number of events, to detect a livelock.
     busy: (u64, u64),
-    /// More than this in a tenth of a second is a livelock (V6).
+    /// More events than this in a tenth of a second count as a livelock (V6).
     pub max_events: u64,
     /// How long one step of a name takes, where it is not [`World::step`].
     pub steps: BTreeMap<Name, Duration>,
-    /// Messages that a test loses for as long as it likes: from, to, what.
+    /// Drops all matching messages while it is set. Gets the sender, the recipient and the message.
     pub blocked: Option<fn(&SessionId, &SessionId, &Message) -> bool>,
-    /// How long after a change a node tells others of it by gossip.
+    /// How long after a change a node pushes it by gossip.
     pub pushed: Duration,
     /// How long gossiped claims wait in their receiver's queue.
     pub claims_take: Duration,
@@ -154,23 +155,23 @@ pub(super) struct World {
     pub reads_take: Duration,
     /// How long it takes to write a checkpoint.
     pub writes_take: Duration,
-    /// How long the last event of a loop is on its way.
+    /// How long a loop's last event takes to reach the machine.
     pub ends_late: Duration,
-    /// Of so many steps one commits, unless commits are throttled.
+    /// Every n-th step commits, unless commits are throttled.
     pub commit_every: u64,
-    /// The interval between commits, held as a real loop holds it.
+    /// The interval between commits, as a real loop keeps it.
     pub throttle: Option<Duration>,
-    /// Somebody waits for every commit (`checkpoint_now`).
+    /// Whether every commit is a forced checkpoint (`checkpoint_now`).
     pub forced: bool,
-    /// Where a name's code fails for good at its next step.
+    /// The tasks that fail permanently at their next step, each on one session.
     pub failing: BTreeSet<(Name, SessionId)>,
     pub sent: Vec<(Time, SessionId, SessionId, Message)>,
     pub record_messages: bool,
-    /// How many actions machines have decided on, and a digest of them all, once somebody wants to know.
+    /// If set, the number of all machines' actions so far, and their digest.
     pub decided: Option<(u64, u64)>,
-    /// As many messages as one node can send another at once; more are lost, as by a full queue.
+    /// How many messages a node can send to one peer at one instant. More are lost, as with a full queue.
     pub outbox: usize,
-    /// How many each has sent another at once, and when.
+    /// For each pair of nodes, the last instant of sending and the number of messages then.
     sending: BTreeMap<(SessionId, SessionId), (Time, usize)>,
     /// Messages that a full outbox did not take.
     pub overflowed: usize,
@@ -179,7 +180,7 @@ pub(super) struct World {
     /// The newest commit of each name that a replica has acknowledged to its owner.
     pub acknowledged: BTreeMap<Name, (RunId, u64)>,
     pub steps_done: BTreeMap<Name, u64>,
-    /// What the code of tasks chooses where copies meet, and how long that takes.
+    /// The tasks' reconcile hook. `choosing_takes` is its duration.
     pub chooses: fn(&Side, &Side) -> Choice,
     pub choosing_takes: Duration,
 }
@@ -269,7 +270,7 @@ impl World {
         (world, nodes)
     }
 
-    /// A node on which "a" runs, whose last commit is nowhere else, and a peer that can only keep it.
+    /// Returns a node that runs "a" and rarely commits, and a peer that can store the task but not run it.
     pub(super) fn with_a_keeper(seed: u64) -> (Self, SessionId, SessionId) {
         let (mut world, mut nodes) = Self::cluster(seed, 1);
         let other = Setup { kinds: vec![("other", 1)], ..Setup::default() };
@@ -282,7 +283,7 @@ impl World {
         (world, nodes.remove(0), keeper)
     }
 
-    /// A cluster in which "a" has run for two seconds, and will for long: its owner, and the others.
+    /// Returns a cluster in which the long task "a" has run for two seconds, with its owner and the other nodes.
     pub(super) fn owned(seed: u64, n: usize, setup: &Setup) -> (Self, SessionId, Vec<SessionId>) {
         let (mut world, nodes) = Self::cluster_of(seed, n, setup);
         world.goal = 100_000;

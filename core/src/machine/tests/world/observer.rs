@@ -1,4 +1,4 @@
-//! A neutral observer: what ran where, who owns what, and what must hold of every action.
+//! Queries about what ran where and which node owns what, and the invariants that every action must keep.
 
 use std::time::Duration;
 
@@ -68,7 +68,7 @@ impl World {
         own.claims.is_empty() && own.specs.is_empty() && own.desires.is_empty()
     }
 
-    /// Who owns a name, as one node sees it.
+    /// The owner of a name, as one node sees it.
     pub(in super::super) fn owner(&self, at: &SessionId, task: &str) -> Option<&Claim> {
         self.nodes[at].owners.get(&name(task))
     }

@@ -1,4 +1,4 @@
-//! A process: how it is made, what it leaves on its disk, how it ends or stands still.
+//! A node's process: its settings, its disk, and how it starts, crashes or stalls.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -28,19 +28,19 @@ use crate::time::Time;
 use crate::timing::Timing;
 use crate::window::{SLOTS, TransferWindow};
 
-/// How a node is made.
+/// The settings of a node.
 #[derive(Clone, Debug)]
 pub(in super::super) struct Setup {
-    /// Each with the newest version of its state.
+    /// The kinds that the node runs, each with the newest version of its state.
     pub kinds: Vec<(&'static str, u32)>,
-    /// The oldest version that any of them reads.
+    /// The oldest state version that the node reads.
     pub oldest: u32,
-    /// Whether their code writes older versions when it is to.
+    /// Whether the tasks' code writes older versions on request.
     pub downgrades: bool,
     pub revision: &'static str,
     pub since_ms: u64,
     pub rollout: Option<u64>,
-    /// Tasks are finished here, if there is time.
+    /// Whether a drain lets tasks finish on this node if there is time.
     pub finish_here: bool,
     pub durable: bool,
     pub seeds: bool,
@@ -56,7 +56,7 @@ pub(in super::super) struct Setup {
     pub on_lost_state: OnLostState,
     pub timing: Timing,
     pub mode: Mode,
-    /// Of "count", where it has one of its own.
+    /// The mode of the kind "count", if it has its own.
     pub kind_mode: Option<Mode>,
     pub voters: Vec<&'static str>,
     pub location: Location,
@@ -109,7 +109,7 @@ pub(in super::super) struct Disk {
     pub members: BTreeSet<SessionId>,
     pub last_stop: StopRecord,
     pub nonce: Option<Uuid>,
-    /// The last sign of life of that process, if it has died.
+    /// The last sign of life of the previous process, if that crashed.
     pub alive_ms: Option<u64>,
 }
 
@@ -275,7 +275,7 @@ impl World {
         }
         for other in self.nodes.keys().cloned().collect::<Vec<_>>() {
             if self.unlink(session, &other) && !self.is_cut(&other, session) {
-                // Redialled: a last datagram can arrive after the link broke.
+                // The peer redials, because a last datagram can arrive after the link broke.
                 for after in [MS, MS * 200] {
                     let event = Event::LinkDown { with: session.clone(), refused: true };
                     self.at(after, Due::Deliver { to: other.clone(), event });
@@ -294,7 +294,7 @@ impl World {
         self.at(for_how_long, Due::Wake { node: session.clone() });
     }
 
-    /// What a process leaves behind.
+    /// Returns the disk as the process would leave it.
     pub(in super::super) fn disk_of(&self, session: &SessionId) -> Disk {
         let node = &self.nodes[session];
         Disk { last_stop: node.machine.stop_record(), ..node.disk.clone() }

@@ -27,7 +27,7 @@ pub(super) enum Due {
         sent: Time,
         echo: Option<Time>,
         header: Says,
-        /// It is to be answered at once.
+        /// Whether the receiver must answer at once.
         probe: bool,
     },
     Gossip {
@@ -134,7 +134,7 @@ impl World {
         }
     }
 
-    /// Whatever happens to a machine can make it want to be woken earlier than before.
+    /// Reschedules a machine's tick, since any event can bring its next timeout forward.
     pub(super) fn wake_in_time(&mut self, session: &SessionId) {
         let now = self.now;
         let Some(node) = self.nodes.get_mut(session).filter(|node| node.alive) else { return };
@@ -148,7 +148,7 @@ impl World {
     fn wake(&mut self, session: &SessionId) {
         let now = self.now;
         let Some(node) = self.nodes.get_mut(session) else { return };
-        // An earlier one has come before it.
+        // Ignore a wake-up that an earlier one has replaced.
         if !node.alive || now < node.wakes {
             return;
         }
