@@ -24,7 +24,7 @@ use self::durations::Durations;
 pub(crate) use self::spread::Spread;
 pub(crate) use self::text::{Detail, describe};
 use crate::scenario::Scenario;
-use crate::verdict::{Excused, Invariant, Overlap, Work};
+use crate::verdict::{Excuse, Excused, Invariant, Overlap, Work};
 use crate::world::Outcome;
 
 /// Of one scenario.
@@ -72,9 +72,9 @@ pub(crate) struct Report {
     pub(crate) detections: Spread,
     /// How often each invariant that the faults can break had something to hold of.
     pub(crate) checks: BTreeMap<Invariant, u64>,
-    /// The cases in which a rule was waived, by the name of the excuse. They are not among the `checks`.
+    /// The cases in which a rule was waived, by excuse. They are not among the `checks`.
     #[serde(default)]
-    pub(crate) excused: BTreeMap<String, Excused>,
+    pub(crate) excused: BTreeMap<Excuse, Excused>,
     pub(crate) failures: Vec<Failure>,
     /// Only the text has these figures.
     #[serde(skip)]
@@ -138,9 +138,7 @@ impl Report {
             gaps: Spread::of(durations.gaps),
             detections: Spread::of(durations.detections),
             checks: checks.collect(),
-            excused: sum(outcomes, |run| {
-                run.verdict.excused.iter().map(|(why, cases)| (why.to_string(), *cases)).collect()
-            }),
+            excused: sum(outcomes, |run| run.verdict.excused.clone()),
             work: outcomes.iter().map(|run| run.verdict.work).fold(Work::default(), Work::merge),
             failures: failed
                 .map(|run| Failure {
@@ -164,11 +162,11 @@ impl Report {
     }
 }
 
-fn sum<T: AddAssign + Default>(
+fn sum<K: Ord, T: AddAssign + Default>(
     outcomes: &[Outcome],
-    of: impl Fn(&Outcome) -> BTreeMap<String, T>,
-) -> BTreeMap<String, T> {
-    let mut sums = BTreeMap::<String, T>::new();
+    of: impl Fn(&Outcome) -> BTreeMap<K, T>,
+) -> BTreeMap<K, T> {
+    let mut sums = BTreeMap::<K, T>::new();
     for (what, times) in outcomes.iter().flat_map(of) {
         *sums.entry(what).or_default() += times;
     }

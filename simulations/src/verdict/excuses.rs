@@ -6,7 +6,7 @@ use std::ops::AddAssign;
 use serde::{Deserialize, Serialize};
 
 /// A case under an excuse cannot fail, so it does not count as checked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Excuse {
     StartedInFault,
     EndOutOfReach,
@@ -24,6 +24,10 @@ pub(crate) enum Excuse {
     NodeCloses,
     NodeFull,
     NotCalm,
+    Importing,
+    SpreadAfterRestart,
+    NapResumed,
+    RetriedChildWaits,
 }
 
 impl Excuse {
@@ -34,7 +38,7 @@ impl Excuse {
 
 impl fmt::Display for Excuse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
+        f.pad(&format!("{self:?}"))
     }
 }
 

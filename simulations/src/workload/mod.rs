@@ -57,7 +57,7 @@ use crate::planted::Planted;
 use crate::scenario::{FaultKind, Scenario};
 use crate::store::Database;
 use crate::timeline::Timeline;
-use crate::verdict::{Invariant, Verdict};
+use crate::verdict::{Excuse, Invariant, Verdict};
 
 const SECOND: Nanos = 1_000_000_000;
 const MINUTE: Nanos = 60 * SECOND;
@@ -276,10 +276,13 @@ impl Workload {
         let mut model = self.model();
         model.check_settled();
         for (subject, (second, requests)) in database.busiest_seconds() {
+            let most = REQUESTS_PER_SECOND + model.rooms.requests_for_messages(&subject);
             // An import also writes each of the task's signals and keys.
-            let factor = if model.import.contains(&(second * SECOND)) { 2 } else { 1 };
-            let most = REQUESTS_PER_SECOND * factor + model.rooms.requests_for_messages(&subject);
-            model.findings.check(Invariant::W6, &subject, requests <= most, || {
+            let excuse = Excuse::Importing.when(
+                model.import.contains(&(second * SECOND))
+                    && (most + 1..=most + REQUESTS_PER_SECOND).contains(&requests),
+            );
+            model.findings.check_unless(excuse, Invariant::W6, &subject, requests <= most, || {
                 format!("has sent the store {requests} requests in second {second}")
             });
         }

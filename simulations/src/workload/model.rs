@@ -170,6 +170,7 @@ impl Model {
                 && faults.any(|it| matches!(it.kind, FaultKind::Crash | FaultKind::PowerOff))
             {
                 (task.due, task.exit_is_doubtful) = (std::mem::take(&mut task.nap_until), true);
+                self.findings.skip(Excuse::NapResumed);
             }
         }
     }

@@ -173,6 +173,8 @@ fn a_nap_continues_only_if_its_node_dies_in_the_commit_of_the_next_step() {
         history.at(woken).model.called(JOB);
         history.step(JOB, "run", Exit::Next).at(100).ready[dead].number = 1;
         history.at(until).assert_verdict(is_allowed, "its next step");
+        let excused = &history.model.findings.verdict.excused;
+        assert!(!is_allowed || excused[&Excuse::NapResumed].cases == 1, "{excused:?}");
     }
 }
 

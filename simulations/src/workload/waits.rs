@@ -46,10 +46,15 @@ impl Model {
             let since =
                 |held: Option<Nanos>, holds| (holds && is_calm).then(|| held.unwrap_or(now));
             // A task that wakes waits for a slot of its own node, whatever other nodes have.
-            let is_queued = (is_node_full && task.may_wait_for_slot(&phase))
-                || (matches!(phase, Phase::Unstarted | Phase::Between(_))
-                    && self.may_wait_for_bound(name, task));
-            let owed = self.owed(name, task, &phase, is_free).filter(|_| !is_queued);
+            let is_queued = is_node_full && task.may_wait_for_slot(&phase);
+            let mut owed = self.owed(name, task, &phase, is_free).filter(|_| !is_queued);
+            if matches!(phase, Phase::Unstarted | Phase::Between(_))
+                && self.may_wait_for_bound(name, task)
+                && owed.take().is_some()
+                && is_calm
+            {
+                self.findings.skip(Excuse::RetriedChildWaits);
+            }
             // Progress begins the wait again.
             watch.owed = since(watch.owed, owed.is_some()).map(|since| since.max(task.changed));
             let is_eligible =

@@ -8,7 +8,7 @@ use super::model::Model;
 use super::waits::Watch;
 use super::{GOSSIP, PATIENCE};
 use crate::fabric::Nanos;
-use crate::verdict::Invariant;
+use crate::verdict::{Excuse, Invariant};
 
 /// The reasons of a task whose last attempt failed. They take precedence over what its step does.
 const FAILING: [&str; 3] = ["failing", "step_timed_out", "child_failed"];
@@ -35,14 +35,17 @@ impl Model {
         if may_be_queued && !is_asleep && was_full {
             reasons.push("waits_for_slot");
         }
-        if self.may_wait_for_bound(name, task) {
-            reasons.push("waits_for_limit");
-        }
-        if self.health.may_spread(asked) && phase != Phase::Unstarted {
-            reasons.push("moving");
-        }
-        let is_true = info.as_ref().is_ok_and(|info| reasons.contains(&info.why.reason.as_str()));
-        self.findings.check(Invariant::W5, name, is_true, || {
+        let reason = info.as_ref().ok().map(|info| info.why.reason.as_str());
+        let is_true = reason.is_some_and(|reason| reasons.contains(&reason));
+        let excuse = match reason.filter(|_| !is_true) {
+            Some("waits_for_limit") => {
+                Excuse::RetriedChildWaits.when(self.may_wait_for_bound(name, task))
+            }
+            Some("moving") => Excuse::SpreadAfterRestart
+                .when(self.health.may_spread(asked) && phase != Phase::Unstarted),
+            _ => None,
+        };
+        self.findings.check_unless(excuse, Invariant::W5, name, is_true, || {
             let said = info.as_ref().map(|info| (&info.why.reason, &info.why.text));
             format!("is {phase:?}, so one of {reasons:?}, and `why` says {said:?}")
         });

@@ -161,7 +161,11 @@ impl Model {
             }
             // Without a store, a filter pauses only tasks that have started.
             (Verb::Pause, Answer::Changed(0)) => {
-                had_started || (self.cluster.has_store && sent >= self.import.end)
+                let is_importing = self.cluster.has_store && sent < self.import.end;
+                if is_importing && !had_started {
+                    self.findings.skip(Excuse::Importing);
+                }
+                had_started || (self.cluster.has_store && !is_importing)
             }
             (_, Answer::Accepted | Answer::Changed(_)) => true,
             // The queue refuses to pause a task. The probe must then run as if nothing had been sent.
