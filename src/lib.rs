@@ -6,7 +6,8 @@
 //! also survive the loss of all nodes.
 //!
 //! There are three kinds of work: tasks, flows and actors. The examples below use one node. The
-//! tutorial, `docs/tutorial.md`, takes a cluster through a deploy and a crash.
+//! tutorial, `docs/tutorial.md`, takes a cluster through a deploy and a crash. [`Node::names`] has the
+//! registry's names, locks and groups, which need no task.
 //!
 //! # A task repeats a step
 //!

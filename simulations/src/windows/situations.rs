@@ -406,7 +406,7 @@ pub(super) const ALL: &[Situation] = &[
         name: "All nodes restart",
         is_common: true,
         available: Outcome {
-            what: "Tasks resume from the data directories once all nodes are back, or after waiting 10 s (`boot_wait`) for missing nodes.",
+            what: "Tasks resume from the data directories once all nodes are back. After a crash or a simultaneous stop, the nodes wait 10 s (`boot_wait`) for missing nodes. After stopping one after another, they wait without limit for the node that stopped last.",
             twice: Window::None,
             nowhere: Window::Depends("the slowest node's startup + `boot_wait` + 0.2 s"),
         },
