@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// A delay that doubles each time it is used, up to a maximum. It has no jitter, and the caller does the waiting.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Backoff {
     first: Duration,
     max: Duration,
@@ -19,7 +19,7 @@ impl Backoff {
     /// Returns the delay before the next attempt, and doubles the one after it.
     pub fn next_delay(&mut self) -> Duration {
         let delay = self.next;
-        self.next = delay.saturating_mul(2).min(self.max);
+        self.next = self.after(delay);
         delay
     }
 
@@ -31,6 +31,26 @@ impl Backoff {
     /// Begins again at the first delay, usually after a success.
     pub fn reset(&mut self) {
         self.next = self.first;
+    }
+
+    /// The first delay.
+    pub const fn first(&self) -> Duration {
+        self.first
+    }
+
+    /// The maximum delay.
+    pub const fn max(&self) -> Duration {
+        self.max
+    }
+
+    /// The delay that follows `delay`, for a caller that adjusts its delays. Zero is followed by the first delay.
+    pub fn after(&self, delay: Duration) -> Duration {
+        delay.saturating_mul(2).max(self.first).min(self.max)
+    }
+
+    /// The first delay doubled `n` times (31 at most) and capped at the maximum, for a caller that counts its attempts.
+    pub fn nth_delay(&self, n: u32) -> Duration {
+        self.first.saturating_mul(1 << n.min(31)).min(self.max)
     }
 }
 
@@ -44,6 +64,17 @@ mod tests {
         assert_eq!([(); 4].map(|()| backoff.next_delay().as_millis()), [30, 60, 100, 100]);
         backoff.reset();
         assert_eq!(backoff.peek(), Duration::from_millis(30));
+    }
+
+    #[test]
+    fn a_delay_follows_from_the_one_before_or_from_the_number_of_attempts() {
+        let backoff = Backoff::new(Duration::from_millis(30), Duration::from_millis(100));
+        let after = |ms| backoff.after(Duration::from_millis(ms)).as_millis();
+        assert_eq!([0, 30, 45, 60, 900].map(after), [30, 60, 90, 100, 100]);
+        assert_eq!(
+            [0, 1, 2, u32::MAX].map(|n| backoff.nth_delay(n).as_millis()),
+            [30, 60, 100, 100]
+        );
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use handover::Backoff;
 use handover::{Node, RunError, WeakNode};
 use tokio::time::{sleep, timeout};
 
@@ -24,7 +25,7 @@ pub(crate) async fn start_soon(node: &Node, names: &[String]) -> Result<bool, Ru
 /// has one of the schedules.
 pub(crate) async fn start_later(node: &WeakNode, names: &[String]) -> bool {
     tracing::info!(target: "handover::schedule", "the schedules start once the cluster can be reached");
-    let mut pause = SOON;
+    let mut backoff = Backoff::new(SOON, LOOK);
     // The node ends with its last handle, so none is held for long.
     while let Some(node) = node.upgrade() {
         if timeout(SOON, node.wait_ready()).await.is_err() {
@@ -38,12 +39,11 @@ pub(crate) async fn start_later(node: &WeakNode, names: &[String]) -> bool {
             }
             Err(RunError::Closed(_)) => break,
             Err(error) => {
-                tracing::warn!(target: "handover::schedule", %error, "the schedules could not be started yet; the node tries again in {pause:?}");
+                tracing::warn!(target: "handover::schedule", %error, "the schedules could not be started yet; the node tries again in {:?}", backoff.peek());
             }
         }
         drop(node);
-        sleep(pause).await;
-        pause = (pause * 2).min(LOOK);
+        sleep(backoff.next_delay()).await;
     }
     false
 }

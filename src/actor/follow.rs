@@ -19,10 +19,10 @@ use crate::codec;
 use crate::error::one_line;
 use crate::node::{ASK_TIMEOUT, Handle, Life, MailError, Subscription};
 use crate::post::{EventPosition, MAX_BODY};
+use crate::rules::backoff::Backoff;
 use crate::rules::ids::Name;
 
-/// The pause between two attempts at a snapshot: at first, and at most.
-const RETRY: [Duration; 2] = [Duration::from_millis(5), Duration::from_secs(2)];
+const SNAPSHOT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(2));
 
 /// An item of [`ActorRef::follow`]. As JSON, its `type` is `snapshot`, `event` or `closed`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -99,14 +99,13 @@ impl<A: Actor> ActorRef<A> {
     }
 
     async fn snapshot(&self) -> Result<Snapshot<A>, MailError> {
-        let (name, mut pause) = (self.callee()?, RETRY[0]);
+        let (name, mut backoff) = (self.callee()?, SNAPSHOT_BACKOFF);
         let attempts = async {
             loop {
                 if let Some(snapshot) = self.try_snapshot(&name).await? {
                     return Ok(snapshot);
                 }
-                sleep(pause).await;
-                pause = (pause * 2).min(RETRY[1]);
+                sleep(backoff.next_delay()).await;
             }
         };
         let snapshot = timeout(ASK_TIMEOUT, attempts).await;
@@ -220,7 +219,7 @@ impl<A: Actor> Follower<A> {
         let (name, mut has_warned) = (self.actor.callee()?, false);
         loop {
             sleep(self.pause).await;
-            self.pause = (self.pause * 2).clamp(RETRY[0], RETRY[1]);
+            self.pause = SNAPSHOT_BACKOFF.after(self.pause);
             match self.actor.snapshot().await {
                 Err(error)
                     if !matches!(error, MailError::Closed { .. })

@@ -15,13 +15,13 @@ use super::stored::{Action, Parcel};
 use crate::error::{Result, one_line};
 use crate::node::{ASK_TIMEOUT, ActorCall, CallKey, MailError, NodeClosed, WeakNode};
 use crate::post::Loss;
+use crate::rules::backoff::Backoff;
 use crate::rules::ids::Name;
 use crate::task::{Cx, Shared};
 
 /// The most deliveries of one actor that are under way at once.
 const AT_ONCE: usize = 64;
-/// The pause after a failed delivery: at first, and at most.
-const RETRY: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(30)];
+const DELIVERY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 
 /// The deliveries of one loop of an actor. They end with that loop.
 pub(super) struct Courier {
@@ -112,12 +112,11 @@ impl Courier {
             Action::Start => format!("its start of {}", parcel.to),
             Action::Send | Action::SendOrReopen => format!("its message to {}", parcel.to),
         };
-        let mut pause = RETRY[0];
+        let mut backoff = DELIVERY_BACKOFF;
         while let Err(error) = Box::pin(self.attempt(parcel)).await {
-            tracing::warn!(target: "handover::task", error = one_line(&error), delay = ?pause, "{work} failed, and is repeated");
+            tracing::warn!(target: "handover::task", error = one_line(&error), delay = ?backoff.peek(), "{work} failed, and is repeated");
             self.task.upgrade().inspect(|task| _ = task.account.lock().work_failed(&work, &error));
-            sleep(pause).await;
-            pause = (pause * 2).min(RETRY[1]);
+            sleep(backoff.next_delay()).await;
         }
         self.task.upgrade().inspect(|task| drop(task.account.lock().failing_work.remove(&work)));
     }

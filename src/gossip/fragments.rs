@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::rules::backoff::Backoff;
 use crate::rules::ids::SessionId;
 use crate::rules::time::Time;
 
@@ -19,10 +20,10 @@ pub(super) const MAX_MESSAGE: usize = 64 << 10;
 /// Fragments of one message at most; with the default datagram size it takes about 50.
 const MAX_COUNT: usize = 512;
 
-/// How long a message's fragments may pause before the missing ones are asked for. An answer is waited for as
-/// long, or for twice as long as the last one took; doubled for each question without an answer.
-const ASK_AFTER: Duration = Duration::from_millis(4);
-const ASK_AT_MOST_AFTER: Duration = Duration::from_millis(128);
+/// Missing fragments are requested after a gap of the first delay. The answer gets as long, or
+/// twice the last round trip. Each unanswered request doubles that time.
+pub(super) const ASK_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(4), Duration::from_millis(128));
 
 /// Questions without an answer before the message is given up. Gossip will bring its content again.
 pub(super) const ASKS: u32 = 10;
@@ -149,7 +150,7 @@ impl Reassembly {
                     missing: count,
                     asks: 0,
                     asked: None,
-                    ask_at: now + ASK_AFTER,
+                    ask_at: now + ASK_BACKOFF.first(),
                 });
                 incoming.partials.len() - 1
             }
@@ -173,7 +174,7 @@ impl Reassembly {
         place.copy_from_slice(fragment.bytes);
         partial.missing -= 1;
         partial.from = from;
-        partial.ask_at = now + ASK_AFTER;
+        partial.ask_at = now + ASK_BACKOFF.first();
         self.next_due = self.next_due.map(|due| due.min(partial.ask_at)).or(Some(partial.ask_at));
         partial.asks = 0;
         if let Some(asked) = partial.asked.take() {
@@ -199,7 +200,7 @@ impl Reassembly {
         let mut asks = Vec::new();
         for incoming in self.sessions.values_mut() {
             let mut freed = 0;
-            let patience = ASK_AFTER.max(incoming.round_trip * 2).min(ASK_AT_MOST_AFTER);
+            let patience = ASK_BACKOFF.after(incoming.round_trip);
             incoming.partials.retain_mut(|partial| {
                 if partial.ask_at > now {
                     return true;
@@ -208,7 +209,7 @@ impl Reassembly {
                     freed += partial.held();
                     return false;
                 }
-                let wait = (patience * 2u32.pow(partial.asks)).min(ASK_AT_MOST_AFTER);
+                let wait = Backoff::new(patience, ASK_BACKOFF.max()).nth_delay(partial.asks);
                 partial.asks += 1;
                 partial.asked.get_or_insert(now);
                 partial.ask_at = now + wait;

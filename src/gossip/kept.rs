@@ -8,11 +8,13 @@ use bytes::Bytes;
 
 use crate::rules::time::Time;
 
-use super::fragments::ASKS;
+use super::fragments::{ASK_BACKOFF, ASKS};
 
-/// Messages kept per peer, how long, and how often each is answered for.
+/// The most messages that are kept for one peer.
 const KEPT: usize = 4;
 const KEPT_FOR: Duration = Duration::from_secs(2);
+const _: () = assert!(KEPT_FOR.as_millis() > ASK_BACKOFF.max().as_millis() * ASKS as u128);
+/// The most requests that are answered for one message.
 const RESENDS: u32 = 2 * ASKS;
 
 /// The last messages sent to each peer, for those that miss fragments of them.

@@ -11,13 +11,13 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock::SharedClock;
+use crate::rules::backoff::Backoff;
 use crate::rules::time::Time;
 
 use super::GossipEvent;
 
-/// Waits between ends that follow each other closely.
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// The delay before a component is restarted, unless it ran for longer than the maximum.
+const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
 
 /// What can end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub(super) struct Watch {
     cancel: CancellationToken,
     events: mpsc::Sender<GossipEvent>,
     begun: Time,
-    backoff: Duration,
+    backoff: Backoff,
 }
 
 impl Watch {
@@ -67,7 +67,7 @@ impl Watch {
         events: mpsc::Sender<GossipEvent>,
     ) -> Self {
         let begun = clock.boot();
-        Self { clock, cancel, events, begun, backoff: BACKOFF_MIN }
+        Self { clock, cancel, events, begun, backoff: RESTART_BACKOFF }
     }
 
     /// The work begins (again).
@@ -82,12 +82,12 @@ impl Watch {
         tracing::error!(target: "handover::gossip", part, reason, "a gossip component ended unexpectedly and is being restarted");
         self.tell(GossipEvent::Ended { reason: format!("{part}: {reason}"), restarted: true })
             .await;
-        if self.clock.boot().since(self.begun) > BACKOFF_MAX {
-            self.backoff = BACKOFF_MIN;
+        if self.clock.boot().since(self.begun) > self.backoff.max() {
+            self.backoff.reset();
             return;
         }
-        let _ = self.cancel.run_until_cancelled(tokio::time::sleep(self.backoff)).await;
-        self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
+        let _ =
+            self.cancel.run_until_cancelled(tokio::time::sleep(self.backoff.next_delay())).await;
     }
 
     /// Waits for the node to take an event, unless gossip is told to end.

@@ -47,6 +47,7 @@ use self::room::Room;
 use crate::clock::SharedClock;
 use crate::key::Keyring;
 use crate::net::Network;
+use crate::rules::backoff::Backoff;
 use crate::rules::ids::SessionId;
 
 /// How long [`Links::shutdown`] waits for queued messages to go out.
@@ -139,10 +140,8 @@ pub(crate) struct LinkLimits {
     /// How long a broken link's [`LinkEvent::Down`] waits for the outcome of dialling again.
     /// Default 250 ms.
     pub(crate) verdict: Duration,
-    /// The pause after a first failed dial; doubled after each. Default 50 ms.
-    pub(crate) backoff_min: Duration,
-    /// The longest pause between dials. Default 2 s.
-    pub(crate) backoff_max: Duration,
+    /// The delay after a failed dial. Default 50 ms to 2 s.
+    pub(crate) backoff: Backoff,
 }
 
 impl Default for LinkLimits {
@@ -165,8 +164,7 @@ impl Default for LinkLimits {
             dead_after: Duration::from_secs(5),
             stalled_after: Duration::from_secs(60),
             verdict: Duration::from_millis(250),
-            backoff_min: Duration::from_millis(50),
-            backoff_max: Duration::from_secs(2),
+            backoff: Backoff::new(Duration::from_millis(50), Duration::from_secs(2)),
         }
     }
 }

@@ -21,14 +21,15 @@ use super::outbox::Outbox;
 use super::report::Reports;
 use super::room::Room;
 use super::{LinkEvent, Shared};
+use crate::rules::backoff::Backoff;
 use crate::rules::ids::SessionId;
 
 /// Connections of one peer that wait to be decided about.
 const CANDIDATES: usize = 4;
 /// A link that lasted this long does not count as flapping.
 const LASTING: Duration = Duration::from_secs(1);
-/// A dying process's listener still accepts: ask it again soon.
-const HUNG_UP_PAUSE: Duration = Duration::from_millis(1);
+/// The listener of a dying process still accepts connections, so it is dialled again soon.
+const HUNG_UP_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::MAX);
 /// How often a peer may prefer a connection of its own that never comes.
 const MAX_REJECTIONS: u32 = 5;
 
@@ -196,7 +197,7 @@ impl Keeper {
 
     /// Makes a connection, or takes one. None if the peer is not wanted and does not come.
     async fn connect(&mut self) -> Option<Connection> {
-        let mut hung_up_pause = HUNG_UP_PAUSE;
+        let mut hung_up = HUNG_UP_BACKOFF;
         let mut rejections = 0;
         // The first break is looked into at once; a link that keeps breaking is not.
         let pause = self.backoff();
@@ -234,15 +235,11 @@ impl Keeper {
             };
             tracing::debug!(target: "handover::link", peer = %self.session, %address, %error, "no link");
             let pause = match error {
-                DialError::HungUp if self.verdict.is_some() => {
-                    let pause = hung_up_pause;
-                    hung_up_pause *= 2;
-                    pause
-                }
+                DialError::HungUp if self.verdict.is_some() => hung_up.next_delay(),
                 DialError::Rejected if rejections < MAX_REJECTIONS => {
                     // Its own dial is on the way: what is queued goes out over that.
                     rejections += 1;
-                    self.shared.limits.backoff_min
+                    self.shared.limits.backoff.first()
                 }
                 error => {
                     self.fail(error, address).await;
@@ -433,13 +430,9 @@ impl Keeper {
 
     /// How long to wait before the next dial.
     fn backoff(&self) -> Duration {
-        let limits = &self.shared.limits;
         match self.failures {
             0 => Duration::ZERO,
-            failures => limits
-                .backoff_min
-                .saturating_mul(1 << (failures - 1).min(16))
-                .min(limits.backoff_max),
+            failures => self.shared.limits.backoff.nth_delay(failures - 1),
         }
     }
 

@@ -29,6 +29,7 @@ use super::{
     Write, Written,
 };
 use crate::clock::SharedClock;
+use crate::rules::backoff::Backoff;
 use crate::rules::claim::Want;
 use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::rules::lease::{Epoch, Fence};
@@ -42,10 +43,11 @@ const SESSION_REQUESTS: u32 = 2;
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The time for a call whose failure keeps the node from starting.
 const STARTING: Duration = Duration::from_secs(30);
-/// The first and the longest pause after a call that has failed.
-pub(crate) const BACKOFF: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
-/// The first and the longest pause before a locked record is tried again.
-pub(crate) const LOCKED: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(250)];
+pub(crate) const FAILURE_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
+/// The delay before a locked record is tried again.
+pub(crate) const LOCKED_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(5), Duration::from_millis(250));
 
 /// How long a record is kept after its run has ended, given its kind's own retention. An hour at least: an end whose answer
 /// was lost is written again, and would find no record and run anew.
@@ -256,7 +258,7 @@ impl Client {
 
     /// Sends the queue, for ever.
     pub(crate) async fn write_all(&self) {
-        let mut pause = BACKOFF[0];
+        let mut backoff = FAILURE_BACKOFF;
         loop {
             let batch = self.lock().take_batch(Instant::now());
             // The write that failed last may have been abandoned. An empty call tells whether a
@@ -284,10 +286,9 @@ impl Client {
             let has_failed = trouble.is_some();
             self.settle(batch, answers, has_failed);
             if has_failed {
-                sleep(pause).await;
-                pause = (pause * 2).min(BACKOFF[1]);
+                sleep(backoff.next_delay()).await;
             } else {
-                pause = BACKOFF[0];
+                backoff.reset();
             }
         }
     }
@@ -332,7 +333,7 @@ impl Client {
             let name = pending.request.name().clone();
             let Writes { pending: writes, pause } = queue.writes.entry(name.clone()).or_default();
             *pause = match answer == Answer::Busy && !has_failed {
-                true => (*pause * 2).clamp(LOCKED[0], LOCKED[1]),
+                true => LOCKED_BACKOFF.after(*pause),
                 false => Duration::ZERO,
             };
             match answer {

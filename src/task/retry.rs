@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::rules::backoff::Backoff;
+
 /// The retry policy of a kind of task: exponential backoff with jitter, and a limit on consecutive
 /// attempts.
 ///
@@ -76,8 +78,7 @@ impl Retry {
         if failures >= self.attempts {
             return None;
         }
-        let doublings = failures.saturating_sub(1).min(31);
-        let full = self.first.saturating_mul(1 << doublings).min(self.longest);
+        let full = Backoff::new(self.first, self.longest).nth_delay(failures.saturating_sub(1));
         Some(full.mul_f64(1.0 - jitter / 2.0))
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use handover::Backoff;
 use handover::inspect::{BulkCommand, BulkCursor, BulkPreview, BulkProgress};
 use serde_json::json;
 
@@ -13,8 +14,9 @@ use crate::page::{Page, Tone, plain};
 use crate::remote::{Query, Remote};
 use crate::text::{self, counted, span};
 
-/// The waits before a batch is sent again. Together they outlast a restart or a failover.
-const BACKOFF_MS: [u64; 7] = [250, 500, 1000, 2000, 4000, 8000, 16_000];
+/// Together, the delays before all resends of a batch outlast a restart or a failover.
+const RESEND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(16));
+const RESENDS: u32 = 7;
 
 pub(super) fn run(
     remote: &Remote,
@@ -146,15 +148,18 @@ impl Batches<'_> {
     /// Unlike other commands, a batch may be repeated: its cursor excludes later failures and tasks.
     fn send(&self, out: &Out, cursor: &BulkCursor) -> Result<BulkProgress, Failure> {
         let query = [self.query, &[("cursor", cursor.to_string())]].concat();
-        let mut waits = BACKOFF_MS.into_iter();
+        let mut waits = (0..RESENDS).map(|n| RESEND_BACKOFF.nth_delay(n));
         loop {
             let answer = self.remote.order(self.path, &query);
             out.progress("");
             match (answer, waits.next()) {
-                (Err(failure), Some(ms)) if failure.may_pass() => {
+                (Err(failure), Some(delay)) if failure.may_pass() => {
                     let cause = failure.message.split("; ").next().unwrap_or_default();
-                    out.note(&format!("Trying again in {}: {cause}.", span(ms)));
-                    std::thread::sleep(Duration::from_millis(ms));
+                    out.note(&format!(
+                        "Trying again in {}: {cause}.",
+                        span(delay.as_millis() as u64)
+                    ));
+                    std::thread::sleep(delay);
                 }
                 (answer, _) => return answer.map(|batch| batch.value),
             }

@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader, Read};
 use std::time::{Duration, Instant};
 
+use handover::Backoff;
 use handover::inspect::Happening;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -15,14 +16,13 @@ use crate::remote::Remote;
 use crate::text::{now_unix_ms, time_of_day};
 
 const PATIENCE: Duration = Duration::from_secs(60);
-const AGAIN: Duration = Duration::from_millis(250);
-/// A node that drains may still answer, and end each stream at once.
-const LONGEST_PAUSE: Duration = Duration::from_secs(4);
+/// The delay grows while streams end at once, as they do on a node that drains.
+const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
 const LONGEST_EVENT: usize = 1 << 20;
 
 pub(super) fn run(remote: &Remote, out: &mut Out, patience: Option<Duration>) -> Outcome {
     let mut stream = remote.stream("events")?;
-    let mut pause = AGAIN;
+    let mut pause = RECONNECT_BACKOFF.first();
     loop {
         let began = Instant::now();
         out.note("Listening; times are UTC.");
@@ -31,7 +31,8 @@ pub(super) fn run(remote: &Remote, out: &mut Out, patience: Option<Duration>) ->
             return Ok(Code::Done);
         }
         tell(out, "gap", &json!({}));
-        pause = if began.elapsed() < AGAIN { LONGEST_PAUSE.min(pause * 2) } else { AGAIN };
+        let first = RECONNECT_BACKOFF.first();
+        pause = if began.elapsed() < first { RECONNECT_BACKOFF.after(pause) } else { first };
         remote.prefer_next();
         let until = Instant::now() + patience.unwrap_or(PATIENCE);
         stream = loop {

@@ -6,11 +6,11 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::{BEAT, Clocks, Gossiped, POLL_GRANT_TIMEOUT, Shown};
+use crate::backoff::Backoff;
 use crate::time::Time;
 
-/// The shortest pause before a run that no node has taken is offered again.
-pub const MIN_BACKOFF: Duration = Duration::from_millis(20);
-const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// The delay before a run that no node has taken is offered again.
+pub const OFFER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 /// A task that runs has its row's grant. So if the store assigns that task, the task is moving, or
 /// this node has not yet learnt that it sleeps or has failed. The node waits this long for the news.
 const NEWS: Duration = Duration::from_secs(2);
@@ -68,7 +68,7 @@ pub struct Placement {
     /// The boot time of the last step, or of the poll.
     last_step: Time,
     first_step: Option<Time>,
-    backoff: Duration,
+    backoff: Backoff,
 }
 
 impl Placement {
@@ -80,7 +80,7 @@ impl Placement {
             is_short: false,
             last_step: polled,
             first_step: None,
-            backoff: MIN_BACKOFF,
+            backoff: OFFER_BACKOFF,
         }
     }
 
@@ -154,7 +154,6 @@ impl Placement {
 
     /// Returns the pause after a refused offer.
     pub fn back_off(&mut self) -> Duration {
-        let next = (self.backoff * 2).min(MAX_BACKOFF);
-        replace(&mut self.backoff, next)
+        self.backoff.next_delay()
     }
 }

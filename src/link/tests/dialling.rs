@@ -10,6 +10,7 @@ use super::proxy::Proxy;
 use super::*;
 use crate::link::handshake::DialError;
 use crate::net::Datagrams;
+use crate::rules::backoff::Backoff;
 
 /// Counts open streams, and takes its time to connect.
 #[derive(Clone, Debug)]
@@ -281,8 +282,7 @@ async fn the_bound_on_peers_holds_for_strangers() {
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_is_heard_again_is_dialled_at_once() {
     let mut a = Node::with("a", |config| {
-        config.limits.backoff_min = Duration::from_secs(60);
-        config.limits.backoff_max = Duration::from_secs(60);
+        config.limits.backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(60));
     })
     .await;
     let mut config = config(&session("b"));

@@ -15,11 +15,12 @@ use crate::node::backend::starts::{EncodedArgs, NewRun};
 use crate::node::backend::task::TaskRef;
 use crate::node::{MailError, Node, RunError};
 use crate::post::{Body, Message};
+use crate::rules::backoff::Backoff;
 use crate::rules::ids::{Kind, Name, SessionId};
 use crate::task::codec::Limits;
 
-/// The pause between two attempts while an actor closes or reopens: at first, and at most.
-const RETRY: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(250)];
+/// The delay between two attempts of a call while its actor closes or reopens.
+const REOPEN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(250));
 /// The bytes of keys and answers that a reopened actor gets as its arguments.
 const INHERITED_KEYS: usize = 4000;
 
@@ -48,7 +49,7 @@ impl Node {
             TaskRef::named(self.local(), to.clone()),
             NewRun::new(to.as_str(), kind, &None::<Bytes>),
         );
-        let (began, mut pause) = (Instant::now(), RETRY[0]);
+        let (began, mut backoff) = (Instant::now(), REOPEN_BACKOFF);
         let left = || patience.saturating_sub(began.elapsed());
         loop {
             let message = Body::Encoded(message.clone());
@@ -74,11 +75,10 @@ impl Node {
                 Ok(Ok(Life::Halted)) => return Err(error),
                 _ => {}
             }
-            if left() <= pause || self.is_closed() {
+            if left() <= backoff.peek() || self.is_closed() {
                 return Err(error);
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(RETRY[1]);
+            sleep(backoff.next_delay()).await;
         }
     }
 

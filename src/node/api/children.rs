@@ -13,14 +13,15 @@ use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::{OutputError, RunError};
 use crate::node::{Handle, Node};
 use crate::registry::TaskState;
+use crate::rules::backoff::Backoff;
 use crate::rules::claim::Want;
 use crate::rules::family::{self, Bond};
 use crate::rules::ids::Name;
 use crate::store::{Status, Summary};
 use crate::task::{ChildWait, Cx, Job, Wait};
 
-/// Between two tries to start a child in a full cluster: at first, and at most.
-const ROOM: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
+/// The delay between two attempts to start a child in a full cluster.
+const START_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 /// A child task produced no output. Use [`Error::downcast_ref`] to get this value from the error of
 /// [`Cx::wait`].
@@ -252,7 +253,7 @@ impl Cx {
         new: NewRun<'a>,
     ) -> BoxFuture<'a, Result<(Node, TaskRef)>> {
         Box::pin(async move {
-            let (mut aside, mut pause) = (None, ROOM[0]);
+            let (mut aside, mut backoff) = (None, START_BACKOFF);
             let for_room = || Wait::Child(ChildWait { name: name.clone(), for_room: true });
             // A start that is under way may finish first, so that it does not race with its repetition.
             while !self.is_leaving() {
@@ -268,8 +269,7 @@ impl Cx {
                 }
                 // The node ends with its last handle, so none is held during the pause.
                 drop(node);
-                let _ = timeout(pause, self.leaving()).await;
-                pause = (pause * 2).min(ROOM[1]);
+                let _ = timeout(backoff.next_delay(), self.leaving()).await;
             }
             Err(Error::moved())
         })

@@ -15,13 +15,15 @@ use crate::inspect::TaskQuery;
 use crate::node::Node;
 use crate::node::wire::question::{Question, Reply};
 use crate::registry::{Entry, TaskState};
+use crate::rules::backoff::Backoff;
 use crate::rules::family::split_position;
 use crate::rules::ids::Name;
 use crate::store::{Filter, State};
 use crate::task::Cx;
 
-/// The time between two counts for a child that is next in line, and the longest such time.
-const COUNT_AGAIN: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(10)];
+/// The delay between two counts of the siblings. The first delay is that of a child that is next in
+/// line.
+const COUNT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 
 /// The children whose failures a fan-out has collected, by their positions.
 pub(super) struct Failures<H> {
@@ -64,15 +66,15 @@ impl Cx {
     pub(crate) fn turn_in_fan_out(self, bound: u32) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             // By then the parent and the other retried children count this one.
-            let mut pause = self.node().map_or(COUNT_AGAIN[0], |node| node.local().convergence);
+            let first = self.node().map_or(COUNT_BACKOFF.first(), |node| node.local().convergence);
+            let mut backoff = Backoff::new(first, COUNT_BACKOFF.max());
             let (bound, mut behind) = (bound.max(1) as usize, BTreeSet::new());
-            while !pause.is_zero() {
-                sleep(pause).await;
-                pause = match self.siblings_ahead(bound, &mut behind).await {
-                    Some(ahead) => COUNT_AGAIN[0] * (ahead / bound) as u32,
-                    None => pause * 2,
+            while !backoff.peek().is_zero() {
+                sleep(backoff.next_delay()).await;
+                if let Some(ahead) = self.siblings_ahead(bound, &mut behind).await {
+                    let delay = COUNT_BACKOFF.first() * (ahead / bound) as u32;
+                    backoff = Backoff::new(delay.min(backoff.max()), backoff.max());
                 }
-                .min(COUNT_AGAIN[1]);
             }
         })
     }

@@ -16,6 +16,7 @@ use crate::error::{Classify, Error, Result};
 use crate::node::shared::board::Board;
 use crate::node::shared::throttled::{Group, MAX_HOLD_BACK};
 use crate::node::{Node, NodeClosed, WeakNode};
+use crate::rules::backoff::Backoff;
 use crate::rules::ids::Name;
 use crate::rules::limits;
 use crate::rules::rates::{Permits, Rate, TOLERANCE};
@@ -23,8 +24,7 @@ use crate::task::rate_waits::RateWaits;
 use crate::task::yielding::PATIENCE;
 use crate::task::{Cx, Wait, changed};
 
-/// The first and the longest pause after a reservation that has failed.
-const BACKOFF: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
+const RESERVE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 /// The longest time between two looks at a key's waiting calls.
 const REVIEW: Duration = Duration::from_secs(60);
 /// A call keeps its slot for this long. Under a rate that is not used up, its turn comes sooner.
@@ -40,7 +40,8 @@ fn join(node: &Node, key: &Name, rate: Rate, has_missed_turn: bool) -> oneshot::
 
 /// Reserves and grants turns until no call of the key waits.
 async fn serve(node: WeakNode, board: Arc<Board>, key: Name) {
-    let (mut controls, mut backoff, mut was_slow) = (board.controls.subscribe(), BACKOFF[0], false);
+    let (mut controls, mut backoff, mut was_slow) =
+        (board.controls.subscribe(), RESERVE_BACKOFF, false);
     while let Some((default, calls)) = board.lanes.demand(&key) {
         let current = controls.borrow_and_update().clone();
         let rate = current.rates.get(&key).copied().unwrap_or(default);
@@ -50,12 +51,14 @@ async fn serve(node: WeakNode, board: Arc<Board>, key: Name) {
             true => Some((Permits::new(REVIEW, 0), Instant::now())),
             false => reserve(&node, &key, rate, batch).await,
         };
+        if permits.is_some() {
+            backoff.reset();
+        }
         let (Permits { delay, count, .. }, sent) =
-            permits.unwrap_or((Permits::new(backoff, 0), Instant::now()));
+            permits.unwrap_or_else(|| (Permits::new(backoff.next_delay(), 0), Instant::now()));
         let delay = delay.min(REVIEW);
-        backoff = if permits.is_some() { BACKOFF[0] } else { (backoff * 2).min(BACKOFF[1]) };
         if count == 0 {
-            let _ = timeout(delay.max(BACKOFF[0]), changed(&mut controls)).await;
+            let _ = timeout(delay.max(backoff.first()), changed(&mut controls)).await;
             continue;
         }
         // The delay began between the request and its answer. If every answer is slow, counting

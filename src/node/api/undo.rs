@@ -7,11 +7,12 @@ use tokio::time::timeout;
 
 use crate::error::{Error, Result, one_line};
 use crate::node::RunError;
+use crate::rules::backoff::Backoff;
 use crate::rules::ids::Name;
 use crate::task::{ChildWait, Cx, Wait};
 
-/// The shortest and the longest time between two searches for descendants.
-const SEARCH_AGAIN: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
+/// The delay between two searches for descendants.
+const SEARCH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 impl Cx {
     /// Cancels this run's attached descendants, and waits until each has ended, and so has undone
@@ -20,7 +21,7 @@ impl Cx {
     /// # Errors
     /// The task is leaving its node, or the node is closing.
     pub(crate) async fn stop_children(&self) -> Result<()> {
-        let (mut cancelled, mut pause, mut _waiting) = (BTreeSet::new(), SEARCH_AGAIN[0], None);
+        let (mut cancelled, mut backoff, mut _waiting) = (BTreeSet::new(), SEARCH_BACKOFF, None);
         loop {
             let round = async {
                 let node = self.node()?;
@@ -49,10 +50,9 @@ impl Cx {
                 is_done = round => if is_done? { return Ok(()) },
                 () = self.leaving() => return Err(Error::moved()),
             }
-            if timeout(pause, self.leaving()).await.is_ok() {
+            if timeout(backoff.next_delay(), self.leaving()).await.is_ok() {
                 return Err(Error::moved());
             }
-            pause = (pause * 2).min(SEARCH_AGAIN[1]);
         }
     }
 }

@@ -14,12 +14,13 @@ use super::{Backend, Inner};
 use crate::node::shared::board::Board;
 use crate::post::{Loss, Mailbox, Office, Purpose, Undeliverable};
 use crate::registry::TaskState;
+use crate::rules::backoff::Backoff;
 use crate::rules::ids::{Name, SessionId};
 
 /// How long casts wait for a task that does not read them.
 const KEEP: Duration = Duration::from_secs(600);
-/// The pause between two looks at the task: at first, and at most.
-const RETRY: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(500)];
+/// The delay between two attempts to forward a mailbox's casts to their task.
+const FORWARD_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(500));
 /// The time limit of one exchange with another node or the store.
 const ATTEMPT: Duration = Duration::from_secs(2);
 /// How long a sender waits for its earlier casts. After that, its next message may overtake them.
@@ -49,10 +50,10 @@ pub(crate) async fn forward_casts(node: Weak<Inner>, board: Arc<Board>) {
 async fn forward(node: &Weak<Inner>, board: &Board, mut mailbox: Mailbox) {
     let name = mailbox.name().clone();
     let mut changes = board.registry.changes_of(&name);
-    let (mut since, mut pause) = (Instant::now(), RETRY[0]);
+    let (mut since, mut backoff) = (Instant::now(), FORWARD_BACKOFF);
     while let Some(node) = node.upgrade() {
         match attempt(node.backend(), &mailbox, since.elapsed()).await {
-            Ok(true) => (since, pause) = (Instant::now(), RETRY[0]),
+            Ok(true) => (since, backoff) = (Instant::now(), FORWARD_BACKOFF),
             Ok(false) => {}
             Err(cause) => mailbox.drop_casts(cause),
         }
@@ -61,10 +62,9 @@ async fn forward(node: &Weak<Inner>, board: &Board, mut mailbox: Mailbox) {
             Some(rest) => mailbox = rest,
             None => return,
         }
-        if let Ok(Err(_)) = timeout(pause, changes.next()).await {
+        if let Ok(Err(_)) = timeout(backoff.next_delay(), changes.next()).await {
             return;
         }
-        pause = (pause * 2).min(RETRY[1]);
     }
 }
 
@@ -150,13 +150,12 @@ async fn holds_casts(office: &Office, node: &SessionId, name: &Name) -> Option<b
 pub(super) async fn await_earlier_casts(office: &Office, name: &Name, on: &SessionId) {
     let Some(earlier) = office.earlier_holder(name, on) else { return };
     let followed = Box::pin(async {
-        let mut pause = RETRY[0];
+        let mut backoff = Backoff::new(FORWARD_BACKOFF.first(), FORWARD_BACKOFF.max() / 10);
         while office.reaches(&earlier)
             && office.serves(&earlier) == Some(true)
             && holds_casts(office, &earlier, name).await == Some(true)
         {
-            sleep(pause).await;
-            pause = (pause * 2).min(RETRY[1] / 10);
+            sleep(backoff.next_delay()).await;
         }
     });
     let _ = timeout(IN_ORDER, followed).await;

@@ -15,16 +15,17 @@ use crate::node::shared::mail::{MailError, Way};
 use crate::node::shared::unlinked::Unlinked;
 use crate::post::{Body, Message, Purpose, Terms, Ticket, Undeliverable, Undelivered};
 use crate::registry::{Entry, TaskState};
+use crate::rules::backoff::Backoff;
 use crate::rules::ids::{Name, SessionId};
 use crate::task::yielding::{answered, asking, yielding_since};
 
-/// How long a message waits before it is tried again: at first, and at most.
-const RETRY: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
+const RESEND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
 /// The longest additional pause of a keyed call that has met a full mailbox.
 const MAX_FULL_PAUSE: Duration = Duration::from_secs(2);
-/// The shortest and the longest interval at which a message asks the store to wake a task that no node
-/// has. Between them it is a quarter of the wait so far, because callers pile up behind a queued task.
-const WAKE_AGAIN: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(4)];
+/// The bounds of the interval at which a message asks the store to wake a task that no node has.
+/// Between them it is a quarter of the wait so far, because callers pile up behind a queued task.
+const MIN_WAKE_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_WAKE_INTERVAL: Duration = Duration::from_secs(4);
 
 /// For how long a keyed call is repeated at most, and so for how long its task must keep the key.
 const REPEAT: Duration = Duration::from_secs(600);
@@ -185,7 +186,8 @@ async fn deliver(
     mut body: Body,
     (standing, doubt): (&mut MailError, &mut Option<MailError>),
 ) -> Result<(Body, SessionId), MailError> {
-    let (office, began, [mut wait, longest]) = (&task.node.board.tasks, Instant::now(), RETRY);
+    let (office, began, mut wait) =
+        (&task.node.board.tasks, Instant::now(), RESEND_BACKOFF.first());
     let hearsay = task.node.hearsay_of(task.run);
     // The store's word on a task that no node has, and when it was asked.
     let mut woken: Option<(Wake, Instant)> = None;
@@ -194,11 +196,11 @@ async fn deliver(
         // Gossip does not report a retry or a later run on a node without a link.
         let may_be_stale = task.active().is_none() && backend.may_have_unlinked();
         if may_be_stale || matches!(taker, Taker::Unknown | Taker::Asleep) {
-            let interval = (began.elapsed() / 4).clamp(WAKE_AGAIN[0], WAKE_AGAIN[1]);
+            let interval = (began.elapsed() / 4).clamp(MIN_WAKE_INTERVAL, MAX_WAKE_INTERVAL);
             if woken.as_ref().is_none_or(|(_, asked)| asked.elapsed() >= interval)
                 && let Some(answer) = backend.wake(task).await
             {
-                (woken, wait) = (Some((answer, Instant::now())), RETRY[0]);
+                (woken, wait) = (Some((answer, Instant::now())), RESEND_BACKOFF.first());
             }
             match &woken {
                 Some((Wake::Unlinked(keeper), _)) => taker = Taker::Unlinked(keeper.clone()),
@@ -301,7 +303,7 @@ async fn deliver(
             true => answered(pin!(sleep(wait))).await,
             false => answered(pin!(yielding_since(began, pin!(sleep(wait))))).await,
         }
-        wait = (wait * 2).min(longest);
+        wait = RESEND_BACKOFF.after(wait);
     }
 }
 

@@ -9,10 +9,10 @@ use tokio::time::{Instant, sleep};
 use super::Inner;
 use crate::node::shared::command::Command;
 use crate::post::Mailbox;
+use crate::rules::backoff::Backoff;
 use crate::rules::machine::NewerBuild;
 
-/// The pause between two looks at the task: at first, and at most.
-const RETRY: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(100)];
+const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
 /// The longest pause while no node of a newer build takes the task.
 const MAX_BUSY_PAUSE: Duration = Duration::from_secs(2);
 /// How long messages wait for their task to move.
@@ -20,7 +20,7 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs until the mailbox has no deferred message. The future does not keep the node alive.
 pub(super) async fn review(node: &Weak<Inner>, mailbox: Mailbox) {
-    let (mut tried, began, mut pause) = (BTreeSet::new(), Instant::now(), RETRY[0]);
+    let (mut tried, began, mut pause) = (BTreeSet::new(), Instant::now(), POLL_BACKOFF.first());
     while let Some(sender) = mailbox.next_to_review() {
         let Some(node) = node.upgrade().map(|it| it.local.clone()) else { return };
         let name = mailbox.name().clone();
@@ -41,7 +41,7 @@ pub(super) async fn review(node: &Weak<Inner>, mailbox: Mailbox) {
             Ok(NewerBuild::Busy) if began.elapsed() < MOVE_TIMEOUT => {
                 // An overloaded node may take the task at a later attempt.
                 tried.clear();
-                pause = (began.elapsed() / 4).clamp(RETRY[1], MAX_BUSY_PAUSE);
+                pause = (began.elapsed() / 4).clamp(POLL_BACKOFF.max(), MAX_BUSY_PAUSE);
             }
             Ok(NewerBuild::Unknown) if began.elapsed() < node.convergence => {}
             _ => {
@@ -51,6 +51,6 @@ pub(super) async fn review(node: &Weak<Inner>, mailbox: Mailbox) {
         }
         drop(node);
         sleep(pause).await;
-        pause = (pause * 2).min(RETRY[1]);
+        pause = POLL_BACKOFF.after(pause);
     }
 }

@@ -11,11 +11,13 @@ use super::task::{ASK_DEADLINE, ATTEMPTS, RETRY, STATE_DEADLINE, TaskRef};
 use crate::node::shared::error::{NodeClosed, OutputError};
 use crate::node::wire::{Answer, Query};
 use crate::registry::TaskState;
+use crate::rules::backoff::Backoff;
 use crate::rules::ids::{InvalidName, Name, RunId};
 use crate::store::{End, Record, Stage};
 
-/// The first and the longest pause between two looks at the record of a task that waits.
-pub(super) const LOOK: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(10)];
+/// The delay between two reads of the record of a task that no node has.
+pub(super) const RECORD_POLL_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
 impl dyn Backend {
     /// Waits for the run to end, and returns its encoded output.
@@ -134,7 +136,7 @@ pub(super) async fn until_known(
     task: &TaskRef,
 ) -> Result<Option<Record>, NodeClosed> {
     let (node, name, run) = (&task.node, &task.name, task.stored);
-    let (mut changes, mut pause) = (node.registry().changes_of(name), LOOK[0]);
+    let (mut changes, mut backoff) = (node.registry().changes_of(name), RECORD_POLL_BACKOFF);
     let is_known =
         || node.registry().get(name).is_some_and(|it| run.is_none_or(|run| it.run.uuid == run));
     while !is_known() {
@@ -154,8 +156,7 @@ pub(super) async fn until_known(
             }
             Ok::<_, tokio::sync::watch::error::RecvError>(())
         };
-        timeout(pause, known).await.unwrap_or(Ok(())).map_err(|_| NodeClosed)?;
-        pause = (pause * 2).min(LOOK[1]);
+        timeout(backoff.next_delay(), known).await.unwrap_or(Ok(())).map_err(|_| NodeClosed)?;
     }
     Ok(None)
 }

@@ -10,12 +10,13 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use super::error::{NodeClosed, RunError};
 use super::local::LocalNode;
 use crate::node::wire::Answer;
+use crate::rules::backoff::Backoff;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::machine::{Intent, LastRun};
 use crate::task::yielding::yielding;
 
-/// The first and the longest pause before the peers are chosen again, while an answer is missing.
-const PAUSE: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(100)];
+/// The delay before the peers are chosen again, while an answer is missing.
+const ROUND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(100));
 
 type OpenQuestions = BTreeMap<SessionId, oneshot::Receiver<Option<Answer>>>;
 
@@ -37,7 +38,7 @@ impl LocalNode {
 
     async fn consult(&self, name: &Name, intent: Intent) -> Result<Option<LastRun>, NodeClosed> {
         let (mut answered, mut open) = (BTreeSet::new(), OpenQuestions::new());
-        let (mut latest, mut pause) = (None, PAUSE[0]);
+        let (mut latest, mut backoff) = (None, ROUND_BACKOFF);
         loop {
             let own;
             (own, open) = self.ask_peers(name.clone(), intent, answered.clone(), open).await?;
@@ -45,7 +46,7 @@ impl LocalNode {
             if open.is_empty() {
                 return Ok(latest);
             }
-            let (until, mut has_gap) = (Instant::now() + pause, false);
+            let (until, mut has_gap) = (Instant::now() + backoff.next_delay(), false);
             while let Some((peer, answer)) = next_answer(&mut open, until).await {
                 let Some(Answer::LastRun { last, tombstone }) = answer else {
                     has_gap = true;
@@ -63,7 +64,6 @@ impl LocalNode {
             if has_gap {
                 sleep_until(until).await;
             }
-            pause = (pause * 2).min(PAUSE[1]);
         }
     }
 

@@ -17,6 +17,7 @@ use super::explain::Promises;
 use super::fresh_uuid;
 use crate::clock::SharedClock;
 use crate::registry::Registry;
+use crate::rules::backoff::Backoff;
 use crate::rules::claim::Spec;
 use crate::rules::compat::Feature;
 use crate::rules::ids::{Kind, NodeId, RunId, SessionId};
@@ -119,16 +120,16 @@ impl LocalNode {
     /// Has the cluster start a run, or join the one that it knows.
     pub(crate) async fn place(&self, spec: Spec, again: bool) -> Result<RunId, RunError> {
         let (name, kind, own) = (spec.name.clone(), spec.kind.clone(), spec.run.uuid);
-        let (began, mut pause) = (Instant::now(), self.convergence / 100);
+        let began = Instant::now();
+        let mut backoff = Backoff::new(self.convergence / 100, self.convergence / 2);
         let answer = loop {
             let answer =
                 self.call(|reply| Command::Run { spec: spec.clone(), again, reply }).await?;
             let must_wait = matches!(answer, Some(Err(CallError::AwaitsNodes { .. })));
-            if !must_wait || began.elapsed() + pause >= self.call_timeout {
+            if !must_wait || began.elapsed() + backoff.peek() >= self.call_timeout {
                 break answer;
             }
-            yielding(pin!(sleep(pause))).await;
-            pause = (pause * 2).min(self.convergence / 2);
+            yielding(pin!(sleep(backoff.next_delay()))).await;
         };
         match answer {
             // A node that has not answered may still start the run.

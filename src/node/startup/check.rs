@@ -12,9 +12,9 @@ use crate::error::one_line;
 use crate::node::Node;
 use crate::node::shared::board::View;
 use crate::node::shared::command::Command;
+use crate::rules::backoff::Backoff;
 
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const MAX_PAUSE: Duration = Duration::from_secs(2);
+const CHECK_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
 /// See [`NodeBuilder::ready_check`](crate::NodeBuilder::ready_check).
 pub(crate) type ReadyCheck =
@@ -26,7 +26,7 @@ pub(super) fn spawn(node: &Node, check: ReadyCheck) {
     let mut until_over = views.clone();
     let repeat = async move {
         views.wait_for(|view| view.ready).await.ok()?;
-        let mut pause = FIRST_PAUSE;
+        let mut backoff = CHECK_BACKOFF;
         loop {
             let node = weak.upgrade()?;
             let attempt = AssertUnwindSafe(async { check(node.clone()).await });
@@ -40,8 +40,7 @@ pub(super) fn spawn(node: &Node, check: ReadyCheck) {
                 return Some(());
             }
             drop(node);
-            sleep(pause).await;
-            pause = (pause * 2).min(MAX_PAUSE);
+            sleep(backoff.next_delay()).await;
         }
     };
     tokio::spawn(async move {

@@ -14,6 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::net::Network;
 use crate::node::control::discovery::Found;
 use crate::node::shared::error::StartError;
+use crate::rules::backoff::Backoff;
 use crate::store::StoreError;
 use crate::store::client::Client;
 
@@ -62,8 +63,7 @@ pub enum Seeds {
 impl Seeds {
     /// The longest interval between two DNS lookups of a seed.
     pub const RESOLVE_EVERY: Duration = Duration::from_secs(30);
-    /// The first pause.
-    const RESOLVE_FIRST: Duration = Duration::from_secs(1);
+    const RESOLVE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Self::RESOLVE_EVERY);
 
     /// Whether any seed is configured. The store's list may consist of nodes that have just died,
     /// so it does not count.
@@ -112,7 +112,7 @@ impl Seeds {
         for name in names(text) {
             check_name(name).map_err(|why| refused(name, why))?;
         }
-        Ok(resolve_all(text, network, Self::RESOLVE_FIRST).await)
+        Ok(resolve_all(text, network, Self::RESOLVE_BACKOFF.first()).await)
     }
 
     /// What is tried to find peers, for people.
@@ -173,11 +173,10 @@ fn keep_looking<F: Future<Output = Vec<SocketAddr>> + Send>(
     look: impl Fn(Duration) -> F + Send + 'static,
 ) -> AbortOnDropHandle<()> {
     AbortOnDropHandle::new(tokio::spawn(async move {
-        let mut pause = Seeds::RESOLVE_FIRST;
+        let mut backoff = Seeds::RESOLVE_BACKOFF;
         loop {
-            sleep(pause).await;
-            pause = (pause * 2).min(Seeds::RESOLVE_EVERY);
-            let addresses = look(pause).await;
+            sleep(backoff.next_delay()).await;
+            let addresses = look(backoff.peek()).await;
             if !addresses.is_empty() && found.send(Found::Addresses(addresses)).await.is_err() {
                 return;
             }

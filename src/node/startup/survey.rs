@@ -14,13 +14,13 @@ use super::seeds::{Seeds, names};
 use crate::link::Prober;
 use crate::net::Network;
 use crate::node::control::discovery::{Found, SurveyedSeed};
+use crate::rules::backoff::Backoff;
 use crate::rules::seeds::SeedAnswer;
 use crate::store::client::Client;
 
-/// The pause before the first round. Most nodes have joined by then, and need no survey.
-const FIRST_PAUSE: Duration = Duration::from_millis(500);
-/// The longest pause between two rounds, and so the delay after DNS lists a single replica.
-const MAX_PAUSE: Duration = Duration::from_secs(2);
+/// Most nodes have joined before the first round, and need no survey. The maximum bounds the delay
+/// after DNS lists a single replica.
+const ROUND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(2));
 const CONCURRENT_PROBES: usize = 32;
 
 /// One entry of the seeds: an address, or the description of a source that gave none.
@@ -43,10 +43,10 @@ impl Survey {
         AbortOnDropHandle::new(tokio::spawn(async move {
             // A first node that lists only itself may have restarted, and its peers will find it.
             let has_one_seed = matches!(&self.seeds, Seeds::Addresses(all) if all.len() == 1);
-            let mut pause = if has_one_seed { self.solo_after } else { FIRST_PAUSE };
+            let mut pause = if has_one_seed { self.solo_after } else { ROUND_BACKOFF.first() };
             loop {
                 sleep(pause).await;
-                pause = (pause * 2).clamp(FIRST_PAUSE, MAX_PAUSE);
+                pause = ROUND_BACKOFF.after(pause);
                 let probes = stream::iter(self.list().await).map(|listed| self.probe(listed));
                 let mut round: Vec<_> = probes.buffered(CONCURRENT_PROBES).collect().await;
                 if has_one_seed {

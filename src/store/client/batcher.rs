@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{BACKOFF, Client, PATIENCE, timed_out};
+use super::{Client, FAILURE_BACKOFF, PATIENCE, timed_out};
 use crate::store::StoreError;
 
 /// A request that fails within this time is sent once more, so that one broken connection does not
@@ -116,7 +116,7 @@ impl<R: Clone + PartialEq, A: Clone> Batcher<R, A> {
                 }
             }
             match repeats {
-                true => sleep(BACKOFF[0]).await,
+                true => sleep(FAILURE_BACKOFF.first()).await,
                 // A store in memory never waits, and the control loop shares this thread.
                 false => tokio::task::yield_now().await,
             }

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 
 use super::{FirstOf, is_full};
 use crate::error::{Error, Result, one_line};
+use crate::rules::backoff::Backoff;
 use crate::rules::claim::{Claim, Spec};
 use crate::rules::ids::Name;
 use crate::rules::inbox::{MAX_AWAITED, Marks, StoredSignal, Wanted};
@@ -17,8 +18,7 @@ use crate::rules::limits;
 use crate::store::client::Client;
 use crate::store::{Action, Command};
 
-/// The first and the longest pause after a request that has failed.
-const BACKOFF: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(500)];
+const REQUEST_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(500));
 /// The interval at which a store is asked although no poll has reported a signal.
 const REVIEW: Duration = Duration::from_secs(60);
 
@@ -268,17 +268,16 @@ impl Reader {
     /// Talks to the inbox, for ever. One request at a time, so that no fetch overtakes a consumption.
     pub(crate) async fn synchronize(self, inboxes: Arc<dyn Inboxes>, spec: Spec) {
         self.until(|state| state.requested > 0).await;
-        let mut pause = BACKOFF[0];
+        let mut backoff = REQUEST_BACKOFF;
         loop {
             let trouble = self.exchange(&*inboxes, &spec).await.err();
             let has_failed = trouble.is_some();
             self.0.send_modify(|state| state.trouble = trouble);
             if has_failed {
-                sleep(pause).await;
-                pause = (pause * 2).min(BACKOFF[1]);
+                sleep(backoff.next_delay()).await;
                 continue;
             }
-            pause = BACKOFF[0];
+            backoff.reset();
             let wanted = self.0.borrow().wanted();
             let has_work =
                 |it: &State| it.requested > it.answered || it.consumable().next().is_some();

@@ -7,6 +7,7 @@ use tokio::time::timeout;
 
 use super::TaskLoop;
 use crate::error::Result;
+use crate::rules::backoff::Backoff;
 use crate::rules::time::Time;
 use crate::task::orders::{Halt, changed};
 
@@ -18,9 +19,10 @@ const SHORT_STEP: Duration = Duration::from_millis(100);
 /// they must stop and queue, and the store serves a large batch faster than many small ones.
 const LONG_STEP: Duration = Duration::from_millis(500);
 
-/// The first and the longest pause after a step that took less than the first. Such a step may
-/// have ended early because the node drains, and must not be repeated as fast as it can.
-const PAUSE: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(32)];
+/// The delay after a step that took less than the first delay. Such a step may have ended early
+/// because the node drains, and must not be repeated in a busy loop.
+const FAST_STEP_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(1), Duration::from_millis(32));
 
 /// How long work in flight waits for an acknowledgement before a stop may drop it.
 const ACK_IN_FLIGHT: Duration = Duration::from_secs(1);
@@ -47,7 +49,8 @@ impl Pace {
 
     /// How long a task that is leaving waits for a slot before its next step, if at all.
     pub(super) fn next_pause(&mut self) -> Option<Duration> {
-        let pause = (self.last < PAUSE[0]).then(|| (self.paused * 2).clamp(PAUSE[0], PAUSE[1]));
+        let pause =
+            (self.last < FAST_STEP_BACKOFF.first()).then(|| FAST_STEP_BACKOFF.after(self.paused));
         self.paused = pause.unwrap_or_default();
         pause
     }

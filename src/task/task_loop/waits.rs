@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use super::idle::Woken;
 use super::suspicion::Suspicion;
+use crate::rules::backoff::Backoff;
 use crate::rules::io::Event;
 use crate::task::cx::Shared;
 
@@ -19,7 +20,7 @@ use crate::task::cx::Shared;
 pub(super) const LONG_WAIT: Duration = Duration::from_secs(1);
 
 /// The first wait after a start is reported sooner, because the next crash may be near.
-const FIRST_WAIT: Duration = Duration::from_millis(50);
+const REPORT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), LONG_WAIT);
 
 /// A task leaves its wait after this time, even if no replica or store has answered.
 const WAKE_TIMEOUT: Duration = Duration::from_millis(200);
@@ -38,7 +39,13 @@ pub(super) struct Waits {
 
 impl Waits {
     pub(super) fn new(shared: Arc<Shared>, events: mpsc::Sender<Event>) -> Box<Self> {
-        Box::new(Self { shared, events, threshold: FIRST_WAIT, is_resting: false, store: None })
+        Box::new(Self {
+            shared,
+            events,
+            threshold: REPORT_BACKOFF.first(),
+            is_resting: false,
+            store: None,
+        })
     }
 
     /// Reports the waits to the store too, until the task is cleared there.
@@ -103,7 +110,7 @@ impl Waits {
                     self.end().await;
                     break;
                 }
-                self.threshold = (self.threshold * 2).min(LONG_WAIT);
+                self.threshold = REPORT_BACKOFF.after(self.threshold);
             }
         }
         step.await

@@ -5,6 +5,7 @@ pub(crate) mod reconcile;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::backoff::Backoff;
 use crate::branch::Header;
 use crate::claim::{Claim, Phase};
 use crate::ids::{Name, SessionId};
@@ -240,7 +241,7 @@ impl Task {
         let Some(owed) = self.rare.owed.as_mut() else { return };
         let patience = |owed: &Owed| {
             let once = floor.max(transfer_time(owed.gift.header.len));
-            once.saturating_mul(1 << owed.again.min(most))
+            Backoff::new(once, Duration::MAX).nth_delay(owed.again.min(most))
         };
         let (same, due) =
             (owed.gift.copies.to.contains(&to), owed.gift.copies.sent + patience(owed));

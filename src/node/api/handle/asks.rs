@@ -18,14 +18,14 @@ use crate::node::shared::error::RunError;
 use crate::node::shared::mail::MailError;
 use crate::post::{Body, Message};
 use crate::registry::TaskState;
+use crate::rules::backoff::Backoff;
 use crate::rules::ids::SessionId;
 use crate::rules::nodes::Nodes;
 use crate::task::Job;
 
 /// Long enough for the takeover from a node that has fallen silent.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
-/// The pause after a start that has failed for the moment: at first, and at most.
-const RETRY: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(500)];
+const START_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 
 type Started = Result<TaskRef, RunError>;
 
@@ -142,7 +142,7 @@ pub(crate) async fn start_and_ask(
         // The delivery reports the error.
         return deliver_within(node.backend(), named, errand, patience, message).await;
     };
-    let (began, mut pause) = (Instant::now(), RETRY[0]);
+    let (began, mut backoff) = (Instant::now(), START_BACKOFF);
     let left = || patience.saturating_sub(began.elapsed());
     let state = || named.entry().filter(|entry| !entry.expired).map(|entry| entry.state);
     let why = loop {
@@ -168,11 +168,10 @@ pub(crate) async fn start_and_ask(
             return result;
         }
         drop(result);
-        if left() <= pause {
+        if left() <= backoff.peek() {
             break "no node ran the task within the call's time limit".to_owned();
         }
-        sleep(pause).await;
-        pause = (pause * 2).min(RETRY[1]);
+        sleep(backoff.next_delay()).await;
     };
     let why = node.local().restart_wait().await.unwrap_or(why);
     Err(MailError::NotStarted { name: named.name.clone(), why })
@@ -185,7 +184,7 @@ pub(crate) async fn start(
     again: bool,
     patience: Duration,
 ) -> Started {
-    let (mut last, mut pause) = (RunError::TimedOut, RETRY[0]);
+    let (mut last, mut backoff) = (RunError::TimedOut, START_BACKOFF);
     let starting = async {
         loop {
             let started = match again {
@@ -204,8 +203,7 @@ pub(crate) async fn start(
                 ) => last = error,
                 started => return started,
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(RETRY[1]);
+            sleep(backoff.next_delay()).await;
         }
     };
     let started = timeout(patience, starting).await;

@@ -9,13 +9,14 @@ use tokio::time::sleep;
 
 use crate::inspect::serving::call_cycle;
 use crate::node::Node;
+use crate::rules::backoff::Backoff;
 use crate::rules::ids::Name;
 use crate::task::yielding::serving_task;
 
 /// The longest cycle that is found.
 const MAX_TASKS: usize = 16;
-/// A call from a step looks for a cycle after this time, and then after twice as long each time.
-const FIRST_LOOK: Duration = Duration::from_secs(2);
+/// The delay between two checks of whether a call from a step is part of a cycle.
+const CYCLE_CHECK_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::MAX);
 
 /// Each task with its step, and the task that this step waits for.
 type Waits = Vec<(Option<u64>, Name)>;
@@ -54,14 +55,13 @@ impl Node {
     }
 
     async fn report_cycle(&self, caller: Name) -> Infallible {
-        let mut pause = FIRST_LOOK;
+        let mut backoff = CYCLE_CHECK_BACKOFF;
         loop {
-            sleep(pause).await;
+            sleep(backoff.next_delay()).await;
             if let Some(cycle) = self.call_cycle(&caller).await {
                 tracing::warn!(target: "handover::task", "{caller} {}", call_cycle(&cycle).text);
                 return pending().await;
             }
-            pause = pause.saturating_mul(2);
         }
     }
 }

@@ -14,6 +14,7 @@ use crate::node::backend::task::TaskRef;
 use crate::node::wire::Query;
 use crate::post::{Batch, EventPosition, Fetch, Log, Purpose, Undeliverable};
 use crate::registry::{Entry, TaskState};
+use crate::rules::backoff::Backoff;
 use crate::rules::ids::SessionId;
 use crate::rules::lease::Epoch;
 use crate::rules::rows::owner::{Observer, Owner, RowOf, row_overrules_end};
@@ -21,16 +22,16 @@ use crate::store::{Status, Summary};
 
 /// A fetch is renewed after this time. The task's node forgets a much older one.
 const RENEW: Duration = Duration::from_secs(30);
-/// The pause after a failed attempt: at first, and at most.
-const RETRY: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(500)];
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(4), Duration::from_millis(500));
 /// How long the source tries to get the last events of a run that has ended.
 const LAST_EVENTS: Duration = Duration::from_secs(5);
 /// How long a running loop must lack saved events before they count as rolled back, unless a store has them.
 const OUTDATED: Duration = Duration::from_secs(5);
 /// The time limit for a question to the store.
 const STORE: Duration = Duration::from_secs(10);
-/// The interval at which the row is read while nodes without a link may run the task: after news, and at most.
-const UNLINKED: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
+/// The delay between two reads of the row while nodes without a link may run the task. New events
+/// reset it.
+const UNLINKED_POLL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
 
 /// For this time after a broken link is back, another run of the name may be one from across a partition.
 const HEALING: Duration = Duration::from_secs(60);
@@ -60,11 +61,11 @@ struct Source {
     /// `Board::relinks` when the feed was last known to be up to date.
     relinks: u64,
     /// The time until the next look for a name that has no run.
-    unknown_pause: Duration,
+    unknown_backoff: Backoff,
     observer: Observer,
     /// Since when the run has been over or unknown, while its last events are missing.
     missing_since: Option<Instant>,
-    unlinked_pause: Duration,
+    unlinked_backoff: Backoff,
     /// Since when the node of a paused task has sent no checkpoint.
     unread_since: Option<Instant>,
 }
@@ -87,7 +88,7 @@ pub(super) async fn follow(node: Arc<Inner>, task: TaskRef, buffer: Arc<Buffer>)
     let (board, name) = (Arc::clone(&node.local.board), task.name.clone());
     let mut changes = board.registry.changes_of(&name);
     let mut source = Source::new(node, task, Arc::clone(&buffer));
-    let mut pause = RETRY[0];
+    let mut backoff = RETRY_BACKOFF;
     // A node that has just started knows no tasks yet.
     let mut views = board.views();
     drop(timeout(super::SYNC / 2, views.wait_for(|view| view.ready || view.is_over())).await);
@@ -125,13 +126,10 @@ pub(super) async fn follow(node: Arc<Inner>, task: TaskRef, buffer: Arc<Buffer>)
             }
             Next::Continue => {
                 buffer.sync(round);
-                pause = RETRY[0];
+                backoff.reset();
                 continue;
             }
-            Next::Retry => {
-                pause = (pause * 2).min(RETRY[1]);
-                Some(pause)
-            }
+            Next::Retry => Some(backoff.next_delay()),
             Next::Rest | Next::RestInactive => {
                 buffer.sync(round);
                 source.pause_for_unlinked()
@@ -146,7 +144,7 @@ pub(super) async fn follow(node: Arc<Inner>, task: TaskRef, buffer: Arc<Buffer>)
         };
         tokio::select! {
             biased;
-            is_open = changed => if is_open { pause = RETRY[0] } else { break End::NodeClosed },
+            is_open = changed => if is_open { backoff.reset() } else { break End::NodeClosed },
             () = wanted, if !matches!(next, Next::Retry) => {}
             () = rested => {}
         }
@@ -173,11 +171,11 @@ impl Source {
             buffer,
             last: None,
             doubted_since: None,
-            unknown_pause: RETRY[1],
+            unknown_backoff: Backoff::new(RETRY_BACKOFF.max() * 2, RENEW),
             observer: Observer::default(),
             missing_since: None,
             unread_since: None,
-            unlinked_pause: UNLINKED[0],
+            unlinked_backoff: UNLINKED_POLL_BACKOFF,
         }
     }
 
@@ -424,7 +422,7 @@ impl Source {
                 let sleeper = entry.filter(|it| it.state == TaskState::Waiting);
                 self.last = Some(Last::Row(sleeper.map(|it| (it.session.clone(), it.epoch))));
                 if self.buffer.read(|state| state.saved != saved) {
-                    self.unlinked_pause = UNLINKED[0];
+                    self.unlinked_backoff.reset();
                 }
             }
             Ok(Ok(None)) => self.has_not_begun(),
@@ -436,8 +434,7 @@ impl Source {
 
     /// The time until the row is read again, if a node without a link may run the task.
     fn pause_for_unlinked(&mut self) -> Option<Duration> {
-        let next = (self.unlinked_pause * 2).min(UNLINKED[1]);
-        let pause = std::mem::replace(&mut self.unlinked_pause, next);
+        let pause = self.unlinked_backoff.next_delay();
         self.node.backend().may_have_unlinked().then_some(pause)
     }
 
@@ -459,11 +456,10 @@ impl Source {
         if let Some(run) = self.run() {
             let task = TaskRef::stored(&self.task.node, self.task.name.clone(), run);
             if matches!(self.node.backend().ended_record(&task).await, Ok(Some(_))) {
-                return sleep(RETRY[1].saturating_sub(began.elapsed())).await;
+                return sleep(RETRY_BACKOFF.max().saturating_sub(began.elapsed())).await;
             }
         }
-        self.unknown_pause = (self.unknown_pause * 2).min(RENEW);
-        sleep(self.unknown_pause).await;
+        sleep(self.unknown_backoff.next_delay()).await;
     }
 
     async fn fetch(&self, entry: &Entry, waits: bool) -> Result<Batch, Undeliverable> {

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 pub(crate) use self::task::Forwarder;
 use self::task::{Args, Letter};
-use super::RESEND;
+use super::RESEND_BACKOFF;
 use crate::node::backend::Backend;
 use crate::node::backend::queue::cancelled_run;
 use crate::node::backend::starts::NewRun;
@@ -50,7 +50,7 @@ pub(in crate::node::backend) async fn forward(
         _ => {}
     }
     let letter = Letter::new(signal.clone(), next, cancelled);
-    let (name, mut pause) = (forwarder_of(&task).map_err(RunError::from)?, RESEND[0]);
+    let (name, mut backoff) = (forwarder_of(&task).map_err(RunError::from)?, RESEND_BACKOFF);
     let forwarder = TaskRef::named(node, name.clone()).of_kind(FORWARDER);
     let mut may_have_arrived = false;
     loop {
@@ -77,7 +77,6 @@ pub(in crate::node::backend) async fn forward(
             return if is_stored { Ok(()) } else { Err(SignalError::Full) };
         }
         node.ping().await?;
-        sleep(pause).await;
-        pause = (pause * 2).min(RESEND[1]);
+        sleep(backoff.next_delay()).await;
     }
 }

@@ -35,14 +35,14 @@ use crate::node::shared::local::LocalNode;
 use crate::node::shared::mail::PATIENCE;
 use crate::post::{Body, Message, Terms};
 use crate::registry::TaskState;
+use crate::rules::backoff::Backoff;
 use crate::rules::claim::Spec;
 use crate::rules::ids::Name;
 use crate::rules::inbox::{MAX_SIGNALS, StoredSignal, Wanted};
 use crate::task::signals::Inboxes;
 use crate::task::yielding::yielding;
 
-/// The first and the longest pause before a signal is sent again.
-const RESEND: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(200)];
+const RESEND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(200));
 /// The time after which a reader renews its request to be notified.
 const WATCH: Duration = Duration::from_secs(30);
 /// The time for which an inbox may delay the end of its run, if only a report depends on it.
@@ -73,7 +73,7 @@ async fn post(
         let _ = bench.send((task.clone(), signal.clone(), reply)).await;
         return answer.await.map_err(|_| crate::node::shared::error::NodeClosed)?;
     }
-    let (name, mut pause) = (inbox_of(run).map_err(RunError::from)?, RESEND[0]);
+    let (name, mut backoff) = (inbox_of(run).map_err(RunError::from)?, RESEND_BACKOFF);
     let inbox = TaskRef::named(node, name.clone()).of_kind(INBOX);
     let mut may_have_arrived = false;
     loop {
@@ -108,15 +108,14 @@ async fn post(
             }
         }
         node.ping().await?;
-        sleep(pause).await;
-        pause = (pause * 2).min(RESEND[1]);
+        sleep(backoff.next_delay()).await;
     }
 }
 
 /// The ids of a run's signals, or `None` if it has no inbox. `has_ended` counts the last reads as read.
 async fn list(backend: &dyn Backend, run: Uuid, has_ended: bool) -> Result<Option<Listed>, String> {
     let (node, name) = (backend.node(), inbox_of(run).map_err(|error| error.to_string())?);
-    let (inbox, mut pause) = (TaskRef::named(node, name).of_kind(INBOX), RESEND[0]);
+    let (inbox, mut backoff) = (TaskRef::named(node, name).of_kind(INBOX), RESEND_BACKOFF);
     loop {
         let asked = node.board.ask_inbox(run, InboxRequest::List { has_ended }, PATIENCE).await;
         match (asked, inbox.state()) {
@@ -133,11 +132,10 @@ async fn list(backend: &dyn Backend, run: Uuid, has_ended: bool) -> Result<Optio
                 };
             }
             (Ok(None), _) => return Ok(None),
-            (Err(why), _) if pause >= RESEND[1] => return Err(why),
+            (Err(why), _) if backoff.peek() >= backoff.max() => return Err(why),
             // The inbox may be starting, moving or finishing.
-            (Err(_), _) => sleep(pause).await,
+            (Err(_), _) => sleep(backoff.next_delay()).await,
         }
-        pause *= 2;
     }
 }
 
@@ -234,13 +232,12 @@ impl Inboxes for Board {
         let is_needed = !ids.is_empty() && forwarder.is_some_and(|it| !it.state.is_ended());
         // Also without ids, which replace those of a copy that did not get to end the run.
         let request = || InboxRequest::LastReads(ids.clone());
-        let (patience, mut pause) = (if is_needed { PATIENCE } else { REPORT }, RESEND[0]);
+        let (patience, mut backoff) = (if is_needed { PATIENCE } else { REPORT }, RESEND_BACKOFF);
         let gives_up = Instant::now() + if ids.is_empty() { Duration::ZERO } else { REPORT };
         while self.ask_inbox(of.run.uuid, request(), patience).await.is_err()
             && (is_needed || Instant::now() < gives_up)
         {
-            sleep(pause).await;
-            pause = (pause * 2).min(RESEND[1]);
+            sleep(backoff.next_delay()).await;
         }
     }
 
@@ -251,7 +248,7 @@ impl Inboxes for Board {
             match self.ask_inbox(of.run.uuid, InboxRequest::Watch(wanted), WATCH).await {
                 Ok(Some(_)) => {}
                 Ok(None) => std::future::pending().await,
-                Err(_) => sleep(RESEND[0] * 10).await,
+                Err(_) => sleep(RESEND_BACKOFF.first() * 10).await,
             }
         };
         tokio::select! {

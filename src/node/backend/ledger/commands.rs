@@ -18,7 +18,7 @@ use crate::node::shared::error::{HandleError, NodeClosed, RunError};
 use crate::registry::{Entry, TaskState};
 use crate::rules::claim::Want;
 use crate::rules::ids::Name;
-use crate::store::client::{LOCKED, retention};
+use crate::store::client::{LOCKED_BACKOFF, retention};
 use crate::store::{Action, Answer, Applied, Command, End, Filter, Summary};
 
 /// How long the last pass of a command by filter waits for rows that it cannot change yet.
@@ -170,7 +170,7 @@ impl LedgerBackend {
         if pass == Pass::Backlog && filter.after.is_none() {
             self.update_rows(&filter.prefix, action).await?;
         }
-        let (until, mut pause) = (Instant::now() + LOCK_TIMEOUT, LOCKED[0]);
+        let (until, mut backoff) = (Instant::now() + LOCK_TIMEOUT, LOCKED_BACKOFF);
         let mut changed = 0;
         loop {
             let mut applied = self.0.client.command_all(filter, action).await?;
@@ -186,8 +186,7 @@ impl LedgerBackend {
             if is_done || pass != Pass::BacklogAgain || Instant::now() >= until {
                 return Ok(Applied { changed, ..applied });
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(LOCKED[1]);
+            sleep(backoff.next_delay()).await;
         }
     }
 

@@ -10,18 +10,20 @@ use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use super::LedgerBackend;
-use crate::node::backend::output::LOOK;
+use crate::node::backend::output::RECORD_POLL_BACKOFF;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::{NodeClosed, OutputError};
 use crate::registry::{Entry, TaskState};
+use crate::rules::backoff::Backoff;
 use crate::rules::ids::Name;
 use crate::rules::machine::QUIET;
 use crate::store::client::{Client, session_text};
 use crate::store::{Record, Stage, Status, Summary, Watched};
 use crate::waiters::Changes;
 
-/// A watch is a write, which a short run is not worth. So it begins after this time.
-const SHORT_RUN: Duration = Duration::from_millis(250);
+/// The delay before the store is asked to watch a run. A watch is a write, which a short run is not
+/// worth.
+const WATCH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), RECORD_POLL_BACKOFF.max());
 /// The same for a run that gossip shows on a node, and the longest pause for a locked record.
 const ACTIVE_RUN: Duration = Duration::from_secs(1);
 /// The time that gossip gets to bring an end that the store has reported, so that `whereis` agrees
@@ -40,7 +42,8 @@ impl LedgerBackend {
         let mut changes = task.node.registry().changes_of(name);
         let began = Instant::now();
         let unknown_at = began + task.node.hearsay_of(task.run);
-        let mut watch = EndWatch { client, name, reports: client.ends_of(name), pause: SHORT_RUN };
+        let mut watch =
+            EndWatch { client, name, reports: client.ends_of(name), pause: WATCH_BACKOFF.first() };
         let (mut watched, mut dropped_at) = (None, None);
         loop {
             if task.active().is_some() {
@@ -49,7 +52,7 @@ impl LedgerBackend {
                     left = until_inactive(task, &mut changes) => left?,
                     () = watch.until_gossip_is_outdated(task) => {}
                 }
-                watch.pause = SHORT_RUN;
+                watch.pause = WATCH_BACKOFF.first();
             }
             let entry = task.node.registry().get(name);
             let has_ended = task.state().is_some_and(TaskState::is_ended);
@@ -165,12 +168,13 @@ impl EndWatch<'_> {
         tokio::select! {
             biased;
             Ok(()) = self.reports.next() => {
-                self.pause = SHORT_RUN;
+                self.pause = WATCH_BACKOFF.first();
                 None
             }
             answer = unwatched => {
-                let longest = if answer == Some(Watched::Busy) { ACTIVE_RUN } else { LOOK[1] };
-                self.pause = (self.pause * 2).min(longest);
+                let is_locked = answer == Some(Watched::Busy);
+                let next = WATCH_BACKOFF.after(self.pause);
+                self.pause = if is_locked { next.min(ACTIVE_RUN) } else { next };
                 answer
             }
         }

@@ -123,10 +123,9 @@ impl Stored {
 /// Sends the node's writes once the node knows the controls. A task needs a write to start, so no
 /// task that moves here can miss a pause (Rule 34).
 async fn write_all(client: Arc<Client>, board: Arc<Board>) {
-    let mut pause = client::BACKOFF[0];
+    let mut backoff = client::FAILURE_BACKOFF;
     while client.has_ledger() && board.controls.refresh(&client).await.is_err() {
-        sleep(pause).await;
-        pause = (pause * 2).min(client::BACKOFF[1]);
+        sleep(backoff.next_delay()).await;
     }
     client.write_all().await;
 }

@@ -14,7 +14,7 @@ use crate::rules::claim::{Spec, Want};
 use crate::rules::ids::Kind;
 use crate::rules::mode::Mode;
 use crate::rules::rows::BEAT;
-use crate::rules::rows::placement::{MIN_BACKOFF, Origin, Placed, Placement, Step};
+use crate::rules::rows::placement::{OFFER_BACKOFF, Origin, Placed, Placement, Step};
 use crate::store::{End, Write};
 
 /// The time limit for the cluster's answer.
@@ -59,8 +59,8 @@ impl Feeder {
                 return Some(Placed::NoSlot);
             }
             // The end of the name's previous run cuts the pause short, but not below its minimum.
-            sleep(MIN_BACKOFF).await;
-            let rest = placement.back_off() - MIN_BACKOFF;
+            sleep(OFFER_BACKOFF.first()).await;
+            let rest = placement.back_off() - OFFER_BACKOFF.first();
             if self.board.registry.get(&spec.name).is_some_and(|it| !it.state.is_ended()) {
                 let _ = timeout(rest, changes.next()).await;
             } else {
