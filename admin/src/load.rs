@@ -12,8 +12,9 @@ use crate::error::ApiError;
 
 /// Requests of one kind that may be under way or waiting.
 const WAITING: usize = 2048;
-/// Reads that are worked on at once, and the least time that each keeps its turn: 200 a second at most.
-const READS: (usize, Duration) = (4, Duration::from_millis(20));
+const CONCURRENT_READS: usize = 4;
+/// Each read keeps its turn at least this long, which allows 200 reads a second.
+const MIN_READ_TIME: Duration = Duration::from_millis(20);
 /// How long a read waits for its turn.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The least time between two rounds of questions to all nodes.
@@ -46,7 +47,7 @@ impl Default for Load {
         Self {
             changes: Semaphore::new(WAITING),
             reads: Semaphore::new(WAITING),
-            turns: Arc::new(Semaphore::new(READS.0)),
+            turns: Arc::new(Semaphore::new(CONCURRENT_READS)),
             asking: Semaphore::new(1),
             round: Mutex::new(None),
         }
@@ -69,7 +70,7 @@ impl Load {
         let _waiting = self.reads.try_acquire().map_err(|_| busy())?;
         let turn = timeout(PATIENCE, self.turns.clone().acquire_owned()).await;
         let turn = turn.map_err(|_| busy())?.map_err(|_| busy())?;
-        let rested = Instant::now() + READS.1;
+        let rested = Instant::now() + MIN_READ_TIME;
         let answer = read.await;
         tokio::spawn(async move {
             sleep_until(rested).await;

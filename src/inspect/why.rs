@@ -18,8 +18,9 @@ use crate::rules::time::Time;
 use crate::task::timeouts::{RUN, STEP};
 use crate::task::{Account, Held, Retry, SlotLimit};
 
-/// A task that fails for so long, or so often in a row, needs a person.
-const FAILING: (Duration, u32) = (Duration::from_secs(60), 10);
+/// A task that fails for this long, or this often in a row, needs an operator.
+const URGENT_FAILING_TIME: Duration = Duration::from_secs(60);
+const URGENT_FAILURES: u32 = 10;
 /// A task that is parked for longer needs the operator, whatever the reason.
 const PARKED: Duration = Duration::from_secs(60);
 /// A step hangs if it takes so many times as long as usual without progress, and longer than [`PATIENCE`].
@@ -686,5 +687,5 @@ fn failing(name: &str, activity: &Activity, is_inherited: bool) -> Why {
     );
     Why::urgent(reason, text, advice)
         .with_command("pause", name)
-        .urgent_if(lasts >= ms(FAILING.0) || attempts >= FAILING.1)
+        .urgent_if(lasts >= ms(URGENT_FAILING_TIME) || attempts >= URGENT_FAILURES)
 }

@@ -22,7 +22,7 @@ mod wire;
 pub(crate) use self::api::actors::ActorCall;
 pub use self::api::children::ChildError;
 pub use self::api::drain::Trigger;
-pub(crate) use self::api::handle::asks::TIMEOUT as ASK_TIMEOUT;
+pub(crate) use self::api::handle::asks::ASK_TIMEOUT;
 pub(crate) use self::api::handle::effects::Transaction;
 pub use self::api::handle::{Asking, Handle, Sending, Subscribing, Subscription, Update};
 pub use self::api::inspect::{AnyTask, Happenings, ScheduleSource};

@@ -14,6 +14,7 @@ mod losses;
 mod mailbox;
 mod office;
 mod request;
+pub(crate) mod timings;
 
 pub(crate) use desk::{
     AttemptEvents, AttemptId, Batch, Desk, DeskOwner, Fetch, Receipts, attachment,

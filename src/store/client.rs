@@ -23,6 +23,7 @@ use self::poll_claims::PollClaims;
 use self::reads::Reads;
 use super::heartbeats::Heartbeats;
 use super::pace::Pace;
+use super::timings::{DEFAULT_RETENTION, MIN_RETENTION};
 use super::versions::{FIRST_TIMED, StoreClock, next_version};
 use super::{
     Action, Answer, Change, Checkpoint, Command, End, Ledger, Sample, Store, StoreError, Suspect,
@@ -49,10 +50,9 @@ pub(crate) const FAILURE_BACKOFF: Backoff =
 pub(crate) const LOCKED_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(5), Duration::from_millis(250));
 
-/// How long a record is kept after its run has ended, given its kind's own retention. An hour at least: an end whose answer
-/// was lost is written again, and would find no record and run anew.
+/// How long a record is kept after its run has ended, given its kind's own retention.
 pub(crate) fn retention(own: Option<Duration>) -> Duration {
-    own.map_or(Duration::from_secs(7 * 24 * 3600), |own| own.max(Duration::from_secs(3600)))
+    own.map_or(DEFAULT_RETENTION, |own| own.max(MIN_RETENTION))
 }
 
 /// A session as the store, and a fencing token, name it.

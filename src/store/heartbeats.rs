@@ -5,11 +5,9 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 
-use crate::rules::rows::QUICK_BEAT;
+use super::timings::QUICK_LIVENESS_TIMEOUT;
 use crate::rules::time::Time;
 
-/// A session whose counter stands still for this long has stopped.
-const STOPPED_AFTER: Duration = QUICK_BEAT.saturating_mul(2);
 /// A session lives if its counter changes this often. A dead process may have left one beat that
 /// this node had not read, and one in flight.
 const SIGNS_OF_LIFE: u32 = 3;
@@ -58,7 +56,7 @@ impl Heartbeats {
         while changes < SIGNS_OF_LIFE && counters.changed().await.is_ok() {
             // A session without a counter has been evicted.
             let Some(counter) = counters.borrow().get(session).copied() else { return true };
-            if counter.unchanged_for >= Some(STOPPED_AFTER) {
+            if counter.unchanged_for >= Some(QUICK_LIVENESS_TIMEOUT) {
                 return true;
             }
             changes += u32::from(counter.unchanged_for.is_none());

@@ -26,6 +26,7 @@ mod sessions;
 mod stats;
 #[cfg(test)]
 mod tests;
+pub(crate) mod timings;
 pub(crate) mod versions;
 
 use std::fmt;

@@ -28,13 +28,12 @@ use crate::rules::io::{CallError, Event, Fences, Origin, Outcome, Stop, Stuck};
 use crate::rules::lease::{Epoch, Lease};
 use crate::rules::message::Refusal;
 use crate::rules::mode::Mode;
+use crate::rules::timing::Timing;
 use crate::rules::undo::is_pending;
 use crate::task::{Kinds, Past, Permit, Runner, RunnerConfig, Throttle};
 
 /// The wall clock at the start of every run: 2030-01-01T00:00:00Z.
 const START_MS: u64 = 1_893_456_000_000;
-/// The default of `Timing::stop_grace`.
-pub(super) const STOP_GRACE: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Build {
@@ -293,7 +292,7 @@ impl Bench {
             slots: 1,
             max_running: 1,
             drain_budget: self.setup.drain_budget,
-            closure_grace: STOP_GRACE,
+            closure_grace: Timing::default().stop_grace,
             office,
             inboxes: Arc::new(self.inboxes.for_copy(name, task.epoch)),
             queue: None,
@@ -344,9 +343,9 @@ impl Bench {
             // A refusal is in the story.
             Some((_, Timed::Signal(name, signal))) => _ = self.signal(&name, signal),
             Some((_, Timed::StopOldCopy(name, _released))) => {
-                self.old_copy
-                    .iter_mut()
-                    .for_each(|it| it.stop(&name, Stop::Boundary { grace: STOP_GRACE }));
+                self.old_copy.iter_mut().for_each(|it| {
+                    it.stop(&name, Stop::Boundary { grace: Timing::default().stop_grace })
+                });
             }
             None => {}
         }
@@ -505,7 +504,7 @@ impl Cluster for Bench {
     }
 
     fn cancel(&mut self, name: &Name) -> Result<RunId, CallError> {
-        self.cancel_within(name, STOP_GRACE)
+        self.cancel_within(name, Timing::default().stop_grace)
     }
 
     fn signal(&mut self, name: &Name, signal: StoredSignal) -> Result<(), SignalError> {

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use super::bench::{Bench, Build, STOP_GRACE, Timed};
+use super::bench::{Bench, Build, Timed};
 use super::probe::Held;
 use crate::inspect::words::count;
 use crate::rules::ids::Name;
+use crate::rules::timing::Timing;
 
 /// The time for which an old copy runs or stalls beside the new copy.
 const OVERLAP: Duration = Duration::from_secs(60);
@@ -96,7 +97,9 @@ impl Bench {
                 self.deploy(Build::New);
             }
             // A run that has ended refuses the cancel.
-            Fault::Cancel => _ = self.cancel_within(&self.setup.root.name.clone(), STOP_GRACE),
+            Fault::Cancel => {
+                _ = self.cancel_within(&self.setup.root.name.clone(), Timing::default().stop_grace)
+            }
             Fault::CancelInStep => {
                 _ = self.cancel_within(&self.setup.root.name.clone(), Duration::ZERO);
                 if self.tasks[&task].is_cancelled {

@@ -26,8 +26,9 @@ use crate::error::ApiError;
 
 /// The longest query: a name, escaped throughout, and all filters fit many times.
 const MAX_QUERY: usize = 4096;
-/// The longest body of a signal, which leaves room for indented JSON, and the time to send it.
-const MAX_BODY: (usize, Duration) = (256 << 10, Duration::from_secs(10));
+/// The longest body of a signal, which leaves room for indented JSON.
+const MAX_BODY: usize = 256 << 10;
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Answer<T> = Result<Json<T>, ApiError>;
 type Asked = State<Arc<Shared>>;
@@ -174,10 +175,10 @@ async fn signal(
     Params(asked): Params<OfSignal>,
     body: Body,
 ) -> Answer<Value> {
-    let (_turn, (bytes, time)) = (shared.load.change()?, MAX_BODY);
-    let Ok(Ok(body)) = tokio::time::timeout(time, to_bytes(body, bytes)).await else {
+    let _turn = shared.load.change()?;
+    let Ok(Ok(body)) = tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, MAX_BODY)).await else {
         return Err(ApiError::bad_request(format!(
-            "the body must arrive within {time:?}, and have at most {bytes} bytes"
+            "the body must arrive within {BODY_TIMEOUT:?}, and have at most {MAX_BODY} bytes"
         )));
     };
     let value = match body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body).trim_ascii() {

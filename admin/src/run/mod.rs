@@ -22,8 +22,6 @@ use crate::{Admin, record_metrics};
 
 /// How long a stop signal lets a start continue. A node that has met its peers should say goodbye.
 const FINISH_START: Duration = Duration::from_millis(500);
-/// Process groups deliver a signal twice: a second one this soon is the same one.
-const SAME_SIGNAL: Duration = Duration::from_secs(1);
 
 /// Starts the node, serves `app` until SIGTERM or SIGINT, hands the tasks over, and ends the
 /// process.
@@ -170,7 +168,7 @@ impl Service {
         let drained = node.drain_on(stop).await;
         if drained.forced.is_none() {
             let repeated_signal = async {
-                sleep(SAME_SIGNAL.saturating_sub(drained.elapsed)).await;
+                sleep(for_admin::DUPLICATE_SIGNAL_WINDOW.saturating_sub(drained.elapsed)).await;
                 term_or_int().await
             };
             tokio::select! {

@@ -44,7 +44,7 @@ pub use begin::last_run::{Intent, LastRun};
 pub use begin::late::UnmergedStates;
 pub use config::{MachineConfig, OnLostState, RolloutRules};
 use env::Env;
-pub use handover::drain::GOODBYE;
+pub use handover::drain::{GOODBYE, LAST_GRACE};
 pub use handover::newer_build::NewerBuild;
 pub use handover::rehearsal::{Depth, Rehearsal};
 pub use holdup::{Bar, Holdup, Lack, Stopping};

@@ -44,5 +44,5 @@ pub use io::{Action, Change, Consent, Event, Refusal, Rounds, Why};
 pub use message::Held;
 pub use message::{Change as Written, LISTED, Message};
 pub use record::{Meta, Reach, Record};
-pub use registrar::Registrar;
+pub use registrar::{LOOKS, Registrar};
 pub use rivals::Resolver;

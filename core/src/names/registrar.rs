@@ -114,7 +114,7 @@ pub struct Registrar {
 }
 
 /// Whoever drives a registrar comes by more often than that.
-const LOOKS: Duration = Duration::from_millis(100);
+pub const LOOKS: Duration = Duration::from_millis(100);
 
 impl Registrar {
     /// One that holds nothing. `clock` is what it is `now`, above that of any former life of this cluster, as wall-clock

@@ -15,7 +15,7 @@ pub const OFFER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Durat
 /// this node has not yet learnt that it sleeps or has failed. The node waits this long for the news.
 const NEWS: Duration = Duration::from_secs(2);
 /// After a stall this long, the store may have given this node's runs to other nodes.
-const STALL: Duration = Duration::from_secs(5);
+pub const STALL: Duration = Duration::from_secs(5);
 
 /// The reason why the store has assigned a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use super::handle::asks::{TIMEOUT, start, start_and_ask};
+use super::handle::asks::{ASK_TIMEOUT, start, start_and_ask};
 use crate::node::backend::life::{Life, last_output, receipts_in};
 use crate::node::backend::messages::{Errand, Key, open_answer};
 use crate::node::backend::starts::{EncodedArgs, NewRun};
@@ -97,7 +97,7 @@ impl Node {
         kind: &str,
         args: Bytes,
     ) -> Result<(), RunError> {
-        start(self, NewRun::new(name.as_str(), kind, &EncodedArgs(args)), false, TIMEOUT)
+        start(self, NewRun::new(name.as_str(), kind, &EncodedArgs(args)), false, ASK_TIMEOUT)
             .await
             .map(drop)
     }

@@ -11,10 +11,9 @@ use crate::node::Node;
 use crate::node::shared::command::Command;
 use crate::node::shared::drain::DrainReport;
 use crate::node::shared::error::{LeaveError, NodeClosed};
+use crate::node::shared::timings::DUPLICATE_SIGNAL_WINDOW;
 use crate::signal::{Signal, Signals};
 
-/// Process groups deliver a signal twice: a second one this soon is the same one.
-const SAME_SIGNAL: Duration = Duration::from_secs(1);
 /// How long a drain waits, after its tasks have left, for their casts to follow them.
 const LAST_CASTS: Duration = Duration::from_secs(3);
 
@@ -120,9 +119,9 @@ impl Node {
                 report = &mut drained => return report,
                 Some(signal) = signals.next() => {
                     let command = match hurried {
-                        Some((of, at)) if of == signal && at.elapsed() < SAME_SIGNAL => continue,
+                        Some((of, at)) if of == signal && at.elapsed() < DUPLICATE_SIGNAL_WINDOW => continue,
                         Some(_) => Command::Abort { signal },
-                        None if begun.get_or_insert_with(Instant::now).elapsed() < SAME_SIGNAL => continue,
+                        None if begun.get_or_insert_with(Instant::now).elapsed() < DUPLICATE_SIGNAL_WINDOW => continue,
                         None => {
                             hurried = Some((signal, Instant::now()));
                             Command::Hurry { signal }

@@ -13,6 +13,7 @@ use super::life::{last_output, receipts_in};
 use super::task::TaskRef;
 use crate::node::shared::mail::{MailError, Way};
 use crate::node::shared::unlinked::Unlinked;
+use crate::post::timings::MAX_CALL_RESEND_TIME;
 use crate::post::{Body, Message, Purpose, Terms, Ticket, Undeliverable, Undelivered};
 use crate::registry::{Entry, TaskState};
 use crate::rules::backoff::Backoff;
@@ -27,8 +28,6 @@ const MAX_FULL_PAUSE: Duration = Duration::from_secs(2);
 const MIN_WAKE_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_WAKE_INTERVAL: Duration = Duration::from_secs(4);
 
-/// For how long a keyed call is repeated at most, and so for how long its task must keep the key.
-const REPEAT: Duration = Duration::from_secs(600);
 /// The receipt of an answer is confirmed at once, and not only with the next call, if the answer has
 /// more bytes than this, or if its call's number is further above the floor.
 const CONFIRM: (usize, u64) = (4 << 10, 512);
@@ -134,7 +133,7 @@ pub(crate) fn deliver_within<'a>(
             let encoded = office.encode_body(&task.name, &body);
             body = Body::Encoded(encoded.map_err(|error| way.undeliverable(error))?);
         }
-        let begin = |key| office.ask((me, &task.name), key, patience.min(REPEAT));
+        let begin = |key| office.ask((me, &task.name), key, patience.min(MAX_CALL_RESEND_TIME));
         let (open, lasting) = match errand.key() {
             Some(Key::Fresh) => (Some(begin(None)), None),
             Some(Key::Named(key)) => (Some(begin(Some(key))), None),
@@ -246,7 +245,7 @@ async fn deliver(
                         (Ok(answer), _) => return Ok((answer, on)),
                         (Err(Undeliverable::Untaken(back)), _) => body = back,
                         (Err(error), Some(copy))
-                            if may_repeat(&error) && began.elapsed() < REPEAT =>
+                            if may_repeat(&error) && began.elapsed() < MAX_CALL_RESEND_TIME =>
                         {
                             (body, *doubt) = (Body::Encoded(copy), Some(way.undeliverable(error)));
                         }
@@ -295,7 +294,9 @@ async fn deliver(
                 }
             }
         }
-        if task.node.board.view().closed || (doubt.is_some() && began.elapsed() >= REPEAT) {
+        if task.node.board.view().closed
+            || (doubt.is_some() && began.elapsed() >= MAX_CALL_RESEND_TIME)
+        {
             return Err(standing.clone());
         }
         // Only here: a message that is on its way would be served again after a repeated step.

@@ -3,7 +3,6 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::time::{Instant, sleep, timeout};
@@ -22,11 +21,9 @@ use crate::rules::limits;
 use crate::rules::mode::Mode;
 use crate::rules::undo::is_pending;
 use crate::store::client::{Client, Request};
+use crate::store::timings::NEXT_HEARTBEAT_TIMEOUT;
 use crate::store::{Answer, Change, Enqueue, Record, Summary, Work, Write};
 use crate::task::yielding::yielding;
-
-/// A live node has sent the store its next heartbeat after this time.
-const NEXT_HEARTBEAT: Duration = Duration::from_millis(1500);
 
 /// A node's way to its store.
 pub(super) struct StoreAccess {
@@ -200,7 +197,7 @@ async fn runs_unlinked(backend: &dyn StoreBackend, spec: &Spec) -> bool {
 /// its kinds with its next heartbeat.
 async fn soon_runs_unlinked(backend: &dyn StoreBackend, spec: &Spec) -> bool {
     let may_be_new = |node: &Unlinked| node.is_live() && node.session.kinds.is_empty();
-    let until = Instant::now() + NEXT_HEARTBEAT;
+    let until = Instant::now() + NEXT_HEARTBEAT_TIMEOUT;
     loop {
         let has_new = backend.unlinked().await.iter().any(may_be_new);
         if runs_unlinked(backend, spec).await {
@@ -209,6 +206,6 @@ async fn soon_runs_unlinked(backend: &dyn StoreBackend, spec: &Spec) -> bool {
         if !has_new || Instant::now() >= until {
             return false;
         }
-        sleep(NEXT_HEARTBEAT / 6).await;
+        sleep(NEXT_HEARTBEAT_TIMEOUT / 6).await;
     }
 }

@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use crate::node::shared::command::Command;
 use crate::node::shared::error::{HandleError, NodeClosed};
+use crate::node::shared::inquiry;
 use crate::node::shared::local::LocalNode;
 use crate::node::wire::question::{Question, Reply};
 use crate::node::wire::{Answer, Query};
@@ -19,8 +20,7 @@ use crate::rules::io::CallError;
 use crate::store::Summary;
 use crate::task::unpack_last;
 
-/// How long one node is given to answer a question about a task.
-pub(crate) const ASK_DEADLINE: Duration = Duration::from_secs(1);
+pub(crate) const ASK_DEADLINE: Duration = inquiry::PATIENCE;
 /// The same for the last state of a failed run, which can be long.
 pub(crate) const STATE_DEADLINE: Duration = Duration::from_secs(10);
 /// How often a question is asked before "nobody knows" is believed.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::Backend;
+use super::retry::RESTART;
 use super::task::TaskRef;
 use crate::node::shared::error::{HandleError, NodeClosed, RunError};
 use crate::node::shared::local::LocalNode;
@@ -15,9 +16,6 @@ use crate::rules::ids::RunId;
 use crate::store::{Status, Summary};
 use crate::task::yielding::yielding;
 
-/// How long the cancel of a failed run waits for that run to start, so that lookups do not still
-/// show the failure.
-const RESTART: Duration = Duration::from_secs(2);
 /// The longest time between two attempts to start a run behind one that undoes its work.
 const START_AGAIN: Duration = Duration::from_secs(1);
 

@@ -7,15 +7,13 @@ use tokio::sync::oneshot;
 
 use crate::inspect::DrainProgress;
 use crate::inspect::words::ms;
-use crate::node::shared::drain::{DrainReport, WIND_UP};
+use crate::node::shared::drain::DrainReport;
+use crate::node::shared::timings::{FORCED_RELEASE_TIMEOUT, RELEASE_TIMEOUT};
 use crate::rules::claim::{Claim, Phase};
 use crate::rules::ids::{Name, NodeId};
 use crate::rules::io::CutStep;
 use crate::rules::time::Time;
 use crate::signal::Signal;
-
-/// The same after a second signal.
-const HURRIED_WIND_UP: Duration = Duration::from_millis(500);
 
 /// What became of one task.
 #[derive(Debug)]
@@ -70,7 +68,7 @@ impl Draining {
         Self {
             begun: now,
             deadline: now + budget,
-            give_up: now + budget + WIND_UP,
+            give_up: now + budget + RELEASE_TIMEOUT,
             tasks: 0,
             hurried: false,
             forced: None,
@@ -127,7 +125,7 @@ impl Draining {
         }
         self.hurried = true;
         self.forced = signal;
-        self.give_up = now + HURRIED_WIND_UP;
+        self.give_up = now + FORCED_RELEASE_TIMEOUT;
         true
     }
 

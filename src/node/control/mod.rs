@@ -65,6 +65,7 @@ use crate::node::shared::board::Board;
 use crate::node::shared::command::Farewell;
 use crate::node::shared::event::NodeEvent;
 use crate::node::shared::metrics;
+use crate::node::shared::timings::DISK_FLUSH_TIMEOUT;
 use crate::rules::claim::Phase;
 use crate::rules::ids::SessionId;
 use crate::rules::io::Event;
@@ -78,8 +79,7 @@ use crate::task::Runner;
 const SLICE: Duration = Duration::from_micros(300);
 /// The clock is looked at that often, whatever the timers say: they may stand still in suspend.
 const LOOK: Duration = Duration::from_millis(50);
-/// How long a node that leaves waits for its disk.
-pub(super) const FLUSH: Duration = Duration::from_secs(5);
+const _: () = assert!(LOOK.as_millis() < crate::rules::names::LOOKS.as_millis());
 /// How often the gauges are set, the tasks' runtime is looked at, and the address book is saved if it has changed.
 pub(super) const GAUGES: Duration = Duration::from_secs(1);
 
@@ -408,7 +408,7 @@ impl Control {
         if deserted {
             self.board.close();
         }
-        let (mut asked, flushed_by) = (Ok(()), Instant::now() + FLUSH);
+        let (mut asked, flushed_by) = (Ok(()), Instant::now() + DISK_FLUSH_TIMEOUT);
         if left {
             // What was submitted, or waits for that, is still stored; then the channel ends.
             let all = async {
@@ -440,8 +440,11 @@ impl Control {
         }
         self.links.shutdown().await;
         // What closes the database waits for the disk, and nobody is to wait for longer than that takes.
-        let (executor, disk, until) =
-            (self.checkpoints.disk.executor, self.checkpoints.disk, Instant::now() + FLUSH);
+        let (executor, disk, until) = (
+            self.checkpoints.disk.executor,
+            self.checkpoints.disk,
+            Instant::now() + DISK_FLUSH_TIMEOUT,
+        );
         let answered = timeout_at(until, emptied(&mut stored)).await;
         let record = self.machine.stop_record();
         let closed = executor.blocking(move || disk.close(!deserted, record));

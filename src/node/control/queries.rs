@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use crate::node::shared::inquiry;
 use crate::node::wire::Answer;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::time::Time;
@@ -36,8 +37,8 @@ impl Asker {
     }
 }
 
-/// How long a question stays open: a little longer than its asker waits.
-const OPEN: Duration = Duration::from_secs(2);
+/// A question to a peer stays open for longer than its asker usually waits.
+const OPEN: Duration = inquiry::PATIENCE.saturating_mul(2);
 
 /// Questions that were sent and not answered yet.
 #[derive(Debug, Default)]

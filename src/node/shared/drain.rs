@@ -9,9 +9,6 @@ use crate::rules::ids::Name;
 use crate::rules::io::CutStep;
 use crate::signal::Signal;
 
-/// After the budget, how long pushing last commits and publishing releases may take.
-pub(crate) const WIND_UP: Duration = Duration::from_secs(3);
-
 /// The result of a drain.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[non_exhaustive]

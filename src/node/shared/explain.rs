@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::drain::WIND_UP;
+use super::timings::{DISK_FLUSH_TIMEOUT, RELEASE_TIMEOUT};
 use crate::rules::ids::Kind;
+use crate::rules::machine::GOODBYE;
 use crate::rules::machine::OnLostState;
 use crate::rules::mode::{Mode, Voters};
 use crate::rules::timing::{Pace, Timing};
 
 // The parts of the grace period that no setting changes: "Grace period" in `docs/operations/deploying.md`.
-const GOODBYE: Duration = Duration::from_secs(1);
-const BUSY_DISK: Duration = Duration::from_secs(10);
 
 const STORED: &str = "The store keeps each checkpoint, so tasks survive a stop of all nodes at \
                       once. The store keeps an ended run for seven days, unless the kind has its \
@@ -82,19 +81,20 @@ impl Promises {
     }
 
     fn grace(&self) -> String {
-        let drain = self.drain_budget.saturating_add(WIND_UP);
+        let drain = self.drain_budget.saturating_add(RELEASE_TIMEOUT);
         let first = match self.accept_delay > drain {
             true => format!("{} until the node stops accepting requests", time(self.accept_delay)),
             false => {
                 format!(
                     "{} to drain, {} to release the remaining tasks",
                     time(self.drain_budget),
-                    time(WIND_UP)
+                    time(RELEASE_TIMEOUT)
                 )
             }
         };
+        let flushes = DISK_FLUSH_TIMEOUT * 2;
         let (disk, for_disk) = match self.data_dir {
-            Some(_) => (BUSY_DISK, format!(", {} for a busy disk", time(BUSY_DISK))),
+            Some(_) => (flushes, format!(", {} for a busy disk", time(flushes))),
             None => (Duration::ZERO, String::new()),
         };
         format!(

@@ -23,6 +23,7 @@ pub(super) mod records;
 pub(super) mod samples;
 pub(super) mod status;
 pub(super) mod throttled;
+pub(super) mod timings;
 pub(crate) mod unlinked;
 pub(super) mod work;
 

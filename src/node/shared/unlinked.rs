@@ -1,12 +1,8 @@
 //! Nodes that use this node's store, and that gossip does not reach.
 
-use std::time::Duration;
-
 use crate::rules::ids::{Kind, NodeId};
 use crate::store::Session;
-
-/// A node polls every second. One that has not polled for this long may have died.
-pub(crate) const SILENT: Duration = Duration::from_secs(3);
+use crate::store::timings::LIVENESS_TIMEOUT;
 
 /// The store's record of such a node.
 #[derive(Clone, Debug)]
@@ -19,7 +15,7 @@ pub(crate) struct Unlinked {
 
 impl Unlinked {
     pub(crate) fn is_live(&self) -> bool {
-        self.session.silent_for < SILENT
+        self.session.silent_for < LIVENESS_TIMEOUT
     }
 
     /// Whether the node has capacity for a kind. `None` if it does not accept the kind.

@@ -1,8 +1,7 @@
 //! The durations in the manifests and on the deploying page are those that the library computes.
 
 use super::*;
-use crate::node::control::FLUSH;
-use crate::node::shared::drain::WIND_UP;
+use crate::node::shared::timings::{DISK_FLUSH_TIMEOUT, RELEASE_TIMEOUT};
 use crate::rules::machine::GOODBYE;
 use crate::rules::mode::Mode;
 
@@ -23,7 +22,7 @@ fn time_to_stop(drain_budget: Duration) -> Duration {
     let grace = seconds_after("REQUEST_GRACE: Duration = Duration::from_secs(", RUN);
     let requests = Node::builder("sheep").0.accept_delay + grace;
     // The disk is waited for twice: to take what is left, and to close.
-    (drain_budget + WIND_UP).max(requests) + GOODBYE + FLUSH * 2
+    (drain_budget + RELEASE_TIMEOUT).max(requests) + GOODBYE + DISK_FLUSH_TIMEOUT * 2
 }
 
 #[test]

@@ -15,6 +15,7 @@ use super::{AttemptId, Desk, Outgoing, Papers, State, Status};
 use crate::post::letter::Undelivered;
 use crate::post::log::{Entry, Era, EventPosition, Located, Page};
 use crate::post::mailbox::Reply;
+use crate::post::timings::FETCH_TTL;
 use crate::rules::branch::Header;
 use crate::rules::ids::SessionId;
 use crate::rules::lease::Epoch;
@@ -24,8 +25,6 @@ use crate::rules::time::Time;
 const RECENT: Duration = Duration::from_secs(10);
 /// For this long after its last batch a node counts as following, and checkpoints keep what it lacks.
 const ACTIVE: Duration = Duration::from_secs(2);
-/// A node renews its fetch well within this time.
-const ABANDONED: Duration = Duration::from_secs(90);
 /// The most bytes that an encoded event takes beside its body.
 const OVERHEAD: usize = 40;
 
@@ -201,7 +200,7 @@ impl Papers {
     pub(super) fn trim(&mut self, now: Time) {
         self.log.trim(|number, at| number <= self.saved_event && now.since(at) >= RECENT);
         // Dropping a reply only sends a letter.
-        self.followers.retain(|it| it.is_active(now) && now.since(it.seen) < ABANDONED);
+        self.followers.retain(|it| it.is_active(now) && now.since(it.seen) < FETCH_TTL);
     }
 
     /// The events for the checkpoint of `step`: the backlog, and what following nodes still lack.

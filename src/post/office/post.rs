@@ -6,10 +6,8 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::post::letter::{Letter, Purpose, Ticket};
+use crate::post::timings::MAX_CALL_RESEND_TIME;
 use crate::rules::ids::{Name, SessionId};
-
-/// A ticket never says more than this, however long its caller waits.
-const MAX_PATIENCE_MS: u32 = 600_000;
 
 /// A [`Letter::Post`] without its writer.
 pub(super) struct Post {
@@ -46,8 +44,8 @@ impl Post {
 
     /// The latest time at which the caller of a message that has just arrived may still wait.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let patience =
-            || Some(ticket_of(self.purpose)?.patience_ms).filter(|it| *it < MAX_PATIENCE_MS);
+        let max_ms = MAX_CALL_RESEND_TIME.as_millis() as u32;
+        let patience = || Some(ticket_of(self.purpose)?.patience_ms).filter(|it| *it < max_ms);
         Instant::now().checked_add(Duration::from_millis(self.left_ms.or_else(patience)?.into()))
     }
 

@@ -7,14 +7,13 @@ use tokio::time::Instant;
 
 use super::{Client, LATE_WRITE};
 use crate::rules::ids::Name;
+use crate::rules::rows::placement::STALL;
 use crate::store::Assigned;
 use crate::waiters::{Changes, Waiters};
 
 /// All waiters look at their runs this often, for changes that the store does not report, such as
 /// a row that was deleted by hand.
 const REVIEW: Duration = Duration::from_secs(300);
-/// After this time without a poll, the store may have forgotten the session and what it watches.
-const ABSENCE: Duration = Duration::from_secs(5);
 
 /// See the module.
 pub(super) struct Ends {
@@ -41,7 +40,7 @@ impl Ends {
         let mut last_poll = self.last_poll.lock().unwrap_or_else(PoisonError::into_inner);
         let (last, Some(assigned)) = (last_poll.take(), assigned) else { return };
         let (now, generation) = (Instant::now(), assigned.polled.generation);
-        let last = last.filter(|it| it.generation == generation && now - it.answered < ABSENCE);
+        let last = last.filter(|it| it.generation == generation && now - it.answered < STALL);
         let next_review = match last {
             Some(last) if now < last.next_review => {
                 assigned.ended.iter().for_each(|name| self.waiters.notify(name));

@@ -8,6 +8,7 @@ use rand::{Rng, SeedableRng};
 use uuid::Uuid;
 
 use super::Violation;
+use super::ledger_laws::HOUR;
 use crate::rules::controls::{ControlChange, Target};
 use crate::rules::ids::{Kind, Name};
 use crate::rules::lease::Epoch;
@@ -29,7 +30,6 @@ const FAMILY: [&str; 7] = [
     "p~00000000/a+00000000/d",
 ];
 pub(super) const ABOVE_ANY_TIME: u64 = 1 << 60;
-const HOUR: Duration = Duration::from_secs(3600);
 
 pub(super) struct Dice {
     rng: SmallRng,

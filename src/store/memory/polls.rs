@@ -11,6 +11,7 @@ use super::writes::tag;
 use super::{Notice, Tables};
 use crate::rules::family;
 use crate::rules::ids::Name;
+use crate::store::timings::DEFAULT_RETENTION;
 use crate::store::{Admitted, Assigned, End, MAX_INLINE_ARGS, MAX_WOKEN, Poll, Waits, Work};
 
 /// The time after which a notice of a cancellation is dropped, because its keeper must be gone.
@@ -127,7 +128,7 @@ impl Tables {
                 self.set_aside(&name);
             }
             match self.rows.get(&name).is_some_and(Row::is_open) {
-                true => self.request_undo(&name, super::undo::RETENTION),
+                true => self.request_undo(&name, DEFAULT_RETENTION),
                 false => drop(self.enqueue(&name, next.run, &next.work, &next.how)),
             }
         }

@@ -8,9 +8,7 @@ use crate::rules::claim::Want;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::undo::UndoStage;
 use crate::store::Action;
-
-/// The retention that a cancel notes if no caller has named one. The run's end names its own.
-pub(super) const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+use crate::store::timings::DEFAULT_RETENTION;
 
 /// The number of undos of a kind that a node has at a time, if it takes them without a free slot.
 const SPARE_UNDOS: usize = 4;
@@ -52,7 +50,7 @@ impl Row {
     pub(super) fn note_undo(&mut self, stage: Option<UndoStage>) {
         self.undo = stage.or(self.undo);
         if stage.is_some_and(|it| it != UndoStage::Pending) && self.cancelling.is_none() {
-            (self.cancelling, self.paused, self.command) = (Some(RETENTION), false, None);
+            (self.cancelling, self.paused, self.command) = (Some(DEFAULT_RETENTION), false, None);
         }
     }
 }
@@ -94,7 +92,7 @@ impl Tables {
             return;
         };
         if let Some(row) = self.rows.get_mut(name) {
-            let cancel = Action::Cancel { retention: row.cancelling.unwrap_or(RETENTION) };
+            let cancel = Action::Cancel { retention: row.cancelling.unwrap_or(DEFAULT_RETENTION) };
             (row.command, row.version) = (Some(cancel), version + u64::from(logged == "resume"));
             row.commands.push(logged, self.now_ms);
             (row.paused, row.quarantine, row.deaths) = (false, None, 0);

@@ -1,7 +1,6 @@
 //! Writes: creating, claiming, checkpointing and ending a run.
 
 use std::mem::discriminant;
-use std::time::Duration;
 
 use uuid::Uuid;
 
@@ -10,10 +9,8 @@ use super::row::{FollowUp, Previous, Row};
 use crate::rules::family::{self, Bond, Parent};
 use crate::rules::ids::Name;
 use crate::rules::undo::UndoStage;
+use crate::store::timings::MIN_RETENTION;
 use crate::store::{Action, Answer, Change, Claim, End, Enqueue, Work, Write};
-
-/// The retention of a child that is created after its parent was cancelled.
-const LATE_CHILD_RETENTION: Duration = Duration::from_secs(3600);
 
 impl Tables {
     pub(super) fn write(&mut self, session: &str, revision: &str, write: &Write) -> Answer {
@@ -158,7 +155,7 @@ impl Tables {
             row.how.priority = record.how.priority;
         }
         if self.has_cancelled_parent(name) {
-            row.finish(End::Cancelled, self.now_ms, LATE_CHILD_RETENTION);
+            row.finish(End::Cancelled, self.now_ms, MIN_RETENTION);
         }
         self.rows.entry(name.clone()).or_insert(row)
     }

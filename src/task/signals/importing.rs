@@ -14,7 +14,7 @@ use crate::store::client::Client;
 use crate::store::client::import::NodesCall;
 
 /// The interval at which a reader checks whether the row has its signals.
-const LOOK: Duration = Duration::from_millis(50);
+pub(crate) const LOOK: Duration = Duration::from_millis(50);
 
 /// Returns the place where a loop with this store finds its signals.
 pub(crate) fn inboxes(nodes: &Arc<dyn Inboxes>, store: Option<&Arc<Client>>) -> Arc<dyn Inboxes> {

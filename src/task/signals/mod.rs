@@ -1,6 +1,6 @@
 //! Durable signals, as a task's code sees them (Rule 33).
 
-mod importing;
+pub(crate) mod importing;
 mod reader;
 mod unread;
 

@@ -8,12 +8,9 @@ use tokio::time::timeout;
 use super::TaskLoop;
 use crate::error::Result;
 use crate::rules::backoff::Backoff;
+use crate::rules::machine::LAST_GRACE;
 use crate::rules::time::Time;
 use crate::task::orders::{Halt, changed};
-
-/// A task whose steps are all shorter than this steps on however late it is: its step ends within
-/// the grace that a drain gives after its budget.
-const SHORT_STEP: Duration = Duration::from_millis(100);
 
 /// With a store, more tasks with such steps move at once. They have few chances to leave before
 /// they must stop and queue, and the store serves a large batch faster than many small ones.
@@ -59,7 +56,8 @@ impl Pace {
 impl TaskLoop {
     /// Whether a task that has no slot yet may begin another step, which is to end by `until`.
     pub(super) fn may_step_on(&self, until: Time) -> bool {
-        let fits = |step| step < SHORT_STEP || self.wires.now() + step <= until;
+        // A short step ends within the grace that a drain gives after its budget, however late it begins.
+        let fits = |step| step < LAST_GRACE || self.wires.now() + step <= until;
         // A step would end at once after `Cx::leaving`, and a failed one may fare better elsewhere.
         !self.cx.shared().leaves.is_cancelled()
             && self.failures.in_a_row == 0

@@ -67,7 +67,7 @@ const LAST_WAIT: Duration = Duration::from_millis(400);
 /// The last node of a revision stays for so long after it has given its tasks to the next one.
 const WATCH: Duration = Duration::from_secs(1);
 /// How long a step may still take once the budget is spent.
-const LAST_GRACE: Duration = Duration::from_millis(100);
+pub const LAST_GRACE: Duration = Duration::from_millis(100);
 /// A pass over more names takes much longer than an event.
 const MANY_NAMES: usize = 500;
 /// How long a goodbye waits for its acknowledgements.

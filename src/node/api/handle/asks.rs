@@ -24,7 +24,7 @@ use crate::rules::nodes::Nodes;
 use crate::task::Job;
 
 /// Long enough for the takeover from a node that has fallen silent.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const ASK_TIMEOUT: Duration = Duration::from_secs(30);
 const START_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 
 type Started = Result<TaskRef, RunError>;
@@ -73,7 +73,7 @@ impl<T> Handle<T> {
             message: Body::new(message),
             key: None,
             start: None,
-            timeout: TIMEOUT,
+            timeout: ASK_TIMEOUT,
             answer: PhantomData,
         }
     }

@@ -12,6 +12,7 @@ use crate::msgpack;
 use crate::node::backend::Inner;
 use crate::node::backend::task::TaskRef;
 use crate::node::wire::Query;
+use crate::post::timings::FETCH_RENEW_INTERVAL;
 use crate::post::{Batch, EventPosition, Fetch, Log, Purpose, Undeliverable};
 use crate::registry::{Entry, TaskState};
 use crate::rules::backoff::Backoff;
@@ -20,8 +21,6 @@ use crate::rules::lease::Epoch;
 use crate::rules::rows::owner::{Observer, Owner, RowOf, row_overrules_end};
 use crate::store::{Status, Summary};
 
-/// A fetch is renewed after this time. The task's node forgets a much older one.
-const RENEW: Duration = Duration::from_secs(30);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(4), Duration::from_millis(500));
 /// How long the source tries to get the last events of a run that has ended.
 const LAST_EVENTS: Duration = Duration::from_secs(5);
@@ -171,7 +170,7 @@ impl Source {
             buffer,
             last: None,
             doubted_since: None,
-            unknown_backoff: Backoff::new(RETRY_BACKOFF.max() * 2, RENEW),
+            unknown_backoff: Backoff::new(RETRY_BACKOFF.max() * 2, FETCH_RENEW_INTERVAL),
             observer: Observer::default(),
             missing_since: None,
             unread_since: None,
@@ -310,7 +309,7 @@ impl Source {
         let is_current =
             |state: &State| state.live_round == round && !(may_prove && state.awaits_proof());
         let waits = is_synced && self.buffer.read(is_current);
-        match timeout(RENEW, self.fetch(entry, waits)).await {
+        match timeout(FETCH_RENEW_INTERVAL, self.fetch(entry, waits)).await {
             Ok(Ok(batch)) => {
                 // Gossip is about to say what has become of a loop that has ended.
                 let is_live =

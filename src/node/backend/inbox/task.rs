@@ -25,6 +25,7 @@ use crate::rules::{aside, family};
 use crate::store::Status;
 use crate::store::{End, Stage};
 use crate::task::signals::Inboxes;
+use crate::task::signals::importing::LOOK;
 use crate::task::signals::report_unread;
 use crate::task::yielding::yielding;
 use crate::task::{Branch, Cx, Reconciled, Retry, Step, Task};
@@ -36,9 +37,7 @@ const WATCHERS: usize = 4;
 /// The size of a reply's signals, which must fit into one message.
 const PAGE: usize = MAX_SIGNAL_BYTES + 4096;
 /// The interval at which the inbox looks for a run that gossip does not show.
-const AUDIT: Duration = Duration::from_secs(60);
-/// The interval at which an inbox checks whether its forwarder has finished its import.
-const LOOK: Duration = Duration::from_millis(50);
+pub(super) const AUDIT: Duration = Duration::from_secs(60);
 /// The inbox ends if no node has known its run for this long. The run may be on a stopped node's disk.
 const ORPHANED: Duration = Duration::from_secs(3600);
 

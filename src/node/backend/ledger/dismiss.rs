@@ -1,11 +1,11 @@
 //! Dismissing failures with a ledger: `Ledger::dismiss` marks their rows.
 
 use std::slice;
-use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
 use super::LedgerBackend;
+use super::retry::BACKOFF;
 use crate::inspect::BulkProgress;
 use crate::inspect::bulk::Pass;
 use crate::inspect::words::count;
@@ -19,8 +19,6 @@ use crate::store::{Applied, Filter};
 
 /// The number of failures that one request dismisses.
 const BATCH: usize = 1000;
-/// The wait before another attempt, if a transaction has locked the row or the store has failed.
-const BACKOFF: Duration = Duration::from_millis(200);
 
 impl LedgerBackend {
     pub(super) async fn dismiss_one(&self, task: &TaskRef) -> Result<(), HandleError> {

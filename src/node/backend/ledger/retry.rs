@@ -19,7 +19,7 @@ use crate::rules::ids::{Name, RunId};
 use crate::store::{Action, Checkpoint, Command, End, Filter, State, Status, StoreError, Summary};
 
 /// The wait before another attempt, if a transaction has locked the row or the store has failed.
-const BACKOFF: Duration = Duration::from_millis(200);
+pub(super) const BACKOFF: Duration = Duration::from_millis(200);
 
 impl LedgerBackend {
     /// Returns `None` if gossip has to handle the retry.

@@ -14,11 +14,11 @@ use tokio::time::sleep;
 use super::LedgerBackend;
 use crate::checkpoint::envelope;
 use crate::node::shared::board::Board;
-use crate::node::shared::unlinked::SILENT;
 use crate::post::attachment::own_state;
 use crate::registry::TaskState;
 use crate::rules::ids::{Kind, Name};
 use crate::store::client::Client;
+use crate::store::timings::LIVENESS_TIMEOUT;
 use crate::store::{Action, Command, Filter, MAX_PAYLOAD, State, Status, StoreError, Summary};
 use crate::task::codec::Limits;
 use crate::task::probe::{Prober, Verdict};
@@ -160,8 +160,9 @@ impl Sleepers {
         // A session's name ends with a version 7 uuid.
         let birth = |session: &str| session.rsplit('/').next().map(str::to_owned);
         let mut younger = self.client.sessions().await?;
-        younger
-            .retain(|it| it.silent_for < SILENT && birth(&it.name) > birth(&self.client.session));
+        younger.retain(|it| {
+            it.silent_for < LIVENESS_TIMEOUT && birth(&it.name) > birth(&self.client.session)
+        });
         let theirs: BTreeSet<_> = younger.iter().flat_map(|it| &it.kinds).map(|it| &it.0).collect();
         let mut before = std::mem::take(laps);
         for kind in self.own.iter().filter(|kind| !theirs.contains(kind)) {

@@ -1,7 +1,6 @@
 //! Gives watchers the ends of the quiet runs whose tombstones were lost with their node (Rule 30).
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::time::sleep;
 
@@ -12,10 +11,9 @@ use crate::rules::compat::Feature;
 use crate::rules::ids::SessionId;
 use crate::rules::rows::BEAT;
 use crate::store::client::{Client, session_text};
+use crate::store::timings::LOST_END_MARGIN;
 use crate::store::{Filter, Order, State};
 
-/// The lost ends are at most this far from the node's last heartbeat, also by the store's clock.
-const MARGIN: Duration = Duration::from_secs(2);
 const PAGE: usize = 1000;
 /// The most reads for one node, including those that fail.
 const MAX_READS: usize = 30;
@@ -34,8 +32,8 @@ impl Control {
         let heard_ms = self.clock.wall_ms().saturating_sub(ms(silent_for));
         let filter = Filter {
             states: vec![State::Finished],
-            since_ms: Some(heard_ms.saturating_sub(ms(MARGIN))),
-            until_ms: Some(heard_ms.saturating_add(ms(MARGIN))),
+            since_ms: Some(heard_ms.saturating_sub(ms(LOST_END_MARGIN))),
+            until_ms: Some(heard_ms.saturating_add(ms(LOST_END_MARGIN))),
             order: Order::Time,
             limit: PAGE,
             ignores_total: true,

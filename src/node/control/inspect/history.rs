@@ -22,8 +22,9 @@ const GATHER_MOVES: Duration = Duration::from_millis(200);
 const GATHER: Duration = Duration::from_millis(40);
 /// Entries in one message: few enough for it not to queue behind checkpoints.
 const BATCH: u64 = 100;
-/// Between two questions for missed entries: while there are new peers, and otherwise.
-const FETCH: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];
+/// Missed entries are fetched at this interval, and more often while there are new peers.
+const FETCH_INTERVAL: Duration = Duration::from_secs(60);
+const NEW_PEER_FETCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Fetched entries that are older are no news.
 const NEWS_MS: u64 = 60_000;
 /// So many nodes record what all of them see.
@@ -153,11 +154,13 @@ impl Control {
         if self.inspection.chronicle.due.is_some_and(|due| now >= due) {
             self.send_history();
         }
-        let waited = self.inspection.chronicle.asked.1.map_or(FETCH[0], |asked| now.since(asked));
-        if waited >= FETCH[usize::from(self.inspection.chronicle.unasked.is_empty())] {
+        let chronicle = &self.inspection.chronicle;
+        let waited = chronicle.asked.1.map_or(NEW_PEER_FETCH_INTERVAL, |asked| now.since(asked));
+        let has_new_peers = !chronicle.unasked.is_empty();
+        if waited >= if has_new_peers { NEW_PEER_FETCH_INTERVAL } else { FETCH_INTERVAL } {
             self.fetch_history(now);
         }
-        if now.since(self.inspection.chronicle.expired) >= FETCH[1] * 10 {
+        if now.since(self.inspection.chronicle.expired) >= FETCH_INTERVAL * 10 {
             self.inspection.chronicle.expired = now;
             self.inspection.chronicle.log.expire(self.clock.wall_ms());
         }

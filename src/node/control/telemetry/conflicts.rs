@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::tally::ASK_AGAIN;
 use crate::inspect::Happened;
 use crate::inspect::words::ms;
 use crate::node::control::Control;
@@ -15,8 +16,6 @@ use crate::rules::claim::Phase;
 use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::rules::time::Time;
 
-/// A conflict that was lost here is told again to who has not confirmed it, after this long.
-const AGAIN: Duration = Duration::from_secs(1);
 /// Who is away for longer does not hear of it any more.
 const FORGET: Duration = Duration::from_secs(60);
 /// Bound on what is remembered; beyond it, the oldest is told no more.
@@ -170,7 +169,7 @@ impl Conflicts {
         let mut due = Vec::new();
         for (number, untold) in &mut self.untold {
             for (peer, sent) in untold.left.iter_mut().filter(|(peer, _)| is_linked(peer)) {
-                if sent.is_none_or(|sent| now.since(sent) >= AGAIN) {
+                if sent.is_none_or(|sent| now.since(sent) >= ASK_AGAIN) {
                     *sent = Some(now);
                     due.push((peer.clone(), *number, untold.conflict.clone()));
                 }

@@ -17,7 +17,7 @@ const DOUBLE: Duration = Duration::from_secs(600);
 /// A stop that nobody took up within this time is no gap of a move any more.
 const FORGET: Duration = Duration::from_secs(60);
 /// Between two questions to one that did not answer, perhaps because its link is not up yet.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+pub(super) const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// Bound on what is remembered; beyond it, measurements are lost.
 const MAX: usize = 100_000;
 

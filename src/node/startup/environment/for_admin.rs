@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::Environment;
 pub use super::values::{Variables, invalid};
 use crate::node::shared::error::StartError;
+pub use crate::node::shared::timings::DUPLICATE_SIGNAL_WINDOW;
 use crate::node::startup::builder::NodeBuilder;
 use crate::node::startup::settings::Settings;
 use crate::store::MemoryStore;

@@ -17,6 +17,7 @@ use crate::node::backend::cluster::aside::set_aside;
 use crate::node::backend::importing::ImportingBackend;
 use crate::node::backend::inbox::import;
 use crate::node::backend::inbox::listed::Listed;
+use crate::node::backend::inbox::task::AUDIT;
 use crate::node::backend::inbox::task::InboxRequest;
 use crate::node::backend::inbox::{list, post};
 use crate::node::backend::queue::cancelled_run;
@@ -44,8 +45,6 @@ const KEYS: usize = 256;
 const PATIENCE: Duration = Duration::from_secs(10);
 /// The pause while gossip is about to show a run, or an inbox is full.
 const SOON: Duration = Duration::from_millis(200);
-/// The interval at which the forwarder looks at a run that gossip does not show.
-const AUDIT: Duration = Duration::from_secs(60);
 /// How long the next run waits for a node that has the last state of a failed run.
 const LAST_STATE_TIMEOUT: Duration = Duration::from_secs(30);
 

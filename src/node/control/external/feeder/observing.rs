@@ -7,7 +7,6 @@ use tokio::time::sleep;
 
 use super::Feeder;
 use crate::node::control::Control;
-use crate::node::shared::unlinked::SILENT;
 use crate::rules::compat::Feature;
 use crate::rules::ids::Kind;
 use crate::rules::io::Gone;
@@ -17,6 +16,7 @@ use crate::rules::record::Check;
 use crate::rules::rows::{BEAT, Capacity, Cluster, Heard, KindCapacity, Share};
 use crate::store::Session;
 use crate::store::client::{Client, session_text};
+use crate::store::timings::LIVENESS_TIMEOUT;
 
 /// The kinds that workers without a link run, and whether one of them has a free slot.
 pub(super) type SharedKinds = BTreeMap<Kind, bool>;
@@ -97,7 +97,7 @@ impl Feeder {
                 false => Vec::new(),
             };
             let is_unlinked = |it: &Session| {
-                it.silent_for < SILENT && !sights.borrow().present.contains(&it.name)
+                it.silent_for < LIVENESS_TIMEOUT && !sights.borrow().present.contains(&it.name)
             };
             let mut kinds = SharedKinds::new();
             for (kind, has_slot) in sessions.into_iter().filter(is_unlinked).flat_map(|it| it.kinds)

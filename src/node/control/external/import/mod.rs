@@ -25,8 +25,9 @@ use crate::store::client::Client;
 
 /// A round writes about this many runs, or this many bytes of their states.
 const ROUND: (usize, usize) = (512, 32 << 20);
-/// The pause after a round that has written nothing: during an import, and otherwise.
-const PAUSE: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(1)];
+/// The delay after a round that has written nothing, during an import.
+const IMPORT_ROUND_DELAY: Duration = Duration::from_millis(100);
+const IDLE_ROUND_DELAY: Duration = Duration::from_secs(1);
 
 /// The control thread's memory of an import.
 #[derive(Debug, Default)]
@@ -51,7 +52,7 @@ impl Feeder {
             let (runs, lacks_controls) = self.read(move |it| it.import_round(&client)).await??;
             if lacks_controls && let Err(error) = self.import_controls().await? {
                 tracing::warn!(target: "handover::store", "pauses and rates cannot be imported yet: {error}");
-                sleep(PAUSE[1]).await;
+                sleep(IDLE_ROUND_DELAY).await;
             }
             let (mut writes, mut bytes) = (Vec::new(), 0);
             for run in runs {
@@ -63,7 +64,8 @@ impl Feeder {
                 }
             }
             if !join_all(writes).await.contains(&Some(())) {
-                let pause = PAUSE[usize::from(!stage.is_importing())];
+                let pause =
+                    if stage.is_importing() { IMPORT_ROUND_DELAY } else { IDLE_ROUND_DELAY };
                 let _ = timeout(pause, self.client.import.until(|now| now != stage)).await;
             }
         }

@@ -8,8 +8,10 @@ use crate::inspect::words::{count, list, span};
 use crate::node::control::Control;
 use crate::rules::import::ImportStage;
 
-/// An import needs an operator after this time without progress: while calls wait, and otherwise.
-const STALLED: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(600)];
+/// An import needs an operator after this time without progress, and sooner while calls wait for
+/// it.
+const STALL_THRESHOLD: Duration = Duration::from_secs(600);
+const URGENT_STALL_THRESHOLD: Duration = Duration::from_secs(30);
 /// How long the first screen lists the names that were started without the store.
 const REPORTED: Duration = Duration::from_secs(3600);
 
@@ -82,9 +84,10 @@ impl Control {
             )),
             None => None,
         };
+        let threshold = if do_calls_wait { URGENT_STALL_THRESHOLD } else { STALL_THRESHOLD };
         let is_stalled = stage.is_importing()
             && stored.client.trouble().is_none()
-            && now.since(since) >= STALLED[usize::from(!do_calls_wait)];
+            && now.since(since) >= threshold;
         let stalled = awaited.filter(|_| is_stalled).map(|(awaited, advice)| {
             let waited = span(ms(now.since(since)));
             let text = format!(
