@@ -56,8 +56,7 @@ enum Class {
     Moved,
 }
 
-/// The shortest delay of [`Error::retry_after`], which spends no attempt: nothing else would stop a
-/// busy loop.
+/// [`Error::retry_after`] spends no attempt, so only this minimum prevents a busy loop.
 const MIN_RETRY_AFTER: Duration = Duration::from_millis(100);
 
 impl Error {

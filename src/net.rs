@@ -206,8 +206,8 @@ pub struct SystemNetwork;
 /// Gossip bursts would overflow the usual 208 KiB; the system may grant less.
 const RECEIVE_BUFFER: usize = 4 << 20;
 
-/// How long a refusal of a datagram is waited for, and how often: a network that takes longer tells of no
-/// death, and silence has to.
+/// Each attempt waits this long for a datagram's refusal. On a slower network, only silence reveals
+/// a death.
 const REFUSAL_WAIT: Duration = Duration::from_millis(10);
 const REFUSAL_PROBES: u32 = 10;
 

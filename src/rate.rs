@@ -97,7 +97,7 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Between two lines in the log about one thing that others can bring about.
+/// An event that other hosts can cause is logged at most this often.
 const SPEAK_EVERY: Duration = Duration::from_secs(10);
 
 /// Keeps what others can repeat at will from flooding the log.

@@ -22,15 +22,16 @@ use crate::load::lock;
 
 /// Streams that may be open at once.
 const MAX_STREAMS: usize = 2048;
-/// A batch of events goes to all readers at most so often.
+/// Batches of events go to all readers at most this often.
 const BETWEEN: Duration = Duration::from_millis(50);
-/// For each reader a batch takes so much longer: a thousand readers get five a second.
+/// The interval grows with the readers: a thousand readers get five batches a second.
 const FOR_EACH: Duration = Duration::from_micros(200);
 /// Bound on a batch, in bytes. Beyond it, events are dropped and readers are told so.
 const MAX_BATCH: usize = 16 << 10;
 /// Batches that a reader may be behind. All readers share them.
 const BACKLOG: usize = 64;
-/// Keeps proxies from closing a quiet stream, and shows the server that a reader has gone.
+/// A line at this interval keeps proxies from closing a quiet stream, and shows that a reader has
+/// gone. It must stay below the CLI's timeout for a silent stream.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
 /// None while nobody listens.

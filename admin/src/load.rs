@@ -15,9 +15,8 @@ const WAITING: usize = 2048;
 const CONCURRENT_READS: usize = 4;
 /// Each read keeps its turn at least this long, which allows 200 reads a second.
 const MIN_READ_TIME: Duration = Duration::from_millis(20);
-/// How long a read waits for its turn.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The least time between two rounds of questions to all nodes.
+/// Each overview sends a question to every node.
 const BETWEEN_OVERVIEWS: Duration = Duration::from_millis(100);
 
 pub(crate) struct Load {

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::Shared;
 
-/// How long the node's own thread may take to answer.
+/// The control thread must answer a probe within this time.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 pub(crate) fn routes() -> Router<Arc<Shared>> {

@@ -15,7 +15,7 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
 use crate::Shared;
 use crate::error::ApiError;
 
-/// The recorder collects samples until it is tidied.
+/// The recorder accumulates samples until its upkeep runs.
 const UPKEEP: Duration = Duration::from_secs(5);
 
 /// The upper bounds of the histograms' buckets. A step can take a millisecond or a day.

@@ -39,11 +39,11 @@ use handover::inspect::DrainProgress;
 use handover::{Node, NodeState, WeakNode};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-/// The node is looked at so often. A look reads memory, and does not wake the control loop.
+/// A poll of the node is cheap: it reads memory, and does not wake the control loop.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// The time that a task earns by leaving. It covers all that follows the last one: open requests,
-/// the goodbye, and a busy disk.
+/// Each task that leaves extends systemd's stop timeout by this much. That covers all that follows
+/// the last task: open requests, the goodbye, and a busy disk.
 const EXTENSION: Duration = Duration::from_secs(30);
 
 /// Sends notifications to systemd for the node's lifetime, if `NOTIFY_SOCKET` is set. Returns

@@ -16,11 +16,12 @@ const ENDS_AFTER: u8 = 5;
 /// An overloaded node is behind from this lag on. A CPU limit stops a process for up to 100 ms
 /// even if its control loop keeps up.
 const BEHIND: Duration = Duration::from_millis(250);
-/// It is also behind for this long after a handover, because more will follow.
+/// An overloaded node also counts as behind for this long after a handover, because more will
+/// follow.
 const AFTER_HANDOVER: Duration = Duration::from_secs(1);
 
-/// Steps are admitted this often, and their rate is adjusted this often.
 const ADMIT_EVERY: Duration = Duration::from_millis(100);
+/// The rate at which steps are admitted is adjusted at this interval.
 const ADJUST_EVERY: Duration = Duration::from_millis(500);
 /// Tasks always advance: at least at this fraction of their earlier rate, and by this many steps a second.
 const SLOWEST: usize = 32;

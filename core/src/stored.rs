@@ -83,7 +83,7 @@ pub struct Running {
     pub millis: Option<u16>,
 }
 
-/// So often a process with tasks leaves the time on its disk.
+/// A process with tasks writes the time to its disk at this interval.
 pub const SIGN_OF_LIFE: Duration = Duration::from_millis(100);
 
 impl Running {

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 /// A search that reads fewer dead entries costs less than the rest of its poll.
 const MANY_DEAD: u64 = 5000;
-/// About twenty times the cost of reading one dead entry.
+/// This is about twenty times the cost of reading one dead entry.
 const PAUSE_PER_DEAD: Duration = Duration::from_micros(4);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 /// Transactions commit in another order than they draw numbers, so a search begins a little earlier.

@@ -8,7 +8,7 @@ use tokio_postgres::error::SqlState;
 use crate::connection::{PATIENCE, within};
 use crate::{Error, Schema};
 
-/// The time that one migration may take. It may build indexes for millions of rows.
+/// One migration may build indexes for millions of rows.
 const MIGRATION_PATIENCE: Duration = Duration::from_secs(600);
 /// Overrides the defaults of the server and of the role. With the lock, a node whose migration fails
 /// because another node was first is sure to see that node's tables.

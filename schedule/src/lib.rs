@@ -52,9 +52,10 @@ use self::served::Next;
 pub use self::served::Served;
 pub use self::times::{Missed, Times};
 
-/// A schedule looks at the clock so often at least: the clock may have been set.
+/// A schedule reads the clock at least this often, because the clock may have been set.
 const LOOK: Duration = Duration::from_secs(30);
-/// The pause while all nodes are full, or while the clock is behind and may return at any moment.
+/// The delay while all nodes are full, or while the clock is behind and may be corrected at any
+/// moment.
 const SOON: Duration = Duration::from_secs(1);
 
 /// Why a schedule is invalid.

@@ -11,9 +11,10 @@ use tokio::time::{sleep, timeout};
 
 use crate::{LOOK, SOON, Schedules, Served, task_name};
 
-/// The least time before the task ends, in which a node that restarts can still take it.
+/// The task of a removed schedule stays at least this long, so that a node that restarts can still
+/// take it.
 const GRACE: Duration = Duration::from_secs(10);
-/// How long a step waits for a move, which completes only after the step.
+/// A step waits only briefly for a move, because the move completes after the step.
 const ASKING: Duration = Duration::from_millis(100);
 
 const LACKS: &str = "this build lacks the schedule; the task ends unless another node has it";

@@ -10,7 +10,8 @@ use crate::{LOOK, SOON, Schedules, removed, task_name};
 
 /// A seed that is up answers within this time.
 const SEED_TIMEOUT: Duration = Duration::from_secs(1);
-/// Longer than the default `solo_after`: services use a first node right after `Schedules::start`.
+/// This exceeds the default `solo_after`, because services use a first node right after
+/// `Schedules::start`.
 const START_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Returns whether the tasks have started in time.

@@ -22,7 +22,7 @@ use crate::rules::claim::Claim;
 use crate::rules::limits;
 use crate::task::Wait;
 
-/// The shortest delay before an item is attempted again, so that no item fails in a busy loop.
+/// This minimum keeps an item from failing in a busy loop.
 const MIN_DELAY: Duration = Duration::from_millis(1);
 
 /// One attempt. It yields the value for the journal, and the value for the caller.

@@ -12,8 +12,7 @@ use std::time::Duration;
 
 use crate::rules::time::Time;
 
-/// How long a pull may stay unanswered before another one is made, where the way there and back is not longer:
-/// question or answer are lost.
+/// A pull counts as lost after this time, unless the round trip is longer.
 pub(super) const PATIENCE: Duration = Duration::from_millis(50);
 
 /// Peers that are back are asked at once, so many in this time: each sends the same at first.

@@ -17,16 +17,14 @@ use crate::rules::time::Time;
 use super::declined::Declined;
 use super::digest::Shown;
 
-/// The longest a SYN is waited for.
 pub(super) const MAX_PATIENCE: Duration = Duration::from_secs(2);
 
-/// A large answer needs this long to arrive, fragments asked for again included.
+/// A large answer needs this long to arrive, including its resent fragments.
 const IN_FLIGHT: Duration = Duration::from_millis(200);
 
 /// Questions without an answer until somebody is told: some twenty seconds.
 const IN_VAIN: u32 = 20;
 
-/// How long an idle peer's figures are kept.
 const KEEP: Duration = Duration::from_secs(60);
 
 /// A summary of the versions in a digest; heartbeats do not bear on what is answered.

@@ -12,6 +12,7 @@ use super::fragments::{ASK_BACKOFF, ASKS};
 
 /// The most messages that are kept for one peer.
 const KEPT: usize = 4;
+/// A message must outlast all of a peer's requests for its fragments.
 const KEPT_FOR: Duration = Duration::from_secs(2);
 const _: () = assert!(KEPT_FOR.as_millis() > ASK_BACKOFF.max().as_millis() * ASKS as u128);
 /// The most requests that are answered for one message.

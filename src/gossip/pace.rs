@@ -39,11 +39,10 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// Between two probes of one address.
+    /// The bounds of the time between two probes of one address.
     pub(super) const LEAST: Duration = Duration::from_millis(100);
     const MOST: Duration = Duration::from_secs(5);
 
-    /// Between two sweeps.
     const SWEEPS: Duration = Duration::from_millis(200);
 
     pub(super) fn new(per_second: u32, now: Time) -> Self {

@@ -24,13 +24,14 @@ use super::places::Places;
 use super::rejected::Rejected;
 use super::replay::Window;
 
-/// Datagrams of one session with nothing new in them make one event in this time.
+/// A session's datagrams without news cause at most one event in this time.
 const HEARD_EVERY: Duration = Duration::from_millis(1);
 
-/// Unverified datagrams of one session draw one probe in this time.
+/// A session's unverified datagrams cause at most one probe in this time.
 const CHALLENGE_EVERY: Duration = Duration::from_millis(20);
 
-/// How often what is remembered for minutes is looked through: with many peers that takes longer than to see whom to probe.
+/// With many peers, expiring old entries costs more than choosing the next probes, so it is done
+/// less often.
 const TIDY_EVERY: Duration = Duration::from_secs(1);
 
 /// The longest datagram that all strangers together are reckoned with.

@@ -15,10 +15,11 @@ use crate::rules::time::Time;
 
 use super::pace::Pace;
 
-/// How long an address that nobody remembers is kept unheard, and probed if it was asked for.
+/// A silent address that is not in the address book is kept this long, and probed if it was asked
+/// for.
 const FORGET: Duration = Duration::from_secs(60);
 
-/// Longer than it takes to answer a probe, with one that was lost.
+/// This is enough for the answer to a probe, even if one probe was lost.
 const MISSED_AFTER: Duration = Duration::from_millis(300);
 
 /// How many times a peer's share may be opened under its address. What is forged costs the peer

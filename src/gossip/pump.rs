@@ -43,7 +43,7 @@ impl GossipLimits {
 /// The longest datagram UDP knows.
 const RECEIVE_BUFFER: usize = 65_535;
 
-/// How often silent peers and old messages are looked through.
+/// Silent peers and old messages are checked at this interval.
 const TICK: Duration = Duration::from_millis(50);
 
 /// Every how many ticks sessions that are no longer known lose their fragments.

@@ -50,7 +50,8 @@ const EXCHANGES: usize = 8;
 /// Above so many peers messages are taken in together, some each time: to read the engine takes longer, the more there are.
 const FEW: usize = 32;
 
-/// And for so long, for each peer, they wait at most.
+/// In a large cluster, messages wait up to this long for each peer, so that they are processed
+/// together.
 const REST: Duration = Duration::from_micros(50);
 
 /// phi over which the engine's detector suspects; here it is elapsed time over mean interval.

@@ -12,13 +12,13 @@ use super::{Happened, History, HistoryQuery, Totals};
 use crate::rules::ids::{Name, NodeId};
 use crate::rules::limits;
 
-/// For how long an entry is kept.
 const KEPT_MS: u64 = 48 * 3_600_000;
 /// Entries, or processes, in one message.
 const PAGE: usize = 2000;
 /// Bound on the processes that are remembered.
 const ORIGINS: usize = 4096;
-/// Clocks that differ by more are corrected for; less may be the time on the way.
+/// A larger difference between two clocks is corrected. A smaller one may be the message's travel
+/// time.
 const SKEW_MS: u64 = 5000;
 /// Several nodes record a crash. Entries about one process that are closer than this are the same.
 const SAME_CRASH_MS: u64 = 60_000;

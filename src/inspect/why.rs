@@ -25,7 +25,7 @@ const URGENT_FAILURES: u32 = 10;
 const PARKED: Duration = Duration::from_secs(60);
 /// A step hangs if it takes so many times as long as usual without progress, and longer than [`PATIENCE`].
 const HANGS: u32 = 10;
-/// Waits that should take milliseconds need a person after so long.
+/// A wait that should take milliseconds needs an operator after this time.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Everything that one node knows of a task.

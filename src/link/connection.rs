@@ -24,7 +24,7 @@ use crate::rules::ids::SessionId;
 
 /// How much is read at a time.
 const READ: usize = 64 * 1024;
-/// How long what the peer sent last is still read when nothing can be written any more.
+/// After a write has failed, the peer's last messages are still read for this long.
 const LAST_READ: Duration = Duration::from_millis(50);
 
 /// Why a connection ended.

@@ -14,7 +14,7 @@ use super::handshake;
 use crate::net::{Listener, Stream};
 use crate::rate::{Rate, Seldom, Sources, network};
 
-/// Out of file descriptors, say: accepting again at once would spin.
+/// Without this delay, an error such as a lack of file descriptors would cause a busy loop.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// Accepts until dropped, which also ends handshakes under way.

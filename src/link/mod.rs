@@ -50,7 +50,7 @@ use crate::net::Network;
 use crate::rules::backoff::Backoff;
 use crate::rules::ids::SessionId;
 
-/// How long [`Links::shutdown`] waits for queued messages to go out.
+/// [`Links::shutdown`] waits this long for queued messages to be sent.
 const LAST_WRITE: Duration = Duration::from_millis(250);
 
 /// What links are made of.

@@ -25,7 +25,7 @@ const TOLD: u64 = WINDOW / 8;
 pub(super) const MOST: u64 = WINDOW * 4;
 /// The bytes of large messages in a window, so that a stuck receiver leaves its node's memory to others.
 const BYTES: usize = 32 << 20;
-/// Who waits for so long for a place asks.
+/// A sender that has waited this long for capacity asks the receiver for it.
 const ASK_AFTER: Duration = Duration::from_millis(250);
 /// A cast that is older than this when its link breaks has arrived long before.
 const RECENT: Duration = Duration::from_secs(30);

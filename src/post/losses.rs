@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::error::one_line;
 
-/// The shortest time between two log lines about the same kind of loss.
+/// Each kind of loss is logged at most this often.
 const LOG_EVERY: Duration = Duration::from_secs(1);
 
 /// Why a message was dropped or refused.

@@ -40,9 +40,9 @@ use crate::rules::time::Time;
 const BATCH: (usize, usize) = (256, 4 << 20);
 /// One poll and one announcement can be on their way at once.
 const SESSION_REQUESTS: u32 = 2;
-/// A call may take so long, and a second more for each mebibyte.
+/// A call may take this long, and a second more for each mebibyte.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The time for a call whose failure keeps the node from starting.
+/// A call gets longer if its failure keeps the node from starting.
 const STARTING: Duration = Duration::from_secs(30);
 pub(crate) const FAILURE_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
@@ -93,8 +93,8 @@ pub(crate) struct Client {
     sight: watch::Sender<Sight>,
 }
 
-/// The time for which a failed write is expected to reach the store all the same. A late claim
-/// would end its task's sleep, and the run would then wait for the feeder's review.
+/// A failed write may still reach the store within this time. A late claim would end its task's
+/// sleep, and the run would then wait for the feeder's review.
 const LATE_WRITE: Duration = Duration::from_secs(5);
 
 /// The state of the store and of the cluster, as of the last beat.

@@ -15,7 +15,7 @@ use crate::rules::io::Event;
 use crate::rules::mode::Mode;
 use crate::rules::time::Time;
 
-/// How late a task loop may be with its commit, and the pause before the control loop tries again.
+/// A task loop may be this late with its commit. The control loop tries again after the same time.
 const GRACE: Duration = Duration::from_millis(100);
 
 /// The uncommitted states of a node's tasks, by the time at which they are overdue.

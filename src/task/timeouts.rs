@@ -25,7 +25,7 @@ enum TimedOut {
 pub(crate) const STEP: &str = "the step timed out";
 pub(crate) const RUN: &str = "the run timed out";
 
-/// While a pause lasts, the end of the run moves. The loop looks at it no more often than this.
+/// A pause keeps moving the run's deadline, so the loop checks it at most this often.
 const WHILE_PAUSED: Duration = Duration::from_secs(1);
 
 /// The limits of one task on this node.

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::{Cx, Wait};
 use crate::error::{Error, Result};
 
-/// How long a slot is left to a queued task. The queue tries at least twice in that time.
+/// A slot is left to a queued task this long. The queue tries at least twice in that time.
 const OFFER: Duration = Duration::from_millis(500);
 
 type Ticket = (Reverse<i32>, u64);

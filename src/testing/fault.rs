@@ -8,7 +8,7 @@ use crate::inspect::words::count;
 use crate::rules::ids::Name;
 use crate::rules::timing::Timing;
 
-/// The time for which an old copy runs or stalls beside the new copy.
+/// An old copy runs or stalls this long beside the new copy.
 const OVERLAP: Duration = Duration::from_secs(60);
 
 /// Something that happens to tasks in production. Each new node builds the task's value again, and

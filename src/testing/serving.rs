@@ -18,7 +18,7 @@ use crate::node::{MailError, Subscribing, Subscription, Update, detached};
 use crate::post::{EventPosition, MAX_BODY, Message};
 use crate::task::Job;
 
-/// The time in which a subscription finds a task's new copy.
+/// A subscription finds a task's new copy within this time.
 const CATCH_UP: Duration = Duration::from_millis(20);
 
 impl<J: Job> Trial<J> {

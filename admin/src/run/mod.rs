@@ -20,7 +20,8 @@ use self::settings::Settings;
 use crate::systemd::{Notifier, NotifyError};
 use crate::{Admin, record_metrics};
 
-/// How long a stop signal lets a start continue. A node that has met its peers should say goodbye.
+/// A start may continue this long after a stop signal, because a node that has met its peers should
+/// say goodbye.
 const FINISH_START: Duration = Duration::from_millis(500);
 
 /// Starts the node, serves `app` until SIGTERM or SIGINT, hands the tasks over, and ends the

@@ -19,14 +19,14 @@ use crate::remote::Remote;
 use crate::text::{command, millis, span};
 
 const LOOK: Duration = Duration::from_millis(250);
-/// A drain that stands still is told of this often.
+/// A drain without progress is reported at this interval.
 const REMIND: Duration = Duration::from_secs(5);
-/// For so long the drain may be out of sight: its last entry has to reach the node that answers.
+/// The drain's last history entry gets this long to reach the node that answers.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// A node that dies in its drain counts as alive until the silence floor has passed.
 const LONGEST_SILENCE: Duration = Duration::from_secs(120);
 const LISTED: usize = 5;
-/// After the drain, tasks in these states get so long to arrive.
+/// After the drain, tasks that are still moving get this long to arrive.
 const SETTLE: Duration = Duration::from_secs(3);
 const ON_THE_WAY: [TaskState; 4] =
     [TaskState::Released, TaskState::Moving, TaskState::Starting, TaskState::Recovering];

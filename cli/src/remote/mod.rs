@@ -21,10 +21,10 @@ use crate::args::Common;
 use crate::failure::{Code, Failure};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// A node waits 30 s for its peers.
+/// This must exceed the 30 s for which a node waits for its peers.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(40);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
-/// A stream has a line every 15 s.
+/// This must exceed the 15 s after which the server sends a keep-alive line.
 const STREAM_SILENCE: Duration = Duration::from_secs(40);
 const LONGEST_ANSWER: u64 = 64 << 20;
 

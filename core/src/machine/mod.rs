@@ -77,7 +77,7 @@ pub struct Machine {
     tasks: Tasks,
 }
 
-/// Between looks at the clock.
+/// The rules that depend on time alone are evaluated at this interval.
 const TICK: Duration = Duration::from_millis(100);
 /// Bound on the sessions remembered as buried.
 const MAX_BURIED: usize = 10_000;

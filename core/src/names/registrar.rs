@@ -21,8 +21,8 @@ use crate::time::Time;
 
 /// Records of who is gone that are removed in one turn.
 const SWEPT: usize = 8192;
-/// After a change was sent, the next ones are sent together when this is over: each message costs as much as a hundred
-/// changes in it (J. Nagle, 1984; RFC 896).
+/// Changes within this time after a message are sent together, because a message costs as much as a
+/// hundred changes in it (Nagle's algorithm, RFC 896).
 const GATHERED: Duration = Duration::from_millis(1);
 /// Sessions that are remembered after they were given up.
 const FORMER: usize = 64;
@@ -113,7 +113,8 @@ pub struct Registrar {
     actions: VecDeque<Action>,
 }
 
-/// Whoever drives a registrar comes by more often than that.
+/// The caller must drive a registrar more often than this. A longer gap may count as a stall of the
+/// process.
 pub const LOOKS: Duration = Duration::from_millis(100);
 
 impl Registrar {

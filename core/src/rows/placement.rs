@@ -12,9 +12,11 @@ use crate::time::Time;
 /// The delay before a run that no node has taken is offered again.
 pub const OFFER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 /// A task that runs has its row's grant. So if the store assigns that task, the task is moving, or
-/// this node has not yet learnt that it sleeps or has failed. The node waits this long for the news.
+/// this node has not yet learnt that it sleeps or has failed. The node waits this long for gossip
+/// to show that.
 const NEWS: Duration = Duration::from_secs(2);
-/// After a stall this long, the store may have given this node's runs to other nodes.
+/// After a stall this long, the store may have evicted this session, given its runs to other nodes,
+/// and forgotten what it watches.
 pub const STALL: Duration = Duration::from_secs(5);
 
 /// The reason why the store has assigned a run.

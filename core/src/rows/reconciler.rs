@@ -19,7 +19,7 @@ use crate::time::Time;
 
 /// The most runs on their way from the store to a node.
 const AT_ONCE: usize = 256;
-/// The shortest time between two polls of a node that has no capacity, and only looks for commands.
+/// A node without capacity polls only for commands, and at most this often.
 const WHILE_FULL: Duration = Duration::from_millis(200);
 
 /// The facts that stay the same for a whole session.

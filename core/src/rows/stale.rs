@@ -12,8 +12,8 @@ use uuid::Uuid;
 use super::Row;
 use crate::claim::Phase;
 
-/// The time between two reads of a row. Meanwhile a run that has just started gets its row, and the
-/// news of one that has just ended arrives. Also the wait after a read has failed.
+/// Between two reads of a row, a run that has just started gets its row, and the report of one that
+/// has just ended arrives. A failed read is repeated after the same time.
 pub const BETWEEN_READS: Duration = Duration::from_secs(2);
 /// How often a row is read at most, while its task is on its way to another node.
 const READS: u8 = 5;

@@ -25,7 +25,7 @@ const ROLE_AND_ISOLATION: &str =
 const BEFORE_GENERATION: &str = "set transaction isolation level read committed;
     set local statement_timeout = 0; set local synchronous_commit = off;
     select set_config('transaction_timeout', '0', true) where current_setting('transaction_timeout', true) <> '0';";
-/// The time between two comparisons of all hosts' generations.
+/// The generations of all hosts are compared at this interval.
 const WATCH_EVERY: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]

@@ -8,9 +8,8 @@ use tokio::time::{sleep, timeout};
 use super::{Connection, Dialer, within};
 use crate::Error;
 
-/// The pause between two attempts to listen, and between two checks of the connection.
+/// The time between two checks of the connection, and between two attempts to listen.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The time that one attempt may take.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 impl Dialer {

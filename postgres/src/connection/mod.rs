@@ -28,7 +28,7 @@ pub(crate) use self::tls::rustls_error;
 use crate::Error;
 use crate::epochs::NewestEpoch;
 
-/// The time that connecting, or one query during the start, may take.
+/// Connecting, and each query during the start, may take this long.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 /// An idle connection is pinged this often, so that no NAT gateway or proxy forgets it.
 const PING_EVERY: Duration = Duration::from_secs(2);

@@ -13,7 +13,7 @@ use crate::task::{Cx, Job};
 
 /// The most children that are read at a time.
 const MAX_READS: usize = 64;
-/// The pauses in which gossip can bring a child that another node has started.
+/// During these delays, gossip can bring a child that another node has started.
 const GOSSIP_WAITS_MS: [u64; 5] = [1, 5, 25, 125, 625];
 
 impl Cx {

@@ -14,7 +14,7 @@ use crate::node::shared::error::{LeaveError, NodeClosed};
 use crate::node::shared::timings::DUPLICATE_SIGNAL_WINDOW;
 use crate::signal::{Signal, Signals};
 
-/// How long a drain waits, after its tasks have left, for their casts to follow them.
+/// After its tasks have left, a drain waits this long for their casts to follow them.
 const LAST_CASTS: Duration = Duration::from_secs(3);
 
 /// The event that starts a drain: any future, or the process's signals.

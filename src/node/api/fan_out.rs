@@ -19,7 +19,7 @@ use crate::task::inputs::{FanOut, Fingerprint};
 use crate::task::{ChildWait, Cx, Job, Wait};
 use crate::{AnyTask, Handle};
 
-/// The time between two checks of a failed child whose result has not arrived.
+/// A failed child is checked at this interval until its result arrives.
 const CHECK_FAILED_EVERY: Duration = Duration::from_secs(1);
 
 /// # Many children

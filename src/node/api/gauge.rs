@@ -12,7 +12,6 @@ use crate::node::shared::records::task_state;
 use crate::node::shared::samples::minute_of;
 use crate::store::{State, Stats};
 
-/// The interval between two counts.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// A count keeps the node alive, so it must not take long.
 const PATIENCE: Duration = Duration::from_secs(2);

@@ -25,7 +25,7 @@ use crate::task::yielding::PATIENCE;
 use crate::task::{Cx, Wait, changed};
 
 const RESERVE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
-/// The longest time between two looks at a key's waiting calls.
+/// A key's waiting calls are evaluated at least this often.
 const REVIEW: Duration = Duration::from_secs(60);
 /// A call keeps its slot for this long. Under a rate that is not used up, its turn comes sooner.
 const SHORT_WAIT: Duration = Duration::from_millis(100);

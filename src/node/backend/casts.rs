@@ -17,13 +17,13 @@ use crate::registry::TaskState;
 use crate::rules::backoff::Backoff;
 use crate::rules::ids::{Name, SessionId};
 
-/// How long casts wait for a task that does not read them.
+/// Casts wait this long for a task that does not read them.
 const KEEP: Duration = Duration::from_secs(600);
 /// The delay between two attempts to forward a mailbox's casts to their task.
 const FORWARD_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(500));
-/// The time limit of one exchange with another node or the store.
+/// One request to another node or to the store may take this long.
 const ATTEMPT: Duration = Duration::from_secs(2);
-/// How long a sender waits for its earlier casts. After that, its next message may overtake them.
+/// A sender waits this long for its earlier casts. After that, its next message may overtake them.
 const IN_ORDER: Duration = Duration::from_secs(2);
 
 /// Forwards casts, and reviews unreadable messages, until the node ends.

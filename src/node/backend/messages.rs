@@ -21,7 +21,7 @@ use crate::rules::ids::{Name, SessionId};
 use crate::task::yielding::{answered, asking, yielding_since};
 
 const RESEND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
-/// The longest additional pause of a keyed call that has met a full mailbox.
+/// A keyed call that has met a full mailbox waits up to this much longer.
 const MAX_FULL_PAUSE: Duration = Duration::from_secs(2);
 /// The bounds of the interval at which a message asks the store to wake a task that no node has.
 /// Between them it is a quarter of the wait so far, because callers pile up behind a queued task.

@@ -13,9 +13,9 @@ use crate::rules::backoff::Backoff;
 use crate::rules::machine::NewerBuild;
 
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
-/// The longest pause while no node of a newer build takes the task.
+/// The longest delay while no node of a newer build takes the task.
 const MAX_BUSY_PAUSE: Duration = Duration::from_secs(2);
-/// How long messages wait for their task to move.
+/// Messages wait this long for their task to move.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs until the mailbox has no deferred message. The future does not keep the node alive.

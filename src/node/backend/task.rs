@@ -21,11 +21,11 @@ use crate::store::Summary;
 use crate::task::unpack_last;
 
 pub(crate) const ASK_DEADLINE: Duration = inquiry::PATIENCE;
-/// The same for the last state of a failed run, which can be long.
+/// The last state of a failed run can be large, and the disk slow.
 pub(crate) const STATE_DEADLINE: Duration = Duration::from_secs(10);
 /// How often a question is asked before "nobody knows" is believed.
 pub(crate) const ATTEMPTS: usize = 6;
-/// Between attempts: a task that is moving has arrived by then.
+/// A task that is moving has usually arrived after this delay.
 pub(crate) const RETRY: Duration = Duration::from_millis(100);
 /// How often the kind of a task is asked for before its order or its output: its holder, then a replica.
 const KNOW_THE_KIND: usize = 2;

@@ -16,7 +16,7 @@ use crate::rules::ids::RunId;
 use crate::store::{Status, Summary};
 use crate::task::yielding::yielding;
 
-/// The longest time between two attempts to start a run behind one that undoes its work.
+/// A start is repeated at least this often while the name's previous run undoes its work.
 const START_AGAIN: Duration = Duration::from_secs(1);
 
 impl dyn Backend {

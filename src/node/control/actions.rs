@@ -26,7 +26,8 @@ use crate::task::{Past, Permit};
 /// Frames up to this size may overtake bulk transfers.
 pub(super) const SMALL: usize = 16 << 10;
 
-/// A caller that is told that tasks still run ends the process next: by then its peers are to have heard which those are.
+/// A caller that learns that tasks still run ends the process next. This delay lets the peers learn
+/// which tasks those are.
 const LAST_WORDS: Duration = Duration::from_millis(100);
 
 impl Control {

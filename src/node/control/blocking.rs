@@ -11,7 +11,7 @@ use crate::rules::ids::Name;
 use crate::rules::io::Event;
 use crate::task::Blocking;
 
-/// How long code may take to return before that is worth a word.
+/// Code that blocks its thread for this long is reported.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// What is known of the tasks' runtime.

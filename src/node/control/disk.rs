@@ -67,7 +67,7 @@ pub(crate) struct Keep {
     sign: (Option<JoinHandle<()>>, Time),
 }
 
-/// Between a member list that could not be saved and the next attempt.
+/// A member list that could not be saved is written again after this time.
 const RETRY: Duration = Duration::from_secs(10);
 
 impl Keep {

@@ -77,10 +77,11 @@ use crate::task::Runner;
 
 /// After this much work the loop yields. Links and gossip share its thread, and send nothing meanwhile.
 const SLICE: Duration = Duration::from_micros(300);
-/// The clock is looked at that often, whatever the timers say: they may stand still in suspend.
+/// The loop reads the clock at least this often, because timers may stand still during a suspend.
 const LOOK: Duration = Duration::from_millis(50);
 const _: () = assert!(LOOK.as_millis() < crate::rules::names::LOOKS.as_millis());
-/// How often the gauges are set, the tasks' runtime is looked at, and the address book is saved if it has changed.
+/// At this interval the loop sets the gauges, checks the tasks' runtime, and saves a changed
+/// address book.
 pub(super) const GAUGES: Duration = Duration::from_secs(1);
 
 /// Ends the process.

@@ -14,7 +14,6 @@ use crate::rules::time::Time;
 
 /// A start that takes no longer than this logs no warning.
 const QUIET_START: Duration = Duration::from_secs(5);
-/// The interval at which the log repeats the reason.
 const REPEAT_WARNING: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]

@@ -29,7 +29,7 @@ use crate::rules::machine::Own;
 use crate::rules::record::Versions;
 use crate::signal::Signal;
 
-/// How long what ran on a runtime that is gone may take to move, before it is released.
+/// The tasks of a runtime that has shut down get this long to move before they are released.
 const AFTER_LOSS: Duration = Duration::from_secs(5);
 
 impl Control {

@@ -42,7 +42,7 @@ impl Executor {
     }
 }
 
-/// How long the node's own runtime waits for its blocking work (disk) when it ends.
+/// When the node's own runtime ends, it waits this long for its blocking work on the disk.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// A control loop that was started.

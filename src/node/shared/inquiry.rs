@@ -17,7 +17,7 @@ use crate::node::wire::question::{Question, Reply};
 use crate::rules::compat::Feature;
 use crate::rules::ids::{Name, RunId, SessionId};
 
-/// How long a node is given to answer.
+/// A node, or the store, gets this long to answer a question.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The answer of one node, or why there is none.

@@ -9,7 +9,7 @@ use crate::post::{Body, Loss, Message, Office, Terms, Undeliverable, Undelivered
 use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::task::yielding::answered;
 
-/// How long a call waits for an answer if nothing else is said, and a cast for a place.
+/// By default, a call waits this long for its answer, and a cast for capacity in the mailbox.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
 
 /// To one name, on the node that has it as far as is known.

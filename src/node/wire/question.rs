@@ -21,7 +21,7 @@ use crate::rules::limits;
 use crate::rules::rates::{Permits, Rate};
 use crate::store::Sample;
 
-/// How long a [`Question::Promise`] holds.
+/// A [`Question::Promise`] expires after this time.
 pub(crate) const HOLDS: Duration = Duration::from_secs(60);
 /// Bound on the names in [`Reply::Troubled`]: the default of `max_names`.
 pub(crate) const MAX_TROUBLED: usize = 100_000;

@@ -11,7 +11,7 @@ use crate::rules::later::grows;
 
 /// The keys of users that a task remembers: so many, with so many bytes of answers.
 const REMEMBERED: (usize, usize) = (1024, 256 << 10);
-/// A caller's node may repeat a call for this much longer than it says, by this node's clock.
+/// By this node's clock, a caller's node may repeat a call this much longer than its ticket states.
 const SKEW_MS: u64 = 60_000;
 /// The most bytes that an encoded [`Record`] takes beside its answer.
 pub(super) const OVERHEAD: usize = 64;

@@ -19,7 +19,7 @@ use crate::rules::ids::{Name, SessionId};
 
 /// The desks of ended loops stay for their events: so many, with so many bytes.
 const CLOSED_DESKS: (usize, usize) = (4096, 32 << 20);
-/// How long a sender remembers where its last cast to a task went, at least.
+/// A sender remembers at least this long where its last cast to a task went.
 const LAST_CAST: Duration = Duration::from_secs(60);
 
 const CLOSED: &str = "the node that held it has closed";

@@ -11,8 +11,8 @@ use crate::rules::rows::placement::STALL;
 use crate::store::Assigned;
 use crate::waiters::{Changes, Waiters};
 
-/// All waiters look at their runs this often, for changes that the store does not report, such as
-/// a row that was deleted by hand.
+/// All waiters read their runs at this interval, for changes that the store does not report, such
+/// as a row that was deleted by hand.
 const REVIEW: Duration = Duration::from_secs(300);
 
 /// See the module.

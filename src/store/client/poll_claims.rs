@@ -15,7 +15,6 @@ use crate::rules::rows::POLL_GRANT_TIMEOUT;
 use crate::rules::time::Time;
 use crate::store::{Change, Held, Write};
 
-/// The end of a short run counts as recent for this long.
 const RECENT: Duration = Duration::from_millis(250);
 /// As many runs as one poll fetches at most.
 const MAX_RECENT: usize = 256;

@@ -14,7 +14,7 @@ use crate::rules::ids::Name;
 use crate::store::timings::DEFAULT_RETENTION;
 use crate::store::{Admitted, Assigned, End, MAX_INLINE_ARGS, MAX_WOKEN, Poll, Waits, Work};
 
-/// The time after which a notice of a cancellation is dropped, because its keeper must be gone.
+/// The notice of a cancellation is dropped after this time, because its assignee must be gone.
 const NOTICE_MS: u64 = 600_000;
 
 impl Tables {

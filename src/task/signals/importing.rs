@@ -13,7 +13,8 @@ use crate::rules::inbox::{StoredSignal, Wanted};
 use crate::store::client::Client;
 use crate::store::client::import::NodesCall;
 
-/// The interval at which a reader checks whether the row has its signals.
+/// A reader or an inbox checks at this interval whether the signals that it waits for have been
+/// imported.
 pub(crate) const LOOK: Duration = Duration::from_millis(50);
 
 /// Returns the place where a loop with this store finds its signals.

@@ -19,7 +19,7 @@ use crate::store::client::Client;
 use crate::store::{Action, Command};
 
 const REQUEST_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(500));
-/// The interval at which a store is asked although no poll has reported a signal.
+/// The store is read at this interval even if no poll has reported a signal.
 const REVIEW: Duration = Duration::from_secs(60);
 
 /// The place where the signals of runs wait. Errors are sentences for the operator.

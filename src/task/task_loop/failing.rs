@@ -11,7 +11,7 @@ use crate::rules::limits;
 use crate::task::Retry;
 use crate::task::hold::Hold;
 
-/// The shortest delay between two attempts with a store, which is asked after each failure.
+/// With a store, attempts are at least this far apart, because each failure causes a request.
 const STORE_RETRY: Duration = Duration::from_millis(20);
 
 impl TaskLoop {

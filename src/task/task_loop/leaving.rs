@@ -21,7 +21,7 @@ const LONG_STEP: Duration = Duration::from_millis(500);
 const FAST_STEP_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(1), Duration::from_millis(32));
 
-/// How long work in flight waits for an acknowledgement before a stop may drop it.
+/// Work in flight waits this long for an acknowledgement before a stop may drop it.
 const ACK_IN_FLIGHT: Duration = Duration::from_secs(1);
 
 /// How long the steps of a task have taken on this node.

@@ -12,14 +12,14 @@ use crate::rules::time::Time;
 use crate::task::capacity::Rank;
 use crate::task::orders::{Halt, changed};
 
-/// How long a task that stops for another reason than a move waits for its answers to be saved.
+/// A task that stops for another reason than a move waits this long for its answers to be saved.
 const LAST_SAVE: Duration = Duration::from_secs(1);
 /// A task that waits to move gets no new messages, so that it can finish. If a request is still open
 /// after this time, others must not wait with it. The last part of the wait is as quiet.
 const QUIET: Duration = Duration::from_millis(250);
-/// The interval at which such a task looks at its mailbox and its sleep.
+/// A task that waits to move checks its mailbox and its sleep at this interval.
 const LOOK: Duration = Duration::from_millis(25);
-/// How long the end of a run waits for the nodes that follow it to fetch its last events.
+/// The end of a run waits this long for its followers to fetch its last events.
 const LAST_EVENTS: Duration = Duration::from_secs(1);
 
 impl TaskLoop {

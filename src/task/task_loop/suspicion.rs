@@ -13,7 +13,8 @@ use crate::task::cx::Shared;
 use crate::task::hold::Hold;
 use crate::task::orders::Orders;
 
-/// The time in which the other suspects of a batch report that they wait. The first may crash at once.
+/// The other suspects of a batch get this long to report that they wait, because the first may
+/// crash at once.
 const GATHERING: Duration = Duration::from_millis(250);
 
 /// See the module.

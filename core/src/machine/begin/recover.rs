@@ -19,7 +19,7 @@ use crate::message::Message;
 use crate::mode::Mode;
 use crate::timing::Timing;
 
-/// Between two questions to peers that had no answer.
+/// A search for a checkpoint asks its peers again at this interval.
 pub(crate) const ASK_AGAIN: Duration = Duration::from_secs(1);
 
 /// How long a checkpoint may be on its way from a peer that lives, others before it: a link that is

@@ -53,7 +53,8 @@ struct Placing {
     until: Time,
 }
 
-/// How long a target may take to answer before the next one is asked: settling takes `R_eta` at most.
+/// A target gets this long to answer before the next one is asked. Its settling takes at most
+/// `Timing::convergence`.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Only a call for the same kind of task joins a run.

@@ -47,7 +47,7 @@ struct ToVoter {
     stopped: Vec<(Name, Epoch)>,
 }
 
-/// How long a session that has some of the votes keeps others from having them.
+/// A session with only some of the votes keeps them from other sessions for at most this long.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 impl Ballots {

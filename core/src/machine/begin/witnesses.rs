@@ -20,7 +20,7 @@ use crate::record::NodeState;
 /// With three witnesses, a spec survives the simultaneous crash of its owner and both replicas.
 const WITNESSES: usize = 3;
 
-/// The time that the witnesses have to answer, before the claimant asks all peers.
+/// If the witnesses have not answered within this time, the claimant asks all peers.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(250);
 
 impl Task {

@@ -60,8 +60,8 @@ pub(crate) struct Rivalry {
     asked: Option<Time>,
 }
 
-/// From when a claim is seen until its session is asked for proof of life: when a datagram was sent
-/// is known to the millisecond, and what it proves has to come after the claim.
+/// A session is asked for proof of life this long after its claim was seen. The proof must be later
+/// than the claim, and a datagram's time is known only to the millisecond.
 const PROOF_AFTER: Duration = Duration::from_millis(2);
 
 /// The time until a branch is sent again doubles so often at most.

@@ -17,7 +17,7 @@ use crate::placement::{Candidate, Placed, Rebalancing};
 use crate::record::{Load, NodeState};
 use crate::time::Time;
 
-/// Between two looks at who has how much to do: loads are gossiped.
+/// Loads travel by gossip, so comparing them more often would show nothing new.
 const EVERY: Duration = Duration::from_secs(1);
 /// Tasks for which a better place is looked for each time.
 const AT_ONCE: usize = 256;

@@ -62,15 +62,16 @@ pub(crate) struct Goodbye {
     done: bool,
 }
 
-/// How long an answer is waited for once the budget is spent, while there is still time to ask another.
+/// Once the budget is spent, a target gets only this long to answer, which leaves time to ask
+/// another.
 const LAST_WAIT: Duration = Duration::from_millis(400);
-/// The last node of a revision stays for so long after it has given its tasks to the next one.
+/// The last node of a revision stays this long after it has given its tasks to the next revision.
 const WATCH: Duration = Duration::from_secs(1);
-/// How long a step may still take once the budget is spent.
+/// A step may continue this long after the drain budget is spent.
 pub const LAST_GRACE: Duration = Duration::from_millis(100);
 /// A pass over more names takes much longer than an event.
 const MANY_NAMES: usize = 500;
-/// How long a goodbye waits for its acknowledgements.
+/// A node that leaves waits this long for its peers to acknowledge its goodbye.
 pub const GOODBYE: Duration = Duration::from_secs(1);
 
 impl Drain {

@@ -8,7 +8,7 @@ use crate::machine::local::Local;
 use crate::machine::task::Task;
 use crate::record::NodeState;
 
-/// The end of the drain's budget, in which the library's own tasks stop and are saved.
+/// The library's own tasks stop and are saved in this last part of the drain budget.
 const RESERVE: Duration = Duration::from_secs(2);
 
 impl Task {

@@ -20,9 +20,9 @@ use crate::window::SLOTS;
 pub(crate) const WORKING_IN_FLIGHT: usize = 32;
 /// The same for a task that mostly waits, and for all tasks of a congested drain.
 pub(crate) const IN_FLIGHT: usize = 256;
-/// A drain is congested once its targets have owed answers for this long without a break.
+/// A drain is congested once offers have been unanswered for this long without a break.
 const CONGESTED_AFTER: Duration = Duration::from_secs(1);
-/// A shorter time without such a debt, as between two batches, is no break.
+/// A shorter time without unanswered offers, as between two batches, does not count as a break.
 const BREAK: Duration = Duration::from_millis(250);
 
 /// The offers of a draining node.

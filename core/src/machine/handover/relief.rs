@@ -42,7 +42,7 @@ pub(crate) struct Relief {
 /// Copies on their way at a time: each is read whole.
 const AT_ONCE: usize = 64;
 const AT_ONCE_IN_OVERLOAD: usize = 8;
-/// Between two passes over what is held.
+/// The time between two passes over this node's tasks.
 const PASS: Duration = Duration::from_millis(400);
 
 impl Drain {

@@ -25,8 +25,8 @@ use crate::message::{Message, Refusal};
 use crate::placement::Candidate;
 use crate::planted::{Bug, planted};
 
-/// After twice this long without an answer an offer goes to the next node, or is repeated if there is none;
-/// a decision is told again after this long.
+/// A decision is resent at this interval. An offer that is unanswered for twice as long goes to the
+/// next node, or is repeated if there is none.
 pub(crate) const RESEND: Duration = Duration::from_millis(500);
 
 impl Task {

@@ -19,14 +19,15 @@ use crate::limits;
 pub const SUSPECTS: u8 = 2;
 /// From this many deaths on, a suspect waits for its trial without a time limit. The next death quarantines it.
 pub const LIKELY_POISON: u8 = 4;
-/// A process that dies so long after it was told to stop was ended for that: no platform is known that gives it less time.
+/// A process that dies at least this long after a stop signal counts as killed by its platform: no
+/// known platform allows less time.
 pub const STOPPED: Duration = Duration::from_secs(4);
-/// Others can hear so much later that a process has a task, and take that for the time that it lived less.
+/// Peers may learn this late that a process has a task, and so underestimate how long the task ran.
 const LATE: Duration = Duration::from_millis(100);
 /// One task may take so many times as long to end one process as another. A task that had lived for longer than that was
 /// more likely a bystander, whose long trial would keep the other suspects waiting.
 const SPREAD: u32 = 5;
-/// A trial takes so long at most: no step is known to take longer, and a peer may err.
+/// No step is known to take longer, and a peer may report a wrong time.
 const LONGEST_TRIAL: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// A process that died while it had the task in a step.

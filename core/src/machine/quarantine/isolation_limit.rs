@@ -8,7 +8,8 @@ use crate::machine::task::Task;
 use crate::mode::Mode;
 use crate::planted::{Bug, planted};
 
-/// Trials end this long after a crash. The suspects that remain have one more second to start.
+/// Isolated retries end this long after a crash. The remaining suspects have one more second to
+/// start.
 const ISOLATION: Duration = Duration::from_secs(29);
 
 impl Task {

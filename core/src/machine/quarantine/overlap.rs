@@ -12,7 +12,7 @@ use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::time::Time;
 
-/// The least time between two expected crashes. Peers cannot tell closer crashes apart.
+/// Peers cannot tell two crashes apart that are closer than this.
 const MIN_SPACING: Duration = Duration::from_millis(300);
 
 impl Machine {

@@ -16,7 +16,7 @@ use crate::machine::{Env, Machine};
 use crate::record::Versions;
 use crate::time::Time;
 
-/// Between two looks at who is there.
+/// The versions that the present nodes can read are checked at this interval.
 const LOOK: Duration = Duration::from_secs(1);
 /// Bound on the kinds that others run and this node does not.
 const MAX_KINDS: usize = 1_000;

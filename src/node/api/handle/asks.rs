@@ -23,7 +23,7 @@ use crate::rules::ids::SessionId;
 use crate::rules::nodes::Nodes;
 use crate::task::Job;
 
-/// Long enough for the takeover from a node that has fallen silent.
+/// The default is long enough for a takeover from a node that has fallen silent.
 pub(crate) const ASK_TIMEOUT: Duration = Duration::from_secs(30);
 const START_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 

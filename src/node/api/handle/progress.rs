@@ -18,9 +18,8 @@ use crate::node::wire::{Answer, Query};
 use crate::registry::TaskState;
 use crate::rules::branch::Progress;
 
-/// How often a progress stream asks.
 const POLL: Duration = Duration::from_millis(250);
-/// The same for the store, whose checkpoints change once a second by default.
+/// A store's checkpoints change once a second by default.
 const POLL_STORE: Duration = Duration::from_secs(1);
 
 /// One look at a task's progress.

@@ -19,7 +19,7 @@ use crate::rules::family::Parent;
 use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
 use crate::store::{Filter, Order, State, Summary};
 
-/// The time in milliseconds within which gossip normally brings an end to all nodes.
+/// Gossip normally brings an end to all nodes within this time.
 const GOSSIP_MS: u64 = 2000;
 
 /// A task that passes the filters, with all that it may be sorted by.

@@ -10,7 +10,7 @@ use super::{Held, Names, RegisterNameError, Registration};
 use crate::rules::ids::Name;
 use crate::task::yielding::yielding;
 
-/// Before a name is asked for again that somebody else has asked for and does not hold yet.
+/// The delay before another attempt, while a rival has asked for the name and does not hold it yet.
 const AGAIN: Duration = Duration::from_millis(5);
 
 impl Names {

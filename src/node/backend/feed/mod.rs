@@ -19,7 +19,7 @@ use crate::post::{Batch, EventPosition, Located, Log};
 use crate::rules::ids::Name;
 use crate::rules::time::Time;
 
-/// How long a new subscriber waits to learn the task's last event. After that it begins earlier.
+/// A new subscriber waits this long to learn the task's last event. After that it begins earlier.
 const SYNC: Duration = Duration::from_secs(2);
 
 /// The newest feed of each name that has subscribers on this node.

@@ -22,11 +22,11 @@ use crate::rules::rows::owner::{Observer, Owner, RowOf, row_overrules_end};
 use crate::store::{Status, Summary};
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(4), Duration::from_millis(500));
-/// How long the source tries to get the last events of a run that has ended.
+/// The source tries this long to get the last events of a run that has ended.
 const LAST_EVENTS: Duration = Duration::from_secs(5);
-/// How long a running loop must lack saved events before they count as rolled back, unless a store has them.
+/// Saved events count as rolled back once a running loop has lacked them this long, unless a store
+/// has them.
 const OUTDATED: Duration = Duration::from_secs(5);
-/// The time limit for a question to the store.
 const STORE: Duration = Duration::from_secs(10);
 /// The delay between two reads of the row while nodes without a link may run the task. New events
 /// reset it.

@@ -43,9 +43,9 @@ use crate::task::signals::Inboxes;
 use crate::task::yielding::yielding;
 
 const RESEND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(200));
-/// The time after which a reader renews its request to be notified.
+/// A reader renews its request to be notified at this interval.
 const WATCH: Duration = Duration::from_secs(30);
-/// The time for which an inbox may delay the end of its run, if only a report depends on it.
+/// An inbox may delay the end of its run this long, if only a report depends on it.
 const REPORT: Duration = Duration::from_secs(1);
 
 /// Adds a signal to a run's inbox, and retries until the inbox has answered. If the run has

@@ -36,7 +36,7 @@ const BATCH: usize = 256;
 const WATCHERS: usize = 4;
 /// The size of a reply's signals, which must fit into one message.
 const PAGE: usize = MAX_SIGNAL_BYTES + 4096;
-/// The interval at which the inbox looks for a run that gossip does not show.
+/// An inbox or a forwarder searches at this interval for a run that gossip does not show.
 pub(super) const AUDIT: Duration = Duration::from_secs(60);
 /// The inbox ends if no node has known its run for this long. The run may be on a stopped node's disk.
 const ORPHANED: Duration = Duration::from_secs(3600);

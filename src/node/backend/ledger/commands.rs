@@ -21,7 +21,7 @@ use crate::rules::ids::Name;
 use crate::store::client::{LOCKED_BACKOFF, retention};
 use crate::store::{Action, Answer, Applied, Command, End, Filter, Summary};
 
-/// How long the last pass of a command by filter waits for rows that it cannot change yet.
+/// The last pass of a command by filter waits this long for rows that it cannot change yet.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl LedgerBackend {

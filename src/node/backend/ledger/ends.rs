@@ -24,10 +24,10 @@ use crate::waiters::Changes;
 /// The delay before the store is asked to watch a run. A watch is a write, which a short run is not
 /// worth.
 const WATCH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), RECORD_POLL_BACKOFF.max());
-/// The same for a run that gossip shows on a node, and the longest pause for a locked record.
+/// The first delay for a run that gossip shows on a node, and the longest for a locked record.
 const ACTIVE_RUN: Duration = Duration::from_secs(1);
-/// The time that gossip gets to bring an end that the store has reported, so that `whereis` agrees
-/// with the caller's result.
+/// Gossip gets this long to bring an end that the store has reported, so that `whereis` agrees with
+/// the caller's result.
 const GOSSIP: Duration = Duration::from_millis(500);
 /// The store enqueues a follow-up within this time after the previous run has ended.
 const FOLLOW_UP: Duration = Duration::from_secs(5);

@@ -16,7 +16,8 @@ use crate::rules::claim::Want;
 use crate::rules::compat::Feature;
 use crate::store::{Command, End, State, Status, Summary};
 
-/// How long a command that gossip has accepted waits for the store, which a user's transaction can delay.
+/// A command that gossip has accepted waits this long for the store, which a user's transaction can
+/// delay.
 const RECORDING: Duration = Duration::from_secs(2);
 
 impl LedgerBackend {

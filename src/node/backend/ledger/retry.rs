@@ -18,7 +18,7 @@ use crate::rules::compat::Feature;
 use crate::rules::ids::{Name, RunId};
 use crate::store::{Action, Checkpoint, Command, End, Filter, State, Status, StoreError, Summary};
 
-/// The wait before another attempt, if a transaction has locked the row or the store has failed.
+/// The delay before another attempt, if a transaction has locked the row or the store has failed.
 pub(super) const BACKOFF: Duration = Duration::from_millis(200);
 
 impl LedgerBackend {

@@ -24,15 +24,14 @@ use crate::task::codec::Limits;
 use crate::task::probe::{Prober, Verdict};
 use crate::task::{Kinds, changed};
 
-/// The time for which a review waits after a change of the nodes, because more often follow.
+/// A review waits this long after a change of the nodes, because further changes often follow.
 const SETTLE: Duration = Duration::from_secs(2);
-/// The pause after a request that has failed.
 const BACKOFF: Duration = Duration::from_secs(5);
 /// The sleepers of one kind that are checked before the next kind has its turn.
 const PAGE: usize = 100;
-/// The pause after a kind's last page, so that many kinds cause no burst of listings.
+/// The delay after a kind's last page keeps many kinds from causing a burst of listings.
 const LISTING: Duration = Duration::from_millis(100);
-/// The pause after a check, for each 16 KiB of the checkpoint, and after a wake.
+/// A check is followed by this delay for each 16 KiB of the checkpoint.
 const CHECK: Duration = Duration::from_millis(2);
 const WAKE: Duration = Duration::from_millis(8);
 /// A parked task stays in memory. Beyond this number the misfits sleep on, and the log counts them.

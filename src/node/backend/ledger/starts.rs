@@ -15,7 +15,7 @@ use crate::node::shared::records::task_state;
 use crate::rules::ids::Name;
 use crate::store::{Status, Summary};
 
-/// The longest pause between two looks at a cancelled run whose step has not stopped yet.
+/// A cancelled run whose step has not stopped yet is checked at least this often.
 const STOPPING: Duration = Duration::from_millis(200);
 
 #[async_trait]

@@ -30,7 +30,8 @@ use crate::rules::ids::{Kind, Name, RunId};
 use crate::store::{Status, Summary};
 use crate::task::rewind::Obstacle;
 
-/// How long a retry waits for its run to start, so that lookups do not still show the failure.
+/// A retry, or the cancel of a failed run, waits this long for the run to start, so that lookups do
+/// not still show the failure.
 pub(super) const RESTART: Duration = Duration::from_secs(2);
 /// The number of one run's children that are retried at a time.
 const CHILDREN_AT_ONCE: usize = 32;

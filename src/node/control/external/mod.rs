@@ -34,7 +34,8 @@ use crate::rules::mode::Mode;
 use crate::store::client::{self, Client};
 use crate::task::Arrival;
 
-/// A node that leaves waits so long for the store to take its tasks from it. Else other nodes do that later.
+/// A node that leaves waits this long for the store to take back its tasks. Otherwise other nodes
+/// do that later.
 const FAREWELL: Duration = Duration::from_millis(500);
 
 /// See the module.

@@ -10,9 +10,8 @@ use crate::registry::TaskState;
 use crate::rules::claim::Want;
 use crate::store::{Status, Summary};
 
-/// The shortest time between two reviews, each of which reads the rows of all paused tasks.
+/// Each review reads the rows of all paused tasks.
 const BETWEEN_REVIEWS: Duration = Duration::from_secs(5);
-/// The wait after a read has failed.
 const BACKOFF: Duration = Duration::from_secs(1);
 
 impl Feeder {

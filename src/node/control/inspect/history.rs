@@ -16,7 +16,7 @@ use crate::rules::io::Gone;
 use crate::rules::limits;
 use crate::rules::time::Time;
 
-/// Moves come in thousands, and are in a hurry themselves: their entries wait so long for each other.
+/// Moves come in thousands and must not be slowed, so their entries are collected for this long.
 const GATHER_MOVES: Duration = Duration::from_millis(200);
 /// The least time between two messages with other entries.
 const GATHER: Duration = Duration::from_millis(40);
@@ -25,7 +25,7 @@ const BATCH: u64 = 100;
 /// Missed entries are fetched at this interval, and more often while there are new peers.
 const FETCH_INTERVAL: Duration = Duration::from_secs(60);
 const NEW_PEER_FETCH_INTERVAL: Duration = Duration::from_secs(1);
-/// Fetched entries that are older are no news.
+/// A fetched entry that is older than this is not announced as an event.
 const NEWS_MS: u64 = 60_000;
 /// So many nodes record what all of them see.
 const WITNESSES: usize = 2;

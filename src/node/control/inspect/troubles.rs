@@ -16,9 +16,9 @@ use crate::rules::mode::Mode;
 use crate::rules::record::NodeState;
 use crate::rules::time::Time;
 
-/// A symptom that recurs while its cause lasts counts for so long: somewhat more than the time between two reports of it.
+/// This exceeds the time between two reports of a symptom whose cause persists.
 const RECURS: Duration = Duration::from_secs(25);
-/// A symptom that is reported once counts for so long.
+/// A symptom that is reported only once is shown for this long.
 const ONCE: Duration = Duration::from_secs(3600);
 
 /// The signs of trouble that leave no other trace in the node.

@@ -16,7 +16,7 @@ use crate::rules::claim::Phase;
 use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::rules::time::Time;
 
-/// Who is away for longer does not hear of it any more.
+/// A peer that is away for longer does not get the report of a conflict.
 const FORGET: Duration = Duration::from_secs(60);
 /// Bound on what is remembered; beyond it, the oldest is told no more.
 const MAX: usize = 65_536;

@@ -14,9 +14,10 @@ use crate::rules::time::Time;
 
 /// Two moves of a task within this time count as a double move.
 const DOUBLE: Duration = Duration::from_secs(600);
-/// A stop that nobody took up within this time is no gap of a move any more.
+/// If no node resumes a stopped task within this time, the gap is not counted as a move's.
 const FORGET: Duration = Duration::from_secs(60);
-/// Between two questions to one that did not answer, perhaps because its link is not up yet.
+/// An unanswered question or report about a conflict is resent at this interval: the link may not
+/// be up yet.
 pub(super) const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// Bound on what is remembered; beyond it, measurements are lost.
 const MAX: usize = 100_000;

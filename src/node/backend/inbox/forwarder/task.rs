@@ -41,11 +41,11 @@ use crate::task::{Branch, Cx, Reconciled, Retry, Step, Task};
 const BATCH: usize = 64;
 /// The number of keys that fit into the args of the name's next forwarder.
 const KEYS: usize = 256;
-/// The time for the requests that follow one checkpoint.
+/// The requests that follow one checkpoint must finish within this time.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The pause while gossip is about to show a run, or an inbox is full.
+/// The delay while gossip is about to show a run, or an inbox is full.
 const SOON: Duration = Duration::from_millis(200);
-/// How long the next run waits for a node that has the last state of a failed run.
+/// The next run waits this long for a node that has the last state of a failed run.
 const LAST_STATE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Forwarder;

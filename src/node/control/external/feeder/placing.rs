@@ -17,7 +17,6 @@ use crate::rules::rows::BEAT;
 use crate::rules::rows::placement::{OFFER_BACKOFF, Origin, Placed, Placement, Step};
 use crate::store::{End, Write};
 
-/// The time limit for the cluster's answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Feeder {

@@ -12,7 +12,7 @@ use crate::rules::import::ImportStage;
 /// it.
 const STALL_THRESHOLD: Duration = Duration::from_secs(600);
 const URGENT_STALL_THRESHOLD: Duration = Duration::from_secs(30);
-/// How long the first screen lists the names that were started without the store.
+/// The first screen lists the names that were started without the store for this long.
 const REPORTED: Duration = Duration::from_secs(3600);
 
 pub(super) const fn activity(stage: ImportStage) -> &'static str {
