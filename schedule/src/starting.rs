@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use handover::Backoff;
 use handover::{Node, RunError, WeakNode};
 use tokio::time::{sleep, timeout};
 
@@ -9,7 +10,8 @@ use crate::{LOOK, SOON, Schedules, removed, task_name};
 
 /// A seed that is up answers within this time.
 const SEED_TIMEOUT: Duration = Duration::from_secs(1);
-/// Longer than the default `solo_after`: services use a first node right after `Schedules::start`.
+/// This exceeds the default `solo_after`, because services use a first node right after
+/// `Schedules::start`.
 const START_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Returns whether the tasks have started in time.
@@ -24,7 +26,7 @@ pub(crate) async fn start_soon(node: &Node, names: &[String]) -> Result<bool, Ru
 /// has one of the schedules.
 pub(crate) async fn start_later(node: &WeakNode, names: &[String]) -> bool {
     tracing::info!(target: "handover::schedule", "the schedules start once the cluster can be reached");
-    let mut pause = SOON;
+    let mut backoff = Backoff::new(SOON, LOOK);
     // The node ends with its last handle, so none is held for long.
     while let Some(node) = node.upgrade() {
         if timeout(SOON, node.wait_ready()).await.is_err() {
@@ -38,12 +40,11 @@ pub(crate) async fn start_later(node: &WeakNode, names: &[String]) -> bool {
             }
             Err(RunError::Closed(_)) => break,
             Err(error) => {
-                tracing::warn!(target: "handover::schedule", %error, "the schedules could not be started yet; the node tries again in {pause:?}");
+                tracing::warn!(target: "handover::schedule", %error, "the schedules could not be started yet; the node tries again in {:?}", backoff.peek());
             }
         }
         drop(node);
-        sleep(pause).await;
-        pause = (pause * 2).min(LOOK);
+        sleep(backoff.next_delay()).await;
     }
     false
 }

@@ -51,7 +51,7 @@ pub use begin::last_run::{Intent, LastRun};
 pub use begin::late::UnmergedStates;
 pub use config::{MachineConfig, OnLostState, RolloutRules};
 use env::Env;
-pub use handover::drain::GOODBYE;
+pub use handover::drain::{GOODBYE, LAST_GRACE};
 pub use handover::newer_build::NewerBuild;
 pub use handover::rehearsal::{Depth, Rehearsal};
 pub use holdup::{Bar, Holdup, Lack, Stopping};
@@ -90,7 +90,7 @@ pub struct Machine {
     tasks: Tasks,
 }
 
-/// The interval at which the machine checks its timeouts.
+/// The rules that depend on time alone are evaluated at this interval.
 const TICK: Duration = Duration::from_millis(100);
 /// The most forgotten sessions for which this node keeps a tombstone.
 const MAX_BURIED: usize = 10_000;

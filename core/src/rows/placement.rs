@@ -6,16 +6,18 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::{BEAT, Clocks, Gossiped, POLL_GRANT_TIMEOUT, Shown};
+use crate::backoff::Backoff;
 use crate::time::Time;
 
-/// The shortest pause before a run that no node has taken is offered again.
-pub const MIN_BACKOFF: Duration = Duration::from_millis(20);
-const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// The delay before a run that no node has taken is offered again.
+pub const OFFER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 /// A task that runs has its row's grant. So if the store assigns that task, the task is moving, or
-/// this node has not yet learnt that it sleeps or has failed. The node waits this long for the news.
+/// this node has not yet learnt that it sleeps or has failed. The node waits this long for gossip
+/// to show that.
 const NEWS: Duration = Duration::from_secs(2);
-/// After a stall this long, the store may have given this node's runs to other nodes.
-const STALL: Duration = Duration::from_secs(5);
+/// After a stall this long, the store may have evicted this session, given its runs to other nodes,
+/// and forgotten what it watches.
+pub const STALL: Duration = Duration::from_secs(5);
 
 /// The reason why the store has assigned a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -68,7 +70,7 @@ pub struct Placement {
     /// The time of the last step on the boot clock, or of the poll before the first step.
     last_step: Time,
     first_step: Option<Time>,
-    backoff: Duration,
+    backoff: Backoff,
 }
 
 impl Placement {
@@ -80,7 +82,7 @@ impl Placement {
             is_short: false,
             last_step: polled,
             first_step: None,
-            backoff: MIN_BACKOFF,
+            backoff: OFFER_BACKOFF,
         }
     }
 
@@ -154,7 +156,6 @@ impl Placement {
 
     /// Returns the pause after a refused offer.
     pub fn back_off(&mut self) -> Duration {
-        let next = (self.backoff * 2).min(MAX_BACKOFF);
-        replace(&mut self.backoff, next)
+        self.backoff.next_delay()
     }
 }

@@ -19,7 +19,7 @@ use crate::time::Time;
 
 /// The most runs that one poll fetches. Runs that are still being placed count against their kind's share of this.
 const AT_ONCE: usize = 256;
-/// The shortest time between two polls of a node that has no capacity, and only looks for commands.
+/// A node without capacity polls only for commands, and at most this often.
 const WHILE_FULL: Duration = Duration::from_millis(200);
 
 /// The facts that stay the same for a whole session.

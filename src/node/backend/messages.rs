@@ -13,21 +13,21 @@ use super::life::{last_output, receipts_in};
 use super::task::TaskRef;
 use crate::node::shared::mail::{MailError, Way};
 use crate::node::shared::unlinked::Unlinked;
+use crate::post::timings::MAX_CALL_RESEND_TIME;
 use crate::post::{Body, Message, Purpose, Terms, Ticket, Undeliverable, Undelivered};
 use crate::registry::{Entry, TaskState};
+use crate::rules::backoff::Backoff;
 use crate::rules::ids::{Name, SessionId};
 use crate::task::yielding::{answered, asking, yielding_since};
 
-/// How long a message waits before it is tried again: at first, and at most.
-const RETRY: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
-/// The longest additional pause of a keyed call that has met a full mailbox.
+const RESEND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
+/// A keyed call that has met a full mailbox waits up to this much longer.
 const MAX_FULL_PAUSE: Duration = Duration::from_secs(2);
-/// The shortest and the longest interval at which a message asks the store to wake a task that no node
-/// has. Between them it is a quarter of the wait so far, because callers pile up behind a queued task.
-const WAKE_AGAIN: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(4)];
+/// The bounds of the interval at which a message asks the store to wake a task that no node has.
+/// Between them it is a quarter of the wait so far, because callers pile up behind a queued task.
+const MIN_WAKE_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_WAKE_INTERVAL: Duration = Duration::from_secs(4);
 
-/// For how long a keyed call is repeated at most, and so for how long its task must keep the key.
-const REPEAT: Duration = Duration::from_secs(600);
 /// The receipt of an answer is confirmed at once, and not only with the next call, if the answer has
 /// more bytes than this, or if its call's number is further above the floor.
 const CONFIRM: (usize, u64) = (4 << 10, 512);
@@ -133,7 +133,7 @@ pub(crate) fn deliver_within<'a>(
             let encoded = office.encode_body(&task.name, &body);
             body = Body::Encoded(encoded.map_err(|error| way.undeliverable(error))?);
         }
-        let begin = |key| office.ask((me, &task.name), key, patience.min(REPEAT));
+        let begin = |key| office.ask((me, &task.name), key, patience.min(MAX_CALL_RESEND_TIME));
         let (open, lasting) = match errand.key() {
             Some(Key::Fresh) => (Some(begin(None)), None),
             Some(Key::Named(key)) => (Some(begin(Some(key))), None),
@@ -185,7 +185,8 @@ async fn deliver(
     mut body: Body,
     (standing, doubt): (&mut MailError, &mut Option<MailError>),
 ) -> Result<(Body, SessionId), MailError> {
-    let (office, began, [mut wait, longest]) = (&task.node.board.tasks, Instant::now(), RETRY);
+    let (office, began, mut wait) =
+        (&task.node.board.tasks, Instant::now(), RESEND_BACKOFF.first());
     let hearsay = task.node.hearsay_of(task.run);
     // The store's word on a task that no node has, and when it was asked.
     let mut woken: Option<(Wake, Instant)> = None;
@@ -194,11 +195,11 @@ async fn deliver(
         // Gossip does not report a retry or a later run on a node without a link.
         let may_be_stale = task.active().is_none() && backend.may_have_unlinked();
         if may_be_stale || matches!(taker, Taker::Unknown | Taker::Asleep) {
-            let interval = (began.elapsed() / 4).clamp(WAKE_AGAIN[0], WAKE_AGAIN[1]);
+            let interval = (began.elapsed() / 4).clamp(MIN_WAKE_INTERVAL, MAX_WAKE_INTERVAL);
             if woken.as_ref().is_none_or(|(_, asked)| asked.elapsed() >= interval)
                 && let Some(answer) = backend.wake(task).await
             {
-                (woken, wait) = (Some((answer, Instant::now())), RETRY[0]);
+                (woken, wait) = (Some((answer, Instant::now())), RESEND_BACKOFF.first());
             }
             match &woken {
                 Some((Wake::Unlinked(keeper), _)) => taker = Taker::Unlinked(keeper.clone()),
@@ -244,7 +245,7 @@ async fn deliver(
                         (Ok(answer), _) => return Ok((answer, on)),
                         (Err(Undeliverable::Untaken(back)), _) => body = back,
                         (Err(error), Some(copy))
-                            if may_repeat(&error) && began.elapsed() < REPEAT =>
+                            if may_repeat(&error) && began.elapsed() < MAX_CALL_RESEND_TIME =>
                         {
                             (body, *doubt) = (Body::Encoded(copy), Some(way.undeliverable(error)));
                         }
@@ -293,7 +294,9 @@ async fn deliver(
                 }
             }
         }
-        if task.node.board.view().closed || (doubt.is_some() && began.elapsed() >= REPEAT) {
+        if task.node.board.view().closed
+            || (doubt.is_some() && began.elapsed() >= MAX_CALL_RESEND_TIME)
+        {
             return Err(standing.clone());
         }
         // Only here: a message that is on its way would be served again after a repeated step.
@@ -301,7 +304,7 @@ async fn deliver(
             true => answered(pin!(sleep(wait))).await,
             false => answered(pin!(yielding_since(began, pin!(sleep(wait))))).await,
         }
-        wait = (wait * 2).min(longest);
+        wait = RESEND_BACKOFF.after(wait);
     }
 }
 

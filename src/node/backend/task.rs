@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use crate::node::shared::command::Command;
 use crate::node::shared::error::{HandleError, NodeClosed};
+use crate::node::shared::inquiry;
 use crate::node::shared::local::LocalNode;
 use crate::node::wire::question::{Question, Reply};
 use crate::node::wire::{Answer, Query};
@@ -19,13 +20,12 @@ use crate::rules::io::CallError;
 use crate::store::Summary;
 use crate::task::unpack_last;
 
-/// How long one node is given to answer a question about a task.
-pub(crate) const ASK_DEADLINE: Duration = Duration::from_secs(1);
-/// The same for the last state of a failed run, which can be long.
+pub(crate) const ASK_DEADLINE: Duration = inquiry::PATIENCE;
+/// The last state of a failed run can be large, and the disk slow.
 pub(crate) const STATE_DEADLINE: Duration = Duration::from_secs(10);
 /// How often a question is asked before "nobody knows" is believed.
 pub(crate) const ATTEMPTS: usize = 6;
-/// Between attempts: a task that is moving has arrived by then.
+/// A task that is moving has usually arrived after this delay.
 pub(crate) const RETRY: Duration = Duration::from_millis(100);
 /// The attempts to learn a task's kind before a command or a read of its output: first from its owner, then from a
 /// replica.

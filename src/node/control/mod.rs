@@ -65,6 +65,7 @@ use crate::node::shared::board::Board;
 use crate::node::shared::command::Farewell;
 use crate::node::shared::event::NodeEvent;
 use crate::node::shared::metrics;
+use crate::node::shared::timings::DISK_FLUSH_TIMEOUT;
 use crate::rules::claim::Phase;
 use crate::rules::ids::SessionId;
 use crate::rules::io::Event;
@@ -76,11 +77,11 @@ use crate::task::Runner;
 
 /// After this much work the loop yields. Links and gossip share its thread, and send nothing meanwhile.
 const SLICE: Duration = Duration::from_micros(300);
-/// The clock is looked at that often, whatever the timers say: they may stand still in suspend.
+/// The loop reads the clock at least this often, because timers may stand still during a suspend.
 const LOOK: Duration = Duration::from_millis(50);
-/// How long a node that leaves waits for its disk.
-pub(super) const FLUSH: Duration = Duration::from_secs(5);
-/// How often the gauges are set, the tasks' runtime is looked at, and the address book is saved if it has changed.
+const _: () = assert!(LOOK.as_millis() < crate::rules::names::LOOKS.as_millis());
+/// At this interval the loop sets the gauges, checks the tasks' runtime, and saves a changed
+/// address book.
 pub(super) const GAUGES: Duration = Duration::from_secs(1);
 
 /// Ends the process.
@@ -408,7 +409,7 @@ impl Control {
         if deserted {
             self.board.close();
         }
-        let (mut asked, flushed_by) = (Ok(()), Instant::now() + FLUSH);
+        let (mut asked, flushed_by) = (Ok(()), Instant::now() + DISK_FLUSH_TIMEOUT);
         if left {
             // What was submitted, or waits for that, is still stored; then the channel ends.
             let all = async {
@@ -440,8 +441,11 @@ impl Control {
         }
         self.links.shutdown().await;
         // What closes the database waits for the disk, and nobody is to wait for longer than that takes.
-        let (executor, disk, until) =
-            (self.checkpoints.disk.executor, self.checkpoints.disk, Instant::now() + FLUSH);
+        let (executor, disk, until) = (
+            self.checkpoints.disk.executor,
+            self.checkpoints.disk,
+            Instant::now() + DISK_FLUSH_TIMEOUT,
+        );
         let answered = timeout_at(until, emptied(&mut stored)).await;
         let record = self.machine.stop_record();
         let closed = executor.blocking(move || disk.close(!deserted, record));

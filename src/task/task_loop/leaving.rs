@@ -7,22 +7,21 @@ use tokio::time::timeout;
 
 use super::TaskLoop;
 use crate::error::Result;
+use crate::rules::backoff::Backoff;
+use crate::rules::machine::LAST_GRACE;
 use crate::rules::time::Time;
 use crate::task::orders::{Halt, changed};
-
-/// A task whose steps are all shorter than this steps on however late it is: its step ends within
-/// the grace that a drain gives after its budget.
-const SHORT_STEP: Duration = Duration::from_millis(100);
 
 /// With a store, more tasks with such steps move at once. They have few chances to leave before
 /// they must stop and queue, and the store serves a large batch faster than many small ones.
 const LONG_STEP: Duration = Duration::from_millis(500);
 
-/// The first and the longest pause after a step that took less than the first. Such a step may
-/// have ended early because the node drains, and must not be repeated as fast as it can.
-const PAUSE: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(32)];
+/// The delay after a step that took less than the first delay. Such a step may have ended early
+/// because the node drains, and must not be repeated in a busy loop.
+const FAST_STEP_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(1), Duration::from_millis(32));
 
-/// How long work in flight waits for an acknowledgement before a stop may drop it.
+/// Work in flight waits this long for an acknowledgement before a stop may drop it.
 const ACK_IN_FLIGHT: Duration = Duration::from_secs(1);
 
 /// How long the steps of a task have taken on this node.
@@ -47,7 +46,8 @@ impl Pace {
 
     /// How long a task that is leaving waits for a slot before its next step, if at all.
     pub(super) fn next_pause(&mut self) -> Option<Duration> {
-        let pause = (self.last < PAUSE[0]).then(|| (self.paused * 2).clamp(PAUSE[0], PAUSE[1]));
+        let pause =
+            (self.last < FAST_STEP_BACKOFF.first()).then(|| FAST_STEP_BACKOFF.after(self.paused));
         self.paused = pause.unwrap_or_default();
         pause
     }
@@ -56,7 +56,8 @@ impl Pace {
 impl TaskLoop {
     /// Whether a task that has no slot yet may begin another step, which is to end by `until`.
     pub(super) fn may_step_on(&self, until: Time) -> bool {
-        let fits = |step| step < SHORT_STEP || self.wires.now() + step <= until;
+        // A short step ends within the grace that a drain gives after its budget, however late it begins.
+        let fits = |step| step < LAST_GRACE || self.wires.now() + step <= until;
         // A step would end at once after `Cx::leaving`, and a failed one may fare better elsewhere.
         !self.cx.shared().leaves.is_cancelled()
             && self.failures.in_a_row == 0

@@ -22,7 +22,7 @@ use crate::message::Message;
 use crate::mode::Mode;
 use crate::timing::Timing;
 
-/// Between two questions to peers that had no answer.
+/// A search for a checkpoint asks its peers again at this interval.
 pub(crate) const ASK_AGAIN: Duration = Duration::from_secs(1);
 
 /// The timeout for receiving a checkpoint of `len` bytes. It allows for a queue, and for a link of 1 MiB per second.

@@ -24,6 +24,7 @@ pub(crate) mod reconcile;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::backoff::Backoff;
 use crate::branch::Header;
 use crate::claim::{Claim, Phase};
 use crate::ids::{Name, SessionId};
@@ -78,8 +79,8 @@ pub(crate) struct Rivalry {
     asked: Option<Time>,
 }
 
-/// From when a claim is seen until its session is asked for proof of life: when a datagram was sent
-/// is known to the millisecond, and what it proves has to come after the claim.
+/// A session is asked for proof of life this long after its claim was seen. The proof must be later
+/// than the claim, and a datagram's time is known only to the millisecond.
 const PROOF_AFTER: Duration = Duration::from_millis(2);
 
 /// How often the delay between two sends of a branch doubles at most.
@@ -257,7 +258,7 @@ impl Task {
         let Some(owed) = self.rare.owed.as_mut() else { return };
         let patience = |owed: &Owed| {
             let once = floor.max(transfer_time(owed.gift.header.len));
-            once.saturating_mul(1 << owed.again.min(most))
+            Backoff::new(once, Duration::MAX).nth_delay(owed.again.min(most))
         };
         let (same, due) =
             (owed.gift.copies.to.contains(&to), owed.gift.copies.sent + patience(owed));

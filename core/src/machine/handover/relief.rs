@@ -41,7 +41,7 @@ pub(crate) struct Relief {
 /// The most copies in flight. Each is read into memory whole.
 const AT_ONCE: usize = 64;
 const AT_ONCE_IN_OVERLOAD: usize = 8;
-/// Between two passes over what is held.
+/// The time between two passes over this node's tasks.
 const PASS: Duration = Duration::from_millis(400);
 
 impl Drain {

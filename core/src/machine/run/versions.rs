@@ -15,7 +15,7 @@ use crate::machine::{Env, Machine};
 use crate::record::Versions;
 use crate::time::Time;
 
-/// Between two looks at who is there.
+/// The versions that the present nodes can read are checked at this interval.
 const LOOK: Duration = Duration::from_secs(1);
 /// The most kinds whose readers are tracked, including kinds that only peers run.
 const MAX_KINDS: usize = 1_000;

@@ -14,25 +14,24 @@ use tokio::time::sleep;
 use super::LedgerBackend;
 use crate::checkpoint::envelope;
 use crate::node::shared::board::Board;
-use crate::node::shared::unlinked::SILENT;
 use crate::post::attachment::own_state;
 use crate::registry::TaskState;
 use crate::rules::ids::{Kind, Name};
 use crate::store::client::Client;
+use crate::store::timings::LIVENESS_TIMEOUT;
 use crate::store::{Action, Command, Filter, MAX_PAYLOAD, State, Status, StoreError, Summary};
 use crate::task::codec::Limits;
 use crate::task::probe::{Prober, Verdict};
 use crate::task::{Kinds, changed};
 
-/// The time for which a review waits after a change of the nodes, because more often follow.
+/// A review waits this long after a change of the nodes, because further changes often follow.
 const SETTLE: Duration = Duration::from_secs(2);
-/// The pause after a request that has failed.
 const BACKOFF: Duration = Duration::from_secs(5);
 /// The sleepers of one kind that are checked before the next kind has its turn.
 const PAGE: usize = 100;
-/// The pause after a kind's last page, so that many kinds cause no burst of listings.
+/// The delay after a kind's last page keeps many kinds from causing a burst of listings.
 const LISTING: Duration = Duration::from_millis(100);
-/// The pause after a check, for each 16 KiB of the checkpoint, and after a wake.
+/// A check is followed by this delay for each 16 KiB of the checkpoint.
 const CHECK: Duration = Duration::from_millis(2);
 const WAKE: Duration = Duration::from_millis(8);
 /// A parked task stays in memory. Beyond this number the misfits sleep on, and the log counts them.
@@ -160,8 +159,9 @@ impl Sleepers {
         // A session's name ends with a version 7 uuid.
         let birth = |session: &str| session.rsplit('/').next().map(str::to_owned);
         let mut younger = self.client.sessions().await?;
-        younger
-            .retain(|it| it.silent_for < SILENT && birth(&it.name) > birth(&self.client.session));
+        younger.retain(|it| {
+            it.silent_for < LIVENESS_TIMEOUT && birth(&it.name) > birth(&self.client.session)
+        });
         let theirs: BTreeSet<_> = younger.iter().flat_map(|it| &it.kinds).map(|it| &it.0).collect();
         let mut before = std::mem::take(laps);
         for kind in self.own.iter().filter(|kind| !theirs.contains(kind)) {
