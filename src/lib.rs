@@ -179,7 +179,7 @@ mod waiters;
 
 pub(crate) use handover_core as rules;
 #[doc(hidden)]
-pub use handover_core::{backoff::Backoff, planted};
+pub use handover_core::planted;
 
 pub use self::error::{Classify, Error, Result};
 pub use self::key::Key;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use handover::Backoff;
+use handover::for_admin::Backoff;
 use handover::{Node, RunError, WeakNode};
 use tokio::time::{sleep, timeout};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use handover::Backoff;
+use handover::for_admin::Backoff;
 use handover::inspect::{BulkCommand, BulkCursor, BulkPreview, BulkProgress};
 use serde_json::json;
 

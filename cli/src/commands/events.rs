@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Read};
 use std::time::{Duration, Instant};
 
-use handover::Backoff;
+use handover::for_admin::Backoff;
 use handover::inspect::Happening;
 use serde::Deserialize;
 use serde_json::{Value, json};

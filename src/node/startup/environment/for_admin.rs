@@ -1,5 +1,5 @@
-//! What `handover_admin::run` needs of the environment. This is not part of the API, but a patch
-//! release must keep it, because the two crates can be updated separately.
+//! What `handover_admin::run` needs of the environment, and the backoff that the other crates share. This is not part
+//! of the API, but a patch release must keep it, because the crates can be updated separately.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use crate::node::shared::error::StartError;
 pub use crate::node::shared::timings::DUPLICATE_SIGNAL_WINDOW;
 use crate::node::startup::builder::NodeBuilder;
 use crate::node::startup::settings::Settings;
+pub use crate::rules::backoff::Backoff;
 use crate::store::MemoryStore;
 
 /// The variable of [`database_url`].
