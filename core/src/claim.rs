@@ -235,6 +235,7 @@ pub struct Backoff {
 }
 
 /// A step that drains have interrupted. Of two values, the greater is the more recent.
+/// A build that does not know this record drops it, which resets the count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Cut {
     /// The step's number: one more than that of the last step whose state was saved.

@@ -78,9 +78,7 @@ pub enum Message {
     /// Acknowledges `Message::Leave`.
     LeaveHeard,
     /// Reports that the sender's link to `session` broke, and that its address refuses connections (Rule 5).
-    Dead {
-        session: SessionId,
-    },
+    Dead { session: SessionId },
     /// Lists sessions that have left or were superseded, for a node that may have missed that.
     Gone {
         #[serde(deserialize_with = "gone")]
@@ -144,11 +142,7 @@ pub enum Message {
         result: Result<(), Refusal>,
     },
     /// Asks a task's owner to hand the task over to the session `to`.
-    Move {
-        name: Name,
-        run: RunId,
-        to: SessionId,
-    },
+    Move { name: Name, run: RunId, to: SessionId },
     /// Withdraws a `Message::Offer`.
     Withdraw {
         name: Name,
@@ -195,15 +189,9 @@ pub enum Message {
         holders: Vec<SessionId>,
     },
     /// Confirms that the target of a handover runs the task, so the source may forget it.
-    Taken {
-        name: Name,
-        epoch: Epoch,
-    },
+    Taken { name: Name, epoch: Epoch },
     /// Asks which checkpoints of a run the recipient has.
-    FindState {
-        name: Name,
-        run: RunId,
-    },
+    FindState { name: Name, run: RunId },
     /// Answers [`Message::FindState`].
     States {
         name: Name,
@@ -213,12 +201,7 @@ pub enum Message {
         headers: Vec<Header>,
     },
     /// Asks for the state of one checkpoint.
-    GetState {
-        name: Name,
-        run: RunId,
-        position: Position,
-        writer: SessionId,
-    },
+    GetState { name: Name, run: RunId, position: Position, writer: SessionId },
     /// Answers [`Message::GetState`]. The state is `None` if it is missing or unreadable.
     StateData {
         header: Header,
@@ -253,14 +236,9 @@ pub enum Message {
         record: Option<Bytes>,
     },
     /// Acknowledges [`Message::Ended`].
-    EndedReply {
-        name: Name,
-        run: RunId,
-    },
+    EndedReply { name: Name, run: RunId },
     /// Delivers a pause, resume or cancel (Rule 23).
-    Desire {
-        desired: Desired,
-    },
+    Desire { desired: Desired },
     /// Answers [`Message::Desire`].
     Desired {
         /// The desired state that the sender has after applying the command.
@@ -331,10 +309,7 @@ pub enum Unfit {
     Relayed,
     /// The state's length differs from the length in its header.
     #[error("its state has {found} bytes, but its header declares {declared}")]
-    OtherState {
-        declared: u64,
-        found: usize,
-    },
+    OtherState { declared: u64, found: usize },
 }
 
 impl Message {

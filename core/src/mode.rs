@@ -39,7 +39,7 @@ pub enum Mode {
     /// its heartbeats, and starts no task without their votes.
     ///
     /// No task runs on two nodes at once, under the assumptions in section 2.3 of
-    /// `docs/internals/protocol.md`. Without a majority, no task runs.
+    /// `docs/internals/protocol/timing.md`. Without a majority, no task runs.
     Quorum,
     /// A database (`NodeBuilder::store`) decides which node owns each task, and keeps the task's
     /// state. Tasks survive the loss of all nodes, and the store rejects every write from a

@@ -12,7 +12,7 @@ pub use self::bounds::Pace;
 ///
 /// Use the same values on all nodes. If they differ, a node that takes over a task uses the failure
 /// timeout that the task's owner published. The symbols in parentheses are those of
-/// `docs/internals/protocol.md`.
+/// `docs/internals/protocol/timing.md`.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Timing {

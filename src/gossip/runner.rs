@@ -536,7 +536,8 @@ impl Runner {
     }
 }
 
-/// The settings of the engine's failure detector.
+/// The settings of chitchat's failure detector. Until it has measured a peer's heartbeats, it assumes one gossip
+/// interval between them, instead of its default of 5 s.
 pub(super) fn failure_detector(timing: &Timing) -> FailureDetectorConfig {
     FailureDetectorConfig {
         phi_threshold: PHI,

@@ -357,6 +357,8 @@ impl Line {
     }
 
     /// Up to `until` every state is committed, and so is the first one from `proof_at` on.
+    /// That commit resets the task's crash count. Without it, the next crash would leave healthy tasks with a count of
+    /// two (Rule 28).
     pub(crate) fn commit_closely(&mut self, until: Time, proof_at: Time) {
         (self.closely_until, self.proof_at) = (until, proof_at);
     }

@@ -236,10 +236,7 @@ pub enum Action {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Origin {
     Initial,
-    Checkpoint {
-        header: Header,
-        state: Bytes,
-    },
+    Checkpoint { header: Header, state: Bytes },
 }
 
 impl Origin {
@@ -258,9 +255,7 @@ pub enum Stop {
     /// Stop at the first end of a step at which a transfer slot is free. Steps continue until then (Rule 18).
     WithSlot,
     /// Stop when the current step ends, or interrupt the step after `grace`.
-    Boundary {
-        grace: Duration,
-    },
+    Boundary { grace: Duration },
 }
 
 /// For each self-fencing mode, the time from which the code of its tasks is no longer polled.

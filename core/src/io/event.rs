@@ -51,24 +51,13 @@ pub enum Event {
     /// This node is overloaded, and handles events this late. Zero ends the overload (Rule 37).
     Lag(Duration),
     /// Gossip brought a newer heartbeat of a session, directly or through other nodes.
-    Heartbeat {
-        of: SessionId,
-    },
+    Heartbeat { of: SessionId },
     /// The phi failure detector began or ceased to suspect a session. The detector can only delay a takeover.
-    Suspicion {
-        of: SessionId,
-        suspected: bool,
-    },
+    Suspicion { of: SessionId, suspected: bool },
     /// Gossip brought a session's static record.
-    Record {
-        of: SessionId,
-        record: NodeRecord,
-    },
+    Record { of: SessionId, record: NodeRecord },
     /// Gossip brought a session's load.
-    Load {
-        of: SessionId,
-        load: Load,
-    },
+    Load { of: SessionId, load: Load },
     /// Gossip brought the claims of a session that are new, changed or retracted.
     Claims {
         of: SessionId,
@@ -76,21 +65,13 @@ pub enum Event {
         changes: Vec<(Name, Option<Claim>)>,
     },
     /// Gossip brought new or changed specs.
-    Specs {
-        specs: Vec<Spec>,
-    },
+    Specs { specs: Vec<Spec> },
     /// Gossip brought new or changed desired states.
-    Desires {
-        desires: Vec<Desired>,
-    },
+    Desires { desires: Vec<Desired> },
     /// This node has a session's gossip records up to the version that the session's first reply announced (Rule 14).
-    CaughtUp {
-        of: SessionId,
-    },
+    CaughtUp { of: SessionId },
     /// A link's handshake completed.
-    LinkUp {
-        with: SessionId,
-    },
+    LinkUp { with: SessionId },
     /// A link broke.
     LinkDown {
         with: SessionId,
@@ -112,10 +93,7 @@ pub enum Event {
         again: bool,
     },
     /// A task that slept in the store is due. If all nodes are full, it waits for a slot here.
-    Wake {
-        call: u64,
-        spec: Spec,
-    },
+    Wake { call: u64, spec: Spec },
     /// A poll of the store has claimed a new run for this node. The run starts here, or is refused.
     RunHere {
         call: u64,
@@ -199,9 +177,7 @@ pub enum Event {
     /// runtime runs again.
     Blocked(Option<Vec<Name>>),
     /// The user starts a drain, whose budget ends at `deadline`.
-    Drain {
-        deadline: Time,
-    },
+    Drain { deadline: Time },
     /// The drain stops waiting for steps to end, because its budget is spent or a second stop signal came.
     DrainNow,
     /// All tasks have stopped, so this node can tell its peers that it leaves.
@@ -230,14 +206,9 @@ pub enum Event {
         sealed: Option<(Header, Bytes)>,
     },
     /// A task did not stop within its grace period, and some of its code still runs (Rule 15).
-    Unstoppable {
-        name: Name,
-        epoch: Epoch,
-    },
+    Unstoppable { name: Name, epoch: Epoch },
     /// A task's loop reports a warning for operators.
-    Noticed {
-        text: String,
-    },
+    Noticed { text: String },
     /// A task that is blamed for a crash has begun to wait, or asks to leave its wait.
     /// [`Action::Wake`](super::Action::Wake) answers that request.
     Resting {
@@ -256,9 +227,7 @@ pub enum Event {
         waits: bool,
     },
     /// The store has granted this node a task that is blamed for a crash. None of the task's code has run here yet.
-    Granted {
-        name: Name,
-    },
+    Granted { name: Name },
     /// A task waits for its next attempt. The loop reports long delays at once, and the last one when it stops.
     Backoff {
         name: Name,
@@ -298,9 +267,7 @@ pub enum Event {
         error: Option<String>,
     },
     /// The answer to `Action::StoreRun`, even if the write has failed.
-    StoredRun {
-        name: Name,
-    },
+    StoredRun { name: Name },
     /// The checkpoint store has written a run's end, or has failed with `error`.
     StoredEnd {
         name: Name,
@@ -325,23 +292,12 @@ pub enum Event {
         output: Option<Bytes>,
     },
     /// The answer to [`Action::LoadLastState`](super::Action::LoadLastState).
-    LoadedLastState {
-        header: Header,
-        state: Bytes,
-    },
+    LoadedLastState { header: Header, state: Bytes },
     /// A flow's record of its steps, sent just before its [`Event::Ended`] or [`Event::Stopped`], because no checkpoint
     /// has the last step.
-    Recorded {
-        name: Name,
-        epoch: Epoch,
-        record: Box<FlowRecord>,
-    },
+    Recorded { name: Name, epoch: Epoch, record: Box<FlowRecord> },
     /// The last progress of a run whose end this node publishes, for the run's tombstone.
-    LastProgress {
-        name: Name,
-        run: RunId,
-        progress: Progress,
-    },
+    LastProgress { name: Name, run: RunId, progress: Progress },
     /// An operator has dismissed a failure: see [`Failure`](crate::archive::Failure).
     Dismissed(Tombstone),
     /// A peer has answered a question about a name with this tombstone.
@@ -352,10 +308,7 @@ pub enum Event {
         number: u64,
     },
     /// The checkpoint store found a checkpoint damaged, and fell back to an older one of the same branch (C2).
-    FellBack {
-        damaged: Header,
-        to: Header,
-    },
+    FellBack { damaged: Header, to: Header },
     /// The answer to [`Action::Reconcile`](super::Action::Reconcile).
     Reconciled {
         name: Name,

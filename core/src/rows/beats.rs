@@ -11,8 +11,9 @@ use crate::time::Time;
 /// The beats between two regular reviews. In a review, a node fetches its runs without a grant again, in case gossip
 /// has dropped one.
 const REVIEW: u32 = 60;
-/// The beats until an extra review, after a task has lost to another claim, or a poll or write has failed. A failed
-/// request may still reach the store, and assign runs that the node never learns of.
+/// The beats until an extra review, after a task has lost to another claim, or a poll or write has failed. The other
+/// claim's task may have fallen asleep since, and its node then never claims the row. A failed request may still reach
+/// the store, and assign runs that the node never learns of.
 const REVIEW_AFTER_FAILURE: u32 = 4;
 /// The beats between two checks of whether nodes without a link to this node have taken its tasks.
 const REVIEW_UNLINKED: u32 = 10;

@@ -97,8 +97,8 @@ impl ShortRuns {
         are_short
     }
 
-    /// Limits a poll to the runs that it can claim. The limit is for all kinds together, because a
-    /// limit for one kind would give its slots to runs of a lower priority.
+    /// Limits a poll to the runs that it can claim, because placing the others costs several times as much. The limit
+    /// is for all kinds together, because a limit for one kind would give its slots to runs of a lower priority.
     pub(super) fn pace(&self, now: Time, is_beat: bool) -> Pace {
         let Some(Batch { at, used }) = &self.last else { return Pace::AtMost(usize::MAX) };
         let credits: usize = used.keys().map(|kind| self.credits(kind)).sum();

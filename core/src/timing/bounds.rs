@@ -1,4 +1,4 @@
-//! How long a task can run twice, or nowhere, for each fault: the formulas of `docs/internals/protocol.md`, section 2.3.
+//! How long a task can run twice, or nowhere, for each fault: the formulas of `docs/internals/protocol/timing.md`, section 2.3.
 
 use std::time::Duration;
 

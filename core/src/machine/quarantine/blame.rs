@@ -97,6 +97,8 @@ impl Task {
 
     /// Reports the crashes that this node witnessed, for a claimant that knows them only from gossip. Gossip does not
     /// show how long a step ran, and misses the last moments of a process.
+    /// Without the report, a task that only one node can run would always seem to have crashed at once, and would pass
+    /// every isolated retry.
     pub(crate) fn testimony(&self, env: &Env, asker: &Claim) -> Option<Testimony> {
         let top = self.claims.top_of(asker.run)?;
         let gone = env.members.get(&top.session)?.gone;

@@ -100,6 +100,7 @@ pub enum Standing {
 }
 
 /// The deaths that count against a task. Two records of one run can be merged in any order.
+/// Builds without this record still count crashes (the claim's field `x`), and quarantine a task at its fourth start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deaths {
     /// The task has got past all crashes under lower epochs, so they are dropped.
@@ -314,6 +315,8 @@ impl Deaths {
 
     /// Gives a task that is quarantined under `epoch` another isolated retry. Its deaths no longer count, but stay
     /// listed to explain its neighbours' deaths if it crashes again.
+    /// The task stays a suspect on any node, or it would start elsewhere without isolation and crash three more
+    /// processes.
     pub fn reopen(&mut self, epoch: Epoch) {
         self.reopened = self.reopened.max(epoch);
         self.marks.iter_mut().for_each(|mark| mark.passed = mark.passed.max(epoch));

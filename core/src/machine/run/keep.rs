@@ -20,6 +20,8 @@ use crate::message::{Message, Rejection};
 pub(crate) const MAX_RUNS: usize = 4;
 
 impl Task {
+    /// `in_step` is how long the task has been in a step since the commit. Without it, each commit that is resent to a
+    /// returning process would hide how long the task had run before a crash (Rule 28).
     pub(crate) fn on_checkpoint(
         &mut self,
         env: &mut Env,
