@@ -15,14 +15,15 @@ use super::journal::Journal;
 use super::undo_search::UndoSearch;
 use super::{Flow, FlowCx};
 use crate::error::{Error, Result};
-use crate::rules::mode::Mode;
 use crate::rules::record::Versions;
 use crate::rules::undo::UndoStage;
 use crate::task::codec::{self, Limits, Value};
-use crate::task::erased::{AnyKind, Instance, Times, Unreadable, Writing, decode, encode, loss_of};
+use crate::task::erased::{
+    AnyKind, Instance, KindSettings, Unreadable, Writing, decode, encode, loss_of,
+};
 use crate::task::probe::Probed;
 use crate::task::undo::{UndoCause, UndoState};
-use crate::task::{Cx, Retry, Step};
+use crate::task::{Cx, Step};
 
 pub(super) struct FlowKind<F>(pub(super) Arc<F>);
 
@@ -31,33 +32,21 @@ impl<F: Flow> AnyKind for FlowKind<F> {
         Versions::UNDOING
     }
 
-    fn retry(&self) -> Retry {
-        self.0.retry()
-    }
-
-    /// The engine limits each step itself, so that a timeout can reach the function.
-    fn times(&self) -> Times {
-        Times { step: None, run: self.0.run_timeout(), retention: self.0.retention(), idle: None }
-    }
-
-    fn max_running(&self) -> Option<usize> {
-        self.0.max_running()
-    }
-
-    fn mode(&self) -> Option<Mode> {
-        self.0.mode()
-    }
-
-    fn lazy_encoding(&self) -> bool {
-        Flow::lazy_encoding(&*self.0)
+    /// There is no `timeout`: the engine limits each step itself, so that a timeout can reach the function.
+    fn settings(&self) -> KindSettings {
+        KindSettings {
+            retry: self.0.retry(),
+            run_timeout: self.0.run_timeout(),
+            retention: self.0.retention(),
+            max_running: self.0.max_running(),
+            mode: self.0.mode(),
+            lazy_encoding: Flow::lazy_encoding(&*self.0),
+            ..KindSettings::default()
+        }
     }
 
     fn is_flow(&self) -> bool {
         true
-    }
-
-    fn pin(&self) -> bool {
-        false
     }
 
     fn open(

@@ -73,12 +73,7 @@ pub struct Erased(pub(crate) Arc<dyn AnyKind>);
 /// A registered kind.
 pub(crate) trait AnyKind: std::any::Any + Send + Sync {
     fn versions(&self) -> Versions;
-    fn retry(&self) -> Retry;
-    fn times(&self) -> Times;
-    fn max_running(&self) -> Option<usize>;
-    fn mode(&self) -> Option<Mode>;
-    fn pin(&self) -> bool;
-    fn lazy_encoding(&self) -> bool;
+    fn settings(&self) -> KindSettings;
 
     fn is_flow(&self) -> bool {
         false
@@ -125,13 +120,18 @@ pub(crate) trait AnyKind: std::any::Any + Send + Sync {
     }
 }
 
-/// The time limits and the retention of a kind, where it has any.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Times {
-    pub(crate) step: Option<Duration>,
-    pub(crate) run: Option<Duration>,
+/// The settings of a kind. Each field holds the result of the [`Task`] method of the same name.
+#[derive(Clone, Default)]
+pub(crate) struct KindSettings {
+    pub(crate) retry: Retry,
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) run_timeout: Option<Duration>,
     pub(crate) retention: Option<Duration>,
-    pub(crate) idle: Option<Duration>,
+    pub(crate) idle_after: Option<Duration>,
+    pub(crate) max_running: Option<usize>,
+    pub(crate) mode: Option<Mode>,
+    pub(crate) lazy_encoding: bool,
+    pub(crate) pin: bool,
 }
 
 /// How states are written.
@@ -285,33 +285,18 @@ impl<T: Task> AnyKind for Stepped<T> {
         Versions { oldest: T::OLDEST_STATE_VERSION, newest: T::STATE_VERSION }
     }
 
-    fn retry(&self) -> Retry {
-        self.0.retry()
-    }
-
-    fn times(&self) -> Times {
-        Times {
-            step: self.0.timeout(),
-            run: self.0.run_timeout(),
+    fn settings(&self) -> KindSettings {
+        KindSettings {
+            retry: self.0.retry(),
+            timeout: self.0.timeout(),
+            run_timeout: self.0.run_timeout(),
             retention: self.0.retention(),
-            idle: self.0.idle_after(),
+            idle_after: self.0.idle_after(),
+            max_running: self.0.max_running(),
+            mode: self.0.mode(),
+            lazy_encoding: self.0.lazy_encoding(),
+            pin: self.0.pin(),
         }
-    }
-
-    fn max_running(&self) -> Option<usize> {
-        self.0.max_running()
-    }
-
-    fn mode(&self) -> Option<Mode> {
-        self.0.mode()
-    }
-
-    fn lazy_encoding(&self) -> bool {
-        self.0.lazy_encoding()
-    }
-
-    fn pin(&self) -> bool {
-        self.0.pin()
     }
 
     fn open(

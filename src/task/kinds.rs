@@ -10,9 +10,8 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::Retry;
 use super::codec::{self, DecodeError, EncodeError, Limits, Value};
-use super::erased::{AnyKind, Job, Times};
+use super::erased::{AnyKind, Job, KindSettings};
 use super::meter::KindMeter;
 use crate::rules::ids::{InvalidName, Kind};
 use crate::rules::mode::Mode;
@@ -60,15 +59,10 @@ pub(crate) struct Kinds {
 pub(crate) struct Registered {
     pub(crate) erased: Arc<dyn AnyKind>,
     pub(crate) versions: Versions,
-    pub(crate) retry: Retry,
-    pub(crate) times: Times,
+    pub(crate) settings: Arc<KindSettings>,
     /// The version that states are written in, if the code can.
     pub(crate) writes: Arc<AtomicU32>,
-    pub(crate) mode: Option<Mode>,
-    pub(crate) lazy_encoding: bool,
-    pub(super) max_running: Option<usize>,
     pub(super) meter: Arc<KindMeter>,
-    pin: bool,
 }
 
 impl Kinds {
@@ -84,14 +78,9 @@ impl Kinds {
         let erased = job.erase().0;
         let registered = Registered {
             versions: erased.versions(),
-            retry: erased.retry(),
-            times: erased.times(),
+            settings: Arc::new(erased.settings()),
             writes: Arc::new(AtomicU32::new(erased.versions().newest)),
-            max_running: erased.max_running(),
-            mode: erased.mode(),
             meter: Arc::default(),
-            lazy_encoding: erased.lazy_encoding(),
-            pin: erased.pin(),
             erased,
         };
         let Versions { oldest, newest } = registered.versions;
@@ -110,7 +99,9 @@ impl Kinds {
         let kind = Kind::new(J::kind())?;
         self.kinds.remove(&kind);
         self.register(job)?;
-        self.kinds.entry(kind).and_modify(|it| it.mode = Some(Mode::Available));
+        self.kinds
+            .entry(kind)
+            .and_modify(|it| Arc::make_mut(&mut it.settings).mode = Some(Mode::Available));
         Ok(())
     }
 
@@ -122,21 +113,19 @@ impl Kinds {
 
     /// How many tasks of a kind may be here at once, where there is a limit beside the node's.
     pub(crate) fn limits_by_kind(&self) -> BTreeMap<Kind, usize> {
-        let limit = |(kind, of): (&Kind, &Registered)| Some((kind.clone(), of.max_running?));
-        self.kinds.iter().filter_map(limit).collect()
+        self.by_kind(|settings| settings.max_running).collect()
     }
 
     /// The modes of the kinds that have one of their own.
     pub(crate) fn modes(&self) -> BTreeMap<Kind, Mode> {
-        let mode = |(kind, of): (&Kind, &Registered)| Some((kind.clone(), of.mode?));
-        self.kinds.iter().filter_map(mode).collect()
+        self.by_kind(|settings| settings.mode).collect()
     }
 
     /// Whether a store decides about every kind, on a node with this mode.
     pub(crate) fn are_all_external(&self, of_node: Mode) -> bool {
         self.kinds.iter().all(|(kind, it)| {
-            let is_for_import = kind.is_internal() && it.mode.is_some();
-            is_for_import || it.mode.unwrap_or(of_node) == Mode::External
+            let is_for_import = kind.is_internal() && it.settings.mode.is_some();
+            is_for_import || it.settings.mode.unwrap_or(of_node) == Mode::External
         })
     }
 
@@ -146,18 +135,22 @@ impl Kinds {
 
     /// The retention of the kinds that have one of their own.
     pub(crate) fn retentions(&self) -> BTreeMap<Kind, Duration> {
-        let time = |(kind, of): (&Kind, &Registered)| Some((kind.clone(), of.times.retention?));
-        self.kinds.iter().filter_map(time).collect()
+        self.by_kind(|settings| settings.retention).collect()
     }
 
     /// How long a store keeps the ended runs of each kind.
     pub(crate) fn retentions_in_store(&self) -> Vec<(Kind, Duration)> {
-        self.kinds.iter().map(|(kind, of)| (kind.clone(), retention(of.times.retention))).collect()
+        self.by_kind(|settings| Some(retention(settings.retention))).collect()
     }
 
     /// The kinds whose tasks are finished where they are, if there is time.
     pub(crate) fn finished_here(&self) -> BTreeSet<Kind> {
-        self.kinds.iter().filter(|(_, of)| of.pin).map(|(kind, _)| kind.clone()).collect()
+        self.kinds.iter().filter(|(_, of)| of.settings.pin).map(|(kind, _)| kind.clone()).collect()
+    }
+
+    /// One setting of each kind that has it.
+    fn by_kind<T>(&self, read: fn(&KindSettings) -> Option<T>) -> impl Iterator<Item = (Kind, T)> {
+        self.kinds.iter().filter_map(move |(kind, of)| Some((kind.clone(), read(&of.settings)?)))
     }
 
     /// From the next time on, states of a kind are written in this version.

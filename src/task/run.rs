@@ -17,7 +17,7 @@ use super::codec::{Limits, Value};
 use super::cx::Turn;
 use super::dropped::forgotten;
 use super::erased::{
-    AnyKind, Erased, Instance, Job, Times, Unreadable, Writing, decode, encode, loss_of,
+    AnyKind, Erased, Instance, Job, KindSettings, Unreadable, Writing, decode, encode, loss_of,
 };
 use super::{Cx, Retry, Step};
 use crate::error::{Error, Result};
@@ -301,34 +301,18 @@ impl<R: Run> AnyKind for RunKind<R> {
         Versions { oldest: R::OLDEST_STATE_VERSION, newest: R::STATE_VERSION }
     }
 
-    fn retry(&self) -> Retry {
-        self.0.retry()
-    }
-
-    fn times(&self) -> Times {
-        Times {
-            step: self.0.timeout(),
-            run: self.0.run_timeout(),
+    fn settings(&self) -> KindSettings {
+        KindSettings {
+            retry: self.0.retry(),
+            timeout: self.0.timeout(),
+            run_timeout: self.0.run_timeout(),
             retention: self.0.retention(),
-            idle: self.0.idle_after(),
+            idle_after: self.0.idle_after(),
+            max_running: self.0.max_running(),
+            mode: self.0.mode(),
+            lazy_encoding: false,
+            pin: self.0.pin(),
         }
-    }
-
-    fn max_running(&self) -> Option<usize> {
-        self.0.max_running()
-    }
-
-    fn mode(&self) -> Option<Mode> {
-        self.0.mode()
-    }
-
-    /// `RunCx::checkpoint` has encoded the state already.
-    fn lazy_encoding(&self) -> bool {
-        false
-    }
-
-    fn pin(&self) -> bool {
-        self.0.pin()
     }
 
     fn open(

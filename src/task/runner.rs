@@ -223,9 +223,9 @@ impl Runner {
             Origin::Initial => age(spec.run.started_unix_ms()),
             Origin::Checkpoint { header, .. } => age(Some(header.wall_ms)),
         };
-        let timeouts = Timeouts::new(kind.times.step, kind.times.run);
+        let timeouts = Timeouts::new(kind.settings.timeout, kind.settings.run_timeout);
         let account = Account::resumed(seq + 1, past.failed, now.back(state_age));
-        let mode = kind.mode.unwrap_or(self.config.mode);
+        let mode = kind.settings.mode.unwrap_or(self.config.mode);
         let gate = mode.fences().then(|| {
             let (permit, orders) = (self.permit.subscribe(), orders.subscribe());
             Gate::new(mode, self.config.closure_grace, permit, orders, Arc::clone(clock))
@@ -254,7 +254,7 @@ impl Runner {
             leaves: CancellationToken::new(),
             slots: self.slots.clone(),
             seat: match spec.takes_place() {
-                true => self.capacity.seat(&spec.kind, kind.max_running, past.waits),
+                true => self.capacity.seat(&spec.kind, kind.settings.max_running, past.waits),
                 false => self.capacity.exempt(),
             },
             life: CancellationToken::new(),
@@ -316,7 +316,6 @@ impl Runner {
             wrap: self.config.wrap.clone(),
             past,
             timeouts,
-            idle_after: kind.times.idle,
         };
         let (over, told) = (Arc::<AtomicBool>::default(), Arc::<AtomicBool>::default());
         let task = TaskLoop::new(spec, kind, cx, line, wires, manners);

@@ -38,16 +38,16 @@ use self::run_start::keep_initial;
 use self::sleep::Sleep;
 use self::users::{discard, guarded};
 use self::waits::{Waits, watched};
+use super::Step;
 use super::codec::Limits;
 use super::cx::{Cx, Turn};
-use super::erased::{self, AnyKind, Instance, Unreadable, Wrap, Writing};
+use super::erased::{self, AnyKind, Instance, KindSettings, Unreadable, Wrap, Writing};
 use super::kinds::Registered;
 use super::line::Line;
 use super::meter::KindMeter;
 use super::orders::{Halt, Wires, changed, gated};
 use super::scrutiny::{Length, Scrutiny};
 use super::timeouts::Timeouts;
-use super::{Retry, Step};
 use crate::error::{Error, Result, one_line};
 use crate::planted::{Bug, planted};
 use crate::rules::branch::{Position, Wait};
@@ -66,8 +66,6 @@ pub(crate) struct Manners {
     pub(crate) wrap: Option<Wrap>,
     pub(crate) past: Past,
     pub(crate) timeouts: Timeouts,
-    /// See `Task::idle_after`.
-    pub(crate) idle_after: Option<Duration>,
 }
 
 /// The past of a task that starts.
@@ -100,8 +98,8 @@ pub(crate) struct Past {
 pub(crate) struct TaskLoop {
     spec: Spec,
     kind: Arc<dyn AnyKind>,
+    settings: Arc<KindSettings>,
     writing: Writing,
-    lazy_encoding: bool,
     cx: Cx,
     line: Line,
     wires: Wires,
@@ -139,7 +137,6 @@ struct Meters {
 
 /// Failures since the last progress.
 struct Failures {
-    retry: Retry,
     in_a_row: u32,
     /// The task has made progress when it is past this step.
     at: u64,
@@ -189,20 +186,14 @@ impl TaskLoop {
         };
         let in_a_row = manners.past.failed;
         let scrutiny = Scrutiny::after(line.kept_seq());
-        let failures = Failures {
-            retry: kind.retry,
-            in_a_row,
-            at: line.seq(),
-            careful: false,
-            unreported: None,
-        };
+        let failures = Failures { in_a_row, at: line.seq(), careful: false, unreported: None };
         let is_blamed = wires.orders.borrow().is_blamed;
         let waits = is_blamed.then(|| Waits::new(Arc::clone(cx.shared()), wires.events.clone()));
         // What it is moved through is one future inside another, and each would hold all of it.
         Box::new(Self {
             spec,
             writing: Writing { limits: manners.limits, version: kind.writes },
-            lazy_encoding: kind.lazy_encoding,
+            settings: kind.settings,
             kind: kind.erased,
             cx,
             line,
@@ -495,7 +486,7 @@ impl TaskLoop {
             self.has_yielded = false;
             self.failures.careful &=
                 self.failures.in_a_row > 0 || self.line.seq() <= self.failures.at;
-        } else if !self.lazy_encoding
+        } else if !self.settings.lazy_encoding
             || self.line.is_small()
             || self.failures.careful
             || self.line.desk().is_waited_for()

@@ -277,7 +277,7 @@ impl Bench {
         {
             task.commits.truncate(last + 1);
         }
-        task.lazy_encoding = kinds.get(kind).is_some_and(|kind| kind.lazy_encoding);
+        task.lazy_encoding = kinds.get(kind).is_some_and(|kind| kind.settings.lazy_encoding);
         task.epoch.0 += 1;
         let ((host, office), probe) = (self.node.host(), Arc::clone(&self.probe));
         let config = RunnerConfig {

@@ -38,7 +38,8 @@ impl StoreAccess {
     /// Whether new tasks of a kind go to the store. It takes only kinds in the mode `external`,
     /// which this node assumes for a kind that it does not register.
     pub(super) fn takes(&self, kind: &Kind) -> bool {
-        let mode = self.node.kinds.get(kind).map(|kind| kind.mode.unwrap_or(self.node.mode));
+        let mode =
+            self.node.kinds.get(kind).map(|kind| kind.settings.mode.unwrap_or(self.node.mode));
         mode.is_none_or(|mode| mode == Mode::External)
     }
 

@@ -158,7 +158,7 @@ impl LocalNode {
 
     /// How long the store keeps an ended run of a kind.
     pub(crate) fn retention_of(&self, kind: &Kind) -> Duration {
-        retention(self.kinds.get(kind).and_then(|kind| kind.times.retention))
+        retention(self.kinds.get(kind).and_then(|kind| kind.settings.retention))
     }
 
     /// A live node whose release lacks a feature.

@@ -38,7 +38,8 @@ impl Runner {
     /// The account of a task that runs here, and how its kind retries.
     pub(crate) fn account(&self, name: &Name) -> Option<(Account, Option<Retry>)> {
         let shared = &self.tasks.get(name).filter(|entry| !entry.is_over())?.shared;
-        let retry = self.config.kinds.get(&shared.spec.kind).map(|kind| kind.retry);
+        let retry =
+            self.config.kinds.get(&shared.spec.kind).map(|kind| kind.settings.retry.clone());
         let mut account = shared.account.lock().clone();
         account.held = account.held.or_else(|| shared.seat.queued_for().map(Held::Slot));
         account.inbox = shared.reader.get().map(|reader| Box::new(reader.facts()));

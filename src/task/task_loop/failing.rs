@@ -107,6 +107,6 @@ impl TaskLoop {
 
     /// The retry policy of the present step.
     pub(super) fn retry(&self) -> Retry {
-        self.cx.shared().account.lock().retry.as_deref().unwrap_or(&self.failures.retry).clone()
+        self.cx.shared().account.lock().retry.as_deref().unwrap_or(&self.settings.retry).clone()
     }
 }

@@ -28,7 +28,7 @@ impl TaskLoop {
         let inbox = &self.cx.shared().inbox;
         inbox.open_desk();
         let has_ledger = self.wires.hold.as_ref().is_some_and(|it| it.client().has_ledger());
-        if let Some(after) = self.manners.idle_after.filter(|_| has_ledger) {
+        if let Some(after) = self.settings.idle_after.filter(|_| has_ledger) {
             inbox.idle_after(after, after.max(STAY));
         }
     }
