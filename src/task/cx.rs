@@ -109,7 +109,7 @@ pub(crate) struct Shared {
     pub(crate) stopping: CancellationToken,
     /// Cancelled when a step has been ended for a transfer: no further step begins here.
     pub(crate) leaves: CancellationToken,
-    /// How long a move waits for open calls.
+    /// How long a move waits for open calls, and how long spawned work may outlive its stopped task.
     pub(crate) stop_grace: Duration,
     pub(crate) slots: Slots,
     /// Its slot of `max_running`.

@@ -68,7 +68,7 @@ pub use self::reconcile::{Branch, Reconciled};
 pub use self::resumable::assert_resumable;
 pub use self::retry::Retry;
 pub use self::run::{Run, RunCx, Running};
-pub(crate) use self::runner::{Blocking, Runner, RunnerConfig};
+pub(crate) use self::runner::{Blocking, Launch, Runner, RunnerConfig};
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use self::task_loop::idle::Woken;
 pub(crate) use self::task_loop::{Past, RetryQueue};

@@ -23,9 +23,9 @@ use super::Cx;
 use super::activity::{Account, SharedAccount};
 use super::capacity::{Capacity, Habit};
 use super::cx::{Host, Shared};
-use super::erased::Wrap;
+use super::erased::{KindSettings, Wrap};
 use super::hold::{Arrival, Hold};
-use super::kinds::Kinds;
+use super::kinds::{Kinds, Registered};
 use super::line::{Line, Throttle};
 use super::orders::{Gate, Halt, Orders, Permit, Wires};
 use super::overdue::Overdue;
@@ -35,8 +35,7 @@ use super::reconcile;
 use super::signals::{Inboxes, Reader};
 use super::slots::Slots;
 use super::step_gate::StepGate;
-use super::task_loop::{Manners, Past, TaskLoop};
-use super::timeouts::Timeouts;
+use super::task_loop::{Past, TaskLoop};
 use crate::clock::SharedClock;
 use crate::error::Error;
 use crate::post::{DeskOwner, Inbox, Office};
@@ -87,6 +86,18 @@ pub(crate) struct RunnerConfig {
     pub(crate) controls: watch::Receiver<Arc<Controls>>,
 }
 
+/// A task to start. Up to `seq`, the fields are those of `Action::Start`.
+pub(crate) struct Launch {
+    pub(crate) spec: Spec,
+    pub(crate) lease: Lease,
+    pub(crate) from: Origin,
+    pub(crate) lineage: Vec<Ancestor>,
+    pub(crate) seq: u64,
+    pub(crate) past: Past,
+    /// Set if an external store decides about the task.
+    pub(crate) arrival: Option<Arrival>,
+}
+
 /// Runs the tasks of a node. Its methods never wait; dropping it cancels every task.
 pub(crate) struct Runner {
     config: RunnerConfig,
@@ -100,10 +111,6 @@ pub(crate) struct Runner {
     slots: Slots,
     overdue: Overdue,
     capacity: Arc<Capacity>,
-    /// The past of the task that starts next.
-    expected: Option<(Name, Past)>,
-    /// How that task has come here, if an external store decides about it.
-    arrival: Option<Arrival>,
     /// Of the user's runtime.
     pulse: Pulse,
     /// At so many looks in a row nothing had run there.
@@ -173,8 +180,6 @@ impl Runner {
             events,
             tasks: BTreeMap::new(),
             swept: 0,
-            expected: None,
-            arrival: None,
             permit: watch::Sender::new(Permit {
                 until: Time::ZERO,
                 fences: Fences { lonely: Time::ZERO, quorum: Time::ZERO },
@@ -186,15 +191,8 @@ impl Runner {
 
     /// Runs a task. Its events end with `Stopped`, `Ended` or `Stuck`, after which it can be
     /// started again.
-    pub(crate) fn start(
-        &mut self,
-        spec: Spec,
-        lease: Lease,
-        from: Origin,
-        lineage: Vec<Ancestor>,
-        seq: u64,
-    ) {
-        let (name, arrival) = (spec.name.clone(), self.arrival.take());
+    pub(crate) fn start(&mut self, launch: Launch) {
+        let name = launch.spec.name.clone();
         if let Some(entry) = self.tasks.get(&name)
             && !entry.is_over()
         {
@@ -203,29 +201,27 @@ impl Runner {
             return;
         }
         self.sweep();
-        let Some(kind) = self.config.kinds.get(&spec.kind) else {
-            self.refuse(&spec, &lease);
-            return;
-        };
-        let past = self.expected.take().filter(|(of, _)| *of == name).map(|(_, past)| past);
-        let past = past.unwrap_or_default();
-        let (orders, ordered) = watch::channel(Orders::new(lease.clone(), !past.proof.is_zero()));
-        let reported = match &from {
-            Origin::Initial => None,
-            Origin::Checkpoint { header, .. } => header.progress.clone(),
-        };
-        let clock = &self.config.clock;
-        let (now, wall_ms) = (clock.boot(), clock.wall_ms());
-        let age = |unix_ms: Option<u64>| {
-            Duration::from_millis(unix_ms.map_or(0, |then| wall_ms.saturating_sub(then)))
-        };
-        let state_age = match &from {
-            Origin::Initial => age(spec.run.started_unix_ms()),
-            Origin::Checkpoint { header, .. } => age(Some(header.wall_ms)),
-        };
-        let timeouts = Timeouts::new(kind.settings.timeout, kind.settings.run_timeout);
-        let account = Account::resumed(seq + 1, past.failed, now.back(state_age));
-        let mode = kind.settings.mode.unwrap_or(self.config.mode);
+        match self.config.kinds.get(&launch.spec.kind) {
+            Some(kind) => _ = self.tasks.insert(name, self.spawn_loop(launch, kind)),
+            None => self.refuse(&launch.spec, &launch.lease),
+        }
+    }
+
+    /// Builds the state that a task's loop shares with its steps and with the runner.
+    fn new_shared(
+        &self,
+        launch: &Launch,
+        settings: &KindSettings,
+        orders: &watch::Sender<Orders>,
+        now: Time,
+    ) -> Arc<Shared> {
+        let Launch { spec, lease, from, seq, past, arrival, .. } = launch;
+        let (clock, arrival) = (&self.config.clock, arrival.as_ref());
+        let saved_ms = from.header().map(|it| it.wall_ms).or_else(|| spec.run.started_unix_ms());
+        let age_ms = saved_ms.map_or(0, |then| clock.wall_ms().saturating_sub(then));
+        let account =
+            Account::resumed(seq + 1, past.failed, now.back(Duration::from_millis(age_ms)));
+        let mode = settings.mode.unwrap_or(self.config.mode);
         let gate = mode.fences().then(|| {
             let (permit, orders) = (self.permit.subscribe(), orders.subscribe());
             Gate::new(mode, self.config.closure_grace, permit, orders, Arc::clone(clock))
@@ -233,7 +229,7 @@ impl Runner {
         let stopping = CancellationToken::new();
         let owner = DeskOwner {
             stopping: stopping.clone(),
-            name: name.clone(),
+            name: spec.name.clone(),
             run: spec.run.uuid,
             lease: lease.clone(),
             clock: Arc::clone(clock),
@@ -241,33 +237,28 @@ impl Runner {
         // Only the nodes' queue puts a limit into a spec. An imported run still waits for it there.
         let may_be_queued =
             arrival.is_none() || spec.limit().is_some_and(|(_, max)| max < u32::MAX);
-        let shared = Arc::new(Shared {
+        Arc::new(Shared {
             spec: spec.clone(),
-            gate: gate.clone(),
+            gate,
             handle: self.config.handle.clone(),
             clock: Arc::clone(&self.config.clock),
             drain: self.drain.subscribe(),
-            orders: ordered.clone(),
-            progress: Mutex::new(reported),
+            orders: orders.subscribe(),
+            progress: Mutex::new(from.header().and_then(|it| it.progress.clone())),
             stopping,
             stop_grace: self.config.closure_grace,
             leaves: CancellationToken::new(),
             slots: self.slots.clone(),
             seat: match spec.takes_place() {
-                true => self.capacity.seat(&spec.kind, kind.settings.max_running, past.waits),
+                true => self.capacity.seat(&spec.kind, settings.max_running, past.waits),
                 false => self.capacity.exempt(),
             },
             life: CancellationToken::new(),
             tracker: TaskTracker::new(),
             polls: Polls::default(),
-            quiet: Mutex::new(
-                arrival.as_ref().and_then(|it| it.poll_claim).map(|_| self.events.clone()),
-            ),
+            quiet: Mutex::new(arrival.and_then(|it| it.poll_claim).map(|_| self.events.clone())),
             inbox: Inbox::new(Arc::clone(&self.config.office), owner),
-            inboxes: super::signals::inboxes(
-                &self.config.inboxes,
-                arrival.as_ref().map(|it| &it.client),
-            ),
+            inboxes: super::signals::inboxes(&self.config.inboxes, arrival.map(|it| &it.client)),
             queue: self.config.queue.clone().filter(|_| may_be_queued),
             reader: OnceLock::new(),
             accepts_loss: past.as_is,
@@ -280,7 +271,16 @@ impl Runner {
             uses_step_number: false.into(),
             undoes: false.into(),
             actor: Default::default(),
-        });
+        })
+    }
+
+    /// Spawns a task's loop on the user's runtime.
+    fn spawn_loop(&self, launch: Launch, kind: Registered) -> Entry {
+        let is_blamed = !launch.past.proof.is_zero();
+        let (orders, ordered) = watch::channel(Orders::new(launch.lease.clone(), is_blamed));
+        let now = self.config.clock.boot();
+        let shared = self.new_shared(&launch, &kind.settings, &orders, now);
+        let Launch { spec, lease, from, lineage, seq, past, arrival } = launch;
         let hold = arrival.map(|arrival| {
             Hold::new(arrival, spec.clone(), orders.clone(), shared.stopping.clone())
         });
@@ -289,7 +289,7 @@ impl Runner {
             orders: ordered,
             permit: self.permit.subscribe(),
             step_gate: Arc::clone(&self.step_gate),
-            gate,
+            gate: shared.gate.clone(),
             events: self.events.clone(),
             slots: self.slots.clone(),
             clock: Arc::clone(&self.config.clock),
@@ -304,21 +304,13 @@ impl Runner {
         crate::trace::adopt(&span, spec.trace());
         let cx = Cx::new(Arc::clone(&shared), lease.clone(), seq);
         let writing = (self.config.revision.clone(), self.config.throttle);
+        let mode = kind.settings.mode.unwrap_or(self.config.mode);
         let readers = (self.overdue.depositor(mode), Arc::clone(shared.inbox.desk()));
         let mut line = Line::new(spec.clone(), lease, from, lineage, seq, writing, readers);
         line.begin(now);
         line.commit_closely(now + past.closely, now + past.proof);
-        let manners = Manners {
-            limits: self.config.kinds.limits(),
-            drain_budget: self.config.drain_budget,
-            closure_grace: self.config.closure_grace,
-            jitter: self.config.jitter,
-            wrap: self.config.wrap.clone(),
-            past,
-            timeouts,
-        };
         let (over, told) = (Arc::<AtomicBool>::default(), Arc::<AtomicBool>::default());
-        let task = TaskLoop::new(spec, kind, cx, line, wires, manners);
+        let task = TaskLoop::new(spec, kind, cx, line, wires, past, &self.config);
         let whole = supervised(
             task,
             Arc::clone(&shared),
@@ -327,30 +319,9 @@ impl Runner {
             (Arc::clone(&over), Arc::clone(&told)),
         );
         let whole = shared.polls.watch(whole.instrument(span));
-        let handle = AbortOnDropHandle::new(self.config.handle.spawn(whole));
-        self.tasks.insert(
-            name,
-            Entry {
-                shared,
-                orders,
-                hold,
-                over,
-                told,
-                is_handled: false,
-                habit: Habit::default(),
-                handle: Some(handle),
-            },
-        );
-    }
-
-    /// Notes the past of the task that starts next.
-    pub(crate) fn expect(&mut self, name: &Name, past: Past) {
-        self.expected = Some((name.clone(), past));
-    }
-
-    /// Notes how the task that starts next has come here.
-    pub(crate) fn expect_arrival(&mut self, arrival: Option<Arrival>) {
-        self.arrival = arrival;
+        let handle = Some(AbortOnDropHandle::new(self.config.handle.spawn(whole)));
+        let habit = Habit::default();
+        Entry { shared, orders, hold, over, told, is_handled: false, habit, handle }
     }
 
     /// Passes a loop's commit, or its stop, on to the external store that decides about its task.

@@ -39,13 +39,13 @@ use self::sleep::Sleep;
 use self::users::{discard, guarded};
 use self::waits::{Waits, watched};
 use super::Step;
-use super::codec::Limits;
 use super::cx::{Cx, Turn};
 use super::erased::{self, AnyKind, Instance, KindSettings, Unreadable, Wrap, Writing};
 use super::kinds::Registered;
 use super::line::Line;
 use super::meter::KindMeter;
 use super::orders::{Halt, Wires, changed, gated};
+use super::runner::RunnerConfig;
 use super::scrutiny::{Length, Scrutiny};
 use super::timeouts::Timeouts;
 use crate::error::{Error, Result, one_line};
@@ -54,19 +54,6 @@ use crate::rules::branch::{Position, Wait};
 use crate::rules::claim::{Backoff, Spec};
 use crate::rules::io::{Event, Outcome, Stuck};
 use crate::rules::time::Time;
-
-/// How a task's loop behaves.
-pub(crate) struct Manners {
-    pub(crate) limits: Limits,
-    /// A step that takes longer is warned about.
-    pub(crate) drain_budget: Duration,
-    /// What a stopped task leaves behind may take so long to end.
-    pub(crate) closure_grace: Duration,
-    pub(crate) jitter: fn() -> f64,
-    pub(crate) wrap: Option<Wrap>,
-    pub(crate) past: Past,
-    pub(crate) timeouts: Timeouts,
-}
 
 /// The past of a task that starts.
 #[derive(Clone, Debug, Default)]
@@ -103,7 +90,12 @@ pub(crate) struct TaskLoop {
     cx: Cx,
     line: Line,
     wires: Wires,
-    manners: Manners,
+    past: Past,
+    timeouts: Timeouts,
+    /// A step that takes longer is warned about.
+    drain_budget: Duration,
+    jitter: fn() -> f64,
+    wrap: Option<Wrap>,
     meters: Meters,
     /// None before the first attempt and after every failure: opened by the next one.
     instance: Option<Box<dyn Instance>>,
@@ -173,7 +165,8 @@ impl TaskLoop {
         cx: Cx,
         line: Line,
         wires: Wires,
-        manners: Manners,
+        past: Past,
+        config: &RunnerConfig,
     ) -> Box<Self> {
         let meters = Meters {
             of_kind: kind.meter,
@@ -184,21 +177,25 @@ impl TaskLoop {
                 "at" => "commit",
             ),
         };
-        let in_a_row = manners.past.failed;
         let scrutiny = Scrutiny::after(line.kept_seq());
-        let failures = Failures { in_a_row, at: line.seq(), careful: false, unreported: None };
+        let failures =
+            Failures { in_a_row: past.failed, at: line.seq(), careful: false, unreported: None };
         let is_blamed = wires.orders.borrow().is_blamed;
         let waits = is_blamed.then(|| Waits::new(Arc::clone(cx.shared()), wires.events.clone()));
         // What it is moved through is one future inside another, and each would hold all of it.
         Box::new(Self {
             spec,
-            writing: Writing { limits: manners.limits, version: kind.writes },
+            writing: Writing { limits: config.kinds.limits(), version: kind.writes },
+            timeouts: Timeouts::new(kind.settings.timeout, kind.settings.run_timeout),
             settings: kind.settings,
             kind: kind.erased,
             cx,
             line,
             wires,
-            manners,
+            past,
+            drain_budget: config.drain_budget,
+            jitter: config.jitter,
+            wrap: config.wrap.clone(),
             meters,
             instance: None,
             failures,
@@ -347,14 +344,19 @@ impl TaskLoop {
         if self.instance.is_some() {
             return Ok(());
         }
-        if !std::mem::replace(&mut self.manners.past.as_is, true)
-            && let Some(why) = lost(&self.spec, &*self.kind, self.line.inherited(), &self.manners)
-        {
-            return Err(why);
+        if !std::mem::replace(&mut self.past.as_is, true) {
+            // Only the user's own code can tell what a state of an older version would lose.
+            let newest = self.kind.versions().newest;
+            let state = self.line.inherited().filter(|it| it.0 == newest).map(|(_, state)| state);
+            if let Some(why) =
+                erased::loses(&*self.kind, &self.spec.args, state, &self.writing.limits)
+            {
+                return Err(format!("kind {}, {why}", self.spec.kind));
+            }
         }
         let state = self.line.stepped().map(|(header, state)| (header.state_version, state));
         let opened = erased::open(self.kind.as_ref(), &self.spec.args, state, self.writing.clone());
-        let opened = opened.map(|instance| match &self.manners.wrap {
+        let opened = opened.map(|instance| match &self.wrap {
             Some(wrap) => wrap(instance),
             None => instance,
         });
@@ -368,15 +370,14 @@ impl TaskLoop {
 
     /// One attempt at a step, under the permit and the order to stop.
     async fn attempt(&mut self) -> Attempt {
-        if let Some(error) = self.manners.timeouts.of_run(self.wires.now()) {
+        if let Some(error) = self.timeouts.of_run(self.wires.now()) {
             return Attempt::Aborted(error);
         }
         if let Err(why) = self.open() {
             return Attempt::Unreadable(why);
         }
         let Some(instance) = &mut self.instance else { return Attempt::Cut };
-        if self.manners.timeouts.limits_run() && self.line.kept().is_none() && !self.line.is_ahead()
-        {
+        if self.timeouts.limits_run() && self.line.kept().is_none() && !self.line.is_ahead() {
             keep_initial(&mut self.line, instance.as_mut(), self.wires.clock.wall_ms());
         }
         let token = self.wires.orders.borrow().token;
@@ -393,7 +394,7 @@ impl TaskLoop {
         let started = self.wires.now();
         let gate = self.wires.gate.clone();
         self.cx.shared().account.lock().begin(started, self.line.seq() + 1);
-        let expiry = self.manners.timeouts.expiry(self.cx.shared());
+        let expiry = self.timeouts.expiry(self.cx.shared());
         let shared = Arc::clone(self.cx.shared());
         let step = pin!(guarded(instance.as_mut(), &mut self.cx, expiry));
         let mut step = pin!(gated(gate, watched(self.waits.as_deref_mut(), step)));
@@ -418,7 +419,7 @@ impl TaskLoop {
             } else {
                 self.wires.until(self.line.due_at())
             };
-            let warn = may_warn.then(|| self.wires.until(started + self.manners.drain_budget));
+            let warn = may_warn.then(|| self.wires.until(started + self.drain_budget));
             // One timer is enough for a short step: after the commit, this loop sets the other.
             let warn = warn.filter(|warn| !(uncommitted && permitted && wait < *warn));
             tokio::select! {
@@ -450,7 +451,7 @@ impl TaskLoop {
                     self.warned = true;
                     tracing::warn!(
                         target: "handover::task",
-                        budget = ?self.manners.drain_budget,
+                        budget = ?self.drain_budget,
                         "a step takes longer than the drain budget: a drain would drop it; \
                          make steps shorter",
                     );
@@ -523,11 +524,11 @@ impl TaskLoop {
                 // Only the user's own code can tell of an older version.
                 let is_newest = state.0 == kind.versions().newest;
                 Ok(match is_newest {
-                    true => kind.forgets(&state.1, &self.manners.limits),
+                    true => kind.forgets(&state.1, &self.writing.limits),
                     false => Vec::new(),
                 })
             };
-            let limit = self.manners.limits.state;
+            let limit = self.writing.limits.state;
             let troubles = self.scrutiny.look(before, now, limit, read);
             for trouble in troubles {
                 let text = trouble.text(&self.spec, self.kind.state_type(), limit);
@@ -617,20 +618,6 @@ impl TaskLoop {
     fn obey(&mut self) -> (Option<Halt>, u64) {
         obey(&mut self.wires, &mut self.line, &mut self.awaited)
     }
-}
-
-/// Why this build should leave a task to others that it could open: it would lose a part of what they wrote. Of a state
-/// of an older version only the user's own code can tell.
-fn lost(
-    spec: &Spec,
-    kind: &dyn AnyKind,
-    inherited: Option<(u32, &Bytes)>,
-    manners: &Manners,
-) -> Option<String> {
-    let newest = kind.versions().newest;
-    let state = inherited.filter(|(version, _)| *version == newest).map(|(_, state)| state);
-    let why = erased::loses(kind, &spec.args, state, &manners.limits)?;
-    Some(format!("kind {}, {why}", spec.kind))
 }
 
 /// Reads the orders. A new lease holds at once for what is committed; a step sees it when it begins.

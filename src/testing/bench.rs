@@ -29,7 +29,7 @@ use crate::rules::lease::{Epoch, Lease};
 use crate::rules::message::Refusal;
 use crate::rules::mode::Mode;
 use crate::rules::undo::is_pending;
-use crate::task::{Kinds, Past, Permit, Runner, RunnerConfig, Throttle};
+use crate::task::{Kinds, Launch, Past, Permit, Runner, RunnerConfig, Throttle};
 
 /// The wall clock at the start of every run: 2030-01-01T00:00:00Z.
 const START_MS: u64 = 1_893_456_000_000;
@@ -320,8 +320,8 @@ impl Bench {
                 .narrate(format!("{name} resumes on node {} at step {step}", task.epoch.0));
         }
         let lease = Lease { epoch: task.epoch, session: self.node.node.session().clone() };
-        runner.expect(name, Past { is_cancelled: task.is_cancelled, ..past });
-        runner.start(task.spec.clone(), lease, from, lineage, seq);
+        let (spec, past) = (task.spec.clone(), Past { is_cancelled: task.is_cancelled, ..past });
+        runner.start(Launch { spec, lease, from, lineage, seq, past, arrival: None });
         (task.copy, task.end, task.dropping) = (Some((build, runner)), None, None);
         self.publish(name);
     }

@@ -21,7 +21,7 @@ use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::{Action, Event, Notice, Origin};
 use crate::rules::machine::Own;
 use crate::rules::message::Message;
-use crate::task::{Past, Permit};
+use crate::task::{Launch, Past, Permit};
 
 /// Frames up to this size may overtake bulk transfers.
 pub(super) const SMALL: usize = 16 << 10;
@@ -87,31 +87,23 @@ impl Control {
                     metrics::checkpoint_age(&header.kind, Duration::from_millis(age));
                 }
                 self.telemetry.tally.begun(self.clock.boot(), &spec.name, spec.run, &from);
-                let retried = self.machine.own(&spec.name).is_some_and(Own::is_retried);
-                let waits = self.machine.own(&spec.name).is_some_and(|own| own.claim().waits);
-                let is_cancelled = self.machine.own(&spec.name).is_some_and(Own::is_cancelled);
-                let failure = self.machine.own(&spec.name).and_then(Own::final_failure);
-                let is_last_build = self.machine.is_last_build(&spec);
-                let attempts =
-                    self.machine.own(&spec.name).and_then(|own| own.claim().failed.as_ref());
-                let backoff = attempts.and_then(|it| it.backoff.clone()).map(Box::new);
-                let paused = self.machine.paused_for(&spec.name, spec.run);
+                let own = self.machine.own(&spec.name);
+                let attempts = own.and_then(|own| own.claim().failed.as_ref());
                 let past = Past {
                     as_is,
                     failed,
-                    backoff,
+                    backoff: attempts.and_then(|it| it.backoff.clone()).map(Box::new),
                     closely,
                     proof,
-                    retried,
-                    paused,
-                    is_cancelled,
-                    failure,
-                    waits,
-                    is_last_build,
+                    retried: own.is_some_and(Own::is_retried),
+                    paused: self.machine.paused_for(&spec.name, spec.run),
+                    is_cancelled: own.is_some_and(Own::is_cancelled),
+                    failure: own.and_then(Own::final_failure),
+                    waits: own.is_some_and(|own| own.claim().waits),
+                    is_last_build: self.machine.is_last_build(&spec),
                 };
-                self.runner.expect(&spec.name, past);
-                self.runner.expect_arrival(self.arrival(&spec, &from));
-                self.runner.start(spec, lease, from, lineage, seq);
+                let arrival = self.arrival(&spec, &from);
+                self.runner.start(Launch { spec, lease, from, lineage, seq, past, arrival });
             }
             Action::Reepoch { name, lease } => self.runner.reepoch(&name, lease),
             Action::Reconcile { spec, epoch, branches } => {

@@ -64,7 +64,7 @@ impl TaskLoop {
             let (began_ms, is_requested) = (header.wall_ms, failed == 0);
             Some((failed, Backoff { seq, began_ms, ms, is_requested, error: String::new() }))
         });
-        let mut claimed = self.manners.past.backoff.take().map(|it| (self.failures.in_a_row, *it));
+        let mut claimed = self.past.backoff.take().map(|it| (self.failures.in_a_row, *it));
         // A store may have had a later state than gossip.
         if claimed.take_if(|(_, backoff)| backoff.seq < seq).is_some() {
             self.forget_attempts();
@@ -90,7 +90,7 @@ impl TaskLoop {
     /// Drops the attempts that gossip has passed on, when another owner has had the task since.
     /// That owner's attempts come with its checkpoint.
     pub(super) fn forget_attempts(&mut self) {
-        (self.failures.in_a_row, self.manners.past.backoff) = (0, None);
+        (self.failures.in_a_row, self.past.backoff) = (0, None);
         self.cx.shared().account.lock().inherit_failures(0, None);
     }
 

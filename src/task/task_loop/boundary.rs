@@ -33,7 +33,7 @@ impl TaskLoop {
         loop {
             let served = desk.change();
             if let Some(sleep) = &mut asleep {
-                sleep.until = self.manners.timeouts.cap(sleep.due);
+                sleep.until = self.timeouts.cap(sleep.due);
             }
             let resume_at = asleep.map(|sleep| sleep.until);
             let (halt, ordered) = self.obey();
@@ -106,7 +106,7 @@ impl TaskLoop {
                 return Ok(Next::Step);
             }
             let timer = match is_queued {
-                true => self.manners.timeouts.run_ends(),
+                true => self.timeouts.run_ends(),
                 false => resume_at.filter(|_| sleeps),
             };
             let commit_at = (pending && may_commit).then(|| self.line.due_at());
@@ -154,12 +154,12 @@ impl TaskLoop {
     /// Takes a slot for the next step, or queues for one. A run whose time is over needs none to fail.
     fn takes_step_slot(&self) -> bool {
         // A task may have waited on another node in its first step, and so have no checkpoint.
-        let has_begun = self.manners.past.waits
+        let has_begun = self.past.waits
             || self.line.seq() > 0
             || self.failures.in_a_row > 0
             || self.pace.has_stepped();
         self.cx.shared().seat.take(if has_begun { Rank::Begun } else { Rank::New })
-            || self.manners.timeouts.of_run(self.wires.now()).is_some()
+            || self.timeouts.of_run(self.wires.now()).is_some()
     }
 
     /// The reason for which no step may begin.

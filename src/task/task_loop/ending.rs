@@ -72,7 +72,7 @@ impl TaskLoop {
         if self.instance.is_some() || self.line.kept().is_some() {
             return self.stuck(Stuck::Unreadable(why)).await;
         }
-        if !self.manners.past.is_last_build {
+        if !self.past.is_last_build {
             return self.stuck(Stuck::UnreadableArgs(why)).await;
         }
         let error = one_line(without_resume(&why));
@@ -155,7 +155,7 @@ impl TaskLoop {
     pub(super) async fn joined(&mut self) {
         discard(self.instance.take());
         self.cx.abandon();
-        if timeout(self.manners.closure_grace, self.cx.join()).await.is_err() {
+        if timeout(self.cx.shared().stop_grace, self.cx.join()).await.is_err() {
             tracing::error!(
                 target: "handover::task",
                 "the task cannot be stopped: a closure has not returned",
@@ -174,7 +174,7 @@ impl TaskLoop {
         let Some(instance) = &mut self.instance else { return };
         let code = gated(self.wires.gate.clone(), Contained(Some(instance.hand_over())));
         let mut returned = pin!(AssertUnwindSafe(code).catch_unwind());
-        let patience = self.wires.now() + self.manners.closure_grace;
+        let patience = self.wires.now() + self.cx.shared().stop_grace;
         let has_returned = loop {
             let until = match obey(&mut self.wires, &mut self.line, &mut self.awaited).0 {
                 Some(Halt::By(time)) => time.min(patience),

@@ -76,7 +76,7 @@ impl TaskLoop {
         let attempts = self.failures.in_a_row;
         let text = limits::clipped(error.to_string(), Claim::MAX_NOTE);
         self.cx.shared().account.lock().failed(self.wires.now(), attempts, text);
-        let delay = own_delay.or_else(|| self.retry().delay(attempts, (self.manners.jitter)()));
+        let delay = own_delay.or_else(|| self.retry().delay(attempts, (self.jitter)()));
         let floor = if self.wires.hold.is_some() { STORE_RETRY } else { Duration::ZERO };
         match delay.filter(|_| !error.is_fatal()).map(|delay| delay.max(floor)) {
             Some(delay) => {

@@ -46,16 +46,15 @@ impl TaskLoop {
             self.waits.get_or_insert_with(new).report_to(suspicion);
         }
         if hold.client().has_ledger() {
-            let limits = &mut self.manners.limits;
+            let limits = &mut self.writing.limits;
             (limits.args, limits.output) = (MAX_PAYLOAD, MAX_PAYLOAD);
-            self.writing.limits = *limits;
         }
         if self.spec.args.is_empty() {
             self.read_args(&hold).await?;
         }
         self.read_pauses(&hold).await?;
         self.check_cancel(&hold).await?;
-        let Past { closely, proof, .. } = self.manners.past;
+        let Past { closely, proof, .. } = self.past;
         if !proof.is_zero() {
             self.wires.send(Event::Granted { name: self.spec.name.clone() }).await;
             let now = self.wires.now();
@@ -75,7 +74,7 @@ impl TaskLoop {
             run: self.spec.run.uuid,
             predecessor: hold.arrival.over.as_ref().map(session_text),
             follows_refusal: hold.arrival.follows_refusal,
-            is_retry: self.manners.past.retried,
+            is_retry: self.past.retried,
             settles_in: hold.arrival.settles_in,
             has_ledger: client.has_ledger(),
         });

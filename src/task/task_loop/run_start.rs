@@ -30,11 +30,11 @@ impl TaskLoop {
     /// Sets the run's time limit. With a store, call it after the claim, which brings the checkpoint.
     pub(super) fn start_run(&mut self) {
         let wall_ms = self.wires.clock.wall_ms();
-        let mut start = self.line.start_run(wall_ms, self.manners.past.retried);
+        let mut start = self.line.start_run(wall_ms, self.past.retried);
         if planted(Bug::TimeoutFromEnqueue) {
             start.unix_ms = self.spec.run.started_unix_ms().unwrap_or(wall_ms);
         }
-        self.manners.timeouts.start(self.cx.shared(), start, self.manners.past.paused);
+        self.timeouts.start(self.cx.shared(), start, self.past.paused);
         if start.retried
             && self.spec.key().is_some()
             && let Some(queue) = self.cx.shared().queue.clone()
@@ -44,7 +44,7 @@ impl TaskLoop {
         } else if let Some(bound) = self.spec.bound().filter(|_| start.retried) {
             self.turn = Some(self.cx.share().turn_in_fan_out(bound));
         }
-        if self.manners.timeouts.limits_run() || self.turn.is_some() {
+        if self.timeouts.limits_run() || self.turn.is_some() {
             // Gossip forgets a retry when all nodes stop, and the next step may take days.
             self.line.record_retry();
         }
@@ -53,11 +53,11 @@ impl TaskLoop {
     /// Asks the ledger how long the run was paused. Gossip forgets that when the task sleeps there.
     pub(super) async fn read_pauses(&mut self, hold: &Hold) -> Result<(), Unclaimed> {
         let has_begun = self.line.kept().is_some();
-        if !(has_begun && self.manners.timeouts.limits_run() && hold.client().versions_commands()) {
+        if !(has_begun && self.timeouts.limits_run() && hold.client().versions_commands()) {
             return Ok(());
         }
         let in_row = self.read_row(hold).await?.map(|row| row.paused_for).unwrap_or_default();
-        let in_gossip = std::mem::replace(&mut self.manners.past.paused, in_row);
+        let in_gossip = std::mem::replace(&mut self.past.paused, in_row);
         if !hold.arrival.without_rows.is_empty() {
             // The row of an imported run lacks its earlier pauses.
             self.line.postpone_start(in_gossip.saturating_sub(in_row));

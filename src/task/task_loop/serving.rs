@@ -103,7 +103,7 @@ impl TaskLoop {
 
     /// Whether further steps may begin for the open calls, and until when the task waits for them.
     fn time_to_serve(&mut self, began: Time) -> (bool, Time) {
-        let grace = began + self.manners.closure_grace;
+        let grace = began + self.cx.shared().stop_grace;
         match self.obey().0 {
             Some(Halt::By(end)) if self.cx.draining() => (true, end.min(grace)),
             // The task is paused or cancelled, or another copy goes on.

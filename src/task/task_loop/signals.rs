@@ -131,7 +131,7 @@ impl TaskLoop {
     pub(super) async fn check_wait(&mut self, sleep: Sleep) -> Option<Sleep> {
         let waits = !sleep.is_backoff && sleep.until > self.wires.now();
         let Some((header, state)) = self.line.kept().filter(|_| waits) else { return Some(sleep) };
-        let args = (&*self.spec.args, self.manners.limits);
+        let args = (&*self.spec.args, self.writing.limits);
         let verdict = probe::replay(&*self.kind, &self.cx, args, (header, state)).await;
         (verdict == Verdict::Agrees).then_some(sleep)
     }

@@ -62,7 +62,7 @@ impl TaskLoop {
         let wall_ms = self.wires.clock.wall_ms();
         let wait = self.line.kept().and_then(|(it, _)| Some((it.wait?, it.rest_of_wait(wall_ms))));
         // Before `resume_backoff`, which would hide the error of a first `open`.
-        if wait.is_some() || self.manners.past.backoff.is_some() {
+        if wait.is_some() || self.past.backoff.is_some() {
             self.open()?;
         }
         let backoff = self.resume_backoff();
@@ -80,7 +80,7 @@ impl TaskLoop {
     /// The delay that the loop is about to begin, ended by the run's time limit at the latest.
     /// Every delay passes here once, whether it is new or resumed.
     pub(super) fn before_sleep(&self, sleep: Sleep) -> Sleep {
-        let sleep = Sleep { until: self.manners.timeouts.cap(sleep.until), ..sleep };
+        let sleep = Sleep { until: self.timeouts.cap(sleep.until), ..sleep };
         Sleep { store_at: self.store_at(&sleep), ..sleep }
     }
 }

@@ -9,7 +9,7 @@ impl TaskLoop {
     pub(super) fn ask_for_undo_turn(&mut self) {
         let has_failed = match self.undo_stage() {
             None => return,
-            Some(UndoStage::Pending) if !self.manners.past.is_cancelled => return,
+            Some(UndoStage::Pending) if !self.past.is_cancelled => return,
             Some(_) => self.turn.take().is_some(),
         };
         let cx = self.cx.share();

@@ -37,7 +37,7 @@ impl TaskLoop {
     /// poll, when the next step has begun.
     pub(super) async fn check_cancel(&mut self, hold: &Hold) -> Result<(), Unclaimed> {
         let is_pending = self.undo_stage() == Some(UndoStage::Pending);
-        if !is_pending || self.manners.past.is_cancelled || !hold.client().has_ledger() {
+        if !is_pending || self.past.is_cancelled || !hold.client().has_ledger() {
             return Ok(());
         }
         let row = self.read_row(hold).await?;
@@ -54,8 +54,8 @@ impl TaskLoop {
     /// Before the first step of this loop: a cancelled run makes no further step but its undos.
     pub(super) async fn resume_undo(&mut self) -> Result<(), Exit> {
         self.ask_for_undo_turn();
-        let failure = self.manners.past.failure.take().map(String::from);
-        match (self.undo_stage(), self.manners.past.is_cancelled) {
+        let failure = self.past.failure.take().map(String::from);
+        match (self.undo_stage(), self.past.is_cancelled) {
             (None, true) => Err(Exit::End(failure.map_or(Outcome::Cancelled, Outcome::Failed))),
             (Some(UndoStage::Pending), true) => {
                 let cause = failure.map_or(UndoCause::Cancel, UndoCause::Failure);
@@ -72,7 +72,7 @@ impl TaskLoop {
     pub(super) fn follow_undo(&mut self) {
         if self.undo_stage().is_some_and(|stage| stage != UndoStage::Pending) {
             self.cx.shared().undoes.store(true, Ordering::Relaxed);
-            self.manners.timeouts.lift_run_limit();
+            self.timeouts.lift_run_limit();
         }
     }
 
@@ -119,7 +119,7 @@ impl TaskLoop {
             tracing::error!(target: "handover::task", error = one_line(&text), "the run has failed for good, and has undone its work");
             return Err(self.failure(text));
         }
-        let Some(timeout) = self.manners.timeouts.of_run(self.wires.now()) else {
+        let Some(timeout) = self.timeouts.of_run(self.wires.now()) else {
             return Ok(false);
         };
         self.keep_trail();

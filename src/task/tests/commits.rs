@@ -56,8 +56,8 @@ async fn a_task_that_goes_on_from_a_checkpoint_commits_again_after_an_interval()
 #[tokio::test(start_paused = true)]
 async fn a_task_on_trial_commits_every_state() {
     let mut world = World::new(stepping());
-    world.runner.expect(&name("a"), Past { closely: ms(50), ..Past::default() });
-    world.start("a");
+    let past = Past { closely: ms(50), ..Past::default() };
+    world.runner.start(Launch { past, ..fresh(spec(Script::KIND, "a")) });
     let mut commits = Vec::new();
     while commits.len() < 8 {
         let (header, ..) = world.commit().await;
@@ -323,7 +323,7 @@ async fn dropping_the_runner_ends_every_task() {
     let world = World::new(script);
     let World { mut runner, mut events, .. } = world;
     let task = spec(Script::KIND, "a");
-    runner.start(task, lease(1), Origin::Initial, vec![], 0);
+    runner.start(fresh(task));
     tokio::time::sleep(ms(5)).await;
     drop(runner);
     assert!(events.recv().await.is_none(), "every sender is gone, and no event was sent");
@@ -429,7 +429,7 @@ impl<const OLDEST: u32, const NEWEST: u32> Task for Versioned<OLDEST, NEWEST> {
 
 async fn written_by<const OLDEST: u32, const NEWEST: u32>() -> (Header, Bytes) {
     let mut world = World::new(Versioned::<OLDEST, NEWEST>);
-    world.runner.start(spec("versioned", "a"), lease(1), Origin::Initial, vec![], 0);
+    world.runner.start(fresh(spec("versioned", "a")));
     let (header, state, _) = world.commit().await;
     assert_eq!(header.state_version, NEWEST);
     assert_eq!(header.revision, "r1");

@@ -83,7 +83,7 @@ async fn another_effect_instance_task_or_run_has_another_key() {
     for (task, run) in [("x", 7), ("x", 8), ("y", 7)] {
         let mut spec = spec(Script::KIND, task);
         spec.run.uuid = Uuid::from_u128(run);
-        world.runner.start(spec, lease(1), Origin::Initial, vec![], 0);
+        world.runner.start(fresh(spec));
         world.outcome().await;
     }
     assert_eq!(std::collections::BTreeSet::from_iter(keys.all()).len(), 12);

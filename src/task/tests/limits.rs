@@ -199,7 +199,7 @@ where
     S: Default + Serialize + serde::de::DeserializeOwned + Send + Sync + 'static,
 {
     let mut world = World::new(Careless(step));
-    world.runner.start(spec("careless", "a"), lease(1), Origin::Initial, vec![], 0);
+    world.runner.start(fresh(spec("careless", "a")));
     let text = notice(&mut world).await;
     assert!(text.contains(type_name) && text.contains(what), "{text}");
     // The run goes on, and is told of once.
@@ -239,7 +239,7 @@ async fn a_build_that_would_drop_fields_leaves_the_task_to_others_unless_it_is_r
         at.m += 1;
         false
     }));
-    donor.runner.start(spec("careless", "a"), lease(1), Origin::Initial, vec![], 0);
+    donor.runner.start(fresh(spec("careless", "a")));
     let (header, state, _) = donor.commit().await;
     drop(donor);
 
@@ -260,8 +260,8 @@ async fn a_build_that_would_drop_fields_leaves_the_task_to_others_unless_it_is_r
         }
         other => panic!("{other:?}"),
     }
-    world.runner.expect(&name("a"), Past { as_is: true, ..Past::default() });
-    world.resume(3, header.clone(), state.clone());
+    let past = Past { as_is: true, ..Past::default() };
+    world.runner.start(Launch { past, ..resumed(3, header.clone(), state.clone()) });
     assert!(matches!(world.next().await, Event::Committed { .. }));
     // Two builds can have one label.
     let mut same = other("r1");

@@ -37,7 +37,7 @@ use super::erased::Job;
 use super::kinds::Kinds;
 use super::line::Throttle;
 use super::orders::Permit;
-use super::runner::{Runner, RunnerConfig};
+use super::runner::{Launch, Runner, RunnerConfig};
 use super::task_loop::Past;
 use super::{Cx, Retry, Step, Task, codec};
 use crate::clock::Clock;
@@ -216,16 +216,12 @@ impl World {
 
     /// Starts a script of this name under epoch 1.
     fn start(&mut self, name: &str) {
-        self.runner.start(spec(Script::KIND, name), lease(1), Origin::Initial, vec![], 0);
+        self.runner.start(fresh(spec(Script::KIND, name)));
     }
 
     /// Continues a script of this name under a later epoch.
     fn resume(&mut self, epoch: u64, header: Header, state: Bytes) {
-        let lineage: Vec<Ancestor> = header.lineage_after();
-        let seq = header.position.seq;
-        let spec = spec(header.kind.as_str(), header.name.as_str());
-        let from = Origin::Checkpoint { header, state };
-        self.runner.start(spec, lease(epoch), from, lineage, seq);
+        self.runner.start(resumed(epoch, header, state));
     }
 
     fn stop(&mut self, name: &str, grace: Duration) {
@@ -314,6 +310,19 @@ pub(super) fn spec(kind: &str, text: &str) -> Spec {
         nodes: None,
         context: None,
     }
+}
+
+/// The first start of a run, under epoch 1.
+fn fresh(spec: Spec) -> Launch {
+    let (from, past) = (Origin::Initial, Past::default());
+    Launch { spec, lease: lease(1), from, lineage: vec![], seq: 0, past, arrival: None }
+}
+
+fn resumed(epoch: u64, header: Header, state: Bytes) -> Launch {
+    let (lineage, seq) = (header.lineage_after(), header.position.seq);
+    let spec = spec(header.kind.as_str(), header.name.as_str());
+    let from = Origin::Checkpoint { header, state };
+    Launch { lease: lease(epoch), from, lineage, seq, ..fresh(spec) }
 }
 
 fn session(number: u128) -> SessionId {

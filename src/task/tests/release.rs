@@ -19,7 +19,7 @@ async fn last_state_reaches_the_store_although_other_tasks_start_before_the_stop
         Arc::new(Client::new(Arc::new(store.clone()), me, world.clock.clone(), ms(60_000)));
     let writer = client.clone();
     tokio::spawn(async move { writer.write_all().await });
-    world.runner.expect_arrival(Some(Arrival {
+    let arrival = Some(Arrival {
         without_rows: Vec::new(),
         client,
         poll_claim: None,
@@ -30,8 +30,8 @@ async fn last_state_reaches_the_store_although_other_tasks_start_before_the_stop
         foreign: false,
         retention: Duration::ZERO,
         settles_in: Duration::ZERO,
-    }));
-    world.start("stops");
+    });
+    world.runner.start(Launch { arrival, ..fresh(spec(Script::KIND, "stops")) });
     tokio::time::sleep(ms(100)).await;
     world.stop("stops", ms(1000));
     let stopped = world.last().await;

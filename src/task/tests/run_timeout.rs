@@ -23,7 +23,7 @@ fn start_enqueued(world: &mut World, kind: &str) {
     let mut spec = spec(kind, "x");
     let enqueued = world.clock.wall_ms() - 86_400_000;
     spec.run.uuid = uuid::Builder::from_unix_timestamp_millis(enqueued, &[0; 10]).into_uuid();
-    world.runner.start(spec, lease(1), Origin::Initial, vec![], 0);
+    world.runner.start(fresh(spec));
 }
 
 async fn assert_times_out(world: &mut World) {
@@ -67,8 +67,8 @@ async fn retry_lifts_the_run_timeout_after_gossip_has_forgotten_the_retry() {
     world.start("x");
     let (header, state, _) = world.commit().await;
     assert_times_out(&mut world).await;
-    world.runner.expect(&name("x"), Past { retried: true, ..Past::default() });
-    world.resume(2, header, state);
+    let past = Past { retried: true, ..Past::default() };
+    world.runner.start(Launch { past, ..resumed(2, header, state) });
     let (header, state, _) = world.commit().await;
     world.runner.cancel_all().await;
     world.resume(3, header, state);

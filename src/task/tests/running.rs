@@ -57,7 +57,7 @@ impl Run for Counter {
 
 fn start(world: &mut World, name: &str) {
     let task = spec(Counter::KIND, name);
-    world.runner.start(task, lease(1), Origin::Initial, vec![], 0);
+    world.runner.start(fresh(task));
 }
 
 #[tokio::test(start_paused = true)]
@@ -134,7 +134,7 @@ async fn a_run_between_checkpoints_is_dropped_after_the_grace() {
     }
     let mut world = World::new(Running(Stuck));
     let task = spec(Stuck::KIND, "a");
-    world.runner.start(task, lease(1), Origin::Initial, vec![], 0);
+    world.runner.start(fresh(task));
     tokio::time::sleep(ms(10)).await;
     world.stop("a", ms(100));
     let (sealed, dropped) = world.sealed().await;
@@ -160,7 +160,7 @@ async fn a_run_that_ignores_that_it_has_moved_is_dropped() {
     }
     let mut world = World::new(Running(Deaf));
     let task = spec(Deaf::KIND, "a");
-    world.runner.start(task, lease(1), Origin::Initial, vec![], 0);
+    world.runner.start(fresh(task));
     tokio::time::sleep(ms(35)).await;
     world.stop("a", ms(100));
     let (sealed, _) = world.sealed().await;
@@ -186,7 +186,7 @@ async fn a_checkpoint_whose_future_is_dropped_does_not_confuse_the_next() {
     }
     let mut world = World::new(Running(Hasty));
     let task = spec(Hasty::KIND, "a");
-    world.runner.start(task, lease(1), Origin::Initial, vec![], 0);
+    world.runner.start(fresh(task));
     let header = loop {
         let (header, state, forced) = world.commit().await;
         if forced {
@@ -232,7 +232,7 @@ async fn a_run_that_panics_when_it_is_dropped_after_it_has_moved_loses_nothing()
     }
     let mut world = World::new(Running(Slow));
     let task = spec(Slow::KIND, "a");
-    world.runner.start(task, lease(1), Origin::Initial, vec![], 0);
+    world.runner.start(fresh(task));
     tokio::time::sleep(ms(35)).await;
     let told = world.clock.0.elapsed();
     world.stop("a", ms(100));

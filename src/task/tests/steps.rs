@@ -65,8 +65,8 @@ async fn a_share_of_the_attempts_is_made_on_each_node() {
         let mut script = Script::new(|_, _, _| Box::pin(async { Err(Error::retry("away")) }));
         script.retry = Retry::default().attempts(attempts).delays(ms(1), ms(2));
         let mut world = World::new(script);
-        world.runner.expect(&name("a"), Past { failed: earlier, ..Past::default() });
-        world.start("a");
+        let past = Past { failed: earlier, ..Past::default() };
+        world.runner.start(Launch { past, ..fresh(spec(Script::KIND, "a")) });
         let mut heard = Vec::new();
         loop {
             match world.next().await {
@@ -220,7 +220,7 @@ async fn a_panic_while_encoding_is_a_failed_attempt_and_one_while_decoding_leave
  {
     let mut world = World::new(Bombs);
     let task = spec(Bombs::KIND, "a");
-    world.runner.start(task.clone(), lease(1), Origin::Initial, vec![], 0);
+    world.runner.start(fresh(task.clone()));
     assert_eq!(
         failed(world.outcome().await),
         "gave up after attempt 2: encoding panicked: no bytes"
@@ -231,7 +231,7 @@ async fn a_panic_while_encoding_is_a_failed_attempt_and_one_while_decoding_leave
     let (header, state, _) = donor.commit().await;
     drop(donor);
     let from = Origin::Checkpoint { header, state };
-    world.runner.start(task, lease(2), from, vec![], 1);
+    world.runner.start(Launch { lease: lease(2), from, seq: 1, ..fresh(task) });
     let stuck = world.last().await;
     let Event::Stuck { why: Stuck::Unreadable(why), .. } = stuck else { panic!("{stuck:?}") };
     assert_eq!(why, "decoding panicked: no value");
@@ -288,7 +288,7 @@ async fn a_panic_while_the_state_of_a_task_that_is_done_is_dropped_takes_nothing
         }
     }
     let mut world = World::new(Armed);
-    world.runner.start(spec(Armed::KIND, "a"), lease(1), Origin::Initial, vec![], 0);
+    world.runner.start(fresh(spec(Armed::KIND, "a")));
     assert!(matches!(world.outcome().await, Outcome::Done(_)));
 }
 
@@ -395,7 +395,7 @@ async fn an_idempotency_key_names_a_step_of_a_run_whoever_takes_it() {
     world.outcome().await;
     let mut other = spec(Script::KIND, "x");
     other.run.uuid = Uuid::from_u128(8);
-    world.runner.start(other, lease(1), Origin::Initial, vec![], 0);
+    world.runner.start(fresh(other));
     world.outcome().await;
 
     let keys = keys.all();
@@ -442,7 +442,7 @@ impl Task for Verbose {
 #[tokio::test(start_paused = true)]
 async fn an_output_over_its_limit_parks_the_task_with_advice() {
     let mut world = World::new(Verbose);
-    world.runner.start(spec("verbose", "a"), lease(1), Origin::Initial, vec![], 0);
+    world.runner.start(fresh(spec("verbose", "a")));
     let (_, text) = world.unkeepable().await;
     assert!(text.contains("over the limit of 65536 bytes: store the result"), "{text}");
 }
@@ -490,7 +490,7 @@ async fn a_task_that_runs_is_not_started_twice() {
     world.start("a");
     tokio::time::sleep(ms(1)).await;
     let again = spec(Script::KIND, "a");
-    world.runner.start(again, lease(2), Origin::Initial, vec![], 0);
+    world.runner.start(Launch { lease: lease(2), ..fresh(again) });
     tokio::time::sleep(ms(1)).await;
     assert_eq!(begun.all(), [Epoch(1)]);
     assert_eq!(world.runner.running(), 1);

@@ -111,7 +111,7 @@ impl Run for Grown {
 fn started(job: impl Job, version: u32) -> World {
     let mut world = World::new(job);
     world.runner.write_version(&Kind::new(Growing::KIND).unwrap(), version);
-    world.runner.start(spec(Growing::KIND, "a"), lease(1), Origin::Initial, vec![], 0);
+    world.runner.start(fresh(spec(Growing::KIND, "a")));
     world
 }
 

@@ -5,8 +5,8 @@ use super::*;
 /// Starts the task "a" as after a crash.
 fn blamed(script: Script) -> World {
     let mut world = World::new(script);
-    world.runner.expect(&name("a"), Past { proof: ms(100), ..Past::default() });
-    world.start("a");
+    let past = Past { proof: ms(100), ..Past::default() };
+    world.runner.start(Launch { past, ..fresh(spec(Script::KIND, "a")) });
     world
 }
 
