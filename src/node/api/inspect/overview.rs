@@ -7,16 +7,37 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::stopping::unknown;
+use super::unlinked::UnlinkedNodes;
 use crate::inspect::summary::{self, Resting, grouped};
-use crate::inspect::{HistoryQuery, Overview, Rest, ThrottleInfo, Unanswered};
+use crate::inspect::{HistoryQuery, NodeInfo, Overview, Rest, ThrottleInfo, Trouble, Unanswered};
 use crate::node::shared::control_loop::Roll;
-use crate::node::shared::inquiry::PATIENCE;
+use crate::node::shared::inquiry::{Asked, PATIENCE};
 use crate::node::shared::records::task_state;
-use crate::node::wire::question::{Question, Reply, keyed};
+use crate::node::wire::question::{OwnCount, Question, Reply, keyed};
 use crate::node::{Node, NodeClosed};
 use crate::registry::TaskState;
 use crate::rules::ids::SessionId;
-use crate::store::{Count, State};
+use crate::store::{Count, State, Summary};
+
+/// The cluster's tasks, counted from gossip, the backlog and the unlinked nodes.
+struct TaskCounts {
+    tasks: BTreeMap<TaskState, usize>,
+    /// `tasks` without the `ownerless` ones.
+    owned: BTreeMap<TaskState, usize>,
+    ownerless: usize,
+    /// The active tasks in gossip, by the nonce of their session.
+    held: BTreeMap<uuid::Uuid, usize>,
+}
+
+/// The nodes' answers to [`Question::Brief`], merged.
+#[derive(Default)]
+struct Briefs {
+    answered: BTreeSet<SessionId>,
+    troubles: Vec<(String, Trouble)>,
+    needs_you: usize,
+    own: Vec<OwnCount>,
+    throttles: Vec<ThrottleInfo>,
+}
 
 /// # Operators: overview
 impl Node {
@@ -39,9 +60,69 @@ impl Node {
         let unlinked = unlinked.unwrap_or_default();
 
         let backlog_unknown = counts.is_none();
-        let in_backlog = counts.unwrap_or_default();
-        let mut counts = self.with_bounded_kinds(&in_backlog);
+        let backlog = counts.as_deref();
+        let mut counts = self.with_bounded_kinds(backlog.unwrap_or_default());
         counts.extend(self.count_archived());
+        let TaskCounts { tasks, owned, ownerless, held } =
+            self.count_tasks(&nodes, &counts, backlog_unknown, &unlinked);
+        let mut briefs = Briefs { own: unlinked.tasks, ..Briefs::default() };
+        let mut infos = Vec::new();
+        for ((session, mut info), answer) in nodes.into_iter().zip(answers) {
+            info.tasks = held.get(&session.nonce).copied().unwrap_or(0);
+            briefs.add(session, &mut info, answer);
+            infos.push(info);
+        }
+        let me = self.session().node.clone();
+        let view = summary::view(&me, &infos, &missed, &unlinked.nodes);
+        infos.extend(unlinked.nodes);
+        infos.sort_by(|a, b| a.node.cmp(&b.node));
+        let full = full && !unlinked.has_slot;
+        let of_cluster = summary::of_cluster(&infos, full, twice);
+        let (troubles, needs_you) =
+            self.gather_troubles(&mut briefs, of_cluster, unlinked.troubled, backlog).await?;
+        let last_hour = HistoryQuery {
+            since: Duration::from_secs(3600),
+            limit: 0,
+            conflicts: true,
+            ..HistoryQuery::default()
+        };
+        let mut last_hour = self.history(&last_hour).await?.totals;
+        if last_hour.twice > 0 {
+            last_hour.text += "; `handover twice` names the tasks; check their effects";
+        }
+        let on_nodes =
+            |rest| briefs.own.iter().filter(|it| it.rest == rest).map(|it| it.tasks as usize).sum();
+        let resting = Resting {
+            sleeping_on_nodes: on_nodes(Rest::Sleeping),
+            sleeping_in_backlog: counts.iter().map(|count| count.sleeping).sum(),
+            held: on_nodes(Rest::Held),
+        };
+        Ok(Overview {
+            cluster: self.local().cluster.clone(),
+            now_unix_ms: self.local().clock.wall_ms(),
+            view,
+            seen_by: me,
+            summary: summary::summary(&owned, ownerless, &resting, needs_you),
+            deploy,
+            tasks: tasks.iter().map(|(state, count)| (state.as_str().to_owned(), *count)).collect(),
+            needs_you,
+            troubles,
+            nodes: infos,
+            last_hour,
+            kinds: self.count_kinds(briefs.own, &counts).await?,
+            backlog_unknown,
+            controls: self.controls(),
+            throttles: busiest(briefs.throttles),
+        })
+    }
+
+    fn count_tasks(
+        &self,
+        nodes: &[(SessionId, NodeInfo)],
+        counts: &[Count],
+        backlog_unknown: bool,
+        unlinked: &UnlinkedNodes,
+    ) -> TaskCounts {
         let (mut tasks, mut held) = (BTreeMap::<TaskState, usize>::new(), BTreeMap::new());
         let present = nodes.iter().filter(|(_, info)| info.gone.is_none());
         let present: BTreeSet<&SessionId> = present.map(|(session, _)| session).collect();
@@ -84,44 +165,25 @@ impl Node {
             owned.entry(TaskState::Running).or_default();
             *tasks.entry(TaskState::Running).or_default() += unlinked.ownerless;
         }
-        let (mut infos, mut answered) = (Vec::new(), BTreeSet::new());
-        let (mut troubles, mut needs_you) = (Vec::new(), 0usize);
-        let (mut own, mut throttles) = (unlinked.tasks, Vec::new());
-        for ((session, mut info), answer) in nodes.into_iter().zip(answers) {
-            info.tasks = held.get(&session.nonce).copied().unwrap_or(0);
-            match answer {
-                Ok(Reply::Brief(brief)) => {
-                    (info.tasks, info.stop, info.stop_text) =
-                        (brief.tasks, brief.stop, brief.stop_text);
-                    info.report = Some(brief.report);
-                    needs_you = needs_you.saturating_add(brief.needs_you);
-                    troubles.extend(brief.troubles);
-                    own.extend(brief.counts);
-                    throttles.extend(brief.throttles);
-                    answered.insert(session);
-                }
-                other => {
-                    let why = other.err().unwrap_or(Unanswered::TimedOut);
-                    (info.unanswered, info.stop_text) =
-                        (Some(why), unknown(session.node, why).text);
-                }
-            }
-            infos.push(info);
-        }
-        let me = self.session().node.clone();
-        let view = summary::view(&me, &infos, &missed, &unlinked.nodes);
-        infos.extend(unlinked.nodes);
-        infos.sort_by(|a, b| a.node.cmp(&b.node));
-        let full = full && !unlinked.has_slot;
-        let of_cluster =
-            summary::of_cluster(&infos, full, twice).into_iter().map(|t| (t.why.reason.clone(), t));
-        let unspoken = self.troubled_without(&answered).await?.into_iter().map(keyed);
+        TaskCounts { tasks, owned, ownerless, held }
+    }
+
+    /// Adds the troubles that no node has reported. Returns those to show, and the number of all.
+    async fn gather_troubles(
+        &self,
+        briefs: &mut Briefs,
+        of_cluster: Vec<Trouble>,
+        unlinked: Vec<(Summary, usize)>,
+        backlog: Option<&[Count]>,
+    ) -> Result<(Vec<Trouble>, usize), NodeClosed> {
+        let unspoken = self.troubled_without(&briefs.answered).await?.into_iter().map(keyed);
+        let mut troubles = std::mem::take(&mut briefs.troubles);
         let reported = troubles.len();
-        troubles.extend(of_cluster.chain(unspoken));
-        needs_you = needs_you.saturating_add(troubles.len() - reported);
+        troubles.extend(of_cluster.into_iter().map(|t| (t.why.reason.clone(), t)).chain(unspoken));
+        let mut needs_you = briefs.needs_you.saturating_add(troubles.len() - reported);
         let (in_rows, inactive) = tokio::try_join!(
-            self.troubles_in_rows(unlinked.troubled, &in_backlog),
-            self.inactive_troubles(&in_backlog)
+            self.troubles_in_rows(unlinked, backlog.unwrap_or_default()),
+            self.inactive_troubles(backlog.unwrap_or_default())
         )?;
         for (key, trouble) in in_rows.into_iter().chain(inactive) {
             needs_you = needs_you.saturating_add(trouble.alike).saturating_add(1);
@@ -129,7 +191,7 @@ impl Node {
         }
         // Other troubles, such as an outage of the store, already tell the operator to look.
         if needs_you == 0
-            && backlog_unknown
+            && backlog.is_none()
             && let Some(trouble) = self.backend().trouble_without_counts()
         {
             needs_you = 1;
@@ -140,43 +202,25 @@ impl Node {
         let troubles = grouped(troubles).into_iter().take(Overview::MAX_TROUBLES);
         let mut troubles: Vec<_> = troubles.map(|(_, trouble)| trouble).collect();
         let _ = timeout(PATIENCE, self.refer_failed_flows(&mut troubles)).await;
-        let last_hour = HistoryQuery {
-            since: Duration::from_secs(3600),
-            limit: 0,
-            conflicts: true,
-            ..HistoryQuery::default()
+        Ok((troubles, needs_you))
+    }
+}
+
+impl Briefs {
+    /// Merges one node's answer, and completes that node's `info`.
+    fn add(&mut self, session: SessionId, info: &mut NodeInfo, answer: Asked) {
+        let Ok(Reply::Brief(brief)) = answer else {
+            let why = answer.err().unwrap_or(Unanswered::TimedOut);
+            (info.unanswered, info.stop_text) = (Some(why), unknown(session.node, why).text);
+            return;
         };
-        let mut last_hour = self.history(&last_hour).await?.totals;
-        if last_hour.twice > 0 {
-            last_hour.text += "; `handover twice` names the tasks; check their effects";
-        }
-        let on_nodes =
-            |rest| own.iter().filter(|it| it.rest == rest).map(|it| it.tasks as usize).sum();
-        let resting = Resting {
-            sleeping_on_nodes: on_nodes(Rest::Sleeping),
-            sleeping_in_backlog: counts.iter().map(|count| count.sleeping).sum(),
-            held: on_nodes(Rest::Held),
-        };
-        Ok(Overview {
-            cluster: self.local().cluster.clone(),
-            now_unix_ms: self.local().clock.wall_ms(),
-            view,
-            seen_by: me,
-            summary: summary::summary(&owned, ownerless, &resting, needs_you),
-            deploy,
-            tasks: tasks
-                .into_iter()
-                .map(|(state, count)| (state.as_str().to_owned(), count))
-                .collect(),
-            needs_you,
-            troubles,
-            nodes: infos,
-            last_hour,
-            kinds: self.count_kinds(own, &counts).await?,
-            backlog_unknown,
-            controls: self.controls(),
-            throttles: busiest(throttles),
-        })
+        (info.tasks, info.stop, info.stop_text) = (brief.tasks, brief.stop, brief.stop_text);
+        info.report = Some(brief.report);
+        self.needs_you = self.needs_you.saturating_add(brief.needs_you);
+        self.troubles.extend(brief.troubles);
+        self.own.extend(brief.counts);
+        self.throttles.extend(brief.throttles);
+        self.answered.insert(session);
     }
 }
 
