@@ -2,23 +2,20 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::config::Config;
+use super::listen::{self, Listening, dead_after, unanswered};
 use super::revision;
-use super::seeds::{Seeds, announce};
-use super::survey::Survey;
 use crate::clock;
-use crate::gossip::{Gossip, GossipConfig, GossipError, GossipEvent, GossipLimits};
-use crate::link::{LinkConfig, LinkError, LinkEvent, LinkLimits, Links};
 use crate::node::Node;
 use crate::node::backend::Inner;
 use crate::node::backend::inbox::{Forwarder, InboxTask};
@@ -26,7 +23,6 @@ use crate::node::backend::queue::Keeper;
 use crate::node::control::blocking::Runtime;
 use crate::node::control::calls::Calls;
 use crate::node::control::checkpoints::Checkpoints;
-use crate::node::control::discovery::{Discovery, Found, Named, Unanswered};
 use crate::node::control::disk::{self, Disk};
 use crate::node::control::external::Stored;
 use crate::node::control::inspect::Inspection;
@@ -43,11 +39,11 @@ use crate::node::shared::executor::{Executor, Running};
 use crate::node::shared::local::LocalNode;
 use crate::node::shared::{FORWARDER, INBOX, QUEUE};
 use crate::node::shared::{fresh_uuid, metrics};
-use crate::post::Offices;
 use crate::rules::archive::Archive;
 use crate::rules::ids::SessionId;
 use crate::rules::import::ImportStage;
 use crate::rules::limits;
+use crate::rules::location::Location;
 use crate::rules::machine::{Machine, MachineConfig};
 use crate::rules::record::NodeRecord;
 use crate::store::client::Client;
@@ -56,9 +52,7 @@ use crate::task::{Host, Kinds, Runner, RunnerConfig, Throttle};
 /// Requests of handles that wait for the control loop; a handle waits beyond that.
 const COMMANDS: usize = 1024;
 /// Events of each source that wait for the control loop; the source waits beyond that.
-const EVENTS: usize = 4096;
-/// How often a free port is looked for: another process can take it between its two sockets.
-const PORT_ATTEMPTS: usize = 16;
+pub(super) const EVENTS: usize = 4096;
 /// How long the calls of a node with a ledger wait for it to learn whether its peers have the store.
 const JOINS_WITHIN: Duration = Duration::from_secs(5);
 /// How long the start of a single process waits for it to be ready.
@@ -160,7 +154,6 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
         dead_after,
         kinds,
         mode,
-
         running,
         runtime: Handle::current(),
         #[cfg(any(test, feature = "testing"))]
@@ -182,17 +175,6 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
         let _ = tokio::time::timeout(READY_TIMEOUT, node.wait_ready()).await;
     }
     Ok(node)
-}
-
-/// After that long a link over which nothing comes is cut: well before its peer may be given up.
-fn dead_after(timing: &crate::Timing) -> Duration {
-    timing.silence_floor / 2
-}
-
-/// Often enough for a peer that does not state its patience: a ping can come that late again after something else was said,
-/// and such a peer may be less patient than this node.
-fn ping_every(timing: &crate::Timing) -> Duration {
-    (dead_after(timing) / 5).min(Duration::from_millis(150))
 }
 
 /// Everything a control loop is made of that exists before it.
@@ -220,12 +202,9 @@ async fn launch(parts: Parts, ready: oneshot::Sender<Result<Up, StartError>>) {
     }
 }
 
-async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
-    let Parts { config, tasks, kinds, board, commands: (to_self, commands), host } = parts;
-    let settings = &config.settings;
-    let (clock, network) = (settings.clock.clone(), settings.network.clone());
-    let wall_ms = clock.wall_ms();
-    let me = SessionId::new(config.node_id.clone(), fresh_uuid(wall_ms));
+/// Returns this build's revision, and notes the id of the flows' code in `kinds`.
+async fn identify_build(parts: &Parts) -> String {
+    let Parts { config: Config { settings, .. }, kinds, .. } = parts;
     let revision = match &settings.revision {
         Some(label) => label.clone(),
         // Reads the whole executable.
@@ -237,68 +216,37 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
     {
         kinds.executable.get_or_init(|| id);
     }
-    let rollout = match settings.rollout {
-        Some(rollout) => Some(rollout),
-        None => revision::rollout()?,
-    };
-    let location = super::location::detect(settings)?;
-    let needs_lock = settings.is_single_process && settings.store.is_some();
-    let single = needs_lock.then(|| super::single::lock(&settings.cluster, &me)).transpose()?;
-    let new_client = |store| {
-        Arc::new(Client::new(store, (&me, revision.clone()), clock.clone(), settings.store_grace))
-    };
-    let client = settings.store.clone().map(new_client);
-    if let Some(client) = &client {
-        client.admit(&settings.cluster).await?;
-        client.note_retentions(&kinds.retentions_in_store()).await?;
-        if client.has_ledger() {
-            // After a failure, the node reads the controls before its first write.
-            let _ = board.controls.refresh(client).await;
-        }
-    }
-    let (path, cluster) = (settings.data_dir.as_deref(), &settings.cluster);
-    let disk = disk::open(path, cluster, &me, wall_ms, settings.executor).await?;
-    let memory = config.timing.tombstone_retention;
-    let archive = Archive::new(settings.max_ended_bytes, memory, clock.boot());
-    let archive = disk.fill(archive, clock.wall_ms()).await?;
-    let since_ms = disk.has_had(&revision, wall_ms).await?;
-    let mut seeds = settings.seeds.resolve(&*network).await?;
-    let (found_seeds, seed_inputs) = mpsc::channel(1);
-    let mut resolving = settings.seeds.keep_resolving(network.clone(), found_seeds.clone());
-    // A name may have addresses of both families, and a socket of IPv4 has no use for the other one.
-    let reached = seeds.iter().copied().find(|seed| config.listen.is_ipv6() || seed.is_ipv4());
-    let towards = match settings.seeds {
-        // The first node's name stands for nothing yet: which of its addresses the route out has.
-        Seeds::Dns(_) | Seeds::Store => reached.or_else(|| Some(somewhere(config.listen))),
-        _ => reached,
-    };
-    let advertise = advertised(config.listen, config.advertise, towards)?;
+    revision
+}
 
-    let (gossip_events, gossip_inputs) = mpsc::channel(EVENTS);
-    let (link_events, link_inputs) = mpsc::channel(EVENTS);
-    let events = (gossip_events, link_events);
-    let ends = (&disk, board.offices.clone());
-    let sockets = open_sockets(&config, &me, ends, &seeds, advertise, events).await?;
-    board.offices.connect(me.clone(), sockets.links.mailer());
-    let address = SocketAddr::new(advertise.ip(), advertised_port(advertise, &sockets.links));
-    let mut timing = config.timing.clone();
-    if let Some(client) = client.clone().filter(|_| settings.seeds == Seeds::Store) {
-        let listed = announce(client, address, found_seeds.clone()).await?;
-        if listed.is_alone {
-            timing.solo_after = Duration::ZERO;
-        }
-        // The control loop probes them.
-        let _ = found_seeds.try_send(Found::Addresses(listed.addresses.clone()));
-        (seeds, resolving) = (listed.addresses, Some(listed.announcing));
+async fn connect_store(
+    parts: &Parts,
+    me: &SessionId,
+    revision: &str,
+) -> Result<Option<Arc<Client>>, StartError> {
+    let Parts { config: Config { settings, .. }, kinds, board, .. } = parts;
+    let Some(store) = settings.store.clone() else { return Ok(None) };
+    let (session, clock) = ((me, revision.to_owned()), settings.clock.clone());
+    let client = Arc::new(Client::new(store, session, clock, settings.store_grace));
+    client.admit(&settings.cluster).await?;
+    client.note_retentions(&kinds.retentions_in_store()).await?;
+    if client.has_ledger() {
+        // After a failure, the node reads the controls before its first write.
+        let _ = board.controls.refresh(&client).await;
     }
-    let rollout_rules = settings.rollout_rules();
-    let (last_stranger, stranger) = watch::channel(None);
-    let surveying = rollout_rules.waits_for_cluster.then(|| {
-        let (seeds, store) = (settings.seeds.clone(), client.clone());
-        let (prober, solo_after) = (sockets.links.prober(), config.timing.solo_after);
-        Survey { seeds, network, store, prober, solo_after, stranger }.spawn(found_seeds)
-    });
+    Ok(Some(client))
+}
 
+fn publish_record(
+    Parts { config, kinds, .. }: &Parts,
+    disk: &Disk,
+    network: &Listening,
+    revision: String,
+    since_ms: u64,
+    rollout: Option<u64>,
+    location: Location,
+) -> Result<NodeRecord, StartError> {
+    let (settings, address) = (&config.settings, network.address);
     let record = NodeRecord {
         address,
         revision: revision.clone(),
@@ -321,105 +269,124 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         dismisses: true,
         orders_restarts: true,
     };
-    sockets.gossip.set_record(&record)?;
-    // Not before it can be heard of: what nobody knows proves nothing to anybody.
-    disk.is_of(me.nonce).await?;
-    let (kind_limits, finish_here) = (kinds.limits_by_kind(), kinds.finished_here());
-    let recorded = disk.keep.import_stage();
-    let import = match &client {
-        Some(client) if client.has_ledger() => ImportStage::at_start(recorded),
-        Some(_) => ImportStage::Unknown,
-        None => ImportStage::NoStore,
-    };
+    network.gossip.set_record(&record)?;
+    Ok(record)
+}
+
+fn new_machine(
+    Parts { config, kinds, .. }: &Parts,
+    me: &SessionId,
+    record: NodeRecord,
+    timing: crate::Timing,
+    import: ImportStage,
+    disk: &mut Disk,
+    archive: Archive,
+) -> Machine {
+    let settings = &config.settings;
     let mut kind_modes = kinds.modes();
     if kinds.is_empty() && import > ImportStage::NoStore {
         // A node without kinds may still hold the ends of these tasks, which get no rows.
         let own = [QUEUE, INBOX, FORWARDER].into_iter().flat_map(crate::rules::ids::Kind::new);
         kind_modes.extend(own.map(|kind| (kind, crate::Mode::Available)));
     }
-    let machine = Machine::new(
-        clock::now(&*clock),
-        MachineConfig {
-            me: me.clone(),
-            record,
-            timing,
-            mode: settings.mode(),
-            kind_modes,
-            import,
-            voters: config.voters.clone(),
-            replicas: settings.replicas,
-            seeds: settings.seeds.any(),
-            rollout: rollout_rules,
-            members: disk.members.iter().map(|(session, _)| session.clone()).collect(),
-            last_stop: disk.keep.last_stop(),
-            boot: disk.offers,
-            archive,
-            alive_ms: disk.alive_ms,
-            durable: disk.keep.is_durable(),
-            has_ledger: settings.store.as_ref().is_some_and(|store| store.ledger().is_some()),
-            known_dead: settings.known_dead,
-            kind_limits,
-            finish_here,
-            max_names: settings.max_names,
-            on_lost_state: settings.on_lost_state,
-            strategy: settings.strategy.clone(),
-            rebalancing: settings.rebalancing,
+    let config = MachineConfig {
+        me: me.clone(),
+        record,
+        timing,
+        mode: settings.mode(),
+        kind_modes,
+        import,
+        voters: config.voters.clone(),
+        replicas: settings.replicas,
+        seeds: settings.seeds.any(),
+        rollout: settings.rollout_rules(),
+        members: disk.members.iter().map(|(session, _)| session.clone()).collect(),
+        last_stop: disk.keep.last_stop(),
+        boot: std::mem::take(&mut disk.offers),
+        archive,
+        alive_ms: disk.alive_ms,
+        durable: disk.keep.is_durable(),
+        has_ledger: settings.store.as_ref().is_some_and(|store| store.ledger().is_some()),
+        known_dead: settings.known_dead,
+        kind_limits: kinds.limits_by_kind(),
+        finish_here: kinds.finished_here(),
+        max_names: settings.max_names,
+        on_lost_state: settings.on_lost_state,
+        strategy: settings.strategy.clone(),
+        rebalancing: settings.rebalancing,
+    };
+    Machine::new(clock::now(&*settings.clock), config)
+}
+
+fn runner_config(parts: &Parts, revision: &str) -> RunnerConfig {
+    let Parts { config, tasks, kinds, board, host, .. } = parts;
+    let settings = &config.settings;
+    RunnerConfig {
+        handle: tasks.clone(),
+        inline: matches!(settings.executor, Executor::Simulated(_)),
+        clock: settings.clock.clone(),
+        revision: revision.to_owned(),
+        kinds: kinds.clone(),
+        mode: settings.mode(),
+        throttle: Throttle {
+            interval: settings.checkpoint_interval,
+            bytes: settings.checkpoint_bytes,
         },
-    );
+        slots: settings.transfer_slots,
+        max_running: settings.max_running as usize,
+        drain_budget: settings.drain_budget,
+        closure_grace: config.timing.stop_grace,
+        office: board.tasks.clone(),
+        inboxes: board.clone(),
+        queue: Some(board.clone()),
+        jitter: rand::random,
+        wrap: None,
+        host: host.clone(),
+        controls: board.controls.subscribe(),
+    }
+}
+
+async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
+    let (config, board) = (&parts.config, parts.board.clone());
+    let (settings, clock) = (&config.settings, config.settings.clock.clone());
+    let wall_ms = clock.wall_ms();
+    let me = SessionId::new(config.node_id.clone(), fresh_uuid(wall_ms));
+    let revision = identify_build(&parts).await;
+    let rollout = settings.rollout.map_or_else(revision::rollout, |number| Ok(Some(number)))?;
+    let location = super::location::detect(settings)?;
+    let needs_lock = settings.is_single_process && settings.store.is_some();
+    let single = needs_lock.then(|| super::single::lock(&settings.cluster, &me)).transpose()?;
+    let client = connect_store(&parts, &me, &revision).await?;
+    let (path, cluster) = (settings.data_dir.as_deref(), &settings.cluster);
+    let mut disk = disk::open(path, cluster, &me, wall_ms, settings.executor).await?;
+    let memory = config.timing.tombstone_retention;
+    let archive = Archive::new(settings.max_ended_bytes, memory, clock.boot());
+    let archive = disk.fill(archive, clock.wall_ms()).await?;
+    let since_ms = disk.has_had(&revision, wall_ms).await?;
+    let mut network = listen::open(config, &me, &disk, &board.offices, client.clone()).await?;
+    let address = network.address;
+    let record =
+        publish_record(&parts, &disk, &network, revision.clone(), since_ms, rollout, location)?;
+    // Not before it can be heard of: what nobody knows proves nothing to anybody.
+    disk.is_of(me.nonce).await?;
+    let recorded = disk.keep.import_stage();
+    let import = match &client {
+        Some(client) if client.has_ledger() => ImportStage::at_start(recorded),
+        Some(_) => ImportStage::Unknown,
+        None => ImportStage::NoStore,
+    };
+    let machine = new_machine(&parts, &me, record, network.timing, import, &mut disk, archive);
     board.registry.fall_back_to(machine.archives().share(), clock.clone());
     let (runner_events, runner_inputs) = mpsc::channel(EVENTS);
-    let runner = Runner::new(
-        RunnerConfig {
-            handle: tasks,
-            inline: matches!(settings.executor, Executor::Simulated(_)),
-            clock: clock.clone(),
-            revision: revision.clone(),
-            kinds,
-            mode: settings.mode(),
-            throttle: Throttle {
-                interval: settings.checkpoint_interval,
-                bytes: settings.checkpoint_bytes,
-            },
-            slots: settings.transfer_slots,
-            max_running: settings.max_running as usize,
-            drain_budget: settings.drain_budget,
-            closure_grace: config.timing.stop_grace,
-            office: board.tasks.clone(),
-            inboxes: board.clone(),
-            queue: Some(board.clone()),
-            jitter: rand::random,
-            wrap: None,
-            host,
-            controls: board.controls.subscribe(),
-        },
-        runner_events,
-    );
+    let runner = Runner::new(runner_config(&parts, &revision), runner_events);
     tracing::info!(target: "handover::node", session = %me, %address, revision, "listening");
-    let now = clock.boot();
-    let common = (board.names.clone(), board.office.clone());
-    let names = Registrations::new(
-        &me,
-        (now, clock.wall_ms()),
-        &config.timing,
-        settings.max_registrations,
-        common,
-    );
+    let (now, common) = (clock.boot(), (board.names.clone(), board.office.clone()));
+    let limit = settings.max_registrations;
+    let names = Registrations::new(&me, (now, clock.wall_ms()), &config.timing, limit, common);
+    let (to_self, commands) = parts.commands;
     let stored =
         client.map(|client| Stored::start(client, to_self, (board.clone(), clock.clone()), single));
-    let discovery = Discovery {
-        unanswered: (settings.seeds.any() || !seeds.is_empty()).then(|| Unanswered {
-            tried: settings.seeds.tried(&seeds),
-            until: now + config.timing.silence_floor,
-        }),
-        named: Named {
-            addresses: seeds,
-            needs: if config.voters.is_empty() { 1 } else { config.voters.quorum() - 1 },
-        },
-        survey: Vec::new(),
-        surveying,
-        last_stranger,
-        _resolving: resolving,
-    };
+    network.discovery.unanswered = unanswered(config, &network.discovery.named.addresses, now);
     let mut control = Control {
         controls: Default::default(),
         cluster: settings.cluster.clone(),
@@ -431,10 +398,10 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         _closing: Closing(board.clone()),
         board,
         machine,
-        gossip: sockets.gossip,
-        links: sockets.links,
+        gossip: network.gossip,
+        links: network.links,
         runner,
-        discovery,
+        discovery: network.discovery,
         readiness: Readiness::new(now),
         names,
         external: stored,
@@ -458,161 +425,10 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         control.note_missing_store();
     }
     control.enter_import_stage(import);
-    let inputs = Inputs {
-        commands,
-        gossip: gossip_inputs,
-        links: link_inputs,
-        runner: runner_inputs,
-        store: disk.replies,
-        seeds: seed_inputs,
-    };
+    let (gossip, links, seeds) = network.inputs;
+    let inputs =
+        Inputs { commands, gossip, links, runner: runner_inputs, store: disk.replies, seeds };
     Ok((control, inputs))
-}
-
-/// Both ways to the outside, on one address.
-struct Sockets {
-    gossip: Gossip,
-    links: Links,
-}
-
-/// Opens the stream listener first: whoever hears our datagrams may connect at once, and a refusal
-/// would look like a death.
-async fn open_sockets(
-    config: &Config,
-    me: &SessionId,
-    (disk, mail): (&Disk, Arc<Offices>),
-    seeds: &[SocketAddr],
-    advertise: SocketAddr,
-    (gossip_events, link_events): (mpsc::Sender<GossipEvent>, mpsc::Sender<LinkEvent>),
-) -> Result<Sockets, StartError> {
-    let settings = &config.settings;
-    let mut attempt = 0;
-    loop {
-        attempt += 1;
-        let links = Links::start(
-            LinkConfig {
-                cluster: settings.cluster.clone(),
-                keyring: config.keyring.clone(),
-                session: me.clone(),
-                listen: config.listen,
-                advertise,
-                limits: LinkLimits {
-                    dead_after: dead_after(&config.timing),
-                    ping_every: ping_every(&config.timing),
-                    unauthenticated: settings.network_limits.handshakes,
-                    unauthenticated_of_source: settings.network_limits.source_handshakes,
-                    connections_of_source: settings.network_limits.source_connections,
-                    ..LinkLimits::default()
-                },
-                advertised_within: config.advertised_within.clone(),
-                clock: settings.clock.clone(),
-                network: settings.network.clone(),
-                mail: mail.clone(),
-            },
-            link_events.clone(),
-        )
-        .await
-        .map_err(|error| {
-            let LinkError::Listen { address, source } = error;
-            cannot_listen(address, source)
-        })?;
-        let listen = links.local_addr();
-        let port = advertised_port(advertise, &links);
-        let gossip = Gossip::start(
-            GossipConfig {
-                cluster: settings.cluster.clone(),
-                keyring: config.keyring.clone(),
-                session: me.clone(),
-                generation: disk.generation,
-                not_before: disk.not_before,
-                on_generation: disk.on_generation(),
-                listen,
-                advertise: SocketAddr::new(advertise.ip(), port),
-                seeds: seeds.to_vec(),
-                timing: config.timing.clone(),
-                limits: GossipLimits {
-                    max_datagram: settings.network_limits.max_datagram,
-                    ..GossipLimits::default()
-                },
-                network_limits: settings.network_limits.clone(),
-                advertised_within: config.advertised_within.clone(),
-                clock: settings.clock.clone(),
-                network: settings.network.clone(),
-                known: disk.members.clone(),
-            },
-            gossip_events.clone(),
-        )
-        .await;
-        match gossip {
-            Ok(gossip) => return Ok(Sockets { gossip, links }),
-            // The port was free for streams only: any other will do.
-            Err(GossipError::AddressInUse { .. })
-                if config.listen.port() == 0 && attempt < PORT_ATTEMPTS =>
-            {
-                links.shutdown().await;
-            }
-            Err(GossipError::AddressInUse { address }) => {
-                return Err(StartError::AddressInUse(address));
-            }
-            Err(GossipError::Bind { address, source }) => {
-                return Err(cannot_listen(address, source));
-            }
-            Err(error) => return Err(cannot_listen(listen, io::Error::other(error))),
-        }
-    }
-}
-
-fn cannot_listen(address: SocketAddr, source: io::Error) -> StartError {
-    match source.kind() {
-        io::ErrorKind::AddrInUse => StartError::AddressInUse(address),
-        _ => StartError::CannotListen { address, source },
-    }
-}
-
-/// The port that others reach: the one listened on, unless another was given.
-fn advertised_port(advertise: SocketAddr, links: &Links) -> u16 {
-    match advertise.port() {
-        0 => links.local_addr().port(),
-        port => port,
-    }
-}
-
-/// The address that others reach; its port may still be open.
-fn advertised(
-    listen: SocketAddr,
-    advertise: Option<SocketAddr>,
-    towards: Option<SocketAddr>,
-) -> Result<SocketAddr, StartError> {
-    if let Some(advertise) = advertise {
-        return Ok(advertise);
-    }
-    if !listen.ip().is_unspecified() {
-        return Ok(listen);
-    }
-    let own = towards.and_then(|peer| own_address_towards(peer).ok());
-    match own.filter(|own| !own.is_unspecified()) {
-        Some(own) => Ok(SocketAddr::new(own, listen.port())),
-        None => Err(StartError::NoAdvertisedAddress(listen)),
-    }
-}
-
-/// An address that belongs to nobody, and that the default route leads to.
-fn somewhere(listen: SocketAddr) -> SocketAddr {
-    match listen {
-        SocketAddr::V4(_) => (Ipv4Addr::new(192, 0, 2, 1), 9).into(),
-        SocketAddr::V6(_) => (Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), 9).into(),
-    }
-}
-
-/// Which of its addresses this host would send from. Nothing is sent.
-fn own_address_towards(peer: SocketAddr) -> io::Result<IpAddr> {
-    let any: SocketAddr = match peer {
-        SocketAddr::V4(_) => ([0, 0, 0, 0], 0).into(),
-        SocketAddr::V6(_) => ([0u16; 8], 0).into(),
-    };
-    let socket = std::net::UdpSocket::bind(any)?;
-    socket.connect(peer)?;
-    Ok(socket.local_addr()?.ip())
 }
 
 #[cfg(test)]
@@ -626,8 +442,8 @@ mod tests {
 
     use super::*;
     use crate::checkpoint::testing::header;
-    use crate::node::NodeEvent;
     use crate::node::control::pending::Written;
+    use crate::node::{NodeEvent, Seeds};
     use crate::test_support::{MemoryNetwork, TokioClock};
 
     async fn assembled() -> (Control, Inputs, mpsc::Sender<Command>) {

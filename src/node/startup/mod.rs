@@ -7,6 +7,7 @@ mod config;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod detached;
 pub(super) mod environment;
+mod listen;
 mod location;
 mod paused;
 pub(super) mod revision;

@@ -1,0 +1,242 @@
+//! Opens a node's sockets, and begins to look for its peers.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+
+use super::boot::EVENTS;
+use super::config::Config;
+use super::seeds::{Seeds, announce};
+use super::survey::Survey;
+use crate::gossip::{Gossip, GossipConfig, GossipError, GossipEvent, GossipLimits};
+use crate::link::{LinkConfig, LinkError, LinkEvent, LinkLimits, Links};
+use crate::node::control::discovery::{Discovery, Found, Named, Unanswered};
+use crate::node::control::disk::Disk;
+use crate::node::shared::error::StartError;
+use crate::post::Offices;
+use crate::rules::ids::SessionId;
+use crate::rules::time::Time;
+use crate::store::client::Client;
+
+/// How often a free port is looked for: another process can take it between its two sockets.
+const PORT_ATTEMPTS: usize = 16;
+
+pub(super) struct Listening {
+    pub(super) gossip: Gossip,
+    pub(super) links: Links,
+    /// The address at which peers reach both sockets.
+    pub(super) address: SocketAddr,
+    pub(super) discovery: Discovery,
+    /// The configured timing, without the wait for peers if the store lists none.
+    pub(super) timing: crate::Timing,
+    pub(super) inputs:
+        (mpsc::Receiver<GossipEvent>, mpsc::Receiver<LinkEvent>, mpsc::Receiver<Found>),
+}
+
+pub(super) async fn open(
+    config: &Config,
+    me: &SessionId,
+    disk: &Disk,
+    offices: &Arc<Offices>,
+    client: Option<Arc<Client>>,
+) -> Result<Listening, StartError> {
+    let (settings, network) = (&config.settings, config.settings.network.clone());
+    let mut seeds = settings.seeds.resolve(&*network).await?;
+    let (found_seeds, seed_inputs) = mpsc::channel(1);
+    let mut resolving = settings.seeds.keep_resolving(network.clone(), found_seeds.clone());
+    // A name may have addresses of both families, and a socket of IPv4 has no use for the other one.
+    let reached = seeds.iter().copied().find(|seed| config.listen.is_ipv6() || seed.is_ipv4());
+    let towards = match settings.seeds {
+        // The first node's name stands for nothing yet: which of its addresses the route out has.
+        Seeds::Dns(_) | Seeds::Store => reached.or_else(|| Some(somewhere(config.listen))),
+        _ => reached,
+    };
+    let advertise = advertised(config.listen, config.advertise, towards)?;
+
+    let (gossip_events, gossip_inputs) = mpsc::channel(EVENTS);
+    let (link_events, link_inputs) = mpsc::channel(EVENTS);
+    let events = (gossip_events, link_events);
+    let (gossip, links, address) =
+        open_sockets(config, me, (disk, offices), &seeds, advertise, events).await?;
+    offices.connect(me.clone(), links.mailer());
+    let mut timing = config.timing.clone();
+    if let Some(client) = client.clone().filter(|_| settings.seeds == Seeds::Store) {
+        let listed = announce(client, address, found_seeds.clone()).await?;
+        if listed.is_alone {
+            timing.solo_after = Duration::ZERO;
+        }
+        // The control loop probes them.
+        let _ = found_seeds.try_send(Found::Addresses(listed.addresses.clone()));
+        (seeds, resolving) = (listed.addresses, Some(listed.announcing));
+    }
+    let (last_stranger, stranger) = watch::channel(None);
+    let surveying = settings.rollout_rules().waits_for_cluster.then(|| {
+        let (seeds, store) = (settings.seeds.clone(), client);
+        let (prober, solo_after) = (links.prober(), config.timing.solo_after);
+        Survey { seeds, network, store, prober, solo_after, stranger }.spawn(found_seeds)
+    });
+    let needs = if config.voters.is_empty() { 1 } else { config.voters.quorum() - 1 };
+    let discovery = Discovery {
+        unanswered: None,
+        named: Named { addresses: seeds, needs },
+        survey: Vec::new(),
+        surveying,
+        last_stranger,
+        _resolving: resolving,
+    };
+    let inputs = (gossip_inputs, link_inputs, seed_inputs);
+    Ok(Listening { gossip, links, address, discovery, timing, inputs })
+}
+
+/// The warning that is due if no seed answers within the failure timeout.
+pub(super) fn unanswered(config: &Config, found: &[SocketAddr], now: Time) -> Option<Unanswered> {
+    let (seeds, until) = (&config.settings.seeds, now + config.timing.silence_floor);
+    (seeds.any() || !found.is_empty()).then(|| Unanswered { tried: seeds.tried(found), until })
+}
+
+/// After that long a link over which nothing comes is cut: well before its peer may be given up.
+pub(super) fn dead_after(timing: &crate::Timing) -> Duration {
+    timing.silence_floor / 2
+}
+
+/// Often enough for a peer that does not state its patience: a ping can come that late again after something else was said,
+/// and such a peer may be less patient than this node.
+fn ping_every(timing: &crate::Timing) -> Duration {
+    (dead_after(timing) / 5).min(Duration::from_millis(150))
+}
+
+/// Opens the stream listener first: whoever hears our datagrams may connect at once, and a refusal
+/// would look like a death. Also returns the advertised address, with its port.
+async fn open_sockets(
+    config: &Config,
+    me: &SessionId,
+    (disk, mail): (&Disk, &Arc<Offices>),
+    seeds: &[SocketAddr],
+    advertise: SocketAddr,
+    (gossip_events, link_events): (mpsc::Sender<GossipEvent>, mpsc::Sender<LinkEvent>),
+) -> Result<(Gossip, Links, SocketAddr), StartError> {
+    let settings = &config.settings;
+    let mut attempt = 0;
+    loop {
+        attempt += 1;
+        let links = Links::start(
+            LinkConfig {
+                cluster: settings.cluster.clone(),
+                keyring: config.keyring.clone(),
+                session: me.clone(),
+                listen: config.listen,
+                advertise,
+                limits: LinkLimits {
+                    dead_after: dead_after(&config.timing),
+                    ping_every: ping_every(&config.timing),
+                    unauthenticated: settings.network_limits.handshakes,
+                    unauthenticated_of_source: settings.network_limits.source_handshakes,
+                    connections_of_source: settings.network_limits.source_connections,
+                    ..LinkLimits::default()
+                },
+                advertised_within: config.advertised_within.clone(),
+                clock: settings.clock.clone(),
+                network: settings.network.clone(),
+                mail: mail.clone(),
+            },
+            link_events.clone(),
+        )
+        .await
+        .map_err(|error| {
+            let LinkError::Listen { address, source } = error;
+            cannot_listen(address, source)
+        })?;
+        let listen = links.local_addr();
+        let port = if advertise.port() == 0 { listen.port() } else { advertise.port() };
+        let address = SocketAddr::new(advertise.ip(), port);
+        let gossip = Gossip::start(
+            GossipConfig {
+                cluster: settings.cluster.clone(),
+                keyring: config.keyring.clone(),
+                session: me.clone(),
+                generation: disk.generation,
+                not_before: disk.not_before,
+                on_generation: disk.on_generation(),
+                listen,
+                advertise: address,
+                seeds: seeds.to_vec(),
+                timing: config.timing.clone(),
+                limits: GossipLimits {
+                    max_datagram: settings.network_limits.max_datagram,
+                    ..GossipLimits::default()
+                },
+                network_limits: settings.network_limits.clone(),
+                advertised_within: config.advertised_within.clone(),
+                clock: settings.clock.clone(),
+                network: settings.network.clone(),
+                known: disk.members.clone(),
+            },
+            gossip_events.clone(),
+        )
+        .await;
+        match gossip {
+            Ok(gossip) => return Ok((gossip, links, address)),
+            // The port was free for streams only: any other will do.
+            Err(GossipError::AddressInUse { .. })
+                if config.listen.port() == 0 && attempt < PORT_ATTEMPTS =>
+            {
+                links.shutdown().await;
+            }
+            Err(GossipError::AddressInUse { address }) => {
+                return Err(StartError::AddressInUse(address));
+            }
+            Err(GossipError::Bind { address, source }) => {
+                return Err(cannot_listen(address, source));
+            }
+            Err(error) => return Err(cannot_listen(listen, io::Error::other(error))),
+        }
+    }
+}
+
+fn cannot_listen(address: SocketAddr, source: io::Error) -> StartError {
+    match source.kind() {
+        io::ErrorKind::AddrInUse => StartError::AddressInUse(address),
+        _ => StartError::CannotListen { address, source },
+    }
+}
+
+/// The address that others reach; its port may still be open.
+fn advertised(
+    listen: SocketAddr,
+    advertise: Option<SocketAddr>,
+    towards: Option<SocketAddr>,
+) -> Result<SocketAddr, StartError> {
+    if let Some(advertise) = advertise {
+        return Ok(advertise);
+    }
+    if !listen.ip().is_unspecified() {
+        return Ok(listen);
+    }
+    let own = towards.and_then(|peer| own_address_towards(peer).ok());
+    match own.filter(|own| !own.is_unspecified()) {
+        Some(own) => Ok(SocketAddr::new(own, listen.port())),
+        None => Err(StartError::NoAdvertisedAddress(listen)),
+    }
+}
+
+/// An address that belongs to nobody, and that the default route leads to.
+fn somewhere(listen: SocketAddr) -> SocketAddr {
+    match listen {
+        SocketAddr::V4(_) => (Ipv4Addr::new(192, 0, 2, 1), 9).into(),
+        SocketAddr::V6(_) => (Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), 9).into(),
+    }
+}
+
+/// Which of its addresses this host would send from. Nothing is sent.
+fn own_address_towards(peer: SocketAddr) -> io::Result<IpAddr> {
+    let any: SocketAddr = match peer {
+        SocketAddr::V4(_) => ([0, 0, 0, 0], 0).into(),
+        SocketAddr::V6(_) => ([0u16; 8], 0).into(),
+    };
+    let socket = std::net::UdpSocket::bind(any)?;
+    socket.connect(peer)?;
+    Ok(socket.local_addr()?.ip())
+}
