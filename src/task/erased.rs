@@ -143,21 +143,22 @@ pub(crate) struct Writing {
 }
 
 impl Writing {
-    /// The state in the version wanted, if that is not the newest and the task can write it.
-    pub(crate) fn downgraded(
+    /// Encodes a state in `version` if `downgrade` can write that, and otherwise in the newest.
+    pub(crate) fn write<S: Serialize>(
         &self,
+        state: &S,
         reads: Versions,
         downgrade: impl FnOnce(u32) -> Result<Option<Vec<u8>>>,
-    ) -> Result<Option<(u32, Bytes)>> {
+    ) -> Result<(u32, Bytes)> {
         let version = self.version.load(Ordering::Relaxed);
-        if version >= reads.newest || !reads.reads(version) {
-            return Ok(None);
+        if version < reads.newest
+            && reads.reads(version)
+            && let Some(older) = downgrade(version)?
+        {
+            codec::check_len(older.len(), Value::State, &self.limits).map_err(Error::stuck)?;
+            return Ok((version, older.into()));
         }
-        let Some(state) = downgrade(version)? else {
-            return Ok(None);
-        };
-        codec::check_len(state.len(), Value::State, &self.limits).map_err(Error::stuck)?;
-        Ok(Some((version, state.into())))
+        Ok((reads.newest, encode(state, Value::State, &self.limits)?))
     }
 }
 
@@ -372,11 +373,7 @@ impl<T: Task> Instance for Stepping<T> {
 /// A state in the version that is written now.
 fn write<T: Task>(task: &T, state: &T::State, writing: &Writing) -> Result<(u32, Bytes)> {
     let reads = Versions { oldest: T::OLDEST_STATE_VERSION, newest: T::STATE_VERSION };
-    let downgrade = |to| task.downgrade(to, state);
-    if let Some(older) = writing.downgraded(reads, downgrade)? {
-        return Ok(older);
-    }
-    Ok((T::STATE_VERSION, encode(state, Value::State, &writing.limits)?))
+    writing.write(state, reads, |to| task.downgrade(to, state))
 }
 
 /// Encodes what the user's code made. No later attempt would make it smaller; another build may.

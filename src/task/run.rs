@@ -418,10 +418,7 @@ impl<R: Run> Stage<R> {
 /// Encodes a state, and says in which version.
 fn write<R: Run>(run: &R, state: &R::State, writing: &Writing) -> Result<(u32, Bytes)> {
     let reads = Versions { oldest: R::OLDEST_STATE_VERSION, newest: R::STATE_VERSION };
-    match writing.downgraded(reads, |to| run.downgrade(to, state))? {
-        Some(older) => Ok(older),
-        None => Ok((R::STATE_VERSION, encode(state, Value::State, &writing.limits)?)),
-    }
+    writing.write(state, reads, |to| run.downgrade(to, state))
 }
 
 impl<R: Run> Instance for Suspended<R> {
