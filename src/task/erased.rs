@@ -73,12 +73,7 @@ pub struct Erased(pub(crate) Arc<dyn AnyKind>);
 /// A registered kind.
 pub(crate) trait AnyKind: std::any::Any + Send + Sync {
     fn versions(&self) -> Versions;
-    fn retry(&self) -> Retry;
-    fn times(&self) -> Times;
-    fn max_running(&self) -> Option<usize>;
-    fn mode(&self) -> Option<Mode>;
-    fn pin(&self) -> bool;
-    fn lazy_encoding(&self) -> bool;
+    fn settings(&self) -> KindSettings;
 
     fn is_flow(&self) -> bool {
         false
@@ -126,13 +121,18 @@ pub(crate) trait AnyKind: std::any::Any + Send + Sync {
     }
 }
 
-/// The time limits and the retention of a kind, where it has any.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Times {
-    pub(crate) step: Option<Duration>,
-    pub(crate) run: Option<Duration>,
+/// The settings of a kind. Each field holds the result of the [`Task`] method of the same name.
+#[derive(Clone, Default)]
+pub(crate) struct KindSettings {
+    pub(crate) retry: Retry,
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) run_timeout: Option<Duration>,
     pub(crate) retention: Option<Duration>,
-    pub(crate) idle: Option<Duration>,
+    pub(crate) idle_after: Option<Duration>,
+    pub(crate) max_running: Option<usize>,
+    pub(crate) mode: Option<Mode>,
+    pub(crate) lazy_encoding: bool,
+    pub(crate) pin: bool,
 }
 
 /// How states are written.
@@ -144,21 +144,22 @@ pub(crate) struct Writing {
 }
 
 impl Writing {
-    /// The state in the version wanted, if that is not the newest and the task can write it.
-    pub(crate) fn downgraded(
+    /// Encodes a state in `version` if `downgrade` can write that, and otherwise in the newest.
+    pub(crate) fn write<S: Serialize>(
         &self,
+        state: &S,
         reads: Versions,
         downgrade: impl FnOnce(u32) -> Result<Option<Vec<u8>>>,
-    ) -> Result<Option<(u32, Bytes)>> {
+    ) -> Result<(u32, Bytes)> {
         let version = self.version.load(Ordering::Relaxed);
-        if version >= reads.newest || !reads.reads(version) {
-            return Ok(None);
+        if version < reads.newest
+            && reads.reads(version)
+            && let Some(older) = downgrade(version)?
+        {
+            codec::check_len(older.len(), Value::State, &self.limits).map_err(Error::stuck)?;
+            return Ok((version, older.into()));
         }
-        let Some(state) = downgrade(version)? else {
-            return Ok(None);
-        };
-        codec::check_len(state.len(), Value::State, &self.limits).map_err(Error::stuck)?;
-        Ok(Some((version, state.into())))
+        Ok((reads.newest, encode(state, Value::State, &self.limits)?))
     }
 }
 
@@ -286,33 +287,18 @@ impl<T: Task> AnyKind for Stepped<T> {
         Versions { oldest: T::OLDEST_STATE_VERSION, newest: T::STATE_VERSION }
     }
 
-    fn retry(&self) -> Retry {
-        self.0.retry()
-    }
-
-    fn times(&self) -> Times {
-        Times {
-            step: self.0.timeout(),
-            run: self.0.run_timeout(),
+    fn settings(&self) -> KindSettings {
+        KindSettings {
+            retry: self.0.retry(),
+            timeout: self.0.timeout(),
+            run_timeout: self.0.run_timeout(),
             retention: self.0.retention(),
-            idle: self.0.idle_after(),
+            idle_after: self.0.idle_after(),
+            max_running: self.0.max_running(),
+            mode: self.0.mode(),
+            lazy_encoding: self.0.lazy_encoding(),
+            pin: self.0.pin(),
         }
-    }
-
-    fn max_running(&self) -> Option<usize> {
-        self.0.max_running()
-    }
-
-    fn mode(&self) -> Option<Mode> {
-        self.0.mode()
-    }
-
-    fn lazy_encoding(&self) -> bool {
-        self.0.lazy_encoding()
-    }
-
-    fn pin(&self) -> bool {
-        self.0.pin()
     }
 
     fn open(
@@ -388,11 +374,7 @@ impl<T: Task> Instance for Stepping<T> {
 /// A state in the version that is written now.
 fn write<T: Task>(task: &T, state: &T::State, writing: &Writing) -> Result<(u32, Bytes)> {
     let reads = Versions { oldest: T::OLDEST_STATE_VERSION, newest: T::STATE_VERSION };
-    let downgrade = |to| task.downgrade(to, state);
-    if let Some(older) = writing.downgraded(reads, downgrade)? {
-        return Ok(older);
-    }
-    Ok((T::STATE_VERSION, encode(state, Value::State, &writing.limits)?))
+    writing.write(state, reads, |to| task.downgrade(to, state))
 }
 
 /// Encodes what the user's code made. No later attempt would make it smaller; another build may.

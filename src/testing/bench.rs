@@ -30,7 +30,7 @@ use crate::rules::message::Refusal;
 use crate::rules::mode::Mode;
 use crate::rules::timing::Timing;
 use crate::rules::undo::is_pending;
-use crate::task::{Kinds, Past, Permit, Runner, RunnerConfig, Throttle};
+use crate::task::{Kinds, Launch, Past, Permit, Runner, RunnerConfig, Throttle};
 
 /// The wall clock at the start of every run: 2030-01-01T00:00:00Z.
 const START_MS: u64 = 1_893_456_000_000;
@@ -276,7 +276,7 @@ impl Bench {
         {
             task.commits.truncate(last + 1);
         }
-        task.lazy_encoding = kinds.get(kind).is_some_and(|kind| kind.lazy_encoding);
+        task.lazy_encoding = kinds.get(kind).is_some_and(|kind| kind.settings.lazy_encoding);
         task.epoch.0 += 1;
         let ((host, office), probe) = (self.node.host(), Arc::clone(&self.probe));
         let config = RunnerConfig {
@@ -319,8 +319,8 @@ impl Bench {
                 .narrate(format!("{name} resumes on node {} at step {step}", task.epoch.0));
         }
         let lease = Lease { epoch: task.epoch, session: self.node.node.session().clone() };
-        runner.expect(name, Past { is_cancelled: task.is_cancelled, ..past });
-        runner.start(task.spec.clone(), lease, from, lineage, seq);
+        let (spec, past) = (task.spec.clone(), Past { is_cancelled: task.is_cancelled, ..past });
+        runner.start(Launch { spec, lease, from, lineage, seq, past, arrival: None });
         (task.copy, task.end, task.dropping) = (Some((build, runner)), None, None);
         self.publish(name);
     }

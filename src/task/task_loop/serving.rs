@@ -28,7 +28,7 @@ impl TaskLoop {
         let inbox = &self.cx.shared().inbox;
         inbox.open_desk();
         let has_ledger = self.wires.hold.as_ref().is_some_and(|it| it.client().has_ledger());
-        if let Some(after) = self.manners.idle_after.filter(|_| has_ledger) {
+        if let Some(after) = self.settings.idle_after.filter(|_| has_ledger) {
             inbox.idle_after(after, after.max(STAY));
         }
     }
@@ -103,7 +103,7 @@ impl TaskLoop {
 
     /// Whether further steps may begin for the open calls, and until when the task waits for them.
     fn time_to_serve(&mut self, began: Time) -> (bool, Time) {
-        let grace = began + self.manners.closure_grace;
+        let grace = began + self.cx.shared().stop_grace;
         match self.obey().0 {
             Some(Halt::By(end)) if self.cx.draining() => (true, end.min(grace)),
             // The task is paused or cancelled, or another copy continues.
