@@ -129,7 +129,7 @@ fn only_the_backend_and_a_few_listed_parts_ask_about_the_store() {
         let asking = askers.extract_if(.., |name| name.starts_with(part)).count();
         assert!(asking > 0, "{part} no longer asks: remove it from the list ({reason})");
     }
-    assert_eq!(askers, [""; 0], "add a method to `Backend` instead");
+    assert_eq!(askers, [""; 0], "add a method to `Operations` or `Inspection` instead");
 }
 
 /// A small crate with one file under test.

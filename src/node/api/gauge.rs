@@ -45,7 +45,7 @@ pub(in crate::node) async fn gauge(node: WeakNode) {
             metrics::inactive(kind, *state, 0);
         }
         shown.iter().for_each(|((kind, state), runs)| metrics::inactive(kind, *state, *runs));
-        let saving = node.backend().save_samples();
+        let saving = node.backend().without_waits().save_samples();
         drop(node);
         saving.await;
     }

@@ -263,7 +263,8 @@ impl<T> Handle<T> {
     /// The same as for [`Handle::pause`]. Returns [`HandleError::Refused`] if the run has not ended,
     /// if it has [undos](crate::flow::Call::undo) pending, if its store cannot record dismissals, or, without a store, while a node runs an older release.
     pub async fn dismiss(&self) -> Result<(), HandleError> {
-        self.node.backend().dismiss(self.task()?).await
+        let task = self.task()?;
+        self.node.backend().call(Some(&task.name), |it| it.dismiss(task)).await
     }
 
     /// Like [`Handle::cancel`], but the run ends without its remaining [undos](crate::flow::Call::undo).

@@ -1,4 +1,4 @@
-//! Pauses and rates for the whole cluster (Rule 34). `Backend::change_controls` records them.
+//! Pauses and rates for the whole cluster (Rule 34). `Operations::change_controls` records them.
 
 use crate::error::one_line;
 use crate::inspect::Happened;
@@ -98,7 +98,7 @@ impl Node {
         if !self.local().board.controls.get().has_capacity_for(&change) {
             return Err(ControlError::TooMany);
         }
-        self.backend().change_controls(change).await?;
+        self.backend().call(None, |it| it.change_controls(change)).await?;
         // The change stands, even if this node has closed since.
         let _ = self.local().record(None, Happened::Ordered { order, node: None }).await;
         Ok(())

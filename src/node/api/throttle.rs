@@ -81,7 +81,7 @@ async fn reserve(
     rate: Rate,
     wanted: u32,
 ) -> Option<(Permits, Instant)> {
-    node.upgrade()?.backend().reserve(key, rate, wanted).await
+    node.upgrade()?.backend().without_waits().reserve(key, rate, wanted).await
 }
 
 /// Keeps a group's queued tasks from starting, while its waiting tasks would fill this node's slots.
@@ -94,7 +94,7 @@ async fn hold_back(node: WeakNode, board: Arc<Board>, group: Group, default: Rat
         let delay = (backlog / 2).clamp(SHORT_WAIT, MAX_HOLD_BACK);
         let renewal = Instant::now() + delay / 2;
         if let Some(node) = node.upgrade() {
-            node.backend().hold_back(kind, key, delay).await;
+            node.backend().without_waits().hold_back(kind, key, delay).await;
         }
         sleep_until(renewal).await;
     }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use uuid::Uuid;
 
-use super::Backend;
 use super::store::{self, StoreAccess, StoreBackend};
 use super::task::TaskRef;
+use super::{Inspection, Operations};
 use crate::node::shared::error::{HandleError, RunError};
 use crate::node::shared::local::LocalNode;
 use crate::node::shared::records::{ended, summary};
@@ -18,12 +18,14 @@ use crate::store::{Answer, End, Enqueue, Record, Status, Summary, Write};
 
 pub(super) struct BasicBackend(pub(super) StoreAccess);
 
-#[async_trait]
-impl Backend for BasicBackend {
+impl Inspection for BasicBackend {
     fn node(&self) -> &Arc<LocalNode> {
         &self.0.node
     }
+}
 
+#[async_trait]
+impl Operations for BasicBackend {
     async fn start(&self, spec: Spec, again: bool) -> Result<TaskRef, RunError> {
         store::start(self, spec, again).await
     }

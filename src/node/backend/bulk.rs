@@ -50,10 +50,12 @@ impl dyn Backend {
     ) -> (Name, Result<(), HandleError>) {
         let task = TaskRef::named(self.node(), name);
         let result = match (command, inactive) {
-            (BulkCommand::Cancel, Some(summary)) => self.cancel_inactive(summary).await,
+            (BulkCommand::Cancel, Some(summary)) => {
+                self.call(Some(&task.name), |it| it.cancel_inactive(summary)).await
+            }
             (BulkCommand::Cancel, None) => self.cancel_active(&task).await,
             (BulkCommand::Retry, _) => retries.retry(&task).await,
-            (BulkCommand::Dismiss, _) => self.dismiss(&task).await,
+            (BulkCommand::Dismiss, _) => self.call(Some(&task.name), |it| it.dismiss(&task)).await,
             (BulkCommand::Pause, _) => self.command(&task, Want::Pause).await,
             (BulkCommand::Resume, _) => self.command(&task, Want::Run).await,
         };

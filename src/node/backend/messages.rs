@@ -32,7 +32,7 @@ const REPEAT: Duration = Duration::from_secs(600);
 /// more bytes than this, or if its call's number is further above the floor.
 const CONFIRM: (usize, u64) = (4 << 10, 512);
 
-/// The answer to [`Backend::wake`].
+/// The answer to [`super::Operations::wake`].
 pub(crate) enum Wake {
     /// A node will have the task without an operator's help.
     Coming,

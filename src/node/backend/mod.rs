@@ -10,7 +10,9 @@
 //! | `NodeBuilder::queue` | `queue/` | as in `cluster/` | as in `cluster/` |
 //! | none of these | `cluster/` | `cluster/commands.rs` | `cluster/pauses.rs` |
 //!
-//! The other files hold the steps that all backends share, as methods of `dyn Backend`.
+//! Each backend implements [`Operations`] and [`Inspection`]. `importing.rs` routes the calls while a
+//! cluster moves to a ledger. The other files hold the steps that all backends share, as methods of
+//! `dyn Backend`.
 
 mod basic;
 pub(super) mod bulk;
@@ -20,6 +22,7 @@ mod family;
 pub(super) mod feed;
 mod importing;
 pub(super) mod inbox;
+mod inspection;
 mod ledger;
 pub(crate) mod life;
 pub(super) mod messages;
@@ -33,19 +36,21 @@ mod store;
 pub(super) mod task;
 mod undo;
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use self::basic::BasicBackend;
 use self::cluster::ClusterBackend;
 use self::importing::ImportingBackend;
-use self::ledger::LedgerBackend;
+pub(crate) use self::inspection::{Committed, Inspection, Sampled};
+use self::ledger::{LedgerBackend, Sleepers};
 use self::messages::Wake;
 use self::queue::QueueBackend;
 use self::retry::{Failure, Found};
@@ -53,38 +58,30 @@ use self::starts::NewRun;
 use self::store::StoreAccess;
 use self::task::TaskRef;
 use crate::inspect::bulk::Pass;
-use crate::inspect::{BulkCommand, BulkProgress, TaskInfo, Trouble};
+use crate::inspect::{BulkCommand, BulkProgress};
 use crate::node::shared::error::{
     ControlError, HandleError, NodeClosed, OutputError, RunError, SignalError,
 };
 use crate::node::shared::local::LocalNode;
 use crate::node::shared::records::is_in_ledger;
-use crate::node::shared::unlinked::Unlinked;
 use crate::registry::{Entry, TaskState};
-use crate::rules::branch::{Header, Progress};
+use crate::rules::branch::Header;
 use crate::rules::claim::{Spec, Want};
 use crate::rules::controls::ControlChange;
-use crate::rules::ids::{Kind, Name, SessionId};
+use crate::rules::ids::{Kind, Name};
 use crate::rules::import::ImportStage;
 use crate::rules::inbox::StoredSignal;
 use crate::rules::nodes::Nodes;
 use crate::rules::rates::{Permits, Rate};
-use crate::rules::timeline::{CommandLog, FlowRecord};
 use crate::store::client::{Client, session_of};
-use crate::store::{ActiveRuns, Count, Enqueue, Filter, Listing, Record, Sample, Summary};
+use crate::store::{Enqueue, Filter, Record, Summary};
 use crate::task::Cx;
-use crate::task::codec::Limits;
 
 /// The parts of a `Node`. The node ends when this value is dropped.
 pub(crate) struct Inner {
     pub(crate) local: Arc<LocalNode>,
-    backend: Chosen,
+    backend: Box<dyn Backend>,
     feeds: feed::Feeds,
-}
-
-enum Chosen {
-    Fixed(Box<dyn Backend>),
-    Ledger(Box<ImportingBackend>),
 }
 
 impl Inner {
@@ -96,24 +93,23 @@ impl Inner {
     ) -> Self {
         let local = Arc::new(local);
         let store = store.map(|client| StoreAccess { node: local.clone(), client });
-        let backend = match (store, QueueBackend::new(&local)) {
+        let backend: Box<dyn Backend> = match (store, QueueBackend::new(&local)) {
             (Some(store), Some(nodes)) if store.client.has_ledger() => {
                 let (ledger, undecided_until) =
                     (LedgerBackend(store), local.started + joins_within);
-                Chosen::Ledger(Box::new(ImportingBackend { nodes, ledger, undecided_until }))
+                Box::new(ImportingBackend { nodes, ledger, undecided_until })
             }
-            (Some(store), _) => Chosen::Fixed(Box::new(BasicBackend(store))),
-            (None, Some(queue)) if queue.is_registered() => Chosen::Fixed(Box::new(queue)),
-            (None, _) => Chosen::Fixed(Box::new(ClusterBackend(local.clone()))),
+            (Some(store), _) => Box::new(BasicBackend(store)),
+            (None, Some(queue)) if queue.is_registered() => Box::new(queue),
+            (None, _) => Box::new(ClusterBackend(local.clone())),
         };
         Self { local, backend, feeds: feed::Feeds::default() }
     }
 
     pub(crate) fn backend(&self) -> &dyn Backend {
-        match &self.backend {
-            Chosen::Fixed(backend) => &**backend,
-            Chosen::Ledger(it) if it.import().stage() == ImportStage::Done => &it.ledger,
-            Chosen::Ledger(it) => &**it,
+        match self.importing() {
+            Some(it) if it.import().stage() == ImportStage::Done => &it.ledger,
+            _ => &*self.backend,
         }
     }
 
@@ -128,17 +124,14 @@ impl Inner {
         self.importing().is_some_and(|it| it.import().state().switched_ms >= Some(unix_ms))
     }
 
-    /// Both backends of a node with a ledger.
     fn importing(&self) -> Option<&ImportingBackend> {
-        match &self.backend {
-            Chosen::Fixed(_) => None,
-            Chosen::Ledger(it) => Some(it),
-        }
+        self.backend.importing()
     }
 
-    /// The backend for inboxes and forwarders, which serve the calls that an import waits for.
-    fn backend_without_waits(&self) -> &dyn Backend {
-        self.importing().map_or_else(|| self.backend(), ImportingBackend::current)
+    /// Checks the sleepers in a ledger against this build, until the node ends. The future does not
+    /// keep the node alive.
+    pub(crate) fn check_sleepers(&self) -> impl Future<Output = Option<()>> + use<> {
+        OptionFuture::from(self.importing().map(|it| Sleepers::new(&it.ledger).run()))
     }
 
     /// Completes when an import enters its next stage. The future does not keep the node alive.
@@ -156,20 +149,50 @@ impl Inner {
     }
 }
 
-/// The operations that depend on where runs are recorded.
+/// Hides where runs are recorded. A task is *inactive* while no node has it: it is queued, sleeps in
+/// the store, or has ended.
 ///
-/// Each default is what the nodes do among themselves, with neither a store nor a queue. A task is
-/// *inactive* while no node has it: it is queued, sleeps in the store, or has ended.
-#[async_trait]
-pub(crate) trait Backend: AsBackend + Send + Sync + 'static {
-    fn node(&self) -> &Arc<LocalNode>;
+/// A `dyn Backend` dereferences to its [`Inspection`], and its method `call` runs one of the
+/// [`Operations`]. During an import, both choose between the nodes and the ledger for each call.
+pub(crate) trait Backend: Send + Sync + 'static {
+    /// The backend that has the records at this moment. An import neither delays its operations nor
+    /// waits for them. Inboxes and forwarders need that, because they serve the calls that it waits for.
+    fn without_waits(&self) -> &dyn Operations;
 
-    // Starts.
+    /// Gives access to the shared steps, which are compiled once for all backends.
+    fn as_dyn(&self) -> &dyn Backend;
 
-    /// The size limits for a new run of a kind.
-    fn limits(&self, _kind: &Kind) -> Limits {
-        self.node().kinds.limits()
+    /// Both backends of a node with a ledger.
+    fn importing(&self) -> Option<&ImportingBackend> {
+        None
     }
+}
+
+impl<B: Operations> Backend for B {
+    fn without_waits(&self) -> &dyn Operations {
+        self
+    }
+
+    fn as_dyn(&self) -> &dyn Backend {
+        self
+    }
+}
+
+impl Deref for dyn Backend {
+    type Target = dyn Inspection;
+
+    fn deref(&self) -> &Self::Target {
+        self.without_waits()
+    }
+}
+
+/// The calls that change a run's record, or that need all of it. An import delays them, so callers
+/// reach them through `call`, a method of `dyn Backend`.
+///
+/// Each default is what the nodes do among themselves, with neither a store nor a queue.
+#[async_trait]
+pub(crate) trait Operations: Inspection {
+    // Starts.
 
     /// Starts a run now, or joins the name's run. With `again`, an ended run is replaced.
     async fn start(&self, spec: Spec, again: bool) -> Result<TaskRef, RunError> {
@@ -270,56 +293,9 @@ pub(crate) trait Backend: AsBackend + Send + Sync + 'static {
         inbox::forward(self.as_dyn(), next, signal).await
     }
 
-    /// The number of a run's unread signals, and whether they fill its inbox. `None` without an answer.
-    async fn unread_signals(&self, info: &TaskInfo) -> Option<(usize, bool)> {
-        inbox::unread_signals(self.as_dyn(), info).await
-    }
-
-    /// Checks the sleepers that no node has against this build, until the node ends. The future does
-    /// not keep the node alive.
-    fn check_sleepers(&self) -> BoxFuture<'static, ()> {
-        Box::pin(async {})
-    }
-
     /// Brings a sleeping task back for a message. `None` if tasks sleep only on nodes.
     async fn wake(&self, _task: &TaskRef) -> Option<Wake> {
         None
-    }
-
-    /// The checkpoint in a run's row.
-    async fn stored_checkpoint(
-        &self,
-        _name: &Name,
-        _run: Uuid,
-    ) -> Result<Option<(Header, Bytes)>, RunError> {
-        Ok(None)
-    }
-
-    /// The progress in the run's record. `None` if there is no such record, or no answer.
-    async fn committed_progress(&self, _task: &TaskRef) -> Option<Committed> {
-        None
-    }
-
-    /// Whether the store does not answer.
-    fn is_unavailable(&self) -> bool {
-        false
-    }
-
-    // Nodes without a link.
-
-    /// The nodes that use the same store, and that gossip does not reach. Empty without an answer.
-    async fn unlinked(&self) -> Vec<Unlinked> {
-        Vec::new()
-    }
-
-    /// Whether there may be such nodes. The answer needs no request, and can be a second old.
-    fn may_have_unlinked(&self) -> bool {
-        false
-    }
-
-    /// Lists and counts the tasks that those nodes have.
-    async fn list_active(&self, _on: &[Unlinked], _: &Filter) -> Result<ActiveRuns, RunError> {
-        Ok(ActiveRuns::default())
     }
 
     // Many tasks.
@@ -328,12 +304,6 @@ pub(crate) trait Backend: AsBackend + Send + Sync + 'static {
     async fn check_bulk(&self, _command: BulkCommand) -> Result<(), RunError> {
         // An absent node may have tasks that match the filter.
         self.node().restart_wait().await.map_or(Ok(()), |why| Err(RunError::Refused(why)))
-    }
-
-    /// Whether [`Self::command_all`] reaches every task that [has a row](Self::has_row): also one that a
-    /// node has, and for a pause one that is queued.
-    async fn commands_all_rows(&self) -> Result<bool, NodeClosed> {
-        Ok(false)
     }
 
     /// Gives a command to one batch of the inactive tasks that match a filter. Returns the last
@@ -360,6 +330,8 @@ pub(crate) trait Backend: AsBackend + Send + Sync + 'static {
         cluster::pauses::change_controls(self.node(), change).await
     }
 
+    // These need no record, so callers use `Backend::without_waits`.
+
     /// Reserves turns under a key's rate. Also returns when the request left this node. `None` if
     /// no answer came.
     async fn reserve(&self, key: &Name, rate: Rate, wanted: u32) -> Option<(Permits, Instant)> {
@@ -371,101 +343,9 @@ pub(crate) trait Backend: AsBackend + Send + Sync + 'static {
     /// because the caller repeats the request.
     async fn hold_back(&self, _kind: &Kind, _key: &Name, _delay: Duration) {}
 
-    // Inspection.
-
-    /// Lists inactive tasks.
-    async fn list(&self, _filter: &Filter) -> Result<Listing, RunError> {
-        Ok(Listing::default())
-    }
-
-    /// Counts the tasks that [`Self::list`] lists.
-    async fn count(&self) -> Result<Vec<Count>, RunError> {
-        Ok(Vec::new())
-    }
-
-    /// The trouble to show when [`Self::count`] has failed, if failed tasks can be hidden by that.
-    fn trouble_without_counts(&self) -> Option<Trouble> {
-        None
-    }
-
-    /// Whether the backend has a row for this task that it keeps current in every stage.
-    fn has_row(&self, _entry: &Entry) -> bool {
-        false
-    }
-
-    /// The summary of that row, if it comes within a second.
-    async fn row(&self, _name: &Name) -> Option<Summary> {
-        None
-    }
-
-    /// Has the peers send their quiet runs (Rule 30): all of them, or only a name that a session has.
-    async fn fetch_quiet_runs(&self, _only: Option<(SessionId, Name)>) {}
-
-    /// As [`Self::row`], for a task that a node has. Does not wait for a store that is unavailable.
-    async fn row_of_active(&self, _name: &Name) -> Option<Summary> {
-        None
-    }
-
-    /// The task's last saved state. `has_record` says whether [`Self::record`] has found the run.
-    async fn state(
-        &self,
-        task: &TaskRef,
-        info: &TaskInfo,
-        _has_record: bool,
-    ) -> Result<Option<Bytes>, HandleError> {
-        cluster::inspect::state(task, info).await
-    }
-
-    /// The header of the last checkpoint of a task that has no loop.
-    async fn last_header(&self, task: &TaskRef, info: &TaskInfo) -> Option<Header> {
-        cluster::inspect::last_header(task, info).await
-    }
-
-    /// The record of a flow that has ended, unless only its node has it.
-    async fn flow_record(&self, info: &TaskInfo) -> Option<FlowRecord> {
-        cluster::inspect::flow_record(self.node(), info).await
-    }
-
-    /// The commands of a run, if the nodes do not log them.
-    async fn commands(&self, _: &TaskInfo) -> Option<CommandLog> {
-        None
-    }
-
-    /// The whole cluster's numbers for the charts, in periods of `minutes` from the minute `first`.
-    async fn samples(&self, first: u32, minutes: u32) -> Result<Sampled, RunError> {
-        let samples = cluster::inspect::samples(self.node(), first, minutes).await?;
-        Ok(Sampled { samples, from_store: false })
-    }
-
     /// Saves this node's numbers for the charts. The future does not keep the node alive.
     fn save_samples(&self) -> BoxFuture<'static, ()> {
         Box::pin(async {})
-    }
-}
-
-/// The answer to [`Backend::committed_progress`].
-pub(crate) struct Committed {
-    /// `None` if the record has no checkpoint.
-    pub(crate) progress: Option<Progress>,
-    /// `None` while a node has the task.
-    pub(crate) state: Option<TaskState>,
-}
-
-/// The answer to [`Backend::samples`].
-pub(crate) struct Sampled {
-    pub(crate) samples: Vec<Sample>,
-    /// Whether the numbers outlive the nodes.
-    pub(crate) from_store: bool,
-}
-
-/// Lets the defaults of [`Backend`] call the shared steps, which are compiled once for all backends.
-pub(crate) trait AsBackend {
-    fn as_dyn(&self) -> &dyn Backend;
-}
-
-impl<B: Backend> AsBackend for B {
-    fn as_dyn(&self) -> &dyn Backend {
-        self
     }
 }
 
@@ -497,7 +377,7 @@ impl dyn Backend {
         }
     }
 
-    /// Whether [`Backend::list`] has this task too, so that the entry would be a second mention.
+    /// Whether [`Inspection::list`] has this task too, so that the entry would be a second mention.
     pub(crate) fn lists(&self, entry: &Entry) -> bool {
         self.has_row(entry) && is_in_ledger(entry)
     }

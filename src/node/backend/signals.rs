@@ -41,7 +41,8 @@ impl dyn Backend {
             return Err(SignalError::OlderNode(older));
         }
         self.node().until_resumed().await.map_err(RunError::Refused)?;
-        self.forward(next, signal).await
+        let name = next.0.name.clone();
+        self.call_with_signal(&name, |it| it.forward(next, signal)).await
     }
 
     /// Stores a signal. Waits for gossip to bring a run that this node does not know.
@@ -55,7 +56,7 @@ impl dyn Backend {
             task.node.until_resumed().await.map_err(HandleError::Refused)?;
         }
         let unknown_at = Instant::now() + task.node.hearsay_of(task.run);
-        while !self.try_signal(task, signal).await? {
+        while !self.call_with_signal(&task.name, |it| it.try_signal(task, signal)).await? {
             if Instant::now() >= unknown_at {
                 return Err(match task.node.registry().get(&task.name) {
                     Some(entry) if !task.means(entry.run.uuid) => HandleError::Superseded.into(),

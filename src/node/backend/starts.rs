@@ -73,7 +73,8 @@ impl dyn Backend {
     pub(crate) fn run<'a>(&'a self, new: NewRun<'a>, again: bool, nodes: Nodes) -> Started<'a> {
         Box::pin(async move {
             let nodes = (nodes != Nodes::all()).then(|| Box::new(nodes));
-            self.start(Spec { nodes, ..self.spec(new)? }, again).await
+            let spec = Spec { nodes, ..self.spec(new)? };
+            self.call(Some(&spec.name.clone()), |it| it.start(spec, again)).await
         })
     }
 
@@ -107,7 +108,8 @@ impl dyn Backend {
             if self.node().registry().get(name).is_some() {
                 return self.run(new, false, Nodes::all()).await;
             }
-            self.start_child(cx, new, self.spec(new)?).await
+            let spec = self.spec(new)?;
+            self.call(Some(name), |it| it.start_child(cx, new, spec)).await
         })
     }
 
@@ -138,7 +140,7 @@ impl dyn Backend {
         {
             return Err(RunError::OlderNode { feature, node });
         }
-        let (run, running) = self.enqueue(spec, how).await?;
+        let (run, running) = self.call(Some(&name), |it| it.enqueue(spec, how)).await?;
         if running == asked { Ok(run) } else { Err(RunError::OtherKind { name, running, asked }) }
     }
 }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use super::task::TaskRef;
-use super::{Backend, cluster};
+use super::{Operations, cluster};
 use crate::node::shared::error::{NodeClosed, RunError};
 use crate::node::shared::fresh_uuid;
 use crate::node::shared::local::LocalNode;
@@ -89,7 +89,7 @@ impl StoreAccess {
 
 /// The parts of `run` that depend on whether the store has a ledger.
 #[async_trait]
-pub(super) trait StoreBackend: Backend {
+pub(super) trait StoreBackend: Operations {
     fn store(&self) -> &StoreAccess;
 
     /// The store's run of a name, unless gossip has a later run that the store has yet to record.
@@ -108,7 +108,7 @@ pub(super) trait StoreBackend: Backend {
     }
 }
 
-/// [`Backend::start`] with a store.
+/// [`Operations::start`] with a store.
 pub(super) async fn start(
     backend: &dyn StoreBackend,
     spec: Spec,

@@ -169,7 +169,7 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
     let inner = Arc::new(Inner::new(local, up.store, joins_within));
     let weak = Arc::downgrade(&inner);
     host.get_or_init(|| weak);
-    tokio::spawn(inner.backend().check_sleepers());
+    tokio::spawn(inner.check_sleepers());
     let board = Arc::clone(&inner.local.board);
     tokio::spawn(crate::node::backend::casts::forward_casts(Arc::downgrade(&inner), board));
     let node = Node(inner);

@@ -28,7 +28,7 @@ pub(super) fn move_to<'a>(
             (entry.session.node == node && entry.state == TaskState::Running).then_some(())
         };
         let is_on_its_way = || matches!(task.state(), Some(TaskState::Running | TaskState::Moving));
-        here.backend().check_move(task).await?;
+        here.backend().call(Some(&task.name), |it| it.check_move(task)).await?;
         if let Err(error @ NodeError::Unanswered { .. }) = here.session_of(node.as_str()).await {
             return Err(HandleError::Node(error));
         }

@@ -113,7 +113,7 @@ impl Node {
         query: &TaskQuery,
         cursor: BulkCursor,
     ) -> Result<BulkProgress, RunError> {
-        self.backend().check_bulk(command).await?;
+        self.backend().call(None, |it| it.check_bulk(command)).await?;
         let until_ms = cursor.until_ms;
         let (began, mut progress) =
             (Instant::now(), BulkProgress { next: Some(cursor), ..BulkProgress::default() });
@@ -160,7 +160,7 @@ impl Node {
         let with_parents = parents_first && selection.has_active_rows();
         let with_active = pass == Pass::BacklogAgain && selection.has_active_rows();
         let filter = Filter { with_active, with_parents, ..filter };
-        self.backend().command_all(command, filter, pass, progress).await
+        self.backend().call(None, |it| it.command_all(command, filter, pass, progress)).await
     }
 
     pub(in crate::node) async fn selection(

@@ -67,7 +67,7 @@ pub(in crate::node) struct Selection {
     pub(crate) query: TaskQuery,
     pub(crate) command: Option<BulkCommand>,
     pub(crate) after: Option<Name>,
-    /// The command reaches every row of the store: `Backend::commands_all_rows`.
+    /// The command reaches every row of the store: `Inspection::commands_all_rows`.
     pub(crate) all_rows: bool,
     /// The failed runs without a row whose descendants a cancel would reach.
     pub(crate) failed_parents: BTreeSet<Name>,

@@ -74,7 +74,9 @@ pub(crate) async fn command_inactive(
     }
     task.check_kind_of(&summary)?;
     match (want, &summary.status) {
-        _ if want.is_cancel() => backend.cancel_inactive(summary).await,
+        _ if want.is_cancel() => {
+            backend.call(Some(&task.name), |it| it.cancel_inactive(summary)).await
+        }
         (_, Status::Cancelled) => Err(HandleError::Cancelled),
         (_, status) if status.is_ended() => Err(HandleError::Ended),
         (_, Status::Active) => Err(HandleError::Unknown),

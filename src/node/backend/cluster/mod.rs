@@ -1,4 +1,5 @@
-//! What the nodes do among themselves, without a ledger. These are the defaults of [`Backend`].
+//! What the nodes do among themselves, without a ledger. These are the defaults of [`Operations`] and
+//! [`Inspection`].
 
 pub(super) mod aside;
 pub(super) mod commands;
@@ -12,8 +13,8 @@ use std::sync::Arc;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::Backend;
 use super::task::TaskRef;
+use super::{Inspection, Operations};
 use crate::node::shared::error::{NodeClosed, RunError};
 use crate::node::shared::local::LocalNode;
 use crate::rules::claim::Spec;
@@ -26,7 +27,9 @@ use crate::task::{EncodeError, Value};
 /// A cluster with neither a store nor a queue. Every task is on a node, or has ended.
 pub(super) struct ClusterBackend(pub(super) Arc<LocalNode>);
 
-impl Backend for ClusterBackend {
+impl Operations for ClusterBackend {}
+
+impl Inspection for ClusterBackend {
     fn node(&self) -> &Arc<LocalNode> {
         &self.0
     }

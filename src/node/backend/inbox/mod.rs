@@ -141,7 +141,7 @@ async fn list(backend: &dyn Backend, run: Uuid, has_ended: bool) -> Result<Optio
     }
 }
 
-/// See [`Backend::unread_signals`].
+/// See [`super::Inspection::unread_signals`].
 pub(super) async fn unread_signals(
     backend: &dyn Backend,
     info: &TaskInfo,

@@ -299,7 +299,8 @@ impl InboxState {
                 }
                 Some(entry) => entry.retired,
                 None => node
-                    .backend_without_waits()
+                    .backend()
+                    .without_waits()
                     .describe(task, None)
                     .await
                     .ok()
@@ -324,7 +325,7 @@ impl InboxState {
         let forwarder = node.local.registry().get(&forwarder_of(task)?);
         let may_start = forwarder.is_some_and(|it| !it.state.is_ended())
             && entry.as_ref().is_none_or(|it| it.state.is_ended() && it.run.uuid < run);
-        Ok(match node.backend_without_waits().record(task, Some(run)).await {
+        Ok(match node.backend().without_waits().record(task, Some(run)).await {
             Ok(Some(record)) if record.run == run => {
                 matches!(record.stage, Stage::Ended(End::Finished(_) | End::Cancelled))
             }

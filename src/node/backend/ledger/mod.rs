@@ -20,14 +20,14 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
-use self::sleepers::Sleepers;
+pub(super) use self::sleepers::Sleepers;
 use super::messages::Wake;
 use super::retry::{Failure, FailureRecord, Found, continue_in_gossip};
 use super::signals::signal_in_gossip;
 use super::starts::NewRun;
 use super::store::{self, StoreAccess, StoreBackend};
 use super::task::TaskRef;
-use super::{AsBackend, Backend, Committed, Sampled, cluster, inbox};
+use super::{Backend, Committed, Inspection, Operations, Sampled, cluster, inbox};
 use crate::checkpoint::envelope;
 use crate::inspect::bulk::Pass;
 use crate::inspect::summary::uncounted;
@@ -66,19 +66,8 @@ const LEDGER_BATCH: usize = 2000;
 pub(super) struct LedgerBackend(pub(super) StoreAccess);
 
 #[async_trait]
-impl Backend for LedgerBackend {
-    fn node(&self) -> &Arc<LocalNode> {
-        &self.0.node
-    }
-
+impl Operations for LedgerBackend {
     // Starts.
-
-    fn limits(&self, kind: &Kind) -> Limits {
-        match self.0.takes(kind) {
-            true => Limits { args: MAX_PAYLOAD, ..Limits::default() },
-            false => self.0.node.kinds.limits(),
-        }
-    }
 
     async fn start(&self, spec: Spec, again: bool) -> Result<TaskRef, RunError> {
         store::start(self, spec, again).await
@@ -230,23 +219,6 @@ impl Backend for LedgerBackend {
         }
     }
 
-    async fn unread_signals(&self, info: &TaskInfo) -> Option<(usize, bool)> {
-        let client = &self.0.client;
-        if info.kind.as_ref().is_some_and(|kind| !self.0.takes(kind)) {
-            return inbox::unread_signals(self, info).await;
-        }
-        // Another ledger takes the reads of a run's last step for unread.
-        if !client.passes_signals_on() || client.trouble().is_some() {
-            return None;
-        }
-        let unread = client.signals(&info.name, info.run.uuid, Vec::new()).await.ok()?;
-        Some((unread.len(), is_full(&unread)))
-    }
-
-    fn check_sleepers(&self) -> BoxFuture<'static, ()> {
-        Box::pin(Sleepers::new(self).run())
-    }
-
     async fn wake(&self, task: &TaskRef) -> Option<Wake> {
         let summary = match self.summary(task).await {
             Ok(Some(summary)) => summary,
@@ -264,41 +236,6 @@ impl Backend for LedgerBackend {
         Some(if comes { Wake::Coming } else { Wake::Never })
     }
 
-    async fn stored_checkpoint(
-        &self,
-        name: &Name,
-        run: Uuid,
-    ) -> Result<Option<(Header, Bytes)>, RunError> {
-        let checkpoint = self.0.client.checkpoint(name, run).await?;
-        Ok(checkpoint.and_then(|it| envelope::decode(&it.bytes).ok()))
-    }
-
-    async fn committed_progress(&self, task: &TaskRef) -> Option<Committed> {
-        self.read_progress(task).await
-    }
-
-    fn is_unavailable(&self) -> bool {
-        self.0.client.trouble().is_some() && !self.0.node.board.view().closed
-    }
-
-    // Nodes without a link.
-
-    async fn unlinked(&self) -> Vec<Unlinked> {
-        self.read_unlinked().await.unwrap_or_default()
-    }
-
-    fn may_have_unlinked(&self) -> bool {
-        self.0.client.may_have_unlinked()
-    }
-
-    async fn list_active(&self, on: &[Unlinked], filter: &Filter) -> Result<ActiveRuns, RunError> {
-        if on.is_empty() {
-            return Ok(ActiveRuns::default());
-        }
-        let sessions: Vec<_> = on.iter().map(|it| it.session.name.clone()).collect();
-        Ok(self.0.client.list_active(&sessions, filter).await?)
-    }
-
     // Many tasks.
 
     async fn check_bulk(&self, command: BulkCommand) -> Result<(), RunError> {
@@ -309,10 +246,6 @@ impl Backend for LedgerBackend {
             return Err(RunError::OlderNode { feature: "a retry by filter", node });
         }
         Ok(())
-    }
-
-    async fn commands_all_rows(&self) -> Result<bool, NodeClosed> {
-        self.has_versions().await
     }
 
     async fn command_all(
@@ -377,7 +310,28 @@ impl Backend for LedgerBackend {
         let _ = self.0.client.hold_back(kind, key, delay).await;
     }
 
-    // Inspection.
+    fn save_samples(&self) -> BoxFuture<'static, ()> {
+        let (board, client) = (self.0.node.board.clone(), self.0.client.clone());
+        Box::pin(async move { board.samples.flush(&client).await })
+    }
+}
+
+#[async_trait]
+impl Inspection for LedgerBackend {
+    fn node(&self) -> &Arc<LocalNode> {
+        &self.0.node
+    }
+
+    fn limits(&self, kind: &Kind) -> Limits {
+        match self.0.takes(kind) {
+            true => Limits { args: MAX_PAYLOAD, ..Limits::default() },
+            false => self.0.node.kinds.limits(),
+        }
+    }
+
+    async fn commands_all_rows(&self) -> Result<bool, NodeClosed> {
+        self.has_versions().await
+    }
 
     async fn list(&self, filter: &Filter) -> Result<Listing, RunError> {
         self.0.client.trouble().map_or(Ok(()), Err)?;
@@ -456,9 +410,52 @@ impl Backend for LedgerBackend {
         Ok(Sampled { samples: self.0.client.samples(first, minutes).await?, from_store: true })
     }
 
-    fn save_samples(&self) -> BoxFuture<'static, ()> {
-        let (board, client) = (self.0.node.board.clone(), self.0.client.clone());
-        Box::pin(async move { board.samples.flush(&client).await })
+    async fn unread_signals(&self, info: &TaskInfo) -> Option<(usize, bool)> {
+        let client = &self.0.client;
+        if info.kind.as_ref().is_some_and(|kind| !self.0.takes(kind)) {
+            return inbox::unread_signals(self, info).await;
+        }
+        // Another ledger takes the reads of a run's last step for unread.
+        if !client.passes_signals_on() || client.trouble().is_some() {
+            return None;
+        }
+        let unread = client.signals(&info.name, info.run.uuid, Vec::new()).await.ok()?;
+        Some((unread.len(), is_full(&unread)))
+    }
+
+    async fn stored_checkpoint(
+        &self,
+        name: &Name,
+        run: Uuid,
+    ) -> Result<Option<(Header, Bytes)>, RunError> {
+        let checkpoint = self.0.client.checkpoint(name, run).await?;
+        Ok(checkpoint.and_then(|it| envelope::decode(&it.bytes).ok()))
+    }
+
+    async fn committed_progress(&self, task: &TaskRef) -> Option<Committed> {
+        self.read_progress(task).await
+    }
+
+    fn is_unavailable(&self) -> bool {
+        self.0.client.trouble().is_some() && !self.0.node.board.view().closed
+    }
+
+    // Nodes without a link.
+
+    async fn unlinked(&self) -> Vec<Unlinked> {
+        self.read_unlinked().await.unwrap_or_default()
+    }
+
+    fn may_have_unlinked(&self) -> bool {
+        self.0.client.may_have_unlinked()
+    }
+
+    async fn list_active(&self, on: &[Unlinked], filter: &Filter) -> Result<ActiveRuns, RunError> {
+        if on.is_empty() {
+            return Ok(ActiveRuns::default());
+        }
+        let sessions: Vec<_> = on.iter().map(|it| it.session.name.clone()).collect();
+        Ok(self.0.client.list_active(&sessions, filter).await?)
     }
 }
 

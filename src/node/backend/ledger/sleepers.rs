@@ -42,7 +42,7 @@ const MAX_PARKED: usize = 1000;
 const MANY: usize = 10_000;
 
 /// See the module. It does not keep the node alive.
-pub(super) struct Sleepers {
+pub(in crate::node::backend) struct Sleepers {
     client: Arc<Client>,
     board: Arc<Board>,
     kinds: Arc<Kinds>,
@@ -63,7 +63,7 @@ struct Lap {
 }
 
 impl Sleepers {
-    pub(super) fn new(LedgerBackend(store): &LedgerBackend) -> Self {
+    pub(in crate::node::backend) fn new(LedgerBackend(store): &LedgerBackend) -> Self {
         let (node, board) = (&store.node, Arc::clone(&store.node.board));
         let own = node.kinds.versions().into_keys();
         Self {
@@ -83,7 +83,7 @@ impl Sleepers {
     }
 
     /// Works until the node has ended.
-    pub(super) async fn run(self) {
+    pub(in crate::node::backend) async fn run(self) {
         if self.own.is_empty() || !self.client.passes_signals_on() {
             return;
         }

@@ -6,7 +6,7 @@ use tokio::time::timeout;
 
 use super::QueueBackend;
 use super::messages::{Ask, Child, Found};
-use crate::node::backend::Backend;
+use crate::node::backend::Inspection;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::RunError;
 use crate::registry::TaskState;

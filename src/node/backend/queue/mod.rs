@@ -27,7 +27,7 @@ use self::messages::{Ask, Follow, Found};
 use super::messages::Errand;
 use super::starts::NewRun;
 use super::task::{ASK_DEADLINE, TaskRef};
-use super::{AsBackend, Backend, cluster};
+use super::{Backend, Inspection, Operations, cluster};
 use crate::node::shared::QUEUE;
 use crate::node::shared::command::Command;
 use crate::node::shared::error::{HandleError, NodeClosed, OutputError, RunError};
@@ -54,11 +54,22 @@ pub(super) struct QueueBackend {
 }
 
 #[async_trait]
-impl Backend for QueueBackend {
+impl Inspection for QueueBackend {
     fn node(&self) -> &Arc<LocalNode> {
         &self.queue.node
     }
 
+    async fn list(&self, filter: &Filter) -> Result<Listing, RunError> {
+        self.list_queue(filter).await
+    }
+
+    async fn count(&self) -> Result<Vec<Count>, RunError> {
+        self.count_queue().await
+    }
+}
+
+#[async_trait]
+impl Operations for QueueBackend {
     async fn enqueue(&self, spec: Spec, how: Enqueue) -> Result<(Uuid, Kind), RunError> {
         self.node().until_resumed().await.map_err(RunError::Refused)?;
         let (name, run) = (spec.name.clone(), spec.run.uuid);
@@ -146,14 +157,6 @@ impl Backend for QueueBackend {
         let hold_back = Some((kind.clone(), crate::clock::ms(delay)));
         let ask = Ask { hold_back, ..Ask::read(key.clone(), None) };
         let _ = self.call::<Option<Found>>(PATIENCE, ask).await;
-    }
-
-    async fn list(&self, filter: &Filter) -> Result<Listing, RunError> {
-        self.list_queue(filter).await
-    }
-
-    async fn count(&self) -> Result<Vec<Count>, RunError> {
-        self.count_queue().await
     }
 }
 

@@ -35,7 +35,7 @@ const RESTART: Duration = Duration::from_secs(2);
 /// The number of one run's children that are retried at a time.
 const CHILDREN_AT_ONCE: usize = 32;
 
-/// The answer to [`Backend::failure`].
+/// The answer to [`super::Operations::failure`].
 pub(crate) enum Found {
     Failed(Box<Failure>),
     /// Somebody else has retried the run, or it has never failed.
@@ -84,7 +84,8 @@ impl dyn Backend {
         task: &'a TaskRef,
     ) -> BoxFuture<'a, Result<Option<Obstacle>, HandleError>> {
         Box::pin(async move {
-            let Found::Failed(failure) = self.failure(task).await? else { return Ok(None) };
+            let found = self.call(Some(&task.name), |it| it.failure(task)).await?;
+            let Found::Failed(failure) = found else { return Ok(None) };
             let plan = plan(task, &failure, None).await?;
             if let Some(child) = plan.culprit.clone() {
                 let checked = self.check_retry(&TaskRef::named(self.node(), child)).await;
@@ -134,9 +135,9 @@ impl<'a> Retries<'a> {
         from: Option<&'b str>,
     ) -> BoxFuture<'b, Result<Option<Found>, HandleError>> {
         Box::pin(async move {
-            let mut is_first = true;
+            let (name, mut is_first) = (Some(&task.name), true);
             loop {
-                let failure = match self.backend.failure(task).await? {
+                let failure = match self.backend.call(name, |it| it.failure(task)).await? {
                     Found::Failed(failure) => failure,
                     other => return Ok(Some(other)),
                 };
@@ -149,7 +150,9 @@ impl<'a> Retries<'a> {
                 if has_children && matches!(failure.record, FailureRecord::Gossip(_)) {
                     sleep(task.node.convergence).await;
                 }
-                match self.backend.continue_run(task, *failure, plan.rewound).await {
+                let continued =
+                    self.backend.call(name, |it| it.continue_run(task, *failure, plan.rewound));
+                match continued.await {
                     // The run has changed since it was read. A second look says how.
                     Err(HandleError::Superseded) if std::mem::take(&mut is_first) => {}
                     Err(HandleError::Superseded) if from.is_some() => {
@@ -210,7 +213,7 @@ impl<'a> Retries<'a> {
 
     async fn failed_under(&self, prefix: &str) -> Result<Vec<Name>, HandleError> {
         let node = self.backend.node();
-        let rows = self.backend.failed_under(prefix).await?;
+        let rows = self.backend.call(None, |it| it.failed_under(prefix)).await?;
         let needs_search = rows.is_none() || !node.kinds.are_all_external(node.mode);
         let mut names = BTreeSet::from_iter(rows.into_iter().flatten());
         if needs_search {
@@ -281,7 +284,7 @@ const fn has_ended_for_good(error: &HandleError) -> bool {
     matches!(error, Ended | Cancelled | Gone | Unknown | Superseded | NothingToRetry { .. })
 }
 
-/// [`Backend::continue_run`] for a failure in gossip.
+/// [`super::Operations::continue_run`] for a failure in gossip.
 pub(super) async fn continue_in_gossip(
     task: &TaskRef,
     failure: Failure,

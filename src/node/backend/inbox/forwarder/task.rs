@@ -155,10 +155,10 @@ impl Task for Forwarder {
             let working = async {
                 match requests {
                     Some(requests) => {
-                        state.accept(node.backend_without_waits(), args, requests).await
+                        state.accept(node.backend().without_waits(), args, requests).await
                     }
                     None if postpones_start => Ok(Next::Wait(SOON)),
-                    None => state.advance(node.backend_without_waits(), &args.task).await,
+                    None => state.advance(node.backend().without_waits(), &args.task).await,
                 }
             };
             let next = timeout(PATIENCE, working).await.unwrap_or_else(|_| {
@@ -407,7 +407,9 @@ impl State {
         let Some(Letter { next, .. }) = self.letters.first() else { return Ok(()) };
         let spec = Spec { run: RunId { number: 0, uuid }, ..next.clone() };
         let started = match backend.submit(spec.clone(), Enqueue::default().again()).await {
-            Err(RunError::NoQueue(_)) => backend.start(spec, true).await.map(drop),
+            Err(RunError::NoQueue(_)) => {
+                backend.call(Some(&next.name), |it| it.start(spec, true)).await.map(drop)
+            }
             enqueued => enqueued.map(drop),
         };
         started.map_err(|why| {
