@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::cancellations::Cancelled;
 use super::keeper::Kept;
-use super::messages::{Ask, Child, Found};
+use super::messages::{Action, Add, Child, Found, QueueCall};
 use super::{cancel_if_live, cancelled_run, listing};
 use crate::node::shared::error::NodeClosed;
 use crate::node::shared::local::LocalNode;
@@ -16,7 +16,6 @@ use crate::post::Request;
 use crate::registry::Entry;
 use crate::rules::ids::Name;
 use crate::rules::machine::LastRun;
-use crate::rules::queue::Waiter;
 
 /// The time that a new child gets to start before a checkpoint is made for it, for each task in the
 /// queue. A checkpoint copies the whole queue, and a child that has started needs none.
@@ -25,15 +24,15 @@ const CHILD_GRACE: Duration = Duration::from_micros(20);
 /// The requests whose changes no replica has yet. They are dropped if the state is.
 #[derive(Default)]
 pub(super) struct Unsaved {
-    requests: Vec<Request<Ask>>,
+    requests: Vec<Request<QueueCall>>,
     /// The time of the checkpoint for `requests`.
     due: Option<Instant>,
     /// Answered in the next step, which begins once a replica has the checkpoint.
-    saving: Vec<Request<Ask>>,
+    saving: Vec<Request<QueueCall>>,
 }
 
 impl Unsaved {
-    pub(super) fn push(&mut self, request: Request<Ask>, delay: Duration) {
+    pub(super) fn push(&mut self, request: Request<QueueCall>, delay: Duration) {
         self.requests.push(request);
         self.due = Some(self.due_or(Instant::now() + delay));
     }
@@ -60,50 +59,63 @@ impl Kept {
     pub(super) async fn serve(
         &mut self,
         node: &LocalNode,
-        request: Request<Ask>,
+        request: Request<QueueCall>,
     ) -> Result<(), NodeClosed> {
-        let ask = &request.message;
-        if let Some(query) = &ask.query {
-            let page = listing::answer(&self.queue, node, query);
-            request.answer(page);
-            return Ok(());
+        let call = &request.message;
+        let QueueCall { name, run, action } = call;
+        if !matches!(
+            action,
+            Action::Query(_)
+                | Action::CancelledAfter(_)
+                | Action::HoldBack(..)
+                | Action::NextAbove(_)
+        ) {
+            self.observe(node, name);
         }
-        if let Some(last) = ask.cancelled_after {
-            request.answer(Cancelled::after(&self.queue, last));
-            return Ok(());
-        }
-        if let Some((kind, ms)) = &ask.hold_back {
-            let delay = Duration::from_millis(*ms).min(MAX_HOLD_BACK);
-            self.gates.hold_back(&mut self.queue, kind, &ask.name, node.clock.boot() + delay);
-            self.pace.hurry(delay);
-            request.answer(None::<Found>);
-            return Ok(());
-        }
-        if let Some(priority) = ask.undo.filter(|_| ask.retry.is_none()) {
-            request.answer(self.next_above(node, priority));
-            return Ok(());
-        }
-        self.observe(node, &ask.name);
-        let is_counted = ask.run.is_none_or(|run| self.queue.is_counted(&ask.name, run));
-        if ask.retry.is_some() && (!is_counted || ask.undo.is_some()) {
-            self.retries.add(request, is_counted);
-            self.pace.hurry(Duration::ZERO);
-            return Ok(());
-        }
-        let save_within = match (&ask.add, &ask.child, ask.run) {
-            (Some((waiter, again)), ..) => {
-                self.add(node, ask, waiter.clone(), *again).await?;
+        let save_within = match action {
+            Action::Query(query) => {
+                let page = listing::answer(&self.queue, node, query);
+                request.answer(page);
+                return Ok(());
+            }
+            &Action::CancelledAfter(last) => {
+                request.answer(Cancelled::after(&self.queue, last));
+                return Ok(());
+            }
+            Action::HoldBack(kind, ms) => {
+                let delay = Duration::from_millis(*ms).min(MAX_HOLD_BACK);
+                self.gates.hold_back(&mut self.queue, kind, name, node.clock.boot() + delay);
+                self.pace.hurry(delay);
+                request.answer(None::<Found>);
+                return Ok(());
+            }
+            &Action::NextAbove(priority) => {
+                request.answer(self.next_above(node, priority));
+                return Ok(());
+            }
+            Action::Retry { limit: (key, max), undo } => {
+                let is_counted = run.is_none_or(|run| self.queue.is_counted(name, run));
+                if !is_counted || undo.is_some() {
+                    // A run that counts against its limit waits only for the rate.
+                    let (limit, undo) =
+                        ((key.clone(), if is_counted { u32::MAX } else { *max }), *undo);
+                    self.retries.add(request, limit, undo);
+                    self.pace.hurry(Duration::ZERO);
+                    return Ok(());
+                }
+                None
+            }
+            Action::Add(add) => {
+                self.add(node, call, add).await?;
                 Some(Duration::ZERO)
             }
-            (_, Some(child), _) => self.add_child(node, child),
-            (.., Some(run)) if ask.cancel => {
-                self.queue.cancel(&ask.name, run);
-                Some(Duration::ZERO)
-            }
-            _ => match ask.follow.and_then(|follow| follow.cancelled) {
-                Some(run) => self.note_cancellation(node, &ask.name, run).await?,
-                None => None,
-            },
+            Action::Child(child) => self.add_child(node, child),
+            Action::Cancel => run.map(|run| {
+                self.queue.cancel(name, run);
+                Duration::ZERO
+            }),
+            Action::ReportCancelled(run) => self.note_cancellation(node, name, *run).await?,
+            Action::Read => None,
         };
         match save_within {
             Some(delay) => {
@@ -118,15 +130,15 @@ impl Kept {
     async fn add(
         &mut self,
         node: &LocalNode,
-        ask: &Ask,
-        mut waiter: Waiter,
-        again: bool,
+        call: &QueueCall,
+        add: &Add,
     ) -> Result<(), NodeClosed> {
-        let (name, follow) = (&ask.name, ask.follow.unwrap_or_default());
+        let (name, follow) = (&call.name, add.follow.unwrap_or_default());
+        let (mut waiter, again) = (add.waiter.clone(), add.again);
         let known = node.registry().get(name);
-        let is_repeated = known.as_ref().is_some_and(|it| Some(it.run.uuid) == ask.run);
+        let is_repeated = known.as_ref().is_some_and(|it| Some(it.run.uuid) == call.run);
         let was_cancelled =
-            self.queue.cancelled(name).is_some_and(|(run, _)| !again || Some(run) == ask.run);
+            self.queue.cancelled(name).is_some_and(|(run, _)| !again || Some(run) == call.run);
         let has_room = self.queue.has_room_for(&waiter) || self.queue.get(name).is_some();
         if is_repeated || was_cancelled || !has_room {
             return Ok(());
@@ -135,12 +147,12 @@ impl Kept {
         let is_cancelled = again
             && live.is_some()
             && (live == follow.cancelled || live == cancelled_run(node, name).await?);
-        let missed = missed_run(known.as_ref(), ask);
+        let missed = missed_run(known.as_ref(), call);
         if live.is_none() && self.queue.is_follow_up(name) {
             // No run is before the waiting task, so the call joins that task, as it does in a store.
         } else if let Some(last) = missed {
             // As a follow-up, the task stays if late gossip shows that run as live.
-            if ask.follow.is_some() {
+            if add.follow.is_some() {
                 self.queue.follow_up(waiter, (!last.is_over).then_some(last.run.uuid));
             } else if last.is_expired {
                 self.queue.add(waiter);
@@ -148,7 +160,7 @@ impl Kept {
         } else if follow.any_run || is_cancelled {
             self.queue.follow_up(waiter, live.filter(|_| !is_cancelled));
             self.observe(node, name);
-        } else if !known.as_ref().is_some_and(|entry| joins(entry, ask)) {
+        } else if !known.as_ref().is_some_and(|entry| joins(entry, call)) {
             if !again && known.is_none() {
                 waiter.mark_as_first_run();
             }
@@ -203,8 +215,7 @@ impl Kept {
 
     pub(super) async fn answer_started_children(&mut self, node: &LocalNode) {
         for request in std::mem::take(&mut self.unsaved.requests) {
-            match request.message.child.is_some() && self.queue.get(&request.message.name).is_none()
-            {
+            match request.message.is_child() && self.queue.get(&request.message.name).is_none() {
                 true => self.answer(node, request).await,
                 false => self.unsaved.requests.push(request),
             }
@@ -212,32 +223,34 @@ impl Kept {
         self.unsaved.due = self.unsaved.due.filter(|_| !self.unsaved.requests.is_empty());
     }
 
-    async fn answer(&mut self, node: &LocalNode, request: Request<Ask>) {
-        let (ask, name) = (&request.message, &request.message.name);
+    async fn answer(&mut self, node: &LocalNode, request: Request<QueueCall>) {
+        let (call, name) = (&request.message, &request.message.name);
         let known = node.registry().get(name);
-        let joined = known.clone().filter(|entry| joins(entry, ask));
-        let is_own = |run| ask.run == Some(run);
-        let wants_next = ask.add.as_ref().is_some_and(|(_, again)| *again);
+        let joined = known.clone().filter(|entry| joins(entry, call));
+        let is_own = |run| call.run == Some(run);
+        let wants_next = call.as_add().is_some_and(|add| add.again);
         // A follow-up shares its name with the run before it.
         let waiting = self.queue.get(name).filter(|waiter| {
             let is_meant = is_own(waiter.spec.run.uuid) || wants_next;
             is_meant || joined.is_none() || !self.queue.is_follow_up(name)
         });
-        let cancelled = self.queue.cancelled(name).filter(|(run, _)| match &ask.add {
+        let cancelled = self.queue.cancelled(name).filter(|(run, _)| match call.as_add() {
             _ if is_own(*run) => true,
             _ if joined.is_some() => false,
-            Some((_, again)) => !again,
+            Some(add) => !add.again,
             None => known.as_ref().is_none_or(|entry| entry.run.uuid < *run),
         });
         let has_started = |run| joined.as_ref().is_some_and(|it| it.run.uuid == run);
-        let missed = missed_run(known.as_ref(), ask).filter(|last| joins_missed(last, ask));
+        let follow = call.as_add().and_then(|add| add.follow);
+        let missed =
+            missed_run(known.as_ref(), call).filter(|it| follow.is_none() && !it.is_expired);
         if let Some(last) = missed.filter(|_| waiting.is_none()) {
             let found = Found { started: true, ..Found::ready(last.run.uuid, last.kind.clone()) };
             return request.answer(Some(found));
         }
         let found = match (waiting, cancelled.filter(|(run, _)| !has_started(*run)), joined) {
             (Some(waiter), ..) => {
-                let is_read = ask.add.is_none() && ask.child.is_none();
+                let is_read = call.as_add().is_none() && !call.is_child();
                 let args = if is_read { waiter.spec.args.clone() } else { Default::default() };
                 Some(Found { args, ..listing::found(&self.queue, waiter, node.clock.wall_ms()) })
             }
@@ -245,9 +258,7 @@ impl Kept {
                 Some(Found { cancelled: true, ..Found::ready(run, kind.clone()) })
             }
             // The follow-up did not fit into the queue.
-            (.., Some(entry))
-                if ask.follow.is_some_and(|it| it.any_run) && !is_own(entry.run.uuid) =>
-            {
+            (.., Some(entry)) if follow.is_some_and(|it| it.any_run) && !is_own(entry.run.uuid) => {
                 None
             }
             (.., Some(entry)) => {
@@ -264,20 +275,15 @@ impl Kept {
 }
 
 /// Whether a question is answered with the run that gossip knows.
-fn joins(entry: &Entry, ask: &Ask) -> bool {
-    let joins_ended = ask.child.is_some() || ask.add.as_ref().is_some_and(|(_, again)| !again);
-    !entry.state.is_ended() || (joins_ended && !entry.expired) || ask.run == Some(entry.run.uuid)
+fn joins(entry: &Entry, call: &QueueCall) -> bool {
+    let joins_ended = call.is_child() || call.as_add().is_some_and(|add| !add.again);
+    !entry.state.is_ended() || (joins_ended && !entry.expired) || call.run == Some(entry.run.uuid)
 }
 
 /// The run that the caller has found, if gossip has yet to bring it to this node.
-fn missed_run<'a>(known: Option<&Entry>, ask: &'a Ask) -> Option<&'a LastRun> {
+fn missed_run<'a>(known: Option<&Entry>, call: &'a QueueCall) -> Option<&'a LastRun> {
     let is_earlier = |entry: &Entry, last: &LastRun| {
-        entry.run.number < last.run.number && !last.is_expired && ask.run != Some(entry.run.uuid)
+        entry.run.number < last.run.number && !last.is_expired && call.run != Some(entry.run.uuid)
     };
-    ask.last.as_ref().filter(|last| known.is_none_or(|entry| is_earlier(entry, last)))
-}
-
-/// Whether an `enqueue` is answered with the [missed run](missed_run).
-const fn joins_missed(last: &LastRun, ask: &Ask) -> bool {
-    ask.follow.is_none() && !last.is_expired
+    call.as_add()?.last.as_ref().filter(|last| known.is_none_or(|entry| is_earlier(entry, last)))
 }

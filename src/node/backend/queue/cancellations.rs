@@ -10,7 +10,7 @@ use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 
 use super::QueueBackend;
-use super::messages::Ask;
+use super::messages::{Action, QueueCall};
 use crate::node::backend::output::until_known;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::NodeClosed;
@@ -24,7 +24,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of names in one reply.
 const PAGE: usize = 200;
 
-/// The reply to [`Ask::cancelled_after`].
+/// The reply to [`Action::CancelledAfter`].
 #[derive(Serialize, Deserialize)]
 pub(super) struct Cancelled {
     /// `None` if the queue does not remember the run in the question, so any name may be affected.
@@ -89,8 +89,7 @@ impl QueueBackend {
         let (mut known, mut pause) = (Uuid::nil(), INTERVAL);
         loop {
             sleep(std::mem::replace(&mut pause, INTERVAL)).await;
-            let ask =
-                Ask { cancelled_after: Some(known), ..Ask::read(self.queue.name.clone(), None) };
+            let ask = QueueCall::new(&self.queue.name, None, Action::CancelledAfter(known));
             let Ok(Cancelled { names, last }) = self.call(PATIENCE, ask).await else { continue };
             match &names {
                 Some(names) => names.iter().for_each(|name| waiters.notify(name)),

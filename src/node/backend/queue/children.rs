@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::QueueBackend;
-use super::messages::{Ask, Child, Found};
+use super::messages::{Action, Child, Found};
 use crate::node::backend::Inspection;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::RunError;
@@ -57,8 +57,8 @@ impl QueueBackend {
         if matches!(state, Some(TaskState::Paused | TaskState::Parked | TaskState::Quarantined)) {
             return Ok(None);
         }
-        let read = Ask::read(spec.name.clone(), None);
-        match self.ask_queue(Ask { child: Some(Child { spec, is_refused }), ..read }).await {
+        let (name, action) = (spec.name.clone(), Action::Child(Child { spec, is_refused }));
+        match self.ask_queue(&name, None, action).await {
             Err(RunError::TimedOut) => Ok(None),
             found => Ok(found?.map(Found::into_record)),
         }

@@ -10,9 +10,8 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::QueueBackend;
-use super::messages::{Ask, Found};
+use super::messages::{Action, Found, QueueCall};
 use crate::inspect::scope::{Scope, time_of};
-use crate::node::shared::QUEUE;
 use crate::node::shared::error::RunError;
 use crate::node::shared::local::LocalNode;
 use crate::node::shared::mail::MailError;
@@ -149,7 +148,7 @@ impl QueueBackend {
         if self.is_stopped() || (is_on_disk && self.queue.node.restart_wait().await.is_some()) {
             return Ok(Page::default());
         }
-        let ask = Ask { query: Some(query), ..Ask::read(Name::new(QUEUE)?, None) };
+        let ask = QueueCall::new(&self.queue.name, None, Action::Query(query));
         match self.call(until.saturating_duration_since(Instant::now()), ask).await {
             Ok(page) => Ok(page),
             // An older task replies as if to a read, which is no page.

@@ -12,40 +12,93 @@ use crate::rules::machine::LastRun;
 use crate::rules::queue::Waiter;
 use crate::store::{End, Limit, Record, Stage, Summary, Waits, Work};
 
-/// A question about a name, after a change or without one. Repeating it is harmless.
+/// A request to the queue task. Repeating it is harmless. Between nodes it travels as an [`Ask`].
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Ask {
+#[serde(from = "Ask", into = "Ask")]
+pub(super) struct QueueCall {
     pub(super) name: Name,
     /// The run that the caller means.
     pub(super) run: Option<Uuid>,
-    /// A task to enqueue, and whether it follows a run that has ended.
+    pub(super) action: Action,
+}
+
+/// What a [`QueueCall`] asks for. The reply is an `Option<Found>`, unless the variant names another.
+#[derive(Clone)]
+pub(super) enum Action {
+    /// Lists or counts all tasks. The name is unused, and the reply is a `Page`.
+    Query(Query),
+    /// Lists the cancellations after that of this run. The name is unused, and the reply is a `Cancelled`.
+    CancelledAfter(Uuid),
+    /// The name is a key, whose tasks of this kind are not to start for so many milliseconds.
+    HoldBack(Kind, u64),
+    /// Asks for the task that starts next, if its priority is above this one.
+    NextAbove(i32),
+    /// Waits until a retried run may continue under its key and limit. An older queue replies at once.
+    /// `undo` is the priority of a run that is about to undo its work, which no pause delays.
+    Retry { limit: (Name, u32), undo: Option<i32> },
+    /// Enqueues a task, or joins the name's run.
+    Add(Box<Add>),
+    /// Offers a child to the queue.
+    Child(Child),
+    /// Cancels the run, if it is queued.
+    Cancel,
+    /// Reports that this live run was cancelled, which drops its follow-up.
+    ReportCancelled(Uuid),
+    /// Describes the name's run.
+    Read,
+}
+
+#[derive(Clone)]
+pub(super) struct Add {
+    pub(super) waiter: Waiter,
+    /// Whether the task follows a run that has ended.
+    pub(super) again: bool,
+    /// The live runs that the task follows instead of joining them.
+    pub(super) follow: Option<Follow>,
+    /// The name's last run, as the caller's node has found it.
+    pub(super) last: Option<LastRun>,
+}
+
+impl QueueCall {
+    pub(super) fn new(name: &Name, run: Option<Uuid>, action: Action) -> Self {
+        Self { name: name.clone(), run, action }
+    }
+
+    pub(super) fn as_add(&self) -> Option<&Add> {
+        if let Action::Add(add) = &self.action { Some(add) } else { None }
+    }
+
+    pub(super) const fn is_child(&self) -> bool {
+        matches!(self.action, Action::Child(_))
+    }
+
+    /// Whether the queue task must be started for this message.
+    pub(super) const fn needs_queue(&self) -> bool {
+        matches!(self.action, Action::Add(_) | Action::Child(Child { is_refused: true, .. }))
+    }
+}
+
+/// The transmitted form of a [`QueueCall`], in which the fields that are set select the action.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Ask {
+    pub(super) name: Name,
+    pub(super) run: Option<Uuid>,
     pub(super) add: Option<(Waiter, bool)>,
     pub(super) cancel: bool,
-    /// The live runs that the task in `add` follows instead of joining them. Without `add`, it
-    /// reports a cancellation, which drops the run's follow-up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) follow: Option<Follow>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) child: Option<Child>,
-    /// A question about all tasks. The name is then unused, and the reply has another type.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) query: Option<Query>,
-    /// The name is a key, whose tasks of this kind are not to start for so many milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) hold_back: Option<(Kind, u64)>,
-    /// Asks for the cancellations after that of this run. The name is then unused, and the reply has
-    /// another type.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) cancelled_after: Option<Uuid>,
-    /// The key and the limit of a retried run. The reply comes when the run may continue. An older
-    /// task replies at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) retry: Option<(Name, u32)>,
-    /// The priority of a run that is about to undo its work. With `retry`, no pause delays the reply.
-    /// Otherwise it asks for the task that starts next, if that has a higher priority.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) undo: Option<i32>,
-    /// With `add`: the name's last run, as the caller's node has found it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) last: Option<LastRun>,
 }
@@ -67,10 +120,50 @@ impl Ask {
             last: None,
         }
     }
+}
 
-    /// Whether the queue's task must be started for this message.
-    pub(super) fn needs_queue(&self) -> bool {
-        self.add.is_some() || self.child.as_ref().is_some_and(|child| child.is_refused)
+impl From<Ask> for QueueCall {
+    /// The order of the arms is part of the format.
+    fn from(ask: Ask) -> Self {
+        let action = match ask {
+            Ask { query: Some(query), .. } => Action::Query(query),
+            Ask { cancelled_after: Some(run), .. } => Action::CancelledAfter(run),
+            Ask { hold_back: Some((kind, ms)), .. } => Action::HoldBack(kind, ms),
+            Ask { retry: Some(limit), undo, .. } => Action::Retry { limit, undo },
+            Ask { undo: Some(priority), .. } => Action::NextAbove(priority),
+            Ask { add: Some((waiter, again)), follow, last, .. } => {
+                Action::Add(Box::new(Add { waiter, again, follow, last }))
+            }
+            Ask { child: Some(child), .. } => Action::Child(child),
+            Ask { cancel: true, run: Some(_), .. } => Action::Cancel,
+            Ask { follow, .. } => {
+                follow.and_then(|it| it.cancelled).map_or(Action::Read, Action::ReportCancelled)
+            }
+        };
+        Self { name: ask.name, run: ask.run, action }
+    }
+}
+
+impl From<QueueCall> for Ask {
+    fn from(QueueCall { name, run, action }: QueueCall) -> Self {
+        let read = Self::read(name, run);
+        match action {
+            Action::Query(query) => Self { query: Some(query), ..read },
+            Action::CancelledAfter(run) => Self { cancelled_after: Some(run), ..read },
+            Action::HoldBack(kind, ms) => Self { hold_back: Some((kind, ms)), ..read },
+            Action::NextAbove(priority) => Self { undo: Some(priority), ..read },
+            Action::Retry { limit, undo } => Self { retry: Some(limit), undo, ..read },
+            Action::Add(add) => {
+                let Add { waiter, again, follow, last } = *add;
+                Self { add: Some((waiter, again)), follow, last, ..read }
+            }
+            Action::Child(child) => Self { child: Some(child), ..read },
+            Action::Cancel => Self { cancel: true, ..read },
+            Action::ReportCancelled(run) => {
+                Self { follow: Some(Follow { any_run: false, cancelled: Some(run) }), ..read }
+            }
+            Action::Read => read,
+        }
     }
 }
 

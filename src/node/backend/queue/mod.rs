@@ -23,7 +23,7 @@ use uuid::Uuid;
 
 use self::cancellations::Cancellations;
 pub(in crate::node) use self::keeper::Keeper;
-use self::messages::{Ask, Follow, Found};
+use self::messages::{Action, Add, Follow, Found, QueueCall};
 use super::messages::Errand;
 use super::starts::NewRun;
 use super::task::{ASK_DEADLINE, TaskRef};
@@ -82,9 +82,8 @@ impl Operations for QueueBackend {
         let (not_before_ms, limit) =
             (how.not_before_ms.unwrap_or(0), how.limit.map(|it| (it.key, it.max)));
         let waiter = Waiter { spec, priority: how.priority, not_before_ms, limit };
-        let ask =
-            Ask { add: Some((waiter, how.again)), follow, last, ..Ask::read(name, Some(run)) };
-        let found = self.ask_queue(ask).await?.ok_or(RunError::QueueFull)?;
+        let add = Action::Add(Box::new(Add { waiter, again: how.again, follow, last }));
+        let found = self.ask_queue(&name, Some(run), add).await?.ok_or(RunError::QueueFull)?;
         Ok((found.run, found.kind))
     }
 
@@ -101,7 +100,7 @@ impl Operations for QueueBackend {
     }
 
     async fn record(&self, name: &Name, run: Option<Uuid>) -> Result<Option<Record>, RunError> {
-        Ok(self.ask_queue(Ask::read(name.clone(), run)).await?.map(Found::into_record))
+        Ok(self.ask_queue(name, run, Action::Read).await?.map(Found::into_record))
     }
 
     async fn describe(
@@ -109,7 +108,7 @@ impl Operations for QueueBackend {
         name: &Name,
         known: Option<Uuid>,
     ) -> Result<Option<Summary>, RunError> {
-        let found = self.ask_queue(Ask::read(name.clone(), None)).await?;
+        let found = self.ask_queue(name, None, Action::Read).await?;
         Ok(found.filter(|it| Some(it.run) != known).map(|it| it.into_summary(name.clone())))
     }
 
@@ -136,26 +135,24 @@ impl Operations for QueueBackend {
         match before.or_else(|| task.active()).filter(|_| want == Want::Cancel) {
             Some(entry) if !self.is_stopped() && entry.name != self.queue.name => {
                 // The run's last step may still finish it, so its end does not show the cancellation.
-                let follow = Some(Follow { any_run: false, cancelled: Some(entry.run.uuid) });
-                let ask = Ask { follow, ..Ask::read(entry.name, None) };
-                self.ask_queue(ask).await.map(drop).map_err(unanswered)
+                let report = Action::ReportCancelled(entry.run.uuid);
+                self.ask_queue(&entry.name, None, report).await.map(drop).map_err(unanswered)
             }
             _ => Ok(()),
         }
     }
 
     async fn cancel_inactive(&self, summary: Summary) -> Result<(), HandleError> {
-        let Summary { name, run, .. } = summary;
-        let ask = Ask { cancel: true, ..Ask::read(name, Some(run)) };
-        match self.ask_queue(ask).await.map_err(unanswered)? {
+        let found = self.ask_queue(&summary.name, Some(summary.run), Action::Cancel).await;
+        match found.map_err(unanswered)? {
             Some(Found { cancelled: true, .. }) => Ok(()),
             _ => Err(HandleError::Unknown),
         }
     }
 
     async fn hold_back(&self, kind: &Kind, key: &Name, delay: Duration) {
-        let hold_back = Some((kind.clone(), crate::clock::ms(delay)));
-        let ask = Ask { hold_back, ..Ask::read(key.clone(), None) };
+        let ask =
+            QueueCall::new(key, None, Action::HoldBack(kind.clone(), crate::clock::ms(delay)));
         let _ = self.call::<Option<Found>>(PATIENCE, ask).await;
     }
 }
@@ -185,7 +182,7 @@ impl QueueBackend {
         else {
             return Ok(None);
         };
-        let found = self.ask_queue(Ask::read(task.name.clone(), Some(run))).await;
+        let found = self.ask_queue(&task.name, Some(run), Action::Read).await;
         let found = found.map_err(unanswered)?.filter(|it| it.run == run && !it.started);
         Ok(found.map(|it| it.into_summary(task.name.clone())))
     }
@@ -198,19 +195,24 @@ impl QueueBackend {
         }
         let ended = node.registry().get(&task.name).filter(|it| it.state.is_ended())?.run.uuid;
         // A slow or unreachable queue must not keep results from their callers.
-        let asking = timeout(ASK_DEADLINE, self.ask_queue(Ask::read(task.name.clone(), None)));
+        let asking = timeout(ASK_DEADLINE, self.ask_queue(&task.name, None, Action::Read));
         let next = asking.await.ok()?.ok()?.filter(|it| it.run != ended && !it.cancelled)?;
         Some(TaskRef::stored(node, task.name.clone(), next.run))
     }
 
     /// Sends a message to the queue's task once.
-    async fn call<R: Message>(&self, patience: Duration, ask: Ask) -> Result<R, MailError> {
+    async fn call<R: Message>(&self, patience: Duration, ask: QueueCall) -> Result<R, MailError> {
         self.as_dyn().send(&self.queue, Errand::Call, patience, Body::new(ask)).await
     }
 
     /// Asks the queue, wherever it is, and starts it for the first task.
-    async fn ask_queue(&self, ask: Ask) -> Result<Option<Found>, RunError> {
-        let (node, queue) = (self.node(), &self.queue);
+    async fn ask_queue(
+        &self,
+        name: &Name,
+        run: Option<Uuid>,
+        action: Action,
+    ) -> Result<Option<Found>, RunError> {
+        let (node, queue, ask) = (self.node(), &self.queue, QueueCall::new(name, run, action));
         let asking = async {
             loop {
                 if queue.state().is_none_or(TaskState::is_ended) {

@@ -3,13 +3,14 @@
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
+use std::mem::discriminant;
 
 use serde_json::{from_value, json};
 
 use super::cancellations::Cancelled;
 use super::keeper::Kept;
 use super::listing::{Page, Query};
-use super::messages::{Child, Follow, Found};
+use super::messages::{Ask, Child, Follow, Found};
 use super::*;
 use crate::checkpoint::testing::{name, spec};
 use crate::released::{last_run, round_trip, trace};
@@ -160,7 +161,7 @@ fn queue_messages_of_the_third_release_keep_their_meaning() {
         ]
     });
     assert!(follow.follow.is_some_and(|it| it.any_run && it.cancelled == Some(run())));
-    assert!(child.needs_queue() && matches!(count.query, Some(Query::Count)));
+    assert!(QueueCall::from(child).needs_queue() && matches!(count.query, Some(Query::Count)));
     assert!(lists.iter().all(|list| matches!(list.query, Some(Query::List(_)))));
 
     let found = || {
@@ -211,4 +212,64 @@ fn queue_messages_of_the_fifth_release_keep_their_meaning() {
     assert_eq!((undo.undo, add.last), (Some(-5), Some(last_run())));
     let (first, _) = add.add.unwrap();
     assert!(first.joins_retained_run() && !first.joins_any_run());
+}
+
+/// Each action and its fields. The first ten are in the order of their precedence.
+fn calls() -> [(Action, Ask); 11] {
+    let read = || Ask::read(name("t"), Some(run()));
+    let (kind, limit) = (spec("t", 1).kind, (name("customer/7"), 3));
+    let (waiter, last) = (waiter("t", 5, LATER_MS, Some(3)), Some(last_run()));
+    let follow = |any_run| Some(Follow { any_run, cancelled: Some(run()) });
+    let add = Add { waiter: waiter.clone(), again: true, follow: follow(true), last: last.clone() };
+    let child = Child { spec: spec("t", 1), is_refused: true };
+    let retry = |undo| {
+        let limit = limit.clone();
+        (Action::Retry { limit: limit.clone(), undo }, Ask { retry: Some(limit), undo, ..read() })
+    };
+    [
+        (Action::Query(Query::Count), Ask { query: Some(Query::Count), ..read() }),
+        (Action::CancelledAfter(run()), Ask { cancelled_after: Some(run()), ..read() }),
+        (Action::HoldBack(kind.clone(), 1500), Ask { hold_back: Some((kind, 1500)), ..read() }),
+        retry(Some(-5)),
+        (Action::NextAbove(-5), Ask { undo: Some(-5), ..read() }),
+        (
+            Action::Add(Box::new(add)),
+            Ask { add: Some((waiter, true)), follow: follow(true), last, ..read() },
+        ),
+        (Action::Child(child.clone()), Ask { child: Some(child), ..read() }),
+        (Action::Cancel, Ask { cancel: true, ..read() }),
+        (Action::ReportCancelled(run()), Ask { follow: follow(false), ..read() }),
+        (Action::Read, read()),
+        retry(None),
+    ]
+}
+
+#[test]
+fn each_action_travels_in_the_fields_that_releases_read() {
+    for (action, ask) in calls() {
+        let bytes = crate::encode(&ask).unwrap();
+        let call = QueueCall::new(&name("t"), Some(run()), action);
+        assert_eq!(crate::encode(&call).unwrap(), bytes);
+        assert_eq!(crate::encode(&crate::decode::<QueueCall>(&bytes).unwrap()).unwrap(), bytes);
+    }
+}
+
+#[test]
+fn a_request_with_the_fields_of_several_actions_has_the_first() {
+    let mut all = Ask::read(name("t"), Some(run()));
+    for (action, ask) in calls().into_iter().take(10).rev() {
+        all = Ask {
+            query: ask.query.or(all.query),
+            cancelled_after: ask.cancelled_after.or(all.cancelled_after),
+            hold_back: ask.hold_back.or(all.hold_back),
+            retry: ask.retry.or(all.retry),
+            undo: ask.undo.or(all.undo),
+            add: ask.add.or(all.add),
+            child: ask.child.or(all.child),
+            cancel: ask.cancel || all.cancel,
+            follow: ask.follow.or(all.follow),
+            ..ask
+        };
+        assert_eq!(discriminant(&QueueCall::from(all.clone()).action), discriminant(&action));
+    }
 }

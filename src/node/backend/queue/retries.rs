@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use super::is_stopped;
 use super::keeper::Kept;
-use super::messages::{Ask, Found};
+use super::messages::{Action, Found, QueueCall};
 use crate::node::shared::QUEUE;
 use crate::node::shared::board::Board;
 use crate::node::shared::local::LocalNode;
@@ -34,9 +34,9 @@ const AHEAD_TIMEOUT: Duration = Duration::from_millis(500);
 #[async_trait]
 impl RetryQueue for Board {
     async fn turn(&self, of: &Spec, undoes: bool) {
-        let Ok(queue) = Name::new(QUEUE) else { return };
+        let (Ok(queue), Some(limit)) = (Name::new(QUEUE), of.limit()) else { return };
         let undo = undoes.then(|| of.priority());
-        let ask = Ask { retry: of.limit(), undo, ..Ask::read(of.name.clone(), Some(of.run.uuid)) };
+        let ask = QueueCall::new(&of.name, Some(of.run.uuid), Action::Retry { limit, undo });
         let (mut changes, mut pause) = (self.registry.changes_of(&queue), RESEND[0]);
         // The queue may still be only on a peer's disk.
         let _ = self.views().wait_for(|view| !view.resuming).await;
@@ -69,8 +69,7 @@ impl RetryQueue for Board {
         let queue = self.registry.get(&Name::new(QUEUE).ok()?);
         let queue =
             queue.filter(|it| it.state == TaskState::Running && self.tasks.reaches(&it.session))?;
-        let ask =
-            Ask { undo: Some(of.priority()), ..Ask::read(of.name.clone(), Some(of.run.uuid)) };
+        let ask = QueueCall::new(&of.name, Some(of.run.uuid), Action::NextAbove(of.priority()));
         let call = self.tasks.call(&queue.session, &queue.name, Body::new(ask), Terms::default());
         let found: Option<Found> = timeout(AHEAD_TIMEOUT, call).await.ok()?.ok()?.open().ok()?;
         // An older queue describes the run that asks.
@@ -92,7 +91,7 @@ type Place = (Reverse<i32>, u64);
 /// The requests of the runs that wait.
 #[derive(Default)]
 pub(super) struct Retries {
-    requests: BTreeMap<Name, (Line, Place, Request<Ask>)>,
+    requests: BTreeMap<Name, (Line, Place, Request<QueueCall>)>,
     lines: BTreeMap<Line, BTreeMap<Place, Name>>,
     arrivals: u64,
     /// By this time the runs that waited on the queue's last node have asked again.
@@ -109,13 +108,15 @@ impl Retries {
         *self.complete_at.get_or_insert_with(|| Instant::now() + RESEND[1] * 4)
     }
 
-    /// A renewed request keeps its place. A run that counts against its limit waits only for the rate.
-    pub(super) fn add(&mut self, request: Request<Ask>, is_counted: bool) {
-        let Ask { name, retry: Some((key, max)), undo, .. } = request.message.clone() else {
-            return;
-        };
-        let line =
-            Line { key, max: if is_counted { u32::MAX } else { max }, undoes: undo.is_some() };
+    /// A renewed request keeps its position.
+    pub(super) fn add(
+        &mut self,
+        request: Request<QueueCall>,
+        (key, max): (Name, u32),
+        undo: Option<i32>,
+    ) {
+        let (name, line) =
+            (request.message.name.clone(), Line { key, max, undoes: undo.is_some() });
         self.arrivals += 1;
         let arrival = self.remove(&name).map_or(self.arrivals, |((_, arrival), _)| arrival);
         let place = (Reverse(undo.unwrap_or(i32::MAX)), arrival);
@@ -131,7 +132,7 @@ impl Retries {
         });
     }
 
-    fn remove(&mut self, name: &Name) -> Option<(Place, Request<Ask>)> {
+    fn remove(&mut self, name: &Name) -> Option<(Place, Request<QueueCall>)> {
         let (line, place, request) = self.requests.remove(name)?;
         self.lines.get_mut(&line)?.remove(&place);
         Some((place, request))
@@ -184,7 +185,7 @@ impl Kept {
     }
 }
 
-fn is_live(node: &LocalNode, ask: &Ask) -> bool {
-    let entry = node.registry().get(&ask.name);
-    entry.is_some_and(|it| Some(it.run.uuid) == ask.run && !it.state.is_ended())
+fn is_live(node: &LocalNode, call: &QueueCall) -> bool {
+    let entry = node.registry().get(&call.name);
+    entry.is_some_and(|it| Some(it.run.uuid) == call.run && !it.state.is_ended())
 }
