@@ -1,6 +1,8 @@
 //! Tasks that wait in a cluster without a store: the state of the task `handover.queue`, and which
 //! of them starts next.
 
+pub mod admission;
+pub mod gates;
 mod stored;
 #[cfg(test)]
 mod tests;

@@ -9,7 +9,6 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::answers::Unsaved;
-use super::gates::Gates;
 use super::retries::Retries;
 use super::{cancel_if_live, cancelled_run};
 use crate::error::Result;
@@ -19,19 +18,18 @@ use crate::node::shared::error::{NodeClosed, RunError};
 use crate::node::shared::local::LocalNode;
 use crate::registry::{Change, Entry, TaskEvent, TaskState};
 use crate::rules::aside;
+use crate::rules::backoff::Backoff;
+use crate::rules::claim::Spec;
 use crate::rules::family::{self, Bond};
 use crate::rules::ids::Name;
 use crate::rules::machine::Intent;
+use crate::rules::queue::admission::{Next, Pass, REFUSED_BACKOFF};
+use crate::rules::queue::gates::Gates;
 use crate::rules::queue::{Queue, Seen};
 use crate::task::{Branch, Cx, Reconciled, Retry, Step, Task};
 
-/// The maximum number of messages in one batch, and of starts in one pass.
+/// The maximum number of messages in one batch.
 const AT_ONCE: usize = 256;
-/// A pass begins no further start after this time, because the queue answers nobody during a pass.
-const PASS: Duration = Duration::from_millis(200);
-/// The shortest and the longest delay before another pass, while a due task finds no node. A task
-/// that begins to wait frees its slot without any change in the registry.
-const RETRY: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
 /// The interval at which the whole queue is compared with the registry.
 const AUDIT: Duration = Duration::from_secs(1);
 /// The time for which a start that is under way delays the queue's move. Otherwise the next node
@@ -65,19 +63,20 @@ pub(super) struct Pace {
     next_pass: Instant,
     next_audit: Instant,
     /// The delay after the next pass that starts nothing.
-    retry: Duration,
+    backoff: Backoff,
 }
 
 impl Default for Pace {
     fn default() -> Self {
-        Self { next_pass: Instant::now(), next_audit: Instant::now(), retry: RETRY[0] }
+        Self { next_pass: Instant::now(), next_audit: Instant::now(), backoff: REFUSED_BACKOFF }
     }
 }
 
 impl Pace {
     /// Asks for a pass within `delay`.
     pub(super) fn hurry(&mut self, delay: Duration) {
-        (self.next_pass, self.retry) = (self.next_pass.min(Instant::now() + delay), RETRY[0]);
+        self.next_pass = self.next_pass.min(Instant::now() + delay);
+        self.backoff.reset();
     }
 }
 
@@ -183,7 +182,7 @@ impl Kept {
         }
         let has_changed = self.observe(node, name);
         if self.queue.next(&BTreeSet::new()).is_some() || !self.retries.is_empty() {
-            self.pace.hurry(RETRY[0]);
+            self.pace.hurry(REFUSED_BACKOFF.peek());
         }
         has_changed
     }
@@ -209,109 +208,81 @@ impl Kept {
     /// Starts tasks in the order of their turns, and plans the next pass. Returns whether the
     /// stored state has changed.
     async fn start_due(&mut self, cx: &Cx, node: &LocalNode) -> Result<bool, NodeClosed> {
-        let (now_ms, before) = (node.clock.wall_ms(), self.queue.waiting());
-        let next_ms = self.queue.advance(now_ms);
         let (controls, now) = (|| node.board.controls.get(), || node.clock.boot());
-        self.gates.reopen(&mut self.queue, &controls(), now());
-        // The runs from this priority on have had their chance of a turn.
-        let (mut until_retry, mut readmitted) = (Duration::MAX, None);
-        let (mut refused, mut repeated) = (BTreeSet::new(), BTreeSet::new());
-        let (mut reopened, mut has_new_follow_up) = (BTreeSet::new(), false);
-        let end = Instant::now() + PASS;
-        for _ in 0..AT_ONCE {
-            // Not before the first start, or a kind that is slow to be refused would block the rest.
-            if (Instant::now() >= end && self.queue.waiting() < before) || cx.is_leaving() {
-                break;
-            }
-            let lowest = self.queue.next(&refused).map_or(i32::MIN, |next| next.priority);
-            if !self.retries.is_empty() && readmitted.is_none_or(|from| lowest < from) {
-                (until_retry, readmitted) = (self.readmit_retries(node, lowest), Some(lowest));
-                continue;
-            }
-            let Some(waiter) = self.queue.next(&refused) else { break };
-            let (key, waited) = (
-                waiter.key().cloned(),
-                Duration::from_millis(now_ms.saturating_sub(waiter.due_ms())),
-            );
-            let spec =
-                waiter.spec.clone().with_limit(waiter.limit.clone()).with_priority(waiter.priority);
-            let again = !waiter.joins_retained_run() || self.queue.is_follow_up(&spec.name);
-            let (name, kind) = (spec.name.clone(), spec.kind.clone());
-            if controls().paused_kinds.contains_key(&kind) {
-                refused.insert(kind);
-                continue;
-            }
-            if key
-                .as_ref()
-                .is_some_and(|key| self.gates.closes(&mut self.queue, key, &controls(), now()))
-            {
-                continue;
-            }
-            if has_cancelled_ancestor(node, &name).await?
-                || follows_cancelled_run(&self.queue, node, &name).await?
-            {
-                self.queue.cancel(&name, spec.run.uuid);
-                continue;
-            }
-            // The queue may have moved to a node that lacks the name's tombstone.
-            let last = tokio::select! {
-                biased;
-                last = node.last_run(&name, Intent::Claim) => last,
-                () = cx.leaving() => break,
-            };
-            if last.is_err() {
-                refused.insert(kind);
-                continue;
-            }
-            if self.observe(node, &name) {
-                continue;
-            }
-            // The start has the failed run undone, which then ends as cancelled. The task must wait
-            // for that run, and neither join it nor be dropped with it.
-            if again
-                && let Some(last) = node.registry().get(&name).filter(|it| it.has_pending_undos())
-                && (!self.queue.is_follow_up(&name)
-                    || self.queue.follow_up_of(&name, last.run.uuid).is_some())
-                && let Some(waiter) = self.queue.get(&name).cloned()
-            {
-                self.queue.follow_up(waiter, None);
-                has_new_follow_up = true;
-            }
-            let placed = tokio::select! {
-                biased;
-                placed = node.place(spec, again) => placed,
-                () = async {
-                    cx.leaving().await;
-                    sleep(LAST_START).await;
-                } => break,
-            };
-            match placed {
-                Ok(run) => {
-                    // The slot may have been freed after a refusal, and so may the next ones.
-                    refused
-                        .retain(|kind| !(repeated.contains(kind) && reopened.insert(kind.clone())));
-                    self.queue.observe(&name, Some(Seen::Live(run.uuid)));
-                    key.iter().for_each(|key| self.gates.started(key, &controls(), now()));
-                    node.board.samples.started(&kind, now_ms, waited);
+        let now_ms = node.clock.wall_ms();
+        let mut pass = Pass::begin(&mut self.queue, &mut self.gates, &controls(), now(), now_ms);
+        let (began, mut until_retry) = (Instant::now(), Duration::MAX);
+        while !pass.is_overdue(&self.queue, began.elapsed()) && !cx.is_leaving() {
+            let has_retries = !self.retries.is_empty();
+            match pass.next(&mut self.queue, &mut self.gates, &controls(), now(), has_retries) {
+                None => break,
+                Some(Next::Readmit(lowest)) => until_retry = self.readmit_retries(node, lowest),
+                Some(Next::Start { spec, again, key, due_ms }) => {
+                    let kind = spec.kind.clone();
+                    let started = self.start(cx, node, &mut pass, spec, again).await?;
+                    let Some(has_started) = started else { break };
+                    if has_started {
+                        key.iter().for_each(|key| self.gates.started(key, &controls(), now()));
+                        let waited = Duration::from_millis(now_ms.saturating_sub(due_ms));
+                        node.board.samples.started(&kind, now_ms, waited);
+                    }
                 }
-                // A slot that was freed while the refusal travelled must not go to the next kind.
-                Err(RunError::Full) if repeated.insert(kind.clone()) => {}
-                Err(_) => drop(refused.insert(kind)),
             }
         }
-        let has_changed = self.queue.waiting() < before;
-        let retry = if has_changed { RETRY[0] } else { self.pace.retry };
-        let until_open = self.gates.reopen(&mut self.queue, &controls(), now());
-        let pause = match self.queue.next(&refused) {
-            Some(_) if has_changed => Duration::ZERO,
-            None if refused.is_empty() => AUDIT,
-            _ => retry,
+        let Self { queue, gates, pace, .. } = self;
+        let delay = pass.finish(queue, gates, &controls(), now(), &mut pace.backoff);
+        pace.next_pass = Instant::now() + delay.min(until_retry).min(AUDIT);
+        Ok(pass.has_changed(queue))
+    }
+
+    /// Places a task, unless it was cancelled or has a run already. Returns whether it has started,
+    /// or `None` if the queue task has to leave its node.
+    async fn start(
+        &mut self,
+        cx: &Cx,
+        node: &LocalNode,
+        pass: &mut Pass,
+        spec: Spec,
+        again: bool,
+    ) -> Result<Option<bool>, NodeClosed> {
+        let (name, kind) = (spec.name.clone(), spec.kind.clone());
+        if has_cancelled_ancestor(node, &name).await?
+            || follows_cancelled_run(&self.queue, node, &name).await?
+        {
+            self.queue.cancel(&name, spec.run.uuid);
+            return Ok(Some(false));
+        }
+        // The queue may have moved to a node that lacks the name's tombstone.
+        let last = tokio::select! {
+            biased;
+            last = node.last_run(&name, Intent::Claim) => last,
+            () = cx.leaving() => return Ok(None),
         };
-        let until_due = next_ms.map_or(pause, |at| Duration::from_millis(at - now_ms));
-        self.pace.next_pass =
-            Instant::now() + pause.min(until_due).min(until_open).min(until_retry);
-        self.pace.retry = (retry * 2).min(RETRY[1]);
-        Ok(has_changed || has_new_follow_up)
+        if last.is_err() {
+            pass.refuse(kind);
+            return Ok(Some(false));
+        }
+        if self.observe(node, &name) {
+            return Ok(Some(false));
+        }
+        if again && let Some(last) = node.registry().get(&name).filter(|it| it.has_pending_undos())
+        {
+            pass.follow_undo(&mut self.queue, &name, last.run.uuid);
+        }
+        let placed = tokio::select! {
+            biased;
+            placed = node.place(spec, again) => placed,
+            () = async {
+                cx.leaving().await;
+                sleep(LAST_START).await;
+            } => return Ok(None),
+        };
+        match &placed {
+            Ok(run) => pass.started(&mut self.queue, &name, run.uuid),
+            Err(RunError::Full) => pass.found_full(kind),
+            Err(_) => pass.refuse(kind),
+        }
+        Ok(Some(placed.is_ok()))
     }
 }
 

@@ -3,7 +3,6 @@
 mod answers;
 mod cancellations;
 mod children;
-mod gates;
 mod import;
 mod keeper;
 mod listing;

@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::rules::controls::Controls;
-use crate::rules::ids::{Kind, Name};
-use crate::rules::queue::Queue;
-use crate::rules::rates::Pacer;
-use crate::rules::time::Time;
+use super::Queue;
+use crate::controls::Controls;
+use crate::ids::{Kind, Name};
+use crate::rates::Pacer;
+use crate::time::Time;
 
 /// Not stored, so a key can get one extra start each time that the queue's task moves.
-#[derive(Default)]
-pub(super) struct Gates {
+#[derive(Debug, Default)]
+pub struct Gates {
     pacer: Pacer,
     /// The keys that are closed in the queue.
     closed: BTreeSet<Name>,
@@ -21,7 +21,7 @@ pub(super) struct Gates {
 
 impl Gates {
     /// The time until a task with this key may start.
-    pub(super) fn delay(&self, key: &Name, controls: &Controls, now: Time) -> Duration {
+    pub fn delay(&self, key: &Name, controls: &Controls, now: Time) -> Duration {
         match controls.paused_keys.contains_key(key) {
             true => Duration::MAX,
             false => self.until_turn(key, controls, now),
@@ -29,7 +29,7 @@ impl Gates {
     }
 
     /// The same, whether or not the key is paused.
-    pub(super) fn until_turn(&self, key: &Name, controls: &Controls, now: Time) -> Duration {
+    pub fn until_turn(&self, key: &Name, controls: &Controls, now: Time) -> Duration {
         controls.rates.get(key).map_or(Duration::ZERO, |rate| self.pacer.delay(key, *rate, now))
     }
 
@@ -56,7 +56,7 @@ impl Gates {
     }
 
     /// Starts no task of a kind with a key before this time.
-    pub(super) fn hold_back(&mut self, queue: &mut Queue, kind: &Kind, key: &Name, until: Time) {
+    pub fn hold_back(&mut self, queue: &mut Queue, kind: &Kind, key: &Name, until: Time) {
         queue.set_held_back(kind, key, true);
         let known = self.held_back.entry((kind.clone(), key.clone())).or_insert(until);
         *known = until.max(*known);
@@ -78,7 +78,8 @@ impl Gates {
         must_wait
     }
 
-    pub(super) fn started(&mut self, key: &Name, controls: &Controls, now: Time) {
+    /// Counts a start against the key's rate.
+    pub fn started(&mut self, key: &Name, controls: &Controls, now: Time) {
         controls.rates.get(key).into_iter().for_each(|rate| self.pacer.take(key, *rate, now));
     }
 }

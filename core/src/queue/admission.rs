@@ -1,0 +1,166 @@
+//! Decides which queued tasks start now, and when to try again.
+//!
+//! The queue task works in passes. It calls [`Pass::next`], performs the [`Next`] step, reports the
+//! result, and repeats that until the pass is over. [`Pass::finish`] then plans the next pass.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use uuid::Uuid;
+
+use super::gates::Gates;
+use super::{Queue, Seen};
+use crate::backoff::Backoff;
+use crate::claim::Spec;
+use crate::controls::Controls;
+use crate::ids::{Kind, Name};
+use crate::time::Time;
+
+/// The maximum number of steps in one pass, including the tasks that it skips.
+const MAX_STEPS: usize = 256;
+/// A pass begins no further start after this time, because the queue answers no request during a pass.
+const MAX_PASS_TIME: Duration = Duration::from_millis(200);
+/// The delay before another pass, while a due task finds no node. A task that begins to sleep frees
+/// its slot without any change in the registry.
+pub const REFUSED_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(5), Duration::from_millis(200));
+
+/// A step that the queue task has to perform.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Next {
+    /// Gives the retried runs from this priority on their turns, ahead of the queued tasks.
+    Readmit(i32),
+    /// Places a task on a node. With `again`, it replaces a run that has ended.
+    Start { spec: Spec, again: bool, key: Option<Name>, due_ms: u64 },
+}
+
+/// The state of one pass over the queue.
+#[derive(Debug, Default)]
+pub struct Pass {
+    steps: usize,
+    queued_before: usize,
+    has_new_follow_up: bool,
+    /// The time until the next delayed task is due.
+    until_due: Option<Duration>,
+    /// The retried runs from this priority on have had their chance of a turn.
+    readmitted: Option<i32>,
+    /// The kinds that the pass skips.
+    refused: BTreeSet<Kind>,
+    /// The kinds that have found all nodes full.
+    full: BTreeSet<Kind>,
+    /// Those of them that have had another chance after a later start.
+    reopened: BTreeSet<Kind>,
+}
+
+impl Pass {
+    /// Lets the tasks and the keys whose time has come take turns. `now_ms` is in Unix milliseconds.
+    pub fn begin(
+        queue: &mut Queue,
+        gates: &mut Gates,
+        controls: &Controls,
+        now: Time,
+        now_ms: u64,
+    ) -> Self {
+        let until_due = queue.advance(now_ms).map(|at| Duration::from_millis(at - now_ms));
+        gates.reopen(queue, controls, now);
+        Self { queued_before: queue.waiting(), until_due, ..Self::default() }
+    }
+
+    /// Whether the pass has used up its time. It has not before a task has left the queue, or a kind
+    /// that is slow to be refused would block the rest.
+    pub fn is_overdue(&self, queue: &Queue, elapsed: Duration) -> bool {
+        elapsed >= MAX_PASS_TIME && queue.waiting() < self.queued_before
+    }
+
+    /// Returns `None` when the pass is over. Skips paused kinds, and keys that are paused or at their rate.
+    pub fn next(
+        &mut self,
+        queue: &mut Queue,
+        gates: &mut Gates,
+        controls: &Controls,
+        now: Time,
+        has_retries: bool,
+    ) -> Option<Next> {
+        while self.steps < MAX_STEPS {
+            self.steps += 1;
+            let waiter = queue.next(&self.refused).cloned();
+            let lowest = waiter.as_ref().map_or(i32::MIN, |it| it.priority);
+            if has_retries && self.readmitted.is_none_or(|from| lowest < from) {
+                self.readmitted = Some(lowest);
+                return Some(Next::Readmit(lowest));
+            }
+            let waiter = waiter?;
+            let (key, due_ms) = (waiter.key().cloned(), waiter.due_ms());
+            if controls.paused_kinds.contains_key(&waiter.spec.kind) {
+                self.refuse(waiter.spec.kind);
+            } else if !key.as_ref().is_some_and(|key| gates.closes(queue, key, controls, now)) {
+                let again = !waiter.joins_retained_run() || queue.is_follow_up(&waiter.spec.name);
+                let spec = waiter.spec.with_limit(waiter.limit).with_priority(waiter.priority);
+                return Some(Next::Start { spec, again, key, due_ms });
+            }
+        }
+        None
+    }
+
+    /// Makes a task the follow-up of `failed`, the name's run with pending undos. The task's start has
+    /// that run undone, which then ends as cancelled. The task must neither join it nor be dropped with it.
+    pub fn follow_undo(&mut self, queue: &mut Queue, name: &Name, failed: Uuid) {
+        if (!queue.is_follow_up(name) || queue.follow_up_of(name, failed).is_some())
+            && let Some(waiter) = queue.get(name).cloned()
+        {
+            queue.follow_up(waiter, None);
+            self.has_new_follow_up = true;
+        }
+    }
+
+    /// Records a start. Its slot may have been freed after a kind found all nodes full, and so may
+    /// the next ones, so each such kind gets one more chance.
+    pub fn started(&mut self, queue: &mut Queue, name: &Name, run: Uuid) {
+        self.refused
+            .retain(|kind| !(self.full.contains(kind) && self.reopened.insert(kind.clone())));
+        queue.observe(name, Some(Seen::Live(run)));
+    }
+
+    /// Records that all nodes were full. The first such start of a kind is repeated, because a slot
+    /// that was freed while the refusal travelled must not go to the next kind.
+    pub fn found_full(&mut self, kind: Kind) {
+        if !self.full.insert(kind.clone()) {
+            self.refuse(kind);
+        }
+    }
+
+    /// Skips a kind from here on.
+    pub fn refuse(&mut self, kind: Kind) {
+        self.refused.insert(kind);
+    }
+
+    /// Whether the pass has changed the stored state.
+    pub fn has_changed(&self, queue: &Queue) -> bool {
+        queue.waiting() < self.queued_before || self.has_new_follow_up
+    }
+
+    /// Returns the time until the next pass, or `Duration::MAX` if no task needs one. `backoff` lasts from pass to pass.
+    pub fn finish(
+        &self,
+        queue: &mut Queue,
+        gates: &mut Gates,
+        controls: &Controls,
+        now: Time,
+        backoff: &mut Backoff,
+    ) -> Duration {
+        let has_shrunk = queue.waiting() < self.queued_before;
+        if has_shrunk {
+            backoff.reset();
+        }
+        let (retry, until_open) = (backoff.next_delay(), gates.reopen(queue, controls, now));
+        let delay = match queue.next(&self.refused) {
+            Some(_) if has_shrunk => Duration::ZERO,
+            None if self.refused.is_empty() => Duration::MAX,
+            _ => retry,
+        };
+        delay.min(self.until_due.unwrap_or(Duration::MAX)).min(until_open)
+    }
+}
