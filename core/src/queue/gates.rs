@@ -9,7 +9,7 @@ use crate::ids::{Kind, Name};
 use crate::rates::Pacer;
 use crate::time::Time;
 
-/// Not stored, so a key can get one extra start each time that the queue's task moves.
+/// Not stored, so a key can get one extra start each time that the queue task moves.
 #[derive(Debug, Default)]
 pub struct Gates {
     pacer: Pacer,

@@ -1,4 +1,4 @@
-//! How the queue's task handles messages, and when it replies.
+//! How the queue task handles messages, and when it replies.
 
 use std::time::Duration;
 

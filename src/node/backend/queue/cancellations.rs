@@ -20,7 +20,7 @@ use crate::rules::queue::Queue;
 use crate::store::Record;
 use crate::waiters::Waiters;
 
-const INTERVAL: Duration = Duration::from_secs(1);
+const CANCELLATION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of names in one reply.
 const PAGE: usize = 200;
 
@@ -86,9 +86,9 @@ impl QueueBackend {
 
     /// The queue of an older release sends another reply. Each caller then still asks for itself.
     async fn follow(self, waiters: Arc<Waiters>) {
-        let (mut known, mut pause) = (Uuid::nil(), INTERVAL);
+        let (mut known, mut pause) = (Uuid::nil(), CANCELLATION_POLL_INTERVAL);
         loop {
-            sleep(std::mem::replace(&mut pause, INTERVAL)).await;
+            sleep(std::mem::replace(&mut pause, CANCELLATION_POLL_INTERVAL)).await;
             let ask = QueueCall::new(&self.queue.name, None, Action::CancelledAfter(known));
             let Ok(Cancelled { names, last }) = self.call(PATIENCE, ask).await else { continue };
             match &names {

@@ -16,7 +16,7 @@ use crate::task::{ChildWait, Cx, Wait};
 
 /// The time for which a parent keeps its slot while the queue has not replied. A long queue delays
 /// its reply so that the child can start first, and the child may need that very slot.
-const KEEP_SLOT: Duration = Duration::from_millis(20);
+const KEEP_SLOT_TIMEOUT: Duration = Duration::from_millis(20);
 
 impl QueueBackend {
     /// See [`Self::enqueue_child_in_queue`].
@@ -28,7 +28,7 @@ impl QueueBackend {
     ) -> Result<Option<TaskRef>, RunError> {
         let (name, asked) = (spec.name.clone(), spec.kind.clone());
         let mut offer = Box::pin(self.enqueue_child_in_queue(spec, is_refused));
-        let record = match timeout(KEEP_SLOT, &mut offer).await {
+        let record = match timeout(KEEP_SLOT_TIMEOUT, &mut offer).await {
             Ok(record) => record,
             Err(_) => {
                 let _waiting =

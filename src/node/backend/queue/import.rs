@@ -23,7 +23,7 @@ use crate::task::{Cx, Step};
 /// The number of tasks that one step imports.
 const PORTION: usize = 4096;
 /// The pause while the remaining tasks wait for the rows of other runs.
-const BACKOFF: std::time::Duration = std::time::Duration::from_millis(50);
+const MISSING_ROW_DELAY: std::time::Duration = std::time::Duration::from_millis(50);
 
 /// Whether the queue's tasks belong in this store now.
 fn is_due(store: &StoreAccess) -> bool {
@@ -44,7 +44,7 @@ impl Kept {
         if !self.import(store).await? {
             cx.progress(0, self.queue.waiting() as u64);
             if self.queue.waiting() == before {
-                tokio::time::sleep(BACKOFF).await;
+                tokio::time::sleep(MISSING_ROW_DELAY).await;
             }
             return Ok(Some(Step::More));
         }

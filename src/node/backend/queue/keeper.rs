@@ -1,4 +1,4 @@
-//! The queue's task: follows the registry, and starts the tasks whose turn has come.
+//! The queue task: follows the registry, and starts the tasks whose turn has come.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,20 +28,18 @@ use crate::rules::queue::gates::Gates;
 use crate::rules::queue::{Queue, Seen};
 use crate::task::{Branch, Cx, Reconciled, Retry, Step, Task};
 
-/// The maximum number of messages in one batch.
-const AT_ONCE: usize = 256;
+const MAX_REQUESTS_PER_BATCH: usize = 256;
 /// The interval at which the whole queue is compared with the registry.
-const AUDIT: Duration = Duration::from_secs(1);
+const AUDIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for which a start that is under way delays the queue's move. Otherwise the next node
 /// would take a task that has started for one that waits.
-const LAST_START: Duration = Duration::from_millis(200);
+const LAST_START_TIMEOUT: Duration = Duration::from_millis(200);
 /// The duration of a step in which nothing happens.
-const IDLE: Duration = Duration::from_secs(20);
+const IDLE_STEP_TIME: Duration = Duration::from_secs(20);
 
-/// The kind.
 pub(in crate::node) struct Keeper;
 
-/// Its state.
+/// The state of the queue task. Only `queue` is stored.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::node) struct Kept {
@@ -110,7 +108,7 @@ impl Task for Keeper {
             Some(changes) => changes,
             None => Inner::of(cx)?.local.registry().subscribe(),
         };
-        let (idle, mut has_changed) = (Instant::now() + IDLE, false);
+        let (idle, mut has_changed) = (Instant::now() + IDLE_STEP_TIME, false);
         while !has_changed && !kept.unsaved.is_due() && Instant::now() < idle {
             let wake = kept.unsaved.due_or(kept.pace.next_pass);
             let (change, first) = tokio::select! {
@@ -138,7 +136,7 @@ impl Task for Keeper {
                 kept.answer_started_children(node).await;
             }
             let requests = first.into_iter().chain(std::iter::from_fn(|| cx.try_receive()));
-            for request in requests.take(AT_ONCE) {
+            for request in requests.take(MAX_REQUESTS_PER_BATCH) {
                 kept.serve(node, request).await?;
             }
         }
@@ -192,7 +190,7 @@ impl Kept {
         if Instant::now() < self.pace.next_audit {
             return Ok(false);
         }
-        self.pace.next_audit = Instant::now() + AUDIT;
+        self.pace.next_audit = Instant::now() + AUDIT_INTERVAL;
         // The other side of a partition may have started the runs that this side cancelled.
         for (name, run, _) in self.queue.cancelled_runs() {
             cancel_if_live(node, name, run).await?;
@@ -231,7 +229,7 @@ impl Kept {
         }
         let Self { queue, gates, pace, .. } = self;
         let delay = pass.finish(queue, gates, &controls(), now(), &mut pace.backoff);
-        pace.next_pass = Instant::now() + delay.min(until_retry).min(AUDIT);
+        pace.next_pass = Instant::now() + delay.min(until_retry).min(AUDIT_INTERVAL);
         Ok(pass.has_changed(queue))
     }
 
@@ -274,7 +272,7 @@ impl Kept {
             placed = node.place(spec, again) => placed,
             () = async {
                 cx.leaving().await;
-                sleep(LAST_START).await;
+                sleep(LAST_START_TIMEOUT).await;
             } => return Ok(None),
         };
         match &placed {

@@ -22,7 +22,7 @@ use crate::rules::queue::{Queue, Waiter};
 use crate::store::{Count, Filter, Listing, Order, State, Work};
 
 /// The time after which a listing or a count fails.
-const PATIENCE: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum size of the rows in one reply. A message has at most 62 KiB.
 const PAGE_BYTES: usize = 56 << 10;
 /// An upper bound on the size of an encoded row, without its texts.
@@ -105,7 +105,7 @@ impl QueueBackend {
             offset: filter.offset,
             limit: filter.limit,
         };
-        let (mut listing, until) = (Listing::default(), Instant::now() + PATIENCE);
+        let (mut listing, until) = (Listing::default(), Instant::now() + QUERY_TIMEOUT);
         if filter.with_note || !(selection.waiting || selection.cancelled) {
             return Ok(listing);
         }
@@ -125,7 +125,7 @@ impl QueueBackend {
 
     /// Counts the queue's tasks, as [`Ledger::counts`](crate::store::Ledger::counts) does a store's.
     pub(super) async fn count_queue(&self) -> Result<Vec<Count>, RunError> {
-        let page = self.query_queue(Query::Count, Instant::now() + PATIENCE).await?;
+        let page = self.query_queue(Query::Count, Instant::now() + QUERY_TIMEOUT).await?;
         let state = |is_cancelled| if is_cancelled { State::Cancelled } else { State::Waiting };
         Ok(page
             .counts
@@ -142,7 +142,7 @@ impl QueueBackend {
             .collect())
     }
 
-    /// Returns an empty page if the queue's task does not run, or runs on a node that lacks listings.
+    /// Returns an empty page if the queue task does not run, or runs on a node that lacks listings.
     async fn query_queue(&self, query: Query, until: Instant) -> Result<Page, RunError> {
         let is_on_disk = self.queue.state() == Some(TaskState::Stored);
         if self.is_stopped() || (is_on_disk && self.queue.node.restart_wait().await.is_some()) {

@@ -44,7 +44,7 @@ use crate::task::Cx;
 use crate::task::yielding::yielding;
 
 /// The delay before a message to the queue is sent again.
-const RESEND: Duration = Duration::from_millis(20);
+const RESEND_DELAY: Duration = Duration::from_millis(20);
 
 /// A cluster without a store whose nodes keep a queue. Only tasks that wait there are special.
 pub(super) struct QueueBackend {
@@ -157,7 +157,7 @@ impl Operations for QueueBackend {
 }
 
 impl QueueBackend {
-    /// Whether the node has registered the queue's task.
+    /// Whether the node has registered the queue task.
     pub(super) fn is_registered(&self) -> bool {
         Kind::new(QUEUE).is_ok_and(|kind| self.node().kinds.get(&kind).is_some())
     }
@@ -169,7 +169,7 @@ impl QueueBackend {
         })
     }
 
-    /// Whether the queue's task answers nothing until an operator or an `enqueue` starts it.
+    /// Whether the queue task answers nothing until an operator or an `enqueue` starts it.
     fn is_stopped(&self) -> bool {
         is_stopped(self.queue.state())
     }
@@ -199,9 +199,9 @@ impl QueueBackend {
         Some(TaskRef::stored(node, task.name.clone(), next.run))
     }
 
-    /// Sends a message to the queue's task once.
-    async fn call<R: Message>(&self, patience: Duration, ask: QueueCall) -> Result<R, MailError> {
-        self.as_dyn().send(&self.queue, Errand::Call, patience, Body::new(ask)).await
+    /// Sends a message to the queue task once.
+    async fn call<R: Message>(&self, time_limit: Duration, ask: QueueCall) -> Result<R, MailError> {
+        self.as_dyn().send(&self.queue, Errand::Call, time_limit, Body::new(ask)).await
     }
 
     /// Asks the queue, wherever it is, and starts it for the first task.
@@ -225,7 +225,7 @@ impl QueueBackend {
                     return Ok(found);
                 }
                 node.ping().await?;
-                sleep(RESEND).await;
+                sleep(RESEND_DELAY).await;
             }
         };
         if node.board.view().closed {

@@ -20,14 +20,16 @@ use crate::node::shared::board::Board;
 use crate::node::shared::local::LocalNode;
 use crate::post::{Body, Request, Terms};
 use crate::registry::TaskState;
+use crate::rules::backoff::Backoff;
 use crate::rules::claim::Spec;
 use crate::rules::ids::Name;
 use crate::task::RetryQueue;
 
 /// The time after which a task loop renews its request.
-const RENEW: Duration = Duration::from_secs(30);
-/// The first and the longest delay before a request that has failed is sent again.
-const RESEND: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(500)];
+const RENEW_INTERVAL: Duration = Duration::from_secs(30);
+const MAX_RESEND_DELAY: Duration = Duration::from_millis(500);
+/// The delay before a request that has failed is sent again.
+const RESEND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), MAX_RESEND_DELAY);
 /// How long an undo waits to learn of a task that is ahead of it.
 const AHEAD_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -37,7 +39,7 @@ impl RetryQueue for Board {
         let (Ok(queue), Some(limit)) = (Name::new(QUEUE), of.limit()) else { return };
         let undo = undoes.then(|| of.priority());
         let ask = QueueCall::new(&of.name, Some(of.run.uuid), Action::Retry { limit, undo });
-        let (mut changes, mut pause) = (self.registry.changes_of(&queue), RESEND[0]);
+        let (mut changes, mut backoff) = (self.registry.changes_of(&queue), RESEND_BACKOFF);
         // The queue may still be only on a peer's disk.
         let _ = self.views().wait_for(|view| !view.resuming).await;
         while let Some(entry) = self.registry.get(&queue).filter(|it| !is_stopped(Some(it.state))) {
@@ -56,12 +58,11 @@ impl RetryQueue for Board {
                 };
                 tokio::select! {
                     biased;
-                    reply = timeout(RENEW, call) => if matches!(reply, Ok(Ok(_))) { return },
+                    reply = timeout(RENEW_INTERVAL, call) => if matches!(reply, Ok(Ok(_))) { return },
                     () = moved => {}
                 }
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(RESEND[1]);
+            sleep(backoff.next_delay()).await;
         }
     }
 
@@ -105,7 +106,7 @@ impl Retries {
 
     /// When all waiting runs will have asked, counted from the first call on this node.
     pub(super) fn complete_at(&mut self) -> Instant {
-        *self.complete_at.get_or_insert_with(|| Instant::now() + RESEND[1] * 4)
+        *self.complete_at.get_or_insert_with(|| Instant::now() + MAX_RESEND_DELAY * 4)
     }
 
     /// A renewed request keeps its position.
