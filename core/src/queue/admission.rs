@@ -56,21 +56,14 @@ pub struct Pass {
 }
 
 impl Pass {
-    /// Lets the tasks and the keys whose time has come take turns. `now_ms` is in Unix milliseconds.
-    pub fn begin(
-        queue: &mut Queue,
-        gates: &mut Gates,
-        controls: &Controls,
-        now: Time,
-        now_ms: u64,
-    ) -> Self {
+    /// Lets the tasks whose time has come take turns. `now_ms` is in Unix milliseconds.
+    pub fn begin(queue: &mut Queue, now_ms: u64) -> Self {
         let until_due = queue.advance(now_ms).map(|at| Duration::from_millis(at - now_ms));
-        gates.reopen(queue, controls, now);
         Self { queued_before: queue.waiting(), until_due, ..Self::default() }
     }
 
-    /// Whether the pass has used up its time. It has not before a task has left the queue, or a kind
-    /// that is slow to be refused would block the rest.
+    /// Whether the pass has used up its time. Always false until a task has left the queue, because a
+    /// kind that is slow to be refused would otherwise block the rest.
     pub fn is_overdue(&self, queue: &Queue, elapsed: Duration) -> bool {
         elapsed >= MAX_PASS_TIME && queue.waiting() < self.queued_before
     }
@@ -142,25 +135,18 @@ impl Pass {
         queue.waiting() < self.queued_before || self.has_new_follow_up
     }
 
-    /// Returns the time until the next pass, or `Duration::MAX` if no task needs one. `backoff` lasts from pass to pass.
-    pub fn finish(
-        &self,
-        queue: &mut Queue,
-        gates: &mut Gates,
-        controls: &Controls,
-        now: Time,
-        backoff: &mut Backoff,
-    ) -> Duration {
+    /// Returns the time until the next pass, or `Duration::MAX` if no task needs one.
+    pub fn finish(&self, queue: &Queue, backoff: &mut Backoff) -> Duration {
         let has_shrunk = queue.waiting() < self.queued_before;
         if has_shrunk {
             backoff.reset();
         }
-        let (retry, until_open) = (backoff.next_delay(), gates.reopen(queue, controls, now));
+        let retry = backoff.next_delay();
         let delay = match queue.next(&self.refused) {
             Some(_) if has_shrunk => Duration::ZERO,
             None if self.refused.is_empty() => Duration::MAX,
             _ => retry,
         };
-        delay.min(self.until_due.unwrap_or(Duration::MAX)).min(until_open)
+        delay.min(self.until_due.unwrap_or(Duration::MAX))
     }
 }

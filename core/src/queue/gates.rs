@@ -34,7 +34,7 @@ impl Gates {
     }
 
     /// Opens the keys whose time has come. Returns the time until the next key may open.
-    pub(super) fn reopen(&mut self, queue: &mut Queue, controls: &Controls, now: Time) -> Duration {
+    pub fn reopen(&mut self, queue: &mut Queue, controls: &Controls, now: Time) -> Duration {
         let mut next = Duration::MAX;
         for key in std::mem::take(&mut self.closed) {
             match self.delay(&key, controls, now) {

@@ -64,7 +64,8 @@ impl Driver {
     }
 
     fn begin(&mut self) -> Pass {
-        Pass::begin(&mut self.queue, &mut self.gates, &self.controls, self.now, NOW_MS)
+        self.gates.reopen(&mut self.queue, &self.controls, self.now);
+        Pass::begin(&mut self.queue, NOW_MS)
     }
 
     /// Returns the steps of one pass, and the time until the next.
@@ -87,7 +88,8 @@ impl Driver {
                 }
             }
         }
-        (steps, pass.finish(queue, gates, controls, *now, backoff))
+        let until_open = gates.reopen(queue, controls, *now);
+        (steps, pass.finish(queue, backoff).min(until_open))
     }
 }
 

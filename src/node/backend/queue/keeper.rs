@@ -19,7 +19,6 @@ use crate::node::shared::local::LocalNode;
 use crate::registry::{Change, Entry, TaskEvent, TaskState};
 use crate::rules::aside;
 use crate::rules::backoff::Backoff;
-use crate::rules::claim::Spec;
 use crate::rules::family::{self, Bond};
 use crate::rules::ids::Name;
 use crate::rules::machine::Intent;
@@ -208,79 +207,68 @@ impl Kept {
     async fn start_due(&mut self, cx: &Cx, node: &LocalNode) -> Result<bool, NodeClosed> {
         let (controls, now) = (|| node.board.controls.get(), || node.clock.boot());
         let now_ms = node.clock.wall_ms();
-        let mut pass = Pass::begin(&mut self.queue, &mut self.gates, &controls(), now(), now_ms);
+        let mut pass = Pass::begin(&mut self.queue, now_ms);
+        self.gates.reopen(&mut self.queue, &controls(), now());
         let (began, mut until_retry) = (Instant::now(), Duration::MAX);
         while !pass.is_overdue(&self.queue, began.elapsed()) && !cx.is_leaving() {
             let has_retries = !self.retries.is_empty();
-            match pass.next(&mut self.queue, &mut self.gates, &controls(), now(), has_retries) {
-                None => break,
-                Some(Next::Readmit(lowest)) => until_retry = self.readmit_retries(node, lowest),
-                Some(Next::Start { spec, again, key, due_ms }) => {
-                    let kind = spec.kind.clone();
-                    let started = self.start(cx, node, &mut pass, spec, again).await?;
-                    let Some(has_started) = started else { break };
-                    if has_started {
-                        key.iter().for_each(|key| self.gates.started(key, &controls(), now()));
-                        let waited = Duration::from_millis(now_ms.saturating_sub(due_ms));
-                        node.board.samples.started(&kind, now_ms, waited);
-                    }
+            let next = pass.next(&mut self.queue, &mut self.gates, &controls(), now(), has_retries);
+            let (spec, again, key, due_ms) = match next {
+                Some(Next::Start { spec, again, key, due_ms }) => (spec, again, key, due_ms),
+                Some(Next::Readmit(lowest)) => {
+                    until_retry = self.readmit_retries(node, lowest);
+                    continue;
                 }
+                None => break,
+            };
+            let (name, kind) = (spec.name.clone(), spec.kind.clone());
+            if has_cancelled_ancestor(node, &name).await?
+                || follows_cancelled_run(&self.queue, node, &name).await?
+            {
+                self.queue.cancel(&name, spec.run.uuid);
+                continue;
+            }
+            // The queue may have moved to a node that lacks the name's tombstone.
+            let last = tokio::select! {
+                biased;
+                last = node.last_run(&name, Intent::Claim) => last,
+                () = cx.leaving() => break,
+            };
+            if last.is_err() {
+                pass.refuse(kind);
+                continue;
+            }
+            if self.observe(node, &name) {
+                continue;
+            }
+            if again
+                && let Some(last) = node.registry().get(&name).filter(|it| it.has_pending_undos())
+            {
+                pass.follow_undo(&mut self.queue, &name, last.run.uuid);
+            }
+            let placed = tokio::select! {
+                biased;
+                placed = node.place(spec, again) => placed,
+                () = async {
+                    cx.leaving().await;
+                    sleep(LAST_START_TIMEOUT).await;
+                } => break,
+            };
+            match placed {
+                Ok(run) => {
+                    pass.started(&mut self.queue, &name, run.uuid);
+                    key.iter().for_each(|key| self.gates.started(key, &controls(), now()));
+                    let waited = Duration::from_millis(now_ms.saturating_sub(due_ms));
+                    node.board.samples.started(&kind, now_ms, waited);
+                }
+                Err(RunError::Full) => pass.found_full(kind),
+                Err(_) => pass.refuse(kind),
             }
         }
-        let Self { queue, gates, pace, .. } = self;
-        let delay = pass.finish(queue, gates, &controls(), now(), &mut pace.backoff);
-        pace.next_pass = Instant::now() + delay.min(until_retry).min(AUDIT_INTERVAL);
-        Ok(pass.has_changed(queue))
-    }
-
-    /// Places a task, unless it was cancelled or has a run already. Returns whether it has started,
-    /// or `None` if the queue task has to leave its node.
-    async fn start(
-        &mut self,
-        cx: &Cx,
-        node: &LocalNode,
-        pass: &mut Pass,
-        spec: Spec,
-        again: bool,
-    ) -> Result<Option<bool>, NodeClosed> {
-        let (name, kind) = (spec.name.clone(), spec.kind.clone());
-        if has_cancelled_ancestor(node, &name).await?
-            || follows_cancelled_run(&self.queue, node, &name).await?
-        {
-            self.queue.cancel(&name, spec.run.uuid);
-            return Ok(Some(false));
-        }
-        // The queue may have moved to a node that lacks the name's tombstone.
-        let last = tokio::select! {
-            biased;
-            last = node.last_run(&name, Intent::Claim) => last,
-            () = cx.leaving() => return Ok(None),
-        };
-        if last.is_err() {
-            pass.refuse(kind);
-            return Ok(Some(false));
-        }
-        if self.observe(node, &name) {
-            return Ok(Some(false));
-        }
-        if again && let Some(last) = node.registry().get(&name).filter(|it| it.has_pending_undos())
-        {
-            pass.follow_undo(&mut self.queue, &name, last.run.uuid);
-        }
-        let placed = tokio::select! {
-            biased;
-            placed = node.place(spec, again) => placed,
-            () = async {
-                cx.leaving().await;
-                sleep(LAST_START_TIMEOUT).await;
-            } => return Ok(None),
-        };
-        match &placed {
-            Ok(run) => pass.started(&mut self.queue, &name, run.uuid),
-            Err(RunError::Full) => pass.found_full(kind),
-            Err(_) => pass.refuse(kind),
-        }
-        Ok(Some(placed.is_ok()))
+        let until_open = self.gates.reopen(&mut self.queue, &controls(), now());
+        let delay = pass.finish(&self.queue, &mut self.pace.backoff).min(AUDIT_INTERVAL);
+        self.pace.next_pass = Instant::now() + delay.min(until_open).min(until_retry);
+        Ok(pass.has_changed(&self.queue))
     }
 }
 
