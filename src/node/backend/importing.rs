@@ -4,6 +4,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use uuid::Uuid;
@@ -11,6 +12,7 @@ use uuid::Uuid;
 use super::ledger::LedgerBackend;
 use super::messages::Wake;
 use super::queue::QueueBackend;
+use super::store::StoreAccess;
 use super::task::TaskRef;
 use super::{Backend, Inspection, Operations, output};
 use crate::node::shared::error::{HandleError, NodeClosed, OutputError, RunError, SignalError};
@@ -83,14 +85,9 @@ impl dyn Backend {
     }
 
     /// [`Operations::wake`]. A task that an import delays is still coming.
-    pub(super) fn wake<'a>(&'a self, task: &'a TaskRef) -> BoxFuture<'a, Option<Wake>> {
-        let Some(importing) = self.importing() else { return self.without_waits().wake(task) };
-        Box::pin(async move {
-            let Ok((backend, _call)) = importing.begin(None).await else {
-                return Some(Wake::Coming);
-            };
-            backend.wake(task).await
-        })
+    pub(super) async fn wake(&self, task: &TaskRef) -> Option<Wake> {
+        let woken = self.call(None, |it| it.wake(task).map(Ok::<_, StoreError>).boxed());
+        woken.await.unwrap_or(Some(Wake::Coming))
     }
 
     /// [`Operations::ended_record`]. An import does not wait for it: it continues in the ledger.
@@ -186,13 +183,12 @@ impl ImportingBackend {
 
     async fn lacks_row(&self, name: &Name) -> bool {
         let is_due = |it: &Entry| it.state.is_ended() && !it.in_store && !it.expired;
-        let Some(Entry { name, run, .. }) = self.ledger.node().registry().get(name).filter(is_due)
-        else {
+        let StoreAccess { node, client } = &self.ledger.0;
+        let Some(Entry { name, run, .. }) = node.registry().get(name).filter(is_due) else {
             return false;
         };
-        let row = self.ledger.0.client.describe(&name).await.ok().flatten();
-        let kind =
-            self.ledger.node().read(move |it| it.machine().kind_of(&name, run).cloned()).await;
+        let row = client.describe(&name).await.ok().flatten();
+        let kind = node.read(move |it| it.machine().kind_of(&name, run).cloned()).await;
         let is_imported = |row: Summary| row.status.is_ended() || row.run > run.uuid;
         !row.is_some_and(is_imported)
             && kind.ok().flatten().is_some_and(|it| self.ledger.0.takes(&it))
@@ -205,14 +201,8 @@ impl ImportingBackend {
     ) -> Result<(&dyn Operations, Option<NodesCall<'_>>), SignalError> {
         let (backend, call) = self.begin(Some(name)).await.map_err(|_| SignalError::TimedOut)?;
         if call.is_none() && self.import().stage().is_importing() {
-            let run = self
-                .ledger
-                .0
-                .client
-                .describe(name)
-                .await
-                .map_err(HandleError::refused)?
-                .map(|it| it.run);
+            let row = self.ledger.0.client.describe(name).await.map_err(HandleError::refused)?;
+            let run = row.map(|it| it.run);
             while self.import().stage().is_importing()
                 && self.ledger.node().board.has_signals_of(name, run)
             {

@@ -61,35 +61,30 @@ impl Kept {
         node: &LocalNode,
         request: Request<QueueCall>,
     ) -> Result<(), NodeClosed> {
+        use Action::{CancelledAfter, HoldBack, NextAbove, Query};
         let call = &request.message;
         let QueueCall { name, run, action } = call;
-        if !matches!(
-            action,
-            Action::Query(_)
-                | Action::CancelledAfter(_)
-                | Action::HoldBack(..)
-                | Action::NextAbove(_)
-        ) {
+        if !matches!(action, Query(_) | CancelledAfter(_) | HoldBack(..) | NextAbove(_)) {
             self.observe(node, name);
         }
         let save_within = match action {
-            Action::Query(query) => {
+            Query(query) => {
                 let page = listing::answer(&self.queue, node, query);
                 request.answer(page);
                 return Ok(());
             }
-            &Action::CancelledAfter(last) => {
+            &CancelledAfter(last) => {
                 request.answer(Cancelled::after(&self.queue, last));
                 return Ok(());
             }
-            Action::HoldBack(kind, ms) => {
+            HoldBack(kind, ms) => {
                 let delay = Duration::from_millis(*ms).min(MAX_HOLD_BACK);
                 self.gates.hold_back(&mut self.queue, kind, name, node.clock.boot() + delay);
                 self.pace.hurry(delay);
                 request.answer(None::<Found>);
                 return Ok(());
             }
-            &Action::NextAbove(priority) => {
+            &NextAbove(priority) => {
                 request.answer(self.next_above(node, priority));
                 return Ok(());
             }

@@ -3,8 +3,10 @@
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -12,6 +14,7 @@ use uuid::Uuid;
 use super::QueueBackend;
 use super::messages::{Action, Found, QueueCall};
 use crate::inspect::scope::{Scope, time_of};
+use crate::node::backend::Inspection;
 use crate::node::shared::error::RunError;
 use crate::node::shared::local::LocalNode;
 use crate::node::shared::mail::MailError;
@@ -85,9 +88,14 @@ struct Tally {
     due_since_ms: Option<u64>,
 }
 
-impl QueueBackend {
+#[async_trait]
+impl Inspection for QueueBackend {
+    fn node(&self) -> &Arc<LocalNode> {
+        &self.queue.node
+    }
+
     /// Lists the queue's tasks, as [`Ledger::list`](crate::store::Ledger::list) does a store's.
-    pub(super) async fn list_queue(&self, filter: &Filter) -> Result<Listing, RunError> {
+    async fn list(&self, filter: &Filter) -> Result<Listing, RunError> {
         let wants = |state| filter.states.is_empty() || filter.states.contains(&state);
         let mut selection = Selection {
             scope: Scope::of(filter),
@@ -124,7 +132,7 @@ impl QueueBackend {
     }
 
     /// Counts the queue's tasks, as [`Ledger::counts`](crate::store::Ledger::counts) does a store's.
-    pub(super) async fn count_queue(&self) -> Result<Vec<Count>, RunError> {
+    async fn count(&self) -> Result<Vec<Count>, RunError> {
         let page = self.query_queue(Query::Count, Instant::now() + QUERY_TIMEOUT).await?;
         let state = |is_cancelled| if is_cancelled { State::Cancelled } else { State::Waiting };
         Ok(page
@@ -141,7 +149,9 @@ impl QueueBackend {
             })
             .collect())
     }
+}
 
+impl QueueBackend {
     /// Returns an empty page if the queue task does not run, or runs on a node that lacks listings.
     async fn query_queue(&self, query: Query, until: Instant) -> Result<Page, RunError> {
         let is_on_disk = self.queue.state() == Some(TaskState::Stored);

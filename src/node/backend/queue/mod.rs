@@ -39,7 +39,7 @@ use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::machine::Intent;
 use crate::rules::nodes::Nodes;
 use crate::rules::queue::Waiter;
-use crate::store::{Count, Enqueue, Filter, Listing, Record, Stage, Summary};
+use crate::store::{Enqueue, Record, Stage, Summary};
 use crate::task::Cx;
 use crate::task::yielding::yielding;
 
@@ -50,21 +50,6 @@ const RESEND_DELAY: Duration = Duration::from_millis(20);
 pub(super) struct QueueBackend {
     queue: TaskRef,
     cancellations: Cancellations,
-}
-
-#[async_trait]
-impl Inspection for QueueBackend {
-    fn node(&self) -> &Arc<LocalNode> {
-        &self.queue.node
-    }
-
-    async fn list(&self, filter: &Filter) -> Result<Listing, RunError> {
-        self.list_queue(filter).await
-    }
-
-    async fn count(&self) -> Result<Vec<Count>, RunError> {
-        self.count_queue().await
-    }
 }
 
 #[async_trait]
