@@ -1,5 +1,7 @@
 //! The queue of a cluster without a store: the state of the task `handover.queue`, and which queued task starts next.
 
+pub mod admission;
+pub mod gates;
 mod stored;
 #[cfg(test)]
 mod tests;

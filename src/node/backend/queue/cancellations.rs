@@ -10,7 +10,7 @@ use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 
 use super::QueueBackend;
-use super::messages::Ask;
+use super::messages::{Action, QueueCall};
 use crate::node::backend::output::until_known;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::NodeClosed;
@@ -20,11 +20,11 @@ use crate::rules::queue::Queue;
 use crate::store::Record;
 use crate::waiters::Waiters;
 
-const INTERVAL: Duration = Duration::from_secs(1);
+const CANCELLATION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of names in one reply.
 const PAGE: usize = 200;
 
-/// The reply to [`Ask::cancelled_after`].
+/// The reply to [`Action::CancelledAfter`].
 #[derive(Serialize, Deserialize)]
 pub(super) struct Cancelled {
     /// `None` if the queue does not remember the run in the question, so any name may be affected.
@@ -86,11 +86,10 @@ impl QueueBackend {
 
     /// The queue of an older release sends another reply. Each caller then still asks for itself.
     async fn follow(self, waiters: Arc<Waiters>) {
-        let (mut known, mut pause) = (Uuid::nil(), INTERVAL);
+        let (mut known, mut pause) = (Uuid::nil(), CANCELLATION_POLL_INTERVAL);
         loop {
-            sleep(std::mem::replace(&mut pause, INTERVAL)).await;
-            let ask =
-                Ask { cancelled_after: Some(known), ..Ask::read(self.queue.name.clone(), None) };
+            sleep(std::mem::replace(&mut pause, CANCELLATION_POLL_INTERVAL)).await;
+            let ask = QueueCall::new(&self.queue.name, None, Action::CancelledAfter(known));
             let Ok(Cancelled { names, last }) = self.call(PATIENCE, ask).await else { continue };
             match &names {
                 Some(names) => names.iter().for_each(|name| waiters.notify(name)),

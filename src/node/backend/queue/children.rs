@@ -5,8 +5,8 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::QueueBackend;
-use super::messages::{Ask, Child, Found};
-use crate::node::backend::Backend;
+use super::messages::{Action, Child, Found};
+use crate::node::backend::Inspection;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::RunError;
 use crate::registry::TaskState;
@@ -16,7 +16,7 @@ use crate::task::{ChildWait, Cx, Wait};
 
 /// The time for which a parent keeps its slot while the queue has not replied. A long queue delays
 /// its reply so that the child can start first, and the child may need that very slot.
-const KEEP_SLOT: Duration = Duration::from_millis(20);
+const KEEP_SLOT_TIMEOUT: Duration = Duration::from_millis(20);
 
 impl QueueBackend {
     /// See [`Self::enqueue_child_in_queue`].
@@ -28,7 +28,7 @@ impl QueueBackend {
     ) -> Result<Option<TaskRef>, RunError> {
         let (name, asked) = (spec.name.clone(), spec.kind.clone());
         let mut offer = Box::pin(self.enqueue_child_in_queue(spec, is_refused));
-        let record = match timeout(KEEP_SLOT, &mut offer).await {
+        let record = match timeout(KEEP_SLOT_TIMEOUT, &mut offer).await {
             Ok(record) => record,
             Err(_) => {
                 let _waiting =
@@ -57,8 +57,8 @@ impl QueueBackend {
         if matches!(state, Some(TaskState::Paused | TaskState::Parked | TaskState::Quarantined)) {
             return Ok(None);
         }
-        let read = Ask::read(spec.name.clone(), None);
-        match self.ask_queue(Ask { child: Some(Child { spec, is_refused }), ..read }).await {
+        let (name, action) = (spec.name.clone(), Action::Child(Child { spec, is_refused }));
+        match self.ask_queue(&name, None, action).await {
             Err(RunError::TimedOut) => Ok(None),
             found => Ok(found?.map(Found::into_record)),
         }

@@ -1,4 +1,4 @@
-//! The queue's task: follows the registry, and starts the tasks whose turn has come.
+//! The queue task: follows the registry, and starts the tasks whose turn has come.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +9,6 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::answers::Unsaved;
-use super::gates::Gates;
 use super::retries::Retries;
 use super::{cancel_if_live, cancelled_run};
 use crate::error::Result;
@@ -19,31 +18,27 @@ use crate::node::shared::error::{NodeClosed, RunError};
 use crate::node::shared::local::LocalNode;
 use crate::registry::{Change, Entry, TaskEvent, TaskState};
 use crate::rules::aside;
+use crate::rules::backoff::Backoff;
 use crate::rules::family::{self, Bond};
 use crate::rules::ids::Name;
 use crate::rules::machine::Intent;
+use crate::rules::queue::admission::{Next, Pass, REFUSED_BACKOFF};
+use crate::rules::queue::gates::Gates;
 use crate::rules::queue::{Queue, Seen};
 use crate::task::{Branch, Cx, Reconciled, Retry, Step, Task};
 
-/// The maximum number of messages in one batch, and of starts in one pass.
-const AT_ONCE: usize = 256;
-/// A pass begins no further start after this time, because the queue answers nobody during a pass.
-const PASS: Duration = Duration::from_millis(200);
-/// The shortest and the longest delay before another pass, while a due task finds no node. A task
-/// that begins to wait frees its slot without any change in the registry.
-const RETRY: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
+const MAX_REQUESTS_PER_BATCH: usize = 256;
 /// The interval at which the whole queue is compared with the registry.
-const AUDIT: Duration = Duration::from_secs(1);
+const AUDIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for which a start that is under way delays the queue's move. Otherwise the next node
 /// would take a task that has started for one that waits.
-const LAST_START: Duration = Duration::from_millis(200);
+const LAST_START_TIMEOUT: Duration = Duration::from_millis(200);
 /// The duration of a step in which nothing happens.
-const IDLE: Duration = Duration::from_secs(20);
+const IDLE_STEP_TIME: Duration = Duration::from_secs(20);
 
-/// The kind.
 pub(in crate::node) struct Keeper;
 
-/// Its state.
+/// The state of the queue task. Only `queue` is stored.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::node) struct Kept {
@@ -65,19 +60,20 @@ pub(super) struct Pace {
     next_pass: Instant,
     next_audit: Instant,
     /// The delay after the next pass that starts nothing.
-    retry: Duration,
+    backoff: Backoff,
 }
 
 impl Default for Pace {
     fn default() -> Self {
-        Self { next_pass: Instant::now(), next_audit: Instant::now(), retry: RETRY[0] }
+        Self { next_pass: Instant::now(), next_audit: Instant::now(), backoff: REFUSED_BACKOFF }
     }
 }
 
 impl Pace {
     /// Asks for a pass within `delay`.
     pub(super) fn hurry(&mut self, delay: Duration) {
-        (self.next_pass, self.retry) = (self.next_pass.min(Instant::now() + delay), RETRY[0]);
+        self.next_pass = self.next_pass.min(Instant::now() + delay);
+        self.backoff.reset();
     }
 }
 
@@ -111,7 +107,7 @@ impl Task for Keeper {
             Some(changes) => changes,
             None => Inner::of(cx)?.local.registry().subscribe(),
         };
-        let (idle, mut has_changed) = (Instant::now() + IDLE, false);
+        let (idle, mut has_changed) = (Instant::now() + IDLE_STEP_TIME, false);
         while !has_changed && !kept.unsaved.is_due() && Instant::now() < idle {
             let wake = kept.unsaved.due_or(kept.pace.next_pass);
             let (change, first) = tokio::select! {
@@ -139,7 +135,7 @@ impl Task for Keeper {
                 kept.answer_started_children(node).await;
             }
             let requests = first.into_iter().chain(std::iter::from_fn(|| cx.try_receive()));
-            for request in requests.take(AT_ONCE) {
+            for request in requests.take(MAX_REQUESTS_PER_BATCH) {
                 kept.serve(node, request).await?;
             }
         }
@@ -183,7 +179,7 @@ impl Kept {
         }
         let has_changed = self.observe(node, name);
         if self.queue.next(&BTreeSet::new()).is_some() || !self.retries.is_empty() {
-            self.pace.hurry(RETRY[0]);
+            self.pace.hurry(REFUSED_BACKOFF.peek());
         }
         has_changed
     }
@@ -193,7 +189,7 @@ impl Kept {
         if Instant::now() < self.pace.next_audit {
             return Ok(false);
         }
-        self.pace.next_audit = Instant::now() + AUDIT;
+        self.pace.next_audit = Instant::now() + AUDIT_INTERVAL;
         // The other side of a partition may have started the runs that this side cancelled.
         for (name, run, _) in self.queue.cancelled_runs() {
             cancel_if_live(node, name, run).await?;
@@ -209,44 +205,23 @@ impl Kept {
     /// Starts tasks in the order of their turns, and plans the next pass. Returns whether the
     /// stored state has changed.
     async fn start_due(&mut self, cx: &Cx, node: &LocalNode) -> Result<bool, NodeClosed> {
-        let (now_ms, before) = (node.clock.wall_ms(), self.queue.waiting());
-        let next_ms = self.queue.advance(now_ms);
         let (controls, now) = (|| node.board.controls.get(), || node.clock.boot());
+        let now_ms = node.clock.wall_ms();
+        let mut pass = Pass::begin(&mut self.queue, now_ms);
         self.gates.reopen(&mut self.queue, &controls(), now());
-        // The runs from this priority on have had their chance of a turn.
-        let (mut until_retry, mut readmitted) = (Duration::MAX, None);
-        let (mut refused, mut repeated) = (BTreeSet::new(), BTreeSet::new());
-        let (mut reopened, mut has_new_follow_up) = (BTreeSet::new(), false);
-        let end = Instant::now() + PASS;
-        for _ in 0..AT_ONCE {
-            // Not before the first start, or a kind that is slow to be refused would block the rest.
-            if (Instant::now() >= end && self.queue.waiting() < before) || cx.is_leaving() {
-                break;
-            }
-            let lowest = self.queue.next(&refused).map_or(i32::MIN, |next| next.priority);
-            if !self.retries.is_empty() && readmitted.is_none_or(|from| lowest < from) {
-                (until_retry, readmitted) = (self.readmit_retries(node, lowest), Some(lowest));
-                continue;
-            }
-            let Some(waiter) = self.queue.next(&refused) else { break };
-            let (key, waited) = (
-                waiter.key().cloned(),
-                Duration::from_millis(now_ms.saturating_sub(waiter.due_ms())),
-            );
-            let spec =
-                waiter.spec.clone().with_limit(waiter.limit.clone()).with_priority(waiter.priority);
-            let again = !waiter.joins_retained_run() || self.queue.is_follow_up(&spec.name);
+        let (began, mut until_retry) = (Instant::now(), Duration::MAX);
+        while !pass.is_overdue(&self.queue, began.elapsed()) && !cx.is_leaving() {
+            let has_retries = !self.retries.is_empty();
+            let next = pass.next(&mut self.queue, &mut self.gates, &controls(), now(), has_retries);
+            let (spec, again, key, due_ms) = match next {
+                Some(Next::Start { spec, again, key, due_ms }) => (spec, again, key, due_ms),
+                Some(Next::Readmit(lowest)) => {
+                    until_retry = self.readmit_retries(node, lowest);
+                    continue;
+                }
+                None => break,
+            };
             let (name, kind) = (spec.name.clone(), spec.kind.clone());
-            if controls().paused_kinds.contains_key(&kind) {
-                refused.insert(kind);
-                continue;
-            }
-            if key
-                .as_ref()
-                .is_some_and(|key| self.gates.closes(&mut self.queue, key, &controls(), now()))
-            {
-                continue;
-            }
             if has_cancelled_ancestor(node, &name).await?
                 || follows_cancelled_run(&self.queue, node, &name).await?
             {
@@ -260,58 +235,40 @@ impl Kept {
                 () = cx.leaving() => break,
             };
             if last.is_err() {
-                refused.insert(kind);
+                pass.refuse(kind);
                 continue;
             }
             if self.observe(node, &name) {
                 continue;
             }
-            // The start has the failed run undone, which then ends as cancelled. The task must wait
-            // for that run, and neither join it nor be dropped with it.
             if again
                 && let Some(last) = node.registry().get(&name).filter(|it| it.has_pending_undos())
-                && (!self.queue.is_follow_up(&name)
-                    || self.queue.follow_up_of(&name, last.run.uuid).is_some())
-                && let Some(waiter) = self.queue.get(&name).cloned()
             {
-                self.queue.follow_up(waiter, None);
-                has_new_follow_up = true;
+                pass.follow_undo(&mut self.queue, &name, last.run.uuid);
             }
             let placed = tokio::select! {
                 biased;
                 placed = node.place(spec, again) => placed,
                 () = async {
                     cx.leaving().await;
-                    sleep(LAST_START).await;
+                    sleep(LAST_START_TIMEOUT).await;
                 } => break,
             };
             match placed {
                 Ok(run) => {
-                    // The slot may have been freed after a refusal, and so may the next ones.
-                    refused
-                        .retain(|kind| !(repeated.contains(kind) && reopened.insert(kind.clone())));
-                    self.queue.observe(&name, Some(Seen::Live(run.uuid)));
+                    pass.started(&mut self.queue, &name, run.uuid);
                     key.iter().for_each(|key| self.gates.started(key, &controls(), now()));
+                    let waited = Duration::from_millis(now_ms.saturating_sub(due_ms));
                     node.board.samples.started(&kind, now_ms, waited);
                 }
-                // A slot that was freed while the refusal travelled must not go to the next kind.
-                Err(RunError::Full) if repeated.insert(kind.clone()) => {}
-                Err(_) => drop(refused.insert(kind)),
+                Err(RunError::Full) => pass.found_full(kind),
+                Err(_) => pass.refuse(kind),
             }
         }
-        let has_changed = self.queue.waiting() < before;
-        let retry = if has_changed { RETRY[0] } else { self.pace.retry };
         let until_open = self.gates.reopen(&mut self.queue, &controls(), now());
-        let pause = match self.queue.next(&refused) {
-            Some(_) if has_changed => Duration::ZERO,
-            None if refused.is_empty() => AUDIT,
-            _ => retry,
-        };
-        let until_due = next_ms.map_or(pause, |at| Duration::from_millis(at - now_ms));
-        self.pace.next_pass =
-            Instant::now() + pause.min(until_due).min(until_open).min(until_retry);
-        self.pace.retry = (retry * 2).min(RETRY[1]);
-        Ok(has_changed || has_new_follow_up)
+        let delay = pass.finish(&self.queue, &mut self.pace.backoff).min(AUDIT_INTERVAL);
+        self.pace.next_pass = Instant::now() + delay.min(until_open).min(until_retry);
+        Ok(pass.has_changed(&self.queue))
     }
 }
 

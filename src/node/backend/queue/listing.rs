@@ -3,16 +3,18 @@
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::QueueBackend;
-use super::messages::{Ask, Found};
+use super::messages::{Action, Found, QueueCall};
 use crate::inspect::scope::{Scope, time_of};
-use crate::node::shared::QUEUE;
+use crate::node::backend::Inspection;
 use crate::node::shared::error::RunError;
 use crate::node::shared::local::LocalNode;
 use crate::node::shared::mail::MailError;
@@ -23,7 +25,7 @@ use crate::rules::queue::{Queue, Waiter};
 use crate::store::{Count, Filter, Listing, Order, State, Work};
 
 /// The time after which a listing or a count fails.
-const PATIENCE: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum size of the rows in one reply. A message has at most 62 KiB.
 const PAGE_BYTES: usize = 56 << 10;
 /// An upper bound on the size of an encoded row, without its texts.
@@ -86,9 +88,14 @@ struct Tally {
     due_since_ms: Option<u64>,
 }
 
-impl QueueBackend {
+#[async_trait]
+impl Inspection for QueueBackend {
+    fn node(&self) -> &Arc<LocalNode> {
+        &self.queue.node
+    }
+
     /// Lists the queue's tasks, as [`Ledger::list`](crate::store::Ledger::list) does a store's.
-    pub(super) async fn list_queue(&self, filter: &Filter) -> Result<Listing, RunError> {
+    async fn list(&self, filter: &Filter) -> Result<Listing, RunError> {
         let wants = |state| filter.states.is_empty() || filter.states.contains(&state);
         let mut selection = Selection {
             scope: Scope::of(filter),
@@ -106,7 +113,7 @@ impl QueueBackend {
             offset: filter.offset,
             limit: filter.limit,
         };
-        let (mut listing, until) = (Listing::default(), Instant::now() + PATIENCE);
+        let (mut listing, until) = (Listing::default(), Instant::now() + QUERY_TIMEOUT);
         if filter.with_note || !(selection.waiting || selection.cancelled) {
             return Ok(listing);
         }
@@ -125,8 +132,8 @@ impl QueueBackend {
     }
 
     /// Counts the queue's tasks, as [`Ledger::counts`](crate::store::Ledger::counts) does a store's.
-    pub(super) async fn count_queue(&self) -> Result<Vec<Count>, RunError> {
-        let page = self.query_queue(Query::Count, Instant::now() + PATIENCE).await?;
+    async fn count(&self) -> Result<Vec<Count>, RunError> {
+        let page = self.query_queue(Query::Count, Instant::now() + QUERY_TIMEOUT).await?;
         let state = |is_cancelled| if is_cancelled { State::Cancelled } else { State::Waiting };
         Ok(page
             .counts
@@ -142,14 +149,16 @@ impl QueueBackend {
             })
             .collect())
     }
+}
 
-    /// Returns an empty page if the queue's task does not run, or runs on a node that lacks listings.
+impl QueueBackend {
+    /// Returns an empty page if the queue task does not run, or runs on a node that lacks listings.
     async fn query_queue(&self, query: Query, until: Instant) -> Result<Page, RunError> {
         let is_on_disk = self.queue.state() == Some(TaskState::Stored);
         if self.is_stopped() || (is_on_disk && self.queue.node.restart_wait().await.is_some()) {
             return Ok(Page::default());
         }
-        let ask = Ask { query: Some(query), ..Ask::read(Name::new(QUEUE)?, None) };
+        let ask = QueueCall::new(&self.queue.name, None, Action::Query(query));
         match self.call(until.saturating_duration_since(Instant::now()), ask).await {
             Ok(page) => Ok(page),
             // An older task replies as if to a read, which is no page.

@@ -3,7 +3,6 @@
 mod answers;
 mod cancellations;
 mod children;
-mod gates;
 mod import;
 mod keeper;
 mod listing;
@@ -23,11 +22,11 @@ use uuid::Uuid;
 
 use self::cancellations::Cancellations;
 pub(in crate::node) use self::keeper::Keeper;
-use self::messages::{Ask, Follow, Found};
+use self::messages::{Action, Add, Follow, Found, QueueCall};
 use super::messages::Errand;
 use super::starts::NewRun;
 use super::task::{ASK_DEADLINE, TaskRef};
-use super::{AsBackend, Backend, cluster};
+use super::{Backend, Inspection, Operations, cluster};
 use crate::node::shared::QUEUE;
 use crate::node::shared::command::Command;
 use crate::node::shared::error::{HandleError, NodeClosed, OutputError, RunError};
@@ -40,12 +39,12 @@ use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::machine::Intent;
 use crate::rules::nodes::Nodes;
 use crate::rules::queue::Waiter;
-use crate::store::{Count, Enqueue, Filter, Listing, Record, Stage, Summary};
+use crate::store::{Enqueue, Record, Stage, Summary};
 use crate::task::Cx;
 use crate::task::yielding::yielding;
 
 /// The delay before a message to the queue is sent again.
-const RESEND: Duration = Duration::from_millis(20);
+const RESEND_DELAY: Duration = Duration::from_millis(20);
 
 /// A cluster without a store whose nodes keep a queue. Only tasks that wait there are special.
 pub(super) struct QueueBackend {
@@ -54,11 +53,7 @@ pub(super) struct QueueBackend {
 }
 
 #[async_trait]
-impl Backend for QueueBackend {
-    fn node(&self) -> &Arc<LocalNode> {
-        &self.queue.node
-    }
-
+impl Operations for QueueBackend {
     async fn enqueue(&self, spec: Spec, how: Enqueue) -> Result<(Uuid, Kind), RunError> {
         self.node().until_resumed().await.map_err(RunError::Refused)?;
         let (name, run) = (spec.name.clone(), spec.run.uuid);
@@ -71,9 +66,8 @@ impl Backend for QueueBackend {
         let (not_before_ms, limit) =
             (how.not_before_ms.unwrap_or(0), how.limit.map(|it| (it.key, it.max)));
         let waiter = Waiter { spec, priority: how.priority, not_before_ms, limit };
-        let ask =
-            Ask { add: Some((waiter, how.again)), follow, last, ..Ask::read(name, Some(run)) };
-        let found = self.ask_queue(ask).await?.ok_or(RunError::QueueFull)?;
+        let add = Action::Add(Box::new(Add { waiter, again: how.again, follow, last }));
+        let found = self.ask_queue(&name, Some(run), add).await?.ok_or(RunError::QueueFull)?;
         Ok((found.run, found.kind))
     }
 
@@ -90,7 +84,7 @@ impl Backend for QueueBackend {
     }
 
     async fn record(&self, name: &Name, run: Option<Uuid>) -> Result<Option<Record>, RunError> {
-        Ok(self.ask_queue(Ask::read(name.clone(), run)).await?.map(Found::into_record))
+        Ok(self.ask_queue(name, run, Action::Read).await?.map(Found::into_record))
     }
 
     async fn describe(
@@ -98,7 +92,7 @@ impl Backend for QueueBackend {
         name: &Name,
         known: Option<Uuid>,
     ) -> Result<Option<Summary>, RunError> {
-        let found = self.ask_queue(Ask::read(name.clone(), None)).await?;
+        let found = self.ask_queue(name, None, Action::Read).await?;
         Ok(found.filter(|it| Some(it.run) != known).map(|it| it.into_summary(name.clone())))
     }
 
@@ -125,40 +119,30 @@ impl Backend for QueueBackend {
         match before.or_else(|| task.active()).filter(|_| want == Want::Cancel) {
             Some(entry) if !self.is_stopped() && entry.name != self.queue.name => {
                 // The run's last step may still finish it, so its end does not show the cancellation.
-                let follow = Some(Follow { any_run: false, cancelled: Some(entry.run.uuid) });
-                let ask = Ask { follow, ..Ask::read(entry.name, None) };
-                self.ask_queue(ask).await.map(drop).map_err(unanswered)
+                let report = Action::ReportCancelled(entry.run.uuid);
+                self.ask_queue(&entry.name, None, report).await.map(drop).map_err(unanswered)
             }
             _ => Ok(()),
         }
     }
 
     async fn cancel_inactive(&self, summary: Summary) -> Result<(), HandleError> {
-        let Summary { name, run, .. } = summary;
-        let ask = Ask { cancel: true, ..Ask::read(name, Some(run)) };
-        match self.ask_queue(ask).await.map_err(unanswered)? {
+        let found = self.ask_queue(&summary.name, Some(summary.run), Action::Cancel).await;
+        match found.map_err(unanswered)? {
             Some(Found { cancelled: true, .. }) => Ok(()),
             _ => Err(HandleError::Unknown),
         }
     }
 
     async fn hold_back(&self, kind: &Kind, key: &Name, delay: Duration) {
-        let hold_back = Some((kind.clone(), crate::clock::ms(delay)));
-        let ask = Ask { hold_back, ..Ask::read(key.clone(), None) };
+        let ask =
+            QueueCall::new(key, None, Action::HoldBack(kind.clone(), crate::clock::ms(delay)));
         let _ = self.call::<Option<Found>>(PATIENCE, ask).await;
-    }
-
-    async fn list(&self, filter: &Filter) -> Result<Listing, RunError> {
-        self.list_queue(filter).await
-    }
-
-    async fn count(&self) -> Result<Vec<Count>, RunError> {
-        self.count_queue().await
     }
 }
 
 impl QueueBackend {
-    /// Whether the node has registered the queue's task.
+    /// Whether the node has registered the queue task.
     pub(super) fn is_registered(&self) -> bool {
         Kind::new(QUEUE).is_ok_and(|kind| self.node().kinds.get(&kind).is_some())
     }
@@ -170,7 +154,7 @@ impl QueueBackend {
         })
     }
 
-    /// Whether the queue's task answers nothing until an operator or an `enqueue` starts it.
+    /// Whether the queue task answers nothing until an operator or an `enqueue` starts it.
     fn is_stopped(&self) -> bool {
         is_stopped(self.queue.state())
     }
@@ -182,7 +166,7 @@ impl QueueBackend {
         else {
             return Ok(None);
         };
-        let found = self.ask_queue(Ask::read(task.name.clone(), Some(run))).await;
+        let found = self.ask_queue(&task.name, Some(run), Action::Read).await;
         let found = found.map_err(unanswered)?.filter(|it| it.run == run && !it.started);
         Ok(found.map(|it| it.into_summary(task.name.clone())))
     }
@@ -195,19 +179,24 @@ impl QueueBackend {
         }
         let ended = node.registry().get(&task.name).filter(|it| it.state.is_ended())?.run.uuid;
         // A slow or unreachable queue must not keep results from their callers.
-        let asking = timeout(ASK_DEADLINE, self.ask_queue(Ask::read(task.name.clone(), None)));
+        let asking = timeout(ASK_DEADLINE, self.ask_queue(&task.name, None, Action::Read));
         let next = asking.await.ok()?.ok()?.filter(|it| it.run != ended && !it.cancelled)?;
         Some(TaskRef::stored(node, task.name.clone(), next.run))
     }
 
-    /// Sends a message to the queue's task once.
-    async fn call<R: Message>(&self, patience: Duration, ask: Ask) -> Result<R, MailError> {
-        self.as_dyn().send(&self.queue, Errand::Call, patience, Body::new(ask)).await
+    /// Sends a message to the queue task once.
+    async fn call<R: Message>(&self, time_limit: Duration, ask: QueueCall) -> Result<R, MailError> {
+        self.as_dyn().send(&self.queue, Errand::Call, time_limit, Body::new(ask)).await
     }
 
     /// Asks the queue, wherever it is, and starts it for the first task.
-    async fn ask_queue(&self, ask: Ask) -> Result<Option<Found>, RunError> {
-        let (node, queue) = (self.node(), &self.queue);
+    async fn ask_queue(
+        &self,
+        name: &Name,
+        run: Option<Uuid>,
+        action: Action,
+    ) -> Result<Option<Found>, RunError> {
+        let (node, queue, ask) = (self.node(), &self.queue, QueueCall::new(name, run, action));
         let asking = async {
             loop {
                 if queue.state().is_none_or(TaskState::is_ended) {
@@ -221,7 +210,7 @@ impl QueueBackend {
                     return Ok(found);
                 }
                 node.ping().await?;
-                sleep(RESEND).await;
+                sleep(RESEND_DELAY).await;
             }
         };
         if node.board.view().closed {

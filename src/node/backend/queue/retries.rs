@@ -14,30 +14,32 @@ use uuid::Uuid;
 
 use super::is_stopped;
 use super::keeper::Kept;
-use super::messages::{Ask, Found};
+use super::messages::{Action, Found, QueueCall};
 use crate::node::shared::QUEUE;
 use crate::node::shared::board::Board;
 use crate::node::shared::local::LocalNode;
 use crate::post::{Body, Request, Terms};
 use crate::registry::TaskState;
+use crate::rules::backoff::Backoff;
 use crate::rules::claim::Spec;
 use crate::rules::ids::Name;
 use crate::task::RetryQueue;
 
 /// The time after which a task loop renews its request.
-const RENEW: Duration = Duration::from_secs(30);
-/// The first and the longest delay before a request that has failed is sent again.
-const RESEND: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(500)];
+const RENEW_INTERVAL: Duration = Duration::from_secs(30);
+const MAX_RESEND_DELAY: Duration = Duration::from_millis(500);
+/// The delay before a request that has failed is sent again.
+const RESEND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), MAX_RESEND_DELAY);
 /// How long an undo waits to learn of a task that is ahead of it.
 const AHEAD_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[async_trait]
 impl RetryQueue for Board {
     async fn turn(&self, of: &Spec, undoes: bool) {
-        let Ok(queue) = Name::new(QUEUE) else { return };
+        let (Ok(queue), Some(limit)) = (Name::new(QUEUE), of.limit()) else { return };
         let undo = undoes.then(|| of.priority());
-        let ask = Ask { retry: of.limit(), undo, ..Ask::read(of.name.clone(), Some(of.run.uuid)) };
-        let (mut changes, mut pause) = (self.registry.changes_of(&queue), RESEND[0]);
+        let ask = QueueCall::new(&of.name, Some(of.run.uuid), Action::Retry { limit, undo });
+        let (mut changes, mut backoff) = (self.registry.changes_of(&queue), RESEND_BACKOFF);
         // The queue may still be only on a peer's disk.
         let _ = self.views().wait_for(|view| !view.resuming).await;
         while let Some(entry) = self.registry.get(&queue).filter(|it| !is_stopped(Some(it.state))) {
@@ -56,12 +58,11 @@ impl RetryQueue for Board {
                 };
                 tokio::select! {
                     biased;
-                    reply = timeout(RENEW, call) => if matches!(reply, Ok(Ok(_))) { return },
+                    reply = timeout(RENEW_INTERVAL, call) => if matches!(reply, Ok(Ok(_))) { return },
                     () = moved => {}
                 }
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(RESEND[1]);
+            sleep(backoff.next_delay()).await;
         }
     }
 
@@ -69,8 +70,7 @@ impl RetryQueue for Board {
         let queue = self.registry.get(&Name::new(QUEUE).ok()?);
         let queue =
             queue.filter(|it| it.state == TaskState::Running && self.tasks.reaches(&it.session))?;
-        let ask =
-            Ask { undo: Some(of.priority()), ..Ask::read(of.name.clone(), Some(of.run.uuid)) };
+        let ask = QueueCall::new(&of.name, Some(of.run.uuid), Action::NextAbove(of.priority()));
         let call = self.tasks.call(&queue.session, &queue.name, Body::new(ask), Terms::default());
         let found: Option<Found> = timeout(AHEAD_TIMEOUT, call).await.ok()?.ok()?.open().ok()?;
         // An older queue describes the run that asks.
@@ -92,7 +92,7 @@ type Place = (Reverse<i32>, u64);
 /// The requests of the runs that wait.
 #[derive(Default)]
 pub(super) struct Retries {
-    requests: BTreeMap<Name, (Line, Place, Request<Ask>)>,
+    requests: BTreeMap<Name, (Line, Place, Request<QueueCall>)>,
     lines: BTreeMap<Line, BTreeMap<Place, Name>>,
     arrivals: u64,
     /// By this time the runs that waited on the queue's last node have asked again.
@@ -106,16 +106,18 @@ impl Retries {
 
     /// When all waiting runs will have asked, counted from the first call on this node.
     pub(super) fn complete_at(&mut self) -> Instant {
-        *self.complete_at.get_or_insert_with(|| Instant::now() + RESEND[1] * 4)
+        *self.complete_at.get_or_insert_with(|| Instant::now() + MAX_RESEND_DELAY * 4)
     }
 
-    /// A renewed request keeps its place. A run that counts against its limit waits only for the rate.
-    pub(super) fn add(&mut self, request: Request<Ask>, is_counted: bool) {
-        let Ask { name, retry: Some((key, max)), undo, .. } = request.message.clone() else {
-            return;
-        };
-        let line =
-            Line { key, max: if is_counted { u32::MAX } else { max }, undoes: undo.is_some() };
+    /// A renewed request keeps its position.
+    pub(super) fn add(
+        &mut self,
+        request: Request<QueueCall>,
+        (key, max): (Name, u32),
+        undo: Option<i32>,
+    ) {
+        let (name, line) =
+            (request.message.name.clone(), Line { key, max, undoes: undo.is_some() });
         self.arrivals += 1;
         let arrival = self.remove(&name).map_or(self.arrivals, |((_, arrival), _)| arrival);
         let place = (Reverse(undo.unwrap_or(i32::MAX)), arrival);
@@ -131,7 +133,7 @@ impl Retries {
         });
     }
 
-    fn remove(&mut self, name: &Name) -> Option<(Place, Request<Ask>)> {
+    fn remove(&mut self, name: &Name) -> Option<(Place, Request<QueueCall>)> {
         let (line, place, request) = self.requests.remove(name)?;
         self.lines.get_mut(&line)?.remove(&place);
         Some((place, request))
@@ -184,7 +186,7 @@ impl Kept {
     }
 }
 
-fn is_live(node: &LocalNode, ask: &Ask) -> bool {
-    let entry = node.registry().get(&ask.name);
-    entry.is_some_and(|it| Some(it.run.uuid) == ask.run && !it.state.is_ended())
+fn is_live(node: &LocalNode, call: &QueueCall) -> bool {
+    let entry = node.registry().get(&call.name);
+    entry.is_some_and(|it| Some(it.run.uuid) == call.run && !it.state.is_ended())
 }
