@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Mutex, PoisonError};
 
 use async_trait::async_trait;
 
+use crate::mutex::Mutex;
 use crate::rules::lease::{Epoch, Fence};
 
 /// A store that decides who has a task: it mints the epochs, each for one
@@ -68,7 +68,7 @@ pub struct MemoryLeases(Mutex<BTreeMap<String, (Epoch, Option<String>)>>);
 impl MemoryLeases {
     /// One atomic operation on the record of a name.
     fn with<T>(&self, name: &str, act: impl FnOnce(&mut (Epoch, Option<String>)) -> T) -> T {
-        let mut leases = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leases = self.0.lock();
         act(leases.entry(name.to_owned()).or_default())
     }
 }

@@ -157,6 +157,7 @@ pub(crate) mod key;
 mod lease_store;
 pub(crate) mod link;
 mod msgpack;
+mod mutex;
 pub mod net;
 mod node;
 mod post;

@@ -1,10 +1,10 @@
 //! Waiting for a change of one name. A reader of all changes would wake for every other task, too.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::watch;
 
+use crate::mutex::Mutex;
 use crate::rules::ids::Name;
 
 type Senders = HashMap<Name, watch::Sender<()>>;
@@ -26,7 +26,7 @@ impl Waiters {
     }
 
     pub(crate) fn subscribe(&self, name: &Name) -> Changes<'_> {
-        let receiver = match &mut *self.lock() {
+        let receiver = match &mut *self.0.lock() {
             Some(senders) => senders.entry(name.clone()).or_default().subscribe(),
             None => watch::channel(()).1,
         };
@@ -34,21 +34,17 @@ impl Waiters {
     }
 
     pub(crate) fn notify(&self, name: &Name) {
-        if let Some(sender) = self.lock().as_ref().and_then(|senders| senders.get(name)) {
+        if let Some(sender) = self.0.lock().as_ref().and_then(|senders| senders.get(name)) {
             sender.send_replace(());
         }
     }
 
     pub(crate) fn notify_all(&self) {
-        self.lock().iter().flat_map(Senders::values).for_each(|sender| sender.send_replace(()));
+        self.0.lock().iter().flat_map(Senders::values).for_each(|sender| sender.send_replace(()));
     }
 
     pub(crate) fn close(&self) {
-        self.lock().take();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Senders>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().take();
     }
 }
 
@@ -64,7 +60,7 @@ impl Changes<'_> {
 
 impl Drop for Changes<'_> {
     fn drop(&mut self) {
-        let mut senders = self.waiters.lock();
+        let mut senders = self.waiters.0.lock();
         // Dropped under the lock, or two last waiters could each count the other.
         drop(std::mem::replace(&mut self.receiver, watch::channel(()).1));
         if let Some(senders) = &mut *senders
@@ -93,6 +89,6 @@ mod tests {
         waiters.notify(&a);
         assert!(second.next().now_or_never().unwrap().is_ok());
         drop(second);
-        assert!(waiters.lock().as_ref().unwrap().is_empty());
+        assert!(waiters.0.lock().as_ref().unwrap().is_empty());
     }
 }

@@ -4,7 +4,7 @@
 //! next owner sends it again, and its key or its task's name makes that harmless.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::{Notify, Semaphore};
@@ -13,6 +13,7 @@ use tracing::{Instrument, Span};
 
 use super::stored::{Action, Parcel};
 use crate::error::{Result, one_line};
+use crate::mutex::Mutex;
 use crate::node::{ASK_TIMEOUT, ActorCall, CallKey, MailError, NodeClosed, WeakNode};
 use crate::post::Loss;
 use crate::rules::backoff::Backoff;
@@ -64,7 +65,7 @@ impl Courier {
 
     /// Removes the delivered parcels from the state.
     pub(super) fn remove_delivered(self: &Arc<Self>, cx: &Cx, outbox: &mut Vec<Parcel>) {
-        let queues = self.lock();
+        let queues = self.queues.lock();
         let removed = outbox.extract_if(.., |parcel| queues.delivered.contains(&parcel.key));
         let keys = removed.map(|parcel| (parcel.to, parcel.key)).collect();
         drop(queues);
@@ -76,7 +77,7 @@ impl Courier {
         if !keys.is_empty() {
             let courier = Arc::clone(self);
             cx.shared().inbox.desk().after_save(move || {
-                keys.iter().for_each(|(_, key)| _ = courier.lock().delivered.remove(key));
+                keys.iter().for_each(|(_, key)| _ = courier.queues.lock().delivered.remove(key));
                 courier.node.upgrade().inspect(|node| node.release_keys(&keys));
             });
         }
@@ -84,7 +85,7 @@ impl Courier {
 
     fn enqueue(self: &Arc<Self>, parcel: Parcel) {
         let Some(task) = self.task.upgrade() else { return };
-        let mut queues = self.lock();
+        let mut queues = self.queues.lock();
         if let Some(lane) = queues.lanes.get_mut(&parcel.to) {
             return lane.push_back(parcel);
         }
@@ -97,7 +98,7 @@ impl Courier {
     async fn run_lane(self: Arc<Self>, mut parcel: Parcel) {
         loop {
             self.deliver(&parcel).await;
-            let mut queues = self.lock();
+            let mut queues = self.queues.lock();
             queues.delivered.insert(parcel.key);
             self.has_delivered.notify_waiters();
             match queues.lanes.get_mut(&parcel.to).and_then(VecDeque::pop_front) {
@@ -138,9 +139,5 @@ impl Courier {
             }
             Err(error) => Err(error.into()),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queues> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

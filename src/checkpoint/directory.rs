@@ -11,7 +11,6 @@ use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
@@ -19,6 +18,7 @@ use uuid::Uuid;
 
 use super::frame::{Format, FrameError};
 use crate::file_lock::FileLock;
+use crate::mutex::Mutex;
 use crate::rules::controls::Settings;
 use crate::rules::ids::{NodeId, SessionId};
 use crate::rules::limits;
@@ -311,7 +311,7 @@ impl DataDirectory {
     /// As the system says.
     pub(crate) fn has_had(&self, label: &str, now_ms: u64) -> Result<u64, DirectoryError> {
         let known = {
-            let identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
+            let identity = self.identity.lock();
             identity.revision.clone().filter(|known| known.label == label)
         };
         if let Some(known) = known {
@@ -323,7 +323,7 @@ impl DataDirectory {
     }
 
     pub(crate) fn settings(&self) -> Settings {
-        self.identity.lock().unwrap_or_else(PoisonError::into_inner).settings.clone()
+        self.identity.lock().settings.clone()
     }
 
     /// Merges the settings into the saved ones, so that the order of two calls does not matter.
@@ -332,7 +332,7 @@ impl DataDirectory {
     }
 
     pub(crate) fn last_stop(&self) -> StopRecord {
-        self.identity.lock().unwrap_or_else(PoisonError::into_inner).last_stop.clone()
+        self.identity.lock().last_stop.clone()
     }
 
     /// Does nothing after [`Self::has_ended`], so that a delayed write cannot replace the final record.
@@ -345,7 +345,7 @@ impl DataDirectory {
     }
 
     fn save(&self, change: impl FnOnce(&mut Identity)) -> Result<(), DirectoryError> {
-        let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut identity = self.identity.lock();
         let mut changed = identity.clone();
         change(&mut changed);
         if changed == *identity {

@@ -1,13 +1,13 @@
 //! The store of a node without a data directory.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use litemap::LiteMap;
 
 use super::catalog::{Catalog, Change, CheckpointKey, Plan, RunKey, key};
 use super::{CheckpointStore, Damage, StoreError, Write, envelope};
+use crate::mutex::Mutex;
 use crate::rules::branch::{Header, Position};
 use crate::rules::ids::{Name, RunId, SessionId};
 use crate::rules::stored::StoredRun;
@@ -39,10 +39,6 @@ impl MemoryStore {
     /// each.
     pub(crate) fn new(limit: u64) -> Self {
         Self { limit, inner: Mutex::default() }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -130,7 +126,7 @@ fn restore<V>(map: &mut BTreeMap<RunKey, V>, key: RunKey, value: Option<V>) {
 
 impl CheckpointStore for MemoryStore {
     fn apply(&self, batch: Vec<Write>) -> Vec<Result<(), StoreError>> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         batch.into_iter().map(|write| inner.apply(write, self.limit)).collect()
     }
 
@@ -141,7 +137,7 @@ impl CheckpointStore for MemoryStore {
         position: Position,
         writer: &SessionId,
     ) -> Result<Option<(Header, Bytes)>, StoreError> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let run_key = (name.clone(), run);
         let header = inner.catalog.get(&run_key).and_then(|run| run.find(position, writer));
         Ok(header.and_then(|header| {
@@ -151,11 +147,11 @@ impl CheckpointStore for MemoryStore {
     }
 
     fn get_output(&self, name: &Name, run: RunId) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.lock().outputs.get(&(name.clone(), run)).cloned())
+        Ok(self.inner.lock().outputs.get(&(name.clone(), run)).cloned())
     }
 
     fn runs(&self) -> Result<Vec<StoredRun>, StoreError> {
-        Ok(self.lock().catalog.stored())
+        Ok(self.inner.lock().catalog.stored())
     }
 
     fn take_damage(&self) -> Vec<Damage> {
@@ -204,7 +200,7 @@ mod tests {
 
         store.write(Write::Discard { name: name("one"), run: run(1), headers: vec![] }).unwrap();
         store.write(put("three", 1, 1, &state(1, 40_000))).unwrap();
-        let inner = store.lock();
+        let inner = store.inner.lock();
         let weights = ["two", "three"].map(|task| inner.weight(&(name(task), run(1))));
         assert_eq!(inner.used, weights.iter().sum::<u64>());
     }

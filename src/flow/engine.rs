@@ -1,7 +1,7 @@
 //! The state that a flow's function shares with its task loop, and the ways to yield to that loop.
 
 use std::future::pending;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use super::journal::{EntryKind, Journal, Misfit, Stage};
 use super::{StepError, StepErrorKind, Storable};
 use crate::codec;
 use crate::error::{Error, Result};
+use crate::mutex::Mutex;
 use crate::rules::limits;
 use crate::task::codec::{Limits, Value};
 use crate::task::{Cx, Retry, dropped, erased};
@@ -35,7 +36,6 @@ pub(super) enum Yield {
     Error(Error),
 }
 
-/// See the module.
 pub(super) struct Engine {
     state: Mutex<State>,
     /// Holds one request for each step or item that runs. The function continues at the reply.
@@ -222,7 +222,7 @@ impl Engine {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn cx(&self) -> Cx {

@@ -410,7 +410,7 @@ impl Gossip {
 
     /// An overloaded node gathers changes for longer, so that it writes each page less often.
     pub(crate) fn set_lag(&self, lag: std::time::Duration) {
-        *shared::lock(&self.shared.lag) = lag;
+        *self.shared.lag.lock() = lag;
     }
 
     /// Publishes a record, or removes it. The change is pushed to all peers within 100 ms.
@@ -468,7 +468,7 @@ impl Gossip {
     /// What drives the engine panics at its next turn.
     #[cfg(test)]
     pub(crate) fn doom(&self) {
-        shared::lock(&self.shared.doomed).replace(watch::Part::Runner);
+        self.shared.doomed.lock().replace(watch::Part::Runner);
     }
 
     /// Stops and waits until everything has ended. To peers this is silence: say goodbye before.

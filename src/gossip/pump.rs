@@ -25,7 +25,7 @@ use super::header::{self, Fragment, Header, Payload};
 use super::kept::Kept;
 use super::rejected::Rejected;
 use super::seal::{self, Sealer};
-use super::shared::{Shared, lock};
+use super::shared::Shared;
 use super::transport::{Inbound, Inbox, Note, Outbound};
 use super::watch::{Part, Watch, outcome};
 use super::{GossipEvent, GossipLimits};
@@ -236,12 +236,12 @@ impl Pump {
     async fn receive(&mut self, datagram: &mut [u8], from: SocketAddr) -> Result<(), Rejected> {
         let now = self.shared.clock.boot();
         let received = datagram.len();
-        if !lock(&self.shared.peers).admit(from, received, now) {
+        if !self.shared.peers.lock().admit(from, received, now) {
             return Err(Rejected::Rate);
         }
         let (header, payload) = header::decode(self.sealer.open(datagram)?)?;
         let accepted =
-            lock(&self.shared.peers).accept(&header, (from, received), self.sent.last(), now)?;
+            self.shared.peers.lock().accept(&header, (from, received), self.sent.last(), now)?;
         let session = header.session;
         if accepted.news {
             let heard = GossipEvent::Heard {
@@ -259,7 +259,7 @@ impl Pump {
             }
         }
         if accepted.returned {
-            lock(&self.shared.exchanges).forget(from);
+            self.shared.exchanges.lock().forget(from);
             let _ = self.notes.try_send(Note::Returned(from));
             // Others that were lost may be back too.
             self.probe_silent().await;
@@ -293,12 +293,12 @@ impl Pump {
         now: Time,
     ) -> Result<(), Rejected> {
         let Screened { shown, declined, undecided } =
-            lock(&self.shared.screen).check(&mut message, &session, now)?;
+            self.shared.screen.lock().check(&mut message, &session, now)?;
         if matches!(step(&message), Step::Syn | Step::SynAck) {
-            lock(&self.shared.exchanges).decline(from, declined, now);
+            self.shared.exchanges.lock().decline(from, declined, now);
         }
         let inbound = Inbound { from, session, message, shown, undecided };
-        match &*lock(&self.inbox) {
+        match &*self.inbox.lock() {
             Some(inbox) => inbox.try_send(inbound).map_err(|_| Rejected::Busy),
             None => Err(Rejected::Busy),
         }
@@ -361,7 +361,7 @@ impl Pump {
     async fn send(&mut self, to: SocketAddr, payload: Payload<'_>, size: Size) {
         let now = self.shared.clock.boot();
         let counter = self.sent.next(now);
-        let echo = lock(&self.shared.peers).sending(to, counter, now);
+        let echo = self.shared.peers.lock().sending(to, counter, now);
         let own = self.shared.own(size.released.min(header::MAX_RELEASED));
         if planted(Bug::MuteDrain) && own.state == NodeState::Draining {
             return;
@@ -393,7 +393,7 @@ impl Pump {
     }
 
     async fn probe_silent(&mut self) {
-        let due = lock(&self.shared.peers).due(self.shared.clock.boot());
+        let due = self.shared.peers.lock().due(self.shared.clock.boot());
         for address in due {
             self.send_within(address, Payload::Probe, self.room).await;
         }
@@ -409,7 +409,7 @@ impl Pump {
         self.kept.expire(now);
         self.ticks = self.ticks.wrapping_add(1);
         if self.ticks.is_multiple_of(SWEEP) {
-            let peers = lock(&self.shared.peers);
+            let peers = self.shared.peers.lock();
             self.reassembly.retain(|session| peers.knows(session));
         }
     }

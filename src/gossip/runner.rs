@@ -28,7 +28,7 @@ use super::peers::Peers;
 use super::pump::{Ends, Port, Pump};
 use super::push::{self, Push};
 use super::seal::Sealer;
-use super::shared::{Shared, lock};
+use super::shared::Shared;
 use super::transport::{ChannelTransport, LARGE, Note, Outbound};
 use super::view::{self, View};
 use super::watch::{Part, Watch, outcome};
@@ -257,7 +257,7 @@ impl Runner {
 
     async fn drive(&mut self, handle: &ChitchatHandle, pump: &mut JoinHandle<()>) -> End {
         let shared = Arc::clone(&self.shared);
-        lock(&shared.engine).replace(handle.chitchat());
+        shared.engine.lock().replace(handle.chitchat());
         let cancel = self.cancel.clone();
         let mut termination: Termination = Box::pin(handle.termination_watcher());
         let mut tick = tokio::time::interval(self.config.timing.gossip_interval / 2);
@@ -281,7 +281,7 @@ impl Runner {
                 }),
                 () = shared.renew.notified() => handle.abort(),
                 () = shared.changed.notified(), if push_at.is_none() => {
-                    let begins = Instant::now() + lock(&shared.lag).min(self.config.timing.gossip_interval / 2);
+                    let begins = Instant::now() + shared.lag.lock().min(self.config.timing.gossip_interval / 2);
                     push_at = Some(pacer.earliest.max(begins + COALESCE));
                     flood_until = begins + COALESCE_FLOOD;
                 }
@@ -354,7 +354,7 @@ impl Runner {
         }
         let from = std::mem::replace(&mut self.expected_version, state.max_version());
         let keys = keys.iter().map(String::as_str).chain([view::RECORD, view::LOAD]);
-        let peers = lock(&self.shared.peers).alive(self.shared.clock.boot()).len();
+        let peers = self.shared.peers.lock().alive(self.shared.clock.boot()).len();
         push::encode(state, from, peers, keys)
     }
 
@@ -396,7 +396,7 @@ impl Runner {
 
     /// Returns the number of live peers. A peer that misses a push catches up after the next push, or in a round.
     fn push(&self, handle: &ChitchatHandle, Push { messages, is_whole }: Push) -> usize {
-        let peers = lock(&self.shared.peers).alive(self.shared.clock.boot());
+        let peers = self.shared.peers.lock().alive(self.shared.clock.boot());
         let len = messages.iter().map(|message| message.len()).sum();
         for to in peers.choose_multiple(&mut rand::rng(), push::max_receivers(len)) {
             for message in &messages {
@@ -477,13 +477,13 @@ impl Runner {
             chitchat.node_states().keys().filter(|id| !unlisted.contains(id)).cloned().collect()
         };
         let now = self.shared.clock.boot();
-        let one_way = lock(&self.shared.peers).one_way(now);
+        let one_way = self.shared.peers.lock().one_way(now);
         for (direction, count) in [("unechoed", one_way.unechoed), ("unheard", one_way.unheard)] {
             metrics::gauge!("handover_gossip_one_way", "direction" => direction).set(count as f64);
         }
         let lately = now.back(self.config.timing.silence_floor);
-        lock(&self.shared.screen).set_clock(self.shared.clock.wall_ms(), now);
-        lock(&self.shared.screen).retain(&listed, lately);
+        self.shared.screen.lock().set_clock(self.shared.clock.wall_ms(), now);
+        self.shared.screen.lock().retain(&listed, lately);
         let incomplete = self.poll(handle).await;
         for address in incomplete.choose_multiple(&mut rand::rng(), EXCHANGES) {
             self.gossip(handle, *address);
@@ -507,7 +507,7 @@ impl Runner {
             self.view.poll(&chitchat, now)
         };
         let located = {
-            let mut peers = lock(&self.shared.peers);
+            let mut peers = self.shared.peers.lock();
             for (session, address) in &found.alive {
                 peers.advertised(session, *address, now);
             }

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
 
 use crate::clock::SharedClock;
+use crate::mutex::Mutex;
 use crate::planted::{Bug, planted};
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::record::{Load, NodeRecord, NodeState};
@@ -59,11 +59,6 @@ pub(super) struct Pending {
     pub(super) records: BTreeMap<(Table, Name), Option<Bytes>>,
 }
 
-/// A panic elsewhere leaves this data whole: each change is made in one step.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Shared {
     pub(super) fn new(
         clock: SharedClock,
@@ -91,22 +86,22 @@ impl Shared {
     /// Panics if a test has asked for this part to fail.
     #[cfg(test)]
     pub(super) fn trip(&self, part: super::watch::Part) {
-        let doomed = lock(&self.doomed).take_if(|doomed| *doomed == part);
+        let doomed = self.doomed.lock().take_if(|doomed| *doomed == part);
         assert!(doomed.is_none(), "a test wants it");
     }
 
     pub(super) fn publish(&self, change: impl FnOnce(&mut Pending)) {
-        change(&mut lock(&self.pending));
+        change(&mut self.pending.lock());
         self.changed.notify_one();
     }
 
     /// How many records wait to be published.
     pub(super) fn pending_records(&self) -> usize {
-        lock(&self.pending).records.len()
+        self.pending.lock().records.len()
     }
 
     pub(super) fn take_pending(&self) -> Pending {
-        std::mem::take(&mut *lock(&self.pending))
+        std::mem::take(&mut *self.pending.lock())
     }
 
     pub(super) fn set_header(
@@ -118,12 +113,12 @@ impl Shared {
     ) {
         released.retain(|number| *number > watermark);
         released.sort_unstable();
-        *lock(&self.own) = Own { state, version, watermark, released };
+        *self.own.lock() = Own { state, version, watermark, released };
     }
 
     /// This node's own fields of a header, with at most `released` released numbers.
     pub(super) fn own(&self, released: usize) -> Own {
-        let own = lock(&self.own);
+        let own = self.own.lock();
         Own {
             state: own.state,
             version: own.version,
@@ -133,21 +128,21 @@ impl Shared {
     }
 
     pub(super) fn is_fenced(&self) -> bool {
-        lock(&self.own).state.is_fenced() && !planted(Bug::HeartbeatWhileFenced)
+        self.own.lock().state.is_fenced() && !planted(Bug::HeartbeatWhileFenced)
     }
 
     pub(super) fn probe(&self, address: SocketAddr) {
         let now = self.clock.boot();
-        lock(&self.peers).probe(address, now);
+        self.peers.lock().probe(address, now);
         self.nudge.notify_one();
     }
 
     pub(super) fn retire(&self, session: &SessionId) {
         let now = self.clock.boot();
-        lock(&self.peers).retire(session, now);
+        self.peers.lock().retire(session, now);
     }
 
     pub(super) fn address_book(&self) -> Vec<(SessionId, SocketAddr)> {
-        lock(&self.peers).book()
+        self.peers.lock().book()
     }
 }

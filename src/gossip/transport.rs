@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -14,6 +14,7 @@ use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatId, ChitchatMessage, Deserializable, Serializable};
 use tokio::sync::mpsc;
 
+use crate::mutex::Mutex;
 use crate::rules::ids::SessionId;
 use crate::rules::time::Time;
 
@@ -22,7 +23,7 @@ use super::digest::{Shown, Step, step};
 use super::exchange::{Ask, versions};
 use super::push::Base;
 use super::rejected::Rejected;
-use super::shared::{Shared, lock};
+use super::shared::Shared;
 
 /// A whole message from a verified session.
 pub(super) struct Inbound {
@@ -93,9 +94,9 @@ pub(super) struct ChannelTransport {
 impl Transport for ChannelTransport {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let (sender, inbound) = mpsc::channel(self.queue);
-        *lock(&self.inbox) = Some(sender);
-        lock(&self.shared.exchanges).clear();
-        lock(&self.shared.screen).engine_restarted(self.shared.clock.boot());
+        *self.inbox.lock() = Some(sender);
+        self.shared.exchanges.lock().clear();
+        self.shared.screen.lock().engine_restarted(self.shared.clock.boot());
         Ok(Box::new(ChannelSocket {
             shared: Arc::clone(&self.shared),
             outbound: self.outbound.clone(),
@@ -139,7 +140,7 @@ impl ChannelSocket {
 
     /// False while the engine is locked. The engine then makes the same check, and logs a failure.
     fn lacks(&self, base: &Base) -> bool {
-        let engine = lock(&self.shared.engine);
+        let engine = self.shared.engine.lock();
         let engine = engine.as_ref().and_then(|engine| engine.try_lock().ok());
         engine.is_some_and(|engine| base.is_missing_in(&engine))
     }
@@ -152,16 +153,16 @@ impl Socket for ChannelSocket {
             return Ok(());
         }
         // Where nobody has proved to be, nothing is sent but the pump's probes.
-        let Some(to) = lock(&self.shared.peers).route(to) else {
+        let Some(to) = self.shared.peers.lock().route(to) else {
             return Ok(());
         };
         let now = self.shared.clock.boot();
         if matches!(message, ChitchatMessage::Syn { .. }) {
             // Each digest of a node that is behind draws the same large delta again.
-            if now.since(self.asked) < MAX_PAUSE.min(*lock(&self.shared.lag) / 2) {
+            if now.since(self.asked) < MAX_PAUSE.min(*self.shared.lag.lock() / 2) {
                 return Ok(());
             }
-            let ask = lock(&self.shared.exchanges).may_ask(to, now);
+            let ask = self.shared.exchanges.lock().may_ask(to, now);
             if ask == Ask::NotNow {
                 return Ok(());
             }
@@ -169,20 +170,20 @@ impl Socket for ChannelSocket {
             // A process that is gone answers nothing either. A live peer's own SYNs may be as rare as ours.
             let silence = super::exchange::MAX_PATIENCE * 2;
             if ask == Ask::InVain
-                && lock(&self.shared.peers).heard_within(now, silence).contains(&to)
+                && self.shared.peers.lock().heard_within(now, silence).contains(&to)
             {
                 let _ = self.notes.try_send(Note::Unanswered(to));
             }
         } else if let Some(answered) = &self.processing {
             let len = message.serialized_len();
             let versions = versions(&answered.shown);
-            if len > LARGE && !lock(&self.shared.exchanges).may_answer(to, versions, now) {
+            if len > LARGE && !self.shared.exchanges.lock().may_answer(to, versions, now) {
                 return Ok(());
             }
         }
         let declined = match message {
             ChitchatMessage::Syn { .. } | ChitchatMessage::SynAck { .. } => {
-                lock(&self.shared.exchanges).declined(to)
+                self.shared.exchanges.lock().declined(to)
             }
             _ => Arc::default(),
         };
@@ -204,11 +205,11 @@ impl Socket for ChannelSocket {
             match step {
                 Step::Syn => {
                     let versions = versions(&inbound.shown);
-                    if lock(&self.shared.exchanges).is_answered(inbound.from, versions, now) {
+                    if self.shared.exchanges.lock().is_answered(inbound.from, versions, now) {
                         continue;
                     }
                 }
-                Step::SynAck => lock(&self.shared.exchanges).answered(inbound.from, now),
+                Step::SynAck => self.shared.exchanges.lock().answered(inbound.from, now),
                 Step::Ack | Step::Other => {}
             }
             let base = Base::of(&inbound.message);

@@ -122,7 +122,6 @@ impl Class {
     }
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Log {
     me: Origin,

@@ -25,7 +25,7 @@ use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -46,6 +46,7 @@ use self::peer::Link;
 use self::room::Room;
 use crate::clock::SharedClock;
 use crate::key::Keyring;
+use crate::mutex::Mutex;
 use crate::net::Network;
 use crate::rules::backoff::Backoff;
 use crate::rules::ids::SessionId;
@@ -254,10 +255,6 @@ struct Shared {
 }
 
 impl Shared {
-    fn peers(&self) -> MutexGuard<'_, Peers> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Each of a handshake's four messages can wait for an overloaded node.
     fn handshake_timeout(&self) -> Duration {
         self.limits.handshake + self.lag() * 4
@@ -279,14 +276,14 @@ impl Shared {
     /// Whether a peer that is to be linked listens on this host.
     fn knows(&self, host: IpAddr) -> bool {
         let host = host.to_canonical();
-        let peers = self.peers();
+        let peers = self.peers.lock();
         let mut wanted = peers.map.values().filter_map(Link::wanted);
         wanted.any(|address| address.ip().to_canonical() == host)
     }
 
     /// Hands somebody authentic to the task that decides about it.
     fn deliver(self: &Arc<Self>, candidate: Candidate) {
-        let mut peers = self.peers();
+        let mut peers = self.peers.lock();
         if !peers.open || candidate.session == self.local.session {
             return;
         }
@@ -351,12 +348,12 @@ impl Mailer {
     /// Whether a link to it stands.
     pub(crate) fn is_linked(&self, to: &SessionId) -> bool {
         let shared = self.0.upgrade();
-        shared.is_some_and(|shared| shared.peers().map.get(to).is_some_and(Link::is_up))
+        shared.is_some_and(|shared| shared.peers.lock().map.get(to).is_some_and(Link::is_up))
     }
 
     fn outbox(&self, to: &SessionId) -> Option<Arc<Outbox>> {
         let shared = self.0.upgrade()?;
-        let peers = shared.peers();
+        let peers = shared.peers.lock();
         peers.map.get(to).map(|peer| Arc::clone(peer.outbox()))
     }
 }
@@ -412,7 +409,7 @@ impl Links {
     /// Keeps a link to this session, dialling `address` whenever there is none, until [`Self::unwant`].
     /// Called again, it changes the address.
     pub(crate) fn want(&self, session: &SessionId, address: SocketAddr) {
-        let mut peers = self.shared.peers();
+        let mut peers = self.shared.peers.lock();
         if !peers.open || *session == self.shared.local.session {
             return;
         }
@@ -426,14 +423,14 @@ impl Links {
 
     /// Dials a session at once that is reachable again, if a link to it should exist and is down.
     pub(crate) fn hasten(&self, session: &SessionId) {
-        if let Some(peer) = self.shared.peers().map.get(session) {
+        if let Some(peer) = self.shared.peers.lock().map.get(session) {
             peer.hasten();
         }
     }
 
     /// Breaks the link, because of what came over it. It is made again as after any other break.
     pub(crate) fn cut(&self, session: &SessionId) {
-        if let Some(peer) = self.shared.peers().map.get(session) {
+        if let Some(peer) = self.shared.peers.lock().map.get(session) {
             peer.cut();
         }
     }
@@ -441,7 +438,7 @@ impl Links {
     /// Closes the link, drops its queued messages, and reports nothing more of this session. Events that are already in
     /// the channel stay there. If the session dials again, that is a new link.
     pub(crate) fn unwant(&self, session: &SessionId) {
-        let forgotten = self.shared.peers().map.remove(session);
+        let forgotten = self.shared.peers.lock().map.remove(session);
         drop(forgotten);
         self.shared.mail.lost(session, true);
     }
@@ -461,7 +458,7 @@ impl Links {
     /// dialled for the first time, and while a broken link is dialled again. If that dial fails it is
     /// dropped, and nothing is taken until the link is up.
     pub(crate) fn send(&self, to: &SessionId, class: Class, bytes: Bytes) -> Result<(), SendError> {
-        match self.shared.peers().map.get(to) {
+        match self.shared.peers.lock().map.get(to) {
             Some(peer) => peer.outbox().push(class, bytes),
             None => Err(SendError::NotLinked),
         }
@@ -470,13 +467,13 @@ impl Links {
     /// Bytes queued for this session, not yet handed to the system.
     #[cfg(test)]
     pub(crate) fn queued_bytes(&self, to: &SessionId) -> usize {
-        self.shared.peers().map.get(to).map_or(0, |peer| peer.outbox().bytes())
+        self.shared.peers.lock().map.get(to).map_or(0, |peer| peer.outbox().bytes())
     }
 
     /// Whether there is a link now.
     #[cfg(test)]
     pub(crate) fn is_up(&self, session: &SessionId) -> bool {
-        self.shared.peers().map.get(session).is_some_and(Link::is_up)
+        self.shared.peers.lock().map.get(session).is_some_and(Link::is_up)
     }
 
     /// The address listened on.
@@ -494,7 +491,7 @@ impl Links {
     pub(crate) async fn shutdown(mut self) {
         self.stop_listening();
         let peers = {
-            let mut peers = self.shared.peers();
+            let mut peers = self.shared.peers.lock();
             peers.open = false;
             std::mem::take(&mut peers.map)
         };
@@ -518,7 +515,7 @@ impl Links {
 impl Drop for Links {
     fn drop(&mut self) {
         // The tasks hold `shared`, which holds their handles: break the circle.
-        let mut peers = self.shared.peers();
+        let mut peers = self.shared.peers.lock();
         peers.open = false;
         let map = std::mem::take(&mut peers.map);
         drop(peers);

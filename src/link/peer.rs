@@ -438,7 +438,7 @@ impl Keeper {
 
     /// Takes the peer off the map, unless it became wanted or has connected meanwhile.
     fn retire(&self) -> bool {
-        let mut peers = self.shared.peers();
+        let mut peers = self.shared.peers.lock();
         if self.wanted.borrow().is_some() || !self.candidates.is_empty() {
             return false;
         }

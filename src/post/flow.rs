@@ -7,14 +7,15 @@
 use std::collections::hash_map::{Entry, RandomState};
 use std::collections::{HashMap, VecDeque};
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dashmap::DashMap;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
+use crate::mutex::Mutex;
 use crate::rules::ids::{Name, SessionId};
 
 /// Messages of one node that are on their way to a process elsewhere or wait for it.
@@ -100,7 +101,8 @@ impl Windows {
     pub(super) fn take_unacknowledged(&self, session: &SessionId) -> Vec<(Name, u64)> {
         let Some(to) = self.to.get(session) else { return Vec::new() };
         let unacknowledged = |(name, window): (&Name, &Arc<Window>)| {
-            let recent = window.notes().recent.take().filter(|it| it.last.elapsed() < RECENT)?;
+            let recent =
+                window.notes.lock().recent.take().filter(|it| it.last.elapsed() < RECENT)?;
             let after = recent.after.max(window.taken.load(Ordering::Relaxed));
             let count = window.sent.load(Ordering::Relaxed).saturating_sub(after);
             (count > 0).then(|| (name.clone(), count))
@@ -180,7 +182,7 @@ impl Window {
     /// The number of the next message, unless `most` are waiting or it would exceed [`BYTES`]. Then
     /// the number of the last one that was sent.
     fn place(&self, len: usize, most: u64) -> Result<u64, u64> {
-        let Notes { recent, large, .. } = &mut *self.notes();
+        let Notes { recent, large, .. } = &mut *self.notes.lock();
         let (last, taken) = (self.sent.load(Ordering::Relaxed), self.taken.load(Ordering::Relaxed));
         large.drain(..large.partition_point(|(number, _)| *number <= taken));
         let is_too_long = || large.iter().map(|(_, len)| len).sum::<usize>() + len > BYTES;
@@ -198,14 +200,10 @@ impl Window {
     /// As [`Window::place`], but the error has that number only if it is time to ask.
     pub(super) fn try_place(&self, len: usize, most: u64) -> Result<u64, Option<u64>> {
         self.place(len, most).map_err(|last| {
-            let asked = &mut self.notes().asked;
+            let asked = &mut self.notes.lock().asked;
             let is_due = asked.is_none_or(|at| at.elapsed() >= ASK_AFTER);
             is_due.then(|| *asked = Some(Instant::now())).map(|()| last)
         })
-    }
-
-    fn notes(&self) -> MutexGuard<'_, Notes> {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits until those have a place that wanted one before. Cancel-safe.
@@ -260,7 +258,7 @@ struct Held {
 impl Waiting {
     /// A message has come; false if its sender has far too many there.
     pub(super) fn came(&self, from: &SessionId, number: u64) -> bool {
-        let mut waiting = self.lock();
+        let mut waiting = self.0.lock();
         let held = Held { messages: 0, taken: number.saturating_sub(1) };
         let held = waiting.entry(from.clone()).or_insert(held);
         let has_room = held.messages < MOST;
@@ -270,7 +268,7 @@ impl Waiting {
 
     /// It is out of the mailbox.
     pub(super) fn went(&self, from: &SessionId, number: u64) {
-        if let Entry::Occupied(mut held) = self.lock().entry(from.clone()) {
+        if let Entry::Occupied(mut held) = self.0.lock().entry(from.clone()) {
             let Held { messages, taken } = held.get_mut();
             (*messages, *taken) = (messages.saturating_sub(1), number);
             if *messages == 0 {
@@ -281,10 +279,6 @@ impl Waiting {
 
     /// Up to which message all are out, of those that were sent up to one: it has come, or it is lost.
     pub(super) fn taken(&self, from: &SessionId, sent: u64) -> u64 {
-        self.lock().get(from).map_or(sent, |held| held.taken)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<SessionId, Held>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().get(from).map_or(sent, |held| held.taken)
     }
 }

@@ -1,7 +1,7 @@
 //! The way in which one loop of a task takes its messages.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
@@ -11,6 +11,7 @@ use super::desk::{Desk, DeskOwner};
 use super::mailbox::{Mailbox, Open};
 use super::office::Office;
 use super::request::Request;
+use crate::mutex::Mutex;
 use crate::rules::branch::Wait;
 
 /// The longest wait of a message for a commit that its predecessor has delayed.
@@ -114,7 +115,8 @@ impl Inbox {
             if self.desk.ends_step(true) {
                 return None;
             }
-            let idle_at = self.idleness().as_ref().filter(|it| !it.is_reported).map(|it| it.at);
+            let idle_at =
+                self.idleness.lock().as_ref().filter(|it| !it.is_reported).map(|it| it.at);
             // No message would end a short sleep.
             let is_long = |at: Instant| until.deadline.is_none_or(|end| end >= at + Wait::LONG);
             let idle_at = idle_at.filter(|at| !until.is_busy && is_long(*at));
@@ -125,7 +127,7 @@ impl Inbox {
                 Some(()) = OptionFuture::from(arrival) => {}
                 () = change => {}
                 Some(()) = OptionFuture::from(timer) => {
-                    if let Some(it) = self.idleness().as_mut().filter(|_| idle_at.is_some()) {
+                    if let Some(it) = self.idleness.lock().as_mut().filter(|_| idle_at.is_some()) {
                         (it.is_reported, it.wakes_at) = (true, until.deadline);
                     }
                     return None;
@@ -152,7 +154,7 @@ impl Inbox {
         loop {
             let review = |mailbox: &Mailbox| self.office.begin_review(mailbox);
             let (message, reply) = self.mailbox()?.take(open, Some(&review))?;
-            self.idleness().iter_mut().for_each(|it| it.restart());
+            self.idleness.lock().iter_mut().for_each(|it| it.restart());
             let Some(reply) = reply else {
                 self.desk.admit_cast();
                 return Some(Request::cast(message));
@@ -166,7 +168,7 @@ impl Inbox {
     /// Resets [`Inbox::was_read`] and [`Inbox::idle_sleep`].
     pub(crate) fn begin_step(&self) {
         self.was_read.store(false, Ordering::Relaxed);
-        self.idleness().iter_mut().filter(|it| it.is_reported).for_each(|it| it.restart());
+        self.idleness.lock().iter_mut().filter(|it| it.is_reported).for_each(|it| it.restart());
     }
 
     /// Whether the present or last step has looked for a message.
@@ -178,12 +180,12 @@ impl Inbox {
     pub(crate) fn idle_after(&self, after: Duration, first: Duration) {
         let idleness =
             Idleness { after, at: Instant::now() + first, is_reported: false, wakes_at: None };
-        *self.idleness() = Some(Box::new(idleness));
+        *self.idleness.lock() = Some(Box::new(idleness));
     }
 
     /// If the last step has ended because the task is idle: how long it may sleep without a message.
     pub(crate) fn idle_sleep(&self) -> Option<Duration> {
-        let wakes_at = self.idleness().as_ref().filter(|it| it.is_reported)?.wakes_at;
+        let wakes_at = self.idleness.lock().as_ref().filter(|it| it.is_reported)?.wakes_at;
         let length =
             wakes_at.map_or(Wait::ENDLESS, |at| at.saturating_duration_since(Instant::now()));
         (length >= Wait::LONG).then_some(length)
@@ -191,7 +193,7 @@ impl Inbox {
 
     /// The time until the task is idle. None without [`Inbox::idle_after`].
     pub(crate) fn idle_in(&self) -> Option<Duration> {
-        self.idleness().as_ref().map(|it| it.at.saturating_duration_since(Instant::now()))
+        self.idleness.lock().as_ref().map(|it| it.at.saturating_duration_since(Instant::now()))
     }
 
     /// Accepts messages from now on.
@@ -252,10 +254,6 @@ impl Inbox {
     pub(crate) fn disconnect(&self) {
         self.close();
         self.mailbox.get().inspect(|mailbox| mailbox.drop_casts("its node has crashed"));
-    }
-
-    fn idleness(&self) -> MutexGuard<'_, Option<Box<Idleness>>> {
-        self.idleness.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

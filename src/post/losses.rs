@@ -1,13 +1,13 @@
 //! Counts and logs the messages that a node drops or refuses.
 
 use std::fmt::Display;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use metrics::counter;
 use tokio::time::Instant;
 
 use crate::error::one_line;
+use crate::mutex::Mutex;
 
 /// Each kind of loss is logged at most this often.
 const LOG_EVERY: Duration = Duration::from_secs(1);
@@ -48,7 +48,7 @@ impl Losses {
     /// Reports the loss of messages to or from `name`.
     pub(crate) fn report(&self, loss: Loss, name: &str, messages: usize, cause: impl Display) {
         loss.count(messages);
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         let (logged, unlogged) = &mut all[loss as usize];
         if logged.is_some_and(|at| at.elapsed() < LOG_EVERY) {
             *unlogged += messages;
@@ -62,7 +62,7 @@ impl Losses {
 
     /// Logs the losses that no line has named yet. Call it when the node closes.
     pub(super) fn flush(&self) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         let messages: usize = all.iter_mut().map(|(_, unlogged)| std::mem::take(unlogged)).sum();
         drop(all);
         if messages > 0 {

@@ -5,7 +5,7 @@ mod deferred;
 use std::any::Any;
 use std::collections::VecDeque;
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -20,6 +20,7 @@ use super::letter::{Ticket, Undelivered};
 use super::losses::{Loss, Losses};
 use super::office::Numbered;
 use crate::codec::{self, EncodeError};
+use crate::mutex::Mutex;
 use crate::rules::ids::{Name, SessionId};
 
 /// A value that can be sent to a process or a task, or returned as an answer. Every
@@ -208,7 +209,7 @@ impl Mailbox {
         place: Place,
         sender: Option<&SessionId>,
     ) -> Result<(), Body> {
-        let mut queue = self.lock();
+        let mut queue = self.0.queue.lock();
         let may_stay =
             reply.is_none() && matches!(place, Place::Numbered(..) | Place::Forwarded(_));
         if queue.status == Status::Attended || (queue.status == Status::Unattended && may_stay) {
@@ -274,7 +275,7 @@ impl Mailbox {
     }
 
     fn pop(&self, status: Status) -> Option<Envelope> {
-        let mut queue = self.lock();
+        let mut queue = self.0.queue.lock();
         let next = (queue.status == status).then(|| queue.pop_in_order())??;
         if queue.messages.is_empty() {
             // Most mailboxes are idle most of the time.
@@ -289,19 +290,19 @@ impl Mailbox {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.lock().messages.len()
+        self.0.queue.lock().messages.len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.lock().messages.is_empty()
+        self.0.queue.lock().messages.is_empty()
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.lock().status == Status::Closed
+        self.0.queue.lock().status == Status::Closed
     }
 
     pub(crate) fn is_unattended(&self) -> bool {
-        self.lock().status == Status::Unattended
+        self.0.queue.lock().status == Status::Unattended
     }
 
     pub(super) fn is_same(&self, other: &Self) -> bool {
@@ -310,7 +311,7 @@ impl Mailbox {
 
     /// Lets a task's loop read an unattended mailbox. False for any other mailbox.
     pub(super) fn attend(&self) -> bool {
-        let mut queue = self.lock();
+        let mut queue = self.0.queue.lock();
         let is_free = queue.status == Status::Unattended;
         if is_free {
             queue.status = Status::Attended;
@@ -320,7 +321,7 @@ impl Mailbox {
 
     /// The task's loop has ended. Calls go back to their callers, and casts stay.
     pub(super) fn leave(&self) {
-        let mut queue = self.lock();
+        let mut queue = self.0.queue.lock();
         if queue.status == Status::Attended {
             queue.status = Status::Unattended;
         }
@@ -339,13 +340,13 @@ impl Mailbox {
 
     /// Undoes [`Mailbox::pop_cast`].
     pub(crate) fn put_back(&self, cast: Envelope) {
-        self.lock().messages.push_front(cast);
+        self.0.queue.lock().messages.push_front(cast);
         self.0.arrived.notify_waiters();
     }
 
     /// Closes an unattended mailbox that is empty. Returns whether the mailbox is closed.
     pub(super) fn close_if_spent(&self) -> bool {
-        let mut queue = self.lock();
+        let mut queue = self.0.queue.lock();
         if queue.status == Status::Unattended && queue.messages.is_empty() {
             queue.status = Status::Closed;
             self.0.room.close();
@@ -359,10 +360,6 @@ impl Mailbox {
         if casts > 0 {
             self.report(Loss::Unknown, casts, cause);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.0.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

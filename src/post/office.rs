@@ -179,7 +179,6 @@ impl Offices {
     }
 }
 
-/// See the module.
 pub(crate) struct Office {
     scope: Scope,
     /// Who holds which name.

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
@@ -14,6 +14,7 @@ use tokio::sync::{Notify, mpsc};
 
 use crate::codec::{self, DecodeError};
 use crate::error;
+use crate::mutex::Mutex;
 use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::rules::io::Gone;
 use crate::rules::lease::Epoch;
@@ -65,13 +66,13 @@ impl Directory {
 
     /// A guard is gone; whoever was woken takes the name from [`Self::take_released`].
     pub(crate) fn release(&self, name: Name, born: u64) {
-        self.released.lock().unwrap_or_else(PoisonError::into_inner).push((name, born));
+        self.released.lock().push((name, born));
         self.wake.notify_one();
     }
 
     /// Counts a name that is held since `born` as a lock. False while this node may hold none.
     pub(crate) fn lock(&self, name: &Name, born: u64) -> bool {
-        let mut locks = self.locks();
+        let mut locks = self.locks.lock();
         if !locks.barred {
             locks.held.insert(name.clone(), born);
         }
@@ -80,7 +81,7 @@ impl Directory {
 
     /// A lock's guard is gone.
     pub(crate) fn unlock(&self, name: &Name, born: u64) {
-        let mut locks = self.locks();
+        let mut locks = self.locks.lock();
         if locks.held.get(name) == Some(&born) {
             locks.held.remove(name);
         }
@@ -88,24 +89,20 @@ impl Directory {
 
     /// Whether this node may hold locks.
     pub(crate) fn may_lock(&self) -> bool {
-        !self.locks().barred
+        !self.locks.lock().barred
     }
 
     /// Bars this node from holding locks, and releases those that it has; or wakes those that wait for one.
     pub(crate) fn bar_locks(&self, barred: bool) {
         let held = {
-            let mut locks = self.locks();
+            let mut locks = self.locks.lock();
             locks.barred = barred;
             if barred { std::mem::take(&mut locks.held) } else { HashMap::new() }
         };
         held.into_iter().for_each(|(name, born)| self.release(name, born));
         if !barred {
-            self.waiting().values().for_each(|(_, waiting)| waiting.notify_waiters());
+            self.waiting.lock().values().for_each(|(_, waiting)| waiting.notify_waiters());
         }
-    }
-
-    fn locks(&self) -> MutexGuard<'_, Locks> {
-        self.locks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns when something was released in any of them. Cancel-safe; for one waiter.
@@ -115,7 +112,7 @@ impl Directory {
 
     /// What was released, so many at most; whoever waits for the rest is woken again.
     pub(crate) fn take_released(&self, most: usize) -> Vec<(Name, u64)> {
-        let mut released = self.released.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut released = self.released.lock();
         let left = released.len().saturating_sub(most);
         if left > 0 {
             self.wake.notify_one();
@@ -125,14 +122,14 @@ impl Directory {
 
     /// Something has happened to a name: whoever waits for that looks again.
     pub(crate) fn touch(&self, name: &Name) {
-        if let Some((_, waiting)) = self.waiting().get(name) {
+        if let Some((_, waiting)) = self.waiting.lock().get(name) {
             waiting.notify_waiters();
         }
     }
 
     /// Tells all that has changed in the book since the last time.
     pub(crate) fn tell(&self, changes: Vec<Change>) {
-        let waiting = self.waiting();
+        let waiting = self.waiting.lock();
         if !waiting.is_empty() {
             for (_, told) in changes.iter().filter_map(|change| waiting.get(name_of(change)?)) {
                 told.notify_waiters();
@@ -140,7 +137,9 @@ impl Directory {
         }
         drop(waiting);
         let turn = self.turns.load(Ordering::SeqCst);
-        if let Some(watchers) = self.watchers().as_mut().filter(|watchers| !watchers.is_empty()) {
+        if let Some(watchers) =
+            self.watchers.lock().as_mut().filter(|watchers| !watchers.is_empty())
+        {
             for change in changes {
                 let name = name_of(&change).map(Name::as_str).unwrap_or_default();
                 watchers.retain(|watcher| {
@@ -163,7 +162,7 @@ impl Directory {
             if let Some(found) = look() {
                 return Some(found);
             }
-            if self.watchers().is_none() {
+            if self.watchers.lock().is_none() {
                 return None;
             }
             changed.await;
@@ -173,7 +172,7 @@ impl Directory {
     fn subscribe(&self, prefix: &str, missed: &Arc<AtomicU64>) -> mpsc::Receiver<Told> {
         // With a place for the word that there was none.
         let (changes, told) = mpsc::channel(self.backlog.max(1) + 1);
-        if let Some(watchers) = &mut *self.watchers() {
+        if let Some(watchers) = &mut *self.watchers.lock() {
             watchers.retain(|watcher| !watcher.changes.is_closed());
             watchers.push(Watcher { prefix: prefix.to_owned(), changes, missed: missed.clone() });
         }
@@ -183,15 +182,15 @@ impl Directory {
     /// How much a watcher has missed. From now on it is told everything again.
     fn catch_up(&self, missed: &AtomicU64) -> u64 {
         // Not in the midst of a turn.
-        let _told = self.watchers();
+        let _told = self.watchers.lock();
         missed.swap(0, Ordering::Relaxed)
     }
 
     /// Ends all watches and waits, and forgets all names: nobody says any more what becomes of them.
     pub(crate) fn close(&self) {
         self.book.clear();
-        self.watchers().take();
-        self.waiting().values().for_each(|(_, waiting)| waiting.notify_waiters());
+        self.watchers.lock().take();
+        self.waiting.lock().values().for_each(|(_, waiting)| waiting.notify_waiters());
     }
 
     /// Everything under a prefix, in the order of names.
@@ -200,14 +199,6 @@ impl Directory {
         let mut found: Vec<Registered> = found.into_iter().map(Registered).collect();
         found.sort_unstable_by(|a, b| a.name().as_str().cmp(b.name().as_str()));
         found
-    }
-
-    fn watchers(&self) -> MutexGuard<'_, Option<Vec<Watcher>>> {
-        self.watchers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn waiting(&self) -> MutexGuard<'_, HashMap<Name, (usize, Arc<Notify>)>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -251,7 +242,7 @@ struct Interest<'a> {
 
 impl<'a> Interest<'a> {
     fn new(directory: &'a Directory, name: &'a Name) -> Self {
-        let mut waiting = directory.waiting();
+        let mut waiting = directory.waiting.lock();
         let (count, told) = waiting.entry(name.clone()).or_default();
         *count += 1;
         Self { directory, name, told: told.clone() }
@@ -260,7 +251,7 @@ impl<'a> Interest<'a> {
 
 impl Drop for Interest<'_> {
     fn drop(&mut self) {
-        let mut waiting = self.directory.waiting();
+        let mut waiting = self.directory.waiting.lock();
         if let Some((count, _)) = waiting.get_mut(self.name) {
             *count -= 1;
             if *count == 0 {

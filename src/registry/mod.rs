@@ -12,11 +12,11 @@ pub use entry::{Entry, TaskState};
 pub use watch::{TaskEvent, Watch};
 
 use std::collections::hash_map::RandomState;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use dashmap::DashMap;
 use tokio::sync::broadcast;
 
+use crate::mutex::Mutex;
 use crate::rules::claim::Claim;
 use crate::rules::ids::Name;
 use crate::waiters::{Changes, Waiters};
@@ -132,12 +132,12 @@ impl Registry {
 
     /// Whether anything has [subscribed](Self::subscribe).
     pub(crate) fn has_watchers(&self) -> bool {
-        self.changes().as_ref().is_some_and(|changes| changes.receiver_count() > 0)
+        self.changes.lock().as_ref().is_some_and(|changes| changes.receiver_count() > 0)
     }
 
     /// What becomes of names from now on; ended at once if the node has closed.
     pub(crate) fn subscribe(&self) -> broadcast::Receiver<Change> {
-        match &*self.changes() {
+        match &*self.changes.lock() {
             Some(changes) => changes.subscribe(),
             None => broadcast::channel(1).1,
         }
@@ -161,25 +161,21 @@ impl Registry {
     /// Ends all watches.
     pub(crate) fn close(&self) {
         self.waiters.close();
-        self.changes().take();
+        self.changes.lock().take();
     }
 
     fn insert(&self, entry: Entry) {
         let name = entry.name.clone();
-        let packed = self.holders.lock().unwrap_or_else(PoisonError::into_inner).pack(entry);
+        let packed = self.holders.lock().pack(entry);
         self.entries.insert(name, packed);
     }
 
     fn tell(&self, change: Change) {
         self.waiters.notify(&change.name);
-        if let Some(changes) = &*self.changes() {
+        if let Some(changes) = &*self.changes.lock() {
             // Nobody watches: nothing to tell.
             let _ = changes.send(change);
         }
-    }
-
-    fn changes(&self) -> MutexGuard<'_, Option<broadcast::Sender<Change>>> {
-        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,10 +1,11 @@
 //! Lookups of runs that have left gossip. They are answered from the machine's tombstones.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 use super::{Entry, Registry, TaskEvent, TaskState};
 use crate::clock::{SharedClock, ms};
+use crate::mutex::Mutex;
 use crate::rules::archive::{Archive, BUCKETS, Failure, SharedArchives, Tombstone};
 use crate::rules::ids::{Kind, Name, NodeId};
 use crate::rules::lease::Epoch;
@@ -35,7 +36,7 @@ impl Retired {
     }
 
     pub(super) fn note(&self, name: &Name) {
-        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.recent.lock();
         if recent.len() >= RECENT {
             recent.pop_front();
         }
@@ -43,7 +44,7 @@ impl Retired {
     }
 
     pub(super) fn recent(&self, prefix: &str) -> impl Iterator<Item = Entry> {
-        let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let recent = self.recent.lock();
         let names = recent.iter().filter(|name| name.as_str().starts_with(prefix));
         let names: Vec<Name> = names.cloned().collect();
         names.into_iter().filter_map(|name| self.get(&name))

@@ -12,7 +12,7 @@ pub(crate) mod suspects;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
@@ -30,6 +30,7 @@ use super::{
     Write, Written,
 };
 use crate::clock::SharedClock;
+use crate::mutex::Mutex;
 use crate::rules::backoff::Backoff;
 use crate::rules::claim::Want;
 use crate::rules::ids::{Name, NodeId, SessionId};
@@ -70,7 +71,6 @@ pub(crate) fn node_of(session: &str) -> Option<NodeId> {
     NodeId::new(session.rsplit_once('/')?.0).ok()
 }
 
-/// See the module.
 pub(crate) struct Client {
     store: Arc<dyn Store>,
     pub(crate) session: String,
@@ -231,7 +231,7 @@ impl Client {
     }
 
     fn push(&self, new: Pending) {
-        let (mut queue, name) = (self.lock(), new.request.name());
+        let (mut queue, name) = (self.queue.lock(), new.request.name());
         if !queue.writes.contains_key(name) {
             queue.turns.push_back(name.clone());
         }
@@ -243,30 +243,30 @@ impl Client {
 
     /// Whether a write of this name is not answered yet.
     pub(crate) fn has_pending(&self, name: &Name) -> bool {
-        self.lock().writes.contains_key(name)
+        self.queue.lock().writes.contains_key(name)
     }
 
     /// Whether fewer names than `count` have writes that are not answered.
     pub(crate) fn has_fewer_writes_than(&self, count: usize) -> bool {
-        self.lock().writes.len() < count
+        self.queue.lock().writes.len() < count
     }
 
     /// Whether all writes are answered.
     pub(crate) fn is_idle(&self) -> bool {
-        self.lock().writes.is_empty()
+        self.queue.lock().writes.is_empty()
     }
 
     /// Sends the queue, for ever.
     pub(crate) async fn write_all(&self) {
         let mut backoff = FAILURE_BACKOFF;
         loop {
-            let batch = self.lock().take_batch(Instant::now());
+            let batch = self.queue.lock().take_batch(Instant::now());
             // The write that failed last may have been abandoned. An empty call tells whether a
             // ledger commits again.
             let probes = self.has_ledger() && self.sight.borrow().troubles[1].is_some();
             if batch.is_empty() && !probes {
                 self.note(1, None);
-                let next = self.lock().delayed.first().map(|(at, _)| *at);
+                let next = self.queue.lock().delayed.first().map(|(at, _)| *at);
                 match next {
                     Some(at) => drop(timeout_at(at, self.queued.notified()).await),
                     None => self.queued.notified().await,
@@ -328,7 +328,7 @@ impl Client {
 
     /// Passes the answers on. After a failed call, the whole queue pauses.
     fn settle(&self, batch: Vec<Pending>, answers: Vec<Answer>, has_failed: bool) {
-        let (mut queue, mut answered, now) = (self.lock(), Vec::new(), Instant::now());
+        let (mut queue, mut answered, now) = (self.queue.lock(), Vec::new(), Instant::now());
         for (pending, answer) in batch.into_iter().zip(answers) {
             let name = pending.request.name().clone();
             let Writes { pending: writes, pause } = queue.writes.entry(name.clone()).or_default();
@@ -466,10 +466,6 @@ impl Client {
             }
             true
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

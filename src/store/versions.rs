@@ -3,10 +3,10 @@
 //! A version is a time on the store's clock. A command that is given during an outage can thus be
 //! ordered among the writes to the row, although no node can read that row.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::Action;
+use crate::mutex::Mutex;
 use crate::rules::claim::Want;
 use crate::rules::time::Time;
 
@@ -45,22 +45,18 @@ struct Reading {
 
 impl StoreClock {
     pub(crate) fn record(&self, store_us: u64, sent: Time, answered: Time) {
-        *self.lock() = Some(Reading { store_us, sent, answered });
+        *self.0.lock() = Some(Reading { store_us, sent, answered });
     }
 
     /// Returns 0 before the first poll.
     pub(crate) fn estimate_us(&self, now: Time) -> u64 {
         let passed = |it: &Reading| now.since(it.answered).as_micros() as u64;
-        self.lock().map_or(0, |it| it.store_us.saturating_add(passed(&it)))
+        self.0.lock().map_or(0, |it| it.store_us.saturating_add(passed(&it)))
     }
 
     /// How far the estimate can be behind: the poll's round trip, and a tick of the store's clock.
     pub(crate) fn max_lag(&self) -> Duration {
-        self.lock().map_or(Duration::ZERO, |it| it.answered.since(it.sent) + TICK)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Reading>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().map_or(Duration::ZERO, |it| it.answered.since(it.sent) + TICK)
     }
 }
 

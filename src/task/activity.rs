@@ -1,7 +1,7 @@
 //! A task's account of itself: written by its loop and its steps, read only when somebody asks.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use super::Retry;
@@ -11,6 +11,7 @@ use super::failed_children::FailedChildren;
 use super::meter::usual_after;
 use super::signals::SignalFacts;
 use crate::error::{Error, one_line};
+use crate::mutex::Mutex;
 use crate::rules::branch::Trail;
 use crate::rules::claim::Claim;
 use crate::rules::controls::Target;
@@ -19,7 +20,6 @@ use crate::rules::limits;
 use crate::rules::time::Time;
 use crate::rules::timeline::FlowRecord;
 
-/// See the module.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Account {
     /// The number of the step that runs or comes next, from 1.
@@ -342,7 +342,7 @@ impl SharedAccount {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Account> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 
 use tokio::sync::Notify;
 
 use super::undo_line::UndoLine;
+use crate::mutex::Mutex;
 use crate::rules::ids::Kind;
 
 /// A limit whose slots are all taken.
@@ -96,7 +97,7 @@ impl Capacity {
 
     /// Returns the handle for a task that starts. A task that `waits` counts as idle from the start.
     pub(super) fn seat(self: &Arc<Self>, kind: &Kind, limit: Option<usize>, waits: bool) -> Seat {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let index = state.kinds.iter().position(|of| of.kind == *kind).unwrap_or_else(|| {
             let (kind, limit) = (kind.clone(), limit.unwrap_or(usize::MAX));
             state.kinds.push(OfKind {
@@ -122,7 +123,7 @@ impl Capacity {
 
     /// The number of idle tasks of each kind that has some; none if that is as at the last call.
     pub(super) fn take_idle(&self) -> Option<BTreeMap<Kind, usize>> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.is_watched = false;
         let is_unread = std::mem::take(&mut state.is_unread);
         let idle = state.kinds.iter().filter(|of| of.idle > 0);
@@ -131,13 +132,13 @@ impl Capacity {
 
     /// The number of tasks of a kind that are queued for a slot.
     pub(super) fn queued(&self, kind: &Kind) -> usize {
-        self.lock().kinds.iter().find(|of| of.kind == *kind).map_or(0, |of| of.queue.len())
+        self.state.lock().kinds.iter().find(|of| of.kind == *kind).map_or(0, |of| of.queue.len())
     }
 
     /// Completes when a task may have become idle since [`Capacity::take_idle`]. Cancel-safe.
     pub(super) async fn freed(&self) {
         let is_unread = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.is_watched = true;
             state.is_unread
         };
@@ -148,17 +149,13 @@ impl Capacity {
 
     /// Changes the state, and gives the slots that are free then to queued tasks.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let result = change(&mut state);
         let served: Vec<Waker> = std::iter::from_fn(|| state.serve_next()).collect();
         self.is_wanted.store(state.queued > 0, Ordering::Relaxed);
         drop(state);
         served.into_iter().for_each(Waker::wake);
         result
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -216,11 +213,11 @@ impl State {
 impl Seat {
     /// Takes a free slot, or else queues the task. Returns whether the task holds a slot.
     pub(super) fn take(&self, rank: Rank) -> bool {
-        let mut status = self.lock();
+        let mut status = self.status.lock();
         match *status {
             Status::Holding | Status::Exempt => {}
             Status::Queued(ticket) => {
-                if !self.capacity.lock().kinds[self.kind].queue.contains_key(&ticket) {
+                if !self.capacity.state.lock().kinds[self.kind].queue.contains_key(&ticket) {
                     *status = Status::Holding;
                 }
             }
@@ -238,9 +235,10 @@ impl Seat {
     /// Completes when the task is no longer queued. Dropping the future keeps the task's place.
     pub(super) async fn granted(&self) {
         poll_fn(|cx| {
-            let mut status = self.lock();
+            let mut status = self.status.lock();
             let Status::Queued(ticket) = *status else { return Poll::Ready(()) };
-            if let Some(waker) = self.capacity.lock().kinds[self.kind].queue.get_mut(&ticket) {
+            if let Some(waker) = self.capacity.state.lock().kinds[self.kind].queue.get_mut(&ticket)
+            {
                 waker.clone_from(cx.waker());
                 return Poll::Pending;
             }
@@ -252,7 +250,7 @@ impl Seat {
 
     /// Takes a slot over the limits, so that a step can end because its task must stop.
     pub(super) fn overdraw(&self) {
-        self.shift(&mut self.lock(), |state| state.hold(self.kind));
+        self.shift(&mut self.status.lock(), |state| state.hold(self.kind));
     }
 
     /// The number of slots that the tasks of this kind can hold together.
@@ -262,19 +260,19 @@ impl Seat {
     }
 
     pub(super) fn tightest_limit(&self) -> Limit {
-        let state = self.capacity.lock();
+        let state = self.capacity.state.lock();
         let of_kind = state.kinds.get(self.kind).filter(|of| of.limit < state.limit);
         of_kind.map_or(Limit::Node(state.limit), |of| Limit::Kind(of.limit))
     }
 
     /// Whether no slot is free for another task of this kind.
     pub(super) fn is_full(&self) -> bool {
-        let state = self.capacity.lock();
+        let state = self.capacity.state.lock();
         self.kind < state.kinds.len() && state.limit_reached(self.kind).is_some()
     }
 
     pub(super) fn undo_line(&self) -> Option<Arc<UndoLine>> {
-        self.capacity.lock().kinds.get(self.kind).map(|of| Arc::clone(&of.undos))
+        self.capacity.state.lock().kinds.get(self.kind).map(|of| Arc::clone(&of.undos))
     }
 
     /// Whether other tasks are queued for a slot.
@@ -287,7 +285,7 @@ impl Seat {
         if !self.is_wanted() {
             return;
         }
-        let mut status = self.lock();
+        let mut status = self.status.lock();
         if *status == Status::Holding {
             self.shift(&mut status, |state| state.enqueue(self.kind, Rank::Begun));
         }
@@ -295,7 +293,7 @@ impl Seat {
 
     /// The task waits, and needs no slot until it wakes.
     pub(super) fn release(&self) {
-        let mut status = self.lock();
+        let mut status = self.status.lock();
         if *status == Status::Idle {
             return;
         }
@@ -311,19 +309,19 @@ impl Seat {
 
     /// The task's loop has ended.
     pub(super) fn leave(&self) {
-        self.shift(&mut self.lock(), |_| Status::Exempt);
+        self.shift(&mut self.status.lock(), |_| Status::Exempt);
     }
 
     /// Whether the task is idle or holds a slot; none if neither is so.
     pub(super) fn is_idle(&self) -> Option<bool> {
-        let status = *self.lock();
+        let status = *self.status.lock();
         matches!(status, Status::Idle | Status::Holding).then_some(status == Status::Idle)
     }
 
     /// The limit for which the task is queued.
     pub(super) fn queued_for(&self) -> Option<Limit> {
-        let Status::Queued(ticket) = *self.lock() else { return None };
-        let state = self.capacity.lock();
+        let Status::Queued(ticket) = *self.status.lock() else { return None };
+        let state = self.capacity.state.lock();
         state.kinds[self.kind].queue.get(&ticket).and_then(|_| state.limit_reached(self.kind))
     }
 
@@ -334,10 +332,6 @@ impl Seat {
                 to(state)
             });
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Status> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

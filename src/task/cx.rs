@@ -5,7 +5,7 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::AtomicU32;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -29,6 +29,7 @@ use super::slots::{Slots, Urgency};
 use crate::clock::SharedClock;
 use crate::codec;
 use crate::error::{Error, Result};
+use crate::mutex::Mutex;
 use crate::planted::{Bug, planted};
 use crate::post::{AttemptId, EventPosition, Inbox, MAX_BODY};
 use crate::rules::aside;
@@ -150,7 +151,7 @@ pub(crate) struct Shared {
 impl Shared {
     /// Brings a quiet run into gossip, so that callers and subscribers find it (Rule 30).
     pub(crate) fn reveal(&self) {
-        if let Some(events) = self.quiet.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(events) = self.quiet.lock().take() {
             // If the queue is full, the run is revealed when its time is over.
             let _ = events.try_send(Event::Reveal(Some(self.spec.name.clone())));
         }
@@ -266,7 +267,7 @@ impl Cx {
     /// unknown. Every node can read the progress. It does not affect how the task runs, except that
     /// [`Reconciled::MoreProgress`](crate::Reconciled::MoreProgress) compares it.
     pub fn progress(&self, done: u64, total: u64) {
-        let mut progress = self.lock();
+        let mut progress = self.shared.progress.lock();
         let progress = progress.get_or_insert_default();
         if (progress.done, progress.total) != (done, total) {
             (progress.done, progress.total) = (done, total);
@@ -278,7 +279,7 @@ impl Cx {
     /// [`Cx::MAX_NOTE`] bytes.
     pub fn note(&self, text: impl Into<String>) {
         let text = limits::clipped(text.into(), Self::MAX_NOTE);
-        self.lock().get_or_insert_default().note = text;
+        self.shared.progress.lock().get_or_insert_default().note = text;
     }
 
     /// Sends an event to the task's [subscribers](crate::Handle::subscribe), and returns its
@@ -631,15 +632,11 @@ impl Cx {
     }
 
     pub(crate) fn reported(&self) -> Option<Progress> {
-        self.lock().clone()
+        self.shared.progress.lock().clone()
     }
 
     pub(crate) fn report(&self, progress: Option<Progress>) {
-        *self.lock() = progress;
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<Progress>> {
-        self.shared.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.shared.progress.lock() = progress;
     }
 }
 

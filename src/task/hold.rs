@@ -1,7 +1,7 @@
 //! A task's right to run in an external store, for as long as one loop runs it (Rule 30).
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use super::last::Ending;
 use super::orders::{Halt, Orders};
 use crate::checkpoint::envelope;
 use crate::error::one_line;
+use crate::mutex::Mutex;
 use crate::rules::branch::{Header, Wait};
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Name, SessionId};
@@ -320,11 +321,11 @@ impl Hold {
 
     /// Notes the backoff that follows the state of step `seq`, from `began_ms` on.
     pub(super) fn note_backoff(&self, seq: u64, began_ms: u64, wait: Wait) {
-        *self.backoff.lock().unwrap_or_else(PoisonError::into_inner) = Some((seq, began_ms, wait));
+        *self.backoff.lock() = Some((seq, began_ms, wait));
     }
 
     fn pack_with_backoff(&self, (header, state): (&Header, &Bytes)) -> Option<Checkpoint> {
-        let backoff = *self.backoff.lock().unwrap_or_else(PoisonError::into_inner);
+        let backoff = *self.backoff.lock();
         match backoff.filter(|(seq, ..)| *seq == header.position.seq) {
             Some((_, wall_ms, wait)) => {
                 pack((&Header { wall_ms, wait: Some(wait), ..header.clone() }, state))

@@ -1,13 +1,14 @@
 //! Commits that the control loop makes for a task loop that cannot run, because a step blocks its thread (Rule 19).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::orders::Permit;
+use crate::mutex::Mutex;
 use crate::post::Desk;
 use crate::rules::branch::{Header, Position};
 use crate::rules::ids::Name;
@@ -52,11 +53,11 @@ impl Overdue {
 
     /// Commits the overdue states. They take the task loops' channel, so a task's events stay in order.
     pub(super) fn commit(&self, now: Time, permit: Permit, events: &mpsc::Sender<Event>) {
-        let mut deadlines = lock(&self.0);
+        let mut deadlines = self.0.lock();
         while let Some(first) = deadlines.first_entry().filter(|first| first.key().0 <= now) {
             let ((_, name), (mode, weak)) = first.remove_entry();
             let Some(deposit) = weak.upgrade() else { continue };
-            let mut deposit = lock(&deposit);
+            let mut deposit = deposit.lock();
             let (header, state, desk) = match &*deposit {
                 Deposit::Waiting { deadline, checkpoint } if *deadline <= now => &**checkpoint,
                 _ => continue,
@@ -86,19 +87,19 @@ impl Depositor {
         now: Time,
     ) {
         let deadline = due.max(now) + GRACE;
-        *lock(&self.deposit) = Deposit::Waiting {
+        *self.deposit.lock() = Deposit::Waiting {
             deadline,
             checkpoint: Box::new((checkpoint.0.clone(), checkpoint.1.clone(), Arc::clone(desk))),
         };
         if self.listed.replace(deadline) != Some(deadline) {
             let key = (deadline, checkpoint.0.name.clone());
-            lock(&self.overdue.0).insert(key, (self.mode, Arc::downgrade(&self.deposit)));
+            self.overdue.0.lock().insert(key, (self.mode, Arc::downgrade(&self.deposit)));
         }
     }
 
     /// Takes the state back. Returns its position and the time, if the control loop has committed it.
     pub(super) fn withdraw(&self) -> Option<(Position, Time)> {
-        match std::mem::take(&mut *lock(&self.deposit)) {
+        match std::mem::take(&mut *self.deposit.lock()) {
             Deposit::Committed(position, at) => Some((position, at)),
             Deposit::Empty | Deposit::Waiting { .. } => None,
         }
@@ -110,8 +111,4 @@ impl Drop for Depositor {
     fn drop(&mut self) {
         self.withdraw();
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

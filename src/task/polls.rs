@@ -4,8 +4,10 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
+
+use crate::mutex::Mutex;
 
 /// Counts the beginnings and the ends of the polls of one future: odd while one is under way. That costs a poll some ten
 /// nanoseconds; no clock is read.
@@ -63,7 +65,7 @@ impl Polls {
     /// Has a future be looked at for as long as it lives.
     pub(crate) fn watch<F: Future>(&self, future: F) -> Watched<F> {
         let turns = Arc::<Turns>::default();
-        let mut seen = self.lock();
+        let mut seen = self.seen.lock();
         // There may be very many between two looks.
         if seen.len() == seen.capacity() {
             seen.retain(|seen| seen.turns.strong_count() > 0);
@@ -93,7 +95,7 @@ impl Polls {
     /// To be called at regular intervals.
     pub(crate) fn look(&self) -> Look {
         let mut look = Look::default();
-        self.lock().retain_mut(|seen| {
+        self.seen.lock().retain_mut(|seen| {
             let Some(turns) = seen.turns.upgrade() else {
                 look.moved = true;
                 return false;
@@ -110,10 +112,6 @@ impl Polls {
             true
         });
         look
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Seen>> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

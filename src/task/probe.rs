@@ -1,7 +1,7 @@
 //! Asks, without any effect, whether this build agrees with the wait in a sleeper's checkpoint.
 
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,6 +22,7 @@ use super::orders::Orders;
 use super::signals::Inboxes;
 use super::slots::Slots;
 use crate::clock::SharedClock;
+use crate::mutex::Mutex;
 use crate::post::{DeskOwner, Inbox, Office};
 use crate::rules::branch::Header;
 use crate::rules::claim::Spec;

@@ -3,13 +3,13 @@
 //! That time does not count towards the attempt's timeout, whereas the waits of concurrent steps do.
 
 use std::future::poll_fn;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use super::Cx;
+use crate::mutex::Mutex;
 
 #[derive(Debug, Default)]
 pub(crate) struct RateWaits(Mutex<Waits>);
@@ -27,7 +27,7 @@ pub(crate) struct RateWait<'a>(&'a RateWaits);
 
 impl RateWaits {
     pub(crate) fn begin(&self) -> RateWait<'_> {
-        let mut waits = self.lock();
+        let mut waits = self.0.lock();
         waits.calls += 1;
         waits.since.get_or_insert_with(Instant::now);
         RateWait(self)
@@ -62,18 +62,14 @@ impl RateWaits {
     }
 
     fn total(&self) -> Duration {
-        let waits = self.lock();
+        let waits = self.0.lock();
         waits.earlier + waits.since.map_or(Duration::ZERO, |since| since.elapsed())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Waits> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for RateWait<'_> {
     fn drop(&mut self) {
-        let mut waits = self.0.lock();
+        let mut waits = self.0.0.lock();
         waits.calls -= 1;
         if waits.calls == 0
             && let Some(since) = waits.since.take()

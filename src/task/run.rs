@@ -4,7 +4,7 @@ use std::any::type_name;
 use std::fmt;
 use std::future::Future;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use super::erased::{
 };
 use super::{Cx, Retry, Step};
 use crate::error::{Error, Result};
+use crate::mutex::Mutex;
 use crate::rules::mode::Mode;
 use crate::rules::record::Versions;
 
@@ -214,7 +215,7 @@ impl<S: Serialize + Send> RunCx<S> {
     /// The state's `Deserialize` implementation cannot read what its `Serialize` implementation
     /// wrote.
     pub fn state(&self) -> Result<S> {
-        let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut opened = self.opened.lock();
         match opened.take() {
             Some(state) => Ok(state),
             None => {

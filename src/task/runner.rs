@@ -7,7 +7,7 @@ use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -38,6 +38,7 @@ use super::step_gate::StepGate;
 use super::task_loop::{Past, TaskLoop};
 use crate::clock::SharedClock;
 use crate::error::Error;
+use crate::mutex::Mutex;
 use crate::post::{DeskOwner, Inbox, Office};
 use crate::rules::branch::{Ancestor, Header, Position};
 use crate::rules::claim::Spec;

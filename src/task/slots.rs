@@ -1,13 +1,14 @@
 //! The transfer slots of a node, and the tasks that wait for one (Rule 18).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
+use crate::mutex::Mutex;
 use crate::rules::ids::Name;
 use crate::rules::window::TransferWindow;
 
@@ -98,7 +99,7 @@ impl Slots {
 
     /// Turns the task's slot, if it has one, back into a reservation, which expires.
     pub(crate) fn lend(&self, name: &Name) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.window.contains(name) {
             state.tickets += 1;
             let ticket = (Urgency::Stalled, state.tickets);
@@ -145,7 +146,7 @@ impl Slots {
 
     /// Changes the state, and reserves what is free then for the tasks that wait.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let result = change(&mut state);
         let served: Vec<_> = std::iter::from_fn(|| state.serve_next()).collect();
         drop(state);
@@ -166,10 +167,6 @@ impl Slots {
             }
         });
     }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl State {
@@ -188,6 +185,6 @@ impl State {
 
 impl Drop for Queued<'_> {
     fn drop(&mut self) {
-        self.0.lock().queue.remove(&self.1);
+        self.0.state.lock().queue.remove(&self.1);
     }
 }

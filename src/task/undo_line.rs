@@ -6,7 +6,6 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use tokio::time::sleep;
 
 use super::{Cx, Wait};
 use crate::error::{Error, Result};
+use crate::mutex::Mutex;
 
 /// A slot is left to a queued task this long. The queue tries at least twice in that time.
 const OFFER: Duration = Duration::from_millis(500);
@@ -73,22 +73,18 @@ impl Cx {
 
 impl UndoLine {
     fn join(&self, priority: i32) -> Place<'_> {
-        let mut waiting = self.lock();
+        let mut waiting = self.0.lock();
         waiting.arrivals += 1;
         let ticket = (Reverse(priority), waiting.arrivals);
         waiting.wakers.insert(ticket, Waker::noop().clone());
         Place { line: self, ticket }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Place<'_> {
     async fn until_first(&self) {
         poll_fn(|cx| {
-            let wakers = &mut self.line.lock().wakers;
+            let wakers = &mut self.line.0.lock().wakers;
             if wakers.keys().next() == Some(&self.ticket) {
                 return Poll::Ready(());
             }
@@ -101,7 +97,7 @@ impl Place<'_> {
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
-        let wakers = &mut self.line.lock().wakers;
+        let wakers = &mut self.line.0.lock().wakers;
         wakers.remove(&self.ticket);
         wakers.values().take(1).for_each(Waker::wake_by_ref);
     }

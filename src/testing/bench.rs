@@ -73,7 +73,6 @@ pub(super) struct BenchTask {
     pub(super) is_cancelled: bool,
 }
 
-/// See the module.
 pub(super) struct Bench {
     pub(super) setup: Arc<Setup>,
     pub(super) build: Build,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::panic::RefUnwindSafe;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use super::world::World;
 use crate::error::{Result, one_line};
 use crate::flow::watch::WATCHER;
 use crate::inspect::words::{count, ms, span};
+use crate::mutex::Mutex;
 use crate::rules::ids::Name;
 use crate::rules::lease::Epoch;
 use crate::task::erased::Instance;
@@ -121,7 +122,6 @@ impl Log {
     }
 }
 
-/// See the module.
 pub(super) struct Probe {
     pub(super) setup: Arc<Setup>,
     log: Mutex<Log>,
@@ -157,7 +157,7 @@ impl Probe {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Log> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        self.log.lock()
     }
 
     fn speak_as(&self, cx: &Cx) -> MutexGuard<'_, Log> {

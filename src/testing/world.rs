@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use crate::rules::ids::Name;
 use crate::rules::lease::Fence;
 
-/// See the module.
 #[derive(Clone, Default)]
 pub(super) struct World {
     pub(super) effects: Vec<String>,

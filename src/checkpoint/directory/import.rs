@@ -1,14 +1,12 @@
 //! Whether the directory's tasks have rows in a ledger (Rule 43).
 
-use std::sync::PoisonError;
-
 use super::{DataDirectory, DirectoryError};
 use crate::rules::import::ImportStage;
 
 impl DataDirectory {
     /// The stage that was recorded last.
     pub(crate) fn import_stage(&self) -> ImportStage {
-        self.identity.lock().unwrap_or_else(PoisonError::into_inner).import.unwrap_or_default()
+        self.identity.lock().import.unwrap_or_default()
     }
 
     pub(crate) fn save_import_stage(&self, stage: ImportStage) -> Result<(), DirectoryError> {

@@ -17,7 +17,6 @@ mod tombstones;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use redb::{Database, ReadableDatabase};
@@ -29,6 +28,7 @@ use self::patches::Successor;
 use self::rows::{COMMITS, Record, Table};
 use super::catalog::{Catalog, Change, CheckpointKey, Run, RunKey, key};
 use super::{CheckpointStore, Damage, Reduce, StoreError, Write, envelope};
+use crate::mutex::Mutex;
 use crate::rules::archive::Archive;
 use crate::rules::branch::{Header, Position};
 use crate::rules::ids::{Name, RunId, SessionId};
@@ -137,7 +137,7 @@ impl DurableStore {
 
     /// There was no file where there had been one.
     pub(crate) fn was_missing(&self) {
-        self.lock().damage.push(Damage::Missing);
+        self.inner.lock().damage.push(Damage::Missing);
     }
 
     fn of(medium: Box<dyn Medium>, loaded: Loaded) -> Self {
@@ -156,10 +156,6 @@ impl DurableStore {
                 has_patches: false,
             }),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -423,7 +419,7 @@ fn commit(database: &Database, ops: &[Op], number: u64, has_patches: bool) -> Re
 
 impl CheckpointStore for DurableStore {
     fn apply(&self, batch: Vec<Write>) -> Vec<Result<(), StoreError>> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let medium = self.medium.as_ref();
         // Before planning: what reopening finds may differ from the catalog.
         if let Err(error) = inner.reopen(medium) {
@@ -469,7 +465,7 @@ impl CheckpointStore for DurableStore {
         position: Position,
         writer: &SessionId,
     ) -> Result<Option<(Header, Bytes)>, StoreError> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.reopen(self.medium.as_ref())?;
         let run_key = (name.clone(), run);
         let known = inner.catalog.get(&run_key);
@@ -492,7 +488,7 @@ impl CheckpointStore for DurableStore {
     }
 
     fn get_output(&self, name: &Name, run: RunId) -> Result<Option<Bytes>, StoreError> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.reopen(self.medium.as_ref())?;
         let run_key = (name.clone(), run);
         let known = inner.catalog.get(&run_key);
@@ -518,13 +514,13 @@ impl CheckpointStore for DurableStore {
     }
 
     fn runs(&self) -> Result<Vec<StoredRun>, StoreError> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.reopen(self.medium.as_ref())?;
         Ok(inner.catalog.stored())
     }
 
     fn read_archive(&self, archive: &mut Archive, wall_ms: u64) -> Result<(), StoreError> {
-        let (mut inner, medium) = (self.lock(), self.medium.as_ref());
+        let (mut inner, medium) = (self.inner.lock(), self.medium.as_ref());
         let (useless, count) = match inner.with(medium, |it| tombstones::read(it, archive, wall_ms))
         {
             Ok(read) => read,
@@ -541,10 +537,10 @@ impl CheckpointStore for DurableStore {
     }
 
     fn reduce_with(&self, reduce: Reduce) {
-        self.lock().reduce = Some(reduce);
+        self.inner.lock().reduce = Some(reduce);
     }
 
     fn take_damage(&self) -> Vec<Damage> {
-        std::mem::take(&mut self.lock().damage)
+        std::mem::take(&mut self.inner.lock().damage)
     }
 }

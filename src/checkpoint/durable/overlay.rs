@@ -8,7 +8,7 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use redb::backends::InMemoryBackend;
 use redb::{Database, DatabaseError, StorageBackend};
@@ -16,6 +16,7 @@ use redb::{Database, DatabaseError, StorageBackend};
 use super::medium::{Fill, Medium, builder};
 use super::{OpenError, load};
 use crate::checkpoint::Damage;
+use crate::mutex::Mutex;
 use crate::rules::stored::StoredRun;
 
 const BLOCK: usize = 4096;
@@ -63,10 +64,6 @@ impl Overlay {
     fn with(len: u64, file: Base) -> Self {
         Self(Arc::new(Mutex::new(Layers { file, visible: len, len, written: BTreeMap::new() })))
     }
-
-    fn layers(&self) -> MutexGuard<'_, Layers> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 fn read_below(file: &Base, visible: u64, offset: u64, out: &mut [u8]) -> io::Result<()> {
@@ -94,11 +91,11 @@ fn pieces(offset: u64, len: usize) -> impl Iterator<Item = (u64, Range<usize>, R
 
 impl StorageBackend for Overlay {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.layers().len)
+        Ok(self.0.lock().len)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let layers = self.layers();
+        let layers = self.0.lock();
         if offset.saturating_add(out.len() as u64) > layers.len {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -112,7 +109,7 @@ impl StorageBackend for Overlay {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        let mut layers = self.layers();
+        let mut layers = self.0.lock();
         (layers.len, layers.visible) = (len, layers.visible.min(len));
         layers.written.split_off(&len);
         let within = len % BLOCK as u64;
@@ -127,7 +124,7 @@ impl StorageBackend for Overlay {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let Layers { file, visible, len, written } = &mut *self.layers();
+        let Layers { file, visible, len, written } = &mut *self.0.lock();
         for (at, within, part) in pieces(offset, data.len()) {
             let block = match written.entry(at) {
                 Entry::Occupied(block) => block.into_mut(),
@@ -147,7 +144,7 @@ impl StorageBackend for Overlay {
 impl Medium for Overlay {
     fn open(&self) -> Result<Option<Database>, DatabaseError> {
         // redb would take an empty file for a new one, and nobody would learn of the loss.
-        if self.layers().len == 0 {
+        if self.0.lock().len == 0 {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
         builder().create_with_backend(self.clone()).map(Some)

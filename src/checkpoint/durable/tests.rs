@@ -146,7 +146,7 @@ fn what_was_replaced_leaves_the_disk() {
     let rows = |store: &DurableStore| {
         // Opens it, if need be.
         store.runs().unwrap();
-        let inner = store.lock();
+        let inner = store.inner.lock();
         let database = inner.database.as_ref().unwrap();
         Table::ALL.map(|table| {
             let reading = database.begin_read().unwrap();
@@ -172,12 +172,12 @@ fn the_first_release_finds_no_long_last_state_and_what_it_leaves_behind_is_remov
     let store = on(&disk);
     assert_eq!(store.get_output(&a.0, a.1), Ok(Some(last)));
     let has = |store: &DurableStore, key: &[u8]| {
-        let found = store.lock().read(store.medium.as_ref(), Table::Outputs, key);
+        let found = store.inner.lock().read(store.medium.as_ref(), Table::Outputs, key);
         found.unwrap().is_some()
     };
     assert!(!has(&store, &rows::run_key(&a)), "the first release looks there");
     let forgets = [Op::Remove(Table::Runs, rows::run_key(&a))];
-    commit(store.lock().database.as_ref().unwrap(), &forgets, 2, true).unwrap();
+    commit(store.inner.lock().database.as_ref().unwrap(), &forgets, 2, true).unwrap();
     drop(store);
 
     let store = on(&disk);
@@ -349,7 +349,7 @@ fn a_checkpoint_of_a_newer_build_is_reported_and_left_alone() {
     row.extend_from_slice(&checksum.to_be_bytes());
     let key = rows::checkpoint_key(&(name("a"), run(1)), &(position(1, 5), session("w")));
     let insert = [Op::Insert(Table::Checkpoints, key.clone(), row.clone())];
-    let mut inner = store.lock();
+    let mut inner = store.inner.lock();
     inner.with(&disk, |database| commit(database, &insert, 2, true)).unwrap();
     drop(inner);
     drop(store);
@@ -361,7 +361,7 @@ fn a_checkpoint_of_a_newer_build_is_reported_and_left_alone() {
     store.write(write("a", 2)).unwrap();
     store.write(write("a", 3)).unwrap();
     assert_eq!(newest(&assert_sound(&store), "a"), Some((Some(3), false)));
-    let kept = store.lock().read(&disk, Table::Checkpoints, &key).unwrap();
+    let kept = store.inner.lock().read(&disk, Table::Checkpoints, &key).unwrap();
     assert_eq!(kept.as_deref(), Some(row.as_slice()));
 }
 

@@ -47,7 +47,7 @@ async fn goes_on(a: &Node, b: &Node) {
 #[tokio::test(start_paused = true)]
 async fn a_panic_of_the_pump_is_reported_and_it_goes_on_under_the_same_counters() {
     let (a, b) = pair().await;
-    a.gossip.shared.doomed.lock().unwrap().replace(Part::Pump);
+    a.gossip.shared.doomed.lock().replace(Part::Pump);
     until_ended(&a, "pump: it panicked: a test wants it").await;
     goes_on(&a, &b).await;
     assert_eq!(a.generations.lock().unwrap().len(), 1, "the engine did not notice");
@@ -57,7 +57,7 @@ async fn a_panic_of_the_pump_is_reported_and_it_goes_on_under_the_same_counters(
 async fn a_panic_of_the_runner_is_reported_and_all_that_was_published_is_published_again() {
     let (a, b) = pair().await;
     for generations in 2..=4 {
-        a.gossip.shared.doomed.lock().unwrap().replace(Part::Runner);
+        a.gossip.shared.doomed.lock().replace(Part::Runner);
         until_ended(&a, "runner: it panicked").await;
         a.drain();
         goes_on(&a, &b).await;

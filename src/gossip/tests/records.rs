@@ -3,7 +3,6 @@
 use chitchat::{DeletionStatus, VersionedValue};
 
 use super::super::pages::Pages;
-use super::super::shared::lock;
 use super::super::view;
 use super::*;
 
@@ -278,7 +277,7 @@ async fn a_late_joiner_catches_up_with_everybody_and_holds_all_by_then() {
 
 /// Makes `liar` hold, and pass on, a state of `owner` that the owner never wrote.
 async fn forge(liar: &Node, owner: &Node, version: u64, values: &[(&str, &str)]) {
-    let engine = lock(&liar.gossip.shared.engine).clone().unwrap();
+    let engine = liar.gossip.shared.engine.lock().clone().unwrap();
     let mut engine = engine.lock().await;
     let id = engine
         .node_states()

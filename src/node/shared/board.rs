@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
@@ -19,6 +19,7 @@ use super::status::PeerStatus;
 use super::throttled::ThrottledTasks;
 use crate::inspect::log::Record;
 use crate::inspect::{DrainProgress, Happening};
+use crate::mutex::Mutex;
 use crate::post::{Office, Offices};
 use crate::registry::{Directory, Registry};
 use crate::rules::ids::Kind;
@@ -182,32 +183,32 @@ impl Board {
     }
 
     pub(crate) fn last_relink(&self) -> Option<Instant> {
-        *self.last_relink.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.last_relink.lock()
     }
 
     pub(crate) fn relinked(&self) {
-        *self.last_relink.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.last_relink.lock() = Some(Instant::now());
         self.relinks.fetch_add(1, Ordering::AcqRel);
         self.registry.touch_all();
     }
 
     pub(crate) fn show_drain(&self, progress: DrainProgress) {
-        *self.drain.lock().unwrap_or_else(PoisonError::into_inner) = Some(progress);
+        *self.drain.lock() = Some(progress);
     }
 
     pub(crate) fn drain_progress(&self) -> Option<DrainProgress> {
-        *self.drain.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.drain.lock()
     }
 
     /// There is one drain in a node's life.
     pub(crate) fn drained(&self, report: DrainReport) {
-        *self.report.lock().unwrap_or_else(PoisonError::into_inner) = Some(report);
+        *self.report.lock() = Some(report);
     }
 
     /// How the drain went; that nothing is known of it, where there was none.
     pub(crate) fn report(&self) -> DrainReport {
         let unknown = || DrainReport { unknown: true, ..DrainReport::default() };
-        self.report.lock().unwrap_or_else(PoisonError::into_inner).clone().unwrap_or_else(unknown)
+        self.report.lock().clone().unwrap_or_else(unknown)
     }
 
     /// Records the result of the goodbye. Only the first call counts.
@@ -234,7 +235,7 @@ impl Board {
     }
 
     pub(crate) fn tell(&self, event: NodeEvent) {
-        if let Some(told) = &mut *self.events.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(told) = &mut *self.events.lock() {
             match &mut told.early {
                 Some(early) if early.len() < told.backlog => early.push_back(event.clone()),
                 Some(_) => told.missed += 1,
@@ -246,7 +247,7 @@ impl Board {
     }
 
     pub(crate) fn events(&self) -> Events {
-        let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut events = self.events.lock();
         match &mut *events {
             Some(told) => {
                 let mut early = told.early.take().unwrap_or_default();
@@ -260,21 +261,21 @@ impl Board {
     }
 
     pub(crate) fn later_events(&self) -> Events {
-        let events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        let events = self.events.lock();
         let later = events.as_ref().map(|told| told.sender.subscribe());
         Events::new(VecDeque::new(), later.unwrap_or_else(|| broadcast::channel(1).1))
     }
 
     /// Tells readers of an entry of the history. Without any, its sentence is not even made.
     pub(crate) fn tell_happened(&self, record: &Record) {
-        let events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        let events = self.events.lock();
         if let Some(told) = events.as_ref().filter(|told| told.happenings.receiver_count() > 0) {
             let _ = told.happenings.send(Arc::new(record.tell()));
         }
     }
 
     pub(crate) fn happenings(&self) -> broadcast::Receiver<Arc<Happening>> {
-        match &*self.events.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &*self.events.lock() {
             Some(told) => told.happenings.subscribe(),
             None => broadcast::channel(1).1,
         }
@@ -285,7 +286,7 @@ impl Board {
         self.tasks.stop_forwarding();
         self.registry.close();
         self.names.close();
-        self.events.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.events.lock().take();
         self.update(|view| {
             view.closed = true;
             view.ready = false;

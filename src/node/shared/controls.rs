@@ -1,10 +1,11 @@
 //! This node's copy of the cluster's pauses and rates (Rule 34).
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::watch;
 
+use crate::mutex::Mutex;
 use crate::rules::controls::Controls;
 use crate::store::StoreError;
 use crate::store::client::Client;
@@ -56,7 +57,7 @@ impl CurrentControls {
     }
 
     fn change(&self, change: impl FnOnce(&mut Sources)) {
-        let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sources = self.sources.lock();
         change(&mut sources);
         let mut controls = sources.stored.clone();
         controls.include(&sources.nodes, sources.obeys_nodes);

@@ -1,12 +1,13 @@
 //! Where the control loop runs.
 
 use std::io;
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio_util::sync::CancellationToken;
+
+use crate::mutex::Mutex;
 
 /// Where a node's internal work runs: gossip, connections and the control loop. Tasks always run on
 /// the runtime on which `start` was called.
@@ -84,7 +85,7 @@ impl Running {
     /// Waits for its end. Whoever drops a node instead leaves the thread to end by itself: a drop must not block.
     pub(crate) async fn join(&self) {
         self.ended.cancelled().await;
-        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = self.thread.lock().take();
         if let Some(thread) = thread
             && thread.join().is_err()
         {

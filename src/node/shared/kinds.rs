@@ -3,8 +3,8 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 
+use crate::mutex::Mutex;
 use crate::rules::ids::Kind;
 use crate::store::Count;
 
@@ -31,8 +31,7 @@ impl ReportedKinds {
         counts: &[Count],
         is_registered: impl Fn(&Kind) -> bool,
     ) -> Vec<Count> {
-        let Reported { kinds, unknown } =
-            &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Reported { kinds, unknown } = &mut *self.0.lock();
         let mut counts = Vec::from_iter(counts);
         counts.sort_by_key(|count| Reverse(count.runs));
         let mut sums = BTreeMap::<_, Count>::new();

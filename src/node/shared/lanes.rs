@@ -1,12 +1,12 @@
 //! The calls on this node that wait for their turn under a rate.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::inspect::{Overview, ThrottleInfo};
+use crate::mutex::Mutex;
 use crate::rules::ids::Name;
 use crate::rules::rates::Rate;
 
@@ -28,12 +28,12 @@ impl Lanes {
             let waiting = calls.iter().filter(|call| !call.turn.is_closed()).count();
             Some(ThrottleInfo { key: key.clone(), rate: calls.front()?.rate, waiting })
         };
-        self.lock().iter().filter_map(describe).take(Overview::MAX_THROTTLES).collect()
+        self.0.lock().iter().filter_map(describe).take(Overview::MAX_THROTTLES).collect()
     }
 
     /// Whether a call waits for a key.
     pub(crate) fn has_calls(&self, key: &Name) -> bool {
-        self.lock().get(key).is_some_and(|calls| !calls.is_empty())
+        self.0.lock().get(key).is_some_and(|calls| !calls.is_empty())
     }
 
     /// Adds a call, at the front if it has missed a turn. For the first call of a key, `serve` must
@@ -46,7 +46,7 @@ impl Lanes {
         serve: impl FnOnce(),
     ) -> oneshot::Receiver<Instant> {
         let (turn, granted) = oneshot::channel();
-        let mut lanes = self.lock();
+        let mut lanes = self.0.lock();
         let calls = lanes.entry(key.clone()).or_insert_with(|| {
             serve();
             VecDeque::new()
@@ -57,7 +57,7 @@ impl Lanes {
 
     /// The first call's rate and the number of calls. Removes a key that has none.
     pub(crate) fn demand(&self, key: &Name) -> Option<(Rate, usize)> {
-        let mut lanes = self.lock();
+        let mut lanes = self.0.lock();
         let calls = lanes.get_mut(key)?;
         calls.retain(|call| !call.turn.is_closed());
         let demand = calls.front().map(|first| (first.rate, calls.len()));
@@ -68,12 +68,8 @@ impl Lanes {
     }
 
     pub(crate) fn grant(&self, key: &Name, until: Instant) {
-        if let Some(calls) = self.lock().get_mut(key) {
+        if let Some(calls) = self.0.lock().get_mut(key) {
             while calls.pop_front().is_some_and(|call| call.turn.send(until).is_err()) {}
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Name, VecDeque<WaitingCall>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

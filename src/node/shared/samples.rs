@@ -2,11 +2,11 @@
 //! numbers that it has not yet sent there.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::metrics;
 use crate::clock::ms;
+use crate::mutex::Mutex;
 use crate::rules::ids::Kind;
 use crate::store::client::Client;
 use crate::store::{Sample, Stats};
@@ -25,7 +25,7 @@ impl Samples {
         if kind.is_internal() || stats == Stats::default() {
             return;
         }
-        let mut samples = self.lock();
+        let mut samples = self.0.lock();
         samples.entry((minute, kind.clone())).or_default().add(&stats);
         while let Some(old) =
             samples.first_entry().filter(|it| it.key().0 < minute.saturating_sub(KEPT_MINUTES))
@@ -50,7 +50,7 @@ impl Samples {
     pub(in crate::node) fn read(&self, first: u32, minutes: u32) -> Vec<Sample> {
         let mut periods = BTreeMap::<_, Stats>::new();
         for ((minute, kind), stats) in
-            self.lock().iter().rev().take_while(|(key, _)| key.0 >= first)
+            self.0.lock().iter().rev().take_while(|(key, _)| key.0 >= first)
         {
             periods.entry((minute - minute % minutes.max(1), kind.clone())).or_default().add(stats);
         }
@@ -62,14 +62,10 @@ impl Samples {
         if client.trouble().is_some() {
             return;
         }
-        let samples = listed(std::mem::take(&mut *self.lock()));
+        let samples = listed(std::mem::take(&mut *self.0.lock()));
         if !samples.is_empty() && client.add_samples(&samples).await.is_err() {
             samples.iter().for_each(|it| self.add(&it.kind, it.minute, it.stats));
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(u32, Kind), Stats>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,9 +1,9 @@
 //! Counts the tasks on this node that wait without a slot for the rate of their own key.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use crate::mutex::Mutex;
 use crate::rules::ids::{Kind, Name};
 
 /// The longest time for which one request keeps queued tasks from starting.
@@ -12,7 +12,6 @@ pub(crate) const MAX_HOLD_BACK: Duration = Duration::from_secs(4);
 /// A kind and a limit key.
 pub(crate) type Group = (Kind, Name);
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct ThrottledTasks(Mutex<BTreeMap<Group, Tasks>>);
 
@@ -43,7 +42,7 @@ impl ThrottledTasks {
         slots: usize,
         hold_back: impl FnOnce(),
     ) -> Option<Counted<'a>> {
-        let mut groups = self.lock();
+        let mut groups = self.0.lock();
         let tasks = groups.entry(group.clone()).or_default();
         if tasks.calls.len() >= slots.saturating_mul(4).max(1000) {
             return None;
@@ -65,22 +64,18 @@ impl ThrottledTasks {
     }
 
     pub(crate) fn is_held_back(&self, group: &Group) -> bool {
-        self.lock().get(group).is_some_and(|tasks| tasks.is_held_back)
+        self.0.lock().get(group).is_some_and(|tasks| tasks.is_held_back)
     }
 
     /// Changes a group, and removes it if nothing is left.
     fn edit<T>(&self, group: &Group, change: impl FnOnce(&mut Tasks) -> T) -> T {
-        let mut groups = self.lock();
+        let mut groups = self.0.lock();
         let tasks = groups.entry(group.clone()).or_default();
         let result = change(tasks);
         if tasks.calls.is_empty() && !tasks.is_held_back {
             groups.remove(group);
         }
         result
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Group, Tasks>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -38,7 +38,6 @@ pub(crate) trait Cluster {
     fn progress(&self, name: &Name) -> Option<Progress>;
 }
 
-/// See the module.
 pub(crate) struct Detached {
     pub(crate) node: Node,
     commands: mpsc::Receiver<Command>,

@@ -54,7 +54,7 @@ pub(super) struct Held {
 impl Desk {
     /// Notes that the task has received a cast.
     pub(in crate::post) fn admit_cast(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.count_message();
         (state.casts, state.current) = (state.casts + 1, None);
     }
@@ -62,7 +62,7 @@ impl Desk {
     /// Notes a call that the task is about to receive. None if the task must not see it: it repeats
     /// a key, or is refused.
     pub(in crate::post) fn admit(&self, reply: Reply, is_awaited: bool) -> Option<Caller> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.count_message();
         if reply.ticket.is_none() && !state.papers.as_deref().is_some_and(Papers::is_full) {
             return Some(state.open(To::Plain(reply), is_awaited));
@@ -127,7 +127,7 @@ impl Desk {
         let (caller, answer) = match (to, answer) {
             (To::Plain(reply), answer @ (None | Some((_, Release::AtOnce)))) => {
                 reply.send(answer.map(|(answer, _)| answer).ok_or(Undelivered::Ended));
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 state.settle(is_late);
                 state.settle_current(id, release);
                 if state.leaving_since.is_some() {
@@ -213,7 +213,7 @@ impl Desk {
 
     /// Whether the call with this key comes from an actor.
     pub(crate) fn is_lasting(&self, key: u128) -> bool {
-        self.lock().papers.as_ref().is_some_and(|papers| papers.keys.is_lasting(key))
+        self.state.lock().papers.as_ref().is_some_and(|papers| papers.keys.is_lasting(key))
     }
 
     /// Asks for a commit of the present step, as a saved answer does. Calls `then` only if the step is saved.
@@ -223,7 +223,7 @@ impl Desk {
                 then();
             }
         });
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let step = state.step + 1;
         let papers = self.papers(&mut state);
         (papers.promised, papers.batch) = (step, papers.batch.or(Some(0)));
@@ -232,7 +232,7 @@ impl Desk {
 
     /// Answers a repeated key after the run's end.
     pub(in crate::post) fn recall(&self, run: Uuid, key: u128, reply: Reply) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let has_keys = run == self.run && state.has_ended;
         let answer = match state.papers.as_mut().and_then(|papers| papers.keys.get(key)) {
             _ if !has_keys => Err(Undelivered::Ended),
@@ -245,39 +245,39 @@ impl Desk {
 
     /// A caller has received a large answer, so checkpoints need not carry it.
     pub(in crate::post) fn confirm(&self, caller: u64, number: u64) {
-        if let Some(papers) = &mut self.lock().papers {
+        if let Some(papers) = &mut self.state.lock().papers {
             papers.keys.confirm(caller, number..number.saturating_add(1));
         }
     }
 
     /// Whether the present step should end, because answers wait for its state. True once for each batch.
     pub(crate) fn ends_step(&self, is_mailbox_empty: bool) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let batch = state.papers.as_mut().map(|papers| &mut papers.batch);
         batch.and_then(|it| it.take_if(|received| is_mailbox_empty || *received >= BATCH)).is_some()
     }
 
     /// Whether an answer waits for the end of a further step.
     pub(crate) fn waits_for_step(&self) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         state.papers.as_ref().is_some_and(|it| it.held.iter().any(|held| held.step > state.step))
     }
 
     /// Whether a request is open that came before the task began to wait for its move.
     pub(crate) fn has_early_request(&self) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         state.unanswered > state.late
     }
 
     /// Whether a caller waits for something that only a further step, or the task's code, can give.
     pub(crate) fn is_serving(&self) -> bool {
-        let has_requests = self.lock().unanswered > 0;
+        let has_requests = self.state.lock().unanswered > 0;
         has_requests || self.waits_for_step()
     }
 
     /// Whether a call would fail, or a cast would be lost, if the present step gave up now.
     pub(crate) fn has_work_in_hand(&self) -> bool {
-        let has_casts = self.lock().casts > 0;
+        let has_casts = self.state.lock().casts > 0;
         has_casts || self.is_serving()
     }
 }

@@ -37,12 +37,12 @@ pub(super) enum Stage {
 impl Desk {
     /// Whether a failure of the present step is the failure of a call.
     pub(crate) fn blames_call(&self) -> bool {
-        self.lock().blames_call()
+        self.state.lock().blames_call()
     }
 
     /// Notes that the task looks for its next message.
     pub(in crate::post) fn park_current(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if let Some(current) = state.current.as_mut().filter(|it| it.stage == Stage::Open) {
             current.stage = Stage::Parked;
             self.changed.notify_waiters();
@@ -51,7 +51,7 @@ impl Desk {
 
     /// Delays a commit that is `due` while the kept state has a call without its answer.
     pub(crate) fn delay_commit(&self, due: Time) -> Time {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if !state.lacks_answer() {
             return due;
         }
@@ -62,7 +62,7 @@ impl Desk {
 
     /// Whether a delayed commit can be made now, before the next call would delay it again.
     pub(in crate::post) fn has_delayed_commit(&self) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         state.papers.as_ref().is_some_and(|it| it.delayed_since.is_some()) && !state.lacks_answer()
     }
 }

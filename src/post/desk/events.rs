@@ -131,7 +131,7 @@ impl Desk {
 
     /// The position of the last event.
     pub(crate) fn position(&self) -> EventPosition {
-        let state = self.lock();
+        let state = self.state.lock();
         let log = state.papers.as_ref().map(|papers| &papers.log);
         log.map_or(EventPosition::START, |log| log.position(log.last()))
     }
@@ -157,7 +157,7 @@ impl Desk {
 
     /// Whether a node that follows the task has not been sent the run's last events yet.
     pub(crate) fn owes_last_events(&self) -> bool {
-        let (state, now) = (self.lock(), self.clock.boot());
+        let (state, now) = (self.state.lock(), self.clock.boot());
         let mut followers = state.papers.iter().flat_map(|papers| &papers.followers);
         followers.any(|it| !it.has_all && it.is_active(now))
     }

@@ -15,7 +15,7 @@ mod released;
 mod tentative;
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
@@ -41,6 +41,7 @@ use super::mailbox::{Body, Reply};
 use super::office::Context;
 use crate::clock::SharedClock;
 use crate::msgpack;
+use crate::mutex::Mutex;
 use crate::rules::branch::Header;
 use crate::rules::ids::Name;
 use crate::rules::lease::{Epoch, Lease};
@@ -195,12 +196,12 @@ impl Desk {
 
     /// Whether an acknowledgement may matter to this desk.
     pub(crate) fn is_used(&self) -> bool {
-        self.lock().papers.is_some()
+        self.state.lock().papers.is_some()
     }
 
     /// Begins from the checkpoint of `step`, with its attachment. Call it before the first step.
     pub(crate) fn start_from(&self, step: u64, attachment: Attachment, is_saved: bool) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         (state.step, state.kept, state.committed) = (step, step, 0);
         state.saved = if is_saved { step } else { 0 };
         // The eras are counted from 0 again.
@@ -229,7 +230,7 @@ impl Desk {
 
     /// Follows the task's line: the last step that has succeeded, and the last one that is kept.
     pub(crate) fn stepped(&self, step: u64, kept: u64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if step > state.step {
             state.papers.iter_mut().for_each(|papers| papers.batch = None);
             state.current.take_if(|it| it.stage != Stage::Open);
@@ -244,23 +245,23 @@ impl Desk {
     }
 
     pub(crate) fn reepoch(&self, epoch: Epoch) {
-        self.lock().epoch = epoch;
+        self.state.lock().epoch = epoch;
     }
 
     pub(crate) fn committed(&self, step: u64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.committed = step;
         state.papers.iter_mut().for_each(|papers| papers.delayed_since = None);
     }
 
     /// Whether a caller or a subscriber waits for a step that has succeeded to be saved.
     pub(crate) fn is_waited_for(&self) -> bool {
-        self.is_waited_for_in(&self.lock())
+        self.is_waited_for_in(&self.state.lock())
     }
 
     /// Whether a commit is due at once. Only one is on its way at a time, so that answers share it.
     pub(crate) fn wants_commit(&self) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         state.committed <= state.saved && self.is_waited_for_in(&state)
     }
 
@@ -274,7 +275,7 @@ impl Desk {
 
     /// Whether a checkpoint of the last step would carry more than one of `step`.
     pub(crate) fn has_changed_since(&self, step: u64) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         state
             .papers
             .as_ref()
@@ -283,7 +284,7 @@ impl Desk {
 
     /// A replica or the store has the state of `step`.
     pub(crate) fn saved(&self, step: u64) {
-        if self.lock().saved < step {
+        if self.state.lock().saved < step {
             self.edit(|state, outgoing| state.save(step, outgoing));
         }
     }
@@ -295,7 +296,7 @@ impl Desk {
 
     /// Notes that the task would stop now, but for its open calls. Returns since when that is so.
     pub(crate) fn leaving_since(&self) -> Time {
-        *self.lock().leaving_since.get_or_insert_with(|| self.clock.boot())
+        *self.state.lock().leaving_since.get_or_insert_with(|| self.clock.boot())
     }
 
     /// The run ends: with its last step if that has `succeeded`, and otherwise with the kept step.
@@ -334,7 +335,7 @@ impl Desk {
 
     /// The bytes that a closed desk keeps. None if nobody can need the desk.
     pub(super) fn remains(&self) -> Option<usize> {
-        let state = self.lock();
+        let state = self.state.lock();
         let papers = state.papers.as_ref()?;
         let (keys, answers) = papers.keys.size();
         let items = (papers.log.last() - papers.log.first()) as usize + keys;
@@ -345,7 +346,7 @@ impl Desk {
 
     /// Drops what has expired. Call it about once a second.
     pub(crate) fn tidy(&self) {
-        if let Some(papers) = &mut self.lock().papers {
+        if let Some(papers) = &mut self.state.lock().papers {
             papers.keys.expire(self.clock.wall_ms());
             papers.trim(self.clock.boot());
         }
@@ -354,7 +355,7 @@ impl Desk {
     /// Adds the keys and events up to its step to a checkpoint.
     pub(crate) fn attach_to(&self, header: &mut Header, state: &mut Bytes) {
         let step = header.position.seq;
-        let mut own = self.lock();
+        let mut own = self.state.lock();
         let current = own.current.filter(|_| own.lacks_answer()).and_then(|it| it.keyed);
         let attachment = own.papers.as_mut().map(|papers| {
             let known = papers.attachment.take().filter(|(of, _)| *of == step);
@@ -368,7 +369,7 @@ impl Desk {
 
     /// Whether an older node is present, and could not read the checkpoint of `step`.
     pub(crate) fn excludes_older_node(&self, step: u64) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         let attachment = state.papers.as_ref().and_then(|papers| papers.attachment.as_ref());
         matches!(attachment, Some((of, Attachment::BehindState(_))) if *of == step)
             && self.context.older_node().is_some()
@@ -415,7 +416,7 @@ impl Desk {
 
     /// Changes the state, and then tells the callers, the subscribers and the loop.
     fn edit<T>(&self, change: impl FnOnce(&mut State, &mut Outgoing) -> T) -> T {
-        let (mut state, mut outgoing) = (self.lock(), Outgoing::default());
+        let (mut state, mut outgoing) = (self.state.lock(), Outgoing::default());
         if state.status == Status::Running && self.stopping.is_cancelled() {
             state.status = Status::Stopping;
         }
@@ -441,10 +442,6 @@ impl Desk {
     fn papers<'a>(&self, state: &'a mut State) -> &'a mut Papers {
         let log = || Log::new(events::tag(self.run));
         state.papers.get_or_insert_with(|| Box::new(Papers { log: log(), ..Papers::default() }))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -54,13 +54,13 @@ impl Receipts {
 
 impl Desk {
     pub(crate) fn receipts(&self) -> Receipts {
-        let records = self.lock().papers.as_ref().map(|papers| papers.keys.newest_first());
+        let records = self.state.lock().papers.as_ref().map(|papers| papers.keys.newest_first());
         Receipts { records: records.unwrap_or_default(), is_complete: true }
     }
 
     /// Adds the keys of the name's previous run. Call it in the run's first step.
     pub(crate) fn inherit(&self, receipts: Receipts) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         for record in receipts.records.into_iter().rev() {
             self.papers(&mut state).keys.insert(record, 0);
         }

@@ -44,7 +44,7 @@ pub(crate) struct AttemptEvents {
 impl Drop for AttemptEvents {
     fn drop(&mut self) {
         let is_lost = |mark: &Mark| mark.attempt == self.id && mark.kept_by.is_none();
-        if self.desk.lock().papers.iter().flat_map(|it| &it.tentative.marks).any(is_lost) {
+        if self.desk.state.lock().papers.iter().flat_map(|it| &it.tentative.marks).any(is_lost) {
             self.desk.edit(|state, _| state.remove_events(is_lost));
         }
     }
@@ -52,13 +52,13 @@ impl Drop for AttemptEvents {
 
 impl Desk {
     pub(crate) fn begin_attempt(self: &Arc<Self>) -> AttemptEvents {
-        let id = AttemptId::MIN.saturating_add(self.lock().next_id().into());
+        let id = AttemptId::MIN.saturating_add(self.state.lock().next_id().into());
         AttemptEvents { desk: Arc::clone(self), id }
     }
 
     /// The state of the present step has a result, or a partial one, for the attempt's events so far.
     pub(crate) fn keep_events(&self, attempt: AttemptId) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let step = state.step + 1;
         let marks = state.papers.iter_mut().flat_map(|it| &mut it.tentative.marks);
         marks.filter(|it| it.attempt == attempt).for_each(|it| _ = it.kept_by.get_or_insert(step));

@@ -37,7 +37,7 @@ impl Queue {
 impl Mailbox {
     /// Returns whether a review has to begin.
     pub(super) fn defer(&self, envelope: Envelope, refusal: Undelivered) -> bool {
-        let mut queue = self.lock();
+        let mut queue = self.0.queue.lock();
         if queue.status != Status::Attended {
             drop(queue);
             self.refuse(envelope.reply, refusal);
@@ -50,7 +50,7 @@ impl Mailbox {
 
     /// The sender of the oldest deferred message. None ends the review.
     pub(crate) fn next_to_review(&self) -> Option<SessionId> {
-        let mut queue = self.lock();
+        let mut queue = self.0.queue.lock();
         let sender = queue.deferred.first().and_then(|it| it.envelope.sender.clone());
         queue.is_in_review = sender.is_some();
         sender
@@ -58,7 +58,7 @@ impl Mailbox {
 
     /// Refuses a sender's unreadable messages, and lets the task read its other ones.
     pub(crate) fn refuse_deferred(&self, sender: &SessionId) {
-        let (mut queue, mut refused) = (self.lock(), Vec::new());
+        let (mut queue, mut refused) = (self.0.queue.lock(), Vec::new());
         let own = queue.deferred.extract_if(.., |it| it.envelope.sender.as_ref() == Some(sender));
         for Deferred { envelope, refusal } in Vec::from_iter(own).into_iter().rev() {
             match refusal {

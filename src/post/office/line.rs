@@ -1,7 +1,7 @@
 //! Sends letters to other nodes, directly or by a relay, for all offices of a node.
 
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, MutexGuard, OnceLock};
 
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -10,6 +10,7 @@ use super::Context;
 use super::routes::Routes;
 use crate::link::{Class, Mailer, SendError};
 use crate::msgpack;
+use crate::mutex::Mutex;
 use crate::post::letter::{Letter, Undelivered};
 use crate::post::losses::Loss;
 use crate::rules::ids::SessionId;
@@ -100,7 +101,7 @@ impl Line {
     }
 
     pub(super) fn routes(&self) -> MutexGuard<'_, Routes> {
-        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.routes.lock()
     }
 
     /// The relay for a node that has no link to this one, if a relay is known.

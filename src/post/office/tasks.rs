@@ -2,7 +2,7 @@
 //! have yet to follow their tasks (Rule 41).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dashmap::Entry;
@@ -12,6 +12,7 @@ use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::Office;
+use crate::mutex::Mutex;
 use crate::post::desk::Desk;
 use crate::post::letter::{Purpose, Ticket, Undelivered};
 use crate::post::mailbox::{Body, Mailbox, Reply};
@@ -74,7 +75,7 @@ pub(crate) struct Asking<'a> {
 
 impl Drop for Asking<'_> {
     fn drop(&mut self) {
-        lock(&self.office.tasks.asking).remove(&(self.name.clone(), self.ticket.number));
+        self.office.tasks.asking.lock().remove(&(self.name.clone(), self.ticket.number));
     }
 }
 
@@ -111,7 +112,7 @@ impl Office {
     }
 
     fn add_stray(&self, mailbox: Mailbox) {
-        let mut strays = lock(&self.tasks.strays);
+        let mut strays = self.tasks.strays.lock();
         if strays.is_closed {
             drop(strays);
             mailbox.drop_casts(CLOSED);
@@ -127,7 +128,7 @@ impl Office {
     }
 
     pub(in crate::post) fn begin_review(&self, mailbox: &Mailbox) {
-        lock(&self.tasks.strays).deferring.push(mailbox.clone());
+        self.tasks.strays.lock().deferring.push(mailbox.clone());
         self.tasks.strays_changed.notify_waiters();
     }
 
@@ -144,7 +145,7 @@ impl Office {
     async fn until<T>(&self, check: impl Fn(&mut Strays) -> Option<T>) -> T {
         loop {
             let changed = self.tasks.strays_changed.notified();
-            if let Some(found) = check(&mut lock(&self.tasks.strays)) {
+            if let Some(found) = check(&mut self.tasks.strays.lock()) {
                 return found;
             }
             changed.await;
@@ -153,7 +154,7 @@ impl Office {
 
     /// Ends the forwarding for a name, or returns the mailbox that still has casts to forward.
     pub(crate) fn finish_stray(&self, name: &Name) -> Option<Mailbox> {
-        let mut strays = lock(&self.tasks.strays);
+        let mut strays = self.tasks.strays.lock();
         if let Some(mailbox) = self.mailbox(name) {
             if mailbox.close_if_spent() {
                 self.remove(&mailbox);
@@ -168,13 +169,13 @@ impl Office {
 
     /// Drops and reports the casts that have yet to follow their tasks.
     pub(crate) fn drop_strays(&self, cause: &str) {
-        let names = lock(&self.tasks.strays).names.clone();
+        let names = self.tasks.strays.lock().names.clone();
         names.iter().filter_map(|name| self.mailbox(name)).for_each(|it| it.drop_casts(cause));
     }
 
     /// The node has closed.
     pub(crate) fn stop_forwarding(&self) {
-        lock(&self.tasks.strays).is_closed = true;
+        self.tasks.strays.lock().is_closed = true;
         self.drop_strays(CLOSED);
         self.line.context.losses.flush();
         self.tasks.strays_changed.notify_waiters();
@@ -182,7 +183,7 @@ impl Office {
 
     /// Notes where a cast to a task has gone.
     pub(crate) fn note_cast(&self, name: &Name, to: &SessionId) {
-        let LastCasts { casts, swept } = &mut *lock(&self.tasks.last_casts);
+        let LastCasts { casts, swept } = &mut *self.tasks.last_casts.lock();
         casts.insert(name.clone(), (to.clone(), Instant::now()));
         if casts.len() > 2 * (*swept).max(512) {
             casts.retain(|_, (_, at)| at.elapsed() < LAST_CAST);
@@ -192,13 +193,13 @@ impl Office {
 
     /// The node that may still hold casts of this node to a task, which now runs `on` another one.
     pub(crate) fn earlier_holder(&self, name: &Name, on: &SessionId) -> Option<SessionId> {
-        let LastCasts { casts, .. } = &*lock(&self.tasks.last_casts);
+        let LastCasts { casts, .. } = &*self.tasks.last_casts.lock();
         casts.get(name).map(|(to, _)| to).filter(|to| *to != on).cloned()
     }
 
     /// That node holds none any more.
     pub(crate) fn forget_holder(&self, name: &Name, holder: &SessionId) {
-        let LastCasts { casts, .. } = &mut *lock(&self.tasks.last_casts);
+        let LastCasts { casts, .. } = &mut *self.tasks.last_casts.lock();
         if casts.get(name).is_some_and(|(to, _)| to == holder) {
             casts.remove(name);
         }
@@ -211,7 +212,7 @@ impl Office {
         key: Option<&str>,
         patience: Duration,
     ) -> Asking<'a> {
-        let mut asking = lock(&self.tasks.asking);
+        let mut asking = self.tasks.asking.lock();
         let (caller, number) = (me.nonce.as_u64_pair().1, self.context().next_number());
         let oldest = asking.range((name.clone(), 0)..(name.clone(), number)).next();
         let own = u128::from(caller) << 64 | u128::from(number);
@@ -228,14 +229,14 @@ impl Office {
     }
 
     pub(in crate::post) fn open_desk(&self, desk: &Arc<Desk>) {
-        let replaced = lock(&self.tasks.desks).all.insert(desk.name().clone(), Arc::clone(desk));
+        let replaced = self.tasks.desks.lock().all.insert(desk.name().clone(), Arc::clone(desk));
         replaced.inspect(|desk| desk.ended(false));
     }
 
     /// Keeps the desk of an ended loop for a while, if it has events or answers.
     pub(in crate::post) fn close_desk(&self, desk: &Arc<Desk>) {
         let remains = desk.remains();
-        let mut desks = lock(&self.tasks.desks);
+        let mut desks = self.tasks.desks.lock();
         let Some(bytes) = remains else { return desks.forget(desk) };
         desks.closed.push_back((Arc::clone(desk), bytes));
         desks.closed_bytes += bytes;
@@ -255,7 +256,7 @@ impl Office {
     }
 
     fn desk(&self, name: &Name) -> Option<Arc<Desk>> {
-        lock(&self.tasks.desks).all.get(name).cloned()
+        self.tasks.desks.lock().all.get(name).cloned()
     }
 
     /// Handles a letter that is not for the task's own code.
@@ -267,7 +268,7 @@ impl Office {
             }
             (Purpose::Fetch(fetch), Some(desk)) => desk.fetch(from, fetch, reply),
             (Purpose::Fetch(fetch), None)
-                if Some(fetch.run) <= lock(&self.tasks.desks).dropped_until =>
+                if Some(fetch.run) <= self.tasks.desks.lock().dropped_until =>
             {
                 reply.send(Err(Undelivered::Forgotten));
             }
@@ -285,8 +286,4 @@ impl Desks {
             self.all.remove(desk.name());
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

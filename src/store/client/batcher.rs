@@ -5,7 +5,6 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -13,6 +12,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Client, FAILURE_BACKOFF, PATIENCE, timed_out};
+use crate::mutex::Mutex;
 use crate::store::StoreError;
 
 /// A request that fails within this time is sent once more, so that one broken connection does not
@@ -68,7 +68,7 @@ impl<R: Clone + PartialEq, A: Clone> Batcher<R, A> {
     /// the store keeps answering other requests. Cancel-safe.
     pub(super) async fn ask(&self, client: &Client, request: R) -> Answered<A> {
         let (sender, mut answer) = oneshot::channel();
-        if let Some(queue) = &mut *self.lock() {
+        if let Some(queue) = &mut *self.queue.lock() {
             queue.push_back((request.clone(), sender));
             self.queued.notify_one();
         } else {
@@ -133,7 +133,9 @@ impl<R: Clone + PartialEq, A: Clone> Batcher<R, A> {
                     requests.push(request);
                     callers.push(Callers { senders: vec![sender], has_failed: false });
                 }
-                None => return self.lock().get_or_insert_default().push_front((request, sender)),
+                None => {
+                    return self.queue.lock().get_or_insert_default().push_front((request, sender));
+                }
             }
         }
     }
@@ -153,11 +155,7 @@ impl<R: Clone + PartialEq, A: Clone> Batcher<R, A> {
     }
 
     fn pop(&self) -> Option<(R, oneshot::Sender<Answered<A>>)> {
-        self.lock().as_mut()?.pop_front()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Queue<R, A>>> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock().as_mut()?.pop_front()
     }
 }
 
@@ -166,13 +164,13 @@ struct Serving<'a, Q>(&'a Mutex<Option<Q>>);
 
 impl<'a, Q: Default> Serving<'a, Q> {
     fn begin(queue: &'a Mutex<Option<Q>>) -> Self {
-        *queue.lock().unwrap_or_else(PoisonError::into_inner) = Some(Q::default());
+        *queue.lock() = Some(Q::default());
         Self(queue)
     }
 }
 
 impl<Q> Drop for Serving<'_, Q> {
     fn drop(&mut self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.0.lock().take();
     }
 }

@@ -1,11 +1,11 @@
 //! Passes the ends that polls report to the callers who wait for them.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::{Client, LATE_WRITE};
+use crate::mutex::Mutex;
 use crate::rules::ids::Name;
 use crate::rules::rows::placement::STALL;
 use crate::store::Assigned;
@@ -15,7 +15,6 @@ use crate::waiters::{Changes, Waiters};
 /// as a row that was deleted by hand.
 const REVIEW: Duration = Duration::from_secs(300);
 
-/// See the module.
 pub(super) struct Ends {
     waiters: Waiters,
     /// `None` unless the last poll was answered.
@@ -37,7 +36,7 @@ impl Default for Ends {
 impl Ends {
     /// Takes the answer to a poll, or `None` if the poll has failed.
     pub(super) fn report(&self, assigned: Option<&Assigned>) {
-        let mut last_poll = self.last_poll.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_poll = self.last_poll.lock();
         let (last, Some(assigned)) = (last_poll.take(), assigned) else { return };
         let (now, generation) = (Instant::now(), assigned.polled.generation);
         let last = last.filter(|it| it.generation == generation && now - it.answered < STALL);

@@ -1,17 +1,17 @@
 //! A node's part in an import (Rule 43), as its calls, its tasks and its control thread share it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use tokio::sync::watch;
 
+use crate::mutex::Mutex;
 use crate::rules::ids::Name;
 use crate::rules::import::ImportStage;
 
 /// The most names that a node keeps for a report, or as requests of its callers.
 const MAX_NAMES: usize = 1000;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Import {
     stage: watch::Sender<ImportStage>,
@@ -55,7 +55,7 @@ impl Import {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, ImportState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Completes once the stage passes a test. Cancel-safe.

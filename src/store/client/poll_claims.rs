@@ -1,13 +1,13 @@
 //! The claims that polls have made, until a task takes them or they go back to the store.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 use uuid::Uuid;
 
 use super::Client;
+use crate::mutex::Mutex;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::lease::Epoch;
 use crate::rules::machine::QUIET;
@@ -41,19 +41,19 @@ impl Client {
     /// Keeps a claim of the poll that was `sent` then. The caller must see to it that the claim is
     /// [taken](Client::take_poll_claim) or [returned](Client::return_poll_claim).
     pub(crate) fn keep_poll_claim(&self, run: (Name, Uuid), kind: &Kind, epoch: Epoch, sent: Time) {
-        let mut state = self.poll_claims();
+        let mut state = self.poll_claims.0.lock();
         state.unused.insert(run, (epoch, sent));
         state.short_ends.get_mut(kind).and_then(VecDeque::pop_front);
     }
 
     pub(crate) fn has_poll_claim(&self, name: &Name, run: Uuid) -> bool {
-        self.poll_claims().unused.contains_key(&(name.clone(), run))
+        self.poll_claims.0.lock().unused.contains_key(&(name.clone(), run))
     }
 
     /// The epoch for a task that starts. The claim goes back to the store instead if it is outdated,
     /// or if the cluster already knew the run.
     pub(crate) fn take_poll_claim(&self, name: &Name, run: Uuid, is_new: bool) -> Option<Epoch> {
-        let (epoch, sent) = self.poll_claims().unused.remove(&(name.clone(), run))?;
+        let (epoch, sent) = self.poll_claims.0.lock().unused.remove(&(name.clone(), run))?;
         if is_new && self.clock.boot().since(sent) < POLL_GRANT_TIMEOUT {
             return Some(epoch);
         }
@@ -68,7 +68,7 @@ impl Client {
         name: &Name,
         run: Uuid,
     ) -> impl Future<Output = ()> + use<> {
-        let unused = self.poll_claims().unused.remove(&(name.clone(), run));
+        let unused = self.poll_claims.0.lock().unused.remove(&(name.clone(), run));
         let release = unused.map(|(epoch, _)| self.release_poll_claim(name.clone(), run, epoch));
         async {
             if let Some(release) = release {
@@ -94,7 +94,7 @@ impl Client {
     pub(crate) fn note_end(&self, kind: &Kind, began: Time) {
         let now = self.clock.boot();
         if now.since(began) < QUIET {
-            let mut state = self.poll_claims();
+            let mut state = self.poll_claims.0.lock();
             let ends = state.short_ends.entry(kind.clone()).or_default();
             ends.drain(..(ends.len() + 1).saturating_sub(MAX_RECENT));
             ends.push_back(now);
@@ -106,15 +106,11 @@ impl Client {
     /// The short runs of a kind that have just ended, and that no claimed run has replaced. Also returns
     /// how many have ended since the last call, unless none of those is recent.
     pub(crate) fn short_ends(&self, kind: &Kind) -> (usize, usize) {
-        let (now, mut state) = (self.clock.boot(), self.poll_claims());
+        let (now, mut state) = (self.clock.boot(), self.poll_claims.0.lock());
         let Some(ends) = state.short_ends.get_mut(kind) else { return (0, 0) };
         ends.drain(..ends.partition_point(|at| now.since(*at) >= RECENT));
         let recent = ends.len();
         let unreported = state.unreported.remove(kind).filter(|(_, at)| now.since(*at) < RECENT);
         (recent, unreported.map_or(0, |(count, _)| count))
-    }
-
-    fn poll_claims(&self) -> MutexGuard<'_, State> {
-        self.poll_claims.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -21,7 +21,6 @@ use crate::store::{
 /// The maximum number of requests in one call.
 const BATCH: usize = 256;
 
-/// See the module.
 pub(super) struct Reads {
     records: Batcher<Name, Option<Record>>,
     summaries: Batcher<Name, Option<Summary>>,

@@ -10,7 +10,6 @@ use crate::store::Assigned;
 /// Further names are dropped. The next review of all sleepers finds their signals.
 const MAX_UNAWAITED: usize = 10_000;
 
-/// See the module.
 #[derive(Default)]
 pub(crate) struct SleeperNews {
     /// The sessions of the last beat. A deploy changes them.

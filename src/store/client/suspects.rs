@@ -19,7 +19,6 @@ const GROUP_TIMEOUT: Duration = Duration::from_secs(60);
 const UNKNOWN_LIFETIME: Duration = Duration::from_secs(10);
 const LONGEST_TURN: Duration = Duration::from_secs(3600);
 
-/// See the module.
 pub(crate) struct Suspects {
     group: Arc<Semaphore>,
     /// A group shares this lock, and a suspect that runs alone has it to itself.

@@ -17,7 +17,7 @@ mod watches;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -33,6 +33,7 @@ use super::{
     Stage, Stats, Store, StoreError, StoredSignal, Summary, Watched, Write, Written,
 };
 use crate::clock::{SharedClock, SystemClock, ms};
+use crate::mutex::Mutex;
 use crate::rules::controls::{ControlChange, Controls};
 use crate::rules::family::Parent;
 use crate::rules::ids::{Kind, Name};
@@ -107,14 +108,14 @@ impl MemoryStore {
     /// Returns a snapshot of the current records, for [`MemoryStore::fail_over`].
     #[must_use]
     pub fn standby(&self) -> Self {
-        Self { tables: Arc::new(Mutex::new(self.lock().clone())), ..self.clone() }
+        Self { tables: Arc::new(Mutex::new(self.tables.lock().clone())), ..self.clone() }
     }
 
     /// Simulates a failover: discards all changes since `standby` was taken, and begins a new
     /// generation.
     pub fn fail_over(&self, standby: &Self) {
-        let mut copy = standby.lock().clone();
-        let mut tables = self.lock();
+        let mut copy = standby.tables.lock().clone();
+        let mut tables = self.tables.lock();
         copy.epochs.generation = tables.epochs.generation + 1;
         copy.claims_from_ms = self.clock.wall_ms().saturating_add(1);
         copy.controls_version = copy.epochs.generation << GENERATION_SHIFT;
@@ -124,7 +125,7 @@ impl MemoryStore {
     /// Runs `effect` if `fence` is the task's current fencing token, and returns `None` otherwise.
     /// Claims wait until `effect` returns, as they wait for a fenced transaction.
     pub fn fenced<T>(&self, name: &str, fence: &Fence, effect: impl FnOnce() -> T) -> Option<T> {
-        let tables = self.lock();
+        let tables = self.tables.lock();
         let is_held = |row: &Row| {
             let owner = row.sure_owner(&tables.epochs).filter(|_| row.end.is_none());
             owner.is_some_and(|(by, held)| (by, held.epoch) == (&fence.session, fence.epoch))
@@ -138,16 +139,16 @@ impl MemoryStore {
 
     /// Whether the run sleeps, and another session made its last claim.
     pub(super) fn sleeps_under_another(&self, session: &str, name: &Name) -> bool {
-        self.lock().rows.get(name).is_some_and(|row| row.sleep.is_some() && !row.is_owner(session))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Tables> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tables
+            .lock()
+            .rows
+            .get(name)
+            .is_some_and(|row| row.sleep.is_some() && !row.is_owner(session))
     }
 
     /// Locks the tables for one request.
     fn begin(&self) -> MutexGuard<'_, Tables> {
-        let mut tables = self.lock();
+        let mut tables = self.tables.lock();
         tables.now_ms = self.clock.wall_ms();
         tables
     }
@@ -252,7 +253,7 @@ impl Ledger for MemoryStore {
         known: &[i64],
     ) -> Result<Vec<StoredSignal>, StoreError> {
         let wanted = Wanted { known: known.iter().copied().collect(), ..Wanted::default() };
-        let tables = self.lock();
+        let tables = self.tables.lock();
         let row = tables.rows.get(name).filter(|row| row.run == run);
         let news = row.iter().flat_map(|row| row.inbox.news(&wanted).filter(|it| !row.hides(it)));
         Ok(news.cloned().collect())
@@ -263,7 +264,7 @@ impl Ledger for MemoryStore {
     }
 
     async fn checkpoint(&self, name: &Name, run: Uuid) -> Result<Option<Checkpoint>, StoreError> {
-        let tables = self.lock();
+        let tables = self.tables.lock();
         let row = tables.rows.get(name).filter(|row| row.run == run);
         Ok(row.and_then(|row| row.checkpoint.clone()).filter(|it| it.bytes.len() <= MAX_PAYLOAD))
     }
@@ -274,14 +275,14 @@ impl Ledger for MemoryStore {
         run: Uuid,
         len: usize,
     ) -> Result<Option<Bytes>, StoreError> {
-        let tables = self.lock();
+        let tables = self.tables.lock();
         let row = tables.rows.get(name).filter(|row| row.run == run);
         let checkpoint = row.and_then(|row| row.checkpoint.as_ref().or(row.remains.as_ref()));
         Ok(checkpoint.map(|it| it.bytes.slice(..len.min(it.bytes.len()))))
     }
 
     async fn commands(&self, name: &Name, run: Uuid) -> Result<super::CommandLog, StoreError> {
-        let tables = self.lock();
+        let tables = self.tables.lock();
         let row = tables.rows.get(name).filter(|row| row.run == run);
         Ok(row.map(|row| row.commands.clone()).unwrap_or_default())
     }
@@ -351,7 +352,7 @@ impl Ledger for MemoryStore {
     }
 
     async fn controls(&self) -> Result<(u64, Controls), StoreError> {
-        let tables = self.lock();
+        let tables = self.tables.lock();
         Ok((tables.controls_version, tables.controls.clone()))
     }
 
@@ -373,7 +374,7 @@ impl Ledger for MemoryStore {
     }
 
     async fn note_retentions(&self, kinds: &[(Kind, Duration)]) -> Result<(), StoreError> {
-        self.lock().retentions.extend(kinds.iter().cloned());
+        self.tables.lock().retentions.extend(kinds.iter().cloned());
         Ok(())
     }
 
@@ -392,7 +393,7 @@ impl Ledger for MemoryStore {
         session: &str,
         runs: &[(Name, Uuid)],
     ) -> Vec<Result<Watched, StoreError>> {
-        let mut tables = self.lock();
+        let mut tables = self.tables.lock();
         runs.iter().map(|(name, run)| Ok(tables.watch(session, name, *run))).collect()
     }
 
@@ -402,6 +403,6 @@ impl Ledger for MemoryStore {
     }
 
     async fn samples(&self, first: u32, minutes: u32) -> Result<Vec<Sample>, StoreError> {
-        Ok(self.lock().samples(first, minutes))
+        Ok(self.tables.lock().samples(first, minutes))
     }
 }

@@ -1,7 +1,5 @@
 //! The progress and the accounts of running tasks, for the operator.
 
-use std::sync::PoisonError;
-
 use super::Runner;
 use crate::rules::branch::Progress;
 use crate::rules::ids::{Kind, Name};
@@ -26,8 +24,7 @@ impl Runner {
     /// The same of one that has stopped, as long as no other has taken its place.
     pub(crate) fn last_progress(&self, name: &Name) -> Option<Progress> {
         let entry = self.tasks.get(name)?;
-        let progress = entry.shared.progress.lock();
-        progress.unwrap_or_else(PoisonError::into_inner).clone()
+        entry.shared.progress.lock().clone()
     }
 
     /// The record of a flow that has just ended.

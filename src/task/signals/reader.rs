@@ -74,7 +74,6 @@ pub(crate) struct SignalFacts {
     pub(crate) trouble: Option<String>,
 }
 
-/// See the module.
 #[derive(Clone, Default)]
 pub(crate) struct Reader(watch::Sender<State>);
 

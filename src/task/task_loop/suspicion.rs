@@ -17,7 +17,6 @@ use crate::task::orders::Orders;
 /// crash at once.
 const GATHERING: Duration = Duration::from_millis(250);
 
-/// See the module.
 pub(super) struct Suspicion {
     shared: Arc<Shared>,
     hold: Arc<Hold>,

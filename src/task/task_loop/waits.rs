@@ -25,7 +25,6 @@ const REPORT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), LONG_WAI
 /// A task leaves its wait after this time, even if no replica or store has answered.
 const WAKE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// See the module.
 pub(super) struct Waits {
     shared: Arc<Shared>,
     events: mpsc::Sender<Event>,

@@ -10,7 +10,7 @@ fn peak(commits: u64, reopen_after: usize) -> u64 {
     let state = state(1, LEN);
     let used = allocation_counter::measure(|| {
         let store = DurableStore::open(&directory.path().join("store")).unwrap();
-        store.lock().reopen_after = reopen_after;
+        store.inner.lock().reopen_after = reopen_after;
         for seq in 1..=commits {
             let writes = tasks.iter().map(|task| put(task, 1, seq, &state)).collect();
             assert!(store.apply(writes).iter().all(Result::is_ok));

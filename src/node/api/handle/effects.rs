@@ -1,8 +1,9 @@
 //! Gives each `ask` from an actor's handler a key that is the same when the handler is repeated.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use crate::mutex::Mutex;
 use crate::node::Node;
 use crate::post::Ticket;
 use crate::rules::ids::Name;
@@ -36,7 +37,7 @@ impl Transaction {
     /// The key for a call, if a handler makes it.
     pub(crate) fn next_key(to: &Name, message: &'static str) -> Option<String> {
         let next = |own: &Arc<Self>| {
-            let mut asked = own.lock();
+            let mut asked = own.asked.lock();
             let count = asked.entry((to.clone(), message)).or_default();
             *count += 1;
             own.key(message, *count)
@@ -52,7 +53,7 @@ impl Transaction {
     /// The receivers and the keys of all calls so far.
     pub(crate) fn keys(&self) -> Vec<(Name, String)> {
         let mut keys = Vec::new();
-        for ((to, message), count) in &*self.lock() {
+        for ((to, message), count) in &*self.asked.lock() {
             keys.extend((1..=*count).map(|number| (to.clone(), self.key(message, number))));
         }
         keys
@@ -60,10 +61,6 @@ impl Transaction {
 
     fn key(&self, message: &str, number: u32) -> String {
         format!("{:x}/{number}/{message}", self.id)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(Name, &'static str), u32>> {
-        self.asked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Lets tools see and start the schedules of `handover-schedule`, without depending on that crate.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
@@ -59,8 +59,7 @@ impl Node {
     /// For `handover-schedule` only.
     #[doc(hidden)]
     pub fn set_schedule_source(&self, source: Arc<dyn ScheduleSource>) {
-        *self.local().board.schedules.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(Box::new(source));
+        *self.local().board.schedules.lock() = Some(Box::new(source));
     }
 
     /// For `handover-schedule` only: the value that was passed to `NodeBuilder::task`.
@@ -76,7 +75,7 @@ impl Node {
     }
 
     fn schedule_source(&self) -> Option<Arc<dyn ScheduleSource>> {
-        let source = self.local().board.schedules.lock().unwrap_or_else(PoisonError::into_inner);
+        let source = self.local().board.schedules.lock();
         source.as_ref()?.downcast_ref().cloned()
     }
 }

@@ -3,7 +3,7 @@
 mod source;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use uuid::Uuid;
 
 use super::Inner;
 use super::task::TaskRef;
+use crate::mutex::Mutex;
 use crate::post::{Batch, EventPosition, Located, Log};
 use crate::rules::ids::Name;
 use crate::rules::time::Time;
@@ -160,7 +161,7 @@ impl Reader {
             // That owner may have stopped since its answer, so only a new round proves the rollback.
             return node.feeds.join(node, task, place());
         }
-        let mut state = buffer.lock();
+        let mut state = buffer.state.lock();
         let (last, has_ended) =
             (state.log.as_ref().map(|log| log.position(log.last())), state.end.is_some());
         if let Some(place) = state.readers.get_mut(&reader.round).filter(|_| after.is_none()) {
@@ -172,7 +173,7 @@ impl Reader {
 
     /// Where the reader stands. It must be told from now on if that is rolled back.
     pub(crate) fn position(&self) -> Option<EventPosition> {
-        let mut state = self.feed.buffer.lock();
+        let mut state = self.feed.buffer.state.lock();
         let State { log, saved, readers, .. } = &mut *state;
         let place = readers.get_mut(&self.round)?;
         if let Some(log) = log.as_ref().filter(|_| place.saved_only && !place.is_known) {
@@ -183,7 +184,7 @@ impl Reader {
     }
 
     pub(crate) fn poll(&self, cx: &mut Context<'_>) -> Poll<Option<Item>> {
-        let mut state = self.feed.buffer.lock();
+        let mut state = self.feed.buffer.state.lock();
         let State { log, saved, trusted_round, end, readers, .. } = &mut *state;
         let Some(place) = readers.get_mut(&self.round).filter(|it| !it.is_done) else {
             return Poll::Ready(None);
@@ -289,7 +290,7 @@ impl Place {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        let mut state = self.feed.buffer.lock();
+        let mut state = self.feed.buffer.state.lock();
         let place = state.readers.remove(&self.round);
         state.saved_readers -= usize::from(place.is_some_and(|place| place.saved_only));
     }
@@ -302,14 +303,14 @@ impl Feeds {
         let run = task.uuid().or(entry.as_ref().map(|it| it.run.uuid));
         let is_certain = task.uuid().is_some()
             || !entry.as_ref().is_some_and(|it| it.facts().state.may_lose_its_name());
-        let mut feeds = self.lock();
+        let mut feeds = self.0.lock();
         let known = feeds.get(&task.name).and_then(Weak::upgrade);
         let fits = |state: &State| {
             state.end.is_none() && (run.is_none() || state.run.is_none() || state.run == run)
         };
         let feed = known.clone().filter(|feed| feed.buffer.read(fits)).unwrap_or_else(|| {
             let buffer = Arc::new(Buffer::default());
-            buffer.lock().run = run.filter(|_| is_certain);
+            buffer.state.lock().run = run.filter(|_| is_certain);
             let source = source::follow(Arc::clone(node), task.clone(), Arc::clone(&buffer));
             let _source = AbortOnDropHandle::new(node.local.runtime.spawn(source));
             let feed =
@@ -323,7 +324,7 @@ impl Feeds {
         });
         // Before `known`, whose drop may need the lock.
         drop(feeds);
-        let mut state = feed.buffer.lock();
+        let mut state = feed.buffer.state.lock();
         // The source may have changed its run since `fits`.
         place.has_lost_run = task.uuid().zip(state.run).is_some_and(|(own, run)| own != run);
         state.wanted_round += 1;
@@ -334,15 +335,11 @@ impl Feeds {
         feed.buffer.wanted.notify_waiters();
         Reader { feed, round }
     }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Name, Weak<Feed>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for Feed {
     fn drop(&mut self) {
-        let mut feeds = self.node.feeds.lock();
+        let mut feeds = self.node.feeds.0.lock();
         if feeds.get(&self.name).is_some_and(|feed| feed.strong_count() == 0) {
             feeds.remove(&self.name);
         }
@@ -352,7 +349,7 @@ impl Drop for Feed {
 impl Buffer {
     /// Adds a batch that was asked for in `round`.
     fn absorb(&self, batch: Batch, round: u64, origin: Origin) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let State { log, saved, live_round, trusted_round, readers, .. } = &mut *state;
         let before = log.as_ref().map(|log| (log.position(log.last()), *saved));
         let log = log.get_or_insert_default();
@@ -391,7 +388,7 @@ impl Buffer {
 
     /// Changes the state, and wakes the readers.
     fn write(&self, change: impl FnOnce(&mut State)) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         change(&mut state);
         let wakers: Vec<_> = state.readers.values_mut().filter_map(|it| it.waker.take()).collect();
         drop(state);
@@ -400,16 +397,12 @@ impl Buffer {
 
     /// The source has done what it can for this round.
     fn sync(&self, round: u64) {
-        self.lock().synced_round = round;
+        self.state.lock().synced_round = round;
         self.synced.notify_waiters();
     }
 
     fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
-        read(&self.lock())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        read(&self.state.lock())
     }
 }
 

@@ -261,7 +261,7 @@ impl Source {
 
     /// Binds the feed to the first run that it sees.
     fn bind(&self, run: Uuid) {
-        self.buffer.lock().run.get_or_insert(run);
+        self.buffer.state.lock().run.get_or_insert(run);
     }
 
     /// The run is over, and nothing more can be learned of it. `queued` is the name's open run in the queue.
@@ -318,7 +318,7 @@ impl Source {
             }
             Ok(Err(_)) => Next::Retry,
             Err(_) => {
-                self.buffer.lock().trim();
+                self.buffer.state.lock().trim();
                 Next::Retry
             }
         }

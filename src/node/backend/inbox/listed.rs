@@ -3,7 +3,6 @@
 use crate::node::shared::UNREAD;
 use crate::rules::inbox::Inbox;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Listed {
     pub(super) read: Vec<i64>,

@@ -40,7 +40,7 @@ const MAX_PARKED: usize = 1000;
 /// the last names.
 const MANY: usize = 10_000;
 
-/// See the module. It does not keep the node alive.
+/// Does not keep the node alive.
 pub(super) struct Sleepers {
     client: Arc<Client>,
     board: Arc<Board>,

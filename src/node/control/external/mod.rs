@@ -38,7 +38,6 @@ use crate::task::Arrival;
 /// do that later.
 const FAREWELL: Duration = Duration::from_millis(500);
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Stored {
     pub(crate) client: Arc<Client>,

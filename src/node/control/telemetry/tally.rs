@@ -22,7 +22,6 @@ pub(super) const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// Bound on what is remembered; beyond it, measurements are lost.
 const MAX: usize = 100_000;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     /// What runs here.
