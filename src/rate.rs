@@ -13,7 +13,6 @@ use crate::rules::time::Time;
 pub(crate) struct Rate {
     /// Datagrams, or connections.
     pub(crate) count: u32,
-    /// Bytes.
     pub(crate) bytes: u32,
 }
 

@@ -502,9 +502,7 @@ impl Branches {
                 .then_with(|| a.key().cmp(&b.key()))
         })
     }
-}
 
-impl Branches {
     /// The best checkpoint that descends from `floor` (Rule 20). A higher position is not enough, because a branch may
     /// have forked below the floor.
     pub fn best_from(&self, floor: Option<&Ancestor>) -> Option<&Header> {

@@ -72,9 +72,7 @@ impl Fence {
             self.epoch > high.epoch || (self.epoch == high.epoch && self.session == high.session)
         })
     }
-}
 
-impl Fence {
     #[doc(hidden)]
     pub fn of(epoch: Epoch, session: &SessionId) -> Self {
         Self { epoch, session: format!("{}/{}", session.node, session.nonce) }

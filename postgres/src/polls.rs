@@ -34,44 +34,41 @@ pub(crate) fn assigned(
     let polled = &mut assigned.polled;
     for row in rows {
         let number = || Ok::<u64, Unreadable>(row.try_get::<_, i64>("number_")?.try_into()?);
+        let name = || row.try_get::<_, &str>("text_").map(Name::new);
         match row.try_get("what")? {
             "generation" => polled.generation = number()?,
             "controls" => assigned.controls_version = number()?,
             "beat" => polled.beats.push((row.try_get("text_")?, number()?)),
             "next" => polled.next = Some(Duration::from_millis(number()?)),
             "skipped" if was_full_search => floors.note_full_search(number()?),
-            "woken" => assigned.woken.extend(Name::new(row.try_get::<_, &str>("text_")?).ok()),
-            "ended" => assigned.ended.extend(Name::new(row.try_get::<_, &str>("text_")?).ok()),
-            "signalled" => {
-                assigned.signalled.extend(Name::new(row.try_get::<_, &str>("text_")?).ok());
-            }
-            "unawaited" => {
-                assigned.unawaited.extend(Name::new(row.try_get::<_, &str>("text_")?).ok());
-            }
+            "woken" => assigned.woken.extend(name()?.ok()),
+            "ended" => assigned.ended.extend(name()?.ok()),
+            "signalled" => assigned.signalled.extend(name()?.ok()),
+            "unawaited" => assigned.unawaited.extend(name()?.ok()),
             "unread" => {
                 let kind =
                     row.try_get::<_, Option<&str>>("kind_")?.and_then(|it| Kind::new(it).ok());
-                if let Ok(name) = Name::new(row.try_get::<_, &str>("text_")?) {
+                if let Ok(name) = name()? {
                     assigned.unread.push(Unread::new(name, kind, number()?.try_into()?));
                 }
             }
             "abandoned" => {
-                if let Ok(name) = Name::new(row.try_get::<_, &str>("text_")?) {
+                if let Ok(name) = name()? {
                     assigned.abandoned.push((name, row.try_get("key_")?));
                 }
             }
             "replaced" => {
-                if let Ok(name) = Name::new(row.try_get::<_, &str>("text_")?) {
+                if let Ok(name) = name()? {
                     assigned.replaced.push((name, row.try_get("run_")?));
                 }
             }
             "cancelled" => {
-                if let Ok(name) = Name::new(row.try_get::<_, &str>("text_")?) {
+                if let Ok(name) = name()? {
                     assigned.cancelled.push((name, row.try_get("run_")?));
                 }
             }
             "claim" => {
-                if let Ok(name) = Name::new(row.try_get::<_, &str>("text_")?) {
+                if let Ok(name) = name()? {
                     let run = row.try_get("run_")?;
                     assigned.earlier_claims.extend(epoch(row)?.map(|epoch| (name, run, epoch)));
                 }
@@ -83,13 +80,13 @@ pub(crate) fn assigned(
                     "resume" => Action::Resume,
                     _ => Action::Cancel { retention: Duration::ZERO },
                 };
-                if let Ok(name) = Name::new(row.try_get::<_, &str>("text_")?) {
+                if let Ok(name) = name()? {
                     let mut command = Command::new(name, row.try_get("run_")?, action);
                     command.version = Some(number()?);
                     assigned.commands.push(command);
                 }
             }
-            "run" => match Name::new(row.try_get::<_, &str>("text_")?) {
+            "run" => match name()? {
                 Ok(name) => {
                     let mut work = work(row)?;
                     // JSON may grow when it is encoded: by its mark, or unmeasured by version 1 of the schema.

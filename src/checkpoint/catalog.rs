@@ -18,7 +18,6 @@ pub(super) fn key(header: &Header) -> CheckpointKey {
     (header.position, header.writer.clone())
 }
 
-/// One run.
 #[derive(Clone, Debug)]
 pub(super) struct Run {
     pub(super) spec: Spec,

@@ -96,7 +96,6 @@ pub enum DirectoryError {
 pub(crate) struct Member {
     /// The session.
     pub(crate) session: SessionId,
-    /// Its address.
     pub(crate) address: SocketAddr,
     /// When the member was last seen, in Unix milliseconds.
     pub(crate) seen_ms: u64,

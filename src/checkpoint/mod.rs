@@ -108,7 +108,6 @@ pub(crate) trait CheckpointStore: fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// A change.
 #[derive(Clone, Debug)]
 #[allow(clippy::large_enum_variant, reason = "a write waits in a box")]
 pub(crate) enum Write {

@@ -54,7 +54,6 @@ pub(crate) enum Reply {
 pub(crate) struct Answer<T> {
     /// As submitted.
     pub(crate) tag: T,
-    /// The reply.
     pub(crate) reply: Reply,
     /// Damage that the store came upon since it was last asked.
     pub(crate) damage: Vec<Damage>,

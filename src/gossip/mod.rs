@@ -82,7 +82,6 @@ pub(crate) struct GossipConfig {
     pub(crate) network_limits: NetworkLimits,
     /// Networks that peers may advertise addresses of; empty for any.
     pub(crate) advertised_within: Vec<IpNet>,
-    /// Time.
     pub(crate) clock: SharedClock,
     /// Sockets.
     pub(crate) network: Arc<dyn Network>,
@@ -325,7 +324,6 @@ pub(crate) struct RecordTooLarge {
     pub(crate) name: Name,
     /// What it takes, with its name.
     pub(crate) len: usize,
-    /// The limit.
     pub(crate) limit: usize,
 }
 

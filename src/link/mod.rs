@@ -71,7 +71,6 @@ pub(crate) struct LinkConfig {
     pub(crate) limits: LinkLimits,
     /// Networks whose addresses peers may advertise from elsewhere.
     pub(crate) advertised_within: Vec<IpNet>,
-    /// Time.
     pub(crate) clock: SharedClock,
     /// The network.
     pub(crate) network: Arc<dyn Network>,
@@ -94,7 +93,6 @@ pub(crate) trait Receive: fmt::Debug + Send + Sync {
 pub(crate) struct QueueLimits {
     /// Messages.
     pub(crate) messages: usize,
-    /// Bytes.
     pub(crate) bytes: usize,
 }
 

@@ -33,7 +33,6 @@ pub(super) fn builder() -> redb::Builder {
     builder
 }
 
-/// A file.
 #[derive(Debug)]
 pub(super) struct FileMedium {
     path: PathBuf,

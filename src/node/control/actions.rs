@@ -138,18 +138,15 @@ impl Control {
             Action::Store { spec, header, state, from } => {
                 self.note_progress(&header);
                 let answer = Written::Checkpoint { header: Box::new(Header::clone(&header)), from };
-                let write = Write::Put { spec, header, state };
-                self.ask_store(Pending::Write(answer), Request::Write(Box::new(write)));
+                self.write_to_store(Write::Put { spec, header, state }, answer);
             }
             Action::StoreRun { spec, desired, deaths } => {
                 let answer = Written::Run { name: spec.name.clone() };
-                let write = Write::Run { spec, desired, deaths };
-                self.ask_store(Pending::Write(answer), Request::Write(Box::new(write)));
+                self.write_to_store(Write::Run { spec, desired, deaths }, answer);
             }
             Action::StoreEnd { end, spec, output, from } => {
                 let answer = Written::End { name: spec.name.clone(), run: spec.run, from };
-                let write = Write::End { end, spec, output };
-                self.ask_store(Pending::Write(answer), Request::Write(Box::new(write)));
+                self.write_to_store(Write::End { end, spec, output }, answer);
             }
             Action::Load { header } => {
                 let request = Request::Load {
@@ -171,18 +168,15 @@ impl Control {
                 let headers =
                     headers.into_iter().map(|header| (header.position, header.writer)).collect();
                 let answer = Written::Deletion { name: name.clone() };
-                let write = Write::Discard { name, run, headers };
-                self.ask_store(Pending::Write(answer), Request::Write(Box::new(write)));
+                self.write_to_store(Write::Discard { name, run, headers }, answer);
             }
             Action::DropOutput { name, run } => {
                 let answer = Written::Deletion { name: name.clone() };
-                let write = Write::DropOutput { name, run };
-                self.ask_store(Pending::Write(answer), Request::Write(Box::new(write)));
+                self.write_to_store(Write::DropOutput { name, run }, answer);
             }
             Action::Archive { number, changes } => {
                 let write = Write::Archive { changes, wall_ms: self.clock.wall_ms() };
-                let answer = Written::Archive { number };
-                self.ask_store(Pending::Write(answer), Request::Write(Box::new(write)));
+                self.write_to_store(write, Written::Archive { number });
             }
             Action::RanQuietly(tombstone) => self.board.registry.ran_quietly(*tombstone),
             Action::Unarchived { names } => self.board.registry.unarchived(names),
@@ -264,6 +258,10 @@ impl Control {
     /// The same to several sessions, encoded once.
     pub(crate) fn send_each(&mut self, all: &[SessionId], frame: &Wire) {
         self.send_as(all, frame, class);
+    }
+
+    fn write_to_store(&mut self, write: Write, answer: Written) {
+        self.ask_store(Pending::Write(answer), Request::Write(Box::new(write)));
     }
 
     /// The same, in the queue that `class` chooses for the encoded frame.

@@ -110,17 +110,11 @@ impl TaskLoop {
                     self.resize_slot();
                     self.hand_over().await;
                 }
-                // The next owner repeats these steps, and parks the task at the step whose state cannot be kept.
-                Err(error) if error.is_stuck() && self.line.ahead() > 1 => {
-                    tracing::warn!(
-                        target: "handover::task", error = one_line(&error), "the newest state could not be kept"
-                    );
-                    lost = Some(self.unkept);
-                }
-                Err(error) if error.is_stuck() => {
+                // After several steps, the next owner repeats them, and parks the task at the step whose state cannot be kept.
+                Err(error) if error.is_stuck() && self.line.ahead() <= 1 => {
                     return self.stuck(Stuck::Unkeepable(error.to_string())).await;
                 }
-                Err(error) if error.is_fatal() => {
+                Err(error) if error.is_fatal() && !error.is_stuck() => {
                     let exit = self.give_up(error.to_string());
                     return self.exit(exit).await;
                 }
