@@ -82,7 +82,6 @@ pub(crate) struct GossipConfig {
     pub(crate) network_limits: NetworkLimits,
     /// Networks that peers may advertise addresses of; empty for any.
     pub(crate) advertised_within: Vec<IpNet>,
-    /// Time.
     pub(crate) clock: SharedClock,
     /// Sockets.
     pub(crate) network: Arc<dyn Network>,
@@ -325,7 +324,6 @@ pub(crate) struct RecordTooLarge {
     pub(crate) name: Name,
     /// What it takes, with its name.
     pub(crate) len: usize,
-    /// The limit.
     pub(crate) limit: usize,
 }
 
@@ -410,7 +408,7 @@ impl Gossip {
 
     /// An overloaded node gathers changes for longer, so that it writes each page less often.
     pub(crate) fn set_lag(&self, lag: std::time::Duration) {
-        *shared::lock(&self.shared.lag) = lag;
+        *self.shared.lag.lock() = lag;
     }
 
     /// Publishes a record, or removes it. The change is pushed to all peers within 100 ms.
@@ -468,7 +466,7 @@ impl Gossip {
     /// What drives the engine panics at its next turn.
     #[cfg(test)]
     pub(crate) fn doom(&self) {
-        shared::lock(&self.shared.doomed).replace(watch::Part::Runner);
+        self.shared.doomed.lock().replace(watch::Part::Runner);
     }
 
     /// Stops and waits until everything has ended. To peers this is silence: say goodbye before.
