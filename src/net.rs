@@ -208,7 +208,7 @@ const RECEIVE_BUFFER: usize = 4 << 20;
 
 /// Each attempt waits this long for a datagram's refusal. On a slower network, only silence reveals
 /// a death.
-const REFUSAL_WAIT: Duration = Duration::from_millis(10);
+const REFUSAL_TIMEOUT: Duration = Duration::from_millis(10);
 const REFUSAL_PROBES: u32 = 10;
 
 #[async_trait]
@@ -244,7 +244,7 @@ impl Network for SystemNetwork {
             if let Err(error) = socket.send(&[0]).await {
                 return Some(refused(&error));
             }
-            if let Ok(said) = timeout(REFUSAL_WAIT, socket.recv(&mut [0])).await {
+            if let Ok(said) = timeout(REFUSAL_TIMEOUT, socket.recv(&mut [0])).await {
                 return Some(said.is_err_and(|error| refused(&error)));
             }
         }
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_that_would_cut_a_node_off_are_refused() {
+    fn limits_that_would_isolate_a_node_are_refused() {
         assert_eq!(NetworkLimits::default().check(), Ok(()));
         let limits = NetworkLimits { handshakes: 0, ..NetworkLimits::default() };
         let error = InvalidLimit { what: "handshakes", value: 0, least: 1 };

@@ -97,7 +97,7 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
 }
 
 /// An event that other hosts can cause is logged at most this often.
-const SPEAK_EVERY: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Keeps what others can repeat at will from flooding the log.
 #[derive(Clone, Copy, Debug, Default)]
@@ -109,7 +109,7 @@ pub(crate) struct Seldom {
 impl Seldom {
     /// Whether it is worth a line now: how often it has happened since the last line without one.
     pub(crate) fn speak(&mut self, now: Time) -> Option<u64> {
-        if self.spoke.is_some_and(|spoke| now.since(spoke) < SPEAK_EVERY) {
+        if self.spoke.is_some_and(|spoke| now.since(spoke) < LOG_INTERVAL) {
             self.silent = self.silent.saturating_add(1);
             return None;
         }

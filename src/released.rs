@@ -21,7 +21,7 @@ use crate::fuzz::survives;
 use crate::msgpack;
 use crate::rules::archive::Tombstone;
 use crate::rules::branch::{Trail, TrailStep};
-use crate::rules::claim::{Backoff, Failed, Phase};
+use crate::rules::claim::{FailedAttempts, Phase, RetryDelay};
 use crate::rules::controls::{ControlChange, Settings, Target};
 use crate::rules::ids::{Kind, Name};
 use crate::rules::lease::Epoch;
@@ -143,10 +143,10 @@ pub(crate) fn settings() -> Settings {
 }
 
 /// The failed attempts in the recordings, with their backoff.
-pub(crate) fn failed_attempts() -> Failed {
+pub(crate) fn failed_attempts() -> FailedAttempts {
     let backoff =
-        Backoff { seq: 4, began_ms: 5, ms: 9000, is_requested: true, error: "why".into() };
-    Failed { times: 2, nodes: Vec::new(), backoff: Some(backoff) }
+        RetryDelay { seq: 4, began_ms: 5, ms: 9000, is_requested: true, error: "why".into() };
+    FailedAttempts { times: 2, nodes: Vec::new(), delay: Some(backoff) }
 }
 
 /// The timeline in the recordings: a call of each kind, and a command.

@@ -23,16 +23,16 @@ use crate::load::lock;
 /// Streams that may be open at once.
 const MAX_STREAMS: usize = 2048;
 /// Batches of events go to all readers at most this often.
-const BETWEEN: Duration = Duration::from_millis(50);
+const MIN_BATCH_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval grows with the readers: a thousand readers get five batches a second.
-const FOR_EACH: Duration = Duration::from_micros(200);
+const BATCH_INTERVAL_PER_READER: Duration = Duration::from_micros(200);
 /// Bound on a batch, in bytes. Beyond it, events are dropped and readers are told so.
 const MAX_BATCH: usize = 16 << 10;
 /// Batches that a reader may be behind. All readers share them.
 const BACKLOG: usize = 64;
 /// A line at this interval keeps proxies from closing a quiet stream, and shows that a reader has
 /// gone. It must stay below the CLI's timeout for a silent stream.
-const KEEP_ALIVE: Duration = Duration::from_secs(15);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// None while nobody listens.
 #[derive(Default)]
@@ -113,8 +113,9 @@ async fn pump(
             Some(std::mem::take(&mut missed)).filter(|missed| *missed > 0).and_then(lagged),
         );
         let readers = sender.send(std::mem::take(&mut batch).into()).unwrap_or(0);
-        rested =
-            Instant::now() + BETWEEN.max(FOR_EACH * u32::try_from(readers).unwrap_or(u32::MAX));
+        rested = Instant::now()
+            + MIN_BATCH_INTERVAL
+                .max(BATCH_INTERVAL_PER_READER * u32::try_from(readers).unwrap_or(u32::MAX));
         // Under the lock, so that nobody subscribes to a pump that is about to end.
         let mut hub = lock(&hub);
         if is_over || sender.receiver_count() == 0 {
@@ -126,7 +127,7 @@ async fn pump(
 
 pub(crate) async fn stream(State(shared): State<Arc<Shared>>) -> Result<Response, ApiError> {
     let batches = stream::unfold(shared.events.subscribe(&shared.node()?)?, async |mut batches| {
-        let next = match timeout(KEEP_ALIVE, batches.recv()).await {
+        let next = match timeout(KEEP_ALIVE_INTERVAL, batches.recv()).await {
             Ok(Ok(batch)) => batch,
             // Each of those batches had at least one event.
             Ok(Err(RecvError::Lagged(missed))) => lagged(missed)?.into(),

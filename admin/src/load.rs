@@ -15,9 +15,9 @@ const WAITING: usize = 2048;
 const CONCURRENT_READS: usize = 4;
 /// Each read keeps its turn at least this long, which allows 200 reads a second.
 const MIN_READ_TIME: Duration = Duration::from_millis(20);
-const PATIENCE: Duration = Duration::from_secs(5);
+const READ_QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Each overview sends a question to every node.
-const BETWEEN_OVERVIEWS: Duration = Duration::from_millis(100);
+const MIN_OVERVIEW_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) struct Load {
     /// Changes have room of their own: no crowd of readers keeps a person from cancelling a task.
@@ -67,7 +67,7 @@ impl Load {
     /// Runs a read when it is its turn.
     pub(crate) async fn read<T>(&self, read: impl Future<Output = T>) -> Result<T, ApiError> {
         let _waiting = self.reads.try_acquire().map_err(|_| busy())?;
-        let turn = timeout(PATIENCE, self.turns.clone().acquire_owned()).await;
+        let turn = timeout(READ_QUEUE_TIMEOUT, self.turns.clone().acquire_owned()).await;
         let turn = turn.map_err(|_| busy())?.map_err(|_| busy())?;
         let rested = Instant::now() + MIN_READ_TIME;
         let answer = read.await;
@@ -88,7 +88,7 @@ impl Load {
             Some(Round { begun, overview: Some(overview) }) if begun >= asked => {
                 return Ok(overview);
             }
-            Some(Round { begun, .. }) => sleep_until(begun + BETWEEN_OVERVIEWS).await,
+            Some(Round { begun, .. }) => sleep_until(begun + MIN_OVERVIEW_INTERVAL).await,
             None => {}
         }
         let begun = Instant::now();

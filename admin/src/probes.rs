@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::Shared;
 
 /// The control thread must answer a probe within this time.
-const PATIENCE: Duration = Duration::from_secs(10);
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn routes() -> Router<Arc<Shared>> {
     Router::new().route("/live", get(live)).route("/ready", get(ready))
@@ -28,7 +28,7 @@ async fn live(State(shared): State<Arc<Shared>>) -> (StatusCode, &'static str) {
 
 /// Asks no peer: a platform that restarted nodes for the network's faults would turn a partition into an outage.
 pub(crate) async fn liveness(node: &Node) -> (StatusCode, &'static str) {
-    match timeout(PATIENCE, node.ping()).await {
+    match timeout(PING_TIMEOUT, node.ping()).await {
         Ok(Ok(())) => (StatusCode::OK, "live\n"),
         Ok(Err(_)) => (StatusCode::SERVICE_UNAVAILABLE, "the node has shut down\n"),
         Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "the node's control loop does not answer\n"),

@@ -16,10 +16,10 @@ use crate::Shared;
 use crate::error::ApiError;
 
 /// The recorder accumulates samples until its upkeep runs.
-const UPKEEP: Duration = Duration::from_secs(5);
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The upper bounds of the histograms' buckets. A step can take a millisecond or a day.
-const SECONDS: [f64; 16] = [
+const BUCKET_SECONDS: [f64; 16] = [
     0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 1800.0, 7200.0,
     86400.0,
 ];
@@ -112,14 +112,14 @@ pub fn record_metrics() -> Result<impl Fn() -> String + Send + Sync + 'static, R
     // Without buckets the exporter writes summaries, which cannot be added up across nodes.
     let ratio = Matcher::Full("handover_work_redone_ratio".to_owned());
     let recorder = PrometheusBuilder::new()
-        .set_buckets_for_metric(Matcher::Prefix("handover_".to_owned()), &SECONDS)
+        .set_buckets_for_metric(Matcher::Prefix("handover_".to_owned()), &BUCKET_SECONDS)
         .and_then(|builder| builder.set_buckets_for_metric(ratio, &RATIOS))
         .and_then(PrometheusBuilder::install_recorder)
         .map_err(|_| RecorderInstalled)?;
     let tidied = recorder.clone();
     tokio::spawn(async move {
         loop {
-            tokio::time::sleep(UPKEEP).await;
+            tokio::time::sleep(UPKEEP_INTERVAL).await;
             tidied.run_upkeep();
         }
     });

@@ -19,7 +19,7 @@
 //! |---|---|
 //! | `READY=1` | once [`Node::may_next_start`] is true, so `systemctl restart` returns when the next host may restart |
 //! | `STATUS=` | whenever the status changes; the status says what the node waits for, or "handing over 12 of 40" |
-//! | `STOPPING=1` | when the drain begins, even without a stop signal; `TimeoutStopSec` starts counting |
+//! | `STOP_POLL_INTERVAL=1` | when the drain begins, even without a stop signal; `TimeoutStopSec` starts counting |
 //! | `EXTEND_TIMEOUT_USEC=` | whenever more tasks have left the node; postpones SIGKILL until at least 30 s from now, but does not extend `drain_budget` |
 //! | `WATCHDOG=1` | at half of `WatchdogSec`, while your runtime and the node's control loop both respond, regardless of the peers |
 //!
@@ -40,11 +40,11 @@ use handover::{Node, NodeState, WeakNode};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 /// A poll of the node is cheap: it reads memory, and does not wake the control loop.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Each task that leaves extends systemd's stop timeout by this much. That covers all that follows
 /// the last task: open requests, the goodbye, and a busy disk.
-const EXTENSION: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
 
 /// Sends notifications to systemd for the node's lifetime, if `NOTIFY_SOCKET` is set. Returns
 /// whether the variable is set.
@@ -146,7 +146,7 @@ impl Notifier {
                     Err(_) => {}
                 }
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -163,7 +163,7 @@ impl Notifier {
                 Ok(Ok(())) => {
                     // The next tick would come just as the watchdog bites.
                     if self.send("WATCHDOG=1\n").is_err() {
-                        ticks.reset_after(half.min(LOOK_EVERY));
+                        ticks.reset_after(half.min(POLL_INTERVAL));
                     }
                 }
                 Ok(Err(_closed)) => return,
@@ -208,7 +208,7 @@ impl Told {
             message += "STOPPING=1\n";
         }
         if self.done > before.done {
-            message += &format!("EXTEND_TIMEOUT_USEC={}\n", EXTENSION.as_micros());
+            message += &format!("EXTEND_TIMEOUT_USEC={}\n", STOP_TIMEOUT_EXTENSION.as_micros());
         }
         message + &format!("STATUS={}\n", self.status)
     }

@@ -7,23 +7,25 @@ use crate::family::{self, Parent};
 use crate::ids::{Name, RunId};
 use crate::undo;
 
-const MARK: &str = ".failed-";
+const INFIX: &str = ".failed-";
 /// A long name is truncated to this many characters, so that the suffix fits even if each takes four bytes.
-const CLIPPED: usize = 59;
+const CLIPPED_CHARS: usize = 59;
 /// Ends the error of a failed run whose undos run under its original name.
-const UNDONE: &str = " (undone for the next run)";
+const UNDONE_SUFFIX: &str = " (undone for the next run)";
 
 /// The name under which the run with this [tag](family::tag) is set aside.
 pub fn name(first: &Name, tag: u32) -> Name {
-    let named = |start: &str| Name::new(format!("{start}{MARK}{tag:08x}"));
+    let named = |start: &str| Name::new(format!("{start}{INFIX}{tag:08x}"));
     named(first.as_str())
-        .or_else(|_| named(&(String::from_iter(first.as_str().chars().take(CLIPPED)) + "...")))
+        .or_else(|_| {
+            named(&(String::from_iter(first.as_str().chars().take(CLIPPED_CHARS)) + "..."))
+        })
         .unwrap_or_else(|_| first.clone())
 }
 
 fn split(name: &Name) -> Option<(&str, u32)> {
     let (start, digits) = name.as_str().split_at_checked(name.as_str().len().checked_sub(8)?)?;
-    Some((start.strip_suffix(MARK)?, u32::from_str_radix(digits, 16).ok()?))
+    Some((start.strip_suffix(INFIX)?, u32::from_str_radix(digits, 16).ok()?))
 }
 
 /// The name under which a run began.
@@ -44,15 +46,17 @@ pub(crate) fn as_parent(name: &Name) -> Option<Parent> {
 
 /// The error with which a failure is set aside.
 pub fn error(original: &str) -> String {
-    let mark = if undo::is_pending(original) { UNDONE } else { "" };
+    let mark = if undo::is_pending(original) { UNDONE_SUFFIX } else { "" };
     format!("{}{mark}", undo::without_mark(original))
 }
 
 /// Why a failed run cannot continue, if the cause is that it was set aside.
-pub fn obstacle(name: &Name, run: RunId, error: &str) -> Option<&'static str> {
+pub fn why_not_retryable(name: &Name, run: RunId, error: &str) -> Option<&'static str> {
     let first = Some(first_name(name, run)).filter(|first| *first != name.as_str())?;
-    if first.strip_suffix("...").is_some_and(|start| start.chars().count() == CLIPPED) {
+    if first.strip_suffix("...").is_some_and(|start| start.chars().count() == CLIPPED_CHARS) {
         return Some("had a name of over 239 bytes, and has lost its keys with that name");
     }
-    error.ends_with(UNDONE).then_some("was undone for the next run, and its keys are used up")
+    error
+        .ends_with(UNDONE_SUFFIX)
+        .then_some("was undone for the next run, and its keys are used up")
 }

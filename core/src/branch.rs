@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::family::Handled;
 use super::ids::{Kind, Name, RunId, SessionId};
-use super::inbox::Marks;
+use super::inbox::SignalMarks;
 use super::lease::Epoch;
 use super::limits;
 use super::timeline::CallKind;
@@ -45,7 +45,7 @@ pub struct Ancestor {
 }
 
 /// The higher of two floors (see `Claim::floor`), by epoch and then by sequence number.
-pub fn higher(a: Option<Ancestor>, b: Option<Ancestor>) -> Option<Ancestor> {
+pub fn higher_floor(a: Option<Ancestor>, b: Option<Ancestor>) -> Option<Ancestor> {
     let order = |floor: &Option<Ancestor>| floor.as_ref().map(|point| (point.epoch, point.seq));
     if order(&b) > order(&a) { b } else { a }
 }
@@ -115,7 +115,7 @@ impl Wait {
     }
 
     /// The rest of a wait that began at `began_ms`: at most the whole wait, whatever the clocks say.
-    pub const fn rest(self, began_ms: u64, wall_ms: u64) -> Duration {
+    pub const fn remaining(self, began_ms: u64, wall_ms: u64) -> Duration {
         // Both readings are rounded down, so their difference may be almost 1 ms too long.
         let elapsed = wall_ms.saturating_sub(began_ms).saturating_sub(1);
         Duration::from_millis(self.ms.saturating_sub(elapsed))
@@ -243,7 +243,7 @@ pub struct Header {
     pub ended_wait: Option<Wait>,
     /// The signals that the state has read or waits for. A node of 0.1.0 drops them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub signals: Option<Arc<Marks>>,
+    pub signals: Option<Arc<SignalMarks>>,
     /// A flow's last steps. A node of 0.1.0 drops them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trail: Option<Arc<Trail>>,
@@ -329,8 +329,8 @@ impl Header {
     }
 
     /// The time that is left of the checkpoint's wait.
-    pub fn rest_of_wait(&self, wall_ms: u64) -> Duration {
-        self.wait.map_or(Duration::ZERO, |wait| wait.rest(self.wall_ms, wall_ms))
+    pub fn remaining_wait(&self, wall_ms: u64) -> Duration {
+        self.wait.map_or(Duration::ZERO, |wait| wait.remaining(self.wall_ms, wall_ms))
     }
 
     /// Whether a state has this header's length and hash.
@@ -339,7 +339,7 @@ impl Header {
     }
 
     /// Half of the state's hash. It distinguishes checkpoints at one position, but a hostile peer could forge it.
-    pub const fn mark(&self) -> u64 {
+    pub const fn short_hash(&self) -> u64 {
         self.hash as u64
     }
 
@@ -387,14 +387,14 @@ impl Header {
     }
 
     /// This checkpoint as an entry in the lineage of its descendants.
-    pub fn point(&self) -> Ancestor {
+    pub fn as_ancestor(&self) -> Ancestor {
         Ancestor { epoch: self.position.epoch, writer: self.writer.clone(), seq: self.position.seq }
     }
 
     /// The lineage of a checkpoint that continues this one under another lease.
     pub fn lineage_after(&self) -> Vec<Ancestor> {
         let mut lineage = self.lineage.clone();
-        lineage.push(self.point());
+        lineage.push(self.as_ancestor());
         let surplus = lineage.len().saturating_sub(Self::MAX_LINEAGE);
         lineage.drain(..surplus);
         lineage
@@ -490,9 +490,9 @@ impl Branches {
     /// may reset its progress.
     pub fn best(&self) -> Option<&Header> {
         let newest = || self.iter().filter(|header| !self.is_continued(header));
-        let all_say = newest().all(|header| header.progress.is_some());
+        let all_report_progress = newest().all(|header| header.progress.is_some());
         newest().max_by(|a, b| {
-            let done = |header: &Header| match (&header.progress, all_say) {
+            let done = |header: &Header| match (&header.progress, all_report_progress) {
                 (Some(progress), true) => progress.done,
                 _ => 0,
             };
@@ -506,11 +506,11 @@ impl Branches {
     /// The best checkpoint that descends from `floor` (Rule 20). A higher position is not enough, because a branch may
     /// have forked below the floor.
     pub fn best_from(&self, floor: Option<&Ancestor>) -> Option<&Header> {
-        self.best_of(floor, |_| true)
+        self.best_readable(floor, |_| true)
     }
 
     /// Like `Branches::best_from`, among the checkpoints whose state version `reads` accepts.
-    pub fn best_of(
+    pub fn best_readable(
         &self,
         floor: Option<&Ancestor>,
         reads: impl Fn(u32) -> bool,

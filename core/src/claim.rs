@@ -11,12 +11,12 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::branch::Ancestor;
-use super::deaths::{self, Deaths, Standing};
+use super::deaths::{self, CrashStatus, Deaths};
 use super::ids::{Kind, Name, NodeId, RunId, SessionId};
 use super::later::grows;
 use super::lease::{Epoch, Lease};
 use super::limits;
-use super::mode::{Mode, Terms};
+use super::mode::{Mode, TakeoverTerms};
 use super::nodes::Nodes;
 use super::timeline::CommandLog;
 use super::trace::TraceContext;
@@ -82,17 +82,17 @@ impl Phase {
     }
 
     /// Whether the claimant holds the name: it runs the task, is about to, or keeps it suspended.
-    pub const fn is_held(&self) -> bool {
+    pub const fn holds_name(&self) -> bool {
         !self.is_terminal() && !self.is_free() && !matches!(self, Self::Transferred { .. })
     }
 
     /// Whether the claimant holds the name, and no longer waits for its peers' answers or for a handover.
     pub const fn has_begun(&self) -> bool {
-        self.is_held() && !matches!(self, Self::Claimed | Self::Incoming { .. })
+        self.holds_name() && !matches!(self, Self::Claimed | Self::Incoming { .. })
     }
 
     /// Whether the claimant holds the name without running the task.
-    pub const fn is_kept(&self) -> bool {
+    pub const fn is_suspended(&self) -> bool {
         matches!(self, Self::Paused | Self::Parked { .. } | Self::Quarantined)
     }
 
@@ -104,7 +104,7 @@ impl Phase {
 
     /// Ranks cancelled above finished, and finished above all else (Rule 9). A failure ranks like a live claim: a
     /// minority that cannot reach its database must not fail a run that the majority has nearly finished.
-    const fn class(&self) -> u8 {
+    const fn rank(&self) -> u8 {
         match self {
             Self::Cancelled => 2,
             Self::Finished => 1,
@@ -135,7 +135,7 @@ pub struct Claim<P = Phase> {
     pub phase: P,
     /// The owner's mode and timeouts, which any node that takes the task over must obey.
     #[serde(rename = "t")]
-    pub terms: Terms,
+    pub terms: TakeoverTerms,
     /// The nodes that acknowledged the newest checkpoint.
     #[serde(
         rename = "k",
@@ -167,7 +167,7 @@ pub struct Claim<P = Phase> {
     /// The version of the desired state at the time when the task was parked until `resume`. Only a command with a
     /// higher version resumes it, on whichever node.
     #[serde(rename = "h", default, skip_serializing_if = "is_default")]
-    pub heeded: u64,
+    pub parked_at_version: u64,
     /// The run has ended, and its output is no longer kept.
     #[serde(rename = "g", default, skip_serializing_if = "is_default")]
     pub expired: bool,
@@ -177,33 +177,34 @@ pub struct Claim<P = Phase> {
     /// The task has lately waited, so it needs no free slot to move (Rule 29). This is a hint, which
     /// stays set through short steps.
     #[serde(rename = "id", default, skip_serializing_if = "is_default")]
-    pub waits: bool,
+    pub mostly_waits: bool,
     /// The task is parked because its state is lost. A node that finds the state continues the task (Rule 20).
     #[serde(rename = "l", default, skip_serializing_if = "is_default")]
-    pub lost: bool,
+    pub state_lost: bool,
     /// The task was released when no peer was left to keep it. Its node has reported that, so no other node needs to
     /// (Rule 18).
     #[serde(rename = "uk", default, skip_serializing_if = "is_default")]
-    pub unkept: bool,
+    pub release_reported: bool,
     /// The last step that a drain interrupted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cut: Option<Cut>,
+    #[serde(rename = "cut")]
+    pub interrupted_step: Option<InterruptedStep>,
     /// The builds that could not read the run's state or args. Each new owner copies this field. Older builds drop it,
     /// and the task may then be offered to such a build once more.
     #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
-    pub unread: Option<Box<Unread>>,
+    pub unreadable_by: Option<Box<UnreadableBy>>,
     /// The failed attempts since the task last made progress. Older builds drop this field, and count from zero.
     #[serde(rename = "q", default, skip_serializing_if = "Option::is_none")]
-    pub failed: Option<Box<Failed>>,
+    pub failed_attempts: Option<Box<FailedAttempts>>,
     /// The epoch of the run's last failure that was retried. Failures up to that epoch do not end the run, however long
     /// gossip carries them. Each new owner copies this field; older builds drop it.
     #[serde(rename = "y", default, skip_serializing_if = "Option::is_none")]
-    pub retried: Option<Epoch>,
+    pub retried_epoch: Option<Epoch>,
 }
 
 /// A task's consecutive failed attempts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Failed {
+pub struct FailedAttempts {
     #[serde(rename = "t")]
     pub times: u32,
     /// The nodes on which the task failed, and which should not try it again.
@@ -211,12 +212,12 @@ pub struct Failed {
     pub nodes: Vec<NodeId>,
     /// The delay before the next attempt. Releases before 0.3.0 drop it.
     #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
-    pub backoff: Option<Backoff>,
+    pub delay: Option<RetryDelay>,
 }
 
 /// The delay after a failed attempt, or after `Error::retry_after`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Backoff {
+pub struct RetryDelay {
     /// The number of steps before the failing one. A state from a later step ends the delay.
     #[serde(rename = "s")]
     pub seq: u64,
@@ -237,7 +238,7 @@ pub struct Backoff {
 /// A step that drains have interrupted. Of two values, the greater is the more recent.
 /// A build that does not know this record drops it, which resets the count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Cut {
+pub struct InterruptedStep {
     /// The step's number: one more than that of the last step whose state was saved.
     pub step: u64,
     /// The number of consecutive drains that have interrupted the step.
@@ -246,9 +247,9 @@ pub struct Cut {
 
 /// The builds that cannot read a run's state or args.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Unread {
+pub struct UnreadableBy {
     /// The revisions of those builds, the most recent last.
-    #[serde(rename = "r", deserialize_with = "limits::list::<_, _, { Unread::MAX }>")]
+    #[serde(rename = "r", deserialize_with = "limits::list::<_, _, { UnreadableBy::MAX }>")]
     pub revisions: Vec<Revision>,
     /// The first build's error, for operators.
     #[serde(rename = "o", deserialize_with = "limits::text::<_, { Claim::MAX_NOTE }>")]
@@ -263,16 +264,16 @@ pub struct Unread {
 #[serde(transparent)]
 pub struct Revision(#[serde(deserialize_with = "limits::text::<_, { limits::TEXT }>")] pub String);
 
-impl Unread {
-    /// The most [`Unread::revisions`]. Beyond that, the oldest is forgotten, and may be tried once more.
+impl UnreadableBy {
+    /// The most [`UnreadableBy::revisions`]. Beyond that, the oldest is forgotten, and may be tried once more.
     pub const MAX: usize = 8;
 
-    pub fn is_by(&self, revision: &str) -> bool {
+    pub fn contains(&self, revision: &str) -> bool {
         self.revisions.iter().any(|known| known.0 == revision)
     }
 
     pub fn add(&mut self, revision: &str) {
-        if !self.is_by(revision) {
+        if !self.contains(revision) {
             let surplus = (self.revisions.len() + 1).saturating_sub(Self::MAX);
             self.revisions.drain(..surplus);
             self.revisions.push(Revision(revision.to_owned()));
@@ -302,16 +303,16 @@ impl<P> Claim<P> {
             strikes: self.strikes,
             deaths: self.deaths,
             note: self.note,
-            heeded: self.heeded,
+            parked_at_version: self.parked_at_version,
             expired: self.expired,
             resting: self.resting,
-            waits: self.waits,
-            lost: self.lost,
-            unkept: self.unkept,
-            cut: self.cut,
-            unread: self.unread,
-            failed: self.failed,
-            retried: self.retried,
+            mostly_waits: self.mostly_waits,
+            state_lost: self.state_lost,
+            release_reported: self.release_reported,
+            interrupted_step: self.interrupted_step,
+            unreadable_by: self.unreadable_by,
+            failed_attempts: self.failed_attempts,
+            retried_epoch: self.retried_epoch,
         }
     }
 
@@ -320,11 +321,11 @@ impl<P> Claim<P> {
     }
 
     /// Whether the task's crashes restrict how it may run on nodes of this revision (Rule 28).
-    pub fn standing(&self, revision: &str) -> Standing {
+    pub fn crash_standing(&self, revision: &str) -> CrashStatus {
         if self.strikes == 0 {
-            Standing::Free
+            CrashStatus::Normal
         } else {
-            self.deaths.standing(self.strikes, deaths::revision(revision))
+            self.deaths.status(self.strikes, deaths::revision_hash(revision))
         }
     }
 
@@ -335,21 +336,21 @@ impl<P> Claim<P> {
 
     /// Whether the task must have an isolated retry, however long it has to wait for one (Rule 28).
     pub fn is_likely_poison(&self) -> bool {
-        self.strikes >= deaths::LIKELY_POISON || self.deaths.has_failed_trial()
+        self.strikes >= deaths::LIKELY_POISON_THRESHOLD || self.deaths.has_failed_isolated_retry()
     }
 
     /// Lets a quarantined task be tried again: see [`Deaths::reopen`].
-    pub fn reprieve(&mut self) {
+    pub fn lift_quarantine(&mut self) {
         self.strikes = 0;
         self.deaths.reopen(self.epoch);
     }
 
     /// Clears the strikes, because the task has passed the step that crashed earlier processes. `revision` is the build
     /// on which it passed, or `None` if a command clears them.
-    pub fn forgive(&mut self, revision: Option<u64>) {
+    pub fn clear_strikes(&mut self, revision: Option<u64>) {
         self.strikes = 0;
         if !self.deaths.is_empty() {
-            self.deaths.pass(self.epoch, revision);
+            self.deaths.forgive_before(self.epoch, revision);
         }
     }
 }
@@ -362,7 +363,7 @@ impl Claim {
     pub fn order(&self, other: &Self) -> Ordering {
         self.run
             .cmp(&other.run)
-            .then_with(|| self.phase.class().cmp(&other.phase.class()))
+            .then_with(|| self.phase.rank().cmp(&other.phase.rank()))
             .then_with(|| match planted(Bug::LowerEpochWins) {
                 true => other.epoch.cmp(&self.epoch),
                 false => self.epoch.cmp(&other.epoch),
@@ -432,7 +433,7 @@ impl Claim {
 
 /// The fields of a claim that every build reads. This build may be unable to read the others.
 #[derive(Debug, Deserialize)]
-pub struct Outline {
+pub struct ClaimOutline {
     #[serde(rename = "n")]
     name: Name,
     #[serde(rename = "s")]
@@ -447,16 +448,16 @@ pub struct Outline {
     epoch: Epoch,
 }
 
-impl Outline {
+impl ClaimOutline {
     /// The outline of a claim whose number is unknown. Any other claim of the session replaces it.
     pub(crate) const fn of(name: Name, session: SessionId, run: RunId, epoch: Epoch) -> Self {
         Self { name, session, number: 0, version: 0, run, epoch }
     }
 }
 
-impl From<Outline> for Claim {
+impl From<ClaimOutline> for Claim {
     /// The session counts as running the task in an unknown mode, so this node never takes the task over (Rule 11).
-    fn from(Outline { name, session, number, version, run, epoch }: Outline) -> Self {
+    fn from(ClaimOutline { name, session, number, version, run, epoch }: ClaimOutline) -> Self {
         Self {
             name,
             session,
@@ -465,23 +466,26 @@ impl From<Outline> for Claim {
             run,
             epoch,
             phase: Phase::Running,
-            terms: Terms { mode: Mode::Unknown, ..Terms::available(Duration::ZERO) },
+            terms: TakeoverTerms {
+                mode: Mode::Unknown,
+                ..TakeoverTerms::available(Duration::ZERO)
+            },
             replicas: Vec::new(),
             floor: None,
             checkpointed: true,
             strikes: 0,
             deaths: Deaths::default(),
             note: String::new(),
-            heeded: 0,
+            parked_at_version: 0,
             expired: false,
             resting: false,
-            waits: false,
-            lost: false,
-            unkept: false,
-            cut: None,
-            unread: None,
-            failed: None,
-            retried: None,
+            mostly_waits: false,
+            state_lost: false,
+            release_reported: false,
+            interrupted_step: None,
+            unreadable_by: None,
+            failed_attempts: None,
+            retried_epoch: None,
         }
     }
 }
@@ -601,7 +605,7 @@ impl Spec {
     }
 
     /// Whether the task counts against `max_running`. The library's own kinds, which start other tasks, must run on full nodes.
-    pub fn takes_place(&self) -> bool {
+    pub fn needs_slot(&self) -> bool {
         !self.kind.is_internal()
     }
 }
@@ -617,7 +621,7 @@ impl Kind {
 /// The user's command for a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(remote = "Self")]
-pub enum Want {
+pub enum RunCommand {
     /// Run the task, or resume it.
     #[default]
     #[serde(rename = "r")]
@@ -640,12 +644,12 @@ pub enum Want {
     CancelWithoutUndo,
 }
 
-grows!(Want, "r");
+grows!(RunCommand, "r");
 
 /// A run's latest command. The last writer wins, except that no pause or resume replaces a cancel (Rule 23).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
-pub struct Desired {
+pub struct DesiredState {
     #[serde(rename = "n")]
     pub name: Name,
     #[serde(rename = "r")]
@@ -657,7 +661,7 @@ pub struct Desired {
     #[serde(rename = "w")]
     pub writer: SessionId,
     #[serde(rename = "d")]
-    pub want: Want,
+    pub command: RunCommand,
     /// This command and those before it, for operators. Empty if a ledger has them.
     #[serde(rename = "l", default, skip_serializing_if = "CommandLog::is_empty")]
     pub log: CommandLog,
@@ -669,15 +673,15 @@ pub struct Desired {
     pub failure: Option<FinalFailure>,
 }
 
-impl Desired {
+impl DesiredState {
     /// Whether this value replaces `other`. It compares the run, then the command's rank, then the version, then the
     /// writer.
     pub fn replaces(&self, other: &Self) -> bool {
-        let key = |desired: &Self| (desired.run, desired.want.rank(), desired.version);
+        let key = |desired: &Self| (desired.run, desired.command.rank(), desired.version);
         key(self)
             .cmp(&key(other))
             .then_with(|| self.writer.cmp(&other.writer))
-            .then_with(|| self.want.cmp(&other.want))
+            .then_with(|| self.command.cmp(&other.command))
             == Ordering::Greater
     }
 }

@@ -39,8 +39,8 @@ impl Claims {
     /// anything changed, and the claim that was replaced.
     pub(super) fn merge(&mut self, claim: Claim) -> (bool, Option<Claim>) {
         match self.find(&claim.session) {
-            Ok(at) => match self.list.get_mut(at).filter(|held| replaces(&claim, held)) {
-                Some(held) => (true, Some(std::mem::replace(held, claim))),
+            Ok(at) => match self.list.get_mut(at).filter(|known| replaces(&claim, known)) {
+                Some(known) => (true, Some(std::mem::replace(known, claim))),
                 None => (false, None),
             },
             Err(at) => {
@@ -58,22 +58,22 @@ impl Claims {
 
     /// Marks a session's active claim as released, because its datagram header says so. Returns whether anything
     /// changed.
-    pub fn told_released(&mut self, session: &SessionId) -> bool {
-        let held = self.get_mut(session).filter(|claim| claim.phase.is_held());
-        held.map(told_released).is_some()
+    pub fn mark_released(&mut self, session: &SessionId) -> bool {
+        let known = self.get_mut(session).filter(|claim| claim.phase.holds_name());
+        known.map(mark_released).is_some()
     }
 
     /// Turns a session's failure into a release, because another session has continued the run under a higher claim
     /// (Rule 9).
-    pub fn outlived(&mut self, session: &SessionId) {
+    pub fn revoke_failure(&mut self, session: &SessionId) {
         if let Some(claim) = self.get_mut(session).filter(|claim| claim.phase == Phase::Failed) {
             claim.phase = Phase::Released;
         }
     }
 
     /// The epoch of the run's last failure that was retried.
-    pub fn retried(&self, run: RunId) -> Option<Epoch> {
-        self.iter().filter(|claim| claim.run == run).filter_map(|claim| claim.retried).max()
+    pub fn retried_epoch(&self, run: RunId) -> Option<Epoch> {
+        self.iter().filter(|claim| claim.run == run).filter_map(|claim| claim.retried_epoch).max()
     }
 
     /// The highest claim (Rule 9). A superseded claim is returned only if there is no other.
@@ -97,7 +97,7 @@ impl Claims {
         };
         self.iter()
             .filter(|claim| {
-                claim.run == newest && (claim.phase.is_held() || claim.phase.is_terminal())
+                claim.run == newest && (claim.phase.holds_name() || claim.phase.is_terminal())
             })
             .filter(|claim| !self.is_failure_below_release(claim))
             .max_by(|a, b| a.order(b))
@@ -121,7 +121,7 @@ impl Claims {
     }
 
     /// The highest claim that holds the name or has ended it. Claims that are not settled yet do not count.
-    pub fn standing(&self) -> Option<&Claim> {
+    pub fn established(&self) -> Option<&Claim> {
         self.iter().filter(|claim| claim.has_won()).max_by(|a, b| a.order(b))
     }
 
@@ -135,7 +135,7 @@ impl Claims {
         };
         Some(
             source
-                .filter(|source| source.run == owner.run && source.phase.is_held())
+                .filter(|source| source.run == owner.run && source.phase.holds_name())
                 .unwrap_or(owner),
         )
     }
@@ -155,7 +155,7 @@ impl Claims {
     }
 
     /// Records that an epoch was seen.
-    pub fn raise(&mut self, epoch: Epoch) {
+    pub fn raise_epoch(&mut self, epoch: Epoch) {
         self.epoch = self.epoch.max(Some(epoch));
     }
 }
@@ -171,8 +171,8 @@ impl<'a> IntoIterator for &'a Claims {
 
 /// Marks a claim as released because a header says so. The released claim itself will follow and say whether its node
 /// has reported the release; until then, assume that it has.
-pub(super) fn told_released(claim: &mut Claim) {
-    (claim.phase, claim.unkept) = (Phase::Released, true);
+pub(super) fn mark_released(claim: &mut Claim) {
+    (claim.phase, claim.release_reported) = (Phase::Released, true);
 }
 
 fn highest<'a>(claims: impl Iterator<Item = &'a Claim>) -> Option<&'a Claim> {

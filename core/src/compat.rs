@@ -106,7 +106,7 @@ impl Members {
     }
 
     fn without(&self, feature: Feature) -> impl Iterator<Item = (&SessionId, &Peer)> {
-        let present = self.iter().filter(|(_, peer)| peer.gone.is_none() && !peer.is_hearsay());
+        let present = self.iter().filter(|(_, peer)| peer.gone.is_none() && !peer.is_second_hand());
         present.filter(move |(_, peer)| !peer.supports(feature))
     }
 }

@@ -18,13 +18,13 @@ pub const MAX_INBOX_BYTES: usize = 4 << 20;
 /// The maximum number of signal names that one wait can have.
 pub const MAX_AWAITED: usize = 64;
 
-/// The number and the total size of the signals that a full inbox still accepts. See [`has_room`].
+/// The number and the total size of the signals that a full inbox still accepts. See [`has_capacity`].
 const RESERVE: (usize, usize) = (64, 1 << 20);
 /// The number of read signals whose values are kept, for a branch of the task that has not read them.
-const RETAINED: usize = 32;
-/// The number of consumed signals that a checkpoint still lists. It exceeds [`RETAINED`], so that
+const MAX_RETAINED: usize = 32;
+/// The number of consumed signals that a checkpoint still lists. It exceeds [`MAX_RETAINED`], so that
 /// no branch asks again for a signal that it has read.
-const LISTED: usize = 2 * RETAINED;
+const LISTED: usize = 2 * MAX_RETAINED;
 
 /// A signal in an inbox.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ impl Inbox {
         if self.ids().any(|id| id == signal.id) {
             return true;
         }
-        let fits = has_room(&self.unread, &signal);
+        let fits = has_capacity(&self.unread, &signal);
         self.unread.extend(fits.then_some(signal));
         fits
     }
@@ -76,10 +76,10 @@ impl Inbox {
         &self.unread
     }
 
-    /// The inbox of the name's next run, with the unread signals that `goes_on` selects.
+    /// The inbox of the name's next run, with the unread signals that `is_forwarded` selects.
     #[must_use]
-    pub fn carry(&self, goes_on: impl Fn(&StoredSignal) -> bool) -> Self {
-        let unread = self.unread.iter().filter(|it| goes_on(it)).cloned().collect();
+    pub fn for_next_run(&self, is_forwarded: impl Fn(&StoredSignal) -> bool) -> Self {
+        let unread = self.unread.iter().filter(|it| is_forwarded(it)).cloned().collect();
         Self { unread, ..Self::default() }
     }
 
@@ -89,9 +89,12 @@ impl Inbox {
     }
 
     /// The signals that a reader lacks, the oldest first.
-    pub fn news<'a>(&'a self, wanted: &'a Wanted) -> impl Iterator<Item = &'a StoredSignal> {
-        let again = self.retained.iter().filter(|signal| wanted.again.contains(&signal.id));
-        again.chain(&self.unread).filter(|signal| !wanted.known.contains(&signal.id))
+    pub fn missing_signals<'a>(
+        &'a self,
+        filter: &'a SignalFilter,
+    ) -> impl Iterator<Item = &'a StoredSignal> {
+        let again = self.retained.iter().filter(|signal| filter.again.contains(&signal.id));
+        again.chain(&self.unread).filter(|signal| !filter.known.contains(&signal.id))
     }
 
     /// Whether an unread signal has one of these names.
@@ -123,14 +126,14 @@ impl Inbox {
     }
 
     fn trim(&mut self) {
-        self.retained.drain(..self.retained.len().saturating_sub(RETAINED));
+        self.retained.drain(..self.retained.len().saturating_sub(MAX_RETAINED));
         self.consumed.drain(..self.consumed.len().saturating_sub(MAX_SIGNALS));
     }
 }
 
 /// Whether a signal fits beside the unread ones. The first signal of a name may use a reserve, so that signals which
 /// the run ignores cannot crowd out the one that it waits for.
-pub fn has_room<'a>(
+pub fn has_capacity<'a>(
     unread: impl IntoIterator<Item = &'a StoredSignal>,
     new: &StoredSignal,
 ) -> bool {
@@ -145,35 +148,35 @@ pub fn has_room<'a>(
 /// Selects the signals that a reader fetches.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Wanted {
+pub struct SignalFilter {
     /// The signals that the reader has already.
     pub known: BTreeSet<i64>,
-    /// See [`Marks::again`].
+    /// See [`SignalMarks::redeliver`].
     pub again: Vec<i64>,
 }
 
 /// A checkpoint's record of signals.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Marks {
+pub struct SignalMarks {
     /// The signals that this state has read, the oldest first: all that the inbox may still offer.
-    #[serde(rename = "r", deserialize_with = "limits::list::<_, _, { Marks::MAX_READ }>")]
+    #[serde(rename = "r", deserialize_with = "limits::list::<_, _, { SignalMarks::MAX_READ }>")]
     pub read: Vec<i64>,
     /// The signals that only a discarded branch has read. They are delivered again.
     #[serde(rename = "a", deserialize_with = "limits::list::<_, _, LISTED>")]
-    pub again: Vec<i64>,
+    pub redeliver: Vec<i64>,
     /// The names of the signals that end the checkpoint's wait.
     #[serde(rename = "w", deserialize_with = "limits::list::<_, _, MAX_AWAITED>")]
     pub awaited: Vec<Name>,
 }
 
-impl Marks {
+impl SignalMarks {
     /// This exceeds the size of three full inboxes, merged after a partition.
     const MAX_READ: usize = 3500;
 
     /// Records a read. Forgets old reads, except those that the inbox has not consumed.
     pub fn note_read(&mut self, id: i64, is_unconsumed: impl Fn(i64) -> bool) {
-        self.again.retain(|other| *other != id);
+        self.redeliver.retain(|other| *other != id);
         self.read.push(id);
         let old = &self.read[..self.read.len().saturating_sub(LISTED)];
         let consumed = old.iter().take_while(|id| !is_unconsumed(**id)).count();
@@ -187,11 +190,11 @@ impl Marks {
             add_missing(&mut self.read, &other.read);
             add_missing(&mut self.awaited, &other.awaited);
         }
-        add_missing(&mut self.again, &other.again);
-        add_missing(&mut self.again, &other.read);
-        self.again.retain(|id| !self.read.contains(id));
+        add_missing(&mut self.redeliver, &other.redeliver);
+        add_missing(&mut self.redeliver, &other.read);
+        self.redeliver.retain(|id| !self.read.contains(id));
         keep_last(&mut self.read, Self::MAX_READ);
-        keep_last(&mut self.again, LISTED);
+        keep_last(&mut self.redeliver, LISTED);
         keep_last(&mut self.awaited, MAX_AWAITED);
     }
 }
@@ -224,7 +227,7 @@ mod tests {
     #[derive(Clone, Default)]
     struct Side {
         inbox: Inbox,
-        marks: Marks,
+        marks: SignalMarks,
         seen: Vec<i64>,
     }
 
@@ -235,8 +238,10 @@ mod tests {
 
         fn read(&mut self, most: usize) {
             let known = self.marks.read.iter().copied().collect();
-            let wanted = Wanted { known, again: self.marks.again.clone() };
-            for id in self.inbox.news(&wanted).take(most).map(|it| it.id).collect::<Vec<_>>() {
+            let filter = SignalFilter { known, again: self.marks.redeliver.clone() };
+            for id in
+                self.inbox.missing_signals(&filter).take(most).map(|it| it.id).collect::<Vec<_>>()
+            {
                 self.marks.note_read(id, |_| false);
                 self.inbox.consume(&[id]);
                 self.seen.push(id);
@@ -253,7 +258,7 @@ mod tests {
         inbox.consume(&[7]);
         assert!(!inbox.push(signal(-1, MAX_INBOX_BYTES)));
         assert!(inbox.push(signal(7, 1)) && inbox.push(signal(-1, 1)));
-        assert!(inbox.news(&Wanted::default()).all(|signal| signal.id != 7));
+        assert!(inbox.missing_signals(&SignalFilter::default()).all(|signal| signal.id != 7));
     }
 
     #[test]
@@ -275,7 +280,10 @@ mod tests {
             side.send(id..id + 1);
             side.read(1);
         }
-        assert_eq!((side.inbox.ids().count(), side.inbox.retained.len()), (MAX_SIGNALS, RETAINED));
+        assert_eq!(
+            (side.inbox.ids().count(), side.inbox.retained.len()),
+            (MAX_SIGNALS, MAX_RETAINED)
+        );
         assert_eq!(side.marks.read.len(), LISTED);
     }
 
@@ -284,7 +292,7 @@ mod tests {
         fn surviving_branch_reads_each_signal_of_both_sides_once(
             (shared, read_before) in (0..150_i64, 0..150_usize),
             sent in [0..40_i64, 0..40],
-            read in [0..=4 * RETAINED, 0..=RETAINED],
+            read in [0..=4 * MAX_RETAINED, 0..=MAX_RETAINED],
             swaps_inboxes: bool,
         ) {
             let mut winner = Side::default();

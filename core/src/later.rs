@@ -89,8 +89,8 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Growing<D> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, D::Error> {
-        let names = Names { variants, unknown: self.unknown };
-        self.deserializer.deserialize_any(Variants { names, visitor })
+        let names = VariantNames { variants, unknown: self.unknown };
+        self.deserializer.deserialize_any(VariantVisitor { names, visitor })
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(
@@ -98,7 +98,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Growing<D> {
         _: usize,
         visitor: V,
     ) -> Result<V::Value, D::Error> {
-        self.deserializer.deserialize_seq(Tuple(visitor))
+        self.deserializer.deserialize_seq(TupleVisitor(visitor))
     }
 
     fn deserialize_tuple_struct<V: Visitor<'de>>(
@@ -107,7 +107,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Growing<D> {
         _: usize,
         visitor: V,
     ) -> Result<V::Value, D::Error> {
-        self.deserializer.deserialize_seq(Tuple(visitor))
+        self.deserializer.deserialize_seq(TupleVisitor(visitor))
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
@@ -125,9 +125,9 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Growing<D> {
 }
 
 /// Passes on the elements that are known, and skips the rest.
-struct Tuple<V>(V);
+struct TupleVisitor<V>(V);
 
-impl<'de, V: Visitor<'de>> Visitor<'de> for Tuple<V> {
+impl<'de, V: Visitor<'de>> Visitor<'de> for TupleVisitor<V> {
     type Value = V::Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -142,7 +142,7 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Tuple<V> {
 }
 
 #[derive(Clone, Copy)]
-struct Names {
+struct VariantNames {
     variants: &'static [&'static str],
     unknown: &'static str,
 }
@@ -150,7 +150,7 @@ struct Names {
 /// The variant to read, and whether the input named it (`true`) or it is the fallback (`false`).
 struct Variant(&'static str, bool);
 
-impl<'de> DeserializeSeed<'de> for Names {
+impl<'de> DeserializeSeed<'de> for VariantNames {
     type Value = Variant;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Variant, D::Error> {
@@ -158,7 +158,7 @@ impl<'de> DeserializeSeed<'de> for Names {
     }
 }
 
-impl Visitor<'_> for Names {
+impl Visitor<'_> for VariantNames {
     type Value = Variant;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -172,12 +172,12 @@ impl Visitor<'_> for Names {
 }
 
 /// A variant without a value is written as its name, any other as a map from its name to the value.
-struct Variants<V> {
-    names: Names,
+struct VariantVisitor<V> {
+    names: VariantNames,
     visitor: V,
 }
 
-impl<'de, V: Visitor<'de>> Visitor<'de> for Variants<V> {
+impl<'de, V: Visitor<'de>> Visitor<'de> for VariantVisitor<V> {
     type Value = V::Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -186,7 +186,7 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Variants<V> {
 
     fn visit_str<E: Error>(self, name: &str) -> Result<V::Value, E> {
         let variant = self.names.visit_str(name)?;
-        self.visitor.visit_enum(Chosen { variant, value: NoValue(PhantomData) })
+        self.visitor.visit_enum(ChosenVariant { variant, value: NoValue(PhantomData) })
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<V::Value, A::Error> {
@@ -194,19 +194,19 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Variants<V> {
             return Err(Error::custom("a variant has no name"));
         };
         if variant.1 {
-            return self.visitor.visit_enum(Chosen { variant, value: Value(map) });
+            return self.visitor.visit_enum(ChosenVariant { variant, value: Value(map) });
         }
         map.next_value::<IgnoredAny>()?;
-        self.visitor.visit_enum(Chosen { variant, value: NoValue(PhantomData) })
+        self.visitor.visit_enum(ChosenVariant { variant, value: NoValue(PhantomData) })
     }
 }
 
-struct Chosen<A> {
+struct ChosenVariant<A> {
     variant: Variant,
     value: A,
 }
 
-impl<'de, A: VariantAccess<'de>> EnumAccess<'de> for Chosen<A> {
+impl<'de, A: VariantAccess<'de>> EnumAccess<'de> for ChosenVariant<A> {
     type Error = A::Error;
     type Variant = A;
 
@@ -267,7 +267,7 @@ impl<'de, A: MapAccess<'de>> VariantAccess<'de> for Value<A> {
         _: usize,
         visitor: V,
     ) -> Result<V::Value, A::Error> {
-        self.0.next_value_seed(Sequence(visitor))
+        self.0.next_value_seed(SequenceSeed(visitor))
     }
 
     fn struct_variant<V: Visitor<'de>>(
@@ -275,23 +275,23 @@ impl<'de, A: MapAccess<'de>> VariantAccess<'de> for Value<A> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, A::Error> {
-        self.0.next_value_seed(Fields(fields, visitor))
+        self.0.next_value_seed(FieldsSeed(fields, visitor))
     }
 }
 
-struct Sequence<V>(V);
+struct SequenceSeed<V>(V);
 
-impl<'de, V: Visitor<'de>> DeserializeSeed<'de> for Sequence<V> {
+impl<'de, V: Visitor<'de>> DeserializeSeed<'de> for SequenceSeed<V> {
     type Value = V::Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<V::Value, D::Error> {
-        deserializer.deserialize_seq(Tuple(self.0))
+        deserializer.deserialize_seq(TupleVisitor(self.0))
     }
 }
 
-struct Fields<V>(&'static [&'static str], V);
+struct FieldsSeed<V>(&'static [&'static str], V);
 
-impl<'de, V: Visitor<'de>> DeserializeSeed<'de> for Fields<V> {
+impl<'de, V: Visitor<'de>> DeserializeSeed<'de> for FieldsSeed<V> {
     type Value = V::Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<V::Value, D::Error> {

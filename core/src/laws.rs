@@ -11,11 +11,11 @@ use proptest::prelude::*;
 use uuid::Uuid;
 
 use super::branch::Ancestor;
-use super::claim::{Claim, Desired, Phase, Want};
+use super::claim::{Claim, DesiredState, Phase, RunCommand};
 use super::deaths::tests::deaths;
 use super::ids::{Name, NodeId, RunId, SessionId};
 use super::lease::Epoch;
-use super::mode::Terms;
+use super::mode::TakeoverTerms;
 use super::timing::{InvalidTiming, Timing};
 use super::view::View;
 
@@ -69,23 +69,23 @@ pub(crate) fn claim() -> impl Strategy<Value = Claim> {
             run,
             epoch: Epoch(epoch),
             phase,
-            terms: Terms::available(Duration::from_secs(10)),
+            terms: TakeoverTerms::available(Duration::from_secs(10)),
             replicas: Vec::new(),
             floor: (seq > 0).then_some(Ancestor { epoch: Epoch(epoch), writer: session, seq }),
             checkpointed: seq > 0,
             strikes: deaths.count(),
             deaths,
             note: String::new(),
-            heeded: 0,
+            parked_at_version: 0,
             expired: false,
-            unkept: false,
+            release_reported: false,
             resting: false,
-            waits: false,
-            lost: false,
-            cut: None,
-            unread: None,
-            failed: None,
-            retried: None,
+            mostly_waits: false,
+            state_lost: false,
+            interrupted_step: None,
+            unreadable_by: None,
+            failed_attempts: None,
+            retried_epoch: None,
         },
     )
 }
@@ -110,7 +110,7 @@ fn claims() -> impl Strategy<Value = Vec<Claim>> {
 }
 
 /// Two different claims with the same session, number and version, which only a faulty session writes.
-fn at_odds() -> impl Strategy<Value = (Claim, Claim)> {
+fn conflicting_pair() -> impl Strategy<Value = (Claim, Claim)> {
     (claim(), claim()).prop_map(|(one, other)| {
         let (name, session) = (one.name.clone(), one.session.clone());
         let other = Claim { name, session, number: one.number, version: one.version, ..other };
@@ -126,23 +126,24 @@ fn view<'a>(claims: impl IntoIterator<Item = &'a Claim>) -> View {
     view
 }
 
-pub(crate) fn desired() -> impl Strategy<Value = Desired> {
-    let want = prop_oneof![Just(Want::Run), Just(Want::Pause), Just(Want::Cancel)];
-    (name(), run(), count(8), session(), want).prop_map(|(name, run, version, writer, want)| {
-        Desired {
+pub(crate) fn desired() -> impl Strategy<Value = DesiredState> {
+    let command =
+        prop_oneof![Just(RunCommand::Run), Just(RunCommand::Pause), Just(RunCommand::Cancel)];
+    (name(), run(), count(8), session(), command).prop_map(
+        |(name, run, version, writer, command)| DesiredState {
             name,
             run,
             version,
             writer,
-            want,
+            command,
             log: Default::default(),
             pauses: Default::default(),
             failure: None,
-        }
-    })
+        },
+    )
 }
 
-fn join(a: &Desired, b: &Desired) -> Desired {
+fn join(a: &DesiredState, b: &DesiredState) -> DesiredState {
     if b.replaces(a) { b.clone() } else { a.clone() }
 }
 
@@ -183,7 +184,7 @@ proptest! {
     /// Even if a faulty session writes two records under one key, all nodes keep the same one, unless the order of
     /// claims cannot distinguish them.
     #[test]
-    fn of_two_records_under_one_key_the_same_one_stands_everywhere((one, other) in at_odds()) {
+    fn of_two_records_under_one_key_the_same_one_wins_everywhere((one, other) in conflicting_pair()) {
         let (left, right) = (view([&one, &other]), view([&other, &one]));
         prop_assert_eq!(left.epoch(&one.name), right.epoch(&one.name));
         let released = |claim: &Claim| claim.phase == Phase::Released;
@@ -227,15 +228,15 @@ proptest! {
     #[test]
     fn the_desired_state_is_a_join(a in desired(), b in desired(), c in desired()) {
         prop_assert!(!a.replaces(&a));
-        let in_name = |d: &Desired| Desired { name: a.name.clone(), ..d.clone() };
+        let in_name = |d: &DesiredState| DesiredState { name: a.name.clone(), ..d.clone() };
         // Include a value that differs from `a` only in its command, as if the writer had reused a version.
-        let twin = Desired { version: a.version, run: a.run, writer: a.writer.clone(), ..in_name(&c) };
+        let twin = DesiredState { version: a.version, run: a.run, writer: a.writer.clone(), ..in_name(&c) };
         prop_assert_eq!(join(&a, &twin), join(&twin, &a));
         let (b, c) = (in_name(&b), in_name(&c));
         prop_assert_eq!(join(&a, &b), join(&b, &a));
         prop_assert_eq!(join(&join(&a, &b), &c), join(&a, &join(&b, &c)));
-        if a.want == Want::Cancel && a.run == b.run {
-            prop_assert_eq!(join(&a, &b).want, Want::Cancel);
+        if a.command == RunCommand::Cancel && a.run == b.run {
+            prop_assert_eq!(join(&a, &b).command, RunCommand::Cancel);
         }
     }
 

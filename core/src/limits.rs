@@ -18,7 +18,7 @@ pub const OUTPUT: usize = 64 << 10;
 pub const TEXT: usize = 1 << 10;
 /// The most names or sessions in one message.
 pub const LISTED: usize = 256;
-/// The most runs in one `Message::Found`.
+/// The most runs in one `Message::FoundOnDisk`.
 pub const FOUND: usize = 1000;
 /// The most tombstones in one page of an archive.
 pub const PAGE: usize = 1 << 16;
@@ -33,7 +33,7 @@ pub const COUNT: u64 = 1 << 62;
 pub const CHOSEN: usize = 16;
 
 /// The prefix of every error that a limit causes.
-pub const REFUSED: &str = "over the limit: ";
+pub const ERROR_PREFIX: &str = "over the limit: ";
 
 /// Deserializes a list of at most `MAX` items.
 pub fn list<'de, D, T, const MAX: usize>(deserializer: D) -> Result<Vec<T>, D::Error>
@@ -52,13 +52,13 @@ where
 
         fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Vec<T>, A::Error> {
             if let Some(count) = items.size_hint().filter(|count| *count > MAX) {
-                return Err(over(count, MAX));
+                return Err(over_limit(count, MAX));
             }
             // Every task keeps some short lists, so they get no spare capacity. A larger size hint is not trusted.
             let mut list = Vec::with_capacity(items.size_hint().unwrap_or(0).min(4));
             while let Some(item) = items.next_element()? {
                 if list.len() >= MAX {
-                    return Err(over(list.len() + 1, MAX));
+                    return Err(over_limit(list.len() + 1, MAX));
                 }
                 list.push(item);
             }
@@ -81,7 +81,7 @@ where
 /// Deserializes a number of at most [`COUNT`].
 pub fn count<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     let count = u64::deserialize(deserializer)?;
-    if count > COUNT { Err(D::Error::custom(format!("{REFUSED}{count}"))) } else { Ok(count) }
+    if count > COUNT { Err(D::Error::custom(format!("{ERROR_PREFIX}{count}"))) } else { Ok(count) }
 }
 
 /// Deserializes a string of at most `MAX` bytes.
@@ -98,7 +98,7 @@ pub fn text<'de, D: Deserializer<'de>, const MAX: usize>(
         }
 
         fn visit_str<E: Error>(self, text: &str) -> Result<String, E> {
-            if text.len() > MAX { Err(over(text.len(), MAX)) } else { Ok(text.to_owned()) }
+            if text.len() > MAX { Err(over_limit(text.len(), MAX)) } else { Ok(text.to_owned()) }
         }
     }
 
@@ -109,14 +109,14 @@ pub fn text<'de, D: Deserializer<'de>, const MAX: usize>(
 pub fn bytes<'de, D: Deserializer<'de>, B: Copied, const MAX: usize>(
     deserializer: D,
 ) -> Result<B, D::Error> {
-    Short::<B, MAX>::deserialize(deserializer).map(|short| short.0)
+    BoundedBytes::<B, MAX>::deserialize(deserializer).map(|short| short.0)
 }
 
 /// Deserializes at most `MAX` bytes, or `None`.
 pub fn optional_bytes<'de, D: Deserializer<'de>, const MAX: usize>(
     deserializer: D,
 ) -> Result<Option<Bytes>, D::Error> {
-    Ok(Option::<Short<Bytes, MAX>>::deserialize(deserializer)?.map(|short| short.0))
+    Ok(Option::<BoundedBytes<Bytes, MAX>>::deserialize(deserializer)?.map(|short| short.0))
 }
 
 /// A buffer into which bytes are copied after their length is checked.
@@ -130,9 +130,9 @@ impl Copied for Bytes {
     }
 }
 
-struct Short<B, const MAX: usize>(B);
+struct BoundedBytes<B, const MAX: usize>(B);
 
-impl<'de, B: Copied, const MAX: usize> Deserialize<'de> for Short<B, MAX> {
+impl<'de, B: Copied, const MAX: usize> Deserialize<'de> for BoundedBytes<B, MAX> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Blob<B, const MAX: usize>(PhantomData<B>);
 
@@ -145,7 +145,7 @@ impl<'de, B: Copied, const MAX: usize> Deserialize<'de> for Short<B, MAX> {
 
             fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<B, E> {
                 if bytes.len() > MAX {
-                    return Err(over(bytes.len(), MAX));
+                    return Err(over_limit(bytes.len(), MAX));
                 }
                 Ok(B::copied(bytes))
             }
@@ -154,7 +154,7 @@ impl<'de, B: Copied, const MAX: usize> Deserialize<'de> for Short<B, MAX> {
                 let mut bytes = Vec::new();
                 while let Some(byte) = items.next_element()? {
                     if bytes.len() >= MAX {
-                        return Err(over(bytes.len() + 1, MAX));
+                        return Err(over_limit(bytes.len() + 1, MAX));
                     }
                     bytes.push(byte);
                 }
@@ -166,8 +166,8 @@ impl<'de, B: Copied, const MAX: usize> Deserialize<'de> for Short<B, MAX> {
     }
 }
 
-fn over<E: Error>(found: usize, most: usize) -> E {
-    E::custom(format_args!("{REFUSED}{found} where {most} are allowed"))
+fn over_limit<E: Error>(found: usize, most: usize) -> E {
+    E::custom(format_args!("{ERROR_PREFIX}{found} where {most} are allowed"))
 }
 
 /// Truncates a text to at most `most` bytes, at a character boundary.

@@ -2,7 +2,7 @@
 //!
 //! A peer *echoes* this node by quoting one of its datagrams in a reply, which proves that both directions work. The
 //! silence of peers counts only while some peer echoes this node, or after this node has been alone for a timeout.
-//! Start at `Members::heard` and `Members::tick`.
+//! Start at `Members::on_datagram` and `Members::tick`.
 
 mod peer;
 
@@ -25,52 +25,52 @@ pub struct Members {
     me: SessionId,
     timing: Timing,
     /// Whether a refused connection may prove a peer dead, without the failure timeout (Rule 5).
-    known_dead: bool,
+    detect_death: bool,
     /// The other node, if the member list on disk shows that the cluster only ever had two (Rule 7).
-    pair: Option<NodeId>,
+    only_other_node: Option<NodeId>,
     peers: BTreeMap<SessionId, Peer>,
     /// The second-hand sessions that were dropped to stay within the bounds.
-    displaced: Vec<SessionId>,
+    evicted: Vec<SessionId>,
     /// When this node sent the newest datagram that any peer has echoed.
-    evidence: Option<Time>,
+    last_echoed: Option<Time>,
     /// Since when peers have echoed this node without interruption.
-    spell: Time,
+    connected_since: Time,
     /// A peer of this process or of an earlier one was forgotten without having left, and no echo has come since.
-    lost: bool,
+    has_lost_peer: bool,
     /// The last time at which there was no peer that could have echoed this node.
-    unattended: Time,
+    no_peers_until: Time,
     /// Since when no peer has echoed this node.
     alone_since: Time,
-    brake: Option<Time>,
+    brake_until: Option<Time>,
     last_tick: Time,
     /// When this process last woke from a stall. Cleared when a peer echoes a datagram that was sent afterwards.
-    gap: Option<Time>,
+    stall_ended: Option<Time>,
     /// The time by which gossip should have delivered what peers published during the stall.
-    informed: Time,
+    informed_at: Time,
     lag: Duration,
 }
 
 /// The changes that `Members::tick` has found.
 #[derive(Debug, Default)]
-pub struct Ticked {
+pub struct TickOutcome {
     /// The sessions that have just been declared silent.
     pub silent: Vec<SessionId>,
     /// If the brake was just engaged, the time until which takeovers pause.
-    pub braked: Option<Time>,
+    pub brake_until: Option<Time>,
 }
 
 impl Members {
     /// The most sessions that are known at once.
     pub(super) const MAX: usize = 4096;
     /// The most sessions that are known only from second-hand reports.
-    pub(super) const MAX_HEARSAY: usize = Self::MAX / 2;
+    pub(super) const MAX_SECOND_HAND: usize = Self::MAX / 2;
 
     /// Starts without peers. `persisted` is the member list from the data directory.
     pub fn new(
         now: Time,
         me: SessionId,
         timing: Timing,
-        known_dead: bool,
+        detect_death: bool,
         persisted: &[SessionId],
     ) -> Self {
         let mut others: Vec<&NodeId> =
@@ -83,19 +83,19 @@ impl Members {
         Self {
             me,
             timing,
-            known_dead,
-            pair,
+            detect_death,
+            only_other_node: pair,
             peers: BTreeMap::new(),
-            displaced: Vec::new(),
-            evidence: None,
-            spell: now,
-            lost: !others.is_empty(),
-            unattended: now,
+            evicted: Vec::new(),
+            last_echoed: None,
+            connected_since: now,
+            has_lost_peer: !others.is_empty(),
+            no_peers_until: now,
             alone_since: now,
-            brake: None,
+            brake_until: None,
             last_tick: now,
-            gap: None,
-            informed: Time::ZERO,
+            stall_ended: None,
+            informed_at: Time::ZERO,
             lag: Duration::ZERO,
         }
     }
@@ -113,7 +113,7 @@ impl Members {
     }
 
     /// The extra time that a peer gets for an answer. Repeating a request would only add to an overload.
-    pub fn slack(&self, peer: &SessionId) -> Duration {
+    pub fn extra_timeout(&self, peer: &SessionId) -> Duration {
         let is_linked = self.peers.get(peer).is_some_and(|peer| peer.linked);
         if is_linked && self.is_slow(peer) { self.timing.silence_floor } else { self.lag }
     }
@@ -134,42 +134,43 @@ impl Members {
             return None;
         }
         if !self.peers.contains_key(session) {
-            let hearsay = || self.peers.values().filter(|peer| peer.is_hearsay()).count();
-            if self.peers.len() >= Self::MAX || hearsay() >= Self::MAX_HEARSAY {
+            let second_hand = || self.peers.values().filter(|peer| peer.is_second_hand()).count();
+            if self.peers.len() >= Self::MAX || second_hand() >= Self::MAX_SECOND_HAND {
                 return None;
             }
-            if session.node != self.me.node && self.pair.as_ref() != Some(&session.node) {
-                self.pair = None;
+            if session.node != self.me.node && self.only_other_node.as_ref() != Some(&session.node)
+            {
+                self.only_other_node = None;
             }
         }
         Some(self.peers.entry(session.clone()).or_insert_with(|| Peer::new(now)))
     }
 
     /// Like [`Self::entry`], for a session with first-hand evidence. At a bound, evicts the oldest second-hand session.
-    fn meet(&mut self, session: &SessionId, now: Time) -> Option<&mut Peer> {
+    fn entry_first_hand(&mut self, session: &SessionId, now: Time) -> Option<&mut Peer> {
         if *session != self.me && !self.peers.contains_key(session) {
-            let hearsay = self.peers.iter().filter(|(_, peer)| peer.is_hearsay());
-            let full =
-                self.peers.len() >= Self::MAX || hearsay.clone().count() >= Self::MAX_HEARSAY;
-            let oldest = hearsay.min_by_key(|(_, peer)| peer.direct);
+            let second_hand = self.peers.iter().filter(|(_, peer)| peer.is_second_hand());
+            let full = self.peers.len() >= Self::MAX
+                || second_hand.clone().count() >= Self::MAX_SECOND_HAND;
+            let oldest = second_hand.min_by_key(|(_, peer)| peer.last_datagram);
             if let Some(oldest) = oldest.map(|(session, _)| session.clone()).filter(|_| full) {
                 self.peers.remove(&oldest);
-                self.displaced.push(oldest);
+                self.evicted.push(oldest);
             }
         }
         self.entry(session, now)
     }
 
     /// Like [`Self::entry`], for a session that gossip lists.
-    pub fn gossiped(&mut self, session: &SessionId, now: Time) -> Option<&mut Peer> {
-        let peer = self.meet(session, now)?;
-        peer.gossiped = true;
+    pub fn entry_from_gossip(&mut self, session: &SessionId, now: Time) -> Option<&mut Peer> {
+        let peer = self.entry_first_hand(session, now)?;
+        peer.in_gossip = true;
         Some(peer)
     }
 
     /// Returns the sessions that were evicted since the last call. Their claims no longer count.
-    pub fn take_displaced(&mut self) -> Vec<SessionId> {
-        std::mem::take(&mut self.displaced)
+    pub fn take_evicted(&mut self) -> Vec<SessionId> {
+        std::mem::take(&mut self.evicted)
     }
 
     /// All sessions, ordered by id.
@@ -178,8 +179,8 @@ impl Members {
     }
 
     /// The sessions that must be asked before a claim is settled (Rule 13).
-    pub fn asked(&self) -> impl Iterator<Item = &SessionId> {
-        self.peers.iter().filter(|(_, peer)| peer.is_asked()).map(|(session, _)| session)
+    pub fn peers_to_ask(&self) -> impl Iterator<Item = &SessionId> {
+        self.peers.iter().filter(|(_, peer)| peer.must_be_asked()).map(|(session, _)| session)
     }
 
     /// The sessions that can own tasks.
@@ -194,7 +195,7 @@ impl Members {
 
     /// Whether a session has sent its goodbye to this node itself.
     pub fn has_left(&self, session: &SessionId) -> bool {
-        let left = |peer: &Peer| matches!(peer.gone, Some((Gone::Left, _))) && !peer.rumoured;
+        let left = |peer: &Peer| matches!(peer.gone, Some((Gone::Left, _))) && !peer.gone_by_report;
         self.peers.get(session).is_some_and(left)
     }
 
@@ -205,13 +206,13 @@ impl Members {
 
     /// Whether a peer has echoed a recent datagram of this node (Rule 4).
     pub fn is_connected(&self, now: Time) -> bool {
-        self.evidence.is_some_and(|sent| now.since(sent) < self.timing.evidence_window())
+        self.last_echoed.is_some_and(|sent| now.since(sent) < self.timing.evidence_window())
             || planted(Bug::TakeoverUnheard)
     }
 
     /// The time until which takeovers pause (the brake, Rule 7).
-    pub fn brake(&self) -> Option<Time> {
-        self.brake
+    pub fn brake_until(&self) -> Option<Time> {
+        self.brake_until
     }
 
     /// Whether this node may take over tasks: a peer echoes it, it has been alone for long enough, or no peer is left
@@ -224,39 +225,40 @@ impl Members {
     /// requires an echo of a datagram from within that time, or the right to act alone.
     pub fn may_settle_unanswered(&self, now: Time, mode: Mode) -> bool {
         let asked = self.timing.convergence();
-        self.evidence.is_some_and(|sent| now.since(sent) <= asked) || self.may_act_alone(now, mode)
+        self.last_echoed.is_some_and(|sent| now.since(sent) <= asked)
+            || self.may_act_alone(now, mode)
     }
 
     fn may_act_alone(&self, now: Time, mode: Mode) -> bool {
         if mode.fences() {
-            return !self.misses_anybody();
+            return !self.expects_echoes();
         }
         self.peers.values().all(Peer::is_surely_gone)
-            || now.since(self.alone_since) >= self.patience()
+            || now.since(self.alone_since) >= self.alone_timeout()
     }
 
     /// Whether a peer may exist that could echo this node.
-    fn misses_anybody(&self) -> bool {
-        self.lost || self.peers.values().any(Peer::may_echo)
+    fn expects_echoes(&self) -> bool {
+        self.has_lost_peer || self.peers.values().any(Peer::may_echo)
     }
 
     /// When this node sent the newest datagram that any peer has echoed.
-    pub fn evidence(&self) -> Time {
-        self.evidence.unwrap_or_default()
+    pub fn last_echoed(&self) -> Time {
+        self.last_echoed.unwrap_or_default()
     }
 
     /// The last time at which this node is known to have been reachable. Returns `now` if no peer could echo it,
     /// because all have left or none was ever known (Rule 7).
-    pub fn heard_at(&self, now: Time) -> Time {
-        match self.misses_anybody() {
-            true => self.evidence().max(self.unattended),
+    pub fn reachable_at(&self, now: Time) -> Time {
+        match self.expects_echoes() {
+            true => self.last_echoed().max(self.no_peers_until),
             false => now,
         }
     }
 
     /// The last time at which this node was reachable for `nodes` different nodes that pass `counts`, judged by their
     /// echoes. `None` if `nodes` is zero.
-    pub fn heard_by(
+    pub fn echoed_by(
         &self,
         nodes: usize,
         counts: impl Fn(&SessionId, &Peer) -> bool,
@@ -272,8 +274,8 @@ impl Members {
     }
 
     /// How long a node that no peer echoes waits before it takes over any task (Rule 7).
-    fn patience(&self) -> Duration {
-        match self.pair {
+    fn alone_timeout(&self) -> Duration {
+        match self.only_other_node {
             Some(_) => self.timing.silence_floor,
             None => self.timing.alone_after,
         }
@@ -283,8 +285,8 @@ impl Members {
     /// because an echo carries no claims, or else for `alone_after`. A node without peers waits one gossip interval, in
     /// which its store or a new peer can report a takeover.
     pub fn may_step(&self, now: Time) -> bool {
-        now >= self.informed
-            && self.gap.is_none_or(|gap| {
+        now >= self.informed_at
+            && self.stall_ended.is_none_or(|gap| {
                 now.since(gap) >= self.timing.alone_after
                     || (now.since(gap) >= self.timing.gossip_interval
                         && self.peers.values().all(Peer::is_surely_gone))
@@ -293,7 +295,7 @@ impl Members {
 
     /// Records an authenticated datagram, with the state and version from its header. Returns whether the sender had
     /// counted as gone, and no longer does.
-    pub fn heard(
+    pub fn on_datagram(
         &mut self,
         now: Time,
         from: &SessionId,
@@ -301,45 +303,45 @@ impl Members {
         echoed: Option<Time>,
     ) -> bool {
         let (connected, fence_after) = (self.is_connected(now), self.timing.fence_after);
-        let Some(peer) = self.meet(from, now) else {
+        let Some(peer) = self.entry_first_hand(from, now) else {
             return false;
         };
-        peer.says(now, state, version);
-        peer.direct = now;
-        peer.said = now;
-        peer.met = true;
+        peer.apply_header(now, state, version);
+        peer.last_datagram = now;
+        peer.header_at = now;
+        peer.has_sent_datagram = true;
         // A datagram disproves death even if its sender is fenced: that process may still be stopping its tasks (Rule
         // 5).
-        let mut back = peer.is_known_dead() && peer.revive();
+        let mut has_returned = peer.is_known_dead() && peer.revive();
         // The peer's own datagram outweighs reports that it is gone, if an echo shows that it is no replay.
-        back |= echoed.is_some() && peer.state != NodeState::Leaving && peer.refute();
-        peer.dead_to.clear();
+        has_returned |= echoed.is_some() && peer.state != NodeState::Leaving && peer.refute();
+        peer.death_observers.clear();
         if !peer.state.is_fenced() {
-            peer.news = now;
-            back |= peer.revive();
+            peer.last_seen = now;
+            has_returned |= peer.revive();
         }
         if let Some(sent) = echoed {
-            let echoes = Echoes::after(peer.echoes(), now, sent, fence_after);
-            (peer.echoed, peer.unbroken) = (Some(echoes.newest), echoes.unbroken);
-            peer.broke.take_if(|broke| sent > *broke);
-            if self.gap.is_some_and(|gap| sent > gap) {
-                self.gap = None;
-                self.informed = now + self.timing.gossip_interval;
+            let echoes = Echoes::updated(peer.echoes(), now, sent, fence_after);
+            (peer.echoed, peer.echoing_since) = (Some(echoes.newest), echoes.unbroken_since);
+            peer.link_broke_at.take_if(|broke| sent > *broke);
+            if self.stall_ended.is_some_and(|gap| sent > gap) {
+                self.stall_ended = None;
+                self.informed_at = now + self.timing.gossip_interval;
             }
             // A new period of connectivity begins. `is_connected` decides whether this echo is recent enough to count.
             if !connected {
-                self.spell = now;
+                self.connected_since = now;
             }
-            self.evidence = self.evidence.max(Some(sent));
-            self.lost = false;
+            self.last_echoed = self.last_echoed.max(Some(sent));
+            self.has_lost_peer = false;
         }
-        back
+        has_returned
     }
 
     /// Records a header that `by` has passed on; `linked` says whether `by` has a link to the session. Unlike a
     /// heartbeat or a direct datagram, this is no sign of life (Rule 4). Returns whether the session's state has
     /// changed.
-    pub fn hearsay(
+    pub fn on_relayed_header(
         &mut self,
         now: Time,
         of: &SessionId,
@@ -351,27 +353,27 @@ impl Members {
             return false;
         };
         if linked {
-            peer.via = Some((by.clone(), now));
+            peer.relay = Some((by.clone(), now));
         } else {
-            peer.via.take_if(|(via, _)| via == by);
+            peer.relay.take_if(|(via, _)| via == by);
         }
-        peer.says(now, state, version)
+        peer.apply_header(now, state, version)
     }
 
     /// The sessions without a link or without recent datagrams. This node asks other peers for their headers.
-    pub fn unheard(&self, now: Time) -> impl Iterator<Item = &SessionId> {
-        let patience = self.timing.unheard_after();
-        let unheard = move |peer: &Peer| {
-            peer.gone.is_none() && (!peer.linked || now.since(peer.direct) > patience)
+    pub fn unreachable(&self, now: Time) -> impl Iterator<Item = &SessionId> {
+        let timeout = self.timing.unreachable_after();
+        let is_unreachable = move |peer: &Peer| {
+            peer.gone.is_none() && (!peer.linked || now.since(peer.last_datagram) > timeout)
         };
-        self.peers.iter().filter(move |(_, peer)| unheard(peer)).map(|(session, _)| session)
+        self.peers.iter().filter(move |(_, peer)| is_unreachable(peer)).map(|(session, _)| session)
     }
 
     /// Whether the session has given a sign of life recently.
-    pub fn is_heard(&self, now: Time, session: &SessionId) -> bool {
-        let lately = self.timing.unheard_after() + self.lag;
-        let heard = |peer: &Peer| peer.gone.is_none() && now.since(peer.news) <= lately;
-        self.peers.get(session).is_some_and(heard)
+    pub fn is_reachable(&self, now: Time, session: &SessionId) -> bool {
+        let window = self.timing.unreachable_after() + self.lag;
+        let is_reachable = |peer: &Peer| peer.gone.is_none() && now.since(peer.last_seen) <= window;
+        self.peers.get(session).is_some_and(is_reachable)
     }
 
     /// Whether a session has echoed a datagram that was sent after `since`.
@@ -380,29 +382,29 @@ impl Members {
     }
 
     /// Records a newer heartbeat from gossip. Returns whether the session had counted as silent.
-    pub fn heartbeat(&mut self, now: Time, of: &SessionId) -> bool {
-        let Some(peer) = self.gossiped(of, now) else {
+    pub fn on_heartbeat(&mut self, now: Time, of: &SessionId) -> bool {
+        let Some(peer) = self.entry_from_gossip(of, now) else {
             return false;
         };
-        peer.news = now;
-        peer.heartbeat = now;
+        peer.last_seen = now;
+        peer.last_heartbeat = now;
         // Gossip can still carry old heartbeats of a dead process, so only its own datagram revives it (Rule 5).
         if matches!(peer.gone, Some((Gone::Silent, _))) { peer.revive() } else { false }
     }
 
     /// Records a frame from a link. Returns whether the session had counted as silent. A frame does not revive a dead
     /// session, because frames can be read after their sender has died.
-    pub fn frame(&mut self, now: Time, from: &SessionId) -> bool {
+    pub fn on_frame(&mut self, now: Time, from: &SessionId) -> bool {
         let Some(peer) = self.peers.get_mut(from).filter(|peer| !peer.state.is_fenced()) else {
             return false;
         };
-        peer.news = now;
+        peer.last_seen = now;
         matches!(peer.gone, Some((Gone::Silent, _))) && peer.revive()
     }
 
     /// Records whether the phi failure detector suspects a session.
-    pub fn suspicion(&mut self, now: Time, of: &SessionId, suspected: bool) {
-        if let Some(peer) = self.gossiped(of, now) {
+    pub fn set_suspected(&mut self, now: Time, of: &SessionId, suspected: bool) {
+        if let Some(peer) = self.entry_from_gossip(of, now) {
             peer.suspected = suspected;
         }
     }
@@ -412,94 +414,101 @@ impl Members {
         let Some(peer) = self.entry(session, now) else {
             return false;
         };
-        let news = !peer.is_surely_gone();
-        if news {
-            peer.rumoured = false;
+        let is_new = !peer.is_surely_gone();
+        if is_new {
+            peer.gone_by_report = false;
             peer.gone = Some((why, now));
             peer.unlink(now);
         }
-        news
+        is_new
     }
 
     /// Handles a peer's report that a session is gone for good. Returns whether the session was marked as gone.
     ///
     /// The report is ignored if the session is reachable from here, and a later echo reverses it. A reported death is
     /// accepted only for a session that this node has never met, and so could not see die.
-    pub fn told_gone(&mut self, now: Time, session: &SessionId, why: Gone) -> bool {
-        let was_met = || self.peers.get(session).is_some_and(|p| p.was_met() || p.broke.is_some());
-        if why == Gone::Dead && (!self.known_dead || was_met()) {
+    pub fn on_reported_gone(&mut self, now: Time, session: &SessionId, why: Gone) -> bool {
+        let was_met =
+            || self.peers.get(session).is_some_and(|p| p.was_met() || p.link_broke_at.is_some());
+        if why == Gone::Dead && (!self.detect_death || was_met()) {
             return false;
         }
-        let lately = self.timing.unheard_after();
-        let heard = self.peers.get(session).is_some_and(|peer| {
+        let window = self.timing.unreachable_after();
+        let is_reachable = self.peers.get(session).is_some_and(|peer| {
             let closing = peer.state == NodeState::Leaving;
-            !closing && (peer.linked || (peer.met && now.since(peer.direct) <= lately))
+            !closing
+                && (peer.linked
+                    || (peer.has_sent_datagram && now.since(peer.last_datagram) <= window))
         });
-        let news = !heard && self.mark_gone(now, session, why);
-        if news && let Some(peer) = self.peers.get_mut(session) {
-            peer.rumoured = true;
+        let is_new = !is_reachable && self.mark_gone(now, session, why);
+        if is_new && let Some(peer) = self.peers.get_mut(session) {
+            peer.gone_by_report = true;
         }
-        news
+        is_new
     }
 
     /// Records a new link. Returns whether the session had counted as gone because of a peer's report.
     pub fn link_up(&mut self, now: Time, with: &SessionId) -> bool {
-        let Some(peer) = self.meet(with, now) else {
+        let Some(peer) = self.entry_first_hand(with, now) else {
             return false;
         };
         // A handshake cannot be replayed, so it disproves such a report as an echo does.
-        let back = peer.refute();
+        let has_returned = peer.refute();
         peer.linked = true;
-        peer.broke = None;
-        back
+        peer.link_broke_at = None;
+        has_returned
     }
 
     /// Whether to accept a peer's report that a session is dead and forgotten. That is so if the session is unknown or
     /// gone, or if it appeared only recently and only in gossip, which also lists dead sessions.
-    pub fn may_be_buried(&self, now: Time, session: &SessionId) -> bool {
+    pub fn may_be_forgotten(&self, now: Time, session: &SessionId) -> bool {
         self.peers.get(session).is_none_or(|peer| {
-            let hardly_known = now.since(peer.direct) <= self.timing.silence_floor;
-            let gone = peer.gone.is_some() && !self.heard_lately(now, session);
-            gone || (!peer.met && !peer.linked && hardly_known)
+            let hardly_known = now.since(peer.last_datagram) <= self.timing.silence_floor;
+            let gone = peer.gone.is_some() && !self.seen_within_grace(now, session);
+            gone || (!peer.has_sent_datagram && !peer.linked && hardly_known)
         })
     }
 
     /// Whether this node has seen the session within `dead_node_grace`. A peer that has forgotten the session lost
     /// contact earlier, and does not know what the session did behind the partition.
-    pub fn heard_lately(&self, now: Time, session: &SessionId) -> bool {
+    pub fn seen_within_grace(&self, now: Time, session: &SessionId) -> bool {
         let grace = self.timing.dead_node_grace;
-        self.peers.get(session).is_some_and(|peer| peer.met && now.since(peer.news) < grace)
+        self.peers
+            .get(session)
+            .is_some_and(|peer| peer.has_sent_datagram && now.since(peer.last_seen) < grace)
     }
 
     /// Whether a link to the session broke, and the session has not answered since. Only then is a refused connection
     /// evidence of death. Otherwise a firewall may be refusing connections while it lets datagrams pass (Rule 5).
-    pub fn can_tell_death(&self, session: &SessionId) -> bool {
-        self.peers.get(session).is_some_and(|peer| peer.broke.is_some())
+    pub fn has_broken_link(&self, session: &SessionId) -> bool {
+        self.peers.get(session).is_some_and(|peer| peer.link_broke_at.is_some())
     }
 
     /// Records that `by` saw the suspect's link break and its address refuse connections. Returns whether the suspect
     /// has thereby become known dead (Rule 5).
-    pub fn observed_dead(&mut self, now: Time, suspect: &SessionId, by: &SessionId) -> bool {
-        let may_tell = match *by == self.me {
-            true => self.can_tell_death(suspect),
+    pub fn on_death_observed(&mut self, now: Time, suspect: &SessionId, by: &SessionId) -> bool {
+        let is_credible = match *by == self.me {
+            true => self.has_broken_link(suspect),
             false => self.peers.get(by).is_some_and(Peer::is_live),
         };
-        if !self.known_dead || !may_tell {
+        if !self.detect_death || !is_credible {
             return false;
         }
         let Some(peer) = self.entry(suspect, now) else {
             return false;
         };
-        peer.dead_to.insert(by.clone());
-        self.known_dead(now, suspect)
+        peer.death_observers.insert(by.clone());
+        self.detect_death(now, suspect)
     }
 
     /// Marks one more session as dead, if another session's death has lowered the number of observers that it needs.
     pub fn next_dead(&mut self, now: Time) -> Option<SessionId> {
-        let refused =
-            self.peers.iter().filter(|(_, peer)| peer.gone.is_none() && !peer.dead_to.is_empty());
+        let refused = self
+            .peers
+            .iter()
+            .filter(|(_, peer)| peer.gone.is_none() && !peer.death_observers.is_empty());
         let refused: Vec<SessionId> = refused.map(|(session, _)| session.clone()).collect();
-        refused.into_iter().find(|session| self.known_dead(now, session))
+        refused.into_iter().find(|session| self.detect_death(now, session))
     }
 
     /// Records that this node's link to a session broke. Returns whether the session has become known dead: reports of
@@ -508,88 +517,90 @@ impl Members {
         if let Some(peer) = self.entry(with, now) {
             peer.unlink(now);
         }
-        self.known_dead(now, with)
+        self.detect_death(now, with)
     }
 
-    fn known_dead(&mut self, now: Time, suspect: &SessionId) -> bool {
+    fn detect_death(&mut self, now: Time, suspect: &SessionId) -> bool {
         // A peer that also refuses this node's connections may have died with the suspect, so do not wait for its
         // report.
         let refuses =
-            |session| self.peers.get(session).is_some_and(|p| p.dead_to.contains(&self.me));
+            |session| self.peers.get(session).is_some_and(|p| p.death_observers.contains(&self.me));
         let others = self.live().filter(|other| *other != suspect && !refuses(*other)).count() + 1;
         let Some(peer) = self.peers.get(suspect) else {
             return false;
         };
         let closing = matches!(peer.state, NodeState::Draining | NodeState::Leaving);
-        let enough = !peer.dead_to.is_empty() && peer.dead_to.len() >= others.min(2);
+        let enough =
+            !peer.death_observers.is_empty() && peer.death_observers.len() >= others.min(2);
         enough && !closing && !peer.linked && self.mark_gone(now, suspect, Gone::Dead)
     }
 
     /// Advances the time, and marks the sessions that have been silent for too long (Rules 4 and 7).
-    pub fn tick(&mut self, now: Time) -> Ticked {
-        if now.since(self.last_tick) > self.timing.visible_gap() {
+    pub fn tick(&mut self, now: Time) -> TickOutcome {
+        if now.since(self.last_tick) > self.timing.stall_threshold() {
             // This process stalled and could receive nothing, so the silence of peers and the time alone count from now
             // (Rule 4).
-            self.gap = Some(now);
-            self.spell = now;
+            self.stall_ended = Some(now);
+            self.connected_since = now;
             self.alone_since = now;
         }
         self.last_tick = now;
-        if !self.misses_anybody() {
-            self.unattended = now;
+        if !self.expects_echoes() {
+            self.no_peers_until = now;
         }
-        let mut ticked = Ticked::default();
+        let mut ticked = TickOutcome::default();
         if self.is_connected(now) {
             self.alone_since = now;
         }
         let alone_for = now.since(self.alone_since);
-        let (connected, patience) = (self.is_connected(now), self.patience() + self.lag);
+        let (connected, timeout) = (self.is_connected(now), self.alone_timeout() + self.lag);
         for (session, peer) in &mut self.peers {
             if peer.gone.is_some() {
                 continue;
             }
             let silent = if connected {
                 let counts = !planted(Bug::SilenceWhileIsolated);
-                let since = if counts { peer.news.max(self.spell) } else { peer.news };
+                let since =
+                    if counts { peer.last_seen.max(self.connected_since) } else { peer.last_seen };
                 // The failure detector only judges sessions that gossip lists.
-                (peer.suspected || !peer.gossiped)
+                (peer.suspected || !peer.in_gossip)
                     && (now.since(since + self.lag) >= self.timing.silence_floor
                         || planted(Bug::PhiAlone))
             } else {
-                alone_for >= patience && now.since(peer.news) >= patience
+                alone_for >= timeout && now.since(peer.last_seen) >= timeout
             };
             if silent && !planted(Bug::NeverSilent) {
                 peer.gone = Some((Gone::Silent, now));
                 ticked.silent.push(session.clone());
             }
         }
-        if self.brake.is_some_and(|until| now >= until) {
-            self.brake = None;
+        if self.brake_until.is_some_and(|until| now >= until) {
+            self.brake_until = None;
         }
-        if !ticked.silent.is_empty() && self.brake.is_none() {
-            ticked.braked = self.pull_brake(now);
+        if !ticked.silent.is_empty() && self.brake_until.is_none() {
+            ticked.brake_until = self.engage_brake(now);
         }
         ticked
     }
 
     /// Pauses takeovers if more than half of the known nodes, and at least three, fell silent within the failure
     /// timeout. The fault is then more likely this node's own (S6).
-    fn pull_brake(&mut self, now: Time) -> Option<Time> {
+    fn engage_brake(&mut self, now: Time) -> Option<Time> {
         let floor = self.timing.silence_floor;
-        let fell =
+        let fell_silent =
             |peer: &Peer| matches!(peer.gone, Some((Gone::Silent, at)) if now.since(at) <= floor);
         // A session that only gossip lists may be long dead, so it does not count as having just fallen silent.
-        let met = || self.peers.values().filter(|p| p.was_met() && !p.may_be_recorded());
-        let silent = met().filter(|peer| fell(peer)).count();
-        let known = 1 + met().filter(|peer| peer.gone.is_none() || fell(peer)).count();
+        let met = || self.peers.values().filter(|p| p.was_met() && !p.may_be_replayed());
+        let silent = met().filter(|peer| fell_silent(peer)).count();
+        let known = 1 + met().filter(|peer| peer.gone.is_none() || fell_silent(peer)).count();
         if silent >= 3 && 2 * silent > known {
-            self.brake = Some(now + self.timing.brake());
+            self.brake_until = Some(now + self.timing.brake_duration());
         }
-        self.brake
+        self.brake_until
     }
 
     /// Removes a session's record.
     pub fn forget(&mut self, session: &SessionId) {
-        self.lost |= self.peers.remove(session).is_some_and(|peer| peer.may_echo());
+        self.has_lost_peer |= self.peers.remove(session).is_some_and(|peer| peer.may_echo());
     }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::archive::Tombstone;
 use super::branch::{Header, Position};
-use super::claim::{Claim, Desired, Spec};
+use super::claim::{Claim, DesiredState, Spec};
 use super::compat::Feature;
 use super::deaths::Deaths;
 use super::ids::{Kind, Name, RunId, SessionId};
@@ -63,20 +63,24 @@ pub enum Message {
         overloaded: bool,
     },
     /// Asks a peer for the latest headers of sessions that the sender cannot reach (Rule 2).
-    Unheard {
+    #[serde(rename = "Unheard")]
+    AskHeaders {
         #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
         sessions: Vec<SessionId>,
     },
-    /// Answers [`Message::Unheard`].
-    Hearsay {
+    /// Answers [`Message::AskHeaders`].
+    #[serde(rename = "Hearsay")]
+    RelayedHeaders {
         /// The requested headers that the sender has received recently, directly or through other nodes.
         #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
-        said: Vec<Said>,
+        #[serde(rename = "said")]
+        headers: Vec<RelayedHeader>,
     },
     /// The sender's goodbye: all its tasks have stopped, and it leaves.
     Leave,
     /// Acknowledges `Message::Leave`.
-    LeaveHeard,
+    #[serde(rename = "LeaveHeard")]
+    LeaveAck,
     /// Reports that the sender's link to `session` broke, and that its address refuses connections (Rule 5).
     Dead { session: SessionId },
     /// Lists sessions that have left or were superseded, for a node that may have missed that.
@@ -85,7 +89,8 @@ pub enum Message {
         sessions: Vec<(SessionId, Gone)>,
     },
     /// Tells a joining node which dead sessions the sender has forgotten (Rule 24).
-    Buried {
+    #[serde(rename = "Buried")]
+    Forgotten {
         /// The claims of these sessions are void.
         #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
         sessions: Vec<SessionId>,
@@ -124,7 +129,7 @@ pub enum Message {
         /// The epoch under which the target would run the task.
         epoch: Epoch,
         spec: Spec,
-        desired: Option<Desired>,
+        desired: Option<DesiredState>,
         /// The task does not run on the source: it has stopped, or never started under `claim`.
         idle: bool,
         /// The version of the task's newest state, if it has a state.
@@ -178,7 +183,8 @@ pub enum Message {
         /// The target's epoch.
         epoch: Epoch,
         /// The header of the source's final checkpoint. `None` if the task never committed.
-        sealed: Option<Header>,
+        #[serde(rename = "sealed")]
+        final_checkpoint: Option<Header>,
         /// The other replicas that have that checkpoint. Releases before 0.3.0 ignore the list, and
         /// send it to them again.
         #[serde(
@@ -223,7 +229,8 @@ pub enum Message {
             skip_serializing_if = "Option::is_none",
             deserialize_with = "limits::optional_bytes::<_, { limits::STATE }>"
         )]
-        last: Option<Bytes>,
+        #[serde(rename = "last")]
+        last_state: Option<Bytes>,
         /// The time since the end as the sender knows it, so that a copy does not start its retention anew.
         #[serde(default)]
         age: Duration,
@@ -238,11 +245,13 @@ pub enum Message {
     /// Acknowledges [`Message::Ended`].
     EndedReply { name: Name, run: RunId },
     /// Delivers a pause, resume or cancel (Rule 23).
-    Desire { desired: Desired },
-    /// Answers [`Message::Desire`].
-    Desired {
+    #[serde(rename = "Desire")]
+    Command { desired: DesiredState },
+    /// Answers [`Message::Command`].
+    #[serde(rename = "Desired")]
+    CommandReply {
         /// The desired state that the sender has after applying the command.
-        desired: Desired,
+        desired: DesiredState,
     },
     /// Asks a voter for its votes (Rule 25). Sent only to nodes that publish the same set of voters, so never to a
     /// build without voting.
@@ -260,7 +269,8 @@ pub enum Message {
         votes: Vec<Vote>,
     },
     /// Lists the runs that a starting node has found in its data directory (Rule 14).
-    Found {
+    #[serde(rename = "Found")]
+    FoundOnDisk {
         /// For each run, the position of its best checkpoint, if it has one.
         #[serde(deserialize_with = "limits::rows::<_, _, { limits::FOUND }>")]
         offers: Vec<(Name, RunId, Option<Position>)>,
@@ -303,24 +313,24 @@ pub enum Message {
 
 /// Why a decoded message is invalid, whichever node sent it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unfit {
+pub enum InvalidMessage {
     /// The message was relayed, although only its author may send it, over a direct link.
     #[error("a message of this kind is never relayed")]
-    Relayed,
+    NotRelayable,
     /// The state's length differs from the length in its header.
     #[error("its state has {found} bytes, but its header declares {declared}")]
-    OtherState { declared: u64, found: usize },
+    LengthMismatch { declared: u64, found: usize },
 }
 
 impl Message {
     /// Checks the constraints that decoding does not check.
     ///
     /// # Errors
-    /// See [`Unfit`].
-    pub fn check(&self) -> Result<(), Unfit> {
+    /// See [`InvalidMessage`].
+    pub fn check(&self) -> Result<(), InvalidMessage> {
         let (header, state) = match self {
             Self::Relay { message, .. } if message.may_be_relayed() => return message.check(),
-            Self::Relay { .. } => return Err(Unfit::Relayed),
+            Self::Relay { .. } => return Err(InvalidMessage::NotRelayable),
             Self::Checkpoint { header, state, .. }
             | Self::StateData { header, state: Some(state) } => (header, state),
             _ => return Ok(()),
@@ -328,12 +338,12 @@ impl Message {
         if header.len == state.len() as u64 {
             return Ok(());
         }
-        Err(Unfit::OtherState { declared: header.len, found: state.len() })
+        Err(InvalidMessage::LengthMismatch { declared: header.len, found: state.len() })
     }
 
     /// Whether handling this message can reveal a new route to a peer.
     pub const fn may_reroute(&self) -> bool {
-        matches!(self, Self::Relay { .. } | Self::Hearsay { .. })
+        matches!(self, Self::Relay { .. } | Self::RelayedHeaders { .. })
     }
 
     /// The feature that a node needs to decode the message, also as its relay.
@@ -355,11 +365,11 @@ impl Message {
             self,
             Self::Relay { .. }
                 | Self::State { .. }
-                | Self::Unheard { .. }
-                | Self::Hearsay { .. }
+                | Self::AskHeaders { .. }
+                | Self::RelayedHeaders { .. }
                 | Self::Dead { .. }
                 | Self::Gone { .. }
-                | Self::Buried { .. }
+                | Self::Forgotten { .. }
                 | Self::Vote { .. }
                 | Self::Votes { .. }
         )
@@ -373,7 +383,7 @@ fn gone<'de, D: Deserializer<'de>>(reader: D) -> Result<Vec<(SessionId, Gone)>, 
 
 /// A session's datagram header, passed on by another node (Rule 2).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Said {
+pub struct RelayedHeader {
     pub session: SessionId,
     /// A higher version is a later header.
     pub version: u64,
@@ -410,7 +420,8 @@ pub struct Question {
     pub from: Option<SessionId>,
     /// The claimant has not seen the task run in that session, and asks for a [`Testimony`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub unseen: bool,
+    #[serde(rename = "unseen")]
+    pub needs_testimony: bool,
 }
 
 /// A peer's answer to one `Question` (Rule 13).
@@ -429,18 +440,21 @@ pub struct Answer {
     /// The position of the peer's newest checkpoint of the run. The owner may have died before its claim mentioned that
     /// checkpoint.
     #[serde(default)]
-    pub held: Option<Position>,
+    #[serde(rename = "held")]
+    pub newest_copy: Option<Position>,
     /// Whether the peer would know of such a run from before a restart of all nodes (Rule 14).
     #[serde(default)]
-    pub past: Past,
+    #[serde(rename = "past")]
+    pub history: NameHistory,
     /// The crashes that the peer's disk records for the run, if no node has started the run again yet.
     #[serde(default, skip_serializing_if = "Deaths::is_empty")]
     pub deaths: Deaths,
     /// The [short hash](Header::mark) of the peer's checkpoint, if that is stored and is the peer's only one of the
     /// run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub only: Option<u64>,
-    /// Answers [`Question::unseen`], if the peer saw the task run on the previous owner.
+    #[serde(rename = "only")]
+    pub only_copy_hash: Option<u64>,
+    /// Answers [`Question::needs_testimony`], if the peer saw the task run on the previous owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub testimony: Option<Box<Testimony>>,
 }
@@ -454,10 +468,10 @@ impl Answer {
             verdict: Verdict::Ok,
             askers: Vec::new(),
             known: Vec::new(),
-            held: None,
-            only: None,
+            newest_copy: None,
+            only_copy_hash: None,
             testimony: None,
-            past: Past::Unknown,
+            history: NameHistory::Unknown,
             deaths: Deaths::default(),
         }
     }
@@ -476,7 +490,7 @@ pub struct Testimony {
 /// counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(remote = "Self")]
-pub enum Past {
+pub enum NameHistory {
     /// The node knows nothing and waits for no other node. It may be the cluster's first.
     Unknown,
     /// Earlier members have not returned yet, and may have further names on their disks.
@@ -486,7 +500,7 @@ pub enum Past {
     Known,
 }
 
-grows!(Past, "Awaited");
+grows!(NameHistory, "Awaited");
 
 /// Whether a peer objects to the claim that it was asked about.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -499,7 +513,8 @@ pub enum Verdict {
     /// The peer runs the task, or has a higher claim. Carries the peer's claim.
     Held(Box<Claim>),
     /// The peer has forgotten the dead session from which the task would be taken over (Rule 24).
-    Buried,
+    #[serde(rename = "Buried")]
+    Forgotten,
     /// This run was found on some node's disk, and has no owner yet (Rule 14). Carries the position of the peer's best
     /// checkpoint.
     Found(Box<Spec>, Option<Position>),

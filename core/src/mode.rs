@@ -112,7 +112,7 @@ impl<'de> Deserialize<'de> for Mode {
 
 /// The owner's mode and timeouts, which a node must obey when it takes the task over (Rule 11).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Terms {
+pub struct TakeoverTerms {
     #[serde(rename = "m")]
     pub mode: Mode,
     /// The failure timeout (T).
@@ -126,7 +126,7 @@ pub struct Terms {
     pub stop_grace: Duration,
 }
 
-impl Terms {
+impl TakeoverTerms {
     /// The terms of an owner that keeps running its tasks when it is unreachable.
     pub const fn available(silence_floor: Duration) -> Self {
         let none = Duration::ZERO;

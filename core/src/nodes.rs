@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_may_run_a_task_fits_all_that_is_said() {
+    fn a_node_must_satisfy_every_condition() {
         let labels = ["gpu", "eu"].map(|label| Label::new(label).unwrap());
         let admits = |nodes: Nodes, node: &str| nodes.admit(&NodeId::new(node).unwrap(), &labels);
         assert!(admits(Nodes::all(), "a"));

@@ -5,9 +5,9 @@ use std::time::Duration;
 use crate::time::Time;
 
 /// The control loop is late with work that it completes after more than this.
-const LATE: Duration = Duration::from_millis(25);
+const LAG_THRESHOLD: Duration = Duration::from_millis(25);
 /// A period is bad if the loop was late for half of it.
-const PERIOD: Duration = Duration::from_secs(1);
+const SAMPLE_PERIOD: Duration = Duration::from_secs(1);
 /// This many bad periods in a row begin an overload. One stall, however long, spoils at most two.
 const BEGINS_AFTER: u8 = 3;
 /// This many good periods in a row end an overload.
@@ -15,14 +15,14 @@ const ENDS_AFTER: u8 = 5;
 
 /// An overloaded node is behind from this lag on. A CPU limit stops a process for up to 100 ms
 /// even if its control loop keeps up.
-const BEHIND: Duration = Duration::from_millis(250);
+const BEHIND_THRESHOLD: Duration = Duration::from_millis(250);
 /// An overloaded node also counts as behind for this long after a handover, because more will
 /// follow.
-const AFTER_HANDOVER: Duration = Duration::from_secs(1);
+const HANDOVER_COOLDOWN: Duration = Duration::from_secs(1);
 
-const ADMIT_EVERY: Duration = Duration::from_millis(100);
+const ADMIT_INTERVAL: Duration = Duration::from_millis(100);
 /// The rate at which steps are admitted is adjusted at this interval.
-const ADJUST_EVERY: Duration = Duration::from_millis(500);
+const ADJUST_INTERVAL: Duration = Duration::from_millis(500);
 /// Tasks always advance: at least at this fraction of their earlier rate, and by this many steps a second.
 const SLOWEST: usize = 32;
 const MIN_RATE: usize = 10;
@@ -54,12 +54,12 @@ impl Overload {
     pub fn record(&mut self, now: Time, lag: Duration) {
         self.latest = lag;
         self.period.longest = self.period.longest.max(lag);
-        if lag > LATE {
+        if lag > LAG_THRESHOLD {
             self.period.late += lag.min(now.since(self.recorded));
         }
         self.recorded = now;
         let length = now.since(self.period.began);
-        if length < PERIOD {
+        if length < SAMPLE_PERIOD {
             return;
         }
         let is_bad = self.period.late >= length / 2;
@@ -83,12 +83,12 @@ impl Overload {
 
     /// Records that this node is sending or receiving tasks.
     pub fn note_handover(&mut self, now: Time) {
-        self.handovers_until = now + AFTER_HANDOVER;
+        self.handovers_until = now + HANDOVER_COOLDOWN;
     }
 
     /// Whether steps and starts must yield to other work.
     pub fn is_behind(&self, now: Time) -> bool {
-        self.is_overloaded && (self.latest >= BEHIND || now < self.handovers_until)
+        self.is_overloaded && (self.latest >= BEHIND_THRESHOLD || now < self.handovers_until)
     }
 }
 
@@ -126,12 +126,12 @@ impl StepRate {
     pub fn admit(&mut self, now: Time, begun: usize, is_behind: bool) -> Option<Admission> {
         self.begun += begun;
         self.was_behind |= is_behind;
-        let passed = now.since(self.admitted).min(ADJUST_EVERY);
-        if passed < ADMIT_EVERY {
+        let passed = now.since(self.admitted).min(ADJUST_INTERVAL);
+        if passed < ADMIT_INTERVAL {
             return None;
         }
         self.admitted = now;
-        if now.since(self.adjusted) >= ADJUST_EVERY {
+        if now.since(self.adjusted) >= ADJUST_INTERVAL {
             self.adjust(now);
         }
         let steps = |limit: Limit| limit.rate.saturating_mul(passed.as_millis() as usize) / 1000;

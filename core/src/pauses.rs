@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::claim::Want;
+use crate::claim::RunCommand;
 use crate::controls::Target;
 
 /// The pauses of one run, by commands to that run.
@@ -25,9 +25,9 @@ pub struct RunPauses {
 impl RunPauses {
     /// The record after a command at this time.
     #[must_use]
-    pub fn after(self, want: Want, unix_ms: u64) -> Self {
+    pub fn after(self, command: RunCommand, unix_ms: u64) -> Self {
         let last = self.since_ms.map_or(0, |since| unix_ms.saturating_sub(since));
-        let since_ms = (want == Want::Pause).then_some(unix_ms);
+        let since_ms = (command == RunCommand::Pause).then_some(unix_ms);
         Self { ended_ms: self.ended_ms.saturating_add(last), since_ms }
     }
 
@@ -99,8 +99,13 @@ mod tests {
 
     #[test]
     fn repeated_commands_count_each_pause_once() {
-        let commands = [(Want::Pause, 10), (Want::Pause, 15), (Want::Run, 30), (Want::Run, 50)];
-        let after = |it: RunPauses, (want, at)| it.after(want, at);
+        let commands = [
+            (RunCommand::Pause, 10),
+            (RunCommand::Pause, 15),
+            (RunCommand::Run, 30),
+            (RunCommand::Run, 50),
+        ];
+        let after = |it: RunPauses, (command, at)| it.after(command, at);
         assert_eq!(commands.into_iter().fold(RunPauses::default(), after).ended_ms, 20);
     }
 }

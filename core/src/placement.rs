@@ -49,7 +49,7 @@ impl Candidate<'_> {
     }
 
     /// Whether the node has the task's kind, and passes the task's placement filter.
-    pub(crate) fn suits(&self, spec: &Spec) -> bool {
+    pub(crate) fn is_eligible(&self, spec: &Spec) -> bool {
         let admitted = |nodes: &Nodes| nodes.admit(self.node(), self.labels());
         self.record.kinds.contains_key(&spec.kind) && spec.nodes.as_deref().is_none_or(admitted)
     }
@@ -59,7 +59,7 @@ impl Candidate<'_> {
         let versions = self.record.kinds.get(&spec.kind);
         let reads =
             versions.is_some_and(|versions| state_version.is_none_or(|v| versions.reads(v)));
-        reads && self.suits(spec)
+        reads && self.is_eligible(spec)
     }
 
     /// Whether this node, with a tenth fewer tasks (at least one), is still fuller than `other` with one more. A
@@ -76,7 +76,7 @@ impl Candidate<'_> {
     /// A coarse measure of load: the used capacity in 1,024ths, and then its logarithm, which distinguishes nearly idle
     /// nodes. Loads are known late, so with a finer measure, a node that is ahead by one task would get all starts
     /// until its next report.
-    fn fill(&self) -> (u64, u32) {
+    fn load_class(&self) -> (u64, u32) {
         let running = u64::from(self.load.running);
         let of =
             |parts: u64| running.saturating_mul(parts) / u64::from(self.record.max_running.max(1));
@@ -87,15 +87,15 @@ impl Candidate<'_> {
 /// Counts the tasks recently placed on a node, which its reported load does not include yet. Short tasks may never
 /// appear in a report.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Placed {
+pub struct RecentPlacements {
     count: u32,
     since: Time,
 }
 
-impl Placed {
-    /// The count, or zero after `late`, because the node's report includes the tasks by then.
-    pub fn of_late(&self, now: Time, late: Duration) -> u32 {
-        if now.since(self.since) < late { self.count } else { 0 }
+impl RecentPlacements {
+    /// The count, or zero after `report_delay`, because the node's report includes the tasks by then.
+    pub fn unreported(&self, now: Time, report_delay: Duration) -> u32 {
+        if now.since(self.since) < report_delay { self.count } else { 0 }
     }
 
     /// The node has reported that its load went from `before` to `now`. In a burst, that report predates
@@ -107,8 +107,8 @@ impl Placed {
     }
 
     /// Counts one more placed task.
-    pub fn add(&mut self, now: Time, late: Duration) {
-        let count = self.of_late(now, late).saturating_add(1);
+    pub fn add(&mut self, now: Time, report_delay: Duration) {
+        let count = self.unreported(now, report_delay).saturating_add(1);
         let since = if count > 1 { self.since } else { now };
         *self = Self { count, since };
     }
@@ -198,7 +198,7 @@ impl Strategy {
                 newest.get((drawn % newest.len().max(1) as u64) as usize)
             }
             Self::Own(Chooser(choose)) if !newest.is_empty() => {
-                choose(&spec.name, &newest).and_then(|place| newest.get(place)).or_else(least)
+                choose(&spec.name, &newest).and_then(|index| newest.get(index)).or_else(least)
             }
             Self::Own(_) => None,
         };
@@ -217,7 +217,7 @@ pub(crate) fn of_newest_revision<'a>(candidates: &[Candidate<'a>]) -> Vec<Candid
 
 /// The least loaded candidate. Rendezvous order breaks ties, so that nodes that drain at the same time agree.
 fn least_loaded<'c, 'a>(name: &Name, among: &'c [Candidate<'a>]) -> Option<&'c Candidate<'a>> {
-    among.iter().min_by_key(|c| (c.fill(), Reverse(weight(name, c.node())), c.session))
+    among.iter().min_by_key(|c| (c.load_class(), Reverse(weight(name, c.node())), c.session))
 }
 
 #[cfg(test)]
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_loaded_has_it_and_among_those_alike_the_rendezvous_order_decides() {
+    fn the_least_loaded_node_is_chosen_and_rendezvous_order_breaks_ties() {
         for i in 0..50 {
             assert_eq!(chosen(&name(i), &[40, 9, 30]), 1);
             assert_eq!(chosen(&name(i), &[9_000, 8_000, 5_000]), 2);
@@ -319,7 +319,7 @@ mod tests {
 
     /// Only the names of the removed node move (Thaler and Ravishankar, 1996).
     #[test]
-    fn who_goes_moves_only_its_own_names_and_all_have_about_as_many() {
+    fn removing_a_node_moves_only_its_names_and_names_spread_evenly() {
         let nodes: Vec<SessionId> = (0..5).map(session).collect();
         let mut homes = BTreeMap::new();
         for i in 0..2_000 {
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_strategy_that_makes_no_sense_leaves_the_choice_to_the_least_load() {
+    fn an_invalid_strategy_falls_back_to_the_least_loaded_node() {
         for own in [
             Strategy::own(|_, _| None),
             Strategy::own(|_, nodes| Some(nodes.len())),

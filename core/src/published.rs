@@ -3,20 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::claim::{Claim, Phase};
-use super::claims::{Claims, told_released};
+use super::claims::{Claims, mark_released};
 use super::ids::{Name, SessionId};
 
 /// An index over the claims of all names, by session.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Published {
-    by_session: BTreeMap<SessionId, Numbered>,
+pub struct ClaimIndex {
+    by_session: BTreeMap<SessionId, NamesByNumber>,
     /// The stopped claims that each session has announced in its datagram headers.
     released: BTreeMap<SessionId, Released>,
 }
 
 /// The names that a session claims, each with its claim's number. Only a faulty session gives two names one number.
 /// `None` is never stored: it serves as the lower bound of a range.
-type Numbered = BTreeSet<(u64, Option<Name>)>;
+type NamesByNumber = BTreeSet<(u64, Option<Name>)>;
 
 /// The claims of a session that have stopped, by number (Rule 2).
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -31,19 +31,19 @@ impl Released {
     }
 }
 
-impl Published {
+impl ClaimIndex {
     /// The most releases above the watermark that are remembered for one session.
     const MAX_LISTED: usize = 64;
 
     /// Adds a claim as `Claims::merge` does, and updates the index. Returns whether anything changed.
     pub fn merge(&mut self, claims: &mut Claims, mut claim: Claim) -> bool {
-        claims.raise(claim.epoch);
+        claims.raise_epoch(claim.epoch);
         if let Phase::Transferred { epoch, .. } = claim.phase {
-            claims.raise(epoch);
+            claims.raise_epoch(epoch);
         }
         // The header that releases a claim can arrive before the claim does.
-        if claim.phase.is_held() && self.is_covered(&claim) {
-            told_released(&mut claim);
+        if claim.phase.holds_name() && self.is_covered(&claim) {
+            mark_released(&mut claim);
         }
         let (session, name, number) = (claim.session.clone(), claim.name.clone(), claim.number);
         let (changed, old) = claims.merge(claim);
@@ -83,15 +83,15 @@ impl Published {
     /// whose claims may be affected. A header without new releases is cheap.
     pub fn release(&mut self, session: &SessionId, watermark: u64, listed: &[u64]) -> Vec<Name> {
         let known = self.released.entry(session.clone()).or_default();
-        let news: Vec<u64> =
+        let newly_listed: Vec<u64> =
             listed.iter().copied().filter(|n| !known.covers(*n)).take(Self::MAX_LISTED).collect();
-        if watermark <= known.watermark && news.is_empty() {
+        if watermark <= known.watermark && newly_listed.is_empty() {
             return Vec::new();
         }
         // Headers can arrive out of order, so never lower the watermark.
         let risen = known.watermark..watermark.max(known.watermark);
         known.watermark = risen.end;
-        known.listed.extend(&news);
+        known.listed.extend(&newly_listed);
         known.listed.retain(|number| *number > risen.end);
         while known.listed.len() > Self::MAX_LISTED {
             known.listed.pop_first();
@@ -103,7 +103,8 @@ impl Published {
         let below = from(risen.start)
             .skip_while(|it| it.0 == risen.start)
             .take_while(|it| it.0 <= risen.end);
-        let single = news.iter().flat_map(|number| from(*number).take_while(|it| it.0 == *number));
+        let single =
+            newly_listed.iter().flat_map(|number| from(*number).take_while(|it| it.0 == *number));
         below.chain(single).filter_map(|(_, name)| name.clone()).collect()
     }
 

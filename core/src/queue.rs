@@ -20,15 +20,15 @@ use super::ids::{Kind, Name, RunId};
 /// The name of the queue's task, and of its kind.
 pub const KIND: &str = "handover.queue";
 /// The number of tasks, and the bytes of arguments, at which the queue is full.
-pub const MOST: (usize, usize) = (50_000, 16 << 20);
+pub const CAPACITY: (usize, usize) = (50_000, 16 << 20);
 /// The additional capacity for children, so that a queue full of parents cannot lock them out.
 const CHILD_RESERVE: (usize, usize) = (10_000, 4 << 20);
 /// The number of cancelled tasks that are remembered.
-const CANCELLED: usize = 10_000;
+const MAX_CANCELLED: usize = 10_000;
 
 /// A task in the queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Waiter {
+pub struct QueuedTask {
     /// The run that the task will have. Its number is 1 if the task [joins](Self::joins_any_run)
     /// any run, 2 if it [is the first run](Self::mark_as_first_run) of its name, and otherwise 0.
     #[serde(rename = "s")]
@@ -44,7 +44,7 @@ pub struct Waiter {
     pub limit: Option<(Name, u32)>,
 }
 
-impl Waiter {
+impl QueuedTask {
     /// The key of the task's limit.
     pub fn key(&self) -> Option<&Name> {
         self.limit.as_ref().map(|(key, _)| key)
@@ -75,7 +75,7 @@ impl Waiter {
 
 /// The run that the cluster has for a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Seen {
+pub enum ObservedRun {
     /// The run has started and not ended.
     Live(Uuid),
     /// The run has finished or failed.
@@ -86,7 +86,7 @@ pub enum Seen {
     Cancelled(Uuid),
 }
 
-impl Seen {
+impl ObservedRun {
     const fn run(self) -> Uuid {
         let (Self::Live(run) | Self::Ended(run) | Self::Expired(run) | Self::Cancelled(run)) = self;
         run
@@ -106,7 +106,7 @@ struct Started {
 #[derive(Clone, Debug, Default)]
 pub struct Queue {
     /// The queued tasks, each with its number of arrival.
-    waiting: BTreeMap<Name, (u64, Waiter)>,
+    queued: BTreeMap<Name, (u64, QueuedTask)>,
     arrivals: u64,
     bytes: usize,
     started: BTreeMap<Name, Started>,
@@ -114,33 +114,33 @@ pub struct Queue {
     /// nil if there is none.
     follow_ups: BTreeMap<Name, Uuid>,
     cancelled: VecDeque<(Name, Uuid, Kind)>,
-    /// An index of `Queue::waiting`, without the follow-ups of live runs.
+    /// An index of `Queue::queued`, without the follow-ups of live runs.
     turns: Turns,
-    /// An index of the attached children in `Queue::waiting`.
+    /// An index of the attached children in `Queue::queued`.
     children: BTreeMap<Parent, BTreeSet<Name>>,
 }
 
 impl Queue {
     /// The number of queued tasks.
-    pub fn waiting(&self) -> usize {
-        self.waiting.len()
+    pub fn queued(&self) -> usize {
+        self.queued.len()
     }
 
     /// The queued task with this name.
-    pub fn get(&self, name: &Name) -> Option<&Waiter> {
-        self.waiting.get(name).map(|(_, waiter)| waiter)
+    pub fn get(&self, name: &Name) -> Option<&QueuedTask> {
+        self.queued.get(name).map(|(_, task)| task)
     }
 
     /// All queued tasks, in no particular order.
-    pub fn waiters(&self) -> impl Iterator<Item = &Waiter> {
-        self.waiting.values().map(|(_, waiter)| waiter)
+    pub fn queued_tasks(&self) -> impl Iterator<Item = &QueuedTask> {
+        self.queued.values().map(|(_, task)| task)
     }
 
     /// All queued tasks, the oldest first.
-    pub fn in_order_of_arrival(&self) -> Vec<&Waiter> {
-        let mut all = Vec::from_iter(self.waiting.values());
+    pub fn in_order_of_arrival(&self) -> Vec<&QueuedTask> {
+        let mut all = Vec::from_iter(self.queued.values());
         all.sort_unstable_by_key(|(arrival, _)| *arrival);
-        all.into_iter().map(|(_, waiter)| waiter).collect()
+        all.into_iter().map(|(_, task)| task).collect()
     }
 
     /// Drops a task that has been imported into a store.
@@ -161,7 +161,7 @@ impl Queue {
     /// The follow-up that is to be cancelled together with a run.
     pub fn follow_up_of(&self, name: &Name, run: Uuid) -> Option<Uuid> {
         self.follow_ups.get(name).filter(|of| **of == run)?;
-        self.get(name).map(|waiter| waiter.spec.run.uuid)
+        self.get(name).map(|task| task.spec.run.uuid)
     }
 
     /// The last run of a name that was cancelled while it was queued.
@@ -175,8 +175,8 @@ impl Queue {
     }
 
     /// Whether a concurrency limit keeps a task from starting.
-    pub fn is_blocked(&self, waiter: &Waiter) -> bool {
-        waiter.limit.as_ref().is_some_and(|(key, max)| self.is_full(key, *max))
+    pub fn is_blocked(&self, task: &QueuedTask) -> bool {
+        task.limit.as_ref().is_some_and(|(key, max)| self.is_full(key, *max))
     }
 
     /// Whether at least `max` runs count against a key.
@@ -195,27 +195,27 @@ impl Queue {
     }
 
     /// Whether the queue has capacity for a task.
-    pub fn has_room_for(&self, waiter: &Waiter) -> bool {
-        let (tasks, bytes) = if waiter.joins_any_run() { CHILD_RESERVE } else { (0, 0) };
-        self.waiting.len() < MOST.0 + tasks && self.bytes < MOST.1 + bytes
+    pub fn has_capacity_for(&self, task: &QueuedTask) -> bool {
+        let (tasks, bytes) = if task.joins_any_run() { CHILD_RESERVE } else { (0, 0) };
+        self.queued.len() < CAPACITY.0 + tasks && self.bytes < CAPACITY.1 + bytes
     }
 
     /// Builds the queue's entry for a child: without a limit, and with the priority of its nearest ancestor that has
     /// one.
-    pub fn child(&self, mut spec: Spec) -> Waiter {
+    pub fn child(&self, mut spec: Spec) -> QueuedTask {
         let priority = family::ancestors(&spec.name).find_map(|(parent, _)| {
             let started = self.started.get(&parent.name)?;
             (tag(started.run) == parent.run).then_some(started.priority)
         });
         spec.run.number = 1;
-        Waiter { spec, priority: priority.unwrap_or(0), not_before_ms: 0, limit: None }
+        QueuedTask { spec, priority: priority.unwrap_or(0), not_before_ms: 0, limit: None }
     }
 
     /// Adds a task, unless its name is queued already.
-    pub fn add(&mut self, waiter: Waiter) {
-        if !self.waiting.contains_key(&waiter.spec.name) {
+    pub fn add(&mut self, task: QueuedTask) {
+        if !self.queued.contains_key(&task.spec.name) {
             self.arrivals += 1;
-            self.insert(self.arrivals, waiter);
+            self.insert(self.arrivals, task);
         }
     }
 
@@ -224,23 +224,23 @@ impl Queue {
     ///
     /// A queued follow-up keeps its id and its position, and takes the new arguments and options. Any other queued task
     /// becomes the follow-up unchanged.
-    pub fn follow_up(&mut self, mut waiter: Waiter, dropped_with: Option<Uuid>) {
-        let name = waiter.spec.name.clone();
+    pub fn follow_up(&mut self, mut task: QueuedTask, dropped_with: Option<Uuid>) {
+        let name = task.spec.name.clone();
         let replaces = self.is_follow_up(&name)
-            && self.get(&name).is_some_and(|old| old.spec.kind == waiter.spec.kind);
+            && self.get(&name).is_some_and(|old| old.spec.kind == task.spec.kind);
         match replaces.then(|| self.remove(&name)).flatten() {
             Some((arrival, old)) => {
-                waiter.spec.run = old.spec.run;
-                self.insert(arrival, waiter);
+                task.spec.run = old.spec.run;
+                self.insert(arrival, task);
             }
-            None => self.add(waiter),
+            None => self.add(task),
         }
         self.follow_ups.insert(name, dropped_with.unwrap_or_default());
     }
 
     /// Cancels a queued run.
     pub fn cancel(&mut self, name: &Name, run: Uuid) {
-        if let Some(Waiter { spec, .. }) = self.remove_run(name, run) {
+        if let Some(QueuedTask { spec, .. }) = self.remove_run(name, run) {
             self.cancelled.push_back((spec.name, run, spec.kind));
             self.forget_cancelled();
         }
@@ -259,25 +259,27 @@ impl Queue {
 
     /// Updates the queue with the cluster's run of a name: a queued task may have started, and a started task may have
     /// ended. Returns whether the stored state has changed.
-    pub fn observe(&mut self, name: &Name, seen: Option<Seen>) -> bool {
-        let size = |queue: &Self| (queue.waiting.len(), queue.started.len());
+    pub fn observe(&mut self, name: &Name, seen: Option<ObservedRun>) -> bool {
+        let size = |queue: &Self| (queue.queued.len(), queue.started.len());
         let before = size(self);
-        if self.started.get(name).is_some_and(|it| seen != Some(Seen::Live(it.run))) {
+        if self.started.get(name).is_some_and(|it| seen != Some(ObservedRun::Live(it.run))) {
             self.release(name);
         }
-        if let Some(Seen::Cancelled(run)) = seen {
+        if let Some(ObservedRun::Cancelled(run)) = seen {
             self.cancel_children(name, |of| of == tag(run));
         }
-        if let Some((arrival, waiter)) = self.waiting.get(name) {
-            let (own, follows) = (waiter.spec.run.uuid, self.follow_ups.get(name));
+        if let Some((arrival, task)) = self.queued.get(name) {
+            let (own, follows) = (task.spec.run.uuid, self.follow_ups.get(name));
             match (seen, follows) {
                 (Some(seen), _) if seen.run() == own => self.start(name, seen),
-                (Some(Seen::Cancelled(run)), Some(of)) if run == *of => self.cancel(name, own),
-                (Some(Seen::Live(_)), Some(_)) => self.turns.remove(*arrival, waiter),
-                (_, Some(_)) => self.turns.insert(*arrival, waiter),
-                (Some(seen @ Seen::Live(_)), None) => self.start(name, seen),
-                (Some(seen), None) if waiter.joins_any_run() => self.start(name, seen),
-                (Some(seen @ Seen::Ended(_)), None) if waiter.joins_retained_run() => {
+                (Some(ObservedRun::Cancelled(run)), Some(of)) if run == *of => {
+                    self.cancel(name, own)
+                }
+                (Some(ObservedRun::Live(_)), Some(_)) => self.turns.remove(*arrival, task),
+                (_, Some(_)) => self.turns.insert(*arrival, task),
+                (Some(seen @ ObservedRun::Live(_)), None) => self.start(name, seen),
+                (Some(seen), None) if task.joins_any_run() => self.start(name, seen),
+                (Some(seen @ ObservedRun::Ended(_)), None) if task.joins_retained_run() => {
                     self.start(name, seen);
                 }
                 (_, None) => {}
@@ -293,10 +295,10 @@ impl Queue {
 
     /// [Observes](Self::observe) every name that matters to the queue. Needed after missed changes,
     /// and because a start may be missing from a checkpoint.
-    pub fn catch_up(&mut self, seen: impl Fn(&Name) -> Option<Seen>) -> bool {
+    pub fn catch_up(&mut self, seen: impl Fn(&Name) -> Option<ObservedRun>) -> bool {
         let tracked = self.started.keys().chain(self.follow_ups.keys());
         let tracked = tracked.chain(self.children.keys().map(|parent| &parent.name));
-        let known = self.waiting.keys().filter(|name| seen(name).is_some());
+        let known = self.queued.keys().filter(|name| seen(name).is_some());
         let names: Vec<Name> = tracked.chain(known).cloned().collect();
         names.iter().fold(false, |has_changed, name| self.observe(name, seen(name)) | has_changed)
     }
@@ -304,8 +306,8 @@ impl Queue {
     /// Makes the tasks whose start time has come eligible to start. Returns the next start time.
     pub fn advance(&mut self, now_ms: u64) -> Option<u64> {
         while let Some(name) = self.turns.pop_due(now_ms) {
-            if let Some((arrival, waiter)) = self.waiting.get(&name) {
-                self.turns.insert(*arrival, waiter);
+            if let Some((arrival, task)) = self.queued.get(&name) {
+                self.turns.insert(*arrival, task);
             }
         }
         self.turns.next_time()
@@ -317,26 +319,26 @@ impl Queue {
     }
 
     /// Like [`Self::set_closed`], for the tasks of one kind with the key.
-    pub fn set_held_back(&mut self, kind: &Kind, key: &Name, is_held_back: bool) {
-        self.turns.set_held_back(kind, key, is_held_back);
+    pub fn set_deferred(&mut self, kind: &Kind, key: &Name, is_deferred: bool) {
+        self.turns.set_deferred(kind, key, is_deferred);
     }
 
     /// Returns the task that starts next, apart from tasks of the `refused` kinds.
-    pub fn next(&self, refused: &BTreeSet<Kind>) -> Option<&Waiter> {
+    pub fn next(&self, refused: &BTreeSet<Kind>) -> Option<&QueuedTask> {
         self.get(self.turns.first(refused)?.1)
     }
 
     /// Whether a task that arrives now would be the next to start.
-    pub fn would_be_next(&self, waiter: &Waiter) -> bool {
-        let turn = Turn::of(u64::MAX, waiter);
+    pub fn would_be_next(&self, task: &QueuedTask) -> bool {
+        let turn = Turn::of(u64::MAX, task);
         self.turns.first(&BTreeSet::new()).is_none_or(|(first, _)| turn < first)
     }
 
     /// Merges the other side's copy after a partition. Keeps the tasks and the cancellations of both.
     pub fn merge(&mut self, mut other: Self) {
-        let mut theirs: Vec<_> = other.waiting.into_values().collect();
+        let mut theirs: Vec<_> = other.queued.into_values().collect();
         theirs.sort_by_key(|(arrival, _)| *arrival);
-        theirs.into_iter().for_each(|(_, waiter)| self.add(waiter));
+        theirs.into_iter().for_each(|(_, task)| self.add(task));
         self.follow_ups.append(&mut other.follow_ups);
         self.cancelled.extend(other.cancelled);
         let mut seen = BTreeSet::new();
@@ -348,9 +350,9 @@ impl Queue {
         other.started.into_iter().for_each(|(name, started)| self.track(name, started));
     }
 
-    fn start(&mut self, name: &Name, seen: Seen) {
-        if let (Some((_, waiter)), Seen::Live(run)) = (self.remove(name), seen) {
-            let (key, priority) = (waiter.limit.map(|(key, _)| key), waiter.priority);
+    fn start(&mut self, name: &Name, seen: ObservedRun) {
+        if let (Some((_, task)), ObservedRun::Live(run)) = (self.remove(name), seen) {
+            let (key, priority) = (task.limit.map(|(key, _)| key), task.priority);
             if key.is_some() || priority != 0 {
                 self.track(name.clone(), Started { run, key, priority });
             }
@@ -370,28 +372,28 @@ impl Queue {
     }
 
     fn forget_cancelled(&mut self) {
-        self.cancelled.drain(..self.cancelled.len().saturating_sub(CANCELLED));
+        self.cancelled.drain(..self.cancelled.len().saturating_sub(MAX_CANCELLED));
     }
 
-    fn insert(&mut self, arrival: u64, waiter: Waiter) {
-        let name = waiter.spec.name.clone();
-        self.bytes += waiter.spec.args.len();
-        self.turns.insert(arrival, &waiter);
+    fn insert(&mut self, arrival: u64, task: QueuedTask) {
+        let name = task.spec.name.clone();
+        self.bytes += task.spec.args.len();
+        self.turns.insert(arrival, &task);
         if let Some((parent, Bond::Attached)) = family::parent_of(&name) {
             self.children.entry(parent).or_default().insert(name.clone());
         }
-        self.waiting.insert(name, (arrival, waiter));
+        self.queued.insert(name, (arrival, task));
     }
 
-    fn remove_run(&mut self, name: &Name, run: Uuid) -> Option<Waiter> {
-        self.get(name).filter(|waiter| waiter.spec.run.uuid == run)?;
-        self.remove(name).map(|(_, waiter)| waiter)
+    fn remove_run(&mut self, name: &Name, run: Uuid) -> Option<QueuedTask> {
+        self.get(name).filter(|task| task.spec.run.uuid == run)?;
+        self.remove(name).map(|(_, task)| task)
     }
 
-    fn remove(&mut self, name: &Name) -> Option<(u64, Waiter)> {
-        let (arrival, waiter) = self.waiting.remove(name)?;
-        self.bytes -= waiter.spec.args.len();
-        self.turns.remove(arrival, &waiter);
+    fn remove(&mut self, name: &Name) -> Option<(u64, QueuedTask)> {
+        let (arrival, task) = self.queued.remove(name)?;
+        self.bytes -= task.spec.args.len();
+        self.turns.remove(arrival, &task);
         self.follow_ups.remove(name);
         if let Some((parent, _)) = family::parent_of(name)
             && let Some(children) = self.children.get_mut(&parent)
@@ -400,7 +402,7 @@ impl Queue {
         {
             self.children.remove(&parent);
         }
-        Some((arrival, waiter))
+        Some((arrival, task))
     }
 }
 

@@ -11,9 +11,9 @@ use crate::ids::Name;
 use crate::time::Time;
 
 /// A permit that is not used within this time after its turn is lost.
-pub const TOLERANCE: Duration = Duration::from_millis(100);
+pub const PERMIT_TTL: Duration = Duration::from_millis(100);
 /// No permit is reserved further ahead, so that a changed rate applies soon.
-const HORIZON: Duration = Duration::from_secs(1);
+const RESERVATION_HORIZON: Duration = Duration::from_secs(1);
 
 const DAY_MS: u64 = 86_400_000;
 /// The milliseconds of each unit, and its spellings. The first spelling is the one to print.
@@ -149,11 +149,11 @@ impl Pacer {
     /// Reserves the next `wanted` turns of a key, unless the first is over a second away.
     pub fn reserve(&mut self, key: &Name, rate: Rate, wanted: u32, now: Time) -> Permits {
         let delay = self.delay(key, rate, now);
-        if delay > HORIZON {
-            return Permits::new(delay - HORIZON / 2, 0);
+        if delay > RESERVATION_HORIZON {
+            return Permits::new(delay - RESERVATION_HORIZON / 2, 0);
         }
         let further = rate.interval().saturating_mul(wanted.saturating_sub(1));
-        self.note(key, rate, now + delay + further, now);
+        self.record_turn(key, rate, now + delay + further, now);
         Permits::new(delay, wanted.max(1))
     }
 
@@ -164,16 +164,16 @@ impl Pacer {
 
     /// Uses a turn that has come. A use within the tolerance does not delay the following turns.
     pub fn take(&mut self, key: &Name, rate: Rate, now: Time) {
-        let turn = self.next_turn(key, rate).filter(|turn| now.since(*turn) < TOLERANCE);
-        self.note(key, rate, turn.unwrap_or(now), now);
+        let turn = self.next_turn(key, rate).filter(|turn| now.since(*turn) < PERMIT_TTL);
+        self.record_turn(key, rate, turn.unwrap_or(now), now);
     }
 
     fn next_turn(&self, key: &Name, rate: Rate) -> Option<Time> {
         self.turns.get(key).map(|(last, _)| *last + rate.interval())
     }
 
-    fn note(&mut self, key: &Name, rate: Rate, turn: Time, now: Time) {
-        self.turns.insert(key.clone(), (turn, turn + rate.interval() + TOLERANCE));
+    fn record_turn(&mut self, key: &Name, rate: Rate, turn: Time, now: Time) {
+        self.turns.insert(key.clone(), (turn, turn + rate.interval() + PERMIT_TTL));
         if self.turns.len() > 2 * self.swept.max(64) {
             self.turns.retain(|_, (_, expires)| *expires > now);
             self.swept = self.turns.len();

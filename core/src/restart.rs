@@ -62,7 +62,8 @@ pub struct RestartStatus {
     /// The drain has released a task whose final state a draining replica lacks.
     pub has_unshared: bool,
     /// For how much longer a returning node gets its share of the tasks.
-    pub spreads_for: Duration,
+    #[serde(rename = "spreads_for")]
+    pub spreading_time_left: Duration,
     /// The node stopped last or crashed, and its disk has runs that no node has claimed yet.
     pub has_unclaimed: bool,
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::branch::Header;
-use super::claim::{Claim, Cut, Desired, Failed, Spec};
+use super::claim::{Claim, DesiredState, FailedAttempts, InterruptedStep, Spec};
 use super::deaths::Deaths;
 use super::lease::Epoch;
 use super::limits;
@@ -22,7 +22,7 @@ pub struct StoredRun {
     /// The store also found damaged checkpoints of the run.
     pub damaged: bool,
     /// The run's last command, if it had any.
-    pub desired: Option<Desired>,
+    pub desired: Option<DesiredState>,
     /// The processes that are known to have died while they ran the task.
     pub deaths: StoredDeaths,
     /// The run's end, and whether its output is still stored.
@@ -56,10 +56,10 @@ pub struct StoredDeaths {
     pub running: Option<Running>,
     /// The last step that a drain interrupted.
     #[serde(rename = "c", default, skip_serializing_if = "Option::is_none")]
-    pub cut: Option<Cut>,
+    pub interrupted_step: Option<InterruptedStep>,
     /// The failed attempts, if the task waits for its next attempt.
     #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
-    pub failed: Option<Box<Failed>>,
+    pub failed_attempts: Option<Box<FailedAttempts>>,
 }
 
 /// The process that was running a task when the record was written.
@@ -76,21 +76,21 @@ pub struct Running {
     /// When the process began to run the task, in Unix seconds.
     #[serde(rename = "s")]
     pub since: u64,
-    /// The milliseconds after `since`. A process that sets them also records every [`SIGN_OF_LIFE`] that it is alive.
+    /// The milliseconds after `since`. A process that sets them also records every [`SIGN_OF_LIFE_INTERVAL`] that it is alive.
     #[serde(rename = "m", default, skip_serializing_if = "Option::is_none")]
     pub millis: Option<u16>,
 }
 
 /// A process with tasks writes the time to its disk at this interval.
-pub const SIGN_OF_LIFE: Duration = Duration::from_millis(100);
+pub const SIGN_OF_LIFE_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Running {
     /// An upper bound on how long the process ran the task, in milliseconds. `alive` is its last recorded sign of life,
     /// and `now` the time of reading, both in Unix milliseconds. The node may have been down for long between the two.
-    pub fn lived(&self, alive: Option<u64>, now: u64) -> u64 {
+    pub fn ran_for_ms(&self, alive: Option<u64>, now: u64) -> u64 {
         let since = self.since.saturating_mul(1000).saturating_add(self.millis.unwrap_or(0).into());
         let until = alive.filter(|_| self.millis.is_some()).map_or(now, |alive| {
-            let next = alive.max(since).saturating_add(SIGN_OF_LIFE.as_millis() as u64);
+            let next = alive.max(since).saturating_add(SIGN_OF_LIFE_INTERVAL.as_millis() as u64);
             next.min(now)
         });
         until.saturating_sub(since)

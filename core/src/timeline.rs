@@ -16,7 +16,7 @@ use crate::later::grows;
 use crate::limits;
 
 /// The number of steps at the beginning of a run that are always kept. Every commit carries them.
-const FIRST: usize = 8;
+const KEPT_FIRST: usize = 8;
 /// The most steps that are kept before the last [`Trail::MAX`].
 const EARLIER: usize = 32;
 /// The byte budget for the errors of the last steps. The earlier steps have a second budget of the same size.
@@ -71,7 +71,7 @@ impl Earlier {
 
 impl TrailStep {
     /// How much the step explains about a run. Zero for a step that simply succeeded.
-    fn weight(&self) -> u8 {
+    fn importance(&self) -> u8 {
         match self {
             Self { has_failed: true, .. } | Self { is_interrupted: true, .. } => 3,
             Self { kind: CallKind::Undo, .. } => 2,
@@ -116,14 +116,15 @@ impl Trail {
         let next = &mut self.0[0];
         next.earlier = std::mem::take(&mut oldest.earlier);
         // Fast path without decoding, because a run can have millions of successful steps.
-        if oldest.skipped > 0 && oldest.weight() == 0 {
+        if oldest.skipped > 0 && oldest.importance() == 0 {
             return next.skip(&oldest);
         }
         let mut earlier = Earlier::decode(&next.earlier);
         earlier.push(oldest);
         // Among equally important steps, drop the later one: the first failure often causes the others.
-        let later = earlier.iter().enumerate().skip(FIRST).rev();
-        let least = later.map(|(at, step)| (step.weight(), at)).min_by_key(|(weight, _)| *weight);
+        let later = earlier.iter().enumerate().skip(KEPT_FIRST).rev();
+        let least =
+            later.map(|(at, step)| (step.importance(), at)).min_by_key(|(weight, _)| *weight);
         if let Some((_, at)) = least.filter(|(weight, _)| *weight == 0 || earlier.len() > EARLIER) {
             let dropped = earlier.remove(at);
             earlier.get_mut(at).unwrap_or(next).skip(&dropped);

@@ -175,23 +175,23 @@ impl Timing {
     }
 
     /// How long takeovers pause when too many nodes fall silent at once (Rule 7).
-    pub(crate) fn brake(&self) -> Duration {
+    pub(crate) fn brake_duration(&self) -> Duration {
         self.silence_floor.saturating_mul(3)
     }
 
     /// How long a peer's datagrams may be missing before this node asks other peers about it (Rule 2). Silent peers are
     /// probed after two gossip intervals.
-    pub(crate) fn unheard_after(&self) -> Duration {
+    pub(crate) fn unreachable_after(&self) -> Duration {
         self.gossip_interval.saturating_mul(3)
     }
 
     /// A gap of this length between two ticks means that this process was stalled (Rules 4 and 17).
-    pub(crate) fn visible_gap(&self) -> Duration {
+    pub(crate) fn stall_threshold(&self) -> Duration {
         self.silence_floor / 2
     }
 
     /// How long a task's permit lasts without being renewed (Rule 17).
-    pub(crate) fn permit(&self) -> Duration {
+    pub(crate) fn permit_duration(&self) -> Duration {
         self.silence_floor / 2
     }
 
@@ -201,7 +201,7 @@ impl Timing {
     /// Returns the first violated constraint, with both values and the reason.
     pub fn check_mode(&self, mode: Mode) -> Result<(), InvalidTiming> {
         if mode.fences() {
-            order(
+            require_at_most(
                 "2 gossip_interval",
                 self.gossip_interval.saturating_mul(2),
                 "fence_after",
@@ -213,7 +213,7 @@ impl Timing {
             // T ≥ (F + S + ε)(1 + ρ)/(1 − ρ), for clocks that are off by ρ = 0.1 % at most.
             let pace = Pace { step: self.stop_grace, ..Pace::default() };
             let fenced = self.fenced_within(&pace);
-            order(
+            require_at_most(
                 "fence_after + stop_grace + 1 s, and 0.2 % of that",
                 fenced.saturating_add(fenced / 499),
                 "silence_floor",
@@ -258,14 +258,14 @@ impl Timing {
         if value < limit {
             return Err(InvalidTiming::TooShort { name, value, limit });
         }
-        order(
+        require_at_most(
             "8 gossip_interval",
             self.gossip_interval.saturating_mul(8),
             "silence_floor",
             self.silence_floor,
             "otherwise a few lost datagrams would make a node look dead",
         )?;
-        order(
+        require_at_most(
             "takeover_delay",
             self.takeover_delay,
             "silence_floor",
@@ -273,21 +273,21 @@ impl Timing {
             "otherwise the second candidate for a takeover would wait longer than the failure \
              timeout",
         )?;
-        order(
+        require_at_most(
             "silence_floor",
             self.silence_floor,
             "alone_after",
             self.alone_after,
             "otherwise an isolated node would take over tasks sooner than a connected node",
         )?;
-        order(
+        require_at_most(
             "silence_floor",
             self.silence_floor,
             "dead_node_grace / 4",
             self.dead_node_grace / 4,
             "otherwise a dead node's tasks would be forgotten before they are taken over",
         )?;
-        order(
+        require_at_most(
             "2 dead_node_grace",
             self.dead_node_grace.saturating_mul(2),
             "tombstone_retention",
@@ -297,7 +297,7 @@ impl Timing {
     }
 }
 
-fn order(
+fn require_at_most(
     lesser: &'static str,
     lesser_is: Duration,
     greater: &'static str,
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rank_that_takes_longer_than_a_death_is_refused() {
+    fn a_takeover_delay_over_the_failure_timeout_is_refused() {
         let timing = |takeover_delay| Timing { takeover_delay, ..Timing::default() };
         let floor = Timing::default().silence_floor;
         assert_eq!(timing(floor).check(), Ok(()));

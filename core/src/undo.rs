@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use uuid::Uuid;
 
 use crate::branch::Header;
-use crate::claim::{Claim, Desired, Want};
+use crate::claim::{Claim, DesiredState, RunCommand};
 use crate::limits;
 use crate::record::Versions;
 
@@ -82,35 +82,36 @@ impl Versions {
 }
 
 /// The prefix of the note of a run that is parked because an undo has given up.
-pub const FAILED: &str = "an undo has failed: ";
+pub const FAILED_PREFIX: &str = "an undo has failed: ";
 
 impl<P> Claim<P> {
     /// The note if it reports an undo that has given up, or else an empty string. The next owner keeps such a note.
     pub(crate) fn failed_undo(&self) -> String {
-        if self.note.starts_with(FAILED) { self.note.clone() } else { String::new() }
+        if self.note.starts_with(FAILED_PREFIX) { self.note.clone() } else { String::new() }
     }
 }
 
 /// The suffix of the error of a failed run whose work is not undone.
-const PENDING: &str = " (the run's steps are not undone)";
+const PENDING_SUFFIX: &str = " (the run's steps are not undone)";
 
 /// Adds to a failed run's error that its work is not undone.
 pub fn mark_pending(error: String) -> String {
-    let error = limits::clipped(without_mark(&error).to_owned(), Claim::MAX_NOTE - PENDING.len());
-    error + PENDING
+    let error =
+        limits::clipped(without_mark(&error).to_owned(), Claim::MAX_NOTE - PENDING_SUFFIX.len());
+    error + PENDING_SUFFIX
 }
 
 /// Whether a run that has failed with this error has work that is not undone.
 pub fn is_pending(error: &str) -> bool {
-    error.ends_with(PENDING)
+    error.ends_with(PENDING_SUFFIX)
 }
 
 /// Removes the suffix that `mark_pending` adds. It can repeat, because a parent's error can end with its child's.
 pub fn without_mark(error: &str) -> &str {
-    error.trim_end_matches(PENDING)
+    error.trim_end_matches(PENDING_SUFFIX)
 }
 
-impl Want {
+impl RunCommand {
     /// Whether the run is to end, with or without undoing its work.
     pub const fn is_cancel(self) -> bool {
         self.rank() > 0
@@ -145,42 +146,42 @@ const VERSION_BITS: u32 = 52;
 ///
 /// An older node ends any run whose cancel it sees. So an undo is encoded as `Run` for the run with the next lower
 /// uuid, which ranks higher (Rule 9). On an older node, that record replaces the cancel, and applies to no real run.
-const DISGUISES: [(Want, u64, Want); 3] = [
-    (Want::Undo, 0x7A1, Want::Run),
-    (Want::RetryUndo, 0x7A2, Want::Run),
-    (Want::CancelWithoutUndo, 0x7A3, Want::Cancel),
+const LEGACY_ENCODINGS: [(RunCommand, u64, RunCommand); 3] = [
+    (RunCommand::Undo, 0x7A1, RunCommand::Run),
+    (RunCommand::RetryUndo, 0x7A2, RunCommand::Run),
+    (RunCommand::CancelWithoutUndo, 0x7A3, RunCommand::Cancel),
 ];
 
-impl Desired {
+impl DesiredState {
     /// The form in which the command is sent and stored, if older releases lack the command.
-    fn disguised(&self) -> Option<Self> {
-        let (_, mark, want) = DISGUISES.into_iter().find(|it| it.0 == self.want)?;
+    fn to_legacy(&self) -> Option<Self> {
+        let (_, mark, want) = LEGACY_ENCODINGS.into_iter().find(|it| it.0 == self.command)?;
         let version = (mark << VERSION_BITS) | self.version.min((1 << VERSION_BITS) - 1);
         let mut run = self.run;
-        run.uuid = Uuid::from_u128(run.uuid.as_u128().wrapping_sub(self.want.is_undo().into()));
-        Some(Self { run, version, want, ..self.clone() })
+        run.uuid = Uuid::from_u128(run.uuid.as_u128().wrapping_sub(self.command.is_undo().into()));
+        Some(Self { run, version, command: want, ..self.clone() })
     }
 
-    fn undisguised(mut self) -> Self {
-        let read = (self.version >> VERSION_BITS, self.want);
-        if let Some((want, ..)) = DISGUISES.into_iter().find(|it| (it.1, it.2) == read) {
+    fn decode_legacy(mut self) -> Self {
+        let read = (self.version >> VERSION_BITS, self.command);
+        if let Some((want, ..)) = LEGACY_ENCODINGS.into_iter().find(|it| (it.1, it.2) == read) {
             let uuid = self.run.uuid.as_u128().wrapping_add(want.is_undo().into());
-            (self.want, self.run.uuid) = (want, Uuid::from_u128(uuid));
+            (self.command, self.run.uuid) = (want, Uuid::from_u128(uuid));
             self.version &= (1 << VERSION_BITS) - 1;
         }
         self
     }
 }
 
-impl Serialize for Desired {
+impl Serialize for DesiredState {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        Self::serialize(self.disguised().as_ref().unwrap_or(self), serializer)
+        Self::serialize(self.to_legacy().as_ref().unwrap_or(self), serializer)
     }
 }
 
-impl<'de> Deserialize<'de> for Desired {
+impl<'de> Deserialize<'de> for DesiredState {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::deserialize(deserializer).map(Self::undisguised)
+        Self::deserialize(deserializer).map(Self::decode_legacy)
     }
 }
 
@@ -192,15 +193,15 @@ mod tests {
     use super::*;
     use crate::ids::{Name, NodeId, RunId, SessionId};
 
-    fn desired(uuid: u128, version: u64, want: Want) -> Desired {
+    fn desired(uuid: u128, version: u64, want: RunCommand) -> DesiredState {
         let writer = SessionId::new(NodeId::new("a").unwrap(), Uuid::nil());
         let run = RunId { number: 1, uuid: Uuid::from_u128(uuid) };
-        Desired {
+        DesiredState {
             name: Name::new("t").unwrap(),
             run,
             version,
             writer,
-            want,
+            command: want,
             log: Default::default(),
             pauses: Default::default(),
             failure: None,
@@ -209,18 +210,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_disguised_command_is_read_back(uuid: u128, version in 0..1u64 << 52, at in 0..3usize) {
-            let command = desired(uuid, version, DISGUISES[at].0);
-            prop_assert_eq!(command.disguised().unwrap().undisguised(), command);
+        fn a_command_survives_its_legacy_encoding(uuid: u128, version in 0..1u64 << 52, at in 0..3usize) {
+            let command = desired(uuid, version, LEGACY_ENCODINGS[at].0);
+            prop_assert_eq!(command.to_legacy().unwrap().decode_legacy(), command);
         }
 
         #[test]
         fn on_an_older_node_an_undo_replaces_every_cancel_of_its_run_and_none_of_the_next(
             uuid in 1..u128::MAX, version: u64,
         ) {
-            let undo = desired(uuid, 1, Want::Undo).disguised().unwrap();
-            let mut cancel = desired(uuid, version, Want::Cancel);
-            prop_assert!(undo.replaces(&cancel) && undo.run != cancel.run && undo.want == Want::Run);
+            let undo = desired(uuid, 1, RunCommand::Undo).to_legacy().unwrap();
+            let mut cancel = desired(uuid, version, RunCommand::Cancel);
+            prop_assert!(undo.replaces(&cancel) && undo.run != cancel.run && undo.command == RunCommand::Run);
             cancel.run.number += 1;
             prop_assert!(cancel.replaces(&undo));
         }

@@ -6,12 +6,12 @@ use super::claim::Claim;
 use super::claims::Claims;
 use super::ids::{Name, SessionId};
 use super::lease::Epoch;
-use super::published::Published;
+use super::published::ClaimIndex;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct View {
     names: BTreeMap<Name, Claims>,
-    published: Published,
+    published: ClaimIndex,
 }
 
 impl View {
@@ -23,7 +23,7 @@ impl View {
     /// Applies a header's releases. Returns the names whose claims have changed.
     pub fn release(&mut self, session: &SessionId, watermark: u64, listed: &[u64]) -> Vec<Name> {
         let mut names = self.published.release(session, watermark, listed);
-        names.retain(|name| self.names.get_mut(name).is_some_and(|c| c.told_released(session)));
+        names.retain(|name| self.names.get_mut(name).is_some_and(|c| c.mark_released(session)));
         names
     }
 

@@ -1,6 +1,6 @@
 //! An auction with a deadline, spectators, and an order for the winner.
 //!
-//! `cargo run -p handover --example auction [SECONDS]` starts a web node and two workers in one
+//! `cargo run -p handover --example auction [BUCKET_SECONDS]` starts a web node and two workers in one
 //! process, and prints how to bid and to watch. After the first bid, it stops the auction's worker.
 
 #![allow(unreachable_pub, reason = "a program has no callers")]

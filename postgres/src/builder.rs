@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::future::ready;
 
-use crate::connection::{Dialer, PATIENCE, Source, within};
+use crate::connection::{Dialer, START_TIMEOUT, Source, within};
 use crate::{Error, Postgres, Schema, Settings, migration};
 
 /// The settings of a [`Postgres`] store. Call [`PostgresBuilder::connect`] to open the store.
@@ -63,11 +63,11 @@ impl PostgresBuilder {
     /// The same as for [`Postgres::connect`].
     pub async fn connect(self) -> Result<Postgres, Error> {
         let dialer = Dialer::new(self.source, self.schema);
-        let mut connection = within(PATIENCE * 2, Box::pin(dialer.connect_first())).await?;
+        let mut connection = within(START_TIMEOUT * 2, Box::pin(dialer.connect_first())).await?;
         let explain = |error: Error| error.of_schema(&dialer.schema);
         let migration = migration::migrate(&connection.client, &dialer.schema);
         connection.without_pings(migration).await.map_err(explain)?;
-        within(PATIENCE, dialer.check_generation(&mut connection)).await.map_err(explain)?;
+        within(START_TIMEOUT, dialer.check_generation(&mut connection)).await.map_err(explain)?;
         Ok(Postgres::new(dialer))
     }
 }

@@ -26,7 +26,7 @@ pub(crate) const SQL: &str = "
 const CACHED_STAGES: &str = "select stage from handover.counted order by stage = 'finished'";
 /// No command changes a finished run.
 const RECOUNT: &str = "select handover.recount($1, $2 and $1 <> 'finished')";
-const PATIENCE: Duration = Duration::from_secs(120);
+const RECOUNT_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) fn count(row: &Row) -> Result<Count, Unreadable> {
     let number = |column| Ok::<usize, Unreadable>(row.try_get::<_, i64>(column)?.try_into()?);
@@ -54,7 +54,7 @@ impl Recounter {
             loop {
                 requests.notified().await;
                 let recount = recount(&line, &dialer, forced.swap(false, Ordering::Relaxed));
-                if let Err(error) = within(PATIENCE, recount).await {
+                if let Err(error) = within(RECOUNT_TIMEOUT, recount).await {
                     tracing::debug!(target: "handover::store", "the counts were not renewed: {error}");
                 }
             }

@@ -21,7 +21,7 @@ use crate::writes::Batch;
 /// The source of a piece that begins with the first literal byte.
 const LITERALS: i64 = 1 << 32;
 /// A base is forgotten when its task stops here, and otherwise after one to two of these periods.
-const MAX_IDLE: Duration = Duration::from_secs(24 * 3600);
+const BASE_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// The last large checkpoint of each task that this node holds.
 pub(crate) struct Bases {
@@ -111,9 +111,9 @@ impl Bases {
 
 impl Known {
     fn insert(&mut self, name: &str, base: Base) {
-        if self.swept.elapsed() >= MAX_IDLE {
+        if self.swept.elapsed() >= BASE_TTL {
             self.swept = Instant::now();
-            self.bases.retain(|_, base| base.since.elapsed() < MAX_IDLE);
+            self.bases.retain(|_, base| base.since.elapsed() < BASE_TTL);
         }
         self.bases.insert(name.to_owned(), Arc::new(base));
     }

@@ -13,8 +13,8 @@ use tokio::time::Instant;
 /// A search that reads fewer dead entries costs less than the rest of its poll.
 const MANY_DEAD: u64 = 5000;
 /// This is about twenty times the cost of reading one dead entry.
-const PAUSE_PER_DEAD: Duration = Duration::from_micros(4);
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+const DELAY_PER_DEAD_ENTRY: Duration = Duration::from_micros(4);
+const MAX_DELAY: Duration = Duration::from_secs(2);
 /// Transactions commit in another order than they draw numbers, so a search begins a little earlier.
 const OVERLAP: i64 = 500;
 
@@ -41,8 +41,7 @@ impl Floors {
     }
 
     pub(crate) fn note_full_search(&mut self, dead: u64) {
-        let pause = PAUSE_PER_DEAD.saturating_mul(dead.try_into().unwrap_or(u32::MAX));
-        self.next_full_search =
-            (dead >= MANY_DEAD).then(|| Instant::now() + pause.min(LONGEST_PAUSE));
+        let pause = DELAY_PER_DEAD_ENTRY.saturating_mul(dead.try_into().unwrap_or(u32::MAX));
+        self.next_full_search = (dead >= MANY_DEAD).then(|| Instant::now() + pause.min(MAX_DELAY));
     }
 }

@@ -107,7 +107,7 @@ pub(crate) fn state(name: &str) -> Result<State, Unreadable> {
 pub(crate) struct SlowListings(Mutex<VecDeque<(Filter, Listing, Instant)>>);
 
 impl SlowListings {
-    const SLOW: Duration = Duration::from_millis(200);
+    const SLOW_QUERY_THRESHOLD: Duration = Duration::from_millis(200);
     const CAPACITY: usize = 8;
 
     pub(crate) fn get(&self, filter: &Filter) -> Option<Listing> {
@@ -122,7 +122,7 @@ impl SlowListings {
 
     /// Keeps a slow listing for twenty times its duration, up to a minute.
     pub(crate) fn note(&self, filter: &Filter, listing: &Listing, took: Duration) {
-        if took >= Self::SLOW && listing.total > EXACT_TOTAL {
+        if took >= Self::SLOW_QUERY_THRESHOLD && listing.total > EXACT_TOTAL {
             let expires = Instant::now() + (took * 20).min(Duration::from_secs(60));
             let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             kept.truncate(Self::CAPACITY - 1);

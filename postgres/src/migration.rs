@@ -5,11 +5,11 @@ use std::time::Duration;
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
-use crate::connection::{PATIENCE, within};
+use crate::connection::{START_TIMEOUT, within};
 use crate::{Error, Schema};
 
 /// One migration may build indexes for millions of rows.
-const MIGRATION_PATIENCE: Duration = Duration::from_secs(600);
+const MIGRATION_TIMEOUT: Duration = Duration::from_secs(600);
 /// Overrides the defaults of the server and of the role. With the lock, a node whose migration fails
 /// because another node was first is sure to see that node's tables.
 const SETTINGS: &str = "set transaction isolation level read committed;
@@ -28,7 +28,7 @@ const VERSIONS: &str = "with defaults (name, value) as (
 /// Changes nothing, and needs no right to, if the schema has this build's version or a newer one.
 pub(crate) async fn migrate(client: &Client, schema: &Schema) -> Result<(), Error> {
     let encoding = client.query_typed("show server_encoding", &[]);
-    let encoding = within(PATIENCE, async { Ok(encoding.await?) }).await?;
+    let encoding = within(START_TIMEOUT, async { Ok(encoding.await?) }).await?;
     let encoding: String =
         encoding.first().map(|row| row.try_get(0)).transpose()?.unwrap_or_default();
     // One name or error that the encoding lacks would fail each batch that it is in, for ever.
@@ -38,7 +38,7 @@ pub(crate) async fn migrate(client: &Client, schema: &Schema) -> Result<(), Erro
     let migrations = schema.migrations();
     let knows = migrations.len() as i32;
     loop {
-        let (version, needs) = within(PATIENCE, versions(client, schema)).await?;
+        let (version, needs) = within(START_TIMEOUT, versions(client, schema)).await?;
         if needs > knows {
             return Err(Error::NewerSchema { needs, knows });
         }
@@ -49,8 +49,8 @@ pub(crate) async fn migrate(client: &Client, schema: &Schema) -> Result<(), Erro
         // version 3 gives it. Of nodes that start at once, all but the first fail.
         let sql = format!("{SETTINGS}\n{}", migrations[version.max(0) as usize..].join("\n"));
         let migration = async { Ok(client.batch_execute(&sql).await?) };
-        if let Err(error) = within(MIGRATION_PATIENCE, migration).await {
-            if within(PATIENCE, versions(client, schema)).await?.0 == version {
+        if let Err(error) = within(MIGRATION_TIMEOUT, migration).await {
+            if within(START_TIMEOUT, versions(client, schema)).await?.0 == version {
                 return Err(error);
             }
         } else {

@@ -53,10 +53,10 @@ pub use self::served::Served;
 pub use self::times::{Missed, Times};
 
 /// A schedule reads the clock at least this often, because the clock may have been set.
-const LOOK: Duration = Duration::from_secs(30);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// The delay while all nodes are full, or while the clock is behind and may be corrected at any
 /// moment.
-const SOON: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Why a schedule is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -256,7 +256,7 @@ impl Schedule {
         match (self.start)(cx.node()?, run_name(name, time.timestamp()), &time).await {
             Err(RunError::Full | RunError::QueueFull) => {
                 cx.note(format!("the run of {time} waits for a node with capacity"));
-                return Ok(Some(SOON));
+                return Ok(Some(RETRY_DELAY));
             }
             started => started?,
         }
@@ -280,7 +280,7 @@ impl Schedule {
         // Runs would pile up during the pause, and all start at its end, whatever `Missed` says.
         if served.is_due(times, now.as_second()) && self.is_kind_paused(&cx.node()?) {
             cx.note(format!("a run is due, but the kind {} is paused", self.kind));
-            return Ok(Some(SOON));
+            return Ok(Some(RETRY_DELAY));
         }
         match served.advance(times, now.as_second()) {
             Next::Commit => {}
@@ -298,17 +298,18 @@ impl Schedule {
                 cx.note(
                     "the cron expression matches no future time: change the expression, or cancel the task",
                 );
-                return Ok(Some(LOOK));
+                return Ok(Some(MAX_POLL_INTERVAL));
             }
             Next::Wait(Some(time)) => {
                 let time = times.local(time)?;
-                let (mut note, mut look) = (format!("the next run is at {time}"), LOOK);
+                let (mut note, mut look) =
+                    (format!("the next run is at {time}"), MAX_POLL_INTERVAL);
                 if let Some(until) = served.ahead_of(now.as_second()) {
                     let until = times.local(until)?;
                     note += &format!(
                         "; this node's clock is before {until}, which the schedule has already handled"
                     );
-                    look = SOON;
+                    look = RETRY_DELAY;
                 }
                 cx.note(note);
                 return Ok(Some(now.duration_until(time.timestamp()).unsigned_abs().min(look)));

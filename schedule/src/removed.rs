@@ -9,13 +9,13 @@ use handover::{Cx, Node, NodeState, Result, RunError, Step, Task, TaskState, Wea
 use jiff::Timestamp;
 use tokio::time::{sleep, timeout};
 
-use crate::{LOOK, SOON, Schedules, Served, task_name};
+use crate::{MAX_POLL_INTERVAL, RETRY_DELAY, Schedules, Served, task_name};
 
 /// The task of a removed schedule stays at least this long, so that a node that restarts can still
 /// take it.
-const GRACE: Duration = Duration::from_secs(10);
+const REMOVAL_GRACE: Duration = Duration::from_secs(10);
 /// A step waits only briefly for a move, because the move completes after the step.
-const ASKING: Duration = Duration::from_millis(100);
+const MOVE_TIMEOUT: Duration = Duration::from_millis(100);
 
 const LACKS: &str = "this build lacks the schedule; the task ends unless another node has it";
 
@@ -33,11 +33,11 @@ pub(crate) async fn check_known(node: &Node, name: &str) -> Result<(), RunError>
                 Some(TaskState::Finished) => return true,
                 Some(TaskState::Paused | TaskState::Parked | TaskState::Cancelled) => return false,
                 _ if !note.is_empty() && note != LACKS => return false,
-                _ => sleep(ASKING).await,
+                _ => sleep(MOVE_TIMEOUT).await,
             }
         }
     };
-    match timeout(GRACE * 3, has_ended).await {
+    match timeout(REMOVAL_GRACE * 3, has_ended).await {
         Ok(true) => Err(RunError::UnknownSchedule(name.to_owned())),
         _ => Ok(()),
     }
@@ -63,7 +63,7 @@ pub(crate) async fn step(
     served.visited.push(node.session().nonce.as_u64_pair().1);
     peers.retain(|peer| !served.visited.contains(&peer.session.nonce.as_u64_pair().1));
 
-    if peers.is_empty() && served.removed_for(now.as_second()) >= GRACE {
+    if peers.is_empty() && served.removed_for(now.as_second()) >= REMOVAL_GRACE {
         tracing::info!(target: "handover::schedule", name, "no node has this schedule any more, so its task ends");
         return Ok(Step::Done(()));
     }
@@ -71,16 +71,16 @@ pub(crate) async fn step(
     // A node may refuse, so each look asks another one.
     if let Some(turn) = (now.as_second().unsigned_abs() as usize).checked_rem(peers.len()) {
         let task = node.get::<Schedules>(cx.name());
-        let _ = timeout(ASKING, task.move_to(peers[turn].session.node.as_str())).await;
+        let _ = timeout(MOVE_TIMEOUT, task.move_to(peers[turn].session.node.as_str())).await;
     }
-    Ok(Step::Wait(SOON))
+    Ok(Step::Wait(RETRY_DELAY))
 }
 
 /// Restarts the tasks of this node's schedules that have ended as removed, because their node did
 /// not know of this one. A cancelled task stays cancelled. Returns when the node has ended.
 pub(crate) async fn restart_ended(node: WeakNode, names: Vec<String>) {
     loop {
-        sleep(LOOK).await;
+        sleep(MAX_POLL_INTERVAL).await;
         let Some(node) = node.upgrade() else { return };
         if node.ping().await.is_err() {
             return;

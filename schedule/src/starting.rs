@@ -6,7 +6,7 @@ use handover::for_admin::Backoff;
 use handover::{Node, RunError, WeakNode};
 use tokio::time::{sleep, timeout};
 
-use crate::{LOOK, SOON, Schedules, removed, task_name};
+use crate::{MAX_POLL_INTERVAL, RETRY_DELAY, Schedules, removed, task_name};
 
 /// A seed that is up answers within this time.
 const SEED_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,10 +26,10 @@ pub(crate) async fn start_soon(node: &Node, names: &[String]) -> Result<bool, Ru
 /// has one of the schedules.
 pub(crate) async fn start_later(node: &WeakNode, names: &[String]) -> bool {
     tracing::info!(target: "handover::schedule", "the schedules start once the cluster can be reached");
-    let mut backoff = Backoff::new(SOON, LOOK);
+    let mut backoff = Backoff::new(RETRY_DELAY, MAX_POLL_INTERVAL);
     // The node ends with its last handle, so none is held for long.
     while let Some(node) = node.upgrade() {
-        if timeout(SOON, node.wait_ready()).await.is_err() {
+        if timeout(RETRY_DELAY, node.wait_ready()).await.is_err() {
             continue;
         }
         match start(&node, names).await {

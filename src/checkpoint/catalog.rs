@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{StoreError, Write};
 use crate::rules::branch::{Admission, Branches, Header, Position};
-use crate::rules::claim::{Claim, Desired, Phase, Spec};
+use crate::rules::claim::{Claim, DesiredState, Phase, Spec};
 use crate::rules::ids::{Name, RunId, SessionId};
 use crate::rules::stored::{StoredDeaths, StoredEnd, StoredRun};
 
@@ -24,7 +24,7 @@ pub(super) struct Run {
     pub(super) heads: Branches,
     /// The checkpoint before a branch's newest, by the newest.
     pub(super) spares: BTreeMap<CheckpointKey, Header>,
-    pub(super) desired: Option<Box<Desired>>,
+    pub(super) command: Option<Box<DesiredState>>,
     /// None if there is nothing to say, as for nearly every run.
     deaths: Option<Box<StoredDeaths>>,
     pub(super) end: Option<(Box<StoredEnd>, bool)>,
@@ -38,7 +38,7 @@ impl Run {
             spec,
             heads: Branches::default(),
             spares: BTreeMap::new(),
-            desired: None,
+            command: None,
             deaths: None,
             end: None,
             damaged: false,
@@ -155,7 +155,7 @@ impl Catalog {
                 spec: run.spec.clone(),
                 checkpoints: run.heads.iter().cloned().collect(),
                 damaged: run.damaged,
-                desired: run.desired.as_deref().cloned(),
+                desired: run.command.as_deref().cloned(),
                 deaths: run.deaths(),
                 end: run.end.clone().map(|(end, output)| (*end, output)),
             })
@@ -167,7 +167,7 @@ impl Catalog {
     pub(super) fn plan(&mut self, write: &Write) -> Result<Plan, StoreError> {
         match write {
             Write::Put { spec, header, .. } => self.put(spec, header),
-            Write::Run { spec, desired, deaths } => Ok(self.keep(spec, desired.as_ref(), deaths)),
+            Write::Run { spec, command, deaths } => Ok(self.keep(spec, command.as_ref(), deaths)),
             Write::End { end, spec, output } => self.end(end, spec, output.is_some()),
             Write::Archive { .. } => Ok(Plan::default()),
             Write::DropOutput { name, run } => {
@@ -222,15 +222,15 @@ impl Catalog {
         Ok(plan)
     }
 
-    fn keep(&mut self, spec: &Spec, desired: Option<&Desired>, deaths: &StoredDeaths) -> Plan {
+    fn keep(&mut self, spec: &Spec, command: Option<&DesiredState>, deaths: &StoredDeaths) -> Plan {
         let run_key = (spec.name.clone(), spec.run);
         let known = self.runs.get(&run_key);
-        let same = |run: &Run| run.desired.as_deref() == desired && run.deaths() == *deaths;
+        let same = |run: &Run| run.command.as_deref() == command && run.deaths() == *deaths;
         if known.is_some_and(|run| run.end.is_some() || same(run)) {
             return Plan::default();
         }
         let run = self.runs.entry(run_key).or_insert_with(|| Box::new(Run::new(spec.clone())));
-        run.desired = desired.cloned().map(Box::new);
+        run.command = command.cloned().map(Box::new);
         run.set_deaths(deaths.clone());
         Plan { record: Change::Write, ..Plan::default() }
     }
@@ -271,7 +271,7 @@ impl Catalog {
             ..Plan::default()
         };
         plan.everything = claim.phase != Phase::Failed;
-        run.desired = None;
+        run.command = None;
         run.deaths = None;
         run.end = Some((Box::new(end.clone()), output || kept));
         Ok(plan)

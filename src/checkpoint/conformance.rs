@@ -10,7 +10,7 @@ use proptest::test_runner::TestRunner;
 use super::testing::{end, forked, header, name, position, put, put_as, run, session, spec, state};
 use super::{CheckpointStore, FrameError, StoreError, Write};
 use crate::rules::branch::{Branches, Header};
-use crate::rules::claim::{Desired, Phase, Want};
+use crate::rules::claim::{DesiredState, Phase, RunCommand};
 use crate::rules::limits;
 use crate::rules::stored::{StoredDeaths, StoredRun};
 
@@ -30,7 +30,7 @@ pub(crate) fn all(fresh: Fresh<'_>) {
     a_failure_spares_what_a_higher_epoch_wrote(fresh);
     an_output_can_go_and_the_tombstone_stays(fresh);
     an_output_is_given_up_for_no_end_without_one(fresh);
-    a_run_is_kept_before_its_first_checkpoint_with_what_is_wanted(fresh);
+    a_run_is_kept_with_its_command_before_its_first_checkpoint(fresh);
     branches_are_discarded_by_their_newest(fresh);
     what_is_no_checkpoint_is_refused(fresh);
     a_refused_write_leaves_the_batch_alone(fresh);
@@ -269,31 +269,34 @@ fn an_output_can_go_and_the_tombstone_stays(fresh: Fresh<'_>) {
     assert_eq!(store.runs(), Ok(vec![]));
 }
 
-fn a_run_is_kept_before_its_first_checkpoint_with_what_is_wanted(fresh: Fresh<'_>) {
+fn a_run_is_kept_with_its_command_before_its_first_checkpoint(fresh: Fresh<'_>) {
     let store = fresh();
-    let order = |version, want| Desired {
+    let state_of = |version, command| DesiredState {
         name: name("a"),
         run: run(1),
         version,
         writer: session("w"),
-        want,
+        command,
         log: Default::default(),
         pauses: Default::default(),
         failure: None,
     };
-    let keep =
-        |desired| Write::Run { spec: spec("a", 1), desired, deaths: StoredDeaths::default() };
+    let keep = |desired_state| Write::Run {
+        spec: spec("a", 1),
+        command: desired_state,
+        deaths: StoredDeaths::default(),
+    };
     store.write(keep(None)).unwrap();
     assert_eq!(store.runs().unwrap().len(), 1);
-    store.write(keep(Some(order(1, Want::Pause)))).unwrap();
+    store.write(keep(Some(state_of(1, RunCommand::Pause)))).unwrap();
     store.write(put("a", 3, 1, &state(1, 50))).unwrap();
     let listed = store.runs().unwrap();
-    assert_eq!(listed[0].desired, Some(order(1, Want::Pause)));
+    assert_eq!(listed[0].desired, Some(state_of(1, RunCommand::Pause)));
     assert_eq!(listed[0].checkpoints.len(), 1);
-    store.write(keep(Some(order(2, Want::Run)))).unwrap();
-    assert_eq!(store.runs().unwrap()[0].desired, Some(order(2, Want::Run)));
+    store.write(keep(Some(state_of(2, RunCommand::Run)))).unwrap();
+    assert_eq!(store.runs().unwrap()[0].desired, Some(state_of(2, RunCommand::Run)));
     store.write(finished("a", 5, None)).unwrap();
-    store.write(keep(Some(order(3, Want::Pause)))).unwrap();
+    store.write(keep(Some(state_of(3, RunCommand::Pause)))).unwrap();
     let listed = store.runs().unwrap();
     assert!(listed[0].end.is_some() && listed[0].desired.is_none(), "it has ended");
 }

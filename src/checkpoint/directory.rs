@@ -421,7 +421,7 @@ fn parse(body: &[u8]) -> Result<Identity, FrameError> {
 /// Replaces the identity file in one step: after a crash it is the old or the new one.
 fn write(path: &Path, identity: &Identity) -> io::Result<()> {
     let body = rmp_serde::to_vec_named(identity).map_err(io::Error::other)?;
-    let bytes = FORMAT.seal(&[], &body).map_err(io::Error::other)?;
+    let bytes = FORMAT.encode(&[], &body).map_err(io::Error::other)?;
     let new = path.join("identity.new");
     let mut file = File::create(&new)?;
     file.write_all(&bytes)?;

@@ -38,7 +38,7 @@ pub(crate) fn encode(header: &Header, state: &[u8]) -> Result<Vec<u8>, FrameErro
     check(header, state)?;
     let header = rmp_serde::to_vec_named(header)
         .map_err(|_| FrameError::Corrupt("its header cannot be encoded"))?;
-    FORMAT.seal(&header, state)
+    FORMAT.encode(&header, state)
 }
 
 /// Unwraps a checkpoint. The state shares the memory of `bytes`.
@@ -136,8 +136,8 @@ mod tests {
     #[test]
     fn every_truncation_is_detected() {
         for len in 0..GOLDEN.len() {
-            let cut = Bytes::copy_from_slice(&GOLDEN[..len]);
-            match decode(&cut) {
+            let truncated = Bytes::copy_from_slice(&GOLDEN[..len]);
+            match decode(&truncated) {
                 Err(FrameError::Truncated { found, expected }) if found < expected => {}
                 other => panic!("cut to {len} bytes: {other:?}"),
             }
@@ -171,7 +171,7 @@ mod tests {
             added: vec!["unknown here".into()],
         })
         .unwrap();
-        let bytes = FORMAT.seal(&newer, &state).unwrap();
+        let bytes = FORMAT.encode(&newer, &state).unwrap();
         assert_eq!(decode(&bytes.into()), Ok((header, state)));
     }
 
@@ -180,7 +180,7 @@ mod tests {
         let (header, _) = golden();
         assert!(matches!(encode(&header, b"another"), Err(FrameError::Corrupt(_))));
         let packed = rmp_serde::to_vec_named(&header).unwrap();
-        let bytes = FORMAT.seal(&packed, b"another").unwrap();
+        let bytes = FORMAT.encode(&packed, b"another").unwrap();
         assert!(matches!(decode(&bytes.into()), Err(FrameError::Corrupt(_))));
     }
 

@@ -70,7 +70,7 @@ impl Format {
     ///
     /// # Errors
     /// [`FrameError::TooLarge`]; nothing is allocated then.
-    pub(crate) fn seal(&self, header: &[u8], body: &[u8]) -> Result<Vec<u8>, FrameError> {
+    pub(crate) fn encode(&self, header: &[u8], body: &[u8]) -> Result<Vec<u8>, FrameError> {
         self.check(header.len() as u64, body.len() as u64)?;
         let mut bytes = Vec::with_capacity(FIXED + header.len() + body.len() + CHECKSUM);
         bytes.extend_from_slice(&self.magic);
@@ -97,14 +97,14 @@ impl Format {
         if *magic != self.magic {
             return Err(FrameError::Foreign);
         }
-        let Some((sealed, stored)) = bytes.split_last_chunk::<CHECKSUM>() else {
+        let Some((covered, stored)) = bytes.split_last_chunk::<CHECKSUM>() else {
             return Err(too_short);
         };
         let Some((version, rest)) = rest.split_first_chunk::<2>() else {
             return Err(too_short);
         };
         let version = u16::from_be_bytes(*version);
-        let intact = checksum(sealed) == *stored;
+        let intact = checksum(covered) == *stored;
         if version != self.version {
             // Only an intact record can be believed to be of another version.
             return Err(match intact {
@@ -126,8 +126,8 @@ impl Format {
         let expected =
             body_len.saturating_add(header_len).saturating_add((FIXED + CHECKSUM) as u64);
         if !intact {
-            let cut = expected > found && self.check(header_len, body_len).is_ok();
-            return Err(match cut {
+            let is_truncated = expected > found && self.check(header_len, body_len).is_ok();
+            return Err(match is_truncated {
                 true => FrameError::Truncated { found, expected },
                 false => FrameError::Corrupt("its checksum does not match"),
             });
@@ -136,7 +136,7 @@ impl Format {
         if expected != found {
             return Err(FrameError::Corrupt("its lengths do not add up"));
         }
-        sealed
+        covered
             .get(FIXED..)
             .and_then(|parts| parts.split_at_checked(header_len as usize))
             .ok_or(too_short)
@@ -185,7 +185,7 @@ mod tests {
     const FORMAT: Format = Format { magic: *b"TEST", version: 2, max_header: 100, max_body: 1000 };
 
     /// With a checksum that matches, as only a writer with other rules could have made it.
-    fn resealed(mut bytes: Vec<u8>) -> Vec<u8> {
+    fn with_new_checksum(mut bytes: Vec<u8>) -> Vec<u8> {
         bytes.truncate(bytes.len() - CHECKSUM);
         let checksum = checksum(&bytes);
         bytes.extend_from_slice(&checksum);
@@ -194,11 +194,11 @@ mod tests {
 
     #[test]
     fn a_newer_version_is_told_from_damage() {
-        let mut bytes = FORMAT.seal(b"head", b"body").unwrap();
+        let mut bytes = FORMAT.encode(b"head", b"body").unwrap();
         bytes[5] = 3;
         assert_eq!(FORMAT.open(&bytes), Err(FrameError::Corrupt("its checksum does not match")));
         assert_eq!(
-            FORMAT.open(&resealed(bytes)),
+            FORMAT.open(&with_new_checksum(bytes)),
             Err(FrameError::NewerFormat { found: 3, supported: 2 })
         );
     }
@@ -206,31 +206,31 @@ mod tests {
     #[test]
     fn a_foreign_record_is_named_as_such() {
         let other = Format { magic: *b"TSET", ..FORMAT };
-        let bytes = other.seal(b"head", b"body").unwrap();
+        let bytes = other.encode(b"head", b"body").unwrap();
         assert_eq!(FORMAT.open(&bytes), Err(FrameError::Foreign));
     }
 
     #[test]
     fn parts_over_their_limit_are_refused_both_ways() {
         assert!(matches!(
-            FORMAT.seal(&[0; 101], b""),
+            FORMAT.encode(&[0; 101], b""),
             Err(FrameError::TooLarge { what: "header", .. })
         ));
         assert!(matches!(
-            FORMAT.seal(b"", &[0; 1001]),
+            FORMAT.encode(b"", &[0; 1001]),
             Err(FrameError::TooLarge { what: "body", .. })
         ));
         let generous = Format { max_body: 5000, ..FORMAT };
-        let bytes = generous.seal(b"", &[0; 1001]).unwrap();
+        let bytes = generous.encode(b"", &[0; 1001]).unwrap();
         assert!(matches!(FORMAT.open(&bytes), Err(FrameError::TooLarge { what: "body", .. })));
     }
 
     #[test]
     fn lengths_that_lie_are_refused_even_under_a_valid_checksum() {
         for (at, value) in [(6, 0xff), (9, 5), (10, 0xff), (17, 5), (17, 3)] {
-            let mut bytes = FORMAT.seal(b"head", b"body").unwrap();
+            let mut bytes = FORMAT.encode(b"head", b"body").unwrap();
             bytes[at] = value;
-            let found = FORMAT.open(&resealed(bytes)).map(|_| ());
+            let found = FORMAT.open(&with_new_checksum(bytes)).map(|_| ());
             assert!(
                 matches!(found, Err(FrameError::TooLarge { .. } | FrameError::Corrupt(_))),
                 "byte {at}: {found:?}"
@@ -240,11 +240,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_sealed_opens(
+        fn an_encoded_frame_opens(
             header in prop::collection::vec(any::<u8>(), 0..=100),
             body in prop::collection::vec(any::<u8>(), 0..=1000),
         ) {
-            let bytes = FORMAT.seal(&header, &body).unwrap();
+            let bytes = FORMAT.encode(&header, &body).unwrap();
             prop_assert_eq!(FORMAT.open(&bytes), Ok((header.as_slice(), body.as_slice())));
         }
 

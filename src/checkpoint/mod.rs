@@ -33,7 +33,7 @@ use bytes::Bytes;
 
 use crate::rules::archive::{self, Archive};
 use crate::rules::branch::{Header, Position};
-use crate::rules::claim::{Desired, Spec};
+use crate::rules::claim::{DesiredState, Spec};
 use crate::rules::ids::{Name, RunId, SessionId};
 use crate::rules::stored::{StoredDeaths, StoredEnd, StoredRun};
 
@@ -126,7 +126,7 @@ pub(crate) enum Write {
         /// What it is.
         spec: Spec,
         /// What is wanted of it, if anything is.
-        desired: Option<Desired>,
+        command: Option<DesiredState>,
         /// The processes that are known to have died with it.
         deaths: StoredDeaths,
     },

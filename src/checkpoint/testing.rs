@@ -12,7 +12,7 @@ use crate::rules::claim::{Claim, Phase, Spec};
 use crate::rules::deaths::Deaths;
 use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
 use crate::rules::lease::Epoch;
-use crate::rules::mode::Terms;
+use crate::rules::mode::TakeoverTerms;
 use crate::rules::stored::StoredEnd;
 
 pub(crate) fn name(name: &str) -> Name {
@@ -90,23 +90,23 @@ pub(crate) fn claim(task: &str, epoch: u64, phase: Phase) -> Claim {
         run: run(1),
         epoch: Epoch(epoch),
         phase,
-        terms: Terms::available(Duration::from_secs(10)),
+        terms: TakeoverTerms::available(Duration::from_secs(10)),
         replicas: Vec::new(),
         floor: None,
         checkpointed: true,
         strikes: 0,
         deaths: Deaths::default(),
         note: String::new(),
-        heeded: 0,
+        parked_at_version: 0,
         expired: false,
-        unkept: false,
+        release_reported: false,
         resting: false,
-        waits: false,
-        lost: false,
-        cut: None,
-        unread: None,
-        failed: None,
-        retried: None,
+        mostly_waits: false,
+        state_lost: false,
+        interrupted_step: None,
+        unreadable_by: None,
+        failed_attempts: None,
+        retried_epoch: None,
     }
 }
 

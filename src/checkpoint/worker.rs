@@ -58,7 +58,7 @@ pub(crate) struct Answer<T> {
     /// Damage that the store came upon since it was last asked.
     pub(crate) damage: Vec<Damage>,
     /// What was read counts against the bound until the answer is dropped.
-    _room: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// The queue is full: the store cannot keep up. What was to be submitted is given back.
@@ -139,7 +139,7 @@ struct Job<T> {
     tag: T,
     request: Request,
     /// Held until the request is done.
-    room: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
 }
 
 impl<T: Send + 'static> StoreWorker<T> {
@@ -180,18 +180,18 @@ impl<T: Send + 'static> StoreWorker<T> {
                     tag,
                     reply: reply.unwrap_or(Reply::Written(Err(StoreError::Stopped))),
                     damage,
-                    _room: None,
+                    _permit: None,
                 });
                 Ok(())
             }
             Way::Queued { jobs, bytes, limit } => {
                 let weight = weight(&request).min(*limit) as u32;
-                let (Ok(slot), Ok(room)) =
+                let (Ok(slot), Ok(permit)) =
                     (jobs.try_reserve(), bytes.clone().try_acquire_many_owned(weight))
                 else {
                     return Err(QueueFull(tag, request));
                 };
-                slot.send(Job { tag, request, room });
+                slot.send(Job { tag, request, permit });
                 Ok(())
             }
         }
@@ -219,17 +219,17 @@ async fn drive<T: Send + 'static>(
         while !waiting.is_empty() {
             let group = next_group(&mut waiting);
             let mut tags = Vec::with_capacity(group.len());
-            let mut rooms = Vec::with_capacity(group.len());
+            let mut permits = Vec::with_capacity(group.len());
             let mut requests = Vec::with_capacity(group.len());
             for job in group {
                 tags.push(job.tag);
-                rooms.push(job.room);
+                permits.push(job.permit);
                 requests.push(job.request);
             }
             let stopped: Vec<Reply> = requests.iter().map(stopped).collect();
             let (done, mut damage) =
                 execution.run(store.clone(), requests).await.unwrap_or((stopped, Vec::new()));
-            drop(rooms);
+            drop(permits);
             for (tag, reply) in tags.into_iter().zip(done) {
                 let size = match &reply {
                     Reply::Loaded(Ok(Some((_, bytes)))) | Reply::Output(Ok(Some(bytes))) => {
@@ -238,10 +238,15 @@ async fn drive<T: Send + 'static>(
                     _ => 0,
                 };
                 let size = size.min(limit) as u32;
-                let room = reading.clone().acquire_many_owned(size).await.ok();
+                let permit = reading.clone().acquire_many_owned(size).await.ok();
                 // Nobody listens any more: what was submitted is done all the same.
                 let _ = replies
-                    .send(Answer { tag, reply, damage: std::mem::take(&mut damage), _room: room })
+                    .send(Answer {
+                        tag,
+                        reply,
+                        damage: std::mem::take(&mut damage),
+                        _permit: permit,
+                    })
                     .await;
             }
         }

@@ -23,7 +23,7 @@ use crate::rules::limits;
 use crate::task::Wait;
 
 /// This minimum keeps an item from failing in a busy loop.
-const MIN_DELAY: Duration = Duration::from_millis(1);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// One attempt. It yields the value for the journal, and the value for the caller.
 pub(super) type Attempt<'a, T> = BoxFuture<'a, Result<(Bytes, T)>>;
@@ -251,7 +251,7 @@ impl Engine {
         }
         let hash = xxh3_64(cx.effect_key(&item.path, attempt).as_bytes());
         let backoff = self.policy(item.options).delay(attempt, hash as f64 / u64::MAX as f64);
-        let delay = error.requested_delay().or(backoff).unwrap_or_default().max(MIN_DELAY);
+        let delay = error.requested_delay().or(backoff).unwrap_or_default().max(MIN_RETRY_DELAY);
         let is_requested = error.requested_delay().is_some();
         let text = limits::clipped(format!("step \"{}\": {error}", item.label), Claim::MAX_NOTE);
         if !is_requested {

@@ -22,12 +22,12 @@ pub(super) fn bounded(journal: &Journal) -> Option<Bytes> {
     let count = results.len();
     results.sort_by_key(|(at, (.., value))| (value.len() > SHORT, (count - 1 - at).min(*at)));
 
-    let (mut kept, mut room, mut missing) =
+    let (mut kept, mut space, mut missing) =
         (Journal::default(), FlowRecord::MAX_RESULTS - RESERVED, 0);
     for (_, (path, kind, value)) in results {
-        match room.checked_sub(path.len() + value.len() + ENTRY_BYTES) {
+        match space.checked_sub(path.len() + value.len() + ENTRY_BYTES) {
             Some(left) => {
-                room = left;
+                space = left;
                 kept.create(path, kind, Stage::Done(value.clone()), false);
             }
             None => missing += 1,

@@ -172,7 +172,7 @@ impl Engine {
         self.begin(&options, new).await;
         if is_announced {
             // The announcement keeps the flow's slot.
-            if self.cx().shared().seat.is_wanted() {
+            if self.cx().shared().slot_handle.is_contended() {
                 self.yield_with(Yield::Checkpoint).await;
             }
             while !self.announce(&[(&options.path, kind, &options)]).await {

@@ -13,11 +13,11 @@ use std::time::Duration;
 use crate::rules::time::Time;
 
 /// A pull counts as lost after this time, unless the round trip is longer.
-pub(super) const PATIENCE: Duration = Duration::from_millis(50);
+pub(super) const PULL_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Peers that are back are asked at once, so many in this time: each sends the same at first.
 const AT_ONCE: usize = 4;
-const WINDOW: Duration = Duration::from_millis(100);
+const RATE_WINDOW: Duration = Duration::from_millis(100);
 
 /// Replies in a row that bring a peer no nearer, after which rounds have to do: what is missing may be
 /// something that the engine does not take.
@@ -69,7 +69,7 @@ impl CatchUp {
     /// A peer is back after silence. Whether to gossip with it now; else its turn comes.
     pub(super) fn returned(&mut self, peer: SocketAddr, now: Time) -> bool {
         self.behind.insert(peer, Behind::UNKNOWN);
-        if now.since(self.window.0) > WINDOW {
+        if now.since(self.window.0) > RATE_WINDOW {
             self.window = (now, 0);
         }
         self.window.1 += 1;
@@ -105,7 +105,7 @@ impl CatchUp {
 
     /// Whom to gossip with now, if nobody's answer is waited for.
     pub(super) fn next(&mut self, now: Time) -> Option<SocketAddr> {
-        if self.pull.is_some_and(|(_, asked)| now.since(asked) < PATIENCE) {
+        if self.pull.is_some_and(|(_, asked)| now.since(asked) < PULL_TIMEOUT) {
             return None;
         }
         let next = self.wanted.pop_first();
@@ -113,7 +113,7 @@ impl CatchUp {
         next
     }
 
-    /// Whether anybody's answer is waited for: then `retry` is due every [`PATIENCE`].
+    /// Whether anybody's answer is waited for: then `retry` is due every [`PULL_TIMEOUT`].
     pub(super) fn is_waiting(&self) -> bool {
         let waiting = || self.behind.values().any(|behind| !behind.is_given_up());
         self.pull.is_some() || !self.wanted.is_empty() || waiting()
@@ -121,7 +121,7 @@ impl CatchUp {
 
     /// Peers that have not replied in time are wanted again.
     pub(super) fn retry(&mut self, now: Time) {
-        self.pull.take_if(|(_, asked)| now.since(*asked) >= PATIENCE);
+        self.pull.take_if(|(_, asked)| now.since(*asked) >= PULL_TIMEOUT);
         let pulled = self.pull.map(|(peer, _)| peer);
         let full = self.behind.len() > MOST_BEHIND;
         self.behind.retain(|peer, behind| {

@@ -414,7 +414,7 @@ pub(super) mod tests {
 
     impl Screen {
         /// The word of others.
-        fn hear(&mut self, message: &mut Vec<u8>, now: Time) -> Result<Vec<Shown>, Rejected> {
+        fn receive(&mut self, message: &mut Vec<u8>, now: Time) -> Result<Vec<Shown>, Rejected> {
             let somebody = SessionId::new(NodeId::new("somebody").unwrap(), Uuid::from_u128(1));
             self.check(message, &somebody, now).map(|screened| screened.shown)
         }
@@ -427,7 +427,7 @@ pub(super) mod tests {
         assert_eq!(parsed.serialize_to_vec(), original);
 
         let mut message = original.clone();
-        let shown = screen().hear(&mut message, at(1)).unwrap();
+        let shown = screen().receive(&mut message, at(1)).unwrap();
         assert_eq!(message, original);
         let versions: Vec<_> = shown.iter().map(|shown| shown.version).collect();
         assert_eq!(versions, [70, 80]);
@@ -436,12 +436,12 @@ pub(super) mod tests {
     #[test]
     fn a_forged_heartbeat_is_held_to_the_last_one() {
         let mut screen = screen();
-        screen.hear(&mut syn(&[(id("a", NOW), 7, 1)]), at(1)).unwrap();
+        screen.receive(&mut syn(&[(id("a", NOW), 7, 1)]), at(1)).unwrap();
         let mut forged = syn(&[(id("a", NOW), u64::MAX, 1)]);
-        screen.hear(&mut forged, at(2)).unwrap();
+        screen.receive(&mut forged, at(2)).unwrap();
         assert_eq!(forged, syn(&[(id("a", NOW), 7, 1)]));
         let mut honest = syn(&[(id("a", NOW), 20, 1)]);
-        screen.hear(&mut honest, at(3)).unwrap();
+        screen.receive(&mut honest, at(3)).unwrap();
         assert_eq!(honest, syn(&[(id("a", NOW), 20, 1)]));
     }
 
@@ -452,7 +452,7 @@ pub(super) mod tests {
             (id("b", NOW + 2 * GENERATION_SKEW), 7, 1),
             (id("c", NOW), u64::MAX, 1),
         ]);
-        let shown = screen().hear(&mut message, at(1)).unwrap();
+        let shown = screen().receive(&mut message, at(1)).unwrap();
         assert_eq!(shown.len(), 1);
         assert_eq!(message, syn(&[(id("a", NOW), 7, 1)]));
         assert!(ChitchatMessage::deserialize(&mut &message[..]).is_ok());
@@ -461,15 +461,15 @@ pub(super) mod tests {
     #[test]
     fn bad_ids_without_number_make_few_lines_in_the_log() {
         let lines = Lines::default();
-        let _every_place = crate::test_log::every_place_is_heard();
+        let _every_place = crate::test_log::keep_callsites_enabled();
         tracing::subscriber::with_default(lines.clone(), || {
             let mut screen = screen();
             let future: Vec<_> = (0..500).map(|i| (id(&format!("n{i}"), u64::MAX), 1, 1)).collect();
             for second in 1..=20 {
-                screen.hear(&mut syn(&future), at(second)).unwrap();
+                screen.receive(&mut syn(&future), at(second)).unwrap();
                 let entry = |i| (id(&format!("node-{i}/{i:0200x}"), NOW), second, 1);
                 let many: Vec<_> = (0..500).map(entry).collect();
-                screen.hear(&mut syn(&many), at(second)).unwrap();
+                screen.receive(&mut syn(&many), at(second)).unwrap();
             }
         });
         let lines = lines.0.load(Ordering::Relaxed);
@@ -484,7 +484,7 @@ pub(super) mod tests {
         let mut known = 0;
         for (id, ..) in &all {
             // The second time its heart has beaten.
-            let shown = |beats| screen.hear(&mut syn(&[(id.clone(), beats, 1)]), at(1)).unwrap();
+            let shown = |beats| screen.receive(&mut syn(&[(id.clone(), beats, 1)]), at(1)).unwrap();
             known += [1, 2].map(shown).concat().iter().any(|shown| shown.id == *id) as usize;
         }
         assert!(known > 400 && known < 1000, "{known}");
@@ -492,14 +492,14 @@ pub(super) mod tests {
         screen.retain(&BTreeSet::new(), at(2));
         assert_eq!(screen.bytes, 0);
         let mut message = syn(&all[1999..]);
-        assert_eq!(screen.hear(&mut message, at(3)).unwrap().len(), 1);
+        assert_eq!(screen.receive(&mut message, at(3)).unwrap().len(), 1);
     }
 
     /// One node among a hundred sees a deploy that replaces a thousand pods, each under a new id: one every 600 ms. Its
     /// peers gossip dead sessions for as long as the first release does.
     #[test]
     #[ignore = "slow"]
-    fn a_thousand_replaced_within_ten_minutes_leave_room_for_each_newcomer() {
+    fn a_thousand_nodes_replaced_within_ten_minutes_block_no_newcomer() {
         let pod = |number: u32| id(&format!("shop-7d9f8b6c5d-{number:05}/{number:032x}"), NOW);
         let timing = Timing::default();
         let every = Duration::from_millis(600);
@@ -514,7 +514,7 @@ pub(super) mod tests {
                 };
                 let entry = |number: u32| (pod(number), u64::from(1 + number.min(replaced)), 1);
                 let told: Vec<_> = among(timing.dead_node_grace / 2).map(entry).collect();
-                let shown = screen.hear(&mut syn(&told), now).unwrap();
+                let shown = screen.receive(&mut syn(&told), now).unwrap();
                 let is_shown = |number| shown.iter().any(|shown| shown.id == pod(number));
                 // Once its heart is known to beat.
                 assert!(replaced == joins_after || is_shown(replaced + 98), "after {replaced}");
@@ -531,7 +531,7 @@ pub(super) mod tests {
     fn the_dead_are_told_of_to_whoever_joins_as_long_as_there_are_few() {
         let mut screen = screen();
         let dead: Vec<_> = (0..200).map(|i| (id(&format!("n{i}/{i:032x}"), NOW), 7, 1)).collect();
-        assert_eq!(screen.hear(&mut syn(&dead), at(1)).unwrap().len(), 200);
+        assert_eq!(screen.receive(&mut syn(&dead), at(1)).unwrap().len(), 200);
     }
 
     #[test]
@@ -582,18 +582,18 @@ pub(super) mod tests {
             message.push(0);
             message
         };
-        assert_eq!(screen().hear(&mut ack(100), at(1)), Ok(Vec::new()));
-        assert_eq!(screen().hear(&mut ack(300), at(1)), Err(Rejected::Limit));
-        let mut cut = ack(3);
-        cut.truncate(12);
-        assert_eq!(screen().hear(&mut cut, at(1)), Err(Rejected::Malformed));
+        assert_eq!(screen().receive(&mut ack(100), at(1)), Ok(Vec::new()));
+        assert_eq!(screen().receive(&mut ack(300), at(1)), Err(Rejected::Limit));
+        let mut truncated = ack(3);
+        truncated.truncate(12);
+        assert_eq!(screen().receive(&mut truncated, at(1)), Err(Rejected::Malformed));
     }
 
     #[test]
-    fn a_node_whose_clock_was_behind_at_its_start_hears_others_once_it_is_set() {
+    fn a_node_whose_clock_was_behind_at_its_start_accepts_peers_once_it_is_set() {
         let mut screen = Screen::new(50_000, BEAT, 0, at(0));
         let shown = |screen: &mut Screen| {
-            screen.hear(&mut syn(&[(id("a", NOW), 7, 1)]), at(10)).unwrap().len()
+            screen.receive(&mut syn(&[(id("a", NOW), 7, 1)]), at(10)).unwrap().len()
         };
         assert_eq!(shown(&mut screen), 0);
         screen.set_clock(NOW, at(10));
@@ -608,7 +608,7 @@ pub(super) mod tests {
         let mut screen = screen();
         let mut later = syn(&[(id("a", NOW + 90 * GENERATION_SKEW), 7, 1)]);
         let ninety_days = at(90 * GENERATION_SKEW / 1000);
-        assert_eq!(screen.hear(&mut later, ninety_days).unwrap().len(), 1);
+        assert_eq!(screen.receive(&mut later, ninety_days).unwrap().len(), 1);
     }
 
     proptest! {
@@ -616,7 +616,7 @@ pub(super) mod tests {
         fn random_messages_never_panic(tail in proptest::collection::vec(any::<u8>(), 0..400)) {
             let mut message = vec![0x53, 0xb0, 0, 0];
             message.extend(tail);
-            let _ = screen().hear(&mut message, at(1));
+            let _ = screen().receive(&mut message, at(1));
         }
     }
 }

@@ -17,15 +17,15 @@ use crate::rules::time::Time;
 use super::declined::Declined;
 use super::digest::Shown;
 
-pub(super) const MAX_PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const MAX_SYN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A large answer needs this long to arrive, including its resent fragments.
-const IN_FLIGHT: Duration = Duration::from_millis(200);
+const LARGE_ANSWER_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Questions without an answer until somebody is told: some twenty seconds.
 const IN_VAIN: u32 = 20;
 
-const KEEP: Duration = Duration::from_secs(60);
+const IDLE_PEER_TTL: Duration = Duration::from_secs(60);
 
 /// A summary of the versions in a digest; heartbeats do not bear on what is answered.
 pub(super) fn versions(shown: &[Shown]) -> u64 {
@@ -86,7 +86,7 @@ impl Exchanges {
         let again = match exchange.asked {
             Some(asked) if now.since(asked.at) < exchange.patience => return Ask::NotNow,
             Some(_) => {
-                exchange.patience = (exchange.patience * 3 / 2).min(MAX_PATIENCE);
+                exchange.patience = (exchange.patience * 3 / 2).min(MAX_SYN_TIMEOUT);
                 exchange.unanswered = exchange.unanswered.saturating_add(1);
                 true
             }
@@ -112,7 +112,7 @@ impl Exchanges {
         let exchange = self.with(from, now);
         exchange.unanswered = 0;
         if let Some(Asked { at, again: false }) = exchange.asked.take() {
-            exchange.patience = (now.since(at) * 2).clamp(least, MAX_PATIENCE.max(least));
+            exchange.patience = (now.since(at) * 2).clamp(least, MAX_SYN_TIMEOUT.max(least));
         }
     }
 
@@ -142,15 +142,15 @@ impl Exchanges {
     pub(super) fn is_answered(&self, to: SocketAddr, versions: u64, now: Time) -> bool {
         self.peers.get(&to).is_some_and(|exchange| {
             exchange.large.is_some_and(|(answered, at)| {
-                answered == versions && now.since(at) < exchange.patience.max(IN_FLIGHT)
+                answered == versions && now.since(at) < exchange.patience.max(LARGE_ANSWER_TIMEOUT)
             })
         })
     }
 
     fn with(&mut self, peer: SocketAddr, now: Time) -> &mut Exchange {
-        if now.since(self.swept) > KEEP {
+        if now.since(self.swept) > IDLE_PEER_TTL {
             self.swept = now;
-            self.peers.retain(|_, exchange| now.since(exchange.used) <= KEEP);
+            self.peers.retain(|_, exchange| now.since(exchange.used) <= IDLE_PEER_TTL);
         }
         let exchange = self.peers.entry(peer).or_insert(Exchange {
             asked: None,

@@ -32,8 +32,8 @@ pub(super) const ASKS: u32 = 10;
 const DONE: usize = 32;
 
 /// Length of a fragment of a message, and how many there are.
-pub(super) fn split(total: usize, room: usize) -> (usize, usize) {
-    let count = total.div_ceil(room.max(1)).max(1);
+pub(super) fn split(total: usize, space: usize) -> (usize, usize) {
+    let count = total.div_ceil(space.max(1)).max(1);
     let chunk = total.div_ceil(count).max(1);
     (chunk, total.div_ceil(chunk).max(1))
 }
@@ -435,8 +435,8 @@ mod tests {
         }
         let whole = (1..).find_map(|ms| {
             let asks = reassembly.due(at(ms));
-            let heard = asks.into_iter().filter(|_| ms % 2 == 0);
-            let resends = heard.flat_map(|ask| kept.missing(ask.to, ask.message, &ask.bitmap));
+            let received = asks.into_iter().filter(|_| ms % 2 == 0);
+            let resends = received.flat_map(|ask| kept.missing(ask.to, ask.message, &ask.bitmap));
             let whole = resends.collect::<Vec<_>>().into_iter().find_map(|resend| {
                 let Resend { index, count, total, bytes } = resend;
                 let piece = Fragment { message: 1, index, count, total, bytes: &bytes };
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn forgotten_sessions_give_their_room_back() {
+    fn forgotten_sessions_free_their_memory() {
         let mut reassembly = Reassembly::new(1 << 20, 1 << 20);
         let text = text(5000);
         let piece = pieces(1, &text, split(text.len(), 1300)).next().unwrap();
@@ -532,9 +532,9 @@ mod tests {
         }
 
         #[test]
-        fn a_split_fits_and_covers(total in 1usize..70_000, room in 100usize..2000) {
-            let (chunk, count) = split(total, room);
-            prop_assert!(chunk <= room);
+        fn a_split_fits_and_covers(total in 1usize..70_000, space in 100usize..2000) {
+            let (chunk, count) = split(total, space);
+            prop_assert!(chunk <= space);
             prop_assert_eq!(total.div_ceil(chunk), count);
             prop_assert_eq!(total.div_ceil(count), chunk);
         }

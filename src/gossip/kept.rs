@@ -13,8 +13,8 @@ use super::fragments::{ASK_BACKOFF, ASKS};
 /// The most messages that are kept for one peer.
 const KEPT: usize = 4;
 /// A message must outlast all of a peer's requests for its fragments.
-const KEPT_FOR: Duration = Duration::from_secs(2);
-const _: () = assert!(KEPT_FOR.as_millis() > ASK_BACKOFF.max().as_millis() * ASKS as u128);
+const MESSAGE_TTL: Duration = Duration::from_secs(2);
+const _: () = assert!(MESSAGE_TTL.as_millis() > ASK_BACKOFF.max().as_millis() * ASKS as u128);
 /// The most requests that are answered for one message.
 const RESENDS: u32 = 2 * ASKS;
 
@@ -109,7 +109,7 @@ impl Kept {
         let held = &mut self.held;
         self.peers.retain(|_, queue| {
             queue.retain(|message| {
-                let keep = now.since(message.sent) <= KEPT_FOR;
+                let keep = now.since(message.sent) <= MESSAGE_TTL;
                 if !keep {
                     *held -= message.bytes.len();
                 }

@@ -7,6 +7,7 @@
 mod catchup;
 mod declined;
 mod digest;
+mod encryption;
 mod exchange;
 mod fragments;
 mod header;
@@ -21,7 +22,6 @@ mod reader;
 mod rejected;
 mod replay;
 mod runner;
-mod seal;
 mod shared;
 mod transport;
 mod view;
@@ -166,17 +166,17 @@ pub(crate) enum Table {
     /// What is to be run.
     Specs,
     /// The users' commands to runs.
-    Desires,
+    Commands,
 }
 
 impl Table {
-    const ALL: [Self; 3] = [Self::Claims, Self::Specs, Self::Desires];
+    const ALL: [Self; 3] = [Self::Claims, Self::Specs, Self::Commands];
 
     const fn letter(self) -> &'static str {
         match self {
             Self::Claims => "c",
             Self::Specs => "s",
-            Self::Desires => "d",
+            Self::Commands => "d",
         }
     }
 }
@@ -186,7 +186,7 @@ impl Table {
 pub(crate) enum GossipEvent {
     /// An authentic, fresh datagram arrived. Those within a millisecond that say nothing new make
     /// one event. May be dropped while the node is behind: the next one says it again.
-    Heard {
+    Datagram {
         /// Its sender.
         from: SessionId,
         /// Where it came from.
@@ -357,7 +357,7 @@ impl fmt::Debug for Gossip {
 
 impl Gossip {
     /// Binds the socket and starts to gossip on the current runtime. `events` is awaited for
-    /// everything but [`GossipEvent::Heard`], so a receiver that is behind slows gossip down; it
+    /// everything but [`GossipEvent::Datagram`], so a receiver that is behind slows gossip down; it
     /// closes when gossip has ended.
     ///
     /// # Errors

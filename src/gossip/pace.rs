@@ -40,10 +40,10 @@ pub(super) struct Pace {
 
 impl Pace {
     /// The bounds of the time between two probes of one address.
-    pub(super) const LEAST: Duration = Duration::from_millis(100);
-    const MOST: Duration = Duration::from_secs(5);
+    pub(super) const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(100);
+    const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-    const SWEEPS: Duration = Duration::from_millis(200);
+    const MIN_SWEEP_INTERVAL: Duration = Duration::from_millis(200);
 
     pub(super) fn new(per_second: u32, now: Time) -> Self {
         let bucket = Bucket::full(Self::rate(per_second), now);
@@ -56,8 +56,8 @@ impl Pace {
 
     /// How often an address is probed that has been silent for so long, one of so many.
     pub(super) fn every(&self, silence: Duration, silent: usize) -> Duration {
-        let most = self.share(silent).clamp(Self::LEAST, Self::MOST);
-        (silence / 10).clamp(Self::LEAST, most)
+        let most = self.share(silent).clamp(Self::MIN_PROBE_INTERVAL, Self::MAX_PROBE_INTERVAL);
+        (silence / 10).clamp(Self::MIN_PROBE_INTERVAL, most)
     }
 
     /// How long the budget takes for so many probes.
@@ -71,7 +71,7 @@ impl Pace {
         let may = silent > 0 && now >= self.next_sweep;
         if may {
             self.sweeping = silent;
-            self.next_sweep = now + self.share(silent).max(Self::SWEEPS);
+            self.next_sweep = now + self.share(silent).max(Self::MIN_SWEEP_INTERVAL);
         }
         may
     }

@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_says_it_has_thousands_of_records_takes_no_room_for_them() {
+    fn a_page_that_announces_thousands_of_records_allocates_nothing_for_them() {
         let used = allocation_counter::measure(|| assert!(decode("3DAwMDwMDxA").is_err()));
         assert!(used.bytes_max < 1024, "{used:?}");
     }

@@ -25,14 +25,14 @@ use super::rejected::Rejected;
 use super::replay::Window;
 
 /// A session's datagrams without news cause at most one event in this time.
-const HEARD_EVERY: Duration = Duration::from_millis(1);
+const HEARTBEAT_EVENT_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A session's unverified datagrams cause at most one probe in this time.
-const CHALLENGE_EVERY: Duration = Duration::from_millis(20);
+const CHALLENGE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// With many peers, expiring old entries costs more than choosing the next probes, so it is done
 /// less often.
-const TIDY_EVERY: Duration = Duration::from_secs(1);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest datagram that all strangers together are reckoned with.
 const DATAGRAM: u32 = 1400;
@@ -67,7 +67,7 @@ struct Contact {
     /// Where it was verified last.
     address: Option<SocketAddr>,
     first: Time,
-    heard: Time,
+    last_seen: Time,
     challenged: Option<Time>,
     window: Window,
     /// The highest of my counters that it has echoed.
@@ -101,7 +101,7 @@ pub(super) struct OneWay {
     /// Sessions whose datagrams keep arriving, but do not echo this node's.
     pub(super) unechoed: usize,
     /// Sessions whose heartbeats arrive through other nodes, but from which this node receives no datagram.
-    pub(super) unheard: usize,
+    pub(super) second_hand: usize,
 }
 
 /// What an authentic, fresh datagram means.
@@ -313,14 +313,14 @@ impl Peers {
     /// The addresses of the sessions that were seen recently.
     #[cfg(test)]
     pub(super) fn reachable(&self, now: Time) -> Vec<SocketAddr> {
-        self.heard_within(now, self.silent_after)
+        self.seen_within(now, self.silent_after)
     }
 
     /// The same, for another length of silence.
-    pub(super) fn heard_within(&self, now: Time, silence: Duration) -> Vec<SocketAddr> {
+    pub(super) fn seen_within(&self, now: Time, silence: Duration) -> Vec<SocketAddr> {
         self.sessions
             .iter()
-            .filter(|(_, peer)| now.since(peer.heard) <= silence)
+            .filter(|(_, peer)| now.since(peer.last_seen) <= silence)
             .filter_map(|(session, _)| self.reach(session))
             .collect()
     }
@@ -330,7 +330,7 @@ impl Peers {
     pub(super) fn alive(&self, now: Time) -> Vec<SocketAddr> {
         let lately = |at: Time| now.since(at) <= self.silent_after;
         let beats = |session| self.adverts.get(session).is_some_and(|advert| lately(advert.seen));
-        let alive = self.sessions.iter().filter(|(id, peer)| lately(peer.heard) || beats(id));
+        let alive = self.sessions.iter().filter(|(id, peer)| lately(peer.last_seen) || beats(id));
         alive.filter_map(|(session, _)| self.reach(session)).collect()
     }
 
@@ -370,7 +370,7 @@ impl Peers {
             return Err(Rejected::Misdirected);
         }
         if !self.sessions.contains_key(session) {
-            self.make_room(now)?;
+            self.make_space(now)?;
         }
         let peer = self.sessions.entry(session.clone()).or_insert_with(|| Contact::new(now));
         if !peer.window.take(header.counter) && !planted(Bug::ReplayAccepted) {
@@ -381,11 +381,11 @@ impl Peers {
             return Err(Rejected::Rate);
         }
         let echo = header.echo.map(|echo| echo.counter).filter(|counter| *counter <= sent);
-        let silence = now.since(peer.heard);
+        let silence = now.since(peer.last_seen);
         peer.returning |= silence > self.silent_after && self.places.is_missed(from, now)
             || silence > self.silent_after * 5;
-        let verified = self.places.hear(from, session, echo, now).ok_or(Rejected::Limit)?;
-        peer.heard = now;
+        let verified = self.places.on_datagram(from, session, echo, now).ok_or(Rejected::Limit)?;
+        peer.last_seen = now;
         if verified {
             peer.address = Some(from);
         }
@@ -398,7 +398,7 @@ impl Peers {
             accepted.returned = verified && std::mem::take(&mut peer.returning);
         }
         accepted.challenge =
-            !verified && peer.challenged.is_none_or(|last| now.since(last) >= CHALLENGE_EVERY);
+            !verified && peer.challenged.is_none_or(|last| now.since(last) >= CHALLENGE_INTERVAL);
         if accepted.challenge {
             peer.challenged = Some(now);
         }
@@ -429,7 +429,7 @@ impl Peers {
                 // The source differs from the advertised address, as behind NAT. The advertised one lasts longer.
                 let address = advert.address;
                 self.remember(session, address, now);
-                self.places.heard_elsewhere(address, now);
+                self.places.on_seen_elsewhere(address, now);
             }
             _ => self.remember(session, from, now),
         }
@@ -439,29 +439,30 @@ impl Peers {
     pub(super) fn one_way(&self, now: Time) -> OneWay {
         let patience = self.silent_after * 2;
         let lately = |at: Time| now.since(at) <= patience;
-        let heard = |session| self.sessions.get(session).is_some_and(|peer| lately(peer.heard));
+        let was_seen =
+            |session| self.sessions.get(session).is_some_and(|peer| lately(peer.last_seen));
         let unechoed = self.sessions.values().filter(|peer| {
             // The peer still sent a round after the datagram that it does not echo.
             let ignores =
-                |(_, sent): (u64, Time)| !lately(sent) && peer.heard > sent + patience / 2;
-            lately(peer.heard) && peer.unechoed.is_some_and(ignores)
+                |(_, sent): (u64, Time)| !lately(sent) && peer.last_seen > sent + patience / 2;
+            lately(peer.last_seen) && peer.unechoed.is_some_and(ignores)
         });
-        let unheard = self.adverts.iter().filter(|(session, advert)| {
-            lately(advert.seen) && !lately(advert.since) && !heard(session)
+        let second_hand = self.adverts.iter().filter(|(session, advert)| {
+            lately(advert.seen) && !lately(advert.since) && !was_seen(session)
         });
-        OneWay { unechoed: unechoed.count(), unheard: unheard.count() }
+        OneWay { unechoed: unechoed.count(), second_hand: second_hand.count() }
     }
 
     /// Drops the session that was seen longest ago, if it is silent, so that one more fits.
-    fn make_room(&mut self, now: Time) -> Result<(), Rejected> {
+    fn make_space(&mut self, now: Time) -> Result<(), Rejected> {
         if self.sessions.len() < self.limit {
             return Ok(());
         }
         let oldest = self
             .sessions
             .iter()
-            .min_by_key(|(_, peer)| peer.heard)
-            .filter(|(_, peer)| now.since(peer.heard) > self.trust)
+            .min_by_key(|(_, peer)| peer.last_seen)
+            .filter(|(_, peer)| now.since(peer.last_seen) > self.trust)
             .map(|(session, _)| session.clone())
             .ok_or(Rejected::Limit)?;
         self.sessions.remove(&oldest);
@@ -471,7 +472,7 @@ impl Peers {
 
     /// Whom to probe now.
     pub(super) fn due(&mut self, now: Time) -> Vec<SocketAddr> {
-        if now.since(self.tidied) >= TIDY_EVERY {
+        if now.since(self.tidied) >= CLEANUP_INTERVAL {
             self.tidied = now;
             self.tidy(now);
         }
@@ -494,7 +495,7 @@ impl Contact {
         Self {
             address: None,
             first: now,
-            heard: now,
+            last_seen: now,
             challenged: None,
             window: Window::default(),
             echoed: 0,
@@ -506,7 +507,7 @@ impl Contact {
 
     fn tells(&self, header: &Header, now: Time) -> bool {
         self.told.is_none_or(|(at, version, released)| {
-            now.since(at) >= HEARD_EVERY
+            now.since(at) >= HEARTBEAT_EVENT_INTERVAL
                 || version != header.version
                 || released < header.released.len()
         })

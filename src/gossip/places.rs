@@ -17,16 +17,16 @@ use super::pace::Pace;
 
 /// A silent address that is not in the address book is kept this long, and probed if it was asked
 /// for.
-const FORGET: Duration = Duration::from_secs(60);
+const ADDRESS_TTL: Duration = Duration::from_secs(60);
 
 /// This is enough for the answer to a probe, even if one probe was lost.
-const MISSED_AFTER: Duration = Duration::from_millis(300);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// How many times a peer's share may be opened under its address. What is forged costs the peer
 /// nothing of its share, and this node no more than that many ciphers.
 const FORGERIES: u32 = 8;
 
-const fn sealed(rate: Rate) -> Rate {
+const fn unauthenticated_rate(rate: Rate) -> Rate {
     Rate {
         count: rate.count.saturating_mul(FORGERIES),
         bytes: rate.bytes.saturating_mul(FORGERIES),
@@ -53,12 +53,12 @@ pub(super) struct Place {
     proven: Option<Time>,
     sent: Sent,
     /// Limits the datagrams from this source before decryption, because a source address can be forged.
-    sealed: Bucket,
+    unauthenticated: Bucket,
     /// Authentic ones.
     bucket: Bucket,
     /// When the last datagram came from this address, or else since when the address is tracked.
     since: Time,
-    heard: bool,
+    was_seen: bool,
     /// Whether it is looked for while it is silent.
     target: bool,
     /// When that was done last.
@@ -117,7 +117,7 @@ impl Places {
         session: Option<&SessionId>,
         now: Time,
     ) -> bool {
-        if self.own.contains(&address) || !self.make_room(address, now) {
+        if self.own.contains(&address) || !self.make_space(address, now) {
             return false;
         }
         let place = self.all.entry(address).or_insert_with(|| Place::new(self.rate, now));
@@ -130,8 +130,8 @@ impl Places {
 
     /// Postpones the expiry of a silent address that is requested again.
     pub(super) fn renew(&mut self, address: SocketAddr, now: Time) {
-        if let Some(place) = self.all.get_mut(&address).filter(|place| !place.heard) {
-            place.since = place.since.max(now.back(FORGET / 2));
+        if let Some(place) = self.all.get_mut(&address).filter(|place| !place.was_seen) {
+            place.since = place.since.max(now.back(ADDRESS_TTL / 2));
         }
     }
 
@@ -141,7 +141,7 @@ impl Places {
             && let Some(place) = self.all.get_mut(&address)
         {
             place.probed = None;
-            place.heard = false;
+            place.was_seen = false;
         }
     }
 
@@ -174,10 +174,10 @@ impl Places {
     pub(super) fn admit(&mut self, from: SocketAddr, bytes: usize, now: Time) -> Option<bool> {
         // A recorded datagram makes it another one's for a moment: that must not cost its share.
         let known = |place: &&mut Place| {
-            place.verified || place.proven.is_some_and(|at| now.since(at) <= FORGET)
+            place.verified || place.proven.is_some_and(|at| now.since(at) <= ADDRESS_TTL)
         };
         let place = self.all.get_mut(&from).filter(known)?;
-        Some(place.sealed.take(sealed(self.rate), bytes, now))
+        Some(place.unauthenticated.take(unauthenticated_rate(self.rate), bytes, now))
     }
 
     /// Whether an authentic datagram is within the share of the verified address it came from.
@@ -206,19 +206,19 @@ impl Places {
     /// answer the first probe.
     pub(super) fn is_missed(&self, address: SocketAddr, now: Time) -> bool {
         let sought = self.all.get(&address).and_then(|place| place.sought);
-        sought.is_some_and(|since| now.since(since) > MISSED_AFTER)
+        sought.is_some_and(|since| now.since(since) > PROBE_TIMEOUT)
     }
 
     /// Records an authentic datagram of a session from this address, which echoes `echo`. Returns whether the session
     /// is verified to be there, or `None` if the table is full.
-    pub(super) fn hear(
+    pub(super) fn on_datagram(
         &mut self,
         from: SocketAddr,
         session: &SessionId,
         echo: Option<u64>,
         now: Time,
     ) -> Option<bool> {
-        if !self.make_room(from, now) {
+        if !self.make_space(from, now) {
             return None;
         }
         let place = self.all.entry(from).or_insert_with(|| Place::new(self.rate, now));
@@ -228,7 +228,7 @@ impl Places {
         }
         place.since = now;
         place.sought = None;
-        place.heard = true;
+        place.was_seen = true;
         place.verified |= echo.is_some_and(|counter| place.sent.contains(counter));
         if place.verified {
             place.proven = Some(now);
@@ -237,10 +237,10 @@ impl Places {
     }
 
     /// Stops probing an address, because its session was seen at another one.
-    pub(super) fn heard_elsewhere(&mut self, address: SocketAddr, now: Time) {
+    pub(super) fn on_seen_elsewhere(&mut self, address: SocketAddr, now: Time) {
         if let Some(place) = self.all.get_mut(&address) {
             place.since = now;
-            place.heard = true;
+            place.was_seen = true;
         }
     }
 
@@ -253,7 +253,7 @@ impl Places {
     }
 
     /// Frees an entry for `address`, by dropping an address that never answered or is silent.
-    fn make_room(&mut self, address: SocketAddr, now: Time) -> bool {
+    fn make_space(&mut self, address: SocketAddr, now: Time) -> bool {
         if self.all.len() < self.limit || self.all.contains_key(&address) {
             return true;
         }
@@ -264,7 +264,9 @@ impl Places {
         let least = self
             .all
             .iter()
-            .filter(|(_, place)| dispensable(place) && now.since(place.since) > Pace::LEAST)
+            .filter(|(_, place)| {
+                dispensable(place) && now.since(place.since) > Pace::MIN_PROBE_INTERVAL
+            })
             .min_by_key(|(_, place)| rank(place))
             .map(|(address, _)| *address);
         least.is_some_and(|least| self.all.remove(&least).is_some())
@@ -284,7 +286,7 @@ impl Places {
     /// Drops the addresses that have long been silent, except those in `remembered`.
     pub(super) fn tidy(&mut self, remembered: &BTreeSet<SocketAddr>, now: Time) {
         self.all.retain(|address, place| {
-            place.seed || remembered.contains(address) || now.since(place.since) <= FORGET
+            place.seed || remembered.contains(address) || now.since(place.since) <= ADDRESS_TTL
         });
     }
 
@@ -327,10 +329,10 @@ impl Place {
             verified: false,
             proven: None,
             sent: Sent::default(),
-            sealed: Bucket::full(sealed(rate), now),
+            unauthenticated: Bucket::full(unauthenticated_rate(rate), now),
             bucket: Bucket::full(rate, now),
             since: now,
-            heard: false,
+            was_seen: false,
             target: false,
             probed: None,
             sought: None,
@@ -345,6 +347,6 @@ impl Place {
 
     /// Whether the address needs probing, because it has never answered or is silent.
     fn is_sought(&self, silent_after: Duration, now: Time) -> bool {
-        self.target && (!self.heard || self.is_silent(silent_after, now))
+        self.target && (!self.was_seen || self.is_silent(silent_after, now))
     }
 }

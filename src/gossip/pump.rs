@@ -20,11 +20,11 @@ use crate::rules::record::NodeState;
 use crate::rules::time::Time;
 
 use super::digest::{Screened, Step, step};
+use super::encryption::{self, Cipher};
 use super::fragments::{Reassembly, split};
 use super::header::{self, Fragment, Header, Payload};
 use super::kept::Kept;
 use super::rejected::Rejected;
-use super::seal::{self, Sealer};
 use super::shared::Shared;
 use super::transport::{Inbound, Inbox, Note, Outbound};
 use super::watch::{Part, Watch, outcome};
@@ -44,7 +44,7 @@ impl GossipLimits {
 const RECEIVE_BUFFER: usize = 65_535;
 
 /// Silent peers and old messages are checked at this interval.
-const TICK: Duration = Duration::from_millis(50);
+const TICK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Every how many ticks sessions that are no longer known lose their fragments.
 const SWEEP: u32 = 64;
@@ -68,7 +68,7 @@ pub(super) struct Pump {
     shared: Arc<Shared>,
     session: SessionId,
     port: Port,
-    sealer: Sealer,
+    cipher: Cipher,
     outbound: mpsc::Receiver<Outbound>,
     inbox: Inbox,
     notes: mpsc::Sender<Note>,
@@ -80,11 +80,11 @@ pub(super) struct Pump {
     sent: SentLog,
     next_message: u64,
     /// The most bytes of a fragment that fit into a datagram.
-    fragment_room: usize,
+    max_fragment: usize,
     /// The longest datagram sent.
-    room: usize,
+    max_plaintext: usize,
     plain: Vec<u8>,
-    sealed: Vec<u8>,
+    encrypted: Vec<u8>,
     ticks: u32,
     /// By reason: who has the wrong key does not hide who has the wrong cluster.
     strange: BTreeMap<&'static str, Seldom>,
@@ -125,19 +125,19 @@ impl Pump {
         shared: Arc<Shared>,
         session: SessionId,
         port: Port,
-        sealer: Sealer,
+        cipher: Cipher,
         limits: &GossipLimits,
         ends: Ends,
         cancel: CancellationToken,
     ) -> Self {
         let node = session.node.as_str().len();
-        let room = limits.max_datagram - seal::OVERHEAD;
+        let space = limits.max_datagram - encryption::OVERHEAD;
         let beside = header::max_len(node, BESIDE.released) + header::FRAGMENT_FIELDS;
         Self {
             shared,
             session,
             port,
-            sealer,
+            cipher,
             outbound: ends.outbound,
             inbox: ends.inbox,
             notes: ends.notes,
@@ -148,10 +148,10 @@ impl Pump {
             limits: limits.clone(),
             sent: SentLog::default(),
             next_message: 0,
-            fragment_room: room - beside,
-            room: limits.max_datagram,
+            max_fragment: space - beside,
+            max_plaintext: limits.max_datagram,
             plain: Vec::new(),
-            sealed: Vec::new(),
+            encrypted: Vec::new(),
             ticks: 0,
             strange: BTreeMap::new(),
         }
@@ -239,12 +239,12 @@ impl Pump {
         if !self.shared.peers.lock().admit(from, received, now) {
             return Err(Rejected::Rate);
         }
-        let (header, payload) = header::decode(self.sealer.open(datagram)?)?;
+        let (header, payload) = header::decode(self.cipher.decrypt(datagram)?)?;
         let accepted =
             self.shared.peers.lock().accept(&header, (from, received), self.sent.last(), now)?;
         let session = header.session;
         if accepted.news {
-            let heard = GossipEvent::Heard {
+            let event = GossipEvent::Datagram {
                 from: session.clone(),
                 address: from,
                 state: header.state,
@@ -254,7 +254,7 @@ impl Pump {
                 echoed: accepted.echoed.and_then(|counter| self.sent.time_of(counter)),
                 returned: accepted.returned,
             };
-            if self.events.try_send(heard).is_err() {
+            if self.events.try_send(event).is_err() {
                 metrics::counter!("handover_gossip_dropped_total", "what" => "event").increment(1);
             }
         }
@@ -265,13 +265,14 @@ impl Pump {
             self.probe_silent().await;
         }
         // Who may be a spoof draws no more bytes than it sent (X7).
-        let room = if accepted.verified { self.room } else { received.min(self.room) };
+        let space =
+            if accepted.verified { self.max_plaintext } else { received.min(self.max_plaintext) };
         match payload {
-            Payload::Probe => self.send_within(from, Payload::Answer, room).await,
+            Payload::Probe => self.send_within(from, Payload::Answer, space).await,
             Payload::Answer | Payload::Later => {}
             Payload::Fragment(_) | Payload::Missing { .. } if !accepted.verified => {
                 if accepted.challenge {
-                    self.send_within(from, Payload::Probe, room).await;
+                    self.send_within(from, Payload::Probe, space).await;
                 }
                 return Err(Rejected::Unverified);
             }
@@ -312,7 +313,7 @@ impl Pump {
         self.next_message += 1;
         let number = self.next_message;
         let total = message.len();
-        let (chunk, count) = split(total, self.fragment_room);
+        let (chunk, count) = split(total, self.max_fragment);
         for (index, bytes) in message.chunks(chunk).enumerate() {
             let fragment = Fragment {
                 message: number,
@@ -345,14 +346,14 @@ impl Pump {
 
     /// Sends a probe or an answer of at most so many bytes, with as many released numbers as fit;
     /// none at all if not even the header does.
-    async fn send_within(&mut self, to: SocketAddr, payload: Payload<'_>, room: usize) {
-        let bare = seal::OVERHEAD + header::max_len(self.session.node.as_str().len(), 0) + 1;
-        let Some(spare) = room.checked_sub(bare) else {
+    async fn send_within(&mut self, to: SocketAddr, payload: Payload<'_>, space: usize) {
+        let bare = encryption::OVERHEAD + header::max_len(self.session.node.as_str().len(), 0) + 1;
+        let Some(spare) = space.checked_sub(bare) else {
             return;
         };
         let least = match payload {
             // The answer may be no longer than the question.
-            Payload::Probe => header::PROBE_LEN.min(room - seal::OVERHEAD),
+            Payload::Probe => header::PROBE_LEN.min(space - encryption::OVERHEAD),
             _ => 0,
         };
         self.send(to, payload, Size { released: spare / size_of::<u64>(), least }).await;
@@ -379,12 +380,12 @@ impl Pump {
         if self.plain.len() < size.least {
             self.plain.resize(size.least, 0);
         }
-        if self.sealer.seal(&self.plain, &mut self.sealed).is_err() {
+        if self.cipher.encrypt(&self.plain, &mut self.encrypted).is_err() {
             return;
         }
         // Unreachable peers are everyday life; who stays silent is probed.
         let sent = match &self.port.socket {
-            Some(socket) => socket.send_to(&self.sealed, to).await.is_ok(),
+            Some(socket) => socket.send_to(&self.encrypted, to).await.is_ok(),
             None => false,
         };
         if !sent {
@@ -395,7 +396,7 @@ impl Pump {
     async fn probe_silent(&mut self) {
         let due = self.shared.peers.lock().due(self.shared.clock.boot());
         for address in due {
-            self.send_within(address, Payload::Probe, self.room).await;
+            self.send_within(address, Payload::Probe, self.max_plaintext).await;
         }
     }
 
@@ -419,7 +420,7 @@ impl Pump {
         let now = self.shared.clock.boot();
         let asks = self.reassembly.next_due().map(|due| due.since(now));
         // Timers have a resolution of a millisecond.
-        asks.map_or(TICK, |due| due.clamp(Duration::from_millis(1), TICK))
+        asks.map_or(TICK_INTERVAL, |due| due.clamp(Duration::from_millis(1), TICK_INTERVAL))
     }
 
     /// A new partial message may be due before the next tick.

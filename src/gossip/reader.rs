@@ -201,7 +201,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_reader_cut_off_anywhere_misses_nothing_that_stays_and_ends_up_equal(
+        fn a_reader_interrupted_anywhere_misses_nothing_that_stays_and_ends_up_equal(
             rounds in proptest::collection::vec(
                 (
                     proptest::collection::vec((10usize..60, proptest::option::of(0u8..3)), 0..20),

@@ -12,7 +12,7 @@ pub(super) enum Rejected {
     /// Encrypted with a key that this node does not have.
     Key,
     /// Forged, damaged, or of another cluster.
-    Seal,
+    NotAuthentic,
     /// Authentic, but its content makes no sense to this build.
     Malformed,
     /// It claims to come from this very session.
@@ -40,7 +40,7 @@ impl Rejected {
             Self::Short => "short",
             Self::Version => "version",
             Self::Key => "key",
-            Self::Seal => "seal",
+            Self::NotAuthentic => "seal",
             Self::Malformed => "malformed",
             Self::Own => "own",
             Self::Misdirected => "misdirected",
@@ -62,7 +62,7 @@ impl Rejected {
             Self::Key => Some(
                 "it encrypts with a key that this node does not hold: give all nodes of the cluster the same keys",
             ),
-            Self::Seal => Some(
+            Self::NotAuthentic => Some(
                 "it uses another cluster name, or the datagrams are corrupt or forged: give all nodes the same cluster name, and give other clusters different keys",
             ),
             _ => None,

@@ -22,12 +22,12 @@ use crate::rules::timing::Timing;
 
 use super::catchup::{self, CatchUp};
 use super::digest::{Screen, Shown, Step};
+use super::encryption::Cipher;
 use super::exchange::Exchanges;
 use super::pages::{PageKey, Pages};
 use super::peers::Peers;
 use super::pump::{Ends, Port, Pump};
 use super::push::{self, Push};
-use super::seal::Sealer;
 use super::shared::Shared;
 use super::transport::{ChannelTransport, LARGE, Note, Outbound};
 use super::view::{self, View};
@@ -35,11 +35,11 @@ use super::watch::{Part, Watch, outcome};
 use super::{GossipConfig, GossipEvent};
 
 /// Changes within this time travel together.
-const COALESCE: Duration = Duration::from_millis(1);
+const COALESCE_DELAY: Duration = Duration::from_millis(1);
 
 /// A flood of changes waits this long. The node has more urgent work then, and of a claim that changes
 /// several times meanwhile only the last version travels.
-const COALESCE_FLOOD: Duration = Duration::from_millis(100);
+const FLOOD_COALESCE_DELAY: Duration = Duration::from_millis(100);
 
 /// This many pending records are a flood.
 const FLOOD: usize = 64;
@@ -52,7 +52,7 @@ const FEW: usize = 32;
 
 /// In a large cluster, messages wait up to this long for each peer, so that they are processed
 /// together.
-const REST: Duration = Duration::from_micros(50);
+const DELAY_PER_PEER: Duration = Duration::from_micros(50);
 
 /// phi over which the engine's detector suspects; here it is elapsed time over mean interval.
 const PHI: f64 = 8.0;
@@ -90,7 +90,7 @@ pub(super) fn start(
     let unix_ms = config.clock.wall_ms().max(config.not_before);
     let beat = config.timing.convergence();
     let screen = Screen::new(limits.max_digest_bytes, beat, unix_ms, now);
-    let exchanges = Exchanges::new((config.timing.gossip_interval / 2).min(catchup::PATIENCE));
+    let exchanges = Exchanges::new((config.timing.gossip_interval / 2).min(catchup::PULL_TIMEOUT));
     let clock = Arc::clone(&config.clock);
     let shared = Arc::new(Shared::new(clock, peers, screen, exchanges));
 
@@ -114,7 +114,7 @@ pub(super) fn start(
         Arc::clone(&shared),
         config.session.clone(),
         port,
-        Sealer::new(&config.keyring, &config.cluster),
+        Cipher::new(&config.keyring, &config.cluster),
         limits,
         ends,
         cancel.clone(),
@@ -282,8 +282,8 @@ impl Runner {
                 () = shared.renew.notified() => handle.abort(),
                 () = shared.changed.notified(), if push_at.is_none() => {
                     let begins = Instant::now() + shared.lag.lock().min(self.config.timing.gossip_interval / 2);
-                    push_at = Some(pacer.earliest.max(begins + COALESCE));
-                    flood_until = begins + COALESCE_FLOOD;
+                    push_at = Some(pacer.earliest.max(begins + COALESCE_DELAY));
+                    flood_until = begins + FLOOD_COALESCE_DELAY;
                 }
                 () = tokio::time::sleep_until(push_at.unwrap_or_else(Instant::now)),
                     if push_at.is_some() =>
@@ -302,7 +302,7 @@ impl Runner {
                     rested = Instant::now() + rest(self.view.len());
                 }
                 () = tokio::time::sleep_until(retry_at), if self.catch_up.is_waiting() => {
-                    retry_at = Instant::now() + catchup::PATIENCE;
+                    retry_at = Instant::now() + catchup::PULL_TIMEOUT;
                     self.catch_up.retry(self.shared.clock.boot());
                     self.pull(handle);
                 }
@@ -478,7 +478,8 @@ impl Runner {
         };
         let now = self.shared.clock.boot();
         let one_way = self.shared.peers.lock().one_way(now);
-        for (direction, count) in [("unechoed", one_way.unechoed), ("unheard", one_way.unheard)] {
+        for (direction, count) in [("unechoed", one_way.unechoed), ("unheard", one_way.second_hand)]
+        {
             metrics::gauge!("handover_gossip_one_way", "direction" => direction).set(count as f64);
         }
         let lately = now.back(self.config.timing.silence_floor);
@@ -561,7 +562,11 @@ async fn next_note(notes: &mut mpsc::Receiver<Note>, rested: Instant) -> Option<
 
 /// How long messages wait to be taken in together.
 fn rest(peers: usize) -> Duration {
-    if peers <= FEW { Duration::ZERO } else { REST * u32::try_from(peers).unwrap_or(u32::MAX) }
+    if peers <= FEW {
+        Duration::ZERO
+    } else {
+        DELAY_PER_PEER * u32::try_from(peers).unwrap_or(u32::MAX)
+    }
 }
 
 /// How many versions a peer has shown that the engine does not hold, of nodes that it would take: it

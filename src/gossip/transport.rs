@@ -76,7 +76,7 @@ pub(super) struct Processed {
 pub(super) const LARGE: usize = 32 << 10;
 
 /// An overloaded node begins fewer exchanges, but one in each round (Rule 37).
-const MAX_PAUSE: Duration = Duration::from_millis(250);
+const MAX_EXCHANGE_DELAY: Duration = Duration::from_millis(250);
 
 /// Where the pump delivers: replaced when the engine starts afresh.
 pub(super) type Inbox = Arc<Mutex<Option<mpsc::Sender<Inbound>>>>;
@@ -159,7 +159,7 @@ impl Socket for ChannelSocket {
         let now = self.shared.clock.boot();
         if matches!(message, ChitchatMessage::Syn { .. }) {
             // Each digest of a node that is behind draws the same large delta again.
-            if now.since(self.asked) < MAX_PAUSE.min(*self.shared.lag.lock() / 2) {
+            if now.since(self.asked) < MAX_EXCHANGE_DELAY.min(*self.shared.lag.lock() / 2) {
                 return Ok(());
             }
             let ask = self.shared.exchanges.lock().may_ask(to, now);
@@ -168,9 +168,9 @@ impl Socket for ChannelSocket {
             }
             self.asked = now;
             // A process that is gone answers nothing either. A live peer's own SYNs may be as rare as ours.
-            let silence = super::exchange::MAX_PATIENCE * 2;
+            let silence = super::exchange::MAX_SYN_TIMEOUT * 2;
             if ask == Ask::InVain
-                && self.shared.peers.lock().heard_within(now, silence).contains(&to)
+                && self.shared.peers.lock().seen_within(now, silence).contains(&to)
             {
                 let _ = self.notes.try_send(Note::Unanswered(to));
             }

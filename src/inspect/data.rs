@@ -183,10 +183,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn json_survives_and_truncated_bytes_are_refused(value in any_json(), cut: prop::sample::Index) {
+        fn json_survives_and_truncated_bytes_are_refused(value in any_json(), end: prop::sample::Index) {
             let bytes = rmp_serde::to_vec(&value).unwrap();
             prop_assert_eq!(to_json(&bytes), Some(value));
-            prop_assert_eq!(to_json(&bytes[..cut.index(bytes.len())]), None);
+            prop_assert_eq!(to_json(&bytes[..end.index(bytes.len())]), None);
         }
     }
 }

@@ -8,8 +8,8 @@ use crate::checkpoint::Damage;
 use crate::checkpoint::directory::peek::{Peeked, ReadDirectoryError, peek};
 use crate::registry::TaskState;
 use crate::rules::branch::{Branches, Header, Progress};
-use crate::rules::claim::{Phase, Want};
-use crate::rules::deaths::{self, Death, Standing};
+use crate::rules::claim::{Phase, RunCommand};
+use crate::rules::deaths::{self, CrashStatus, Death};
 use crate::rules::ids::{Kind, Name, NodeId, RunId};
 use crate::rules::stored::{Running, StoredEnd, StoredRun};
 
@@ -39,13 +39,14 @@ use crate::rules::stored::{Running, StoredEnd, StoredRun};
 pub fn read_directory(path: impl AsRef<Path>) -> Result<Directory, ReadDirectoryError> {
     let found = peek(path.as_ref())?;
     let is_set_aside = found.died_opening >= 2;
-    let on_trial =
-        |run: &StoredRun| run.deaths.known.is_on_trial() && died_with(&found, run).is_some();
+    let in_isolated_retry = |run: &StoredRun| {
+        run.deaths.known.is_in_isolated_retry() && died_with(&found, run).is_some()
+    };
     let runs = found.runs.iter().enumerate().map(|(at, run)| {
         // The runs of a name are in ascending order.
         let is_replaced =
             found.runs.get(at + 1).is_some_and(|next| next.spec.name == run.spec.name);
-        let standing = standing(&found, run, on_trial(run));
+        let standing = standing(&found, run, in_isolated_retry(run));
         kept(run, is_replaced, standing)
     });
     let runs = runs.collect();
@@ -175,7 +176,7 @@ pub enum AtStart {
     Replaced,
 }
 
-fn kept(run: &StoredRun, is_replaced: bool, standing: Standing) -> KeptRun {
+fn kept(run: &StoredRun, is_replaced: bool, standing: CrashStatus) -> KeptRun {
     let mut branches = Branches::default();
     for header in &run.checkpoints {
         let _ = branches.admit(header.clone());
@@ -187,37 +188,37 @@ fn kept(run: &StoredRun, is_replaced: bool, standing: Standing) -> KeptRun {
         end.claim.phase != Phase::Failed || !run.checkpoints.iter().any(above)
     };
     let end = run.end.as_ref().map(|(end, _)| end).filter(stands);
-    let want = run.desired.as_ref().map_or(Want::Run, |desired| desired.want);
-    let goes_on = match best {
+    let command = run.desired.as_ref().map_or(RunCommand::Run, |state| state.command);
+    let continues = match best {
         Some(header) if header.position.seq > 0 => {
             format!("resumes after step {}", header.position.seq)
         }
         _ => "begins at its first step".into(),
     };
-    let (at_start, text) = match (end.map(|end| &end.claim), want, standing) {
+    let (at_start, text) = match (end.map(|end| &end.claim), command, standing) {
         (Some(claim), ..) => match claim.phase {
             Phase::Failed => (AtStart::Ended, format!("has failed: {}", claim.note)),
             Phase::Cancelled => (AtStart::Ended, "was cancelled".into()),
             _ => (AtStart::Ended, "has finished".into()),
         },
         _ if is_replaced => (AtStart::Replaced, "is superseded by a later run".into()),
-        (_, want, _) if want.is_cancel() => {
+        (_, command, _) if command.is_cancel() => {
             (AtStart::Cancelled, "is cancelled, as requested".into())
         }
         _ if run.damaged && best.is_none() => (
             AtStart::Lost,
             "has no usable checkpoint here, and needs a checkpoint from a replica".into(),
         ),
-        (_, Want::Pause, _) => (AtStart::Paused, "stays paused".into()),
-        (.., Standing::HeldBack) => (
+        (_, RunCommand::Pause, _) => (AtStart::Paused, "stays paused".into()),
+        (.., CrashStatus::Quarantined) => (
             AtStart::Quarantined,
             "is quarantined: its process crashed during its isolated retry".into(),
         ),
-        (.., Standing::Suspect) => (
+        (.., CrashStatus::Suspect) => (
             AtStart::Suspect,
-            format!("{goes_on} as an isolated retry, because processes crashed while it ran"),
+            format!("{continues} as an isolated retry, because processes crashed while it ran"),
         ),
-        (.., Standing::Free) => (AtStart::Resumes, goes_on),
+        (.., CrashStatus::Normal) => (AtStart::Resumes, continues),
     };
     KeptRun {
         name: run.spec.name.clone(),
@@ -233,8 +234,8 @@ fn kept(run: &StoredRun, is_replaced: bool, standing: Standing) -> KeptRun {
             revision: header.revision.clone(),
         }),
         branches: run.checkpoints.len(),
-        pause: want == Want::Pause,
-        cancel: want.is_cancel(),
+        pause: command == RunCommand::Pause,
+        cancel: command.is_cancel(),
         ended: end.map(|end| TaskState::of(&end.claim.phase)),
         ended_unix_ms: end.map(|end| end.at.saturating_mul(1000)),
         at_start,
@@ -250,19 +251,19 @@ fn died_with<'a>(found: &Peeked, run: &'a StoredRun) -> Option<&'a Running> {
 }
 
 /// Counts deaths as the next process does in `Task::load_deaths` (Rule 28).
-fn standing(found: &Peeked, run: &StoredRun, tried: bool) -> Standing {
+fn standing(found: &Peeked, run: &StoredRun, tried: bool) -> CrashStatus {
     let mut known = run.deaths.known.clone();
     if let Some(running) = died_with(found, run) {
         known.add(Death {
             epoch: running.epoch,
             node: found.node.clone(),
-            lived: 0,
+            lifetime_ms: 0,
             revision: running.revision,
-            process: deaths::process(running.nonce),
-            tried,
+            process: deaths::process_hash(running.nonce),
+            in_isolated_retry: tried,
         });
     }
-    known.standing(known.strikes(), found.revision.as_deref().map_or(0, deaths::revision))
+    known.status(known.strikes(), found.revision.as_deref().map_or(0, deaths::revision_hash))
 }
 
 /// A node's own words tell what it has done about the damage; here nothing was done.

@@ -1,12 +1,12 @@
 //! Says why no node can take a task.
 
-use crate::rules::machine::Lack;
+use crate::rules::machine::MissingNode;
 use crate::rules::message::Refusal;
 use crate::rules::undo::UndoStage;
 
 /// A word, what is lacking, and the next step. `other` is "other " where one node does not count.
-pub(crate) fn lacking(lack: &Lack, other: &str) -> (&'static str, String, String) {
-    let Lack { refusal, kind, version, nodes } = lack;
+pub(crate) fn lacking(lack: &MissingNode, other: &str) -> (&'static str, String, String) {
+    let MissingNode { refusal, kind, version, nodes } = lack;
     let nodes = nodes.as_ref().map_or_else(String::new, |nodes| format!(" {}", nodes.describe()));
     match (refusal, version) {
         (Refusal::Full, _) => (

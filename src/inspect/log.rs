@@ -12,16 +12,16 @@ use super::{Happened, History, HistoryQuery, Totals};
 use crate::rules::ids::{Name, NodeId};
 use crate::rules::limits;
 
-const KEPT_MS: u64 = 48 * 3_600_000;
+const ENTRY_TTL_MS: u64 = 48 * 3_600_000;
 /// Entries, or processes, in one message.
 const PAGE: usize = 2000;
 /// Bound on the processes that are remembered.
 const ORIGINS: usize = 4096;
 /// A larger difference between two clocks is corrected. A smaller one may be the message's travel
 /// time.
-const SKEW_MS: u64 = 5000;
+const MAX_SKEW_MS: u64 = 5000;
 /// Several nodes record a crash. Entries about one process that are closer than this are the same.
-const SAME_CRASH_MS: u64 = 60_000;
+const SAME_CRASH_WINDOW_MS: u64 = 60_000;
 
 /// A process that records.
 pub(crate) type Origin = u64;
@@ -113,7 +113,7 @@ impl Class {
     }
 
     /// The number of entries that are always kept. Eviction begins at an eighth more.
-    const fn room(self) -> usize {
+    const fn capacity(self) -> usize {
         match self {
             Self::Moves => 20_000,
             Self::Conflicts | Self::Sums => 10_000,
@@ -202,7 +202,7 @@ impl Log {
 
     pub(crate) fn merge(&mut self, page: Page, now_ms: u64) -> Merged {
         let sent_ms = page.sent_ms;
-        let here = |at_ms: u64| match now_ms.abs_diff(sent_ms) > SKEW_MS {
+        let here = |at_ms: u64| match now_ms.abs_diff(sent_ms) > MAX_SKEW_MS {
             true => now_ms.saturating_sub(sent_ms.saturating_sub(at_ms)),
             false => at_ms.min(now_ms),
         };
@@ -247,7 +247,7 @@ impl Log {
             return false;
         }
         if let Happened::Crashed { process, .. } = record.what {
-            let is_same = |known: &u64| known.abs_diff(record.at_ms) < SAME_CRASH_MS;
+            let is_same = |known: &u64| known.abs_diff(record.at_ms) < SAME_CRASH_WINDOW_MS;
             if self.crashes.get(&process).is_some_and(is_same) {
                 return false;
             }
@@ -259,29 +259,29 @@ impl Log {
         let class = Class::of(&record.what);
         self.records.insert(key, record);
         self.counts[class as usize] += 1;
-        if self.counts[class as usize] > class.room() + class.room() / 8 {
-            self.make_room(class);
+        if self.counts[class as usize] > class.capacity() + class.capacity() / 8 {
+            self.evict_oldest(class);
         }
         true
     }
 
     /// Drops the oldest entries of a class, many at once: finding them takes a pass over all.
-    fn make_room(&mut self, class: Class) {
+    fn evict_oldest(&mut self, class: Class) {
         let of_class = self.records.iter().filter(|(_, record)| Class::of(&record.what) == class);
         let mut ages: Vec<_> = of_class.map(|(key, record)| (record.at_ms, *key)).collect();
-        let surplus = ages.len() - class.room();
+        let surplus = ages.len() - class.capacity();
         ages.select_nth_unstable(surplus);
         for (at_ms, key) in &ages[..surplus] {
             self.records.remove(key);
             let evicted = &mut self.horizon.evicted_ms[class as usize];
             *evicted = (*evicted).max(*at_ms);
         }
-        self.counts[class as usize] = class.room();
+        self.counts[class as usize] = class.capacity();
     }
 
-    /// Forgets what is older than [`KEPT_MS`].
+    /// Forgets what is older than [`ENTRY_TTL_MS`].
     pub(crate) fn expire(&mut self, now_ms: u64) {
-        let is_kept = |at_ms: u64| now_ms.saturating_sub(at_ms) <= KEPT_MS;
+        let is_kept = |at_ms: u64| now_ms.saturating_sub(at_ms) <= ENTRY_TTL_MS;
         self.records.retain(|_, record| {
             self.counts[Class::of(&record.what) as usize] -= usize::from(!is_kept(record.at_ms));
             is_kept(record.at_ms)
@@ -292,7 +292,7 @@ impl Log {
     }
 
     pub(crate) fn read(&self, query: &HistoryQuery, seen_by: NodeId, now_ms: u64) -> History {
-        let since_ms = now_ms.saturating_sub(ms(query.since).min(KEPT_MS));
+        let since_ms = now_ms.saturating_sub(ms(query.since).min(ENTRY_TTL_MS));
         let is_asked = |class: Class| match (query.conflicts, &query.task) {
             (true, _) => class == Class::Conflicts,
             (false, Some(_)) => matches!(class, Class::Conflicts | Class::Moves | Class::Tasks),

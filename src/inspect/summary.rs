@@ -16,26 +16,31 @@ pub(crate) fn view(
     missed: &[NodeId],
     unlinked: &[NodeInfo],
 ) -> String {
-    let unheard = nodes.iter().filter(|node| node.gone.is_some() || missed.contains(&node.node));
-    let unheard: Vec<&NodeId> = unheard.map(|node| &node.node).collect();
-    let heard = nodes.len().saturating_sub(unheard.len() + 1);
-    let hears = match (heard, unheard.as_slice()) {
+    let unreachable =
+        nodes.iter().filter(|node| node.gone.is_some() || missed.contains(&node.node));
+    let unreachable: Vec<&NodeId> = unreachable.map(|node| &node.node).collect();
+    let reachable = nodes.len().saturating_sub(unreachable.len() + 1);
+    let reaches = match (reachable, unreachable.as_slice()) {
         (0, []) => "it knows no other node".to_owned(),
         (1, []) => "it reaches the other node".to_owned(),
         (2, []) => "it reaches both others".to_owned(),
-        (heard, []) => format!("it reaches all {heard} others"),
-        (0, unheard) => format!("it cannot reach {}", list(unheard)),
-        (heard, unheard) => {
-            format!("it reaches {}, but not {}", count(heard, "other", "others"), list(unheard))
+        (reachable, []) => format!("it reaches all {reachable} others"),
+        (0, unreachable) => format!("it cannot reach {}", list(unreachable)),
+        (reachable, unreachable) => {
+            format!(
+                "it reaches {}, but not {}",
+                count(reachable, "other", "others"),
+                list(unreachable)
+            )
         }
     };
     let unlinked: Vec<&NodeId> = unlinked.iter().map(|info| &info.node).collect();
     let cannot_ask =
         format!("it has no link to {}, and sees only what is in the store", list(&unlinked));
     match (unlinked.len(), nodes.len()) {
-        (0, _) => format!("as {me} sees it; {hears}"),
+        (0, _) => format!("as {me} sees it; {reaches}"),
         (_, 1) => format!("as {me} sees it; {cannot_ask}"),
-        _ => format!("as {me} sees it; among its peers {hears}; {cannot_ask}"),
+        _ => format!("as {me} sees it; among its peers {reaches}; {cannot_ask}"),
     }
 }
 

@@ -284,7 +284,7 @@ impl TaskInfo {
 /// | `state_lost` | No reachable node has the task's newest checkpoint. | Bring such a node back. Or `handover resume` continues from an older checkpoint, or from the beginning. |
 /// | `parked` | The task cannot run, for example because its state is too large. | Fix the cause that `handover why` prints, then run `handover resume`. |
 /// | `undo_failed` | An undo keeps failing, or has given up. The run is still cancelling. | Fix the cause, then run `handover resume`. A retry, a restart of its node, or with Postgres another cancel also tries the undo again. Or give up with `handover cancel --without-undo`. |
-/// | `on_trial` | The task is a suspected poison task, and suspects are retried one at a time. It is flagged after a minute, or at once if only one node remains. | Add a node, or resume the task. If it is not parked, pause it first. |
+/// | `in_isolated_retry` | The task is a suspected poison task, and suspects are retried one at a time. It is flagged after a minute, or at once if only one node remains. | Add a node, or resume the task. If it is not parked, pause it first. |
 /// | `quarantined` | The task repeatedly crashed its process, so no node runs it. | Deploy a fix, or cancel the task. |
 ///
 /// # Problems of nodes and of the cluster
@@ -487,6 +487,6 @@ mod tests {
     fn a_claimed_number_of_steps_is_refused_before_memory_is_reserved() {
         // The header of an array of 2^32 - 1 items.
         let decoded = crate::msgpack::decode::<Activity>(b"\x81\xa5steps\xdd\xff\xff\xff\xff");
-        assert!(decoded.is_err_and(|error| error.to_string().contains(limits::REFUSED)));
+        assert!(decoded.is_err_and(|error| error.to_string().contains(limits::ERROR_PREFIX)));
     }
 }

@@ -78,8 +78,9 @@ fn sentence(by: &NodeId, what: &Happened) -> String {
         Happened::Draining { tasks } => {
             format!("{by} began to drain, with {}", count(*tasks, "task", "tasks"))
         }
-        Happened::Drained { moved, parked, cut, left, elapsed_ms } => {
-            let rest = [(parked, "parked"), (cut, "interrupted in a step"), (left, "LEFT BEHIND")];
+        Happened::Drained { moved, parked, cut: interrupted, left, elapsed_ms } => {
+            let rest =
+                [(parked, "parked"), (interrupted, "interrupted in a step"), (left, "LEFT BEHIND")];
             let rest = rest.iter().filter(|(tasks, _)| **tasks > 0);
             let rest: String = rest.map(|(tasks, fate)| format!(", {tasks} {fate}")).collect();
             format!("{by} drained in {}: {moved} moved{rest}", span(*elapsed_ms))

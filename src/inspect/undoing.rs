@@ -3,7 +3,7 @@
 use super::Why;
 use crate::registry::Entry;
 use crate::rules::ids::Name;
-use crate::rules::undo::{FAILED, is_pending};
+use crate::rules::undo::{FAILED_PREFIX, is_pending};
 
 const GIVE_UP: &str =
     "to end the run without its remaining undos, use `handover cancel --without-undo`";
@@ -38,7 +38,7 @@ pub(crate) fn undoing(name: &Name, why: Why) -> Why {
 
 /// The sentence for a run that is parked, because an undo has given up.
 pub(crate) fn failed_undo(entry: &Entry) -> Why {
-    let error = entry.note.strip_prefix(FAILED).unwrap_or(&entry.note);
+    let error = entry.note.strip_prefix(FAILED_PREFIX).unwrap_or(&entry.note);
     Why::urgent(
         "undo_failed",
         format!("is cancelling, and an undo has given up: {error}"),

@@ -6,11 +6,11 @@ use super::lack::lacking;
 use super::words::{count, list, span};
 use super::{DrainProgress, LongStep, Move, Obstacle, StopCheck, Taker, Verdict, Votes};
 use crate::rules::ids::NodeId;
-use crate::rules::machine::Rehearsal;
+use crate::rules::machine::DrainForecast;
 
 /// Everything that a node knows of its own stop.
 pub(crate) struct Prospect {
-    pub(crate) rehearsal: Rehearsal,
+    pub(crate) rehearsal: DrainForecast,
     /// Steps that a drain may have to wait for, the longest first.
     pub(crate) steps: Vec<LongStep>,
     pub(crate) budget_ms: u64,
@@ -75,7 +75,7 @@ impl Prospect {
         if self.drain.is_none_or(|drain| !drain.over) {
             self.obstacles().into_iter().flatten().for_each(|obstacle| check.object(obstacle));
         }
-        let Rehearsal { mut moves, mut only_here, voters, .. } = self.rehearsal;
+        let DrainForecast { mut moves, mut only_here, voters, .. } = self.rehearsal;
         let mut takers = BTreeMap::<NodeId, usize>::new();
         for to in moves.iter().filter_map(|(_, to)| to.clone()) {
             *takers.entry(to).or_default() += 1;
@@ -134,9 +134,11 @@ impl Prospect {
             0 => (rehearsal.only_here.len(), "result or checkpoint", "results or checkpoints"),
             tasks => (tasks, "task", "tasks"),
         };
-        let last = (!rehearsal.has_keeper && held > 0).then(|| {
+        let last = (!rehearsal.has_remaining_peer && held > 0).then(|| {
             let fate = match rehearsal.durable {
-                _ if rehearsal.stored => "would wait in the store until another node starts",
+                _ if rehearsal.is_all_in_store => {
+                    "would wait in the store until another node starts"
+                }
                 true => "would wait on its disk until it starts again",
                 false => "would be lost",
             };
@@ -144,7 +146,7 @@ impl Prospect {
                 format!("no other node would remain: {} {fate}{joins}", count(held, one, many));
             Obstacle::new("last_node", unless_joined, text, "start another node first")
         });
-        let stranded = rehearsal.stranded.as_ref().filter(|_| rehearsal.has_keeper);
+        let stranded = rehearsal.stranded.as_ref().filter(|_| rehearsal.has_remaining_peer);
         let stranded = stranded.map(|(task, lack, all)| {
             let (_, lacks, advice) = lacking(lack, "other ");
             let more = if *all > 1 { format!(" and {} more", all - 1) } else { String::new() };
@@ -171,7 +173,7 @@ impl Prospect {
             let text = format!("{} is still draining", list(&rehearsal.draining));
             Obstacle::new("other_draining", Verdict::Wait, text, "wait for the end of that drain")
         });
-        let cut = (has_choice && !rehearsal.outnumbered_by.is_empty()).then(|| {
+        let outnumbered = (has_choice && !rehearsal.outnumbered_by.is_empty()).then(|| {
             let silent = list(&rehearsal.outnumbered_by);
             let text =
                 format!("the node reaches no majority of the cluster: {silent} became unreachable");
@@ -184,6 +186,6 @@ impl Prospect {
         });
         let promised = self.promised.as_ref().filter(|_| has_choice);
         let promised = promised.map(|(node, left_ms)| Obstacle::promised(node, *left_ms));
-        [last, stranded, voters, long, draining, cut, promised]
+        [last, stranded, voters, long, draining, outnumbered, promised]
     }
 }

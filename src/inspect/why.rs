@@ -11,7 +11,7 @@ use crate::rules::branch::Wait;
 use crate::rules::controls::Target;
 use crate::rules::ids::{Name, NodeId};
 use crate::rules::io::Gone;
-use crate::rules::machine::{Bar, Holdup, Lack, Stopping};
+use crate::rules::machine::{Blocker, MissingNode, Stopping, TakeoverObstacle};
 use crate::rules::message::Refusal;
 use crate::rules::mode::Mode;
 use crate::rules::time::Time;
@@ -22,21 +22,21 @@ use crate::task::{Account, Held, Retry, SlotLimit};
 const URGENT_FAILING_TIME: Duration = Duration::from_secs(60);
 const URGENT_FAILURES: u32 = 10;
 /// A task that is parked for longer needs the operator, whatever the reason.
-const PARKED: Duration = Duration::from_secs(60);
-/// A step hangs if it takes so many times as long as usual without progress, and longer than [`PATIENCE`].
+const URGENT_PARKED_TIME: Duration = Duration::from_secs(60);
+/// A step hangs if it takes so many times as long as usual without progress, and longer than [`URGENT_WAIT_TIME`].
 const HANGS: u32 = 10;
 /// A wait that should take milliseconds needs an operator after this time.
-const PATIENCE: Duration = Duration::from_secs(10);
+const URGENT_WAIT_TIME: Duration = Duration::from_secs(10);
 
 /// Everything that one node knows of a task.
 pub(crate) struct Facts<'a> {
     pub(crate) now: Time,
     pub(crate) entry: &'a Entry,
-    pub(crate) holdup: Option<Holdup>,
+    pub(crate) blocker: Option<Blocker>,
     /// Its account, if it runs here, and how its kind retries.
     pub(crate) account: Option<(Account, Option<Retry>)>,
     /// How many drains in a row have interrupted the task's present step.
-    pub(crate) cut: u32,
+    pub(crate) interruptions: u32,
     /// For how long its code has run without an `await`, if that is long.
     pub(crate) blocks: Option<Duration>,
     /// The tasks whose code blocks this node's runtime, if nothing runs on it.
@@ -44,7 +44,7 @@ pub(crate) struct Facts<'a> {
     /// This node.
     pub(crate) me: &'a NodeId,
     /// This node is isolated, and the task's owner is among the nodes that do not answer it.
-    pub(crate) cut_off: bool,
+    pub(crate) is_isolated: bool,
     /// The nodes that could run it if they were not cordoned.
     pub(crate) cordoned: Vec<NodeId>,
     /// The child that its last error is about, as it is now.
@@ -56,7 +56,7 @@ pub(crate) struct Facts<'a> {
 fn hangs(account: &Account, now: Time, drain_budget: Duration) -> bool {
     let limit = account.usual.map_or(drain_budget, |usual| usual.saturating_mul(HANGS));
     let still = |busy: Duration| busy.min(now.since(account.progressed));
-    account.busy_for(now).is_some_and(|busy| still(busy) > limit.max(PATIENCE))
+    account.busy_for(now).is_some_and(|busy| still(busy) > limit.max(URGENT_WAIT_TIME))
 }
 
 /// The sentence for a run that has failed, perhaps because of this child.
@@ -154,13 +154,13 @@ impl Facts<'_> {
     pub(crate) fn why(&self, unanswered: Option<Unanswered>) -> Why {
         let Entry { name, node, note, state, .. } = self.entry;
         let name = name.as_str();
-        if let Some(holdup) = &self.holdup {
-            return self.held_up(holdup);
+        if let Some(blocker) = &self.blocker {
+            return self.why_blocked(blocker);
         }
         match state {
             TaskState::Running => match (&self.account, unanswered) {
                 (Some((account, _)), _) => self.running(account),
-                (None, Some(_)) if self.cut_off => {
+                (None, Some(_)) if self.is_isolated => {
                     self.alone(&format!("was last reported running on {node}"))
                 }
                 (None, Some(why)) => Why::calm(
@@ -255,7 +255,7 @@ impl Facts<'_> {
         if let Some(why) = waits_for_answer(account, self.now, is_hung) {
             return why;
         }
-        let cut = match self.cut {
+        let interrupted = match self.interruptions {
             0 => String::new(),
             times => {
                 format!("; {} interrupted this step", count(times, "drain has", "drains have"))
@@ -268,7 +268,9 @@ impl Facts<'_> {
             };
             return Why::urgent(
                 "step_hangs",
-                format!("has been in step {step} for {lasts} without progress; {usual}{cut}"),
+                format!(
+                    "has been in step {step} for {lasts} without progress; {usual}{interrupted}"
+                ),
                 "check what the step waits for, and set `Task::timeout`; to abort and repeat the \
                  step, pause the task and then resume it",
             )
@@ -310,7 +312,7 @@ impl Facts<'_> {
             }
             Some(next) => format!("sleeps between two steps; step {step} begins in {}", span(next)),
             None if account.began.is_some() => {
-                format!("is running: in step {step} for {lasts}{cut}")
+                format!("is running: in step {step} for {lasts}{interrupted}")
             }
             None => format!("is running: step {step} is next"),
         };
@@ -342,8 +344,8 @@ impl Facts<'_> {
 
     fn waiting(&self, account: &Account, thing: &str) -> Why {
         let text = format!("waits for {thing}");
-        let is_long =
-            self.now.since(account.busy_since) > PATIENCE + account.usual.unwrap_or_default();
+        let is_long = self.now.since(account.busy_since)
+            > URGENT_WAIT_TIME + account.usual.unwrap_or_default();
         match (&account.held, account.children.first()) {
             (Some(Held::Paused(target)), _) => all_paused(target),
             (None, None) if account.throttled_by().is_some() => Why::calm("waits_for_rate", text),
@@ -363,10 +365,10 @@ impl Facts<'_> {
             (Some(Held::Limit), _) => Why::calm("waits_for_limit", text),
             (Some(Held::Suspects(since)), _) => Why::calm("on_trial", text)
                 .advise("wait; or if you know that the task crashes no process, pause and resume it")
-                .urgent_if(self.now.since(*since) > PARKED),
+                .urgent_if(self.now.since(*since) > URGENT_PARKED_TIME),
             (Some(Held::Slot(_)), _) => Why::calm("waits_for_slot", text)
                 .advise("the task continues when a running step ends or waits"),
-            (None, Some(child)) if child.for_room => Why::calm("waits_for_room", text)
+            (None, Some(child)) if child.awaits_capacity => Why::calm("waits_for_room", text)
                 .advise("if no task ends soon, raise `max_running` or start another node"),
             (None, Some(child)) => Why::calm("waits_for_child", text)
                 .advise("check why the child has not finished")
@@ -392,7 +394,7 @@ impl Facts<'_> {
         )
     }
 
-    fn no_node(&self, lead: &str, lack: &Lack) -> Why {
+    fn no_node(&self, lead: &str, lack: &MissingNode) -> Why {
         let (reason, text, advice) = lacking(lack, "");
         let then = "the task then resumes automatically";
         match self.cordoned.first().filter(|_| lack.refusal == Refusal::NotUp) {
@@ -416,7 +418,7 @@ impl Facts<'_> {
         }
     }
 
-    fn held_up(&self, holdup: &Holdup) -> Why {
+    fn why_blocked(&self, blocker: &Blocker) -> Why {
         let name = self.entry.name.as_str();
         let step = match self.account.as_ref().and_then(|(account, _)| account.began) {
             Some(began) => {
@@ -424,68 +426,68 @@ impl Facts<'_> {
             }
             None => "its step".to_owned(),
         };
-        match holdup {
-            Holdup::NoNode(lack) => self.no_node("is parked: it", lack),
-            Holdup::Unread(why) => Why::urgent(
+        match blocker {
+            Blocker::NoNode(lack) => self.no_node("is parked: it", lack),
+            Blocker::Unreadable(why) => Why::urgent(
                 "unreadable",
                 format!("is parked: it cannot be read by {why}"),
                 "roll back, or deploy a build that reads the task's state; the task then resumes automatically",
             ),
             // No command is proposed: `resume` gives work up for good.
-            Holdup::StateLost => Why::urgent(
+            Blocker::StateLost => Why::urgent(
                 "state_lost",
                 "is parked: no reachable node holds its newest checkpoint",
                 "bring back a node that holds the checkpoint; or resume the task, which then \
                  restarts from an older checkpoint or from the beginning",
             ),
-            Holdup::LastNodes(nodes) => super::restart::waits_for_nodes(nodes, self.me),
-            Holdup::Trial { since, needs_node } => {
+            Blocker::LastNodes(nodes) => super::restart::waits_for_nodes(nodes, self.me),
+            Blocker::IsolatedRetry { since, needs_node } => {
                 suspect(name, self.now.since(*since), *needs_node)
             }
-            Holdup::Answers(nodes) if nodes.is_empty() => {
+            Blocker::Answers(nodes) if nodes.is_empty() => {
                 Why::calm("starting", "is about to start")
             }
-            Holdup::Answers(nodes) => Why::calm(
+            Blocker::Answers(nodes) => Why::calm(
                 "starting",
                 format!("waits for an answer from {} before it starts", list(nodes)),
             ),
-            Holdup::Checkpoint => Why::calm("starting", "starts once its checkpoint has arrived"),
-            Holdup::Votes => Why::urgent(
+            Blocker::Checkpoint => Why::calm("starting", "starts once its checkpoint has arrived"),
+            Blocker::Votes => Why::urgent(
                 "no_votes",
                 "waits for the votes of a majority of the voters",
                 "check that the voters are up and reachable, and that all nodes have the same `voters`",
             ),
-            Holdup::Stops(Stopping::Move(to)) => {
+            Blocker::Stops(Stopping::Move(to)) => {
                 let to = to.as_ref().map_or_else(|| "another node".to_owned(), ToString::to_string);
                 Why::calm("moving", format!("moves to {to} at the end of {step}"))
             }
-            Holdup::Stops(Stopping::Pause) => {
+            Blocker::Stops(Stopping::Pause) => {
                 Why::calm("pausing", format!("pauses at the end of {step}"))
             }
-            Holdup::Stops(Stopping::Restart) => Why::calm(
+            Blocker::Stops(Stopping::Restart) => Why::calm(
                 "resuming",
                 format!("was paused and resumed, and continues from its last state after {step}"),
             ),
-            Holdup::Stops(Stopping::Cancel) => {
+            Blocker::Stops(Stopping::Cancel) => {
                 Why::calm("cancelling", format!("is cancelled, and stops at the end of {step}"))
             }
-            Holdup::Stops(Stopping::Conflict) => Why::calm(
+            Blocker::Stops(Stopping::Conflict) => Why::calm(
                 "conflict",
                 format!("conflicts with another copy of the task, and stops at the end of {step}"),
             )
             .with_command("show", name),
-            Holdup::Unstoppable => Why::urgent(
+            Blocker::Unstoppable => Why::urgent(
                 "unstoppable",
                 "was asked to stop, but its code has not returned",
                 "restart the node's process to free the task; make blocking code check `Cx::stopping`",
             ),
-            Holdup::Vacant { gone, since, bar } => {
+            Blocker::Vacant { gone, since, obstacle: bar } => {
                 self.vacant(*gone, self.now.since(*since), bar.as_ref())
             }
         }
     }
 
-    fn vacant(&self, gone: Option<Gone>, lasts: Duration, bar: Option<&Bar>) -> Why {
+    fn vacant(&self, gone: Option<Gone>, lasts: Duration, bar: Option<&TakeoverObstacle>) -> Why {
         let (node, me) = (&self.entry.node, self.me);
         let lead = match gone {
             Some(Gone::Dead | Gone::Superseded) => format!("is not running: {node} has died"),
@@ -494,27 +496,27 @@ impl Facts<'_> {
             None => format!("is not running: {node} has stopped it"),
         };
         match bar {
-            Some(Bar::NoNode(lack)) if gone == Some(Gone::Silent) => {
+            Some(TakeoverObstacle::NoNode(lack)) if gone == Some(Gone::Silent) => {
                 let (reason, text, advice) = lacking(lack, "other ");
                 let advice = format!(
                     "bring {node} back, or make sure that its process has ended and {advice}"
                 );
                 Why::urgent(reason, format!("{lead}; {text}"), advice)
             }
-            Some(Bar::NoNode(lack)) => self.no_node(&format!("{lead}; it"), lack),
-            Some(Bar::Fenced(Mode::Quorum)) => Why::urgent(
+            Some(TakeoverObstacle::NoNode(lack)) => self.no_node(&format!("{lead}; it"), lack),
+            Some(TakeoverObstacle::Fenced(Mode::Quorum)) => Why::urgent(
                 "fenced",
                 format!("{lead}; {me} lacks a majority of the voters, and may not run it"),
                 "check that the voters are up and reachable, and that all nodes have the same \
                  `voters`; with a majority, the task resumes automatically",
             ),
-            Some(Bar::Fenced(_)) => Why::urgent(
+            Some(TakeoverObstacle::Fenced(_)) => Why::urgent(
                 "fenced",
                 format!("{lead}; {me} is isolated, and may not run the task alone"),
                 "check that the other nodes are up and reachable; the task then resumes automatically",
             ),
-            Some(Bar::Alone) => self.alone(&lead),
-            Some(Bar::Brake(until)) => Why::calm(
+            Some(TakeoverObstacle::Alone) => self.alone(&lead),
+            Some(TakeoverObstacle::Brake(until)) => Why::calm(
                 "brake",
                 format!(
                     "{lead}; many nodes became unreachable at once, so takeovers pause for another {}",
@@ -522,7 +524,7 @@ impl Facts<'_> {
                 ),
             )
             .advise("check the network"),
-            None if lasts > PATIENCE * 3 => Why::urgent(
+            None if lasts > URGENT_WAIT_TIME * 3 => Why::urgent(
                 "takeover",
                 format!("{lead}; no node has taken it over in {}", span(ms(lasts))),
                 "check `handover status` for problems on the nodes that could run the task",
@@ -547,7 +549,7 @@ fn suspect(name: &str, lasts: Duration, needs_node: bool) -> Why {
              runs"
         ),
     };
-    let advice = match (needs_node, lasts > PARKED) {
+    let advice = match (needs_node, lasts > URGENT_PARKED_TIME) {
         (true, _) => "start another node, or resume the task and accept that risk",
         (_, true) => "resume the task if you know that it crashes no process",
         _ => {
@@ -604,7 +606,7 @@ pub(crate) fn waits_for(account: &Account) -> Option<String> {
         (Some(Held::Slot(SlotLimit::Kind(limit))), _) => {
             format!("a slot: its kind has reached its `Task::max_running` of {limit} on this node")
         }
-        (None, Some(child)) if child.for_room => {
+        (None, Some(child)) if child.awaits_capacity => {
             format!("a free slot for its child {}{more}: every node is full", child.name)
         }
         (None, Some(child)) => format!("its child {}{more}", child.name),

@@ -12,11 +12,11 @@ use tokio::io::AsyncRead;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
+use super::budget::ByteBudget;
+use super::encryption::{CipherError, Decryptor, Encryptor, MAX_ENCRYPTED};
 use super::frame::{Assembler, FrameError};
 use super::outbox::Outbox;
 use super::report::Reports;
-use super::room::Room;
-use super::seal::{MAX_SEALED, Opener, SealError, Sealer};
 use super::transmitter::Transmitter;
 use super::{Class, LinkEvent, Payload, Receive, Shared};
 use crate::net::Stream;
@@ -25,7 +25,7 @@ use crate::rules::ids::SessionId;
 /// How much is read at a time.
 const READ: usize = 64 * 1024;
 /// After a write has failed, the peer's last messages are still read for this long.
-const LAST_READ: Duration = Duration::from_millis(50);
+const LAST_READ_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
@@ -41,20 +41,20 @@ pub(super) enum Broken {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
-    Seal(#[from] SealError),
+    Cipher(#[from] CipherError),
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error("all messages are sent and the node is closing")]
     Finished,
     #[error("the node has stopped receiving link events")]
-    Unheard,
+    EventsClosed,
 }
 
 /// A connection whose handshake is complete.
 pub(super) struct Connection {
     pub(super) stream: Box<dyn Stream>,
-    pub(super) sealer: Sealer,
-    pub(super) opener: Opener,
+    pub(super) encryptor: Encryptor,
+    pub(super) decryptor: Decryptor,
     /// Goes out first.
     pub(super) opening: Vec<u8>,
     /// Where the peer listens, if that is known.
@@ -76,28 +76,28 @@ impl Connection {
         session: &SessionId,
         outbox: &Outbox,
         reports: &mut Reports,
-        own: &Room,
+        own: &ByteBudget,
         shared: &Shared,
     ) -> Broken {
-        let (rooms, mail, limits) = ((own, &shared.room), &*shared.mail, &shared.limits);
+        let (budgets, mail, limits) = ((own, &shared.budget), &*shared.mail, &shared.limits);
         let pulse = Pulse::default();
         let (reader, writer) = tokio::io::split(self.stream);
         let assembler = Assembler::new(limits.max_control, limits.max_message);
         let mut receiving = pin!(ended(receive(
-            (reader, self.opener, assembler),
+            (reader, self.decryptor, assembler),
             session,
             reports,
-            rooms,
+            budgets,
             mail,
             &pulse
         )));
-        let transmitter = Transmitter::new(writer, self.sealer, self.opening);
+        let transmitter = Transmitter::new(writer, self.encryptor, self.opening);
         let ping_every = self.patience.map_or(limits.ping_every, ping_every);
         let sending = ended(transmit(transmitter, outbox, (ping_every, limits.stalled_after)));
         tokio::select! {
             broken = &mut receiving => broken,
             broken = sending => match broken {
-                Broken::Io(_) => timeout(LAST_READ, receiving).await.unwrap_or(broken),
+                Broken::Io(_) => timeout(LAST_READ_TIMEOUT, receiving).await.unwrap_or(broken),
                 Broken::Finished => {
                     // Closing with something unread would reset what the peer has not read yet.
                     receiving.await;
@@ -119,7 +119,7 @@ async fn ended(work: impl Future<Output = Result<Broken, Broken>>) -> Broken {
 /// Whether anything was received from the peer since the last tick.
 #[derive(Debug, Default)]
 struct Pulse {
-    heard: AtomicBool,
+    has_received: AtomicBool,
     /// A message waits for the node to take it, so the socket is not read.
     delivering: AtomicBool,
 }
@@ -136,8 +136,8 @@ impl Pulse {
         // Data that arrives right after a tick is noticed one tick late.
         while silent < if is_overloaded() { TICKS * 2 } else { TICKS } - 1 {
             tick.tick().await;
-            let heard = self.heard.swap(false, Ordering::Relaxed);
-            if heard || self.delivering.load(Ordering::Relaxed) {
+            let has_received = self.has_received.swap(false, Ordering::Relaxed);
+            if has_received || self.delivering.load(Ordering::Relaxed) {
                 silent = 0;
             } else {
                 silent += 1;
@@ -147,16 +147,16 @@ impl Pulse {
 }
 
 async fn receive(
-    (reader, mut opener, mut assembler): (impl AsyncRead + Unpin, Opener, Assembler),
+    (reader, mut decryptor, mut assembler): (impl AsyncRead + Unpin, Decryptor, Assembler),
     session: &SessionId,
     reports: &mut Reports,
-    (own, all): (&Room, &Room),
+    (own, all): (&ByteBudget, &ByteBudget),
     mail: &dyn Receive,
     pulse: &Pulse,
 ) -> Result<Broken, Broken> {
     let codec = LengthDelimitedCodec::builder()
         .length_field_type::<u16>()
-        .max_frame_length(MAX_SEALED)
+        .max_frame_length(MAX_ENCRYPTED)
         .new_codec();
     let mut frames = FramedRead::with_capacity(reader, codec, READ);
     let mut complete = Vec::new();
@@ -164,9 +164,9 @@ async fn receive(
     // That the link is up comes before what it brings.
     reports.drain().await;
     pulse.delivering.store(false, Ordering::Relaxed);
-    while let Some(sealed) = frames.next().await {
-        assembler.feed(opener.open(&sealed?)?, &mut complete)?;
-        pulse.heard.store(true, Ordering::Relaxed);
+    while let Some(encrypted) = frames.next().await {
+        assembler.feed(decryptor.decrypt(&encrypted?)?, &mut complete)?;
+        pulse.has_received.store(true, Ordering::Relaxed);
         if complete.is_empty() {
             continue;
         }
@@ -179,7 +179,7 @@ async fn receive(
             let payload = Payload::new(bytes, own, all).await;
             let event = LinkEvent::Frame { from: session.clone(), payload };
             if !reports.send(event).await {
-                return Err(Broken::Unheard);
+                return Err(Broken::EventsClosed);
             }
         }
         pulse.delivering.store(false, Ordering::Relaxed);
@@ -223,10 +223,10 @@ mod tests {
     use super::*;
     use crate::key::Key;
     use crate::link::LinkLimits;
-    use crate::link::seal::{Role, handshake, split};
+    use crate::link::encryption::{Role, handshake, split};
 
     /// Both ends of one direction.
-    fn sealed() -> (Sealer, Opener) {
+    fn cipher_pair() -> (Encryptor, Decryptor) {
         let key = Key::new([7; 32]);
         let mut dialling = handshake(Role::Initiator, &key, "test").unwrap();
         let mut answering = handshake(Role::Responder, &key, "test").unwrap();
@@ -245,7 +245,7 @@ mod tests {
         let outbox = Outbox::new(&limits);
         outbox.push(Class::Bulk, vec![7; BYTES].into()).unwrap();
         let (near, mut far) = tokio::io::duplex(1 << 10);
-        let transmitter = Transmitter::new(near, sealed().0, Vec::new());
+        let transmitter = Transmitter::new(near, cipher_pair().0, Vec::new());
         let started = Instant::now();
         let mut sending =
             pin!(ended(transmit(transmitter, &outbox, (limits.ping_every, limits.stalled_after))));
@@ -271,7 +271,7 @@ mod tests {
             let patience = Duration::from_millis(patience);
             let outbox = Outbox::new(&LinkLimits::default());
             let (near, mut far) = tokio::io::duplex(1 << 20);
-            let transmitter = Transmitter::new(near, sealed().0, Vec::new());
+            let transmitter = Transmitter::new(near, cipher_pair().0, Vec::new());
             let every = ping_every(patience);
             assert!(every * 2 < patience * 9 / 10, "{patience:?}: it would give up");
             let sending = ended(transmit(transmitter, &outbox, (every, Duration::from_secs(60))));
@@ -293,8 +293,8 @@ mod tests {
         let limits = LinkLimits::default();
         let outbox = Outbox::new(&limits);
         let (near, mut far) = tokio::io::duplex(64);
-        let (sealer, mut opener) = sealed();
-        let transmitter = Transmitter::new(near, sealer, Vec::new());
+        let (encryptor, mut decryptor) = cipher_pair();
+        let transmitter = Transmitter::new(near, encryptor, Vec::new());
         let mut sending =
             pin!(ended(transmit(transmitter, &outbox, (limits.ping_every, limits.stalled_after))));
         // From now on nothing waits, and the link's task sleeps.
@@ -303,22 +303,22 @@ mod tests {
         let mut frame = [0; 64];
         let len = far.read(&mut frame).await.unwrap();
         let (mut assembler, mut complete) = (Assembler::new(1 << 20, 1 << 20), Vec::new());
-        assembler.feed(opener.open(&frame[2..len]).unwrap(), &mut complete).unwrap();
+        assembler.feed(decryptor.decrypt(&frame[2..len]).unwrap(), &mut complete).unwrap();
         // This one is more than the peer takes at once: the task writes the rest, and what comes after it.
         outbox.push_awaited(Class::Answer, vec![b'2'; 100].into()).unwrap();
         outbox.push_awaited(Class::Answer, "third".into()).unwrap();
         while complete.len() < 3 {
-            let mut sealed = [0; 2];
+            let mut encrypted = [0; 2];
             tokio::select! {
                 broken = &mut sending => panic!("{broken}"),
-                read = far.read_exact(&mut sealed) => read.unwrap(),
+                read = far.read_exact(&mut encrypted) => read.unwrap(),
             };
-            let mut sealed = vec![0; usize::from(u16::from_be_bytes(sealed))];
+            let mut encrypted = vec![0; usize::from(u16::from_be_bytes(encrypted))];
             tokio::select! {
                 broken = &mut sending => panic!("{broken}"),
-                read = far.read_exact(&mut sealed) => read.unwrap(),
+                read = far.read_exact(&mut encrypted) => read.unwrap(),
             };
-            assembler.feed(opener.open(&sealed).unwrap(), &mut complete).unwrap();
+            assembler.feed(decryptor.decrypt(&encrypted).unwrap(), &mut complete).unwrap();
         }
         let lengths: Vec<usize> = complete.iter().map(|(_, message)| message.len()).collect();
         assert_eq!(lengths, [5, 100, 5]);

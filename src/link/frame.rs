@@ -74,11 +74,11 @@ pub(super) fn put_piece(
 ) -> Option<usize> {
     let rest = message.get(packed..)?;
     let header = if packed == 0 { FIRST_HEADER } else { MORE_HEADER };
-    let room = FRAME.checked_sub(frame.len() + header)?;
-    if room == 0 && !rest.is_empty() {
+    let space = FRAME.checked_sub(frame.len() + header)?;
+    if space == 0 && !rest.is_empty() {
         return None;
     }
-    let piece = rest.get(..room).unwrap_or(rest);
+    let piece = rest.get(..space).unwrap_or(rest);
     let first = packed == 0;
     frame.push(match (class, first) {
         (Class::Control, true) => FIRST_CONTROL,

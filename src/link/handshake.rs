@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::connection::Connection;
-use super::seal::{self, Opener, Role, Sealer, VERSION};
+use super::encryption::{self, Decryptor, Encryptor, Role, VERSION};
 use crate::key::Keyring;
 use crate::net::Stream;
 use crate::rules::ids::SessionId;
@@ -142,8 +142,8 @@ async fn read<'b>(
 /// there.
 pub(super) struct Dialled {
     stream: Box<dyn Stream>,
-    sealer: Sealer,
-    opener: Opener,
+    encryptor: Encryptor,
+    decryptor: Decryptor,
     patience: Option<Duration>,
 }
 
@@ -154,7 +154,7 @@ pub(super) async fn dial(
     expected: &SessionId,
 ) -> Result<Dialled, DialError> {
     let key = local.keyring.sending();
-    let mut noise = seal::handshake(Role::Initiator, key, &local.cluster)
+    let mut noise = encryption::handshake(Role::Initiator, key, &local.cluster)
         .map_err(|_| DialError::NotAuthentic)?;
     let mut buffer = [0; MAX_MESSAGE];
     let introduction = local.introduction().ok_or(DialError::NotAuthentic)?;
@@ -178,8 +178,8 @@ pub(super) async fn dial(
         return Err(DialError::WrongPeer { found: peer.session });
     }
     let patience = peer.patience();
-    let (sealer, opener) = seal::split(noise).map_err(|_| DialError::NotAuthentic)?;
-    Ok(Dialled { stream, sealer, opener, patience })
+    let (encryptor, decryptor) = encryption::split(noise).map_err(|_| DialError::NotAuthentic)?;
+    Ok(Dialled { stream, encryptor, decryptor, patience })
 }
 
 impl Dialled {
@@ -192,20 +192,20 @@ impl Dialled {
     ) -> Result<(Connection, u64), DialError> {
         let mut third = Vec::new();
         encode(&Verdict::Yes(attempt))
-            .and_then(|plain| self.sealer.seal(&plain, &mut third).ok())
+            .and_then(|plain| self.encryptor.encrypt(&plain, &mut third).ok())
             .ok_or(DialError::NotAuthentic)?;
         self.stream.write_all(&third).await?;
         self.stream.flush().await?;
 
         let mut buffer = [0; MAX_MESSAGE];
         let fourth = read(&mut *self.stream, &mut buffer).await?;
-        let plain = self.opener.open(fourth).map_err(|_| DialError::NotAuthentic)?;
+        let plain = self.decryptor.decrypt(fourth).map_err(|_| DialError::NotAuthentic)?;
         match rmp_serde::from_slice(plain) {
             Ok(Verdict::Yes(void)) => Ok((
                 Connection {
                     stream: self.stream,
-                    sealer: self.sealer,
-                    opener: self.opener,
+                    encryptor: self.encryptor,
+                    decryptor: self.decryptor,
                     opening: Vec::new(),
                     address: Some(address),
                     patience: self.patience,
@@ -230,8 +230,8 @@ pub(super) struct Candidate {
     pub(super) attempt: u64,
     patience: Option<Duration>,
     stream: Box<dyn Stream>,
-    sealer: Sealer,
-    opener: Opener,
+    encryptor: Encryptor,
+    decryptor: Decryptor,
 }
 
 impl fmt::Debug for Candidate {
@@ -259,7 +259,7 @@ pub(super) async fn answer(
     let mut buffer = [0; MAX_MESSAGE];
     let mut plain = [0; MAX_MESSAGE];
     let first = read(&mut *stream, &mut buffer).await?;
-    let mut noise = seal::handshake(Role::Responder, key, &local.cluster)
+    let mut noise = encryption::handshake(Role::Responder, key, &local.cluster)
         .map_err(|_| AnswerError::NotAuthentic)?;
     let len = noise.read_message(first, &mut plain).map_err(|_| AnswerError::NotAuthentic)?;
     let peer: Introduction = plain
@@ -275,9 +275,10 @@ pub(super) async fn answer(
     stream.write_all(&second).await?;
     stream.flush().await?;
 
-    let (sealer, mut opener) = seal::split(noise).map_err(|_| AnswerError::NotAuthentic)?;
+    let (encryptor, mut decryptor) =
+        encryption::split(noise).map_err(|_| AnswerError::NotAuthentic)?;
     let third = read(&mut *stream, &mut buffer).await?;
-    let plain = opener.open(third).map_err(|_| AnswerError::NotAuthentic)?;
+    let plain = decryptor.decrypt(third).map_err(|_| AnswerError::NotAuthentic)?;
     let Ok(Verdict::Yes(attempt)) = rmp_serde::from_slice(plain) else {
         return Err(AnswerError::NotAuthentic);
     };
@@ -288,8 +289,8 @@ pub(super) async fn answer(
         located: false,
         attempt,
         stream,
-        sealer,
-        opener,
+        encryptor,
+        decryptor,
     })
 }
 
@@ -306,11 +307,11 @@ impl Candidate {
     pub(super) fn accept(mut self, void: u64) -> Option<Connection> {
         let mut opening = Vec::new();
         let fourth = encode(&Verdict::Yes(void))?;
-        self.sealer.seal(&fourth, &mut opening).ok()?;
+        self.encryptor.encrypt(&fourth, &mut opening).ok()?;
         Some(Connection {
             stream: self.stream,
-            sealer: self.sealer,
-            opener: self.opener,
+            encryptor: self.encryptor,
+            decryptor: self.decryptor,
             opening,
             address: self.located.then_some(self.address),
             patience: self.patience,
@@ -320,7 +321,9 @@ impl Candidate {
     /// Tells the peer that another connection is preferred.
     pub(super) fn reject(mut self) {
         let mut last = Vec::new();
-        if encode(&Verdict::No).is_some_and(|plain| self.sealer.seal(&plain, &mut last).is_ok()) {
+        if encode(&Verdict::No)
+            .is_some_and(|plain| self.encryptor.encrypt(&plain, &mut last).is_ok())
+        {
             // So short that a fresh stream takes it at once, and if not, closing says the same.
             let _ = self.stream.write_all(&last).now_or_never();
         }
@@ -354,7 +357,7 @@ mod tests {
 
     #[test]
     fn the_first_message_of_a_link_of_the_first_release_is_understood() {
-        let noise = |role| seal::handshake(role, &Key::new([1; 32]), "blue").unwrap();
+        let noise = |role| encryption::handshake(role, &Key::new([1; 32]), "blue").unwrap();
         let mut buffer = [0; MAX_MESSAGE];
         let write = || {
             let plain = encode(&introduction()).unwrap();

@@ -15,7 +15,7 @@ use crate::net::{Listener, Stream};
 use crate::rate::{Rate, Seldom, Sources, network};
 
 /// Without this delay, an error such as a lack of file descriptors would cause a busy loop.
-const PAUSE: Duration = Duration::from_millis(10);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// Accepts until dropped, which also ends handshakes under way.
 pub(super) async fn listen(mut listener: Box<dyn Listener>, shared: Arc<Shared>) {
@@ -44,7 +44,7 @@ pub(super) async fn listen(mut listener: Box<dyn Listener>, shared: Arc<Shared>)
                 if let Some(unsaid) = failing.speak(door.shared.clock.boot()) {
                     tracing::warn!(target: "handover::link", %error, unsaid, "cannot accept a connection");
                 }
-                sleep(PAUSE).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }

@@ -5,7 +5,9 @@
 //! peer. Messages are lost with the connection that carried them; what was still queued goes out over
 //! the next one.
 
+mod budget;
 mod connection;
+mod encryption;
 mod frame;
 mod handshake;
 mod listener;
@@ -13,8 +15,6 @@ mod outbox;
 mod peer;
 mod probe;
 mod report;
-mod room;
-mod seal;
 #[cfg(test)]
 mod tests;
 mod transmitter;
@@ -35,15 +35,15 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
+pub(crate) use self::budget::Payload;
 pub(crate) use self::frame::Class;
 pub(crate) use self::outbox::SendError;
 pub(crate) use self::probe::Prober;
-pub(crate) use self::room::Payload;
 
+use self::budget::ByteBudget;
 use self::handshake::{Candidate, Local};
 use self::outbox::Outbox;
 use self::peer::Link;
-use self::room::Room;
 use crate::clock::SharedClock;
 use crate::key::Keyring;
 use crate::mutex::Mutex;
@@ -52,7 +52,7 @@ use crate::rules::backoff::Backoff;
 use crate::rules::ids::SessionId;
 
 /// [`Links::shutdown`] waits this long for queued messages to be sent.
-const LAST_WRITE: Duration = Duration::from_millis(250);
+const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// What links are made of.
 #[derive(Clone, Debug)]
@@ -244,7 +244,7 @@ struct Shared {
     events: mpsc::Sender<LinkEvent>,
     runtime: Handle,
     /// What waits for the node to take it, of all peers.
-    room: Room,
+    budget: ByteBudget,
     /// Numbers this process's dials.
     dials: AtomicU64,
     /// See [`Links::set_lag`].
@@ -275,8 +275,8 @@ impl Shared {
     fn knows(&self, host: IpAddr) -> bool {
         let host = host.to_canonical();
         let peers = self.peers.lock();
-        let mut wanted = peers.map.values().filter_map(Link::wanted);
-        wanted.any(|address| address.ip().to_canonical() == host)
+        let mut dial_address = peers.map.values().filter_map(Link::address_to_dial);
+        dial_address.any(|address| address.ip().to_canonical() == host)
     }
 
     /// Hands somebody authentic to the task that decides about it.
@@ -314,7 +314,7 @@ impl Mailer {
     /// Queues a message as [`Links::send`] does; waits while the queue is full. Cancel-safe.
     pub(crate) async fn send(&self, to: &SessionId, letter: Bytes) -> Result<(), SendError> {
         let outbox = self.outbox(to).ok_or(SendError::NotLinked)?;
-        outbox.when_there_is_room(Outbox::push, Class::Mail, letter).await
+        outbox.push_with_backpressure(Outbox::push, Class::Mail, letter).await
     }
 
     /// Queues a message, unless the queue is full.
@@ -330,7 +330,7 @@ impl Mailer {
     /// The same of a message whose sender waits for the answer.
     pub(crate) async fn ask(&self, to: &SessionId, letter: Bytes) -> Result<(), SendError> {
         let outbox = self.outbox(to).ok_or(SendError::NotLinked)?;
-        outbox.when_there_is_room(Outbox::push_awaited, Class::Mail, letter).await
+        outbox.push_with_backpressure(Outbox::push_awaited, Class::Mail, letter).await
     }
 
     /// Sends what somebody waits for: an answer, or mail that is passed on. Never waits itself.
@@ -379,7 +379,7 @@ impl Links {
             advertise.set_port(address.port());
         }
         let runtime = Handle::current();
-        let room = Room::new(config.limits.waiting_total);
+        let budget = ByteBudget::new(config.limits.waiting_total);
         let shared = Arc::new(Shared {
             local: Local {
                 cluster: config.cluster,
@@ -395,7 +395,7 @@ impl Links {
             mail: config.mail,
             events,
             runtime: runtime.clone(),
-            room,
+            budget,
             lag_ms: AtomicU64::new(0),
             dials: AtomicU64::new(0),
             peers: Mutex::new(Peers { open: true, map: BTreeMap::new() }),
@@ -404,15 +404,15 @@ impl Links {
         Ok(Self { shared, listener: AbortOnDropHandle::new(listening), address })
     }
 
-    /// Keeps a link to this session, dialling `address` whenever there is none, until [`Self::unwant`].
+    /// Keeps a link to this session, dialling `address` whenever there is none, until [`Self::unlink`].
     /// Called again, it changes the address.
-    pub(crate) fn want(&self, session: &SessionId, address: SocketAddr) {
+    pub(crate) fn keep_linked(&self, session: &SessionId, address: SocketAddr) {
         let mut peers = self.shared.peers.lock();
         if !peers.open || *session == self.shared.local.session {
             return;
         }
         match peers.map.entry(session.clone()) {
-            Entry::Occupied(entry) => entry.get().want(address),
+            Entry::Occupied(entry) => entry.get().dial_address(address),
             Entry::Vacant(entry) => {
                 entry.insert(Link::spawn(&self.shared, session.clone(), Some(address)));
             }
@@ -427,15 +427,15 @@ impl Links {
     }
 
     /// Breaks the link, because of what came over it. It is made again as after any other break.
-    pub(crate) fn cut(&self, session: &SessionId) {
+    pub(crate) fn disconnect(&self, session: &SessionId) {
         if let Some(peer) = self.shared.peers.lock().map.get(session) {
-            peer.cut();
+            peer.disconnect();
         }
     }
 
     /// Closes the link, drops its queued messages, and reports nothing more of this session. Events that are already in
     /// the channel stay there. If the session dials again, that is a new link.
-    pub(crate) fn unwant(&self, session: &SessionId) {
+    pub(crate) fn unlink(&self, session: &SessionId) {
         let forgotten = self.shared.peers.lock().map.remove(session);
         drop(forgotten);
         self.shared.mail.lost(session, true);
@@ -503,7 +503,7 @@ impl Links {
             }
         };
         // Links that have not finished by then are closed by their drop.
-        let _ = timeout(LAST_WRITE, all).await;
+        let _ = timeout(SHUTDOWN_FLUSH_TIMEOUT, all).await;
         sessions.iter().for_each(|session| self.shared.mail.lost(session, true));
         // An aborted task keeps its socket until a worker gets round to dropping the task.
         let _ = (&mut self.listener).await;

@@ -53,7 +53,7 @@ impl Queue {
     }
 
     /// An empty queue takes any message, or one near the limit could never be sent.
-    fn has_room(&self, len: usize) -> bool {
+    fn has_capacity(&self, len: usize) -> bool {
         self.messages.is_empty()
             || (self.messages.len() < self.limits.messages
                 && self.bytes.saturating_add(len) <= self.limits.bytes)
@@ -186,7 +186,7 @@ impl Outbox {
             return Err(SendError::NotLinked);
         }
         let queue = state.queue(class);
-        if !queue.has_room(message.len()) {
+        if !queue.has_capacity(message.len()) {
             return Err(SendError::Full { messages: queue.messages.len(), bytes: queue.bytes });
         }
         queue.bytes += message.len();
@@ -195,7 +195,7 @@ impl Outbox {
     }
 
     /// Waits until the queue has capacity, and then pushes a message. Cancel-safe: nothing is queued then.
-    pub(super) async fn when_there_is_room(
+    pub(super) async fn push_with_backpressure(
         &self,
         push: fn(&Self, Class, Bytes) -> Result<(), SendError>,
         class: Class,

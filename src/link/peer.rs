@@ -15,11 +15,11 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Sleep, error::Elapsed, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::budget::ByteBudget;
 use super::connection::{Broken, Connection};
 use super::handshake::{self, Candidate, DialError};
 use super::outbox::Outbox;
 use super::report::Reports;
-use super::room::Room;
 use super::{LinkEvent, Shared};
 use crate::rules::backoff::Backoff;
 use crate::rules::ids::SessionId;
@@ -27,7 +27,7 @@ use crate::rules::ids::SessionId;
 /// Connections of one peer that wait to be decided about.
 const CANDIDATES: usize = 4;
 /// A link that lasted this long does not count as flapping.
-const LASTING: Duration = Duration::from_secs(1);
+const MIN_STABLE_TIME: Duration = Duration::from_secs(1);
 /// The listener of a dying process still accepts connections, so it is dialled again soon.
 const HUNG_UP_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::MAX);
 /// How often a peer may prefer a connection of its own that never comes.
@@ -38,9 +38,9 @@ const MAX_REJECTIONS: u32 = 5;
 pub(super) struct Link {
     outbox: Arc<Outbox>,
     up: Arc<AtomicBool>,
-    want: watch::Sender<Option<SocketAddr>>,
+    dial_address: watch::Sender<Option<SocketAddr>>,
     candidates: mpsc::Sender<Candidate>,
-    cut: Arc<Notify>,
+    disconnect: Arc<Notify>,
     task: AbortOnDropHandle<()>,
 }
 
@@ -53,34 +53,34 @@ impl Drop for Link {
 }
 
 impl Link {
-    /// Starts its task; `want` is where to dial it, if it is to be dialled.
+    /// Starts its task; `dial_address` is where to dial it, if it is to be dialled.
     pub(super) fn spawn(
         shared: &Arc<Shared>,
         session: SessionId,
-        want: Option<SocketAddr>,
+        dial_address: Option<SocketAddr>,
     ) -> Self {
         let outbox = Arc::new(Outbox::new(&shared.limits));
         let up = Arc::new(AtomicBool::new(false));
-        let (want, wanted) = watch::channel(want);
+        let (dial_address, address_rx) = watch::channel(dial_address);
         let (candidates, arriving) = mpsc::channel(CANDIDATES);
-        let cut = Arc::new(Notify::new());
-        let keeper = Keeper {
+        let disconnect = Arc::new(Notify::new());
+        let link_task = LinkTask {
             shared: shared.clone(),
             session,
             outbox: outbox.clone(),
             up: up.clone(),
-            wanted,
+            dial_address: address_rx,
             candidates: arriving,
-            cut: cut.clone(),
-            room: Room::new(shared.limits.waiting),
+            disconnect: disconnect.clone(),
+            budget: ByteBudget::new(shared.limits.waiting),
             reports: Reports::new(shared.events.clone()),
             void: 0,
             advertised: None,
             failures: 0,
             verdict: None,
         };
-        let task = AbortOnDropHandle::new(shared.runtime.spawn(keeper.run()));
-        Self { outbox, up, want, candidates, cut, task }
+        let task = AbortOnDropHandle::new(shared.runtime.spawn(link_task.run()));
+        Self { outbox, up, dial_address, candidates, disconnect, task }
     }
 
     pub(super) const fn outbox(&self) -> &Arc<Outbox> {
@@ -92,15 +92,15 @@ impl Link {
     }
 
     /// Where it is to be dialled.
-    pub(super) fn wanted(&self) -> Option<SocketAddr> {
-        *self.want.borrow()
+    pub(super) fn address_to_dial(&self) -> Option<SocketAddr> {
+        *self.dial_address.borrow()
     }
 
     /// Keeps a link by dialling `address`.
-    pub(super) fn want(&self, address: SocketAddr) {
-        let changed = self.want.send_if_modified(|wanted| {
-            let changed = *wanted != Some(address);
-            *wanted = Some(address);
+    pub(super) fn dial_address(&self, address: SocketAddr) {
+        let changed = self.dial_address.send_if_modified(|dial_address| {
+            let changed = *dial_address != Some(address);
+            *dial_address = Some(address);
             changed
         });
         if changed {
@@ -112,7 +112,7 @@ impl Link {
     /// over, or the present attempt: what that sent may have been lost.
     pub(super) fn hasten(&self) {
         if !self.is_up() {
-            self.want.send_if_modified(|wanted| wanted.is_some());
+            self.dial_address.send_if_modified(|address| address.is_some());
         }
     }
 
@@ -122,8 +122,8 @@ impl Link {
     }
 
     /// Breaks the connection that stands.
-    pub(super) fn cut(&self) {
-        self.cut.notify_waiters();
+    pub(super) fn disconnect(&self) {
+        self.disconnect.notify_waiters();
     }
 
     /// Takes nothing more, and ends when what is queued is sent.
@@ -150,16 +150,16 @@ enum Turn<T> {
 }
 
 /// The task that owns a peer's link.
-struct Keeper {
+struct LinkTask {
     shared: Arc<Shared>,
     session: SessionId,
     outbox: Arc<Outbox>,
     up: Arc<AtomicBool>,
-    wanted: watch::Receiver<Option<SocketAddr>>,
+    dial_address: watch::Receiver<Option<SocketAddr>>,
     candidates: mpsc::Receiver<Candidate>,
-    cut: Arc<Notify>,
+    disconnect: Arc<Notify>,
     /// For what has come from it and waits for the node.
-    room: Room,
+    budget: ByteBudget,
     reports: Reports,
     /// The peer's dials up to this number are void.
     void: u64,
@@ -171,7 +171,7 @@ struct Keeper {
     verdict: Option<Pin<Box<Sleep>>>,
 }
 
-impl Keeper {
+impl LinkTask {
     async fn run(mut self) {
         let mut next = None;
         loop {
@@ -182,7 +182,7 @@ impl Keeper {
             match connection {
                 Some(connection) => match self.keep(connection).await {
                     Ok(replacement) => next = replacement,
-                    Err(Broken::Finished | Broken::Unheard) => return,
+                    Err(Broken::Finished | Broken::EventsClosed) => return,
                     Err(_) if self.outbox.is_finishing() => return,
                     Err(_) => {}
                 },
@@ -208,13 +208,13 @@ impl Keeper {
             return Some(connection);
         }
         loop {
-            if self.wanted.has_changed().unwrap_or(false) {
+            if self.dial_address.has_changed().unwrap_or(false) {
                 self.outbox.open();
             }
-            let wanted = *self.wanted.borrow_and_update();
+            let dial_address = *self.dial_address.borrow_and_update();
             // Without being wanted it is dialled once, to learn whether the process is gone.
             let broken = self.verdict.as_ref().and(self.advertised);
-            let Some(address) = wanted.or(broken) else {
+            let Some(address) = dial_address.or(broken) else {
                 self.outbox.close();
                 self.shared.mail.lost(&self.session, false);
                 let arrived = self.arrived();
@@ -243,7 +243,7 @@ impl Keeper {
                 }
                 error => {
                     self.fail(error, address).await;
-                    if wanted.is_none() {
+                    if dial_address.is_none() {
                         continue;
                     }
                     self.backoff()
@@ -327,10 +327,10 @@ impl Keeper {
                 &self.session,
                 &self.outbox,
                 &mut self.reports,
-                &self.room,
+                &self.budget,
                 &self.shared,
             ));
-            let mut cut = pin!(self.cut.notified());
+            let mut disconnect = pin!(self.disconnect.notified());
             loop {
                 tokio::select! {
                     biased;
@@ -343,7 +343,7 @@ impl Keeper {
                         self.void = candidate.attempt;
                         break Ok(candidate.accept(self.shared.last_dial()));
                     }
-                    () = &mut cut => break Err(Broken::Foul),
+                    () = &mut disconnect => break Err(Broken::Foul),
                     broken = &mut link => break Err(broken),
                 }
             }
@@ -351,7 +351,7 @@ impl Keeper {
 
         self.up.store(false, Ordering::Relaxed);
         self.shared.mail.lost(&self.session, false);
-        if self.shared.clock.boot().since(since) >= LASTING {
+        if self.shared.clock.boot().since(since) >= MIN_STABLE_TIME {
             self.failures = 0;
         }
         self.verdict = Some(Box::pin(sleep(self.shared.limits.verdict)));
@@ -384,7 +384,7 @@ impl Keeper {
                     return Turn::Candidate(candidate);
                 }
                 done = &mut work => return Turn::Done(done),
-                Ok(()) = self.wanted.changed() => {
+                Ok(()) = self.dial_address.changed() => {
                     self.outbox.open();
                     return Turn::Address;
                 }
@@ -439,7 +439,7 @@ impl Keeper {
     /// Takes the peer off the map, unless it became wanted or has connected meanwhile.
     fn retire(&self) -> bool {
         let mut peers = self.shared.peers.lock();
-        if self.wanted.borrow().is_some() || !self.candidates.is_empty() {
+        if self.dial_address.borrow().is_some() || !self.candidates.is_empty() {
             return false;
         }
         let mine = peers

@@ -77,7 +77,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_flapping_link_does_not_pile_up_while_nobody_listens() {
-        let (events, mut heard) = mpsc::channel(16);
+        let (events, mut received) = mpsc::channel(16);
         let mut reports = Reports::new(events);
         let session = SessionId::new(NodeId::new("a").unwrap(), Uuid::nil());
         let address = Some(([127, 0, 0, 1], 1).into());
@@ -91,7 +91,7 @@ mod tests {
         drop(reports);
         let mut last = None;
         let mut refused = false;
-        while let Some(event) = heard.recv().await {
+        while let Some(event) = received.recv().await {
             refused |= matches!(event, LinkEvent::Down { refused: true, .. });
             last = Some(event);
         }

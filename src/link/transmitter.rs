@@ -10,9 +10,9 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::connection::Broken;
+use super::encryption::{CipherError, Encryptor};
 use super::frame;
 use super::outbox::Outbox;
-use super::seal::{SealError, Sealer};
 
 /// The bytes that are encrypted for one write. A control message waits behind at most so many in this process.
 const BATCH: usize = 128 * 1024;
@@ -20,7 +20,7 @@ const BATCH: usize = 128 * 1024;
 /// Of the link's own task, which lends it to the outbox while nothing waits.
 pub(super) struct Transmitter {
     writer: Box<dyn AsyncWrite + Send + Unpin>,
-    sealer: Sealer,
+    encryptor: Encryptor,
     plain: Vec<u8>,
     /// Encrypted bytes that are not written yet.
     out: Vec<u8>,
@@ -38,11 +38,11 @@ impl Transmitter {
     /// `opening` goes out first.
     pub(super) fn new(
         writer: impl AsyncWrite + Send + Unpin + 'static,
-        sealer: Sealer,
+        encryptor: Encryptor,
         opening: Vec<u8>,
     ) -> Self {
         let plain = Vec::with_capacity(frame::FRAME);
-        Self { writer: Box::new(writer), sealer, plain, out: opening, idle: true }
+        Self { writer: Box::new(writer), encryptor, plain, out: opening, idle: true }
     }
 
     /// Writes everything that waits, however slowly the peer takes it, as long as it takes something.
@@ -82,10 +82,10 @@ impl Transmitter {
     }
 
     /// Adds a ping, unless another frame was encrypted since the last call.
-    pub(super) fn keep_alive(&mut self) -> Result<(), SealError> {
+    pub(super) fn keep_alive(&mut self) -> Result<(), CipherError> {
         if std::mem::replace(&mut self.idle, true) {
             frame::put_ping(&mut self.plain);
-            self.seal()?;
+            self.encrypt()?;
         }
         Ok(())
     }
@@ -96,16 +96,16 @@ impl Transmitter {
     }
 
     /// Encrypts queued messages, up to one batch. Returns whether there is anything to write.
-    fn fill(&mut self, outbox: &Outbox) -> Result<bool, SealError> {
+    fn fill(&mut self, outbox: &Outbox) -> Result<bool, CipherError> {
         while self.out.len() < BATCH && outbox.pack(&mut self.plain) {
-            self.seal()?;
+            self.encrypt()?;
             self.idle = false;
         }
         Ok(!self.out.is_empty())
     }
 
-    fn seal(&mut self) -> Result<(), SealError> {
-        self.sealer.seal(&self.plain, &mut self.out)?;
+    fn encrypt(&mut self) -> Result<(), CipherError> {
+        self.encryptor.encrypt(&self.plain, &mut self.out)?;
         self.plain.clear();
         Ok(())
     }

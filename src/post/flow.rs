@@ -27,9 +27,9 @@ pub(super) const MOST: u64 = WINDOW * 4;
 /// The bytes of large messages in a window, so that a stuck receiver leaves its node's memory to others.
 const BYTES: usize = 32 << 20;
 /// A sender that has waited this long for capacity asks the receiver for it.
-const ASK_AFTER: Duration = Duration::from_millis(250);
+const CAPACITY_QUERY_DELAY: Duration = Duration::from_millis(250);
 /// A cast that is older than this when its link breaks has arrived long before.
-const RECENT: Duration = Duration::from_secs(30);
+const IN_FLIGHT_WINDOW: Duration = Duration::from_secs(30);
 /// Fewer windows to one node than this are never looked through.
 const FEW: usize = 1024;
 
@@ -87,7 +87,7 @@ impl Windows {
     }
 
     /// Nothing goes there now, or never again: whoever waits for a place finds out.
-    pub(super) fn cut(&self, session: &SessionId, is_gone: bool) {
+    pub(super) fn on_link_down(&self, session: &SessionId, is_gone: bool) {
         if let Some(to) = self.to.get(session) {
             to.names.values().for_each(|window| window.told.notify_waiters());
         }
@@ -101,8 +101,12 @@ impl Windows {
     pub(super) fn take_unacknowledged(&self, session: &SessionId) -> Vec<(Name, u64)> {
         let Some(to) = self.to.get(session) else { return Vec::new() };
         let unacknowledged = |(name, window): (&Name, &Arc<Window>)| {
-            let recent =
-                window.notes.lock().recent.take().filter(|it| it.last.elapsed() < RECENT)?;
+            let recent = window
+                .notes
+                .lock()
+                .recent
+                .take()
+                .filter(|it| it.last.elapsed() < IN_FLIGHT_WINDOW)?;
             let after = recent.after.max(window.taken.load(Ordering::Relaxed));
             let count = window.sent.load(Ordering::Relaxed).saturating_sub(after);
             (count > 0).then(|| (name.clone(), count))
@@ -159,7 +163,7 @@ struct Notes {
     large: VecDeque<(u64, usize)>,
 }
 
-/// The messages since the last pause of [`RECENT`].
+/// The messages since the last pause of [`IN_FLIGHT_WINDOW`].
 struct Recent {
     /// The number before the first of them.
     after: u64,
@@ -192,7 +196,8 @@ impl Window {
         let (number, now) = (last + 1, Instant::now());
         self.sent.store(number, Ordering::Relaxed);
         large.extend(is_large(len).then_some((number, len)));
-        let after = recent.take().filter(|it| now - it.last < RECENT).map_or(last, |it| it.after);
+        let after =
+            recent.take().filter(|it| now - it.last < IN_FLIGHT_WINDOW).map_or(last, |it| it.after);
         *recent = Some(Recent { after, last: now });
         Ok(number)
     }
@@ -201,7 +206,7 @@ impl Window {
     pub(super) fn try_place(&self, len: usize, most: u64) -> Result<u64, Option<u64>> {
         self.place(len, most).map_err(|last| {
             let asked = &mut self.notes.lock().asked;
-            let is_due = asked.is_none_or(|at| at.elapsed() >= ASK_AFTER);
+            let is_due = asked.is_none_or(|at| at.elapsed() >= CAPACITY_QUERY_DELAY);
             is_due.then(|| *asked = Some(Instant::now())).map(|()| last)
         })
     }
@@ -230,7 +235,7 @@ impl Turn<'_> {
             return Ok(number);
         }
         // Told of something else, as of the link's end, it asks as well.
-        let _ = timeout(ASK_AFTER, told).await;
+        let _ = timeout(CAPACITY_QUERY_DELAY, told).await;
         self.window.place(len, WINDOW)
     }
 }
@@ -261,9 +266,9 @@ impl Waiting {
         let mut waiting = self.0.lock();
         let held = Held { messages: 0, taken: number.saturating_sub(1) };
         let held = waiting.entry(from.clone()).or_insert(held);
-        let has_room = held.messages < MOST;
-        held.messages += u64::from(has_room);
-        has_room
+        let has_capacity = held.messages < MOST;
+        held.messages += u64::from(has_capacity);
+        has_capacity
     }
 
     /// It is out of the mailbox.

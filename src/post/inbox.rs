@@ -15,7 +15,7 @@ use crate::mutex::Mutex;
 use crate::rules::branch::Wait;
 
 /// The longest wait of a message for a commit that its predecessor has delayed.
-const COMMIT_TURN: Duration = Duration::from_millis(1);
+const COMMIT_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// The ways in which a wait for a message may end without one.
 #[derive(Clone, Copy, Default)]
@@ -102,7 +102,7 @@ impl Inbox {
         let _turn = self.turn.lock().await;
         self.desk.park_current();
         if self.desk.has_delayed_commit() {
-            Box::pin(sleep_until(Instant::now() + COMMIT_TURN)).await;
+            Box::pin(sleep_until(Instant::now() + COMMIT_TIMEOUT)).await;
         }
         loop {
             let (arrival, change) = (self.mailbox().map(Mailbox::arrival), self.desk.change());

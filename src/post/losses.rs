@@ -10,7 +10,7 @@ use crate::error::one_line;
 use crate::mutex::Mutex;
 
 /// Each kind of loss is logged at most this often.
-const LOG_EVERY: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a message was dropped or refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl Losses {
         loss.count(messages);
         let mut all = self.0.lock();
         let (logged, unlogged) = &mut all[loss as usize];
-        if logged.is_some_and(|at| at.elapsed() < LOG_EVERY) {
+        if logged.is_some_and(|at| at.elapsed() < LOG_INTERVAL) {
             *unlogged += messages;
             return;
         }

@@ -33,7 +33,7 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Message for T {}
 pub(crate) const MAX_BODY: usize = 16 << 20;
 
 /// Messages of this node, and calls of all, that wait for a process.
-const ROOM: usize = 1024;
+const CAPACITY: usize = 1024;
 
 /// A message or an answer.
 pub(crate) enum Body {
@@ -119,7 +119,7 @@ struct Shared {
     /// Bounded by the places.
     queue: Mutex<Queue>,
     arrived: Notify,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
     waiting: Waiting,
     losses: Arc<Losses>,
 }
@@ -154,7 +154,7 @@ impl Mailbox {
                 is_in_review: false,
             }),
             arrived: Notify::new(),
-            room: Arc::new(Semaphore::new(ROOM)),
+            capacity: Arc::new(Semaphore::new(CAPACITY)),
             waiting: Waiting::default(),
             losses,
         }))
@@ -170,7 +170,7 @@ impl Mailbox {
 
     /// Waits for a place for a cast from this node. Returns the message if nobody reads the mailbox. Cancel-safe.
     pub(super) async fn put(&self, body: Body) -> Result<(), Body> {
-        match Arc::clone(&self.0.room).acquire_owned().await {
+        match Arc::clone(&self.0.capacity).acquire_owned().await {
             Ok(place) => self.deliver(body, None, Place::Any(place, None), None),
             Err(_) => Err(body),
         }
@@ -184,7 +184,7 @@ impl Mailbox {
         remote: Option<(OwnedSemaphorePermit, &SessionId)>,
     ) -> Result<(), Refusal> {
         let (memory, sender) = remote.unzip();
-        match (Arc::clone(&self.0.room).try_acquire_owned(), reply) {
+        match (Arc::clone(&self.0.capacity).try_acquire_owned(), reply) {
             (Ok(place), reply) => self
                 .deliver(body, reply, Place::Any(place, memory), sender)
                 .map_err(|_| Refusal::Untaken),
@@ -349,7 +349,7 @@ impl Mailbox {
         let mut queue = self.0.queue.lock();
         if queue.status == Status::Unattended && queue.messages.is_empty() {
             queue.status = Status::Closed;
-            self.0.room.close();
+            self.0.capacity.close();
         }
         queue.status == Status::Closed
     }

@@ -30,7 +30,7 @@ use super::mailbox::{Answer, Body, Letters, Mailbox, Place, Refusal, Reply};
 use crate::link::{Class, Mailer, Receive, SendError};
 use crate::msgpack;
 use crate::rules::ids::{Name, SessionId};
-use crate::rules::names::{Book, MEMBER, Scope};
+use crate::rules::names::{MEMBER_SEPARATOR, NameIndex, Scope};
 
 /// Mailboxes are spread over so many locks.
 const SHARDS: usize = 16;
@@ -44,8 +44,8 @@ pub(crate) struct Offices {
 
 impl Offices {
     /// Adds the one of a scope.
-    pub(crate) fn open(&self, scope: &Scope, book: Arc<Book>) -> Arc<Office> {
-        let office = Arc::new(Office::new(scope.clone(), book, self.line.clone()));
+    pub(crate) fn open(&self, scope: &Scope, index: Arc<NameIndex>) -> Arc<Office> {
+        let office = Arc::new(Office::new(scope.clone(), index, self.line.clone()));
         self.all.insert(scope.clone(), office.clone());
         office
     }
@@ -164,7 +164,7 @@ impl Receive for Offices {
         for office in &self.all {
             // Whoever waits for an answer is told.
             office.calls.retain(|_, call| call.by != *to && (!is_gone || call.to != *to));
-            office.windows.cut(to, is_gone);
+            office.windows.on_link_down(to, is_gone);
         }
     }
 }
@@ -182,7 +182,7 @@ impl Offices {
 pub(crate) struct Office {
     scope: Scope,
     /// Who holds which name.
-    book: Arc<Book>,
+    index: Arc<NameIndex>,
     line: Arc<Line>,
     boxes: DashMap<Name, Mailbox, RandomState>,
     calls: DashMap<u64, Call, RandomState>,
@@ -244,10 +244,10 @@ impl Drop for Numbered {
 }
 
 impl Office {
-    fn new(scope: Scope, book: Arc<Book>, line: Arc<Line>) -> Self {
+    fn new(scope: Scope, index: Arc<NameIndex>, line: Arc<Line>) -> Self {
         let (boxes, calls, windows) = (map(), map(), Windows::new(line.forgotten.clone()));
         let (is_closed, tasks) = Default::default();
-        Self { scope, book, line, boxes, calls, windows, is_closed, tasks }
+        Self { scope, index, line, boxes, calls, windows, is_closed, tasks }
     }
 
     pub(crate) fn context(&self) -> Arc<Context> {
@@ -564,7 +564,7 @@ impl Office {
     /// Who else holds a name, but for whoever has written to it.
     fn elsewhere(&self, by: &SessionId, name: &str) -> Option<SessionId> {
         let (me, _) = self.way().ok()?;
-        let holder = self.book.get(name)?.holder.session.clone();
+        let holder = self.index.get(name)?.holder.session.clone();
         (holder != *me && holder != *by).then_some(holder)
     }
 
@@ -585,7 +585,7 @@ impl Office {
             }
         }
         // A caller is told, and a member of a group need not take messages.
-        match call.is_some() || to.as_str().contains(MEMBER) {
+        match call.is_some() || to.as_str().contains(MEMBER_SEPARATOR) {
             true => Loss::Unknown.count(1),
             false => self.report(Loss::Unknown, &to, "no process has this name here"),
         }

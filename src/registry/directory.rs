@@ -18,12 +18,12 @@ use crate::mutex::Mutex;
 use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::rules::io::Gone;
 use crate::rules::lease::Epoch;
-use crate::rules::names::{Book, Change, Reach, Record, Why};
+use crate::rules::names::{Change, ChangeCause, NameIndex, Reachability, Record};
 
 /// Shared by the control loop and everybody who reads or releases names.
 #[derive(Debug)]
 pub(crate) struct Directory {
-    pub(crate) book: Arc<Book>,
+    pub(crate) index: Arc<NameIndex>,
     /// None once the node has closed, which ends their streams.
     watchers: Mutex<Option<Vec<Watcher>>>,
     /// How often changes were told: the book has those of the next time before anybody is told.
@@ -61,7 +61,7 @@ impl Directory {
     fn waking(wake: Arc<Notify>, backlog: usize) -> Self {
         let watchers = Mutex::new(Some(Vec::new()));
         let (book, turns, waiting, released, locks) = Default::default();
-        Self { book, watchers, turns, waiting, released, locks, wake, backlog }
+        Self { index: book, watchers, turns, waiting, released, locks, wake, backlog }
     }
 
     /// A guard is gone; whoever was woken takes the name from [`Self::take_released`].
@@ -188,14 +188,14 @@ impl Directory {
 
     /// Ends all watches and waits, and forgets all names: nobody says any more what becomes of them.
     pub(crate) fn close(&self) {
-        self.book.clear();
+        self.index.clear();
         self.watchers.lock().take();
         self.waiting.lock().values().for_each(|(_, waiting)| waiting.notify_waiters());
     }
 
     /// Everything under a prefix, in the order of names.
     pub(crate) fn list(&self, prefix: &str) -> Vec<Registered> {
-        let found = self.book.collect(|record| record.name.as_str().starts_with(prefix));
+        let found = self.index.collect(|record| record.name.as_str().starts_with(prefix));
         let mut found: Vec<Registered> = found.into_iter().map(Registered).collect();
         found.sort_unstable_by(|a, b| a.name().as_str().cmp(b.name().as_str()));
         found
@@ -300,7 +300,7 @@ impl Registered {
     /// from before the connection broke, or comes from other nodes. The name stays taken until its
     /// holder is declared dead.
     pub fn is_reachable(&self) -> bool {
-        self.0.holder.reach() == Reach::Linked
+        self.0.holder.reachability() == Reachability::Linked
     }
 }
 
@@ -352,15 +352,15 @@ pub enum NameEvent {
 }
 
 impl NameEvent {
-    fn of(Change { before, after, why }: Change) -> Option<Self> {
+    fn of(Change { before, after, cause: why }: Change) -> Option<Self> {
         let (before, after) = (before.map(Registered), after.map(Registered));
         Some(match (before, after, why) {
             (None, None, _) => return None,
             (None, Some(new), _) => Self::Registered(new),
-            (Some(old), None, Why::Gone(why)) => Self::HolderGone { was: old, why },
+            (Some(old), None, ChangeCause::Gone(why)) => Self::HolderGone { was: old, why },
             (Some(old), None, _) => Self::Released(old),
             (Some(old), Some(new), _) if old.session() == new.session() => Self::Updated(new),
-            (Some(lost), Some(kept), Why::Conflict) => Self::Conflict { kept, lost },
+            (Some(lost), Some(kept), ChangeCause::Conflict) => Self::Conflict { kept, lost },
             (Some(from), Some(to), _) => Self::Moved { from, to },
         })
     }
@@ -387,8 +387,8 @@ impl Snapshot {
         // What a holder had that was gone by then was left out.
         let free = |before: &Arc<Record>| known.is_none() && before.holder.is_gone();
         let taken = change.after.is_some() && change.before.as_ref().is_some_and(free);
-        let goes_on = known == change.before.as_ref().map(which);
-        let is_new = change.why == Why::Conflict || goes_on || taken;
+        let continues = known == change.before.as_ref().map(which);
+        let is_new = change.cause == ChangeCause::Conflict || continues || taken;
         if is_new {
             match &change.after {
                 Some(after) => self.names.insert(name.clone(), Registered(after.clone())),

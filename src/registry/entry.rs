@@ -10,7 +10,7 @@ use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
 use crate::rules::later;
 use crate::rules::lease::Epoch;
 use crate::rules::mode::Mode;
-use crate::rules::rows::{Gossiped, Shown};
+use crate::rules::rows::{GossipedRun, GossipedState};
 
 /// This node's view of a task and its owner. While the cluster is connected, the view is at most
 /// one gossip round old.
@@ -74,20 +74,22 @@ impl Entry {
     }
 
     /// The facts that the core compares with the run's row.
-    pub(crate) const fn facts(&self) -> Gossiped {
+    pub(crate) const fn facts(&self) -> GossipedRun {
         let state = match self.state {
-            TaskState::Starting => Shown::Starting,
-            TaskState::Running => Shown::Running,
-            TaskState::Stored | TaskState::Moving | TaskState::Recovering => Shown::InTransit,
-            TaskState::Released => Shown::Released,
-            TaskState::Paused | TaskState::Parked | TaskState::Quarantined => Shown::Halted,
-            TaskState::Waiting => Shown::Asleep,
-            TaskState::Superseded => Shown::Superseded,
-            TaskState::Finished => Shown::Finished,
-            TaskState::Failed => Shown::Failed,
-            TaskState::Cancelled => Shown::Cancelled,
+            TaskState::Starting => GossipedState::Starting,
+            TaskState::Running => GossipedState::Running,
+            TaskState::Stored | TaskState::Moving | TaskState::Recovering => {
+                GossipedState::InTransit
+            }
+            TaskState::Released => GossipedState::Released,
+            TaskState::Paused | TaskState::Parked | TaskState::Quarantined => GossipedState::Halted,
+            TaskState::Waiting => GossipedState::Asleep,
+            TaskState::Superseded => GossipedState::Superseded,
+            TaskState::Finished => GossipedState::Finished,
+            TaskState::Failed => GossipedState::Failed,
+            TaskState::Cancelled => GossipedState::Cancelled,
         };
-        Gossiped { run: self.run.uuid, state, has_row: self.in_store, expired: self.expired }
+        GossipedRun { run: self.run.uuid, state, has_row: self.in_store, expired: self.expired }
     }
 
     /// Whether the run has failed with work that a cancel would undo.
@@ -97,7 +99,7 @@ impl Entry {
 
     /// Whether the run is parked, because an undo has given up.
     pub(crate) fn has_failed_undo(&self) -> bool {
-        self.state == TaskState::Parked && self.note.starts_with(crate::rules::undo::FAILED)
+        self.state == TaskState::Parked && self.note.starts_with(crate::rules::undo::FAILED_PREFIX)
     }
 
     /// What is known of a name that was found on this node's disk, and of nothing else.
@@ -153,7 +155,7 @@ impl Entry {
             expired: claim.expired,
             ran_on,
             retired: None,
-            waits: claim.waits && state == TaskState::Running,
+            waits: claim.mostly_waits && state == TaskState::Running,
             in_store: claim.terms.mode == Mode::External,
         }
     }

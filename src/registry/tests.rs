@@ -13,8 +13,10 @@ use crate::rules::deaths::Deaths;
 use crate::rules::ids::{NodeId, RunId, SessionId};
 use crate::rules::io::Gone;
 use crate::rules::lease::Epoch;
-use crate::rules::mode::Terms;
-use crate::rules::names::{Action, Consent, Event, Held, Message, Registrar, Rounds, Written};
+use crate::rules::mode::TakeoverTerms;
+use crate::rules::names::{
+    Action, Consent, Event, Message, Registrar, RegistrarTiming, WireRecord, Written,
+};
 use crate::rules::time::Time;
 
 fn claim(name: &str, node: &str, epoch: u64, phase: Phase) -> Claim {
@@ -26,23 +28,23 @@ fn claim(name: &str, node: &str, epoch: u64, phase: Phase) -> Claim {
         run: RunId { number: 1, uuid: Uuid::nil() },
         epoch: Epoch(epoch),
         phase,
-        terms: Terms::available(Duration::from_secs(10)),
+        terms: TakeoverTerms::available(Duration::from_secs(10)),
         replicas: Vec::new(),
         floor: None,
         checkpointed: false,
         strikes: 0,
         deaths: Deaths::default(),
         note: String::new(),
-        heeded: 0,
+        parked_at_version: 0,
         expired: false,
-        unkept: false,
+        release_reported: false,
         resting: false,
-        waits: false,
-        lost: false,
-        cut: None,
-        unread: None,
-        failed: None,
-        retried: None,
+        mostly_waits: false,
+        state_lost: false,
+        interrupted_step: None,
+        unreadable_by: None,
+        failed_attempts: None,
+        retried_epoch: None,
     }
 }
 
@@ -85,7 +87,7 @@ async fn a_task_that_changes_nodes_is_told_once_as_a_move_from_where_it_ran() {
 }
 
 #[tokio::test]
-async fn a_watcher_hears_only_of_its_prefix() {
+async fn a_watcher_receives_only_changes_under_its_prefix() {
     let registry = Arc::new(Registry::new(16));
     let mut watch = Watch::new(registry.clone(), "b/".into());
     set(&registry, &claim("a/1", "n", 1, Phase::Running));
@@ -130,11 +132,12 @@ fn an_unchanged_claim_is_no_event() {
 
 /// The names a watcher is told at once are ahead of what it is told one by one.
 #[tokio::test]
-async fn a_slow_watcher_of_names_hears_of_nothing_again_that_its_snapshot_had() {
+async fn a_slow_watcher_of_names_receives_nothing_again_that_its_snapshot_had() {
     let directory = Arc::new(Directory::new(4));
     let me = SessionId::new(NodeId::new("n").unwrap(), Uuid::nil());
-    let rounds = Rounds { every: Duration::from_secs(1), patience: Duration::from_secs(1) };
-    let mut registrar = Registrar::new(me, (Time::ZERO, 0), rounds, 100, directory.book.clone());
+    let rounds =
+        RegistrarTiming { interval: Duration::from_secs(1), timeout: Duration::from_secs(1) };
+    let mut registrar = Registrar::new(me, (Time::ZERO, 0), rounds, 100, directory.index.clone());
     let mut watch = NameWatch::new(directory.clone(), "t/".into());
     let now = Time::ZERO;
     let name = |i: u32| Name::new(format!("t/{i}")).unwrap();
@@ -144,13 +147,13 @@ async fn a_slow_watcher_of_names_hears_of_nothing_again_that_its_snapshot_had() 
         registrar.turn(now);
         let actions = std::iter::from_fn(|| registrar.poll());
         let changes = actions.filter_map(|action| match action {
-            Action::Tell(change) => Some(change),
+            Action::Notify(change) => Some(change),
             _ => None,
         });
         directory.tell(changes.collect());
     };
     tell(&mut registrar);
-    let born = directory.book.get("t/0").unwrap().born;
+    let born = directory.index.get("t/0").unwrap().registered_at;
     let release = |i| Event::Release { names: vec![(name(i), born)] };
     registrar.handle(now, release(0));
     for there in 0..4 {
@@ -177,11 +180,12 @@ async fn a_slow_watcher_of_names_hears_of_nothing_again_that_its_snapshot_had() 
 
 /// Tokio has a task pause after some events: that does not mean that there are no more.
 #[tokio::test]
-async fn a_watcher_reads_all_that_there_was_room_for_before_it_is_told_that_it_lags() {
+async fn a_watcher_reads_all_buffered_changes_before_it_is_told_that_it_lags() {
     let directory = Arc::new(Directory::new(400));
     let me = SessionId::new(NodeId::new("n").unwrap(), Uuid::nil());
-    let rounds = Rounds { every: Duration::from_secs(1), patience: Duration::from_secs(1) };
-    let mut registrar = Registrar::new(me, (Time::ZERO, 0), rounds, 1000, directory.book.clone());
+    let rounds =
+        RegistrarTiming { interval: Duration::from_secs(1), timeout: Duration::from_secs(1) };
+    let mut registrar = Registrar::new(me, (Time::ZERO, 0), rounds, 1000, directory.index.clone());
     let mut watch = NameWatch::new(directory.clone(), "".into());
     let name = |i: u32| Name::new(i.to_string()).unwrap();
     let names = (0..500).map(|i| (name(i), Default::default())).collect();
@@ -189,7 +193,7 @@ async fn a_watcher_reads_all_that_there_was_room_for_before_it_is_told_that_it_l
     registrar.turn(Time::ZERO);
     let actions = std::iter::from_fn(|| registrar.poll());
     let changes = actions.filter_map(|action| match action {
-        Action::Tell(change) => Some(change),
+        Action::Notify(change) => Some(change),
         _ => None,
     });
     directory.tell(changes.collect());
@@ -207,24 +211,25 @@ async fn a_watcher_reads_all_that_there_was_room_for_before_it_is_told_that_it_l
 
 /// What its holder had is not in the snapshot any more, and still stands before whoever has it next.
 #[tokio::test]
-async fn a_slow_watcher_of_names_hears_who_takes_the_name_of_a_dead_holder() {
+async fn a_slow_watcher_of_names_sees_the_successor_of_a_dead_holder() {
     let directory = Arc::new(Directory::new(1));
     let session = |text: &str| SessionId::new(NodeId::new(text).unwrap(), Uuid::nil());
-    let rounds = Rounds { every: Duration::from_secs(1), patience: Duration::from_secs(1) };
+    let rounds =
+        RegistrarTiming { interval: Duration::from_secs(1), timeout: Duration::from_secs(1) };
     let (now, clock) = (Time::ZERO, (Time::ZERO, 0));
-    let mut registrar = Registrar::new(session("n"), clock, rounds, 100, directory.book.clone());
+    let mut registrar = Registrar::new(session("n"), clock, rounds, 100, directory.index.clone());
     let mut watch = NameWatch::new(directory.clone(), "".into());
     let tell = |registrar: &mut Registrar| {
         registrar.turn(now);
         let actions = std::iter::from_fn(|| registrar.poll());
         let changes = actions.filter_map(|action| match action {
-            Action::Tell(change) => Some(change),
+            Action::Notify(change) => Some(change),
             _ => None,
         });
         directory.tell(changes.collect());
     };
     let says = |from: &str, after: u64, names: &[&str]| {
-        let held = || Held(1, 1, Default::default());
+        let held = || WireRecord(1, 1, Default::default());
         let changes = names.iter().zip(after + 1..);
         let changes =
             changes.map(|(text, seq)| Written(seq, Name::new(*text).unwrap(), held(), None));
@@ -233,9 +238,9 @@ async fn a_slow_watcher_of_names_hears_who_takes_the_name_of_a_dead_holder() {
             of,
             after,
             upto,
-            begun: 0,
-            forgotten: 0,
-            outdone: 0,
+            start_head: 0,
+            pruned_upto: 0,
+            pruned_epoch: 0,
             ack: false,
             more: false,
             changes: changes.collect(),
@@ -243,7 +248,7 @@ async fn a_slow_watcher_of_names_hears_who_takes_the_name_of_a_dead_holder() {
         Event::Message { from: session(from), message }
     };
     for holder in ["c", "h"] {
-        registrar.handle(now, Event::Up(session(holder)));
+        registrar.handle(now, Event::PeerUp(session(holder)));
     }
     registrar.handle(now, says("c", 0, &["a", "b"]));
     registrar.handle(now, says("h", 0, &["x"]));

@@ -32,7 +32,7 @@ use super::{
 use crate::clock::SharedClock;
 use crate::mutex::Mutex;
 use crate::rules::backoff::Backoff;
-use crate::rules::claim::Want;
+use crate::rules::claim::RunCommand;
 use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::rules::lease::{Epoch, Fence};
 use crate::rules::time::Time;
@@ -42,9 +42,9 @@ const BATCH: (usize, usize) = (256, 4 << 20);
 /// One poll and one announcement can be on their way at once.
 const SESSION_REQUESTS: u32 = 2;
 /// A call may take this long, and a second more for each mebibyte.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A call gets longer if its failure keeps the node from starting.
-const STARTING: Duration = Duration::from_secs(30);
+const START_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const FAILURE_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 /// The delay before a locked record is tried again.
@@ -90,18 +90,18 @@ pub(crate) struct Client {
     reads: Reads,
     ends: Ends,
     poll_claims: PollClaims,
-    sight: watch::Sender<Sight>,
+    health: watch::Sender<StoreHealth>,
 }
 
 /// A failed write may still reach the store within this time. A late claim would end its task's
 /// sleep, and the run would then wait for the feeder's review.
-const LATE_WRITE: Duration = Duration::from_secs(5);
+const LATE_WRITE_WINDOW: Duration = Duration::from_secs(5);
 
 /// The state of the store and of the cluster, as of the last beat.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Sight {
+pub(crate) struct StoreHealth {
     /// When the store last answered; none before its first answer.
-    pub(crate) heard: Option<Time>,
+    pub(crate) answered_at: Option<Time>,
     /// The sessions that are reachable by gossip.
     pub(crate) present: BTreeSet<String>,
     /// A live node whose release lacks the features of a [`Ledger`].
@@ -161,7 +161,7 @@ impl Client {
         clock: SharedClock,
         grace: Duration,
     ) -> Self {
-        let (queue, queued, reads, ends, sight, heartbeats, store_clock) = Default::default();
+        let (queue, queued, reads, ends, health, heartbeats, store_clock) = Default::default();
         Self {
             store,
             session: session_text(me),
@@ -179,7 +179,7 @@ impl Client {
             reads,
             ends,
             poll_claims: PollClaims::default(),
-            sight,
+            health,
         }
     }
 
@@ -263,7 +263,7 @@ impl Client {
             let batch = self.queue.lock().take_batch(Instant::now());
             // The write that failed last may have been abandoned. An empty call tells whether a
             // ledger commits again.
-            let probes = self.has_ledger() && self.sight.borrow().troubles[1].is_some();
+            let probes = self.has_ledger() && self.health.borrow().troubles[1].is_some();
             if batch.is_empty() && !probes {
                 self.note(1, None);
                 let next = self.queue.lock().delayed.first().map(|(at, _)| *at);
@@ -317,7 +317,7 @@ impl Client {
             Ok(())
         };
         let trouble =
-            patiently(PATIENCE + Duration::from_secs(bytes as u64 >> 20), sending).await.err();
+            patiently(CALL_TIMEOUT + Duration::from_secs(bytes as u64 >> 20), sending).await.err();
         let (mut written, mut applied) = (written.into_iter(), applied.into_iter());
         let answers = batch.iter().map(|request| match request {
             Request::Write(_) => written.next().unwrap_or(Answer::Busy),
@@ -376,9 +376,9 @@ impl Client {
     }
 
     /// Returns the version for a command that is given now, after a command with the version `after`.
-    pub(crate) fn next_version(&self, after: u64, want: Want) -> u64 {
+    pub(crate) fn next_version(&self, after: u64, command: RunCommand) -> u64 {
         let now = self.store_clock.estimate_us(self.clock.boot());
-        next_version(after.max(now).max(FIRST_TIMED), want)
+        next_version(after.max(now).max(FIRST_TIMED), command)
     }
 
     /// Waits until [`Self::next_version`] exceeds the versions of all writes that are complete now.
@@ -387,7 +387,7 @@ impl Client {
     }
 
     pub(crate) async fn add_samples(&self, samples: &[Sample]) -> Result<(), StoreError> {
-        patiently(PATIENCE, self.ledger()?.add_samples(samples)).await
+        patiently(CALL_TIMEOUT, self.ledger()?.add_samples(samples)).await
     }
 
     fn ledger(&self) -> Result<&dyn Ledger, StoreError> {
@@ -399,64 +399,65 @@ impl Client {
     }
 
     /// Changes with each beat, and when the store goes away or comes back.
-    pub(crate) fn sights(&self) -> watch::Receiver<Sight> {
-        self.sight.subscribe()
+    pub(crate) fn watch_health(&self) -> watch::Receiver<StoreHealth> {
+        self.health.subscribe()
     }
 
     /// Notes a beat that was sent at this time, and answered.
     pub(crate) fn saw(&self, sent: Time, present: BTreeSet<String>, older: Option<NodeId>) {
-        self.sight.send_modify(|sight| {
-            sight.heard = if sight.trouble().is_none() { Some(sent) } else { sight.heard };
-            (sight.present, sight.older) = (present, older);
+        self.health.send_modify(|health| {
+            health.answered_at =
+                if health.trouble().is_none() { Some(sent) } else { health.answered_at };
+            (health.present, health.older) = (present, older);
         });
     }
 
     /// Whether a task that sleeps may leave the cluster now.
     pub(crate) fn takes_sleepers(&self) -> bool {
-        let sight = self.sight.borrow();
-        let is_settled = sight.write_failed_at.is_none_or(|at| at.elapsed() >= LATE_WRITE);
-        sight.heard.is_some()
-            && sight.older.is_none()
-            && sight.trouble().is_none()
+        let health = self.health.borrow();
+        let is_settled = health.write_failed_at.is_none_or(|at| at.elapsed() >= LATE_WRITE_WINDOW);
+        health.answered_at.is_some()
+            && health.older.is_none()
+            && health.trouble().is_none()
             && is_settled
             && !self.import.stage().is_before_switch()
     }
 
     /// The time of the last write that has failed.
     pub(crate) fn write_failed_at(&self) -> Option<Instant> {
-        self.sight.borrow().write_failed_at
+        self.health.borrow().write_failed_at
     }
 
     /// Whether the last beat has shown a session that gossip does not reach.
     pub(crate) fn may_have_unlinked(&self) -> bool {
-        self.heartbeats.has_others_than(&self.sight.borrow().present)
+        self.heartbeats.has_others_than(&self.health.borrow().present)
     }
 
     /// A live node of an older release, as of the last beat.
     pub(crate) fn older_node(&self) -> Option<NodeId> {
-        self.sight.borrow().older.clone()
+        self.health.borrow().older.clone()
     }
 
     /// Why the store does not answer.
     pub(crate) fn trouble(&self) -> Option<StoreError> {
-        self.sight.borrow().trouble().cloned()
+        self.health.borrow().trouble().cloned()
     }
 
     /// Whether tasks have run on without the store for as long as they may.
     pub(crate) fn is_overdue(&self) -> bool {
-        let heard = self.sight.borrow().heard;
-        heard.is_some_and(|heard| self.clock.boot().since(heard) > self.grace)
+        let answered_at = self.health.borrow().answered_at;
+        answered_at.is_some_and(|answered_at| self.clock.boot().since(answered_at) > self.grace)
     }
 
     /// Logs when the store goes away, and when it is back.
     fn note(&self, which: usize, trouble: Option<&StoreError>) {
-        self.sight.send_if_modified(|sight| {
-            let was_away = sight.trouble().is_some();
-            sight.troubles[which] = trouble.cloned();
+        self.health.send_if_modified(|health| {
+            let was_away = health.trouble().is_some();
+            health.troubles[which] = trouble.cloned();
             if which == 1 && trouble.is_some() {
-                sight.write_failed_at = Some(Instant::now());
+                health.write_failed_at = Some(Instant::now());
             }
-            match (was_away, sight.trouble()) {
+            match (was_away, health.trouble()) {
                 (false, Some(error)) => tracing::warn!(
                     target: "handover::store", grace = ?self.grace,
                     "{error}; until the store answers again, this node claims no tasks, and running tasks pause after their grace period"
@@ -475,7 +476,7 @@ impl fmt::Debug for Client {
     }
 }
 
-impl Sight {
+impl StoreHealth {
     pub(crate) fn trouble(&self) -> Option<&StoreError> {
         self.troubles.iter().flatten().next()
     }

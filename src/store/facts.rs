@@ -1,7 +1,7 @@
 //! Translates between the store's public types and those of the core's machine for rows.
 
 use super::client::session_of;
-use super::versions::want_of;
+use super::versions::command_of;
 use super::{Answer, Assigned, Checkpoint, Command, End, MAX_WOKEN, Poll, Status, Summary, Work};
 use crate::rules::claim::Spec;
 use crate::rules::ids::Name;
@@ -26,8 +26,8 @@ pub(crate) enum Resume {
 
 impl Poll {
     pub(crate) fn of(poll: &rows::Poll) -> Self {
-        let &rows::Poll { beat, again, room, .. } = poll;
-        Self { beat, evict: poll.evict.clone(), again, room, kinds: poll.kinds.clone() }
+        let &rows::Poll { beat, again, room: capacity, .. } = poll;
+        Self { beat, evict: poll.evict.clone(), again, room: capacity, kinds: poll.kinds.clone() }
     }
 }
 
@@ -64,7 +64,7 @@ impl Assigned {
             }
         });
         let command = |Command { name, run, action, version }| {
-            Some(rows::Command { name, run, want: want_of(&action)?, version: version? })
+            Some(rows::Command { name, run, command: command_of(&action)?, version: version? })
         };
         rows::Answer {
             received: receipt.received,
@@ -72,7 +72,7 @@ impl Assigned {
             counters: self.polled.beats,
             runs: runs.collect(),
             has_more_sleepers: self.woken.len() >= MAX_WOKEN,
-            next: self.polled.next,
+            next_work_in: self.polled.next,
             earlier_grants: self.earlier_claims,
             signalled: self.signalled,
             cancelled: self.cancelled,

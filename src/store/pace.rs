@@ -9,10 +9,10 @@ use uuid::Uuid;
 use super::{Change, Write};
 use crate::rules::ids::Name;
 
-/// The writes of a run in one [`WINDOW`], not counting checkpoints of new steps. A task that fails
+/// The writes of a run in one [`RATE_WINDOW`], not counting checkpoints of new steps. A task that fails
 /// as fast as it can makes half as many.
 pub(super) const MAX_WRITES: u32 = 100;
-const WINDOW: Duration = Duration::from_secs(1);
+const RATE_WINDOW: Duration = Duration::from_secs(1);
 
 /// Counts the writes of the present window. It forgets all names when the window ends.
 #[derive(Default)]
@@ -44,7 +44,7 @@ impl Pace {
         if self.ends.take_if(|ends| now >= *ends).is_some() {
             self.runs.clear();
         }
-        let ends = *self.ends.get_or_insert(now + WINDOW);
+        let ends = *self.ends.get_or_insert(now + RATE_WINDOW);
         let new =
             || Count { run: write.run, writes: 0, seq: None, lease: None, has_restarted: false };
         let count = self.runs.entry(write.name.clone()).or_insert_with(new);

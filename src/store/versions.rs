@@ -7,26 +7,26 @@ use std::time::Duration;
 
 use super::Action;
 use crate::mutex::Mutex;
-use crate::rules::claim::Want;
+use crate::rules::claim::RunCommand;
 use crate::rules::time::Time;
 
 /// Lower versions were counted in gossip by an older release, and say nothing about the row's order.
 pub(crate) const FIRST_TIMED: u64 = 1 << 40;
 /// A store may count its time in whole milliseconds.
-const TICK: Duration = Duration::from_millis(2);
+const CLOCK_MARGIN: Duration = Duration::from_millis(2);
 
 /// Returns a version above `after`. It is odd only for a pause, so that a pause and a resume from
 /// two nodes never tie.
-pub(crate) fn next_version(after: u64, want: Want) -> u64 {
-    (after.min(1 << 61) | 1) + 1 + u64::from(want == Want::Pause)
+pub(crate) fn next_version(after: u64, command: RunCommand) -> u64 {
+    (after.min(1 << 61) | 1) + 1 + u64::from(command == RunCommand::Pause)
 }
 
 /// Returns the command that an action stands for, if it can have a version.
-pub(crate) const fn want_of(action: &Action) -> Option<Want> {
+pub(crate) const fn command_of(action: &Action) -> Option<RunCommand> {
     match action {
-        Action::Pause => Some(Want::Pause),
-        Action::Resume => Some(Want::Run),
-        Action::Cancel { .. } => Some(Want::Cancel),
+        Action::Pause => Some(RunCommand::Pause),
+        Action::Resume => Some(RunCommand::Run),
+        Action::Cancel { .. } => Some(RunCommand::Cancel),
         _ => None,
     }
 }
@@ -56,7 +56,7 @@ impl StoreClock {
 
     /// How far the estimate can be behind: the poll's round trip, and a tick of the store's clock.
     pub(crate) fn max_lag(&self) -> Duration {
-        self.0.lock().map_or(Duration::ZERO, |it| it.answered.since(it.sent) + TICK)
+        self.0.lock().map_or(Duration::ZERO, |it| it.answered.since(it.sent) + CLOCK_MARGIN)
     }
 }
 
@@ -69,8 +69,8 @@ mod tests {
     proptest! {
         #[test]
         fn versions_rise_and_a_pause_never_ties_with_a_resume(a in 0..1u64 << 61, b: u64) {
-            prop_assert!(next_version(a, Want::Run) > a && next_version(a, Want::Pause) > a);
-            prop_assert_ne!(next_version(a, Want::Pause), next_version(b, Want::Run));
+            prop_assert!(next_version(a, RunCommand::Run) > a && next_version(a, RunCommand::Pause) > a);
+            prop_assert_ne!(next_version(a, RunCommand::Pause), next_version(b, RunCommand::Run));
         }
     }
 }

@@ -158,7 +158,7 @@ pub(crate) enum Held {
 pub(crate) struct ChildWait {
     pub(crate) name: Name,
     /// The child has not started, since every node is full.
-    pub(crate) for_room: bool,
+    pub(crate) awaits_capacity: bool,
 }
 
 /// The thing that a future of a step waits for.

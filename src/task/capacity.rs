@@ -39,7 +39,7 @@ type Ticket = (Rank, u64);
 pub(super) struct Capacity {
     state: Mutex<State>,
     /// A task is queued. Read without the lock at each step boundary.
-    is_wanted: AtomicBool,
+    is_contended: AtomicBool,
     freed: Notify,
 }
 
@@ -68,7 +68,7 @@ struct OfKind {
 
 /// One task's use of the slots.
 #[derive(Debug)]
-pub(crate) struct Seat {
+pub(crate) struct SlotHandle {
     capacity: Arc<Capacity>,
     /// An index into [`State::kinds`].
     kind: usize,
@@ -92,11 +92,16 @@ enum Status {
 impl Capacity {
     pub(super) fn new(limit: usize) -> Arc<Self> {
         let state = Mutex::new(State { limit, ..State::default() });
-        Arc::new(Self { state, is_wanted: AtomicBool::new(false), freed: Notify::new() })
+        Arc::new(Self { state, is_contended: AtomicBool::new(false), freed: Notify::new() })
     }
 
     /// Returns the handle for a task that starts. A task that `waits` counts as idle from the start.
-    pub(super) fn seat(self: &Arc<Self>, kind: &Kind, limit: Option<usize>, waits: bool) -> Seat {
+    pub(super) fn slot_handle(
+        self: &Arc<Self>,
+        kind: &Kind,
+        limit: Option<usize>,
+        waits: bool,
+    ) -> SlotHandle {
         let mut state = self.state.lock();
         let index = state.kinds.iter().position(|of| of.kind == *kind).unwrap_or_else(|| {
             let (kind, limit) = (kind.clone(), limit.unwrap_or(usize::MAX));
@@ -113,12 +118,12 @@ impl Capacity {
         state.kinds[index].idle += usize::from(waits);
         state.is_unread = true;
         let status = Mutex::new(if waits { Status::Idle } else { Status::Starting });
-        Seat { capacity: Arc::clone(self), kind: index, status }
+        SlotHandle { capacity: Arc::clone(self), kind: index, status }
     }
 
     /// Returns the handle for a task that needs no slot.
-    pub(super) fn exempt(self: &Arc<Self>) -> Seat {
-        Seat { capacity: Arc::clone(self), kind: 0, status: Mutex::new(Status::Exempt) }
+    pub(super) fn exempt(self: &Arc<Self>) -> SlotHandle {
+        SlotHandle { capacity: Arc::clone(self), kind: 0, status: Mutex::new(Status::Exempt) }
     }
 
     /// The number of idle tasks of each kind that has some; none if that is as at the last call.
@@ -152,7 +157,7 @@ impl Capacity {
         let mut state = self.state.lock();
         let result = change(&mut state);
         let served: Vec<Waker> = std::iter::from_fn(|| state.serve_next()).collect();
-        self.is_wanted.store(state.queued > 0, Ordering::Relaxed);
+        self.is_contended.store(state.queued > 0, Ordering::Relaxed);
         drop(state);
         served.into_iter().for_each(Waker::wake);
         result
@@ -210,7 +215,7 @@ impl State {
     }
 }
 
-impl Seat {
+impl SlotHandle {
     /// Takes a free slot, or else queues the task. Returns whether the task holds a slot.
     pub(super) fn take(&self, rank: Rank) -> bool {
         let mut status = self.status.lock();
@@ -276,13 +281,13 @@ impl Seat {
     }
 
     /// Whether other tasks are queued for a slot.
-    pub(crate) fn is_wanted(&self) -> bool {
-        self.capacity.is_wanted.load(Ordering::Relaxed)
+    pub(crate) fn is_contended(&self) -> bool {
+        self.capacity.is_contended.load(Ordering::Relaxed)
     }
 
     /// Between two steps: lets queued tasks that have begun go first.
     pub(super) fn take_turns(&self) {
-        if !self.is_wanted() {
+        if !self.is_contended() {
             return;
         }
         let mut status = self.status.lock();
@@ -335,7 +340,7 @@ impl Seat {
     }
 }
 
-impl Drop for Seat {
+impl Drop for SlotHandle {
     fn drop(&mut self) {
         self.leave();
     }
@@ -355,8 +360,8 @@ impl Habit {
     const BUSY: u8 = 5;
 
     /// Returns whether the task waits, if that is to be reported.
-    pub(super) fn sample(&mut self, seat: &Seat) -> Option<bool> {
-        let is_idle = seat.is_idle()?;
+    pub(super) fn sample(&mut self, slot_handle: &SlotHandle) -> Option<bool> {
+        let is_idle = slot_handle.is_idle()?;
         self.busy = if is_idle { 0 } else { self.busy.saturating_add(1) };
         let is_clear = is_idle || self.busy >= Self::BUSY;
         (is_clear && self.reported.replace(is_idle) != Some(is_idle)).then_some(is_idle)

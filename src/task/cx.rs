@@ -20,8 +20,8 @@ use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span};
 
 use super::activity::{SharedAccount, Wait, Waiting};
-use super::capacity::Seat;
-use super::orders::{Gate, Halt, Orders, gated};
+use super::capacity::SlotHandle;
+use super::commands::{Gate, Halt, LoopCommands, gated};
 use super::polls::Polls;
 use super::rate_waits::RateWaits;
 use super::signals::{Inboxes, Reader};
@@ -104,7 +104,7 @@ pub(crate) struct Shared {
     pub(crate) handle: Handle,
     pub(crate) clock: SharedClock,
     pub(crate) drain: watch::Receiver<Option<Time>>,
-    pub(crate) orders: watch::Receiver<Orders>,
+    pub(crate) commands: watch::Receiver<LoopCommands>,
     pub(crate) progress: Mutex<Option<Progress>>,
     /// Cancelled when the task is told to stop at the next boundary.
     pub(crate) stopping: CancellationToken,
@@ -114,7 +114,7 @@ pub(crate) struct Shared {
     pub(crate) stop_grace: Duration,
     pub(crate) slots: Slots,
     /// Its slot of `max_running`.
-    pub(crate) seat: Seat,
+    pub(crate) slot_handle: SlotHandle,
     /// Cancelled when the task's loop is gone, for whatever reason.
     pub(crate) life: CancellationToken,
     pub(crate) tracker: TaskTracker,
@@ -153,7 +153,7 @@ impl Shared {
     pub(crate) fn reveal(&self) {
         if let Some(events) = self.quiet.lock().take() {
             // If the queue is full, the run is revealed when its time is over.
-            let _ = events.try_send(Event::Reveal(Some(self.spec.name.clone())));
+            let _ = events.try_send(Event::RevealQuiet(Some(self.spec.name.clone())));
         }
     }
 
@@ -197,8 +197,11 @@ impl Shared {
         let _waiting = Waiting::new(self, Wait::Leaving);
         // Other commands, such as an acknowledgement, must not wake the step: it would need a slot.
         self.stopping.cancelled().await;
-        let mut orders = self.orders.clone();
-        let halt = orders.wait_for(|orders| orders.halt.is_some()).await.map(|orders| orders.halt);
+        let mut commands = self.commands.clone();
+        let halt = commands
+            .wait_for(|commands| commands.halt.is_some())
+            .await
+            .map(|commands| commands.halt);
         match halt {
             // Boxed, or the wait would take memory in every task that only waits for messages.
             Ok(Some(Halt::WithSlot(until))) => Box::pin(self.await_turn(until)).await,
@@ -213,7 +216,7 @@ impl Shared {
     pub(crate) async fn yields(&self) {
         self.leaving().await;
         let desk = self.inbox.desk();
-        let moves = matches!(self.orders.borrow().halt, Some(Halt::WithSlot(_)));
+        let moves = matches!(self.commands.borrow().halt, Some(Halt::WithSlot(_)));
         if !moves || self.spec.kind.is_internal() || !desk.has_work_in_hand() {
             return;
         }
@@ -232,12 +235,12 @@ impl Shared {
 
     /// Waits for a transfer slot inside the step, where the task still answers its messages.
     async fn await_turn(&self, until: Time) {
-        let Shared { spec, clock, orders, leaves, slots, .. } = self;
-        let mut orders = orders.clone();
+        let Shared { spec, clock, commands, leaves, slots, .. } = self;
+        let mut commands = commands.clone();
         tokio::select! {
             biased;
             () = leaves.cancelled() => {}
-            _ = orders.wait_for(|orders| matches!(orders.halt, Some(Halt::By(_)))) => {}
+            _ = commands.wait_for(|commands| matches!(commands.halt, Some(Halt::By(_)))) => {}
             () = slots.reserve(&spec.name, 0, Urgency::Unhurried) => {}
             () = sleep(until.since(clock.boot())) => {}
         }
@@ -579,7 +582,7 @@ impl Cx {
 
     /// Whether the task was told to move or stop, even if its turn to move has not come.
     pub(crate) fn is_leaving(&self) -> bool {
-        self.shared.orders.borrow().halt.is_some()
+        self.shared.commands.borrow().halt.is_some()
     }
 
     pub(crate) fn task(&self) -> &Name {

@@ -9,8 +9,8 @@ use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+use super::commands::{Halt, LoopCommands};
 use super::last::Ending;
-use super::orders::{Halt, Orders};
 use crate::checkpoint::envelope;
 use crate::error::one_line;
 use crate::mutex::Mutex;
@@ -50,14 +50,14 @@ pub(crate) struct Arrival {
     pub(crate) settles_in: Duration,
 }
 
-/// One loop's hold on its run in the store. The store's answers reach the loop through its `Orders`.
+/// One loop's hold on its run in the store. The store's answers reach the loop through its `LoopCommands`.
 #[derive(Debug)]
 pub(crate) struct Hold {
     pub(super) arrival: Arrival,
     spec: Spec,
     /// The epoch under which the loop began, by gossip.
     lease: Epoch,
-    orders: watch::Sender<Orders>,
+    commands: watch::Sender<LoopCommands>,
     stopping: CancellationToken,
     /// A claim is unanswered, and may have succeeded.
     is_claiming: AtomicBool,
@@ -75,12 +75,12 @@ impl Hold {
     pub(super) fn new(
         arrival: Arrival,
         spec: Spec,
-        orders: watch::Sender<Orders>,
+        commands: watch::Sender<LoopCommands>,
         stopping: CancellationToken,
     ) -> Arc<Self> {
-        let lease = orders.borrow().lease.epoch;
+        let lease = commands.borrow().lease.epoch;
         if arrival.poll_claim.is_some() {
-            orders.send_modify(|orders| orders.token = arrival.poll_claim);
+            commands.send_modify(|commands| commands.token = arrival.poll_claim);
         }
         Arc::new(Self {
             is_sole: AtomicBool::new(arrival.is_sole),
@@ -88,7 +88,7 @@ impl Hold {
             arrival,
             spec,
             lease,
-            orders,
+            commands,
             stopping,
             is_claiming: AtomicBool::new(false),
             backoff: Mutex::default(),
@@ -126,7 +126,7 @@ impl Hold {
         self.is_claiming.store(false, Ordering::Release);
         self.is_importing.store(false, Ordering::Release);
         if let Answer::Holds(epoch) | Answer::HoldsFrom(epoch, _) = answer {
-            self.orders.send_modify(|orders| orders.token = Some(epoch));
+            self.commands.send_modify(|commands| commands.token = Some(epoch));
         }
         (answer, suspect)
     }
@@ -138,12 +138,12 @@ impl Hold {
     /// A claim would create a row without the run's limit. The children come first, because a ledger
     /// ends a new child of a cancelled run without its undos.
     async fn reserve_rows(&self) {
-        let (client, mut sights) = (self.client(), self.client().sights());
+        let (client, mut health_rx) = (self.client(), self.client().watch_health());
         for specs in self.arrival.without_rows.chunks(256) {
             let reserve =
                 || Vec::from_iter(specs.iter().map(|spec| client.reserve_row(spec, false)));
             while futures_util::future::try_join_all(reserve()).await.is_err() {
-                super::changed(&mut sights).await;
+                super::changed(&mut health_rx).await;
             }
         }
     }
@@ -164,7 +164,7 @@ impl Hold {
 
     fn report(self: &Arc<Self>, action: Action) -> impl Future<Output = ()> + use<> {
         let (reply, answer) = oneshot::channel();
-        if self.orders.borrow().token.is_some() {
+        if self.commands.borrow().token.is_some() {
             let hold = Arc::clone(self);
             let command = Command::new(self.spec.name.clone(), self.spec.run.uuid, action);
             self.client().send(command, move |answer| _ = reply.send(hold.heed(&answer)));
@@ -174,7 +174,7 @@ impl Hold {
 
     /// Stores a checkpoint; without one, only asks whether the right stands. Does not wait.
     pub(crate) fn keep(self: &Arc<Self>, state: Option<(&Header, &Bytes)>) {
-        if self.orders.borrow().token.is_none() {
+        if self.commands.borrow().token.is_none() {
             return;
         }
         let checkpoint = state.and_then(|state| self.pack_with_backoff(state));
@@ -183,7 +183,7 @@ impl Hold {
         let hold = Arc::clone(self);
         self.client().send(self.write(keep), move |answer| {
             if hold.heed(&answer) && position.is_some() {
-                hold.orders.send_modify(|orders| orders.acknowledged = position);
+                hold.commands.send_modify(|commands| commands.acknowledged = position);
             }
         });
     }
@@ -204,22 +204,24 @@ impl Hold {
     /// Whether this loop has, or is asking for, the right to run `run`.
     pub(super) fn holds(&self, run: Uuid) -> bool {
         self.spec.run.uuid == run
-            && (self.orders.borrow().token.is_some() || self.is_claiming.load(Ordering::Acquire))
+            && (self.commands.borrow().token.is_some() || self.is_claiming.load(Ordering::Acquire))
     }
 
     /// Gives the right up, with the last state. Does not wait.
-    pub(crate) fn release(&self, sealed: Option<&(Header, Bytes)>) {
-        let holds = self.orders.borrow().token.is_some();
+    pub(crate) fn release(&self, final_checkpoint: Option<&(Header, Bytes)>) {
+        let holds = self.commands.borrow().token.is_some();
         if !holds && !self.is_claiming.swap(false, Ordering::AcqRel) {
             return;
         }
         // Until the answer to the claim, the state is what gossip brought, which the store may have refused.
-        let sealed = sealed.filter(|(header, _)| holds && header.position.epoch >= self.lease);
-        let checkpoint = sealed.and_then(|(header, state)| self.pack_with_backoff((header, state)));
+        let final_checkpoint =
+            final_checkpoint.filter(|(header, _)| holds && header.position.epoch >= self.lease);
+        let checkpoint =
+            final_checkpoint.and_then(|(header, state)| self.pack_with_backoff((header, state)));
         let keep = Change::Keep { held: self.held(), checkpoint, release: true };
         let released = self.released.clone();
         self.client().send(self.write(keep), move |_| released.cancel());
-        self.orders.send_modify(|orders| orders.token = None);
+        self.commands.send_modify(|commands| commands.token = None);
     }
 
     /// Completes when the store has the last state of a loop that has stopped. None if no answer
@@ -257,7 +259,7 @@ impl Hold {
         let change = Change::End { held, end: end.clone(), checkpoint, retention };
         match self.client().ask(self.write(change)).await {
             Answer::Ended(stands, _) if stands == end => {
-                self.orders.send_modify(|orders| orders.token = None);
+                self.commands.send_modify(|commands| commands.token = None);
                 true
             }
             // A cancelled run with undos keeps its right, and stops for them.
@@ -287,7 +289,7 @@ impl Hold {
                 signals,
                 error,
             });
-            self.orders.send_modify(|orders| orders.token = None);
+            self.commands.send_modify(|commands| commands.token = None);
             let command = Command::new(self.spec.name.clone(), self.spec.run.uuid, action);
             self.client().send(command, |answer| drop(reply.send(answer)));
         }
@@ -297,12 +299,13 @@ impl Hold {
     /// Passes a new epoch on to the loop, or stops it at once. False if the store has refused this copy.
     fn heed(&self, answer: &Answer) -> bool {
         // The loop has ended meanwhile.
-        if self.orders.borrow().token.is_none() {
+        if self.commands.borrow().token.is_none() {
             return false;
         }
         let then = match answer {
             Answer::Holds(epoch) => {
-                self.orders.send_if_modified(|orders| orders.token.replace(*epoch) != Some(*epoch));
+                self.commands
+                    .send_if_modified(|commands| commands.token.replace(*epoch) != Some(*epoch));
                 return true;
             }
             Answer::HeldBy(owner) => format!("{owner} owns the task"),
@@ -312,9 +315,9 @@ impl Hold {
         let name = &self.spec.name;
         tracing::warn!(target: "handover::store", ?name, "the store has refused this copy of the task, so the copy stops: {}", one_line(then));
         self.stopping.cancel();
-        self.orders.send_modify(|orders| {
-            orders.token = None;
-            orders.stop(Halt::By(Time::ZERO));
+        self.commands.send_modify(|commands| {
+            commands.token = None;
+            commands.stop(Halt::By(Time::ZERO));
         });
         false
     }
@@ -335,7 +338,7 @@ impl Hold {
     }
 
     fn held(&self) -> Held {
-        let epoch = self.orders.borrow().token.unwrap_or_default();
+        let epoch = self.commands.borrow().token.unwrap_or_default();
         match self.arrival.poll_claim {
             Some(_) => held_by_poll(epoch),
             None => Held { lease: self.lease.0, epoch },

@@ -11,8 +11,8 @@ use crate::rules::limits;
 use crate::rules::timeline::FlowRecord;
 
 /// Returns `None` if the state and its header together exceed the limit for a state, which also applies to an end.
-pub(crate) fn pack(sealed: Option<&(Header, Bytes)>) -> Option<Bytes> {
-    let Some((header, state)) = sealed else {
+pub(crate) fn pack(final_checkpoint: Option<&(Header, Bytes)>) -> Option<Bytes> {
+    let Some((header, state)) = final_checkpoint else {
         return Some(Bytes::new());
     };
     let packed = envelope::encode(header, state).ok()?;

@@ -11,7 +11,7 @@ use crate::post::Desk;
 use crate::post::attachment::Attachment;
 use crate::rules::branch::{Ancestor, Header, Position, Progress, RunStart, Trail, Wait};
 use crate::rules::claim::Spec;
-use crate::rules::inbox::Marks;
+use crate::rules::inbox::SignalMarks;
 use crate::rules::io::Origin;
 use crate::rules::lease::{Epoch, Lease};
 use crate::rules::time::Time;
@@ -211,7 +211,11 @@ impl Line {
     }
 
     /// Completes the header of the state that has just been kept.
-    pub(crate) fn annotate(&mut self, signals: Option<Arc<Marks>>, trail: Option<Arc<Trail>>) {
+    pub(crate) fn annotate(
+        &mut self,
+        signals: Option<Arc<SignalMarks>>,
+        trail: Option<Arc<Trail>>,
+    ) {
         if let Some((header, _)) = &mut self.kept {
             (header.signals, header.trail) = (signals, trail);
         }
@@ -440,7 +444,7 @@ impl Line {
     }
 
     /// The last state of a stopped task.
-    pub(crate) fn into_sealed(self) -> Option<(Header, Bytes)> {
+    pub(crate) fn into_final_checkpoint(self) -> Option<(Header, Bytes)> {
         self.checkpoint()
     }
 
@@ -500,13 +504,13 @@ mod tests {
     fn a_committed_state_keeps_its_header_under_a_new_epoch() {
         let mut line = begun();
         line.reepoch(&lease(4));
-        let (header, _) = line.into_sealed().unwrap();
+        let (header, _) = line.into_final_checkpoint().unwrap();
         assert_eq!(header.position.epoch, Epoch(1), "replicas hold it as that");
     }
 
     #[test]
     fn an_epoch_under_which_nothing_was_committed_leaves_no_ancestor() {
-        let (header, state) = begun().into_sealed().unwrap();
+        let (header, state) = begun().into_final_checkpoint().unwrap();
         let lineage = header.lineage_after();
         let from = Origin::Checkpoint { header, state };
         let mut line = line(2, from, lineage.clone(), 1);
@@ -532,7 +536,7 @@ mod tests {
     /// That commit shows others that the task did not end the process before this one.
     #[test]
     fn the_first_state_after_the_proof_is_due_does_not_wait_for_the_interval() {
-        let (header, state) = begun().into_sealed().unwrap();
+        let (header, state) = begun().into_final_checkpoint().unwrap();
         let mut line = line(2, Origin::Checkpoint { header, state }, vec![], 1);
         let at = |ms: u64| Time::from_micros(ms * 1000);
         let interval = Throttle::default().interval.as_millis() as u64;

@@ -12,6 +12,7 @@ use crate::rules::mode::Mode;
 mod activity;
 mod capacity;
 pub(crate) mod codec;
+mod commands;
 mod cx;
 pub(crate) mod dropped;
 pub(crate) mod erased;
@@ -23,7 +24,6 @@ pub(crate) mod last;
 mod line;
 mod messages;
 mod meter;
-mod orders;
 mod overdue;
 mod paused;
 mod polls;
@@ -53,6 +53,7 @@ pub(crate) mod yielding;
 pub(crate) use self::activity::{Account, ChildWait, Held, Wait};
 pub(crate) use self::capacity::Limit as SlotLimit;
 pub use self::codec::{DecodeError, EncodeError, Value};
+pub(crate) use self::commands::{Permit, changed};
 pub use self::cx::{Cx, Tracked};
 pub(crate) use self::cx::{Host, Shared};
 pub use self::erased::Job;
@@ -63,7 +64,6 @@ pub(crate) use self::last::unpack as unpack_last;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use self::line::SMALL;
 pub(crate) use self::line::Throttle;
-pub(crate) use self::orders::{Permit, changed};
 pub use self::reconcile::{Branch, Reconciled};
 pub use self::resumable::assert_resumable;
 pub use self::retry::Retry;
@@ -141,7 +141,7 @@ pub(crate) use self::task_loop::{Past, RetryQueue};
 /// |---|---|
 /// | 1 | The task resumes on another node. |
 /// | 2 or 3 | The task is a *suspect*. Suspects get an isolated retry, one at a time, each for twice as long as it ran before the crash. After 30 s, a waiting suspect resumes without one. |
-/// | 4 | The task waits for its isolated retry without a time limit. `handover why` reports `on_trial`. |
+/// | 4 | The task waits for its isolated retry without a time limit. `handover why` reports `in_isolated_retry`. |
 /// | any, with a crash during its isolated retry | The task is quarantined. The other suspects resume within 5 s. |
 ///
 /// Three crashes suffice if at most 50 tasks are suspects, and the task always crashes at about the

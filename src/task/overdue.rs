@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use super::orders::Permit;
+use super::commands::Permit;
 use crate::mutex::Mutex;
 use crate::post::Desk;
 use crate::rules::branch::{Header, Position};
@@ -17,7 +17,7 @@ use crate::rules::mode::Mode;
 use crate::rules::time::Time;
 
 /// A task loop may be this late with its commit. The control loop tries again after the same time.
-const GRACE: Duration = Duration::from_millis(100);
+const COMMIT_GRACE: Duration = Duration::from_millis(100);
 
 /// The uncommitted states of a node's tasks, by the time at which they are overdue.
 #[derive(Clone, Debug, Default)]
@@ -63,15 +63,15 @@ impl Overdue {
                 _ => continue,
             };
             if now < permit.until.min(permit.fences.of(mode))
-                && let Ok(room) = events.try_reserve()
+                && let Ok(reserved) = events.try_reserve()
             {
                 let (position, mut header, mut state) =
                     (header.position, header.clone(), state.clone());
                 desk.attach_to(&mut header, &mut state);
-                room.send(Event::Committed { header, state, forced: false });
+                reserved.send(Event::Committed { header, state, forced: false });
                 *deposit = Deposit::Committed(position, now);
             } else {
-                deadlines.insert((now + GRACE, name), (mode, weak));
+                deadlines.insert((now + COMMIT_GRACE, name), (mode, weak));
             }
         }
     }
@@ -86,7 +86,7 @@ impl Depositor {
         due: Time,
         now: Time,
     ) {
-        let deadline = due.max(now) + GRACE;
+        let deadline = due.max(now) + COMMIT_GRACE;
         *self.deposit.lock() = Deposit::Waiting {
             deadline,
             checkpoint: Box::new((checkpoint.0.clone(), checkpoint.1.clone(), Arc::clone(desk))),

@@ -15,10 +15,10 @@ use tokio_util::task::TaskTracker;
 use super::activity::{Account, SharedAccount};
 use super::capacity::Capacity;
 use super::codec::Limits;
+use super::commands::LoopCommands;
 use super::cx::{Cx, Shared};
 use super::erased::{self, AnyKind, Writing};
 use super::kinds::Registered;
-use super::orders::Orders;
 use super::signals::Inboxes;
 use super::slots::Slots;
 use crate::clock::SharedClock;
@@ -30,7 +30,7 @@ use crate::rules::ids::Name;
 use crate::rules::lease::Lease;
 
 /// A replay waits for nothing. One that takes longer is left to a real step, which has time limits.
-const PATIENCE: Duration = Duration::from_secs(1);
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How far a flow's function gets with its stored results.
 #[derive(Clone, Debug, Default)]
@@ -67,7 +67,7 @@ pub(super) async fn replay(
     let probing = async { kind.probe(args, (header.state_version, state), limits, cx).await };
     let stored = header.signals.as_ref().map_or(&[][..], |marks| &marks.awaited);
     let is_in = |some: &[Name], all: &[Name]| some.iter().all(|name| all.contains(name));
-    match AssertUnwindSafe(timeout(PATIENCE, probing)).catch_unwind().await {
+    match AssertUnwindSafe(timeout(REPLAY_TIMEOUT, probing)).catch_unwind().await {
         Ok(Ok(Probed::Waits(now))) if is_in(&now, stored) && is_in(stored, &now) => Verdict::Agrees,
         Ok(Ok(Probed::Misfit)) => Verdict::Misfit,
         _ => Verdict::Differs,
@@ -126,13 +126,13 @@ impl Prober {
             handle: Handle::current(),
             clock: Arc::clone(&self.clock),
             drain: watch::channel(None).1,
-            orders: watch::channel(Orders::new(lease.clone(), false)).1,
+            commands: watch::channel(LoopCommands::new(lease.clone(), false)).1,
             progress: Mutex::default(),
             stopping: CancellationToken::new(),
             leaves: CancellationToken::new(),
             stop_grace: Duration::ZERO,
             slots: Slots::new(1, Handle::current()),
-            seat: Capacity::new(1).exempt(),
+            slot_handle: Capacity::new(1).exempt(),
             life: CancellationToken::new(),
             tracker: TaskTracker::new(),
             polls: Default::default(),

@@ -22,12 +22,12 @@ use tracing::Instrument;
 use super::Cx;
 use super::activity::{Account, SharedAccount};
 use super::capacity::{Capacity, Habit};
+use super::commands::{Gate, Halt, LoopCommands, Permit, Wires};
 use super::cx::{Host, Shared};
 use super::erased::{KindSettings, Wrap};
 use super::hold::{Arrival, Hold};
 use super::kinds::{Kinds, Registered};
 use super::line::{Line, Throttle};
-use super::orders::{Gate, Halt, Orders, Permit, Wires};
 use super::overdue::Overdue;
 use super::polls::Polls;
 use super::pulse::Pulse;
@@ -44,7 +44,7 @@ use crate::rules::branch::{Ancestor, Header, Position};
 use crate::rules::claim::Spec;
 use crate::rules::controls::Controls;
 use crate::rules::ids::{Kind, Name};
-use crate::rules::io::{Event, Fences, Origin, Outcome, Stop, Stuck};
+use crate::rules::io::{Event, FenceDeadlines, Origin, Outcome, Stop, Stuck};
 use crate::rules::lease::Epoch;
 use crate::rules::lease::Lease;
 use crate::rules::mode::Mode;
@@ -133,7 +133,7 @@ pub(crate) struct Blocking {
 
 struct Entry {
     shared: Arc<Shared>,
-    orders: watch::Sender<Orders>,
+    commands: watch::Sender<LoopCommands>,
     hold: Option<Arc<Hold>>,
     /// Set just before the last event is sent: nothing of the task runs any more.
     over: Arc<AtomicBool>,
@@ -183,7 +183,7 @@ impl Runner {
             swept: 0,
             permit: watch::Sender::new(Permit {
                 until: Time::ZERO,
-                fences: Fences { lonely: Time::ZERO, quorum: Time::ZERO },
+                fences: FenceDeadlines { lonely: Time::ZERO, quorum: Time::ZERO },
             }),
             step_gate: Arc::default(),
             drain: watch::Sender::new(None),
@@ -213,7 +213,7 @@ impl Runner {
         &self,
         launch: &Launch,
         settings: &KindSettings,
-        orders: &watch::Sender<Orders>,
+        commands: &watch::Sender<LoopCommands>,
         now: Time,
     ) -> Arc<Shared> {
         let Launch { spec, lease, from, seq, past, arrival, .. } = launch;
@@ -224,8 +224,8 @@ impl Runner {
             Account::resumed(seq + 1, past.failed, now.back(Duration::from_millis(age_ms)));
         let mode = settings.mode.unwrap_or(self.config.mode);
         let gate = mode.fences().then(|| {
-            let (permit, orders) = (self.permit.subscribe(), orders.subscribe());
-            Gate::new(mode, self.config.closure_grace, permit, orders, Arc::clone(clock))
+            let (permit, commands) = (self.permit.subscribe(), commands.subscribe());
+            Gate::new(mode, self.config.closure_grace, permit, commands, Arc::clone(clock))
         });
         let stopping = CancellationToken::new();
         let owner = DeskOwner {
@@ -244,14 +244,14 @@ impl Runner {
             handle: self.config.handle.clone(),
             clock: Arc::clone(&self.config.clock),
             drain: self.drain.subscribe(),
-            orders: orders.subscribe(),
+            commands: commands.subscribe(),
             progress: Mutex::new(from.header().and_then(|it| it.progress.clone())),
             stopping,
             stop_grace: self.config.closure_grace,
             leaves: CancellationToken::new(),
             slots: self.slots.clone(),
-            seat: match spec.takes_place() {
-                true => self.capacity.seat(&spec.kind, settings.max_running, past.waits),
+            slot_handle: match spec.needs_slot() {
+                true => self.capacity.slot_handle(&spec.kind, settings.max_running, past.waits),
                 false => self.capacity.exempt(),
             },
             life: CancellationToken::new(),
@@ -278,16 +278,17 @@ impl Runner {
     /// Spawns a task's loop on the user's runtime.
     fn spawn_loop(&self, launch: Launch, kind: Registered) -> Entry {
         let is_blamed = !launch.past.proof.is_zero();
-        let (orders, ordered) = watch::channel(Orders::new(launch.lease.clone(), is_blamed));
+        let (commands, commands_rx) =
+            watch::channel(LoopCommands::new(launch.lease.clone(), is_blamed));
         let now = self.config.clock.boot();
-        let shared = self.new_shared(&launch, &kind.settings, &orders, now);
+        let shared = self.new_shared(&launch, &kind.settings, &commands, now);
         let Launch { spec, lease, from, lineage, seq, past, arrival } = launch;
         let hold = arrival.map(|arrival| {
-            Hold::new(arrival, spec.clone(), orders.clone(), shared.stopping.clone())
+            Hold::new(arrival, spec.clone(), commands.clone(), shared.stopping.clone())
         });
         let wires = Wires {
             hold: hold.clone(),
-            orders: ordered,
+            commands: commands_rx,
             permit: self.permit.subscribe(),
             step_gate: Arc::clone(&self.step_gate),
             gate: shared.gate.clone(),
@@ -315,14 +316,14 @@ impl Runner {
         let whole = supervised(
             task,
             Arc::clone(&shared),
-            orders.subscribe(),
+            commands.subscribe(),
             self.events.clone(),
             (Arc::clone(&over), Arc::clone(&told)),
         );
         let whole = shared.polls.watch(whole.instrument(span));
         let handle = Some(AbortOnDropHandle::new(self.config.handle.spawn(whole)));
         let habit = Habit::default();
-        Entry { shared, orders, hold, over, told, is_handled: false, habit, handle }
+        Entry { shared, commands, hold, over, told, is_handled: false, habit, handle }
     }
 
     /// Passes a loop's commit, or its stop, on to the external store that decides about its task.
@@ -332,8 +333,9 @@ impl Runner {
             Event::Committed { header, state, .. } => {
                 hold(&header.name).inspect(|hold| hold.keep(Some((header, state))))
             }
-            Event::Stopped { name, sealed, .. } | Event::Stuck { name, sealed, .. } => {
-                hold(name).inspect(|hold| hold.release(sealed.as_ref()))
+            Event::Stopped { name, final_checkpoint, .. }
+            | Event::Stuck { name, final_checkpoint, .. } => {
+                hold(name).inspect(|hold| hold.release(final_checkpoint.as_ref()))
             }
             // Only after a panic of the loop itself does the store lack the end.
             Event::Ended { name, .. } => hold(name).inspect(|hold| hold.release(None)),
@@ -367,8 +369,8 @@ impl Runner {
     }
 
     /// The machine has given up the name, so its ended loop counts as idle no more.
-    pub(crate) fn leave_seat(&self, name: &Name) {
-        self.tasks.get(name).filter(|it| it.is_over()).inspect(|it| it.shared.seat.leave());
+    pub(crate) fn release_slot(&self, name: &Name) {
+        self.tasks.get(name).filter(|it| it.is_over()).inspect(|it| it.shared.slot_handle.leave());
     }
 
     /// Whether a task's loop has, or is asking for, the store's right to run `run`.
@@ -449,20 +451,20 @@ impl Runner {
             Stop::Boundary { grace } => Halt::By(now + grace),
         };
         entry.shared.stopping.cancel();
-        entry.orders.send_modify(|orders| orders.stop(halt));
+        entry.commands.send_modify(|commands| commands.stop(halt));
     }
 
     /// Goes on under a higher epoch, from the next step on.
     pub(crate) fn reepoch(&mut self, name: &Name, lease: Lease) {
         if let Some(entry) = self.tasks.get(name) {
-            entry.orders.send_modify(|orders| orders.lease = lease);
+            entry.commands.send_modify(|commands| commands.lease = lease);
         }
     }
 
     /// Commits every task's newest state, at its next boundary; what a task in a step has kept, now.
     pub(crate) fn commit_all(&mut self) {
         for entry in self.tasks.values() {
-            entry.orders.send_modify(|orders| orders.commits += 1);
+            entry.commands.send_modify(|commands| commands.commits += 1);
         }
     }
 
@@ -513,10 +515,10 @@ impl Runner {
             && replicas >= wanted.min(1)
             && entry.hold.is_none()
         {
-            entry.orders.send_if_modified(|orders| {
-                let newer = orders.acknowledged < Some(position);
+            entry.commands.send_if_modified(|commands| {
+                let newer = commands.acknowledged < Some(position);
                 if newer {
-                    orders.acknowledged = Some(position);
+                    commands.acknowledged = Some(position);
                 }
                 // Most tasks never wait for an acknowledgement, and need not wake for one.
                 let Shared { has_forced, reader, inbox, .. } = &*entry.shared;
@@ -529,8 +531,8 @@ impl Runner {
     /// Lets a task leave its wait.
     pub(crate) fn wake(&self, name: &Name, is_blamed: bool) {
         if let Some(entry) = self.tasks.get(name) {
-            entry.orders.send_modify(|orders| {
-                (orders.wakes, orders.is_blamed) = (orders.wakes.wrapping_add(1), is_blamed);
+            entry.commands.send_modify(|commands| {
+                (commands.wakes, commands.is_blamed) = (commands.wakes.wrapping_add(1), is_blamed);
             });
         }
     }
@@ -569,8 +571,8 @@ impl Runner {
     /// At most `limit` tasks that have begun or ceased to mostly wait. Call it once a second.
     pub(crate) fn sample_waits(&mut self, limit: usize) -> Vec<(Name, Epoch, bool)> {
         let changed = self.tasks.iter_mut().filter_map(|(name, entry)| {
-            let waits = entry.habit.sample(&entry.shared.seat)?;
-            Some((name.clone(), entry.orders.borrow().lease.epoch, waits))
+            let waits = entry.habit.sample(&entry.shared.slot_handle)?;
+            Some((name.clone(), entry.commands.borrow().lease.epoch, waits))
         });
         changed.take(limit).collect()
     }
@@ -593,12 +595,12 @@ impl Runner {
             beats |= look.moved;
             // It may have begun just before the last one.
             if look.within > 1 {
-                let orders = entry.orders.borrow();
+                let commands = entry.commands.borrow();
                 blocking.push(Blocking {
                     name: name.clone(),
-                    epoch: orders.lease.epoch,
+                    epoch: commands.lease.epoch,
                     looks: look.within - 1,
-                    overdue: matches!(orders.halt, Some(Halt::By(at)) if now >= at),
+                    overdue: matches!(commands.halt, Some(Halt::By(at)) if now >= at),
                     writes: entry.shared.polls.is_writing(),
                 });
             }
@@ -609,7 +611,7 @@ impl Runner {
 
     /// The user's runtime has dropped every task: their last events are sent for them, once what can
     /// still run of them, closures, has returned. To be called on another runtime.
-    pub(crate) fn bury(&mut self) {
+    pub(crate) fn reap(&mut self) {
         let grace = self.config.closure_grace;
         for (name, entry) in std::mem::take(&mut self.tasks) {
             if entry.told.load(Ordering::Acquire) {
@@ -617,14 +619,18 @@ impl Runner {
             }
             let events = self.events.clone();
             tokio::spawn(async move {
-                let epoch = entry.orders.borrow().lease.epoch;
+                let epoch = entry.commands.borrow().lease.epoch;
                 let mut stopped = pin!(entry.cancel());
                 if timeout(grace, &mut stopped).await.is_err() {
                     let _ = events.send(Event::Unstoppable { name: name.clone(), epoch }).await;
                     stopped.await;
                 }
-                let stopped =
-                    Event::Stopped { name, epoch, sealed: None, lost: Some(Duration::ZERO) };
+                let stopped = Event::Stopped {
+                    name,
+                    epoch,
+                    final_checkpoint: None,
+                    lost_work: Some(Duration::ZERO),
+                };
                 let _ = events.send(stopped).await;
             });
         }
@@ -646,7 +652,7 @@ impl Runner {
     /// The tasks that have not stopped, with the epochs they run under.
     pub(crate) fn not_stopped(&self) -> Vec<(Name, Epoch)> {
         let alive = self.tasks.iter().filter(|(_, entry)| !entry.is_over());
-        alive.map(|(name, entry)| (name.clone(), entry.orders.borrow().lease.epoch)).collect()
+        alive.map(|(name, entry)| (name.clone(), entry.commands.borrow().lease.epoch)).collect()
     }
 
     /// Drops every task where it stands, without an event. Closures cannot be dropped, nor can a step that computes: the
@@ -671,7 +677,7 @@ impl Runner {
     /// start would make a takeover of many tasks quadratic.
     fn sweep(&mut self) {
         if self.tasks.len() > self.swept * 2 {
-            let is_counted = |entry: &Entry| entry.shared.seat.is_idle() == Some(true);
+            let is_counted = |entry: &Entry| entry.shared.slot_handle.is_idle() == Some(true);
             self.tasks.retain(|_, it| !it.is_handled || is_counted(it));
             self.swept = self.tasks.len();
         }
@@ -684,7 +690,7 @@ impl Runner {
         let unreadable = Event::Stuck {
             name: spec.name.clone(),
             epoch: lease.epoch,
-            sealed: None,
+            final_checkpoint: None,
             why: Stuck::Unreadable(why),
         };
         self.config.handle.spawn(async move {
@@ -711,7 +717,7 @@ impl fmt::Debug for Runner {
 async fn supervised(
     task: Box<TaskLoop>,
     shared: Arc<Shared>,
-    orders: watch::Receiver<Orders>,
+    commands: watch::Receiver<LoopCommands>,
     events: mpsc::Sender<Event>,
     (over, told): (Arc<AtomicBool>, Arc<AtomicBool>),
 ) {
@@ -723,9 +729,9 @@ async fn supervised(
             shared.tracker.wait().await;
             Box::new(Event::Ended {
                 name: shared.spec.name.clone(),
-                epoch: orders.borrow().lease.epoch,
+                epoch: commands.borrow().lease.epoch,
                 outcome: Outcome::Failed(Error::panicked("the task", &*panic).to_string()),
-                last: None,
+                last_state: None,
             })
         }
     };
@@ -737,12 +743,12 @@ async fn supervised(
     // The machine counts a task until its end is published. So a task that has given up its slot for its
     // end stays idle until then, or the machine would refuse the task that was fetched for that slot.
     let is_done = matches!(*last, Event::Ended { outcome: Outcome::Done(_), .. });
-    if !(is_done && shared.seat.is_idle() == Some(true)) {
-        shared.seat.leave();
+    if !(is_done && shared.slot_handle.is_idle() == Some(true)) {
+        shared.slot_handle.leave();
     }
     over.store(true, Ordering::Release);
-    if let Ok(room) = events.reserve().await {
-        room.send(*last);
+    if let Ok(permit) = events.reserve().await {
+        permit.send(*last);
     }
     told.store(true, Ordering::Release);
 }

@@ -14,10 +14,10 @@ use crate::rules::window::TransferWindow;
 
 /// A reserved slot is freed if its task has not stopped within this time. A step that is slow to
 /// end must not keep other tasks from leaving.
-const RESERVATION: Duration = Duration::from_millis(10);
+const RESERVATION_TTL: Duration = Duration::from_millis(10);
 
 /// A slot waits at most this long for an external store, which may hang.
-const STORE: Duration = Duration::from_millis(50);
+const STORE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The cost to a task of waiting for a slot. Slots are reserved in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -132,7 +132,7 @@ impl Slots {
     pub(crate) fn free_after(&self, name: &Name, answered: impl Future + Send + 'static) {
         let (slots, name) = (self.clone(), name.clone());
         self.runtime.spawn(async move {
-            drop(timeout(STORE, answered).await);
+            drop(timeout(STORE_TIMEOUT, answered).await);
             slots.free(&name);
         });
     }
@@ -159,7 +159,7 @@ impl Slots {
     }
 
     async fn expire(self, name: Name, ticket: Ticket) {
-        sleep(RESERVATION).await;
+        sleep(RESERVATION_TTL).await;
         self.change(|state| {
             if state.reserved.get(&name) == Some(&ticket) {
                 state.reserved.remove(&name);

@@ -39,19 +39,19 @@ use self::sleep::Sleep;
 use self::users::{discard, guarded};
 use self::waits::{Waits, watched};
 use super::Step;
+use super::commands::{Halt, Wires, changed, gated};
 use super::cx::{Cx, Turn};
 use super::erased::{self, AnyKind, Instance, KindSettings, Unreadable, Wrap, Writing};
 use super::kinds::Registered;
 use super::line::Line;
 use super::meter::KindMeter;
-use super::orders::{Halt, Wires, changed, gated};
 use super::runner::RunnerConfig;
 use super::scrutiny::{Length, Scrutiny};
 use super::timeouts::Timeouts;
 use crate::error::{Error, Result, one_line};
 use crate::planted::{Bug, planted};
 use crate::rules::branch::{Position, Wait};
-use crate::rules::claim::{Backoff, Spec};
+use crate::rules::claim::{RetryDelay, Spec};
 use crate::rules::io::{Event, Outcome, Stuck};
 use crate::rules::time::Time;
 
@@ -63,7 +63,7 @@ pub(crate) struct Past {
     /// How many attempts in a row at its next step have failed on other nodes.
     pub(crate) failed: u32,
     /// The delay after the last of them.
-    pub(crate) backoff: Option<Box<Backoff>>,
+    pub(crate) backoff: Option<Box<RetryDelay>>,
     /// For so long every state is committed.
     pub(crate) closely: Duration,
     /// The first state after so long is committed at once.
@@ -135,7 +135,7 @@ struct Failures {
     /// Every state is kept, since a failure costs what was not.
     careful: bool,
     /// The last backoff, unless the task's claim has it.
-    unreported: Option<Box<Backoff>>,
+    unreported: Option<Box<RetryDelay>>,
 }
 
 /// What follows a boundary.
@@ -155,7 +155,7 @@ enum Attempt {
     Aborted(Error),
     Unreadable(String),
     /// Dropped because it took longer than the grace.
-    Cut,
+    Interrupted,
 }
 
 impl TaskLoop {
@@ -180,7 +180,7 @@ impl TaskLoop {
         let scrutiny = Scrutiny::after(line.kept_seq());
         let failures =
             Failures { in_a_row: past.failed, at: line.seq(), careful: false, unreported: None };
-        let is_blamed = wires.orders.borrow().is_blamed;
+        let is_blamed = wires.commands.borrow().is_blamed;
         let waits = is_blamed.then(|| Waits::new(Arc::clone(cx.shared()), wires.events.clone()));
         // What it is moved through is one future inside another, and each would hold all of it.
         Box::new(Self {
@@ -252,9 +252,9 @@ impl TaskLoop {
                 Err(error) => Attempt::Aborted(error),
             };
             let settled = match attempt {
-                Attempt::Cut => {
+                Attempt::Interrupted => {
                     let lost = self.unkept + self.pace.last;
-                    self.keep_cut_step();
+                    self.keep_interrupted_step();
                     return Box::pin(self.stop(Some(lost))).await;
                 }
                 Attempt::Unreadable(why) => return Box::pin(self.unreadable(why)).await,
@@ -316,7 +316,7 @@ impl TaskLoop {
                     }
                     Err(text) if error.is_stuck() => {
                         let why = format!("after step {step}: {text}");
-                        return Box::pin(self.stuck(Stuck::Unkeepable(why))).await;
+                        return Box::pin(self.stuck(Stuck::Unsavable(why))).await;
                     }
                     Err(text) => {
                         let exit = self.give_up(text);
@@ -376,14 +376,14 @@ impl TaskLoop {
         if let Err(why) = self.open() {
             return Attempt::Unreadable(why);
         }
-        let Some(instance) = &mut self.instance else { return Attempt::Cut };
+        let Some(instance) = &mut self.instance else { return Attempt::Interrupted };
         if self.timeouts.limits_run() && self.line.kept().is_none() && !self.line.is_ahead() {
             keep_initial(&mut self.line, instance.as_mut(), self.wires.clock.wall_ms());
         }
-        let token = self.wires.orders.borrow().token;
+        let token = self.wires.commands.borrow().token;
         if token.is_none() && self.wires.hold.is_some() {
             // The store has refused this copy since the boundary. No step may see the epoch of gossip as its token.
-            return Attempt::Cut;
+            return Attempt::Interrupted;
         }
         self.cx.begin(Turn {
             lease: self.line.lease().clone(),
@@ -406,15 +406,16 @@ impl TaskLoop {
         let mut may_warn = !self.warned;
         let result = loop {
             let served = shared.inbox.desk().change();
-            let (halt, ordered) = obey(&mut self.wires, &mut self.line, &mut self.awaited);
-            let cut = match halt {
+            let (halt, commits_requested) =
+                obey(&mut self.wires, &mut self.line, &mut self.awaited);
+            let time_left = match halt {
                 Some(Halt::By(time)) => Some(self.wires.until(time)),
                 _ => None,
             };
             // A long step must not keep the state before it from being committed.
             let uncommitted = self.line.is_uncommitted();
             let permitted = self.wires.is_permitted();
-            let wait = if self.commits < ordered {
+            let wait = if self.commits < commits_requested {
                 Duration::ZERO
             } else {
                 self.wires.until(self.line.due_at())
@@ -425,21 +426,21 @@ impl TaskLoop {
             tokio::select! {
                 biased;
                 result = &mut step => break result,
-                () = changed(&mut self.wires.orders) => {}
-                () = sleep(cut.unwrap_or_default()), if cut.is_some() => {
+                () = changed(&mut self.wires.commands) => {}
+                () = sleep(time_left.unwrap_or_default()), if time_left.is_some() => {
                     self.pace.note(self.wires.now().since(started));
-                    return Attempt::Cut;
+                    return Attempt::Interrupted;
                 }
                 () = changed(&mut self.wires.permit), if uncommitted && !permitted => {}
                 // A caller or a subscriber may have begun to wait for the commit.
                 () = served, if uncommitted && !wait.is_zero() => {}
-                room = room(&self.wires.events, wait), if uncommitted && permitted => {
+                permit = reserve_event(&self.wires.events, wait), if uncommitted && permitted => {
                     // The permit may have lapsed while the event channel was full.
                     if self.wires.is_permitted()
                         && let Some(event) =
                             committed(&mut self.line, &self.meters, self.wires.now(), false)
                     {
-                        room.send(event);
+                        permit.send(event);
                     }
                 }
                 () = sleep(warn.unwrap_or_default()), if warn.is_some() => {
@@ -533,8 +534,8 @@ impl TaskLoop {
             for trouble in troubles {
                 let text = trouble.text(&self.spec, self.kind.state_type(), limit);
                 // Whoever reads the log is to know in any case.
-                if let Err(unsent) = self.wires.events.try_send(Event::Noticed { text })
-                    && let Event::Noticed { text } = unsent.into_inner()
+                if let Err(unsent) = self.wires.events.try_send(Event::Warning { text })
+                    && let Event::Warning { text } = unsent.into_inner()
                 {
                     tracing::warn!(target: "handover::task", "{}", one_line(text));
                 }
@@ -578,7 +579,7 @@ impl TaskLoop {
         self.keep()?;
         while self.permitted().await {
             // Reserve the channel's capacity first. An event that waited for it would enlarge every task's future.
-            let room = room(&self.wires.events, Duration::ZERO).await;
+            let room = reserve_event(&self.wires.events, Duration::ZERO).await;
             if !self.wires.is_permitted() {
                 continue;
             }
@@ -605,7 +606,7 @@ impl TaskLoop {
             }
             tokio::select! {
                 biased;
-                () = changed(&mut self.wires.orders) => {}
+                () = changed(&mut self.wires.commands) => {}
                 () = changed(&mut self.wires.permit) => {}
             }
         }
@@ -622,15 +623,15 @@ impl TaskLoop {
 
 /// Reads the commands. A new lease applies to commits at once, and to a step when that begins.
 fn obey(wires: &mut Wires, line: &mut Line, awaited: &mut Option<Position>) -> (Option<Halt>, u64) {
-    let orders = wires.orders.borrow_and_update();
-    if orders.lease.epoch > line.lease().epoch {
-        line.reepoch(&orders.lease);
+    let commands = wires.commands.borrow_and_update();
+    if commands.lease.epoch > line.lease().epoch {
+        line.reepoch(&commands.lease);
         line.deposit(wires.clock.boot());
-        Span::current().record("epoch", orders.lease.epoch.0);
+        Span::current().record("epoch", commands.lease.epoch.0);
     }
-    let (halt, commits, acknowledged) = (orders.halt, orders.commits, orders.acknowledged);
+    let (halt, commits, acknowledged) = (commands.halt, commands.commits, commands.acknowledged);
     // Release the lock before answers are sent, because the control loop may be waiting to write the commands.
-    drop(orders);
+    drop(commands);
     if *awaited <= acknowledged {
         *awaited = None;
     }
@@ -639,13 +640,13 @@ fn obey(wires: &mut Wires, line: &mut Line, awaited: &mut Option<Position>) -> (
 }
 
 /// Sleeps for `wait`, and then reserves capacity for one event.
-async fn room(events: &mpsc::Sender<Event>, wait: Duration) -> mpsc::Permit<'_, Event> {
+async fn reserve_event(events: &mpsc::Sender<Event>, wait: Duration) -> mpsc::Permit<'_, Event> {
     // A timer that is due already still waits for the next tick of the wheel.
     if !wait.is_zero() {
         sleep(wait).await;
     }
     match events.reserve().await {
-        Ok(room) => room,
+        Ok(permit) => permit,
         Err(_) => std::future::pending().await,
     }
 }

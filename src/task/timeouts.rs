@@ -26,7 +26,7 @@ pub(crate) const STEP: &str = "the step timed out";
 pub(crate) const RUN: &str = "the run timed out";
 
 /// A pause keeps moving the run's deadline, so the loop checks it at most this often.
-const WHILE_PAUSED: Duration = Duration::from_secs(1);
+const PAUSED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The limits of one task on this node.
 #[derive(Clone, Default)]
@@ -64,7 +64,7 @@ impl RunClock {
         let so_far = (self.start_ms, clock.wall_ms());
         let end = self.end_after(controls.paused_for(&spec.kind, spec.key(), so_far));
         let is_paused = controls.pause_of(&spec.kind, spec.key()).is_some();
-        if is_paused && end > now { end.max(now + WHILE_PAUSED) } else { end }
+        if is_paused && end > now { end.max(now + PAUSED_POLL_INTERVAL) } else { end }
     }
 }
 

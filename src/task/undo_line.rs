@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 use crate::mutex::Mutex;
 
 /// A slot is left to a queued task this long. The queue tries at least twice in that time.
-const OFFER: Duration = Duration::from_millis(500);
+const SLOT_OFFER_TIME: Duration = Duration::from_millis(500);
 
 type Ticket = (Reverse<i32>, u64);
 
@@ -44,22 +44,22 @@ impl Cx {
     /// The task is leaving its node.
     pub(crate) async fn await_undo_slot(&self) -> Result<()> {
         let shared = self.shared();
-        let Some((queue, line)) = shared.queue.as_ref().zip(shared.seat.undo_line()) else {
+        let Some((queue, line)) = shared.queue.as_ref().zip(shared.slot_handle.undo_line()) else {
             return Ok(());
         };
-        let idle = || self.waiting(Wait::Slot(shared.seat.tightest_limit()));
+        let idle = || self.waiting(Wait::Slot(shared.slot_handle.tightest_limit()));
         let turn = async {
             let (place, mut offered_to) = (line.join(shared.spec.priority()), None);
             let waiting = idle();
             place.until_first().await;
             drop(waiting);
             // A task that has not taken the slot may be unable to run here.
-            while shared.seat.is_full()
+            while shared.slot_handle.is_full()
                 && let Some(ahead) = queue.run_ahead_of(&shared.spec).await
                 && offered_to.replace(ahead) != Some(ahead)
             {
                 let _waiting = idle();
-                sleep(OFFER).await;
+                sleep(SLOT_OFFER_TIME).await;
             }
         };
         tokio::select! {

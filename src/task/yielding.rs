@@ -21,7 +21,7 @@ use crate::rules::ids::Name;
 
 /// A call that returns within this time never yields: dropping its step would repeat the step's
 /// earlier effects, to save the drain next to nothing.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const YIELD_DELAY: Duration = Duration::from_secs(1);
 
 tokio::task_local! {
     /// The task whose step is being polled.
@@ -48,7 +48,7 @@ pub(super) fn interruptible<T>(
 }
 
 /// Awaits a call that is safe to drop and to repeat. In a step, the call yields once it has lasted
-/// for [`PATIENCE`] and the task is leaving. Elsewhere this changes nothing.
+/// for [`YIELD_DELAY`] and the task is leaving. Elsewhere this changes nothing.
 pub(crate) async fn yielding<F: Future>(call: Pin<&mut F>) -> F::Output {
     yielding_since(Instant::now(), call).await
 }
@@ -97,7 +97,7 @@ pub(crate) async fn yield_if_draining() {
     let Ok(shared) = STEP.try_with(Arc::clone) else { return };
     let began = Instant::now();
     // Tasks learn of a drain a moment after handles do.
-    sleep_until(began + PATIENCE).await;
+    sleep_until(began + YIELD_DELAY).await;
     if shared.drain.borrow().is_some() {
         match Box::pin(give_up(&shared, began)).await {}
     }
@@ -105,7 +105,7 @@ pub(crate) async fn yield_if_draining() {
 
 async fn give_up(shared: &Shared, began: Instant) -> Infallible {
     let _waiting = Waiting::new(shared, Wait::Call);
-    sleep_until(began + PATIENCE).await;
+    sleep_until(began + YIELD_DELAY).await;
     // Not sooner: parents that start children would give their slots to more parents.
     let _idle = Waiting::new(shared, Wait::LongCall);
     shared.yields().await;

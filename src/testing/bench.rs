@@ -24,7 +24,7 @@ use crate::rules::branch::{Header, Progress};
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
 use crate::rules::inbox::StoredSignal;
-use crate::rules::io::{CallError, Event, Fences, Origin, Outcome, Stop, Stuck};
+use crate::rules::io::{CallError, Event, FenceDeadlines, Origin, Outcome, Stop, Stuck};
 use crate::rules::lease::{Epoch, Lease};
 use crate::rules::message::Refusal;
 use crate::rules::mode::Mode;
@@ -301,7 +301,7 @@ impl Bench {
         };
         let (mut runner, until) =
             (Runner::new(config, self.events.0.clone()), Time::from_micros(u64::MAX / 2));
-        runner.permit(Permit { until, fences: Fences { lonely: until, quorum: until } });
+        runner.permit(Permit { until, fences: FenceDeadlines { lonely: until, quorum: until } });
         let (from, lineage, seq) = match task.commits.last().map(|it| it.checkpoint.clone()) {
             Some((header, state)) => {
                 let (lineage, seq) = (header.lineage_after(), header.position.seq);
@@ -364,7 +364,7 @@ impl Bench {
         };
         match event {
             Event::Committed { header, state, forced } => self.commit((header, state), forced),
-            Event::Stopped { lost: Some(_), .. }
+            Event::Stopped { lost_work: Some(_), .. }
                 if task.dropping.is_none() && !task.is_cancelled =>
             {
                 self.problem = Some(format!(
@@ -372,9 +372,9 @@ impl Bench {
                     span(ms(self.setup.drain_budget))
                 ));
             }
-            Event::Stopped { sealed, .. } => {
+            Event::Stopped { final_checkpoint, .. } => {
                 let last = task.commits.last().map(|it| it.checkpoint.0.position);
-                sealed
+                final_checkpoint
                     .into_iter()
                     .filter(|it| Some(it.0.position) > last)
                     .for_each(|it| self.commit(it, true));
@@ -402,7 +402,7 @@ impl Bench {
                 why:
                     Stuck::Unreadable(why)
                     | Stuck::UnreadableArgs(why)
-                    | Stuck::Unkeepable(why)
+                    | Stuck::Unsavable(why)
                     | Stuck::Quarantined(why),
                 ..
             } => {
@@ -414,7 +414,7 @@ impl Bench {
 
     fn on_old_copy(&mut self, event: Event) {
         match (event, &mut self.old_copy) {
-            (Event::Backoff { .. }, _) => {}
+            (Event::RetryDelay { .. }, _) => {}
             (Event::Committed { .. }, _) if self.setup.has_store => {}
             (Event::Committed { header, .. }, Some(old)) => {
                 old.replicated(&header.name, header.position, 1, 1);

@@ -9,7 +9,7 @@ use crate::rules::ids::Name;
 use crate::rules::timing::Timing;
 
 /// An old copy runs or stalls this long beside the new copy.
-const OVERLAP: Duration = Duration::from_secs(60);
+const OVERLAP_TIME: Duration = Duration::from_secs(60);
 
 /// Something that happens to tasks in production. Each new node builds the task's value again, and
 /// decodes its state.
@@ -89,7 +89,7 @@ impl Bench {
             Fault::SecondCopy | Fault::StalledCopy => {
                 self.duplicate(&task);
                 let stalled = (fault == Fault::StalledCopy).then_some(release);
-                self.schedule(OVERLAP, Timed::StopOldCopy(task, stalled));
+                self.schedule(OVERLAP_TIME, Timed::StopOldCopy(task, stalled));
             }
             Fault::Deploy => self.deploy(Build::New),
             Fault::Rollback(after) => {

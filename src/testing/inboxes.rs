@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use crate::node::SignalError;
 use crate::rules::claim::Spec;
 use crate::rules::ids::Name;
-use crate::rules::inbox::{Inbox, StoredSignal, Wanted};
+use crate::rules::inbox::{Inbox, SignalFilter, StoredSignal};
 use crate::rules::lease::Epoch;
 use crate::task::signals::Inboxes;
 
@@ -52,9 +52,14 @@ impl MemoryInboxes {
 
 #[async_trait]
 impl Inboxes for MemoryInboxes {
-    async fn fetch(&self, of: &Spec, wanted: Wanted) -> Result<Vec<StoredSignal>, String> {
+    async fn fetch(&self, of: &Spec, filter: SignalFilter) -> Result<Vec<StoredSignal>, String> {
         let all = self.all.borrow();
-        Ok(all.get(&of.name).iter().flat_map(|(inbox, _)| inbox.news(&wanted)).cloned().collect())
+        Ok(all
+            .get(&of.name)
+            .iter()
+            .flat_map(|(inbox, _)| inbox.missing_signals(&filter))
+            .cloned()
+            .collect())
     }
 
     async fn consume(&self, of: &Spec, ids: &[i64]) -> Result<(), String> {
@@ -65,8 +70,8 @@ impl Inboxes for MemoryInboxes {
         is_newest.then_some(()).ok_or_else(|| "a newer copy has the inbox".to_owned())
     }
 
-    async fn changed(&self, of: &Spec, wanted: Wanted) {
-        let has_news = |(inbox, _): &(Inbox, _)| inbox.news(&wanted).next().is_some();
+    async fn changed(&self, of: &Spec, filter: SignalFilter) {
+        let has_news = |(inbox, _): &(Inbox, _)| inbox.missing_signals(&filter).next().is_some();
         // `self` has a sender, so the channel stays open.
         let _ = self.all.subscribe().wait_for(|all| all.get(&of.name).is_some_and(has_news)).await;
     }

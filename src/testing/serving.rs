@@ -19,7 +19,7 @@ use crate::post::{EventPosition, MAX_BODY, Message};
 use crate::task::Job;
 
 /// A subscription finds a task's new copy within this time.
-const CATCH_UP: Duration = Duration::from_millis(20);
+const CATCH_UP_TIME: Duration = Duration::from_millis(20);
 
 impl<J: Job> Trial<J> {
     /// Calls the task with [`Handle::ask`](crate::Handle::ask), this long after its start. One caller
@@ -106,7 +106,7 @@ impl<J: Job> TestRun<J> {
     /// Runs all tasks for 20 ms, and returns the updates that a subscription has not returned yet.
     #[track_caller]
     pub fn updates<E: DeserializeOwned>(&mut self, of: &mut Subscription<E>) -> Vec<Update<E>> {
-        self.advance(CATCH_UP);
+        self.advance(CATCH_UP_TIME);
         std::iter::from_fn(|| of.next().now_or_never()?).collect()
     }
 

@@ -22,7 +22,7 @@ use crate::{Admin, record_metrics};
 
 /// A start may continue this long after a stop signal, because a node that has met its peers should
 /// say goodbye.
-const FINISH_START: Duration = Duration::from_millis(500);
+const START_GRACE: Duration = Duration::from_millis(500);
 
 /// Starts the node, serves `app` until SIGTERM or SIGINT, hands the tasks over, and ends the
 /// process.
@@ -140,7 +140,7 @@ async fn start(
     };
     let node = tokio::select! {
         started = builder.start() => started?,
-        () = async { stop.await; sleep(FINISH_START).await } => return Ok(None),
+        () = async { stop.await; sleep(START_GRACE).await } => return Ok(None),
     };
 
     if let Some(notifier) = notifier {

@@ -12,7 +12,7 @@ use crate::page::{Page, Tone, plain};
 use crate::remote::{Answer, Remote};
 use crate::text::{counted, joined, span};
 
-const AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn run(remote: &Remote, out: &mut Out, args: &CanStop) -> Outcome {
     let until = Instant::now() + args.wait.unwrap_or_default();
@@ -39,7 +39,7 @@ pub(super) fn run(remote: &Remote, out: &mut Out, args: &CanStop) -> Outcome {
         if told.replace(reason.clone()) != Some(reason) && !out.json {
             out.note(&format!("{}: {text}; asking again", args.node));
         }
-        std::thread::sleep(AGAIN.min(left));
+        std::thread::sleep(POLL_INTERVAL.min(left));
     };
     out.either(&check, |page| draw(page, &check.value, args.verbose));
     Ok(if check.value.verdict == Verdict::Yes { Code::Done } else { Code::NotNow })

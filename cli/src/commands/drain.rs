@@ -18,16 +18,16 @@ use crate::page::{Tone, plain, prompt};
 use crate::remote::Remote;
 use crate::text::{command, millis, span};
 
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A drain without progress is reported at this interval.
-const REMIND: Duration = Duration::from_secs(5);
+const REMINDER_INTERVAL: Duration = Duration::from_secs(5);
 /// The drain's last history entry gets this long to reach the node that answers.
-const PATIENCE: Duration = Duration::from_secs(10);
+const LAST_ENTRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A node that dies in its drain counts as alive until the silence floor has passed.
-const LONGEST_SILENCE: Duration = Duration::from_secs(120);
+const MAX_SILENCE: Duration = Duration::from_secs(120);
 const LISTED: usize = 5;
 /// After the drain, tasks that are still moving get this long to arrive.
-const SETTLE: Duration = Duration::from_secs(3);
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(3);
 const ON_THE_WAY: [TaskState; 4] =
     [TaskState::Released, TaskState::Moving, TaskState::Starting, TaskState::Recovering];
 
@@ -128,26 +128,29 @@ impl Follower<'_> {
                     (heard, listed, was_mute) = (Instant::now(), Instant::now(), false);
                     let is_old = |(then, at): (DrainProgress, Instant)| {
                         let has_moved = (then.done, then.total) != (now.done, now.total);
-                        at.elapsed() >= if has_moved { LOOK * 4 } else { REMIND }
+                        at.elapsed()
+                            >= if has_moved { POLL_INTERVAL * 4 } else { REMINDER_INTERVAL }
                     };
                     if told.is_none_or(is_old) {
                         self.tell_progress(out, now);
                         told = Some((now, Instant::now()));
                     }
                 }
-                Sight::Mute(why) if heard.elapsed() < LONGEST_SILENCE => {
+                Sight::Mute(why) if heard.elapsed() < MAX_SILENCE => {
                     listed = Instant::now();
-                    if heard.elapsed() > REMIND && !std::mem::replace(&mut was_mute, true) {
+                    if heard.elapsed() > REMINDER_INTERVAL
+                        && !std::mem::replace(&mut was_mute, true)
+                    {
                         out.note(&format!("{} {}; still waiting", self.node, why.text()));
                     }
                 }
-                _ if listed.elapsed() > PATIENCE => {
+                _ if listed.elapsed() > LAST_ENTRY_TIMEOUT => {
                     let last = told.map(|(progress, _)| progress);
                     return Err(self.out_of_sight(last, matches!(sight, Sight::Blind)));
                 }
                 _ => {}
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -210,12 +213,12 @@ impl Follower<'_> {
     /// The tasks that are parked since the drain began. A task counts as moved before its next node has read its state.
     fn newly_parked(&self) -> Result<Vec<TaskInfo>, Failure> {
         let begun = Instant::now();
-        while begun.elapsed() < SETTLE {
+        while begun.elapsed() < ARRIVAL_TIMEOUT {
             let tasks = self.remote.get::<Overview>("overview", &[])?.value.tasks;
             if !ON_THE_WAY.iter().any(|state| tasks.contains_key(state.as_str())) {
                 break;
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         let mut parked = parked(self.remote)?;
         parked.retain(|task| !self.parked_before.contains(&task.name));

@@ -15,7 +15,7 @@ use crate::page::{Span, Tone, plain};
 use crate::remote::Remote;
 use crate::text::{now_unix_ms, time_of_day};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay grows while streams end at once, as they do on a node that drains.
 const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
 const LONGEST_EVENT: usize = 1 << 20;
@@ -34,7 +34,7 @@ pub(super) fn run(remote: &Remote, out: &mut Out, patience: Option<Duration>) ->
         let first = RECONNECT_BACKOFF.first();
         pause = if began.elapsed() < first { RECONNECT_BACKOFF.after(pause) } else { first };
         remote.prefer_next();
-        let until = Instant::now() + patience.unwrap_or(PATIENCE);
+        let until = Instant::now() + patience.unwrap_or(RECONNECT_TIMEOUT);
         stream = loop {
             std::thread::sleep(pause);
             match remote.stream("events") {

@@ -22,10 +22,10 @@ use crate::failure::{Code, Failure};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// This must exceed the 30 s for which a node waits for its peers.
-const ORDER_TIMEOUT: Duration = Duration::from_secs(40);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(40);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// This must exceed the 15 s after which the server sends a keep-alive line.
-const STREAM_SILENCE: Duration = Duration::from_secs(40);
+const STREAM_READ_TIMEOUT: Duration = Duration::from_secs(40);
 const LONGEST_ANSWER: u64 = 64 << 20;
 
 pub(crate) type Query<'a> = &'a [(&'a str, String)];
@@ -239,7 +239,7 @@ impl Remote {
     /// A new one for each request: over a kept connection that the node has closed, an order would have no known outcome.
     fn agent(&self, address: &Address, ask: Ask<'_>) -> Agent {
         let timeout = self.timeout.unwrap_or(if matches!(ask, Ask::Order(_)) {
-            ORDER_TIMEOUT
+            COMMAND_TIMEOUT
         } else {
             READ_TIMEOUT
         });
@@ -255,9 +255,9 @@ impl Remote {
             .timeout_resolve(Some(timeout))
             .timeout_connect(Some(self.timeout.unwrap_or(CONNECT_TIMEOUT)));
         let config = match ask {
-            Ask::Stream => {
-                config.timeout_recv_response(Some(timeout)).timeout_per_read(Some(STREAM_SILENCE))
-            }
+            Ask::Stream => config
+                .timeout_recv_response(Some(timeout))
+                .timeout_per_read(Some(STREAM_READ_TIMEOUT)),
             _ => config.timeout_global(Some(timeout)),
         };
         config.build().into()

@@ -53,7 +53,7 @@ pub struct Archive {
     bytes: usize,
     budget: usize,
     /// How long a tombstone outlasts its retention.
-    memory: Duration,
+    extra_retention: Duration,
     now: Time,
     /// The next bucket to sweep.
     cursor: u32,
@@ -74,14 +74,14 @@ const fn bucket_of(name: &Name) -> u32 {
 
 impl Archive {
     /// An empty archive of at most `budget` bytes, plus an eighth of that for the records of flows. Its tombstones
-    /// outlast their retention by `memory`.
-    pub const fn new(budget: usize, memory: Duration, now: Time) -> Self {
+    /// outlast their retention by `extra_retention`.
+    pub const fn new(budget: usize, extra_retention: Duration, now: Time) -> Self {
         Self {
             buckets: BTreeMap::new(),
             counts: BTreeMap::new(),
             bytes: 0,
             budget,
-            memory,
+            extra_retention,
             now,
             cursor: 0,
             horizon: None,
@@ -123,28 +123,28 @@ impl Archive {
     /// The tombstone of a name.
     pub fn get(&self, name: &Name) -> Option<Tombstone> {
         let (_, packed, tombstone) = self.find(name)?;
-        (!self.is_over(packed)).then_some(tombstone)
+        (!self.has_expired(packed)).then_some(tombstone)
     }
 
     /// The tombstones of some buckets.
     pub fn read(&self, buckets: Range<u32>) -> impl Iterator<Item = Tombstone> {
         let all = self.buckets.range(buckets).flat_map(|(_, bucket)| packed::each(bucket));
-        all.filter(|(_, it)| !self.is_over(*it)).filter_map(|(_, it)| it.unpack(self.now))
+        all.filter(|(_, it)| !self.has_expired(*it)).filter_map(|(_, it)| it.unpack(self.now))
     }
 
     fn find(&self, name: &Name) -> Option<(usize, Packed<'_>, Tombstone)> {
         let bucket = self.buckets.get(&bucket_of(name))?;
-        packed::each(bucket).filter(|(_, it)| it.may_be_of(name)).find_map(|(offset, it)| {
+        packed::each(bucket).filter(|(_, it)| it.may_match(name)).find_map(|(offset, it)| {
             Some((offset, it, it.unpack(self.now).filter(|found| found.name == *name)?))
         })
     }
 
-    fn is_over(&self, it: Packed<'_>) -> bool {
-        !it.is_pinned() && it.is_past(self.memory, self.now)
+    fn has_expired(&self, it: Packed<'_>) -> bool {
+        !it.is_pinned() && it.is_past(self.extra_retention, self.now)
     }
 
     fn is_evicted(&self, it: Packed<'_>) -> bool {
-        self.horizon.is_some_and(|horizon| it.at() <= horizon)
+        self.horizon.is_some_and(|horizon| it.ended_at() <= horizon)
     }
 
     /// The time by which ages are counted.
@@ -161,7 +161,7 @@ impl Archive {
     /// tombstone was added.
     pub fn insert(&mut self, tombstone: &Tombstone) -> bool {
         let bytes = packed::pack(tombstone, self.now);
-        if self.is_over(Packed(&bytes))
+        if self.has_expired(Packed(&bytes))
             || self.is_evicted(Packed(&bytes))
             || self.get(&tombstone.name).is_some_and(|old| !tombstone.replaces(&old))
         {
@@ -245,7 +245,7 @@ impl Archive {
     /// sample.
     fn raise_horizon(&mut self) {
         let all = self.buckets.values().flat_map(|bucket| packed::each(bucket));
-        let mut times: Vec<Time> = all.take(SAMPLE).map(|(_, it)| it.at()).collect();
+        let mut times: Vec<Time> = all.take(SAMPLE).map(|(_, it)| it.ended_at()).collect();
         times.sort_unstable();
         self.horizon = self.horizon.max(times.get(times.len() / 16).copied());
         self.unswept = self.buckets.len();
@@ -270,20 +270,20 @@ impl Archive {
         let next = self.buckets.range(self.cursor..).next();
         let (&number, bucket) = next.or_else(|| self.buckets.first_key_value())?;
         self.cursor = number + 1;
-        if !packed::each(bucket).any(|(_, it)| self.is_due(it)) {
+        if !packed::each(bucket).any(|(_, it)| self.needs_sweep(it)) {
             return Some(number);
         }
         let (old, mut kept) = (bucket.clone(), Vec::new());
         for (_, it) in packed::each(&old) {
-            if !self.is_due(it) {
+            if !self.needs_sweep(it) {
                 kept.extend_from_slice(it.0);
                 continue;
             }
             self.records.bytes -= it.record_len();
             if let Some(mut tombstone) = it.unpack(self.now) {
                 self.count(&tombstone, -isize::from(it.has_body()));
-                if self.is_over(it) || self.is_evicted(it) {
-                    self.evicted += u64::from(!self.is_over(it));
+                if self.has_expired(it) || self.is_evicted(it) {
+                    self.evicted += u64::from(!self.has_expired(it));
                     self.changes.push(Change::Removed(tombstone.name));
                 } else {
                     // Either the body has expired, or only the flow's record is being evicted.
@@ -300,9 +300,9 @@ impl Archive {
     }
 
     /// Whether a sweep would free all or part of this tombstone.
-    fn is_due(&self, it: Packed<'_>) -> bool {
+    fn needs_sweep(&self, it: Packed<'_>) -> bool {
         let expires = it.has_body() && !it.is_pinned() && it.is_past(Duration::ZERO, self.now);
-        expires || self.is_over(it) || self.is_evicted(it) || self.records.evicts(it)
+        expires || self.has_expired(it) || self.is_evicted(it) || self.records.evicts(it)
     }
 
     /// The changes since the last call, in order.
@@ -319,9 +319,9 @@ impl Archive {
     /// A digest of a bucket's tombstones up to an age. Zero if there are none.
     pub fn digest(&self, bucket: u32, up_to: Option<Duration>) -> u32 {
         let all = self.buckets.get(&bucket).into_iter().flat_map(|bucket| packed::each(bucket));
-        let is_young = |it: Packed<'_>| up_to.is_none_or(|age| self.now.since(it.at()) < age);
-        let compared = all.filter(|(_, it)| is_young(*it) && !self.is_over(*it));
-        compared.fold(0, |digest, (_, it)| digest.wrapping_add(it.mark()))
+        let is_young = |it: Packed<'_>| up_to.is_none_or(|age| self.now.since(it.ended_at()) < age);
+        let compared = all.filter(|(_, it)| is_young(*it) && !self.has_expired(*it));
+        compared.fold(0, |digest, (_, it)| digest.wrapping_add(it.identity_hash()))
     }
 
     /// The size of a bucket in bytes.

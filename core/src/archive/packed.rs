@@ -87,17 +87,17 @@ impl Packed<'_> {
     }
 
     /// A quick test by hash. It is true for the name's own tombstone, and rarely for another.
-    pub(super) fn may_be_of(self, name: &Name) -> bool {
+    pub(super) fn may_match(self, name: &Name) -> bool {
         u32::from_le_bytes(self.field(4)) == name.digest() as u32
     }
 
     /// A hash of the name, the run and the outcome, which is the same on all nodes.
-    pub(super) fn mark(self) -> u32 {
+    pub(super) fn identity_hash(self) -> u32 {
         u32::from_le_bytes(self.field(8))
     }
 
     /// The time of the end.
-    pub(super) fn at(self) -> Time {
+    pub(super) fn ended_at(self) -> Time {
         let micros = i64::from_le_bytes(self.field(12));
         let distance = Duration::from_micros(micros.unsigned_abs());
         if micros < 0 { Time::ZERO.back(distance) } else { Time::ZERO + distance }
@@ -123,7 +123,7 @@ impl Packed<'_> {
 
     /// Whether the retention and a further `extra` have passed.
     pub(super) fn is_past(self, extra: Duration, now: Time) -> bool {
-        now.since(self.at()) >= self.retention().saturating_add(extra)
+        now.since(self.ended_at()) >= self.retention().saturating_add(extra)
     }
 
     /// The tombstone as it is at `now`: without its body if that has expired.
@@ -137,7 +137,7 @@ impl Packed<'_> {
             phase,
             epoch,
             session: SessionId::new(node, nonce),
-            age: now.since(self.at()),
+            age: now.since(self.ended_at()),
             retention: self.retention(),
             checkpointed: self.has(CHECKPOINTED),
             pinned: self.is_pinned(),

@@ -23,7 +23,7 @@ impl Records {
     pub(super) const NONE: Self = Self { bytes: 0, horizon: None, unswept: 0 };
 
     pub(super) fn evicts(&self, it: Packed<'_>) -> bool {
-        it.record_len() > 0 && self.horizon.is_some_and(|horizon| it.at() <= horizon)
+        it.record_len() > 0 && self.horizon.is_some_and(|horizon| it.ended_at() <= horizon)
     }
 }
 
@@ -35,7 +35,8 @@ impl Archive {
                 // Evict a quarter at a time, because the search may have to scan all tombstones.
                 let all = self.buckets.values().flat_map(|bucket| packed::each(bucket));
                 let recorded = all.filter(|(_, it)| it.record_len() > 0);
-                let mut times: Vec<Time> = recorded.take(SAMPLE).map(|(_, it)| it.at()).collect();
+                let mut times: Vec<Time> =
+                    recorded.take(SAMPLE).map(|(_, it)| it.ended_at()).collect();
                 times.sort_unstable();
                 let Some(&oldest) = times.get(times.len() / 4) else { return };
                 self.records.horizon = self.records.horizon.max(Some(oldest));

@@ -152,7 +152,7 @@ proptest! {
 }
 
 #[test]
-fn records_of_flows_make_room_for_each_other_and_cost_no_name_its_tombstone() {
+fn flow_records_evict_each_other_and_never_a_tombstone() {
     use crate::branch::{Trail, TrailStep};
     use crate::timeline::FlowRecord;
 

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::branch::Progress;
-use crate::claim::{Claim, Outline, Phase, RunContext, Spec};
+use crate::claim::{Claim, ClaimOutline, Phase, RunContext, Spec};
 use crate::ids::{Kind, Name, RunId, SessionId};
 use crate::lease::Epoch;
 use crate::limits;
-use crate::mode::Terms;
+use crate::mode::TakeoverTerms;
 use crate::nodes::Nodes;
 use crate::timeline::FlowRecord;
 
@@ -117,10 +117,11 @@ impl Tombstone {
 
     /// Reconstructs the claim that the tombstone has replaced.
     pub fn claim(&self) -> Claim {
-        let outline = Outline::of(self.name.clone(), self.session.clone(), self.run, self.epoch);
+        let outline =
+            ClaimOutline::of(self.name.clone(), self.session.clone(), self.run, self.epoch);
         Claim {
             phase: self.phase.clone(),
-            terms: Terms::available(Duration::ZERO),
+            terms: TakeoverTerms::available(Duration::ZERO),
             checkpointed: self.checkpointed,
             note: self.body.as_ref().map(|body| body.note.clone()).unwrap_or_default(),
             expired: self.is_expired(),

@@ -48,7 +48,7 @@ fn kept(branches: &Branches) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn an_hour_of_work_survives_the_takers_few_commits() {
+fn an_hour_of_work_survives_a_new_owners_few_commits() {
     let mut branches = Branches::default();
     branches.admit(first(10, 1, 900));
     let taker = forked(&first(10, 1, 500), 11, 2, 503);
@@ -57,7 +57,7 @@ fn an_hour_of_work_survives_the_takers_few_commits() {
 }
 
 #[test]
-fn what_the_taker_continued_from_is_superseded() {
+fn the_checkpoint_that_a_new_owner_resumed_from_is_superseded() {
     let mut branches = Branches::default();
     let old = first(10, 1, 400);
     branches.admit(old.clone());
@@ -68,7 +68,7 @@ fn what_the_taker_continued_from_is_superseded() {
 }
 
 #[test]
-fn two_sides_of_a_split_under_one_epoch_are_two_branches() {
+fn two_sides_of_a_partition_under_one_epoch_are_two_branches() {
     let common = first(10, 1, 500);
     let left = forked(&common, 11, 2, 510);
     let right = forked(&common, 11, 3, 510);
@@ -94,9 +94,13 @@ fn the_last_checkpoint_of_an_older_version_stays_until_its_own_version_replaces_
     assert_eq!(kept(&branches), [(10, 2), (10, 4)]);
     assert_eq!(branches.pinned().collect::<Vec<_>>(), [&of(1, 2)]);
     assert_eq!(branches.best(), Some(&of(2, 4)));
-    assert_eq!(branches.best_of(None, |version| version == 1), Some(&of(1, 2)));
-    let floor = of(2, 3).point();
-    assert_eq!(branches.best_of(Some(&floor), |version| version == 1), None, "below the floor");
+    assert_eq!(branches.best_readable(None, |version| version == 1), Some(&of(1, 2)));
+    let floor = of(2, 3).as_ancestor();
+    assert_eq!(
+        branches.best_readable(Some(&floor), |version| version == 1),
+        None,
+        "below the floor"
+    );
     // A late copy of what it replaced changes nothing.
     assert_eq!(branches.admit(of(1, 1)), Admission::Known);
     // Back at the older version, which every build reads, nothing needs to stay pinned.
@@ -105,7 +109,7 @@ fn the_last_checkpoint_of_an_older_version_stays_until_its_own_version_replaces_
 }
 
 #[test]
-fn a_pinned_checkpoint_gives_way_to_work() {
+fn a_pinned_checkpoint_is_evicted_for_a_new_branch() {
     let mut branches = Branches::default();
     for by in 0..Branches::MAX as u8 {
         branches.admit(first(10, by, 5));
@@ -127,7 +131,7 @@ fn another_run_is_never_an_ancestor() {
 }
 
 #[test]
-fn a_full_set_refuses_strangers_and_still_takes_descendants() {
+fn a_full_set_refuses_new_branches_and_still_takes_descendants() {
     let mut branches = Branches::default();
     for by in 0..Branches::MAX as u8 {
         assert_eq!(branches.admit(first(10, by, 5)), Admission::Kept { superseded: vec![] });
@@ -153,7 +157,7 @@ fn the_lineage_is_bounded_and_forgets_the_oldest() {
 }
 
 #[test]
-fn the_best_branch_has_more_progress_if_all_say() {
+fn the_best_branch_has_most_progress_if_all_report_it() {
     let said = |header: Header, done| Header {
         progress: Some(Progress { done, ..Progress::default() }),
         ..header

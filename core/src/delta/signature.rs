@@ -60,15 +60,15 @@ impl Signature {
         let misses = self.misses.wrapping_add(1);
         let mut next = Self::empty(self.seed, misses);
         // A state that is compressed or encrypted changes throughout, and would be scanned in vain.
-        let rests = self.hashes.is_empty() && misses > MAX_MISSES;
-        if bytes.len() > MAX_LEN || (rests && !misses.is_multiple_of(PROBE_EVERY)) {
+        let is_paused = self.hashes.is_empty() && misses > MAX_MISSES;
+        if bytes.len() > MAX_LEN || (is_paused && !misses.is_multiple_of(PROBE_EVERY)) {
             return (None, next);
         }
         let pieces = self.scan(bytes, &mut next);
-        let delta = useful(pieces, bytes);
+        let delta = delta_if_useful(pieces, bytes);
         if delta.is_some() {
             next.misses = 0;
-        } else if misses > MAX_MISSES && !rests {
+        } else if misses > MAX_MISSES && !is_paused {
             next = Self::empty(self.seed, misses);
         }
         (delta, next)
@@ -153,7 +153,7 @@ fn append(pieces: &mut Vec<Piece>, new: Piece) {
 }
 
 /// The delta with these pieces of `bytes`, unless it saves too little.
-fn useful(pieces: Vec<Piece>, bytes: &[u8]) -> Option<Delta> {
+fn delta_if_useful(pieces: Vec<Piece>, bytes: &[u8]) -> Option<Delta> {
     let (mut literals, mut at) = (Vec::new(), 0);
     for piece in &pieces {
         let range = at..at + piece.len as usize;

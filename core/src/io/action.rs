@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::{CallError, Notice};
 use crate::archive::{Change, Tombstone};
 use crate::branch::{Ancestor, Header, Position};
-use crate::claim::{Claim, Desired, Spec};
+use crate::claim::{Claim, DesiredState, Spec};
 use crate::ids::{Kind, Name, RunId, SessionId};
 use crate::lease::{Epoch, Lease};
 use crate::message::Message;
@@ -36,11 +36,11 @@ pub enum Action {
     PublishSpec(Spec),
     /// Remove a name's spec from gossip.
     RetractSpec(Name),
-    PublishDesired(Desired),
+    PublishDesired(DesiredState),
     /// Remove a name's desired state from gossip.
     RetractDesired(Name),
     /// Put these fields into the header of every datagram from now on (Rule 2).
-    Header {
+    SetHeader {
         state: NodeState,
         /// Rises whenever one of the other fields changes.
         version: u64,
@@ -66,16 +66,16 @@ pub enum Action {
         seq: u64,
         /// An operator has resumed the task although builds drop fields of its state, so it continues without those
         /// fields.
-        as_is: bool,
+        may_drop_fields: bool,
         /// The number of consecutive attempts at the next step that have failed on other nodes.
-        failed: u32,
+        failed_attempts: u32,
         /// For this long, every state is committed, so that a crash can be traced to one step.
-        closely: Duration,
+        commit_all_for: Duration,
         /// The first state after this long is committed at once, as proof that the task did not crash the last process.
-        proof: Duration,
+        prove_after: Duration,
     },
     /// Let a task continue under a higher epoch from its next step on, without stopping it (Rule 9).
-    Reepoch {
+    RaiseEpoch {
         name: Name,
         lease: Lease,
     },
@@ -125,7 +125,7 @@ pub enum Action {
         /// No step starts after this time.
         until: Time,
         /// After these times, the code of a self-fencing task runs only if the task was told to stop (F5).
-        fences: Fences,
+        fences: FenceDeadlines,
     },
     /// End the process at once: the code of these tasks does not stop, and other nodes are about to run them (Rule 15).
     EndProcess {
@@ -142,7 +142,7 @@ pub enum Action {
     /// Save a run's spec and desired state, and whether it runs here; answered by `StoredRun`.
     StoreRun {
         spec: Spec,
-        desired: Option<Desired>,
+        desired: Option<DesiredState>,
         /// The processes that are known to have died while they ran the task.
         deaths: StoredDeaths,
     },
@@ -196,14 +196,14 @@ pub enum Action {
         names: Vec<Name>,
     },
     /// The claim that owns a name has changed. Lookups answer from that claim.
-    Owner {
+    OwnerChanged {
         name: Name,
         /// The highest valid claim. `None` if the name is forgotten or retired.
         claim: Option<Claim>,
     },
-    /// A name was found on disk, and has no claim yet. Lookups answer with these facts until an `Action::Owner` follows
+    /// A name was found on disk, and has no claim yet. Lookups answer with these facts until an `Action::OwnerChanged` follows
     /// (Rule 14).
-    Found {
+    FoundOnDisk {
         name: Name,
         /// The name's newest run.
         run: RunId,
@@ -218,16 +218,16 @@ pub enum Action {
     /// The drain is complete: no task is left to move.
     Drained,
     /// This node cannot leave, because these tasks still run here. It stays so that no peer takes them over.
-    Stays {
+    CannotLeave {
         running: Vec<Name>,
     },
     /// This node has left. The fields count the peers that acknowledged its goodbye, and those that were sent one.
     Left {
-        heard: usize,
-        told: usize,
+        acknowledged: usize,
+        notified: usize,
     },
     /// Report something in the user's events, the metrics and the log.
-    Tell(Notice),
+    Notify(Notice),
 }
 
 /// The state from which a task starts.
@@ -260,12 +260,12 @@ pub enum Stop {
 
 /// For each self-fencing mode, the time from which the code of its tasks is no longer polled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fences {
+pub struct FenceDeadlines {
     pub lonely: Time,
     pub quorum: Time,
 }
 
-impl Fences {
+impl FenceDeadlines {
     /// The deadline of a mode. It never arrives for a mode without self-fencing.
     pub const fn of(&self, mode: Mode) -> Time {
         match mode {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::archive::Tombstone;
 use crate::branch::{Header, Progress};
-use crate::claim::{Claim, Desired, Spec, Want};
+use crate::claim::{Claim, DesiredState, RunCommand, Spec};
 use crate::ids::{Kind, Name, NodeId, RunId, SessionId};
 use crate::lease::Epoch;
 use crate::message::Message;
@@ -28,7 +28,7 @@ use crate::timeline::FlowRecord;
 #[derive(Clone, Debug)]
 pub enum Event {
     /// An authenticated datagram arrived from a peer (Rule 2). The fields come from its header.
-    Heard {
+    Datagram {
         from: SessionId,
         state: NodeState,
         /// Rises whenever the content of the sender's header changes.
@@ -40,7 +40,7 @@ pub enum Event {
         /// When this node sent the newest datagram that the sender echoes.
         echoed: Option<Time>,
     },
-    /// The released claims of an [`Event::Heard`] that was handled earlier without them (Rule 37).
+    /// The released claims of an [`Event::Datagram`] that was handled earlier without them (Rule 37).
     Releases {
         of: SessionId,
         /// The session's claims with a number up to this one have stopped.
@@ -55,9 +55,9 @@ pub enum Event {
     /// The phi failure detector began or ceased to suspect a session. The detector can only delay a takeover.
     Suspicion { of: SessionId, suspected: bool },
     /// Gossip brought a session's static record.
-    Record { of: SessionId, record: NodeRecord },
+    PeerRecord { of: SessionId, record: NodeRecord },
     /// Gossip brought a session's load.
-    Load { of: SessionId, load: Load },
+    PeerLoad { of: SessionId, load: Load },
     /// Gossip brought the claims of a session that are new, changed or retracted.
     Claims {
         of: SessionId,
@@ -67,7 +67,7 @@ pub enum Event {
     /// Gossip brought new or changed specs.
     Specs { specs: Vec<Spec> },
     /// Gossip brought new or changed desired states.
-    Desires { desires: Vec<Desired> },
+    DesiredStates { desires: Vec<DesiredState> },
     /// This node has a session's gossip records up to the version that the session's first reply announced (Rule 14).
     CaughtUp { of: SessionId },
     /// A link's handshake completed.
@@ -90,7 +90,7 @@ pub enum Event {
         /// The task to start. Its run id is only a proposal: number 0 and a fresh uuid.
         spec: Spec,
         /// Start a new run even if the name's last run has ended.
-        again: bool,
+        is_rerun: bool,
     },
     /// A task that slept in the store is due. If all nodes are full, it waits for a slot here.
     Wake { call: u64, spec: Spec },
@@ -103,14 +103,14 @@ pub enum Event {
     },
     /// Publish the quiet run of this name in gossip, because something depends on it. `None` means all quiet runs (Rule
     /// 30).
-    Reveal(Option<Name>),
+    RevealQuiet(Option<Name>),
     /// The user pauses, resumes or cancels a task.
-    Want {
+    Command {
         call: u64,
         name: Name,
         /// `None` addresses the name's current run.
         run: Option<RunId>,
-        want: Want,
+        command: RunCommand,
     },
     /// The node reports on its stage of an import (Rule 43).
     ImportProgress {
@@ -120,13 +120,13 @@ pub enum Event {
     /// The ledger has stored the row for this claim, whose run has no task loop (Rule 43).
     Imported(Box<Claim>),
     /// The store's row contradicts this claim of a peer. The claim is dropped unless it has changed since (Rule 32).
-    Overruled(Box<Claim>),
+    ClaimOverruled(Box<Claim>),
     /// A pause, resume or cancel was read from the task's row in the store, which has given it a version.
-    Commanded {
+    StoreCommand {
         name: Name,
         /// Only the run's uuid, because the store does not know run numbers.
         run: uuid::Uuid,
-        want: Want,
+        command: RunCommand,
         /// Orders the command among all others of the run.
         version: u64,
     },
@@ -136,7 +136,7 @@ pub enum Event {
         name: Name,
         run: RunId,
         /// The payload to keep with the failure under its new name. `None` if the last state is lost.
-        last: Option<Bytes>,
+        payload: Option<Bytes>,
     },
     /// The user retries a failed run.
     Retry {
@@ -144,7 +144,7 @@ pub enum Event {
         name: Name,
         run: RunId,
         /// The run's last state, if it had one.
-        last: Option<(Header, Bytes)>,
+        last_state: Option<(Header, Bytes)>,
     },
     /// The user cancels a failed run and its descendants.
     CancelFailure {
@@ -152,7 +152,7 @@ pub enum Event {
         name: Name,
         run: RunId,
         /// The run's last state, if it had one.
-        last: Option<(Header, Bytes)>,
+        last_state: Option<(Header, Bytes)>,
     },
     /// The user moves a task to a node.
     Move {
@@ -175,7 +175,7 @@ pub enum Event {
     CheckPassed,
     /// The code of these tasks does not yield, and blocks the runtime that all tasks here share. `None` means that the
     /// runtime runs again.
-    Blocked(Option<Vec<Name>>),
+    RuntimeBlocked(Option<Vec<Name>>),
     /// The user starts a drain, whose budget ends at `deadline`.
     Drain { deadline: Time },
     /// The drain stops waiting for steps to end, because its budget is spent or a second stop signal came.
@@ -194,21 +194,21 @@ pub enum Event {
         name: Name,
         epoch: Epoch,
         /// The task's last commit, if it ever committed.
-        sealed: Option<(Header, Bytes)>,
+        final_checkpoint: Option<(Header, Bytes)>,
         /// The duration of the work since that commit, if a step was interrupted.
-        lost: Option<Duration>,
+        lost_work: Option<Duration>,
     },
     /// A task's loop has ended because the store has the task until its sleep is over (Rule 30).
     Slept {
         name: Name,
         epoch: Epoch,
         /// The state that the store has.
-        sealed: Option<(Header, Bytes)>,
+        final_checkpoint: Option<(Header, Bytes)>,
     },
     /// A task did not stop within its grace period, and some of its code still runs (Rule 15).
     Unstoppable { name: Name, epoch: Epoch },
     /// A task's loop reports a warning for operators.
-    Noticed { text: String },
+    Warning { text: String },
     /// A task that is blamed for a crash has begun to wait, or asks to leave its wait.
     /// [`Action::Wake`](super::Action::Wake) answers that request.
     Resting {
@@ -220,7 +220,7 @@ pub enum Event {
     /// The number of task loops of each kind that neither hold nor want a slot (Rule 29).
     Idle(BTreeMap<Kind, usize>),
     /// A task has begun, or ceased, to spend most of its time waiting (Rule 29).
-    Waiting {
+    MostlyWaiting {
         name: Name,
         epoch: Epoch,
         /// `true` if the task has begun to mostly wait.
@@ -229,12 +229,12 @@ pub enum Event {
     /// The store has granted this node a task that is blamed for a crash. None of the task's code has run here yet.
     Granted { name: Name },
     /// A task waits for its next attempt. The loop reports long delays at once, and the last one when it stops.
-    Backoff {
+    RetryDelay {
         name: Name,
         epoch: Epoch,
         /// The number of consecutive failed attempts, including those on other nodes.
         times: u32,
-        backoff: Box<crate::claim::Backoff>,
+        delay: Box<crate::claim::RetryDelay>,
     },
     /// A task has failed so often in a row that another node should try it.
     Failing {
@@ -249,14 +249,14 @@ pub enum Event {
         epoch: Epoch,
         outcome: Outcome,
         /// For a failed run, the state from which a retry continues. It is saved with the end, like an output.
-        last: Option<Bytes>,
+        last_state: Option<Bytes>,
     },
     /// A task's loop has ended because this build cannot continue the run. No code of the task runs any more.
     Stuck {
         name: Name,
         epoch: Epoch,
         /// The task's last saved state.
-        sealed: Option<(Header, Bytes)>,
+        final_checkpoint: Option<(Header, Bytes)>,
         why: Stuck,
     },
     /// The checkpoint store has written a checkpoint, or has failed with `error`.
@@ -295,7 +295,7 @@ pub enum Event {
     LoadedLastState { header: Header, state: Bytes },
     /// A flow's record of its steps, sent just before its [`Event::Ended`] or [`Event::Stopped`], because no checkpoint
     /// has the last step.
-    Recorded { name: Name, epoch: Epoch, record: Box<FlowRecord> },
+    FlowRecorded { name: Name, epoch: Epoch, record: Box<FlowRecord> },
     /// The last progress of a run whose end this node publishes, for the run's tombstone.
     LastProgress { name: Name, run: RunId, progress: Progress },
     /// An operator has dismissed a failure: see [`Failure`](crate::archive::Failure).
@@ -339,7 +339,7 @@ pub enum Stuck {
     /// This build cannot read the args of a run that has no state yet. Another build may be able to.
     UnreadableArgs(String),
     /// The run's next state or its output cannot be saved: it exceeds a limit, or cannot be encoded.
-    Unkeepable(String),
+    Unsavable(String),
     /// The store has marked the task as a poison task.
     Quarantined(String),
 }

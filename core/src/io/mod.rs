@@ -4,7 +4,7 @@ mod action;
 mod event;
 mod notice;
 
-pub use action::{Action, Congestion, Fences, Origin, Stop};
+pub use action::{Action, Congestion, FenceDeadlines, Origin, Stop};
 pub use event::{Event, Outcome, Stuck};
 pub use notice::{CallError, Cause, CutStep, Gone, Notice};
 

@@ -24,14 +24,14 @@ pub enum Notice {
     /// This node is reachable again, and runs tasks of this mode again.
     Unfenced(Mode),
     /// No peer has echoed this node for `fence_after`. Reported in every mode.
-    CutOff {
+    Isolated {
         /// The peers that do not answer, and may be alive.
         missed: Vec<NodeId>,
     },
     /// A peer echoes this node again, or no peer is left that could.
-    CutOffEnded,
+    IsolationEnded,
     /// This process did not run for a while, for example because it was suspended.
-    StoodStill {
+    Stalled {
         lasted: Duration,
         /// This node's tasks that other nodes took over meanwhile.
         elsewhere: Vec<Name>,
@@ -85,7 +85,7 @@ pub enum Notice {
         name: Name,
     },
     /// A drain has interrupted a step, which will be repeated.
-    StepCut(CutStep),
+    StepInterrupted(CutStep),
     Ended {
         name: Name,
         phase: Phase,
@@ -111,15 +111,15 @@ pub enum Notice {
         what: String,
     },
     /// A finished run had been started again, and that copy was stopped.
-    Reborn {
+    EndedRunRestarted {
         name: Name,
     },
     /// Takeovers pause, because too many nodes fell silent at once (the brake, Rule 7).
-    Brake {
+    TakeoversPaused {
         until: Time,
     },
     /// A write to a checkpoint store failed. On a full disk, this repeats for every checkpoint.
-    Unstored {
+    WriteFailed {
         /// The write that failed, and the error.
         text: String,
         /// The write failed on a peer, not on this node.

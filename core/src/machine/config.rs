@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::archive::Archive;
 use crate::ids::{Kind, SessionId};
 use crate::import::ImportStage;
-use crate::mode::{Mode, Terms, Voters};
+use crate::mode::{Mode, TakeoverTerms, Voters};
 use crate::placement::{Rebalancing, Strategy};
 use crate::record::NodeRecord;
 use crate::restart::StopRecord;
@@ -127,11 +127,11 @@ impl MachineConfig {
     }
 
     /// The mode and timeouts that this node's claims publish for tasks of a kind (Rule 11).
-    pub fn terms_of(&self, kind: &Kind) -> Terms {
+    pub fn terms_of(&self, kind: &Kind) -> TakeoverTerms {
         let (mode, timing) = (self.mode_of(kind), &self.timing);
         match mode.fences() {
-            false => Terms { mode, ..Terms::available(timing.silence_floor) },
-            true => Terms {
+            false => TakeoverTerms { mode, ..TakeoverTerms::available(timing.silence_floor) },
+            true => TakeoverTerms {
                 mode,
                 silence_floor: timing.silence_floor,
                 fence_after: timing.fence_after,

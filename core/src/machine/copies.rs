@@ -13,7 +13,7 @@ use crate::members::Peer;
 use crate::time::Time;
 
 /// The position that stands for an end record. It sorts after every checkpoint.
-pub(crate) const END: Position = Position { epoch: Epoch(u64::MAX), seq: u64::MAX };
+pub(crate) const END_POSITION: Position = Position { epoch: Epoch(u64::MAX), seq: u64::MAX };
 
 /// The progress of one replication.
 #[derive(Clone, Debug, Default)]
@@ -23,7 +23,7 @@ pub(crate) struct Copies {
     /// The position that those peers must acknowledge.
     pub awaited: Position,
     /// When the awaited checkpoint was sent.
-    pub sent: Time,
+    pub sent_at: Time,
     /// The newest position that each peer has acknowledged, whether or not it is in `to`.
     acked: LiteMap<SessionId, Position>,
 }
@@ -34,12 +34,12 @@ impl Copies {
         awaited: Position,
         sent: Time,
     ) -> Self {
-        Self { to: to.into_iter().collect(), awaited, sent, acked: LiteMap::new() }
+        Self { to: to.into_iter().collect(), awaited, sent_at: sent, acked: LiteMap::new() }
     }
 
     /// Starts to wait for acknowledgements of `awaited`.
     pub(crate) const fn expect(&mut self, awaited: Position, now: Time) {
-        (self.awaited, self.sent) = (awaited, now);
+        (self.awaited, self.sent_at) = (awaited, now);
     }
 
     pub(crate) fn acknowledge(&mut self, by: &SessionId, position: Position) {
@@ -76,12 +76,12 @@ impl Copies {
     }
 
     /// The peers in `to` that have not acknowledged the awaited position.
-    pub(crate) fn silent(&self) -> impl Iterator<Item = &SessionId> {
+    pub(crate) fn awaited_peers(&self) -> impl Iterator<Item = &SessionId> {
         self.lacking(self.awaited)
     }
 
     pub(crate) fn is_complete(&self) -> bool {
-        self.silent().next().is_none()
+        self.awaited_peers().next().is_none()
     }
 }
 
@@ -92,7 +92,7 @@ impl Env {
     }
 
     /// Whether a peer remains in the cluster. A copy on a draining peer would soon be lost.
-    pub(crate) fn stays(&self, session: &SessionId) -> bool {
-        self.members.get(session).is_some_and(Peer::keeps)
+    pub(crate) fn is_staying(&self, session: &SessionId) -> bool {
+        self.members.get(session).is_some_and(Peer::can_be_replica)
     }
 }

@@ -8,9 +8,9 @@ use super::handover::spreading::Spreading;
 use super::local::Local;
 use super::unresponsive::Unresponsive;
 use super::{
-    agenda, begin::boot, begin::voting, end::archiving, fence, fence::standstill,
-    handover::balance, handover::drain, holding, knowledge, publish, quarantine, run::backpressure,
-    run::children, run::versions, takeover, takeover::evidence,
+    agenda, begin::boot, begin::voting, end::archiving, fence, fence::stall, handover::balance,
+    handover::drain, knowledge, own_claims, publish, quarantine, run::backpressure, run::children,
+    run::versions, takeover, takeover::evidence,
 };
 use crate::ids::{RunId, SessionId};
 use crate::io::{Action, CallError, Now};
@@ -27,30 +27,30 @@ pub(crate) struct Env {
     pub members: Members,
     pub unresponsive: Unresponsive,
     /// The dead sessions whose claims no longer count.
-    pub graves: takeover::Graves,
+    pub forgotten: takeover::ForgottenSessions,
     /// Observations about peers that `members` does not track.
     pub evidence: evidence::Evidence,
     /// The state, header and load that this node publishes.
-    pub said: publish::Said,
+    pub status: publish::OwnStatus,
     /// The counts of known names, and an index of the claims by session.
     pub known: knowledge::Known,
-    pub numbers: holding::Numbers,
+    pub own_claims: own_claims::OwnClaims,
     pub versions: versions::Revisions,
     pub boot: boot::Boot,
     pub restart: Restart,
     pub spreading: Spreading,
     pub import: super::import::Import,
     pub families: children::Families,
-    pub retired: archiving::Retired,
-    pub trials: quarantine::Trials,
+    pub retired: archiving::Retirement,
+    pub isolated_retries: quarantine::IsolatedRetries,
     pub balance: balance::Balance,
     pub backpressure: backpressure::Backpressure,
     pub ballots: voting::Ballots,
     pub fencing: fence::Fencing,
     pub drain: Option<drain::Drain>,
-    pub leave: Option<drain::Goodbye>,
+    pub goodbye: Option<drain::Goodbye>,
     /// Stalls of this process, and tasks that block its runtime.
-    pub pulse: standstill::Pulse,
+    pub health: stall::ProcessHealth,
     /// Which names to evaluate, and when.
     pub agenda: agenda::Agenda,
     pub out: Outbox,
@@ -64,13 +64,13 @@ pub(crate) struct Outbox {
     /// The results of calls. They are sent last, because a caller looks up the name as soon as it has its reply.
     pub replies: Vec<(u64, Result<RunId, CallError>)>,
     /// The questions about this node's claims, batched for each peer.
-    pub asks: BTreeMap<SessionId, Vec<Question>>,
+    pub questions: BTreeMap<SessionId, Vec<Question>>,
 }
 
 impl Outbox {
     /// Asks a peer about this node's claim (Rule 13).
     pub(crate) fn ask(&mut self, to: SessionId, local: &Local) {
-        self.asks.entry(to).or_default().push(local.question());
+        self.questions.entry(to).or_default().push(local.question());
     }
 }
 
@@ -92,26 +92,26 @@ impl Env {
             now,
             members,
             unresponsive: Unresponsive::default(),
-            graves: takeover::Graves::new(now.at),
+            forgotten: takeover::ForgottenSessions::new(now.at),
             evidence: evidence::Evidence::default(),
-            said: publish::Said::new(config.record.since_ms),
+            status: publish::OwnStatus::new(config.record.since_ms),
             known: knowledge::Known::default(),
-            numbers: holding::Numbers::default(),
+            own_claims: own_claims::OwnClaims::default(),
             versions: versions::Revisions::default(),
             boot: boot::Boot::default(),
             restart: Restart::new(&config),
             spreading: Spreading::default(),
             import: Default::default(),
             families: children::Families::default(),
-            retired: archiving::Retired::new(now.at, &mut config),
-            trials: quarantine::Trials::default(),
+            retired: archiving::Retirement::new(now.at, &mut config),
+            isolated_retries: quarantine::IsolatedRetries::default(),
             balance: balance::Balance::default(),
             backpressure: backpressure::Backpressure::default(),
             ballots: voting::Ballots::new(now.at, config.timing.silence_floor, votes),
             fencing: fence::Fencing::new(modes),
             drain: None,
-            leave: None,
-            pulse: standstill::Pulse::new(now.at),
+            goodbye: None,
+            health: stall::ProcessHealth::new(now.at),
             agenda: agenda::Agenda::default(),
             out: Outbox::default(),
             config,

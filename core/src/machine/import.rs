@@ -5,13 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Machine;
-use super::doing::{Doing, Why};
+use super::activity::{Activity, StopReason};
 use super::env::Env;
 use super::local::Local;
 use super::task::Task;
 use crate::archive::{BUCKETS, Tombstone};
 use crate::branch::Header;
-use crate::claim::{Claim, Desired, Phase, Spec, Want};
+use crate::claim::{Claim, DesiredState, Phase, RunCommand, Spec};
 use crate::ids::{Kind, Name, NodeId};
 use crate::import::ImportStage;
 use crate::io::{Action, Stop};
@@ -27,7 +27,7 @@ const BUCKETS_AT_ONCE: u32 = 512;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Import {
     /// The amount of work that remains in this stage. `None` before the first report.
-    left: Option<u32>,
+    work_left: Option<u32>,
     stage_began: Time,
     /// A peer had switched to the ledger before this stage began, so the cluster does not wait for this node.
     is_late: bool,
@@ -116,7 +116,7 @@ impl Env {
 
     /// The amount of remaining work that this node publishes. It is never 0 before the stage's first report.
     pub(crate) fn import_left(&self) -> u32 {
-        if self.config.import.is_importing() { self.import.left.unwrap_or(1) } else { 0 }
+        if self.config.import.is_importing() { self.import.work_left.unwrap_or(1) } else { 0 }
     }
 }
 
@@ -134,11 +134,12 @@ impl Task {
         let came_without_row = || {
             let others = self.claims.iter().filter(|it| it.session != env.config.me);
             let last = others.filter(|it| it.run == local.draft.run).max_by_key(|it| it.epoch);
-            local.steps.began.is_none() && last.is_some_and(|it| it.terms.mode != Mode::External)
+            local.loop_state.start_epoch.is_none()
+                && last.is_some_and(|it| it.terms.mode != Mode::External)
         };
-        let has_written_end =
-            local.steps.began.is_some() && matches!(local.phase(), Phase::Finished | Phase::Failed);
-        if (local.phase().is_kept() || local.phase().is_terminal())
+        let has_written_end = local.loop_state.start_epoch.is_some()
+            && matches!(local.phase(), Phase::Finished | Phase::Failed);
+        if (local.phase().is_suspended() || local.phase().is_terminal())
             && !local.is_imported
             && !has_written_end
             && (env.config.import.is_before_switch() || came_without_row())
@@ -149,21 +150,24 @@ impl Task {
     }
 
     /// This node's claim, if its run needs a row.
-    fn without_row(&self, env: &Env) -> Option<&Local> {
+    fn local_without_row(&self, env: &Env) -> Option<&Local> {
         self.local.as_deref().filter(|local| {
             local.draft.terms.mode != Mode::External
                 && env.imports(&local.spec.kind)
-                && (local.phase().is_held() || local.phase().is_terminal() && !local.draft.expired)
+                && (local.phase().holds_name()
+                    || local.phase().is_terminal() && !local.draft.expired)
         })
     }
 
     /// Whether the stage waits for a run to get an owner that has its state, and could import it.
-    fn is_unsettled(&self, env: &Env) -> bool {
+    fn delays_import_stage(&self, env: &Env) -> bool {
         let stage = env.config.import;
         // A run that is left behind gets its row when it has an owner.
         let has_time = env.has_time_for_stage();
         let is_awaited = match stage {
-            _ if env.import.is_late && stage.is_before_switch() => has_time && self.found.is_some(),
+            _ if env.import.is_late && stage.is_before_switch() => {
+                has_time && self.found_on_disk.is_some()
+            }
             ImportStage::Claiming => true,
             // Users' calls are blocked during this stage, so the wait is limited.
             ImportStage::Copying => has_time,
@@ -172,11 +176,12 @@ impl Task {
             _ => false,
         };
         let is_published = |it: &Claim| it.phase.is_terminal() && !env.is_void(it);
-        let is_stopping = |it: &Desired| it.want != Want::Run && !it.want.is_undo();
+        let is_stopping =
+            |it: &DesiredState| it.command != RunCommand::Run && !it.command.is_undo();
         is_awaited
             && match self.claims.owner() {
                 None => {
-                    self.found.is_some()
+                    self.found_on_disk.is_some()
                         || (has_time && self.end.as_deref().is_some_and(|it| !it.claim.expired))
                 }
                 Some(owner) => match &owner.phase {
@@ -184,12 +189,12 @@ impl Task {
                     phase if phase.is_terminal() => {
                         has_time && !owner.expired && !self.claims.iter().any(is_published)
                     }
-                    _ if env.is_void(owner) || owner.lost => true,
+                    _ if env.is_void(owner) || owner.state_lost => true,
                     // Under traffic, some task is always starting or stopping until calls are blocked.
                     _ if stage == ImportStage::Claiming => false,
                     // The row lacks a pause or a cancel until the task has stopped.
-                    Phase::Running => self.desired_of(owner.run).is_some_and(is_stopping),
-                    phase => !phase.is_kept(),
+                    Phase::Running => self.command_of(owner.run).is_some_and(is_stopping),
+                    phase => !phase.is_suspended(),
                 },
             }
     }
@@ -197,14 +202,14 @@ impl Task {
     fn to_import(&self, env: &Env, local: &Local) -> Option<ImportedRun> {
         let elapsed = match self.published_end() {
             Some(at) => env.now.at.since(at),
-            None if local.lies_here() && local.phase().is_kept() => {
-                let pauses = self.desired_of(local.draft.run).map(|it| it.pauses);
-                let pauses = pauses.unwrap_or_default().after(Want::Run, env.now.wall_ms);
+            None if local.is_kept_unoffered() && local.phase().is_suspended() => {
+                let pauses = self.command_of(local.draft.run).map(|it| it.pauses);
+                let pauses = pauses.unwrap_or_default().after(RunCommand::Run, env.now.wall_ms);
                 Duration::from_millis(pauses.ended_ms)
             }
             None => return None,
         };
-        let latest = local.latest.as_deref().filter(|_| !local.is_over()).cloned();
+        let latest = local.latest.as_deref().filter(|_| !local.is_closed()).cloned();
         let (claim, spec) = (local.claim(), local.spec.clone());
         Some(ImportedRun { claim, spec, latest, output: None, elapsed })
     }
@@ -248,7 +253,7 @@ impl Machine {
     }
 
     /// Finds up to `limit` of this node's runs whose rows are due.
-    pub fn import_work(&self, most: usize) -> ImportWork {
+    pub fn import_work(&self, limit: usize) -> ImportWork {
         let (env, mut work) = (&self.env, ImportWork::default());
         let stage = env.config.import;
         match stage {
@@ -257,21 +262,22 @@ impl Machine {
             _ => return work,
         }
         for task in self.tasks.iter() {
-            let due =
-                task.without_row(env).filter(|it| stage_of(it.phase()) <= stage && !it.draft.lost);
+            let due = task
+                .local_without_row(env)
+                .filter(|it| stage_of(it.phase()) <= stage && !it.draft.state_lost);
             work.unwritten += usize::from(due.is_some());
-            if due.is_some() || task.is_unsettled(env) {
+            if due.is_some() || task.delays_import_stage(env) {
                 work.left += 1;
                 work.example.get_or_insert_with(|| task.name.clone());
             }
-            let due = due.filter(|_| work.runs.len() < most);
+            let due = due.filter(|_| work.runs.len() < limit);
             work.runs.extend(due.and_then(|local| task.to_import(env, local)));
         }
         work
     }
 
     /// Adds archived runs to `work`, until it has about `limit` runs. The search continues at `bucket`.
-    pub fn add_archived_work(&self, work: &mut ImportWork, bucket: &mut u32, most: usize) {
+    pub fn add_archived_work(&self, work: &mut ImportWork, bucket: &mut u32, limit: usize) {
         let (env, archives) = (&self.env, self.archives().read());
         let phases = match env.config.import {
             // Import failed runs while calls are blocked, or a late write could overwrite a retry.
@@ -302,7 +308,7 @@ impl Machine {
                 && due.iter().any(|(kind, phase, _)| (*kind, phase) == (&it.kind, &it.phase))
         };
         for _ in 0..BUCKETS_AT_ONCE {
-            if due.is_empty() || work.runs.len() >= most {
+            if due.is_empty() || work.runs.len() >= limit {
                 return;
             }
             let next = archives.replicated.next_bucket(*bucket);
@@ -330,7 +336,7 @@ impl Machine {
                 Some(claim) => {
                     !claim.expired && !matches!(claim.phase, Phase::Finished | Phase::Cancelled)
                 }
-                None => it.found.is_some(),
+                None => it.found_on_disk.is_some(),
             }
         });
         open.filter_map(|it| it.spec.clone()).filter(|it| self.env.imports(&it.kind)).collect()
@@ -349,7 +355,7 @@ impl Machine {
     /// Handles the node's report of its remaining work, and enters the next stage once all nodes are done.
     pub(crate) fn on_import_progress(&mut self, left: usize) {
         let (stage, now) = (self.env.config.import, self.env.now.at);
-        if self.env.said.state == NodeState::Joining {
+        if self.env.status.state == NodeState::Joining {
             return;
         }
         self.env.import.may_lack_rows = left > 0;
@@ -363,7 +369,7 @@ impl Machine {
             _ if stage.is_before_switch() => env.awaited_nodes().len(),
             _ => 0,
         };
-        env.import.left = Some(u32::try_from(left + awaited).unwrap_or(u32::MAX));
+        env.import.work_left = Some(u32::try_from(left + awaited).unwrap_or(u32::MAX));
         env.import.was_done |= left + awaited == 0;
         let is_behind = |peer: &Peer| {
             is_member(peer) && stage.waits_for(peer.load.import, peer.load.import_left)
@@ -394,12 +400,14 @@ impl Machine {
     /// and serves the open calls first.
     fn restart_without_rows(&mut self) {
         let is_due = |task: &&Task| {
-            task.without_row(&self.env)
-                .is_some_and(|it| matches!(it.doing, Doing::Running) && it.hand.is_none())
+            task.local_without_row(&self.env)
+                .is_some_and(|it| matches!(it.activity, Activity::Running) && it.handover.is_none())
         };
         let tasks = self.tasks.iter().filter(is_due).filter(|_| self.env.drain.is_none());
         for name in Vec::from_iter(tasks.map(|task| task.name.clone())) {
-            self.on(&name, |task, _| task.edit(|it| it.doing = Doing::Stopping(Why::Transfer)));
+            self.update(&name, |task, _| {
+                task.edit_local(|it| it.activity = Activity::Stopping(StopReason::Transfer))
+            });
             self.env.push(Action::Stop { name, how: Stop::WithSlot });
         }
     }
@@ -413,7 +421,7 @@ impl Machine {
         env.push(Action::ImportStage(stage));
         if stage == ImportStage::Finishing {
             // The imported ends can retire now.
-            env.agenda.later.extend(env.known.claims.names_of(&env.config.me));
+            env.agenda.deferred.extend(env.known.claims.names_of(&env.config.me));
         }
     }
 }

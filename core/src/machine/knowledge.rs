@@ -5,13 +5,13 @@ use super::{Env, MAX_OTHER_SPECS};
 use crate::claim::{Claim, Phase, Spec};
 use crate::ids::{RunId, SessionId};
 use crate::io::Notice;
-use crate::published::Published;
+use crate::published::ClaimIndex;
 
 /// Node-wide counts and indexes of the known names.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Known {
     /// Which session claims which names.
-    pub claims: Published,
+    pub claims: ClaimIndex,
     /// How many names count as known, against [`super::MachineConfig::max_names`].
     pub names: usize,
     /// How many of the known names have ended.
@@ -19,9 +19,9 @@ pub(crate) struct Known {
     /// The number of all task records, including those that hold only an epoch, a spec or a command.
     pub remembered: usize,
     /// A warning was logged that a name was refused because of `max_names`.
-    pub crowded: bool,
+    pub warned_of_limit: bool,
     /// A warning was logged that no node takes vacant tasks, because all are cordoned.
-    pub unclaimed: bool,
+    pub warned_of_cordons: bool,
 }
 
 impl Task {
@@ -31,20 +31,21 @@ impl Task {
             return;
         }
         self.rare.askers.remove(&claim.session);
-        self.merge(env, claim);
+        self.merge_claim(env, claim);
     }
 
     /// Adds a claim to the record, within the limits. The silence of an unknown session counts from now (Rule 4).
-    pub(crate) fn merge(&mut self, env: &mut Env, claim: Claim) {
+    pub(crate) fn merge_claim(&mut self, env: &mut Env, claim: Claim) {
         let name = claim.name.clone();
-        if self.is_echo(env, &claim) || !self.admits(env) {
+        if self.is_late_gossip(env, &claim) || !self.admit_name(env) {
             return;
         }
-        if !env.is_buried(&claim.session) && env.members.entry(&claim.session, env.now.at).is_none()
+        if !env.is_forgotten(&claim.session)
+            && env.members.entry(&claim.session, env.now.at).is_none()
         {
             return;
         }
-        self.note_claim(env, &claim);
+        self.observe_peer_step(env, &claim);
         if env.known.claims.merge(&mut self.claims, claim) {
             env.agenda.dirty.insert(name);
         }
@@ -52,18 +53,18 @@ impl Task {
 
     /// Whether the name is already known, or fits within `max_names`. Call this before storing anything about the name.
     /// The first refusal logs a warning.
-    pub(crate) fn admits(&mut self, env: &mut Env) -> bool {
+    pub(crate) fn admit_name(&mut self, env: &mut Env) -> bool {
         let limit = env.config.max_names;
         let known = !self.claims.is_empty() || self.local.is_some();
-        if known || env.has_room_beside(env.known.names) {
+        if known || env.has_name_capacity(env.known.names) {
             return true;
         }
-        if !std::mem::replace(&mut env.known.crowded, true) {
+        if !std::mem::replace(&mut env.known.warned_of_limit, true) {
             let or = match env.known.ended > env.uncounted_names() {
                 true => ", or shorten `retention` and `tombstone_retention`",
                 false => "",
             };
-            env.tell(Notice::Warning(format!(
+            env.notify(Notice::Warning(format!(
                 "this node knows {limit} task names, which is `max_names`, and refuses new \
                  names: raise the limit on every node{or}"
             )));
@@ -82,31 +83,31 @@ impl Task {
         // every takeover of a released claim, and its peers would ask forever.
         let is_retired = dropped.phase.is_terminal()
             && self.is_in_ledger(env)
-            && self.mine().is_none()
+            && self.active_local().is_none()
             && !self.claims.iter().any(|claim| claim.phase.is_terminal());
         if (is_expired || is_retired)
             && !env.is_void(&dropped)
             && self.end.as_deref().is_some_and(|end| end.claim.run == dropped.run)
         {
             self.drop_end(env);
-            self.discard(env, dropped.run);
+            self.discard_run(env, dropped.run);
         }
         // A replica that missed the tombstone during a partition sees only that the claim is retracted.
         if self.claims.is_empty()
             && self.is_in_ledger(env)
-            && self.found.is_none()
+            && self.found_on_disk.is_none()
             && self.end.is_none()
-            && self.held.remove(&dropped.run).is_some()
+            && self.branches.remove(&dropped.run).is_some()
         {
-            self.discard(env, dropped.run);
+            self.discard_run(env, dropped.run);
         }
         // When the last claim of an ended run goes, forget the whole run, as the holders of its end record do.
         if dropped.phase.is_terminal() && !self.is_in_use() {
             return self.forget(env);
         }
         let run = dropped.run;
-        let known = self.held.contains_key(&run)
-            || self.standing_run() == Some(run)
+        let known = self.branches.contains_key(&run)
+            || self.current_run() == Some(run)
             || self.claims.iter().any(|claim| claim.run == run);
         if dropped.phase != Phase::Superseded || known {
             return;
@@ -121,16 +122,16 @@ impl Task {
         }
     }
 
-    pub(crate) fn learn(&mut self, env: &mut Env, spec: Spec) {
+    pub(crate) fn learn_spec(&mut self, env: &mut Env, spec: Spec) {
         let newer = match self.spec.as_ref() {
             Some(known) => spec.run > known.run,
-            None => self.is_known() || env.has_room_beside(env.known.remembered),
+            None => self.is_known() || env.has_name_capacity(env.known.remembered),
         };
         if newer {
             env.agenda.dirty.insert(spec.name.clone());
             self.set_spec(spec);
         } else if self.spec.as_ref().is_some_and(|known| known.run != spec.run) {
-            self.set_aside(spec);
+            self.keep_other_spec(spec);
         }
     }
 
@@ -140,12 +141,12 @@ impl Task {
         if let Some(old) = self.spec.replace(spec)
             && old.run != run
         {
-            self.set_aside(old);
+            self.keep_other_spec(old);
         }
     }
 
-    fn set_aside(&mut self, spec: Spec) {
-        let stands = self.standing_run();
+    fn keep_other_spec(&mut self, spec: Spec) {
+        let stands = self.current_run();
         let others = &mut self.rare.other_specs;
         others.insert(spec.run, spec);
         if others.len() > MAX_OTHER_SPECS
@@ -156,10 +157,10 @@ impl Task {
     }
 
     /// The name's current run: the one claimed here, or else that of the leading claim, or else one found on disk.
-    pub(crate) fn standing_run(&self) -> Option<RunId> {
-        let mine = self.mine();
+    pub(crate) fn current_run(&self) -> Option<RunId> {
+        let mine = self.active_local();
         mine.map(|local| local.draft.run)
-            .or_else(|| self.claims.standing().map(|claim| claim.run))
+            .or_else(|| self.claims.established().map(|claim| claim.run))
             .or_else(|| self.claims.owner().map(|claim| claim.run))
             .or_else(|| self.found_run())
     }

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use litemap::LiteMap;
 
-use super::doing::{Doing, Why};
-use super::phases::Still;
+use super::activity::{Activity, StopReason};
+use super::phases::StoppedPhase;
 use super::run::replicate::Replicas;
-use crate::branch::{Ancestor, Branches, Header, Position, higher};
+use crate::branch::{Ancestor, Branches, Header, Position, higher_floor};
 use crate::claim::{Claim, Phase, Spec};
-use crate::deaths::SUSPECTS;
+use crate::deaths::SUSPECT_THRESHOLD;
 use crate::ids::{NodeId, SessionId};
 use crate::io::Cause;
 use crate::lease::Epoch;
@@ -23,32 +23,32 @@ use crate::votes::Votes;
 /// This node's claim to a name, and the work in progress for that claim.
 #[derive(Clone, Debug)]
 pub(crate) struct Local {
-    /// The next claim that this node publishes, except for its phase, which follows from `Local::doing`.
+    /// The next claim that this node publishes, except for its phase, which follows from `Local::activity`.
     pub draft: Claim<()>,
     /// The claimed run's spec. [`Task::spec`](super::task::Task::spec) may be that of a newer run.
     pub spec: Spec,
-    pub doing: Doing,
+    pub activity: Activity,
     pub arrival: Arrival,
-    pub steps: Steps,
+    pub loop_state: LoopState,
     /// The calls of `run` that wait for this claim to settle.
     pub callers: Vec<Caller>,
     /// What the previous claims and the peers' answers say about the task's checkpoints.
-    pub prior: Prior,
+    pub prior: PriorState,
     /// The last commit under this lease, or else the checkpoint with which the task started or was parked.
     pub latest: Option<Arc<Header>>,
     /// The state in `latest`, kept in memory while it is sent to a replica or a handover's target.
-    pub bytes: Option<Bytes>,
+    pub latest_bytes: Option<Bytes>,
     /// A flow's record, as last reported by its loop on this node.
-    pub record: Option<Box<FlowRecord>>,
+    pub flow_record: Option<Box<FlowRecord>>,
     pub replicas: Replicas,
     /// Details about a task that is parked here.
     pub parking: Option<Box<Parking>>,
     /// The sessions whose live claims outrank this one, and when each claim was first seen (Rule 21).
     pub rivals: LiteMap<SessionId, Time>,
     /// When this run may get a higher number, to outrank a duplicate run whose node has died (Rule 8).
-    pub outlives: Option<Time>,
+    pub renumber_at: Option<Time>,
     /// The handover in progress, with this node as its source.
-    pub hand: Option<Box<Hand>>,
+    pub handover: Option<Box<Handover>>,
     /// The votes for this claim (Rule 25).
     pub votes: Votes,
     /// An import has written the row for this claim (Rule 43).
@@ -65,16 +65,16 @@ pub(crate) struct Arrival {
     /// The session of the previous owner.
     pub from: Option<SessionId>,
     /// When this node first saw the task released, if it took over a released task.
-    pub freed: Option<Time>,
+    pub free_since: Option<Time>,
     /// The phase in which to keep the task, such as paused, instead of running it.
-    pub keep: Option<Still>,
+    pub keep_as: Option<StoppedPhase>,
     /// Set if a user's `resume` caused this claim.
     pub resumed: Option<Resumed>,
 }
 
 impl Arrival {
     pub(crate) const fn new(cause: Cause, purpose: Purpose) -> Self {
-        Self { cause, purpose, from: None, freed: None, keep: None, resumed: None }
+        Self { cause, purpose, from: None, free_since: None, keep_as: None, resumed: None }
     }
 }
 
@@ -88,24 +88,24 @@ pub(crate) enum Resumed {
 
 /// The task's loop on this node.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Steps {
+pub(crate) struct LoopState {
     /// The epoch under which the loop started, if it has started. The claim's epoch may have been raised since.
-    pub began: Option<Epoch>,
-    pub since: Time,
+    pub start_epoch: Option<Epoch>,
+    pub started_at: Time,
     /// When the loop started, or last woke from a wait that its claim had announced (Rule 28).
-    pub woke: Time,
+    pub woke_at: Time,
     /// The loop has asked for permission to leave a wait, and has no answer yet (Rule 28).
-    pub waking: bool,
+    pub is_waking: bool,
     /// When the loop last started, woke or committed.
-    pub went_on: Time,
+    pub progressed_at: Time,
     /// The first commit after the loop ran long enough to show that it no longer crashes its process (Rule 28).
-    pub past: Option<Position>,
+    pub survival_commit: Option<Position>,
     /// The disk has recorded that the task runs here, or the wait for that write has timed out (Rule 28).
-    pub noted: bool,
-    /// See [`Task::is_untried`](super::task::Task::is_untried).
-    pub untried: bool,
+    pub is_recorded: bool,
+    /// See [`Task::crashed_on_untried_revision`](super::task::Task::crashed_on_untried_revision).
+    pub is_untried: bool,
     /// The loop undoes the run's work, so a cancel does not stop it (Rule 39).
-    pub undoes: bool,
+    pub is_undoing: bool,
     /// The version of the run's command when the loop began. A later resume restarts an undo (Rule 39).
     pub command_version: u64,
     /// The loop did not stop within its grace period (Rule 15).
@@ -121,38 +121,38 @@ pub(crate) enum Purpose {
     /// Keep the task parked until some node can run it (Rule 24).
     Custody,
     /// Run the task, from a state of an older version if no node can read the newest.
-    Older,
+    RunOlderVersion,
     /// Run a suspected poison task as an isolated retry (Rule 28).
-    Trial,
+    IsolatedRetry,
 }
 
 /// Where to search for the task's state, according to the previous claims and the peers' answers.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Prior {
+pub(crate) struct PriorState {
     pub replicas: Vec<NodeId>,
     /// The peers that have reported a checkpoint of the run.
-    pub holders: LiteMap<SessionId, HeldThere>,
+    pub holders: LiteMap<SessionId, PeerCopy>,
     pub floor: Option<Ancestor>,
     pub checkpointed: bool,
     pub session: Option<SessionId>,
     /// The epoch of the previous claim.
     pub epoch: Option<Epoch>,
     /// This node joined too late to observe the last crash, and no peer that observed it has answered yet (Rule 28).
-    pub unseen: bool,
+    pub needs_crash_report: bool,
 }
 
 /// The newest checkpoint that a peer has reported.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct HeldThere {
+pub(crate) struct PeerCopy {
     pub position: Position,
-    /// The checkpoint's [`Header::mark`], if the peer has no other checkpoint of the run.
-    pub only: Option<u64>,
+    /// The checkpoint's [`Header::short_hash`], if the peer has no other checkpoint of the run.
+    pub only_mark: Option<u64>,
 }
 
-impl HeldThere {
+impl PeerCopy {
     /// Whether the peer has exactly this checkpoint, and no other.
-    pub(crate) fn is(&self, header: &Header) -> bool {
-        (self.position, self.only) == (header.position, Some(header.mark()))
+    pub(crate) fn matches(&self, header: &Header) -> bool {
+        (self.position, self.only_mark) == (header.position, Some(header.short_hash()))
     }
 }
 
@@ -161,16 +161,16 @@ impl HeldThere {
 pub(crate) struct Parking {
     pub since: Option<Time>,
     /// The task is parked because its state could not be found.
-    pub lost: bool,
+    pub is_state_lost: bool,
     /// When the peers were last asked again for the lost state.
-    pub asked: Option<Time>,
+    pub asked_at: Option<Time>,
     /// The checkpoints that the search has found, on this node and on peers.
     pub found: Branches,
 }
 
 /// An open offer to hand the task over to the session `to`, which would run it under `epoch`.
 #[derive(Clone, Debug)]
-pub(crate) struct Hand {
+pub(crate) struct Handover {
     pub to: SessionId,
     pub epoch: Epoch,
     pub accepted: bool,
@@ -188,28 +188,28 @@ pub(crate) enum Caller {
     /// A call on this node for a run that its poll has claimed in the store.
     Claimed { call: u64, is_short: bool },
     /// A call on another node.
-    There(SessionId, u64),
+    Remote(SessionId, u64),
 }
 
 impl Local {
     /// Creates the state for a new claim.
-    pub(crate) fn new(draft: Claim<()>, spec: Spec, doing: Doing, arrival: Arrival) -> Self {
+    pub(crate) fn new(draft: Claim<()>, spec: Spec, activity: Activity, arrival: Arrival) -> Self {
         Self {
             draft,
             spec,
-            doing,
+            activity,
             arrival,
-            steps: Steps::default(),
+            loop_state: LoopState::default(),
             callers: Vec::new(),
-            prior: Prior::default(),
+            prior: PriorState::default(),
             latest: None,
-            bytes: None,
-            record: None,
+            latest_bytes: None,
+            flow_record: None,
             replicas: Replicas::default(),
             parking: None,
             rivals: LiteMap::new(),
-            outlives: None,
-            hand: None,
+            renumber_at: None,
+            handover: None,
             votes: Votes::default(),
             is_imported: false,
             quiet_until: None,
@@ -217,7 +217,7 @@ impl Local {
     }
 
     pub(crate) fn phase(&self) -> &Phase {
-        self.doing.phase()
+        self.activity.phase()
     }
 
     /// The claim that this node would publish now.
@@ -227,17 +227,17 @@ impl Local {
 
     /// The question that asks a peer whether this claim may start the task (Rule 13).
     pub(crate) fn question(&self) -> Question {
-        let taken = self.arrival.cause == Cause::Crash;
+        let is_takeover = self.arrival.cause == Cause::Crash;
         Question {
             claim: self.claim(),
             spec: self.spec.clone(),
-            from: self.prior.session.clone().filter(|_| taken),
-            unseen: self.prior.unseen,
+            from: self.prior.session.clone().filter(|_| is_takeover),
+            needs_testimony: self.prior.needs_crash_report,
         }
     }
 
     /// Adds the replicas of this node's own commits to `prior`, so that a new search for the state asks those too.
-    pub(crate) fn renew_prior(&mut self, latest: &Header) {
+    pub(crate) fn update_prior(&mut self, latest: &Header) {
         self.prior.replicas.clone_from(&self.draft.replicas);
         self.prior.floor.clone_from(&self.draft.floor);
         self.prior.checkpointed |= self.draft.checkpointed;
@@ -247,32 +247,32 @@ impl Local {
                 self.prior.replicas.push(holder.node.clone());
             }
             // Raise the floor, or a longer branch could replace this node's own branch without being reconciled.
-            let line = Ancestor { seq: 0, ..latest.point() };
-            self.prior.floor = higher(self.prior.floor.take(), Some(line));
+            let line = Ancestor { seq: 0, ..latest.as_ancestor() };
+            self.prior.floor = higher_floor(self.prior.floor.take(), Some(line));
         }
     }
 
     /// The peers whose answers are missing, while the claim settles or searches for the state.
-    pub(crate) fn waiting(&mut self) -> Option<&mut BTreeSet<SessionId>> {
-        match &mut self.doing {
-            Doing::Settling(settling) => Some(&mut settling.waiting),
-            Doing::Finding(finding) => Some(&mut finding.waiting),
+    pub(crate) fn awaited_peers(&mut self) -> Option<&mut BTreeSet<SessionId>> {
+        match &mut self.activity {
+            Activity::Settling(settling) => Some(&mut settling.awaited),
+            Activity::Finding(finding) => Some(&mut finding.awaited),
             _ => None,
         }
     }
 
     pub(crate) const fn is_settling(&self) -> bool {
-        matches!(self.doing, Doing::Settling(_))
+        matches!(self.activity, Activity::Settling(_))
     }
 
     /// Whether this node has finished with the task, and only its last claim remains.
-    pub(crate) const fn is_over(&self) -> bool {
-        matches!(self.doing, Doing::Over { .. })
+    pub(crate) const fn is_closed(&self) -> bool {
+        matches!(self.activity, Activity::Closed { .. })
     }
 
     /// Whether the task's code may be running.
     pub(crate) fn runs(&self) -> bool {
-        matches!(self.doing, Doing::Running | Doing::Stopping(_))
+        matches!(self.activity, Activity::Running | Activity::Stopping(_))
     }
 
     /// Whether the task is parked until a node can run it, or until its isolated retry.
@@ -281,41 +281,43 @@ impl Local {
     }
 
     /// Whether the task is quarantined, or has left quarantine and waits for a new isolated retry (Rule 28).
-    pub(crate) fn owes_trial(&self) -> bool {
+    pub(crate) fn needs_isolated_retry(&self) -> bool {
         *self.phase() == Phase::Quarantined || self.is_parked() && self.draft.deaths.is_reopened()
     }
 
     /// Turns a quarantined task back into a suspect. The claim records this, so the new isolated retry happens on any
     /// node, and after a restart.
-    pub(crate) fn reopen(&mut self) {
-        self.draft.reprieve();
-        self.draft.strikes = SUSPECTS;
+    pub(crate) fn lift_quarantine(&mut self) {
+        self.draft.lift_quarantine();
+        self.draft.strikes = SUSPECT_THRESHOLD;
     }
 
     /// Records in the claim whether the task is in an isolated retry (Rule 28).
-    pub(crate) fn set_on_trial(&mut self, on_trial: bool) {
-        self.draft.deaths = std::mem::take(&mut self.draft.deaths).tried(on_trial);
+    pub(crate) fn set_isolated_retry(&mut self, is_retry: bool) {
+        self.draft.deaths = std::mem::take(&mut self.draft.deaths).with_isolated_retry(is_retry);
     }
 
     /// Whether an event with this epoch comes from the current loop. The claim's epoch may have been raised since the
     /// loop sent the event.
-    pub(crate) fn is_of_loop(&self, epoch: Epoch) -> bool {
-        self.runs() && self.steps.began <= Some(epoch) && epoch <= self.draft.epoch
+    pub(crate) fn is_loop_epoch(&self, epoch: Epoch) -> bool {
+        self.runs() && self.loop_state.start_epoch <= Some(epoch) && epoch <= self.draft.epoch
     }
 
     /// Checks the invariants that hold between two events, and that the types cannot enforce.
-    pub(crate) fn check(&self) -> Result<(), &'static str> {
+    pub(crate) fn check_invariants(&self) -> Result<(), &'static str> {
         let may_be_offered = matches!(
-            self.doing,
-            Doing::Kept(_)
-                | Doing::Running
-                | Doing::Stopping(_)
-                | Doing::Sealing { .. }
-                | Doing::Moving { .. }
+            self.activity,
+            Activity::Kept(_)
+                | Activity::Running
+                | Activity::Stopping(_)
+                | Activity::SendingCheckpoint { .. }
+                | Activity::Transferring { .. }
         );
         match () {
-            () if self.hand.is_some() && !may_be_offered => Err("an offer is open for nothing"),
-            () if self.runs() && self.steps.began.is_none() => Err("it runs and has never begun"),
+            () if self.handover.is_some() && !may_be_offered => Err("an offer is open for nothing"),
+            () if self.runs() && self.loop_state.start_epoch.is_none() => {
+                Err("it runs and has never begun")
+            }
             () if self.draft.run != self.spec.run => Err("claim and spec are of different runs"),
             () => Ok(()),
         }
@@ -324,42 +326,45 @@ impl Local {
     /// Whether this node has made its own claim, and has not started the loop yet. An incoming handover does not count.
     pub(crate) const fn is_claiming(&self) -> bool {
         matches!(
-            self.doing,
-            Doing::Settling(_) | Doing::Finding(_) | Doing::Fetching { .. } | Doing::Voting(_)
+            self.activity,
+            Activity::Settling(_)
+                | Activity::Finding(_)
+                | Activity::Fetching { .. }
+                | Activity::Voting(_)
         )
     }
 
     /// Whether the task is about to run here, by a claim or by a handover.
     pub(crate) const fn is_starting(&self) -> bool {
-        self.is_claiming() || matches!(self.doing, Doing::Incoming { .. })
+        self.is_claiming() || matches!(self.activity, Activity::Incoming { .. })
     }
 
     /// Whether the loop runs, and the task is to continue here or on a handover's target.
-    pub(crate) const fn goes_on(&self) -> bool {
-        matches!(self.doing, Doing::Running | Doing::Stopping(Why::Transfer))
+    pub(crate) const fn continues(&self) -> bool {
+        matches!(self.activity, Activity::Running | Activity::Stopping(StopReason::Transfer))
     }
 
     /// Whether the task is kept here without a loop, and no handover is in progress.
-    pub(crate) const fn lies_here(&self) -> bool {
-        matches!(self.doing, Doing::Kept(_)) && self.hand.is_none()
+    pub(crate) const fn is_kept_unoffered(&self) -> bool {
+        matches!(self.activity, Activity::Kept(_)) && self.handover.is_none()
     }
 
     /// Whether the task is kept here until a user resumes it.
     pub(crate) fn waits_for_resume(&self) -> bool {
-        matches!(self.doing, Doing::Kept(_)) && self.phase().waits_for_resume()
+        matches!(self.activity, Activity::Kept(_)) && self.phase().waits_for_resume()
     }
 
     pub(crate) fn is_offered_to(&self, session: &SessionId) -> bool {
-        self.hand.as_deref().is_some_and(|hand| hand.to == *session)
+        self.handover.as_deref().is_some_and(|hand| hand.to == *session)
     }
 
     /// The handover's target, once it has accepted the offer.
     pub(crate) fn target(&self) -> Option<&SessionId> {
-        self.hand.as_deref().filter(|hand| hand.accepted).map(|hand| &hand.to)
+        self.handover.as_deref().filter(|hand| hand.accepted).map(|hand| &hand.to)
     }
 
     /// The state version of the newest checkpoint.
-    pub(crate) fn version(&self) -> Option<u32> {
+    pub(crate) fn state_version(&self) -> Option<u32> {
         self.latest.as_deref().map(|header| header.state_version)
     }
 }

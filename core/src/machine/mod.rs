@@ -4,23 +4,23 @@
 //! stages:
 //!
 //! 1. `dispatch.rs` passes the event to its handler, which records the facts and marks the affected names as dirty.
-//! 2. `Task::look` in `agenda.rs` applies all rules to each dirty name. A rule that has to wait sets an alarm.
+//! 2. `Task::evaluate` in `agenda.rs` applies all rules to each dirty name. A rule that has to wait sets an alarm.
 //! 3. The rules queue actions in the `Outbox`, from which the caller polls them.
 //!
-//! `Doing` lists the states of a task on this node, and each folder handles one situation. Rule numbers, invariants
+//! `Activity` lists the states of a task on this node, and each folder handles one situation. Rule numbers, invariants
 //! such as L6, and the symbols T, F, S, s* and `R_eta` are defined under `docs/internals/`.
 
+mod activity;
 mod agenda;
+mod blocker;
 mod config;
 mod copies;
 mod dispatch;
-mod doing;
 mod env;
-mod holding;
-mod holdup;
 mod import;
 mod knowledge;
 mod local;
+mod own_claims;
 mod phases;
 mod publish;
 mod quiet;
@@ -49,25 +49,25 @@ use std::time::Duration;
 
 pub use begin::last_run::{Intent, LastRun};
 pub use begin::late::UnmergedStates;
+pub use blocker::{Blocker, MissingNode, Stopping, TakeoverObstacle};
 pub use config::{MachineConfig, OnLostState, RolloutRules};
 use env::Env;
-pub use handover::drain::{GOODBYE, LAST_GRACE};
+pub use handover::drain::{GOODBYE_TIMEOUT, LAST_STEP_GRACE};
+pub use handover::dry_run::{DrainForecast, ForecastDetail};
 pub use handover::newer_build::NewerBuild;
-pub use handover::rehearsal::{Depth, Rehearsal};
-pub use holdup::{Bar, Holdup, Lack, Stopping};
 pub use import::{ImportWork, ImportedRun};
 use local::Local;
 pub use quarantine::deaths;
-pub use quiet::QUIET;
+pub use quiet::QUIET_PERIOD;
 pub use run::needs::Needs;
-pub use status::Own;
+pub use status::OwnTask;
 use task::Task;
 use tasks::Tasks;
 
 use super::claim::Spec;
 use super::compat::Feature;
 use super::ids::{Kind, Name, NodeId, SessionId};
-use super::io::{Action, Event, Fences, Gone, Notice, Now};
+use super::io::{Action, Event, FenceDeadlines, Gone, Notice, Now};
 use super::message::Message;
 use super::mode::Mode;
 use super::placement::{self, Candidate};
@@ -91,9 +91,9 @@ pub struct Machine {
 }
 
 /// The rules that depend on time alone are evaluated at this interval.
-const TICK: Duration = Duration::from_millis(100);
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// The most forgotten sessions for which this node keeps a tombstone.
-const MAX_BURIED: usize = 10_000;
+const MAX_FORGOTTEN: usize = 10_000;
 /// The most specs that are kept for a name's older runs.
 const MAX_OTHER_SPECS: usize = 4;
 /// The most revisions that this node remembers.
@@ -107,23 +107,23 @@ impl Task {
 
     /// Whether this node may take a task now, apart from its capacity.
     fn may_run_here(&self, env: &Env, spec: &Spec, state_version: Option<u32>) -> bool {
-        env.said.state == NodeState::Up
+        env.status.state == NodeState::Up
             && !env.fencing.is_fenced(env.config.mode_of(&spec.kind))
-            && self.can_run_on(&env.as_candidate(env.said.load), spec, state_version)
-            && !self.has_not_read(spec)
-            && self.is_allowed_by(env, env.boot.check, spec, state_version)
+            && self.can_run_on(&env.as_candidate(env.status.load), spec, state_version)
+            && !self.has_failed_to_read(spec)
+            && self.is_allowed_by_check(env, env.boot.check, spec, state_version)
     }
 }
 
 impl Machine {
-    /// Runs `change` on the record of one task. See [`Tasks::on`].
-    fn on<R>(&mut self, name: &Name, act: impl FnOnce(&mut Task, &mut Env) -> R) -> R {
-        self.tasks.on(&mut self.env, name, act)
+    /// Runs `change` on the record of one task. See [`Tasks::update`].
+    fn update<R>(&mut self, name: &Name, change: impl FnOnce(&mut Task, &mut Env) -> R) -> R {
+        self.tasks.update(&mut self.env, name, change)
     }
 
     /// Runs `change` on the record of every known task.
-    fn each(&mut self, act: impl FnMut(&mut Task, &mut Env)) {
-        self.tasks.each(&mut self.env, act);
+    fn update_all(&mut self, change: impl FnMut(&mut Task, &mut Env)) {
+        self.tasks.update_all(&mut self.env, change);
     }
 
     /// Creates the machine of a joining node, which knows only the contents of its own disk.
@@ -132,7 +132,7 @@ impl Machine {
         let mut machine = Self { env, tasks: Tasks::default() };
         machine.load_boot();
         machine.tick();
-        machine.finish();
+        machine.evaluate_and_flush();
         machine
     }
 
@@ -144,19 +144,19 @@ impl Machine {
         }
         let is_tick = matches!(event, Event::Tick);
         if is_tick {
-            self.env.touch_some();
+            self.env.mark_batch_dirty();
         }
         self.dispatch(event);
         self.env.send_due_tombstones();
-        for session in self.env.members.take_displaced() {
-            self.forget_session(&session);
+        for session in self.env.members.take_evicted() {
+            self.drop_session(&session);
         }
         // An overloaded node fires alarms only in batches, so that it also reads the answers that they wait for.
-        self.ring(match self.env.members.lag().is_zero() {
+        self.fire_alarms(match self.env.members.lag().is_zero() {
             true => usize::MAX,
-            false => usize::from(is_tick) * agenda::PORTION,
+            false => usize::from(is_tick) * agenda::BATCH_SIZE,
         });
-        self.finish();
+        self.evaluate_and_flush();
     }
 
     /// Returns the next action to carry out.
@@ -167,9 +167,11 @@ impl Machine {
     /// The latest time at which to call `handle` with [`Event::Tick`]. It is the present time if a batch of names still
     /// awaits evaluation: the caller can carry out actions and deliver events between batches.
     pub fn next_timeout(&self) -> Time {
-        let has_later = !self.env.agenda.later.is_empty();
+        let has_later = !self.env.agenda.deferred.is_empty();
         let (has_vacant, window) = (!self.env.agenda.vacant.is_empty(), &self.env.agenda.window);
-        if has_vacant && window.free(self.env.now.at) > 0 || has_later && !self.is_taking_over() {
+        if has_vacant && window.free_capacity(self.env.now.at) > 0
+            || has_later && !self.is_taking_over()
+        {
             return self.env.now.at;
         }
         let tick = self.env.next_tick();
@@ -190,28 +192,28 @@ impl Machine {
     /// Records that `by` has relayed a message from `writer`, so that replies take the same route.
     pub fn relayed(&mut self, writer: &SessionId, by: &SessionId) {
         if let Some(peer) = self.env.members.entry(writer, self.env.now.at) {
-            peer.via = Some((by.clone(), self.env.now.at));
+            peer.relay = Some((by.clone(), self.env.now.at));
         }
     }
 
     fn tick(&mut self) {
-        if self.env.now.at.since(self.env.pulse.ticked)
-            > (self.env.config.timing.convergence() / 2).max(TICK * 3)
+        if self.env.now.at.since(self.env.health.ticked_at)
+            > (self.env.config.timing.convergence() / 2).max(TICK_INTERVAL * 3)
         {
-            self.wait_anew();
+            self.restart_answer_timeouts();
         }
-        let last = std::mem::replace(&mut self.env.pulse.ticked, self.env.now.at);
+        let last = std::mem::replace(&mut self.env.health.ticked_at, self.env.now.at);
         self.tick_fence(last);
         self.env.tick_isolation(last);
         let ticked = self.env.members.tick(self.env.now.at);
-        if let Some(until) = ticked.braked {
-            self.env.tell(Notice::Brake { until });
+        if let Some(until) = ticked.brake_until {
+            self.env.notify(Notice::TakeoversPaused { until });
         }
         for session in ticked.silent {
             self.on_gone(&session, Gone::Silent);
         }
-        self.tick_standstill(last);
-        self.env.known.crowded &= self.names() >= self.env.config.max_names / 10 * 9;
+        self.tick_stall(last);
+        self.env.known.warned_of_limit &= self.name_count() >= self.env.config.max_names / 10 * 9;
         self.tick_join();
         self.tick_check();
         self.env.tick_stability();
@@ -225,32 +227,34 @@ impl Machine {
         self.tick_backpressure();
         self.tick_balance();
         self.tick_spreading();
-        self.tick_relief();
+        self.tick_copy_replacement();
         self.tick_copies();
         self.tick_retire();
         self.tick_archive();
         self.env.tick_exchange();
-        self.env.tick_gaps();
+        self.env.tick_missed_ends();
         self.env.tick_reminders();
-        self.tick_burials();
-        self.env.tick_inquiry();
+        self.tick_forgetting();
+        self.env.tick_header_requests();
         self.tick_versions();
         self.tick_votes();
         self.tick_quarantine();
-        self.starts_tick();
+        self.tick_starts();
         self.tick_commands();
-        let permit = self.env.now.at + self.env.config.timing.permit();
-        if !self.env.said.state.is_fenced()
+        let permit = self.env.now.at + self.env.config.timing.permit_duration();
+        if !self.env.status.state.is_fenced()
             && self.env.members.may_step(self.env.now.at)
-            && permit.since(self.env.fencing.permit) >= TICK * 2
+            && permit.since(self.env.fencing.permit_until) >= TICK_INTERVAL * 2
         {
-            self.env.fencing.permit = permit;
-            let fences =
-                Fences { lonely: self.fence_at(Mode::Lonely), quorum: self.fence_at(Mode::Quorum) };
+            self.env.fencing.permit_until = permit;
+            let fences = FenceDeadlines {
+                lonely: self.fence_at(Mode::Lonely),
+                quorum: self.fence_at(Mode::Quorum),
+            };
             self.env.push(Action::Permit { until: permit, fences });
         }
-        let has_stopped = |local: &Local| local.is_over() || local.waits_for_resume();
-        if self.env.said.state == NodeState::Fencing && self.tasks.locals().all(has_stopped) {
+        let has_stopped = |local: &Local| local.is_closed() || local.waits_for_resume();
+        if self.env.status.state == NodeState::Fencing && self.tasks.locals().all(has_stopped) {
             self.set_state(NodeState::Fenced);
         }
     }
@@ -259,15 +263,15 @@ impl Machine {
 impl Env {
     /// An overloaded node ticks less often, or its ticks could take all of its time (Rule 37).
     fn next_tick(&self) -> Time {
-        let may_slow = self.now.at >= self.pulse.punctual_until;
+        let may_slow = self.now.at >= self.health.punctual_until;
         let lag = if may_slow { self.members.lag() } else { Duration::ZERO };
-        self.pulse.ticked + lag.min(self.config.timing.gossip_interval).max(TICK)
+        self.health.ticked_at + lag.min(self.config.timing.gossip_interval).max(TICK_INTERVAL)
     }
 
     /// The linked peer that can relay messages to `session` (Rule 2). `None` if `session` has a direct link.
     pub(crate) fn relay_to(&self, session: &SessionId) -> Option<&SessionId> {
         let peer = self.members.get(session).filter(|peer| !peer.linked)?;
-        let (via, _) = peer.via.as_ref()?;
+        let (via, _) = peer.relay.as_ref()?;
         self.is_linked(via).then_some(via)
     }
 
@@ -275,8 +279,8 @@ impl Env {
         self.out.actions.push_back(action);
     }
 
-    fn tell(&mut self, notice: Notice) {
-        self.push(Action::Tell(notice));
+    fn notify(&mut self, notice: Notice) {
+        self.push(Action::Notify(notice));
     }
 
     /// Sends a message over the link to `to`, or through one relay if that link is down (Rule 13).
@@ -324,7 +328,7 @@ impl Env {
     }
 
     /// Whether this build can read a version of a kind's state.
-    pub(crate) fn reads(&self, kind: &Kind, version: u32) -> bool {
+    pub(crate) fn can_read(&self, kind: &Kind, version: u32) -> bool {
         self.config.record.kinds.get(kind).is_some_and(|versions| versions.reads(version))
     }
 

@@ -1,4 +1,4 @@
-//! Subsets of [`Phase`]. Each variant of [`Doing`](super::doing::Doing) stores one of these types, so it cannot publish
+//! Subsets of [`Phase`]. Each variant of [`Activity`](super::activity::Activity) stores one of these types, so it cannot publish
 //! a phase that contradicts it.
 
 use std::ops::Deref;
@@ -37,50 +37,50 @@ macro_rules! subset {
 
 subset! {
     /// This node holds the name.
-    Holds: |phase| phase.is_held()
+    HeldPhase: |phase| phase.holds_name()
 }
 
 subset! {
     /// This node has accepted an offer.
-    Accepted: |phase| matches!(phase, Phase::Incoming { .. })
+    IncomingPhase: |phase| matches!(phase, Phase::Incoming { .. })
 }
 
 subset! {
     /// This node owns the task, but no loop runs. Includes `Running`, which a task still publishes during a brief stop.
-    Still: |phase| phase.is_kept() || *phase == Phase::Running
+    StoppedPhase: |phase| phase.is_suspended() || *phase == Phase::Running
 }
 
 subset! {
     /// This node has transferred the task to a handover's target (Rule 18).
-    Decided: |phase| matches!(phase, Phase::Transferred { .. })
+    TransferredPhase: |phase| matches!(phase, Phase::Transferred { .. })
 }
 
 subset! {
     /// The task has stopped for a handover. It stays `Transferred` to an earlier target until the next transfer.
-    Sealed: |phase| Still::of(phase).is_some() || Decided::of(phase).is_some()
+    HandoverPhase: |phase| StoppedPhase::of(phase).is_some() || TransferredPhase::of(phase).is_some()
 }
 
 subset! {
     /// The task has neither ended nor been released.
-    Open: |phase| !phase.is_terminal() && !phase.is_free()
+    OpenPhase: |phase| !phase.is_terminal() && !phase.is_free()
 }
 
 subset! {
     /// The phase of a closed claim. The cluster's last node leaves a task that waits for `resume` in its phase.
-    Last: |phase| !phase.is_held() || phase.waits_for_resume()
+    FinalPhase: |phase| !phase.holds_name() || phase.waits_for_resume()
 }
 
-impl Holds {
+impl HeldPhase {
     pub(crate) const RECOVERING: Self = Self(Phase::Recovering);
 }
 
-impl Accepted {
+impl IncomingPhase {
     pub(crate) const fn new(from: SessionId) -> Self {
         Self(Phase::Incoming { from })
     }
 }
 
-impl Still {
+impl StoppedPhase {
     pub(crate) const PAUSED: Self = Self(Phase::Paused);
     pub(crate) const QUARANTINED: Self = Self(Phase::Quarantined);
 
@@ -94,13 +94,13 @@ impl Still {
     }
 }
 
-impl Decided {
+impl TransferredPhase {
     pub(crate) const fn new(to: SessionId, epoch: Epoch) -> Self {
         Self(Phase::Transferred { to, epoch })
     }
 }
 
-impl Last {
+impl FinalPhase {
     pub(crate) const FINISHED: Self = Self(Phase::Finished);
     pub(crate) const RELEASED: Self = Self(Phase::Released);
     pub(crate) const SUPERSEDED: Self = Self(Phase::Superseded);

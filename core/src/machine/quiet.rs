@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::doing::Doing;
-use super::end::retire::CACHED_OUTPUT;
+use super::activity::Activity;
+use super::end::retire::MAX_CACHED_OUTPUT;
 use super::local::Local;
-use super::phases::Last;
+use super::phases::FinalPhase;
 use super::publish::CLAIMS_PER_MESSAGE;
 use super::task::Task;
 use super::{Env, Machine};
@@ -18,7 +18,7 @@ use crate::io::{Action, Notice};
 use crate::record::NodeState;
 
 /// A quiet run enters gossip after this time. A push may delay any other claim as long.
-pub const QUIET: Duration = Duration::from_millis(100);
+pub const QUIET_PERIOD: Duration = Duration::from_millis(100);
 
 impl Local {
     /// Whether this claim is still unpublished.
@@ -29,7 +29,7 @@ impl Local {
     /// Whether the run can end without entering gossip. An output too large for a tombstone needs replicas, because a
     /// follow-up may replace the row at once.
     pub(crate) fn may_finish_quietly(&self, env: &Env, output: &Bytes) -> bool {
-        self.is_quiet() && output.len() <= CACHED_OUTPUT && env.allows_quiet_runs()
+        self.is_quiet() && output.len() <= MAX_CACHED_OUTPUT && env.allows_quiet_runs()
     }
 }
 
@@ -52,25 +52,26 @@ impl Task {
     }
 
     fn is_undisturbed(&self, env: &Env) -> bool {
-        env.said.state == NodeState::Up
-            && self.desired.is_none()
+        env.status.state == NodeState::Up
+            && self.command.is_none()
             && self.rare.askers.is_empty()
             && self.claims.iter().all(|claim| claim.session == env.config.me)
     }
 
     /// Publishes a quiet run once its time is up, or it commits, fails, waits or moves. Call after each change.
-    pub(crate) fn check_quiet(&mut self, env: &mut Env) {
+    pub(crate) fn reveal_if_due(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref() else { return };
         let Some(until) = local.quiet_until else { return };
         // `Voting` waits for the data directory.
-        let only_runs =
-            matches!(local.doing, Doing::Settling(_) | Doing::Voting(_) | Doing::Running)
-                && local.latest.is_none()
-                && local.hand.is_none()
-                && local.draft.failed.is_none()
-                && !local.draft.waits;
+        let only_runs = matches!(
+            local.activity,
+            Activity::Settling(_) | Activity::Voting(_) | Activity::Running
+        ) && local.latest.is_none()
+            && local.handover.is_none()
+            && local.draft.failed_attempts.is_none()
+            && !local.draft.mostly_waits;
         match only_runs && env.now.at < until && self.is_undisturbed(env) {
-            true => env.alarm(&self.name, until),
+            true => env.set_alarm(&self.name, until),
             false => self.reveal(env),
         }
     }
@@ -84,16 +85,16 @@ impl Task {
         local.quiet_until = None;
         env.push(Action::PublishSpec(local.spec.clone()));
         self.publish(env);
-        if let Some(local) = self.mine() {
+        if let Some(local) = self.active_local() {
             env.members.live().for_each(|to| env.out.ask(to.clone(), local));
         }
     }
 
     /// Replaces a quiet run by its tombstone. The store has the end, so no replica needs it.
     pub(crate) fn finish_quietly(&mut self, env: &mut Env, output: Bytes) {
-        self.close(env, Last::FINISHED);
-        self.show(env);
-        env.tell(Notice::Ended { name: self.name.clone(), phase: Phase::Finished });
+        self.close(env, FinalPhase::FINISHED);
+        self.report_owner(env);
+        env.notify(Notice::Ended { name: self.name.clone(), phase: Phase::Finished });
         let Some(mut tombstone) = self.tombstone(env) else { return };
         if let Some(body) = &mut tombstone.body {
             body.output = Some(output);
@@ -114,8 +115,8 @@ impl Machine {
     pub(crate) fn on_reveal(&mut self, name: Option<&Name>) {
         let is_quiet = |task: &Task| task.local.as_deref().is_some_and(Local::is_quiet);
         match name {
-            Some(name) => self.on(name, Task::reveal),
-            None => self.tasks.each_of(&mut self.env, is_quiet, Task::reveal),
+            Some(name) => self.update(name, Task::reveal),
+            None => self.tasks.update_matching(&mut self.env, is_quiet, Task::reveal),
         }
         self.env.send_questions(CLAIMS_PER_MESSAGE);
     }

@@ -6,12 +6,12 @@ use std::ops::{Deref, DerefMut};
 
 use litemap::LiteMap;
 
-use super::conflict::Owed;
+use super::conflict::PendingBranch;
 use super::end::retire::Retiring;
-use super::run::deliver::Gift;
-use super::run::keep::Written;
+use super::run::deliver::ForwardedCheckpoint;
+use super::run::keep::CheckpointId;
 use crate::branch::{Header, Progress};
-use crate::claim::{Desired, Spec};
+use crate::claim::{DesiredState, Spec};
 use crate::ids::{RunId, SessionId};
 use crate::time::Time;
 
@@ -26,12 +26,12 @@ pub(crate) struct RareFacts {
     /// The specs of older runs. One of them may still be the current run, if the newest run withdraws.
     pub other_specs: BTreeMap<RunId, Spec>,
     /// The last commands that peers have sent here, so that a repetition is recognised.
-    pub answered: Vec<Desired>,
+    pub answered_commands: Vec<DesiredState>,
     /// The checkpoints that are being written, each with the older checkpoints that it replaces in the store. A
     /// checkpoint counts as a copy only once it is stored (C5).
-    pub writing: LiteMap<Written, Vec<Header>>,
+    pub writing: LiteMap<CheckpointId, Vec<Header>>,
     /// Peers that wait for a checkpoint to be read from the store.
-    pub readers: BTreeSet<(Written, SessionId)>,
+    pub readers: BTreeSet<(CheckpointId, SessionId)>,
     /// This node publishes the end, and is about to retire it (Rule 32).
     pub retiring: Option<Retiring>,
     /// See [`Event::LastProgress`](crate::io::Event::LastProgress).
@@ -39,21 +39,21 @@ pub(crate) struct RareFacts {
     /// The runs stored here that another run has replaced, and when that happened (Rule 8).
     pub outdated: LiteMap<RunId, Time>,
     /// The branch that this node must deliver to the winner of a conflict (Rule 21).
-    pub owed: Option<Box<Owed>>,
+    pub pending_branch: Option<Box<PendingBranch>>,
     /// The copy that this node sends to peers while it drains (Rule 18).
-    pub relief: Option<Box<Gift>>,
+    pub drain_copy: Option<Box<ForwardedCheckpoint>>,
     /// When to check whether the running task has other branches to reconcile (Rule 22).
-    pub forked: Option<Time>,
+    pub reconcile_at: Option<Time>,
     /// The writers of the branches that were reconciled here. They are notified once a replica has the result.
-    pub reconciled: Option<BTreeSet<SessionId>>,
+    pub reconciled_writers: Option<BTreeSet<SessionId>>,
     /// Since when the record has been unused. An unused record is eventually dropped.
-    pub idle: Option<Time>,
+    pub unused_since: Option<Time>,
     /// The sessions that asked about the name, each until its claim is visible or it is gone (Rule 13).
     pub askers: BTreeSet<SessionId>,
     /// A run that this build could not read, with the version of the run's command at that time.
-    pub unread_here: Option<Box<(RunId, u64)>>,
+    pub unreadable_run: Option<Box<(RunId, u64)>>,
     /// This node's last claim lost to another node. It does not try to take the task over before this time.
-    pub left_to_others: Option<Time>,
+    pub claim_again_at: Option<Time>,
     /// When this node first saw that the task was released, if no node has claimed it since.
     pub free_since: Option<Time>,
 }
@@ -62,20 +62,20 @@ impl RareFacts {
     const fn new() -> Self {
         Self {
             other_specs: BTreeMap::new(),
-            answered: Vec::new(),
+            answered_commands: Vec::new(),
             writing: LiteMap::new(),
             readers: BTreeSet::new(),
             retiring: None,
             last_progress: None,
             outdated: LiteMap::new(),
-            owed: None,
-            relief: None,
-            forked: None,
-            reconciled: None,
-            idle: None,
+            pending_branch: None,
+            drain_copy: None,
+            reconcile_at: None,
+            reconciled_writers: None,
+            unused_since: None,
             askers: BTreeSet::new(),
-            unread_here: None,
-            left_to_others: None,
+            unreadable_run: None,
+            claim_again_at: None,
             free_since: None,
         }
     }
@@ -83,20 +83,20 @@ impl RareFacts {
     fn is_empty(&self) -> bool {
         let Self {
             other_specs,
-            answered,
+            answered_commands: answered,
             writing,
             readers,
             retiring,
             last_progress,
             outdated,
-            owed,
-            relief,
-            forked,
-            reconciled,
-            idle,
+            pending_branch: owed,
+            drain_copy: relief,
+            reconcile_at: forked,
+            reconciled_writers: reconciled,
+            unused_since: idle,
             askers,
-            unread_here,
-            left_to_others,
+            unreadable_run: unread_here,
+            claim_again_at: left_to_others,
             free_since,
         } = self;
         other_specs.is_empty()

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::holding::Use;
 use super::local::Local;
+use super::own_claims::SlotUse;
 use super::task::Task;
 use super::{Env, Machine};
 use crate::branch::{Header, Wait};
@@ -15,39 +15,41 @@ use crate::record::Load;
 
 impl Task {
     /// Whether a run spends most of its time waiting, according to its claim or to a local checkpoint.
-    pub(crate) fn waits(&self, run: RunId) -> bool {
+    pub(crate) fn mostly_waits(&self, run: RunId) -> bool {
         let top = self.claims.top_of(run);
         let is_long = |header: &Header| header.wait.is_some_and(Wait::is_long);
         !top.is_some_and(|top| top.phase.is_terminal())
-            && (top.is_some_and(|top| top.waits) || self.checkpoints(run).any(is_long))
+            && (top.is_some_and(|top| top.mostly_waits) || self.checkpoints(run).any(is_long))
     }
 
     /// Whether a node needs a free slot to accept the task. A task that waits gets its slot from
     /// the node's runner when it wakes.
     pub(crate) fn needs_slot(&self, spec: &Spec) -> bool {
-        spec.takes_place() && !self.waits(spec.run)
+        spec.needs_slot() && !self.mostly_waits(spec.run)
     }
 
     /// Whether this node has no capacity for the task.
     pub(crate) fn is_full_here(&self, env: &Env, spec: &Spec) -> bool {
-        env.pulse.blocked_by.is_some()
+        env.health.blocked_by.is_some()
             || (env.free_slots() == 0 || env.free_slots_of(&spec.kind) == 0)
                 && self.needs_slot(spec)
     }
 
     /// Whether a peer has reported that it has no capacity for the task.
     pub(crate) fn is_full_at(&self, peer: &Peer, spec: &Spec) -> bool {
-        let is_blocked = spec.takes_place() && !peer.blocking.is_empty();
+        let is_blocked = spec.needs_slot() && !peer.blocking.is_empty();
         peer.load.full && (is_blocked || self.needs_slot(spec))
     }
 
     /// Publishes whether the task's loop now spends most of its time waiting.
     pub(crate) fn on_waiting(&mut self, env: &mut Env, epoch: Epoch, waits: bool) {
-        let Some(local) = self.local.as_deref_mut().filter(|local| local.is_of_loop(epoch)) else {
+        let Some(local) = self.local.as_deref_mut().filter(|local| local.is_loop_epoch(epoch))
+        else {
             return;
         };
-        local.draft.waits = waits;
-        if self.claims.get(&env.config.me).is_some_and(|published| published.waits != waits) {
+        local.draft.mostly_waits = waits;
+        if self.claims.get(&env.config.me).is_some_and(|published| published.mostly_waits != waits)
+        {
             self.publish(env);
         }
     }
@@ -55,12 +57,12 @@ impl Task {
 
 impl Local {
     /// How a claim that holds its name counts against the node's limits.
-    pub(crate) fn slot_use(&self) -> Use {
+    pub(crate) fn slot_use(&self) -> SlotUse {
         match () {
-            () if !self.spec.takes_place() || self.phase().is_kept() => Use::None,
+            () if !self.spec.needs_slot() || self.phase().is_suspended() => SlotUse::None,
             // Once the task has a loop, the idle counts say whether it holds a slot.
-            () if self.draft.waits && !self.runs() => Use::Waits,
-            () => Use::Slot,
+            () if self.draft.mostly_waits && !self.runs() => SlotUse::Waits,
+            () => SlotUse::Slot,
         }
     }
 }
@@ -68,28 +70,28 @@ impl Local {
 impl Env {
     pub(crate) fn on_idle(&mut self, idle: BTreeMap<Kind, usize>) {
         let reached = self.limits_reached();
-        self.numbers.holding.set_idle(idle);
+        self.own_claims.held.set_idle(idle);
         if self.limits_reached() < reached {
-            self.agenda.dirty.append(&mut self.agenda.passed_over);
+            self.agenda.dirty.append(&mut self.agenda.waiting_for_slot);
         }
     }
 
     /// This node's current load: how many tasks it runs or is about to run, and whether it is full.
     pub(crate) fn load_now(&self) -> Load {
-        let running = u32::try_from(self.numbers.holding.running()).unwrap_or(u32::MAX);
-        let full = self.pulse.blocked_by.is_some() || self.free_slots() == 0;
+        let running = u32::try_from(self.own_claims.held.running()).unwrap_or(u32::MAX);
+        let full = self.health.blocked_by.is_some() || self.free_slots() == 0;
         let (import, import_left) = (self.config.import, self.import_left());
         Load { running, full, import, import_left, check: self.boot.check }
     }
 
     pub(crate) fn free_slots(&self) -> usize {
-        (self.config.record.max_running as usize).saturating_sub(self.numbers.holding.busy())
+        (self.config.record.max_running as usize).saturating_sub(self.own_claims.held.busy())
     }
 
     /// The free slots under the kind's own limit, ignoring `max_running`.
     pub(crate) fn free_slots_of(&self, kind: &Kind) -> usize {
         let limit = self.config.kind_limits.get(kind);
-        limit.map_or(usize::MAX, |limit| limit.saturating_sub(self.numbers.holding.busy_of(kind)))
+        limit.map_or(usize::MAX, |limit| limit.saturating_sub(self.own_claims.held.busy_of(kind)))
     }
 
     fn limits_reached(&self) -> usize {
@@ -106,6 +108,6 @@ impl Machine {
 
     /// The number of idle tasks of each kind, as the machine knows it.
     pub const fn idle(&self) -> &BTreeMap<Kind, usize> {
-        self.env.numbers.holding.idle()
+        self.env.own_claims.held.idle()
     }
 }

@@ -35,7 +35,7 @@ pub(crate) struct Doubts {
 
 impl Doubts {
     /// Unresponsiveness does not count: a short silence is no reason to give up the only other zone or disk.
-    const fn are_grave(self) -> bool {
+    const fn are_serious(self) -> bool {
         self.refused || self.may_be_dead || self.slow
     }
 }
@@ -90,7 +90,8 @@ impl Choice<'_> {
     /// The lowest rank gets the next copy.
     fn rank(&self) -> impl Ord {
         let Protection { can_run, has_disk, distance } = self.protection;
-        let tie = (distance, self.peer.is_up(), self.peer.keeps(), self.weight, self.session);
+        let tie =
+            (distance, self.peer.is_up(), self.peer.can_be_replica(), self.weight, self.session);
         (self.doubts, !can_run, !has_disk, self.neighbours, Reverse(tie))
     }
 
@@ -127,14 +128,16 @@ impl<'a> Spread<'a> {
         &self,
         holders: &[&SessionId],
         wanted: usize,
-        judge: impl Fn(&SessionId, &Peer) -> Option<Doubts>,
+        doubts_of: impl Fn(&SessionId, &Peer) -> Option<Doubts>,
     ) -> Vec<SessionId> {
         if self.env.config.replicas == 0 {
             return Vec::new();
         }
         let others = self.env.members.iter().filter(|(session, _)| !holders.contains(session));
         let mut choices: Vec<Choice<'_>> = others
-            .filter_map(|(session, peer)| Some(self.choice(session, peer, judge(session, peer)?)))
+            .filter_map(|(session, peer)| {
+                Some(self.choice(session, peer, doubts_of(session, peer)?))
+            })
             .collect();
         for holder in holders {
             let Some(peer) = self.env.members.get(holder) else { continue };
@@ -144,7 +147,7 @@ impl<'a> Spread<'a> {
         let mut chosen = Vec::with_capacity(wanted.min(choices.len()));
         while chosen.len() < limits::OF_ONE {
             if chosen.len() >= wanted {
-                choices.retain(|choice| !choice.is_covered && !choice.doubts.are_grave());
+                choices.retain(|choice| !choice.is_covered && !choice.doubts.are_serious());
             }
             let Some(best) = (0..choices.len()).min_by_key(|at| choices[*at].rank()) else { break };
             let best = choices.swap_remove(best);
@@ -177,7 +180,7 @@ impl<'a> Spread<'a> {
         let Some(record) = &peer.record else { return Protection::default() };
         let node = Candidate { session, record, load: peer.load };
         Protection {
-            can_run: record.max_running > 0 && self.spec.is_some_and(|spec| node.suits(spec)),
+            can_run: record.max_running > 0 && self.spec.is_some_and(|spec| node.is_eligible(spec)),
             has_disk: record.durable == Some(true),
             distance: self.owner.distance_to(record),
         }
@@ -187,7 +190,8 @@ impl<'a> Spread<'a> {
 impl Env {
     /// The doubts about a peer that apply to all tasks.
     pub(crate) fn doubts(&self, peer: &SessionId) -> Doubts {
-        let (may_be_dead, unresponsive) = (self.is_doubted(peer), self.unresponsive.contains(peer));
+        let (may_be_dead, unresponsive) =
+            (self.may_be_dead(peer), self.unresponsive.contains(peer));
         Doubts { may_be_dead, unresponsive, ..Doubts::default() }
     }
 }

@@ -15,14 +15,14 @@ use crate::record::{NodeRecord, NodeState};
 
 /// A view of a task for which this node publishes a claim.
 #[derive(Clone, Copy, Debug)]
-pub struct Own<'a> {
+pub struct OwnTask<'a> {
     claim: &'a Claim,
     kind: &'a Kind,
     task: &'a Task,
     env: &'a Env,
 }
 
-impl<'a> Own<'a> {
+impl<'a> OwnTask<'a> {
     fn of(task: &'a Task, env: &'a Env) -> Option<Self> {
         let kind = &task.local.as_ref()?.spec.kind;
         Some(Self { claim: task.claims.get(&env.config.me)?, kind, task, env })
@@ -65,7 +65,7 @@ impl<'a> Own<'a> {
 
     /// Whether the run has failed before, and was retried.
     pub fn is_retried(self) -> bool {
-        self.task.claims.retried(self.claim.run).is_some()
+        self.task.claims.retried_epoch(self.claim.run).is_some()
     }
 
     /// Whether the run is cancelled, so that its loop may only undo its work.
@@ -79,7 +79,7 @@ impl<'a> Own<'a> {
     }
 
     /// Whether no other live node claims the name.
-    pub fn is_sole(self) -> bool {
+    pub fn is_sole_claimant(self) -> bool {
         self.task.has_sole_claim(self.env)
     }
 
@@ -114,19 +114,19 @@ impl<'a> Own<'a> {
     }
 
     /// Whether some current or recent node cannot read the task's newest state, so that a rollback would lose work.
-    pub fn is_one_way(self) -> bool {
-        self.task.is_one_way(self.env)
+    pub fn is_rollback_lossy(self) -> bool {
+        self.task.is_rollback_lossy(self.env)
     }
 }
 
 impl Machine {
     /// The view of a task, if this node publishes a claim of it.
-    pub fn own(&self, name: &Name) -> Option<Own<'_>> {
-        Own::of(self.tasks.get(name)?, &self.env)
+    pub fn own(&self, name: &Name) -> Option<OwnTask<'_>> {
+        OwnTask::of(self.tasks.get(name)?, &self.env)
     }
 
     /// All tasks for which this node publishes a claim.
-    pub fn all_own(&self) -> impl Iterator<Item = Own<'_>> {
+    pub fn all_own(&self) -> impl Iterator<Item = OwnTask<'_>> {
         let names = self.env.known.claims.names_of(&self.env.config.me);
         names.into_iter().filter_map(|name| self.own(&name))
     }
@@ -138,12 +138,15 @@ impl Machine {
 
     /// Whether a session is known to be gone, or has been forgotten.
     pub fn is_gone(&self, session: &SessionId) -> bool {
-        self.env.members.is_gone(session) || self.env.is_buried(session)
+        self.env.members.is_gone(session) || self.env.is_forgotten(session)
     }
 
     /// Whether a session [has ended](Peer::has_ended) or has been forgotten, so that there is no point in dialling it.
     pub fn has_ended(&self, session: &SessionId) -> bool {
-        self.env.members.get(session).map_or_else(|| self.env.is_buried(session), Peer::has_ended)
+        self.env
+            .members
+            .get(session)
+            .map_or_else(|| self.env.is_forgotten(session), Peer::has_ended)
     }
 
     /// See [`Peer::is_listed`].
@@ -153,12 +156,12 @@ impl Machine {
 
     /// This node's state.
     pub fn state(&self) -> NodeState {
-        self.env.said.state
+        self.env.status.state
     }
 
     /// Whether this node has self-fenced, wholly or in its default mode. It then loses its locks and similar rights.
     pub fn is_fenced(&self) -> bool {
-        self.env.said.state.is_fenced() || self.env.fencing.is_fenced(self.env.config.mode)
+        self.env.status.state.is_fenced() || self.env.fencing.is_fenced(self.env.config.mode)
     }
 
     /// A session's claims of tasks in the mode `external`.
@@ -175,11 +178,11 @@ impl Machine {
     }
 
     /// The number of names that a session holds, as far as this node knows.
-    pub fn held_by(&self, session: &SessionId) -> usize {
+    pub fn count_held_by(&self, session: &SessionId) -> usize {
         let names = self.env.known.claims.names_of(session);
         let has = |name: &&Name| {
             let claim = self.tasks.get(name).and_then(|task| task.claims.get(session));
-            claim.is_some_and(|claim| claim.phase.is_held())
+            claim.is_some_and(|claim| claim.phase.holds_name())
         };
         names.iter().filter(has).count()
     }
@@ -191,8 +194,8 @@ impl Machine {
     }
 
     /// Whether this node's tasks could continue after this process ends, from its disk or on a peer that stays.
-    pub fn may_end(&self) -> bool {
-        self.env.config.durable || self.env.members.iter().any(|(_, peer)| peer.keeps())
+    pub fn tasks_survive_exit(&self) -> bool {
+        self.env.config.durable || self.env.members.iter().any(|(_, peer)| peer.can_be_replica())
     }
 
     /// The settings with which the machine was created.
@@ -210,13 +213,13 @@ impl Machine {
         let env = &self.env;
         self.state() == NodeState::Up
             && env.drain.is_none()
-            && env.pulse.blocked_by.is_none()
+            && env.health.blocked_by.is_none()
             && !env.config.import.is_before_switch()
-            && self.names() < env.config.max_names
+            && self.name_count() < env.config.max_names
     }
 
     /// How many more tasks this node accepts: in total, and for each kind that it runs in `mode`.
-    pub fn room_in(&self, mode: Mode) -> (usize, Vec<(Kind, usize)>) {
+    pub fn free_slots_in(&self, mode: Mode) -> (usize, Vec<(Kind, usize)>) {
         let (env, config) = (&self.env, &self.env.config);
         let takes = self.state() == NodeState::Up && env.drain.is_none() && !env.load_now().full;
         let all = if takes && !config.import.is_before_switch() { env.free_slots() } else { 0 };
@@ -241,7 +244,7 @@ impl Machine {
     }
 
     /// How many names count against [`MachineConfig::max_names`].
-    pub fn names(&self) -> usize {
+    pub fn name_count(&self) -> usize {
         self.env.known.names - self.env.uncounted_names()
     }
 
@@ -252,18 +255,18 @@ impl Machine {
 
     /// Whether this node has seeds, and has met no peer yet.
     pub fn awaits_seeds(&self) -> bool {
-        self.env.config.seeds && self.env.members.asked().next().is_none()
+        self.env.config.seeds && self.env.members.peers_to_ask().next().is_none()
     }
 
     /// The run of a name that has a cancel command. The run may not have ended yet.
     pub fn cancelled_run(&self, name: &Name) -> Option<RunId> {
-        self.run_wanted(name, crate::claim::Want::Cancel)
+        self.run_with_command(name, crate::claim::RunCommand::Cancel)
     }
 
     /// The run of a name whose last command is `want`, or a command that implies it.
-    pub fn run_wanted(&self, name: &Name, want: crate::claim::Want) -> Option<RunId> {
-        let order = self.tasks.get(name)?.desired.as_deref()?;
-        order.want.fulfils(want).then_some(order.run)
+    pub fn run_with_command(&self, name: &Name, want: crate::claim::RunCommand) -> Option<RunId> {
+        let command = self.tasks.get(name)?.command.as_deref()?;
+        command.command.fulfils(want).then_some(command.run)
     }
 
     /// Whether a task is parked only until a node can take it. A `resume` then does not accept a loss of state.
@@ -271,13 +274,13 @@ impl Machine {
         let owner = self.tasks.get(name).and_then(|task| task.claims.holder());
         owner.is_some_and(|it| {
             it.phase == (Phase::Parked { until_resumed: false })
-                && it.unread.is_none()
+                && it.unreadable_by.is_none()
                 && !it.is_blamed()
         })
     }
 
     /// The header of a checkpoint that this node stores, by its [key](Header::key).
-    pub fn held_checkpoint(
+    pub fn local_checkpoint(
         &self,
         name: &Name,
         run: RunId,
@@ -293,12 +296,12 @@ impl Machine {
 
     /// The sessions that are not gone but have no link to this node, each with its recently confirmed relay.
     pub fn unlinked(&self) -> BTreeMap<SessionId, Option<SessionId>> {
-        let (now, patience) = (self.env.now.at, self.env.config.timing.unheard_after());
-        let lately =
-            |peer: &Peer| peer.via.as_ref().is_some_and(|(_, at)| now.since(*at) <= patience);
+        let (now, timeout) = (self.env.now.at, self.env.config.timing.unreachable_after());
+        let is_recent =
+            |peer: &Peer| peer.relay.as_ref().is_some_and(|(_, at)| now.since(*at) <= timeout);
         let all = self.env.members.iter().filter(|(_, peer)| peer.gone.is_none() && !peer.linked);
         let relay = |(session, peer): (&SessionId, &Peer)| {
-            (session.clone(), self.env.relay_to(session).filter(|_| lately(peer)).cloned())
+            (session.clone(), self.env.relay_to(session).filter(|_| is_recent(peer)).cloned())
         };
         all.map(relay).collect()
     }

@@ -5,16 +5,16 @@
 use litemap::LiteMap;
 
 use super::Env;
-use super::begin::found::Found;
+use super::begin::found::FoundRun;
 use super::begin::start::Calls;
 use super::end::outputs::End;
-use super::end::retire::Counted;
+use super::end::retire::EndAccounting;
 use super::local::Local;
-use super::publish::Shown;
+use super::publish::ClaimKey;
 use super::quarantine::Blame;
 use super::rare::Rare;
 use crate::branch::{Branches, Header, Position};
-use crate::claim::{Claim, Desired, Spec};
+use crate::claim::{Claim, DesiredState, Spec};
 use crate::claims::Claims;
 use crate::ids::{Name, RunId};
 use crate::planted::{Bug, planted};
@@ -31,22 +31,22 @@ pub(crate) struct Task {
     /// The spec of the newest run.
     pub spec: Option<Spec>,
     /// The latest command from a user, such as a pause.
-    pub desired: Option<Box<Desired>>,
+    pub command: Option<Box<DesiredState>>,
     /// The checkpoints that this node stores for each run, as its owner or as a replica.
-    pub held: LiteMap<RunId, Branches>,
+    pub branches: LiteMap<RunId, Branches>,
     /// A run that was found on a disk after a restart, and that no node has claimed yet (Rule 14).
-    pub found: Option<Box<Found>>,
+    pub found_on_disk: Option<Box<FoundRun>>,
     pub calls: Option<Box<Calls>>,
     pub blame: Blame,
     /// This node's copy of the end record, if a run has ended.
     pub end: Option<Box<End>>,
     /// The run was retired while a stale copy was active here.
     pub purge_when_stopped: bool,
-    pub counted: Counted,
+    pub counted: EndAccounting,
     /// The task needs a takeover, but this build does not support its last owner's mode. A warning was logged.
-    pub left_alone: bool,
+    pub has_unsupported_mode: bool,
     /// The owner's claim that was last reported to the registry, which answers lookups.
-    pub shown: Option<Shown>,
+    pub reported_owner: Option<ClaimKey>,
     pub rare: Rare,
 }
 
@@ -57,48 +57,48 @@ impl Task {
             claims: Claims::default(),
             local: None,
             spec: None,
-            desired: None,
-            held: LiteMap::new(),
-            found: None,
+            command: None,
+            branches: LiteMap::new(),
+            found_on_disk: None,
             calls: None,
             blame: Blame::default(),
             end: None,
             purge_when_stopped: false,
-            counted: Counted::default(),
-            left_alone: false,
-            shown: None,
+            counted: EndAccounting::default(),
+            has_unsupported_mode: false,
+            reported_owner: None,
             rare: Rare::default(),
         }
     }
 
     /// This node's own claim and state, unless that claim is closed.
-    pub(crate) fn mine(&self) -> Option<&Local> {
-        self.local.as_deref().filter(|local| !local.is_over())
+    pub(crate) fn active_local(&self) -> Option<&Local> {
+        self.local.as_deref().filter(|local| !local.is_closed())
     }
 
     /// Applies `change` to [`Task::local`], if this node has claimed the task.
-    pub(crate) fn edit(&mut self, change: impl FnOnce(&mut Local)) {
+    pub(crate) fn edit_local(&mut self, change: impl FnOnce(&mut Local)) {
         if let Some(local) = &mut self.local {
             change(local);
         }
     }
 
-    pub(crate) fn best_held(&self, run: RunId) -> Option<Position> {
-        self.held.get(&run)?.best().map(|header| header.position)
+    pub(crate) fn best_position(&self, run: RunId) -> Option<Position> {
+        self.branches.get(&run)?.best().map(|header| header.position)
     }
 
     /// The checkpoints of a run that this node stores.
     pub(crate) fn checkpoints(&self, run: RunId) -> impl Iterator<Item = &Header> {
-        self.held.get(&run).into_iter().flat_map(Branches::iter)
+        self.branches.get(&run).into_iter().flat_map(Branches::iter)
     }
 
-    pub(crate) fn holds(&self, header: &Header) -> bool {
+    pub(crate) fn has_checkpoint(&self, header: &Header) -> bool {
         self.checkpoints(header.run).any(|held| held == header)
     }
 
     /// The state version of the run's best checkpoint on this node.
-    pub(crate) fn held_version(&self, run: RunId) -> Option<u32> {
-        Some(self.held.get(&run)?.best()?.state_version)
+    pub(crate) fn best_state_version(&self, run: RunId) -> Option<u32> {
+        Some(self.branches.get(&run)?.best()?.state_version)
     }
 
     /// Whether the name counts against [`super::MachineConfig::max_names`].
@@ -108,23 +108,24 @@ impl Task {
 
     /// Whether the task has a claim, or data on this node. Otherwise only its epoch, spec and command remain.
     pub(crate) fn is_in_use(&self) -> bool {
-        self.is_known() || self.local.is_some() || self.found.is_some()
+        self.is_known() || self.local.is_some() || self.found_on_disk.is_some()
     }
 
     /// Whether this node has a checkpoint or an end record of the task, on which peers may rely.
     pub(crate) fn has_copies(&self) -> bool {
-        !self.held.is_empty() || self.end.is_some()
+        !self.branches.is_empty() || self.end.is_some()
     }
 
     /// Checks the invariants between two events.
-    pub(crate) fn check(&self, env: &Env) -> Result<(), &'static str> {
+    pub(crate) fn check_invariants(&self, env: &Env) -> Result<(), &'static str> {
         let (local, published) = (self.local.as_deref(), self.claims.get(&env.config.me));
-        let said = |claim: &Claim| (claim.number, claim.version, claim.epoch, claim.phase.clone());
-        let to_say = |local: &Local| {
+        let key_of_claim =
+            |claim: &Claim| (claim.number, claim.version, claim.epoch, claim.phase.clone());
+        let key_of_local = |local: &Local| {
             (local.draft.number, local.draft.version, local.draft.epoch, local.phase().clone())
         };
         let is_seen = |epoch| self.claims.epoch() >= Some(epoch);
-        let is_sound = |run: &RunId, header: &Header| {
+        let is_consistent = |run: &RunId, header: &Header| {
             header.name == self.name && header.run == *run && is_seen(header.position.epoch)
         };
         let invariants = [
@@ -133,24 +134,27 @@ impl Task {
                 "a claim is of another name, or above the highest epoch",
             ),
             (
-                self.held.iter().all(|(run, held)| held.iter().all(|header| is_sound(run, header))),
+                self.branches
+                    .iter()
+                    .all(|(run, held)| held.iter().all(|header| is_consistent(run, header))),
                 "a checkpoint is of another run, or above the highest epoch",
             ),
             (
                 // The planted bug must get past this check, so that the simulations can detect it.
-                local.map(to_say) == published.map(said) || planted(Bug::TransferredIgnored),
+                local.map(key_of_local) == published.map(key_of_claim)
+                    || planted(Bug::TransferredIgnored),
                 "this node's claim is not the one that it has published",
             ),
             (self.end.iter().all(|end| end.claim.phase.is_terminal()), "its end is none"),
             (!self.is_ending() || self.end.is_some(), "it ends without an end"),
             (
-                self.found.is_some() == env.agenda.found.contains(&self.name),
+                self.found_on_disk.is_some() == env.agenda.found.contains(&self.name),
                 "a run that was found is not on the agenda",
             ),
         ];
         match invariants.into_iter().find(|(holds, _)| !holds) {
             Some((_, broken)) => Err(broken),
-            None => local.map_or(Ok(()), Local::check),
+            None => local.map_or(Ok(()), Local::check_invariants),
         }
     }
 
@@ -166,13 +170,13 @@ impl Task {
             && self.claims.epoch().is_none()
             && self.spec.is_none()
             && self.rare.other_specs.is_empty()
-            && self.desired.is_none()
+            && self.command.is_none()
             && self.rare.writing.is_empty()
             && self.rare.readers.is_empty()
             && self.calls.is_none()
-            && self.rare.owed.is_none()
+            && self.rare.pending_branch.is_none()
             && self.rare.askers.is_empty()
-            && self.rare.unread_here.is_none()
-            && self.shown.is_none()
+            && self.rare.unreadable_run.is_none()
+            && self.reported_owner.is_none()
     }
 }

@@ -18,18 +18,18 @@ pub(crate) struct Tasks {
 
 impl Tasks {
     /// Runs `change` on the task's record, which is created if needed, and dropped if it ends up empty.
-    pub(crate) fn on<R>(
+    pub(crate) fn update<R>(
         &mut self,
         env: &mut Env,
         name: &Name,
-        act: impl FnOnce(&mut Task, &mut Env) -> R,
+        change: impl FnOnce(&mut Task, &mut Env) -> R,
     ) -> R {
         let mut new = None;
         let task = match self.by_name.get_mut(name) {
             Some(task) => task,
             None => new.insert(Box::new(Task::new(name.clone()))),
         };
-        let result = act_on(task, env, act);
+        let result = apply_change(task, env, change);
         let is_blank = task.is_blank();
         match new {
             Some(task) if !is_blank => {
@@ -47,22 +47,22 @@ impl Tasks {
     }
 
     /// Runs `change` on every record, in the order of the names.
-    pub(crate) fn each(&mut self, env: &mut Env, act: impl FnMut(&mut Task, &mut Env)) {
-        self.each_of(env, |_| true, act);
+    pub(crate) fn update_all(&mut self, env: &mut Env, change: impl FnMut(&mut Task, &mut Env)) {
+        self.update_matching(env, |_| true, change);
     }
 
     /// Runs `change` on the records that pass `test`. Skipping a record is far cheaper than an empty `change`.
-    pub(crate) fn each_of(
+    pub(crate) fn update_matching(
         &mut self,
         env: &mut Env,
         test: impl Fn(&Task) -> bool,
-        mut act: impl FnMut(&mut Task, &mut Env),
+        mut change: impl FnMut(&mut Task, &mut Env),
     ) {
         self.by_name.retain(|name, task| {
             if !test(task) {
                 return true;
             }
-            act_on(task, env, &mut act);
+            apply_change(task, env, &mut change);
             if task.is_blank() {
                 env.remove_child(name);
             }
@@ -116,15 +116,19 @@ impl Tasks {
 }
 
 /// Runs `change`, then updates the counts that depend on the task and checks its invariants.
-fn act_on<R>(task: &mut Task, env: &mut Env, act: impl FnOnce(&mut Task, &mut Env) -> R) -> R {
+fn apply_change<R>(
+    task: &mut Task,
+    env: &mut Env,
+    change: impl FnOnce(&mut Task, &mut Env) -> R,
+) -> R {
     let was_known = task.is_known();
-    let result = act(task, env);
-    task.check_quiet(env);
+    let result = change(task, env);
+    task.reveal_if_due(env);
     task.shrink();
     task.count_end(env);
     task.count_in_flight(env);
     task.count_open_claim(env);
-    debug_assert_eq!(task.check(env), Ok(()), "{task:#?}");
+    debug_assert_eq!(task.check_invariants(env), Ok(()), "{task:#?}");
     env.known.names = env.known.names + usize::from(task.is_known()) - usize::from(was_known);
     result
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::doing::Doing;
+use super::activity::Activity;
 use super::local::Local;
 use super::{Env, Machine};
 use crate::ids::SessionId;
@@ -58,7 +58,7 @@ impl Env {
     pub(crate) fn note_response(&mut self, from: &SessionId) {
         if self.unresponsive.watches.remove(from).is_some_and(|watch| watch.is_unresponsive) {
             self.unresponsive.woken.insert(from.clone(), self.now.at);
-            self.review_later();
+            self.schedule_review();
         }
     }
 
@@ -66,8 +66,9 @@ impl Env {
     fn probe_watched(&mut self) -> bool {
         let (now, round) =
             (self.now.at, self.config.timing.gossip_interval + self.members.lag() * 2);
-        for unheard in self.members.live().filter(|peer| !self.members.is_heard(now, peer)) {
-            self.unresponsive.watch(unheard, now);
+        for unreachable in self.members.live().filter(|peer| !self.members.is_reachable(now, peer))
+        {
+            self.unresponsive.watch(unreachable, now);
         }
         let mut has_found = false;
         self.unresponsive.woken.retain(|_, at| now.since(*at) < self.config.timing.convergence());
@@ -77,11 +78,12 @@ impl Env {
             };
             let is_overdue = now.since(watch.since) >= round / 2;
             // Other nodes relay a peer's last heartbeats for a while, so at first those prove nothing.
-            let may_be_stale = is_overdue && now.since(peer.direct) < round * 3;
-            let quiet_for = now.since(if may_be_stale { peer.direct } else { peer.news });
+            let may_be_stale = is_overdue && now.since(peer.last_datagram) < round * 3;
+            let quiet_for =
+                now.since(if may_be_stale { peer.last_datagram } else { peer.last_seen });
             let is_unresponsive = watch.probes == PROBES
                 && is_overdue
-                && now.since(peer.direct) >= round * 3 / 2
+                && now.since(peer.last_datagram) >= round * 3 / 2
                 && quiet_for >= round;
             has_found |= is_unresponsive && !watch.is_unresponsive;
             watch.is_unresponsive = is_unresponsive;
@@ -99,7 +101,7 @@ impl Machine {
     pub(crate) fn tick_unresponsive(&mut self) {
         if self.env.probe_watched() {
             let waits = |local: &Local| {
-                matches!(local.doing, Doing::Settling(_) | Doing::Ending { .. })
+                matches!(local.activity, Activity::Settling(_) | Activity::Ending { .. })
                     || local.replicas.delays_forced_commit()
             };
             self.env.agenda.dirty.extend(self.tasks.local_names(waits));

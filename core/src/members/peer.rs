@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::ids::{Name, SessionId};
 use crate::io::Gone;
 use crate::lease::Epoch;
-use crate::placement::Placed;
+use crate::placement::RecentPlacements;
 use crate::record::{Check, Load, NodeRecord, NodeState};
 use crate::time::Time;
 use crate::votes::Echoes;
@@ -18,53 +18,53 @@ pub struct Peer {
     /// The version of that header; 0 before the first header.
     pub version: u64,
     /// When the last direct header, or the last new relayed one, arrived.
-    pub said: Time,
+    pub header_at: Time,
     /// The last node that relayed the peer's header and has a link to the peer, and when. Relayed messages go through
     /// that node.
-    pub via: Option<(SessionId, Time)>,
+    pub relay: Option<(SessionId, Time)>,
     /// `Notice::PeerUp` was reported for the peer.
     pub announced: bool,
     /// The peer's static record, once gossip has delivered it.
     pub record: Option<NodeRecord>,
     pub load: Load,
     /// The tasks that this node has placed there, and that the load does not count yet.
-    pub placed: Placed,
+    pub placed: RecentPlacements,
     /// The last sign of life: a heartbeat, or a datagram or frame while the peer was not fenced (Rule 4).
-    pub news: Time,
+    pub last_seen: Time,
     /// When the peer's last datagram arrived. Before the first one, when the session became known.
-    pub direct: Time,
+    pub last_datagram: Time,
     /// A datagram has arrived from the peer itself.
-    pub met: bool,
+    pub has_sent_datagram: bool,
     /// When the last heartbeat arrived, directly or through other nodes.
-    pub heartbeat: Time,
+    pub last_heartbeat: Time,
     /// Gossip lists the peer, so the failure detector knows it.
-    pub gossiped: bool,
+    pub in_gossip: bool,
     /// When this node sent the newest datagram that the peer has echoed.
     pub echoed: Option<Time>,
     /// Since when the peer's echoes have had no gap as long as `fence_after`.
-    pub(super) unbroken: Time,
+    pub(super) echoing_since: Time,
     /// This node has the peer's gossip records up to the version that its first reply announced (Rule 14).
     pub caught_up: bool,
     pub linked: bool,
     /// When the last link to the peer broke. Cleared when the peer echoes a datagram that was sent later.
-    pub(super) broke: Option<Time>,
+    pub(super) link_broke_at: Option<Time>,
     /// Why and since when the peer counts as gone.
     pub gone: Option<(Gone, Time)>,
     /// The peer counts as gone only because another node reported it.
-    pub(super) rumoured: bool,
+    pub(super) gone_by_report: bool,
     /// The phi failure detector considers the peer dead.
     pub(super) suspected: bool,
     /// Since when the peer has announced that it is fenced.
-    pub fenced: Option<Time>,
+    pub fenced_since: Option<Time>,
     /// Since when the peer has announced that it is draining or leaving.
-    pub drains: Option<Time>,
+    pub draining_since: Option<Time>,
     /// The peer's tasks whose code did not stop on request, each with its epoch.
     pub unstoppable: Vec<(Name, Epoch)>,
     /// The peer's tasks that block its runtime, and so all its other tasks.
     pub blocking: Vec<Name>,
     pub is_overloaded: bool,
     /// The observers that saw their link to the peer break, and its address refuse connections (Rule 5).
-    pub(super) dead_to: BTreeSet<SessionId>,
+    pub(super) death_observers: BTreeSet<SessionId>,
 }
 
 impl Peer {
@@ -72,81 +72,81 @@ impl Peer {
         Self {
             state: NodeState::Joining,
             version: 0,
-            said: now,
-            via: None,
+            header_at: now,
+            relay: None,
             announced: false,
             record: None,
             load: Load::default(),
-            placed: Placed::default(),
-            news: now,
-            direct: now,
-            met: false,
-            heartbeat: now,
-            gossiped: false,
+            placed: RecentPlacements::default(),
+            last_seen: now,
+            last_datagram: now,
+            has_sent_datagram: false,
+            last_heartbeat: now,
+            in_gossip: false,
             echoed: None,
-            unbroken: now,
+            echoing_since: now,
             caught_up: false,
             linked: false,
-            broke: None,
+            link_broke_at: None,
             gone: None,
-            rumoured: false,
+            gone_by_report: false,
             suspected: false,
-            fenced: None,
-            drains: None,
+            fenced_since: None,
+            draining_since: None,
             unstoppable: Vec::new(),
             blocking: Vec::new(),
             is_overloaded: false,
-            dead_to: BTreeSet::new(),
+            death_observers: BTreeSet::new(),
         }
     }
 
     /// Whether the peer can own tasks: it is up, cordoned or draining, and not gone.
     pub fn is_live(&self) -> bool {
         let holds = matches!(self.state, NodeState::Up | NodeState::Cordoned | NodeState::Draining);
-        holds && self.gone.is_none() && !self.may_be_recorded()
+        holds && self.gone.is_none() && !self.may_be_replayed()
     }
 
     /// Whether the peer must be asked before a claim is settled (Rule 13). A joining peer is asked, because it may be
     /// up by now and claim names itself. A joining peer that was never met is not asked: it may be dead, and it could
     /// not be up without having contacted this node (Rule 14).
-    pub fn is_asked(&self) -> bool {
-        self.is_live() || self.joins()
+    pub fn must_be_asked(&self) -> bool {
+        self.is_live() || self.is_joining()
     }
 
     /// The peer's echoes of this node's datagrams.
     pub fn echoes(&self) -> Option<Echoes> {
-        self.echoed.map(|newest| Echoes { newest, unbroken: self.unbroken })
+        self.echoed.map(|newest| Echoes { newest, unbroken_since: self.echoing_since })
     }
 
     /// Whether this node has met the peer, and the peer is not up yet.
-    pub fn joins(&self) -> bool {
+    pub fn is_joining(&self) -> bool {
         self.gone.is_none()
             && self.was_met()
-            && !self.may_be_recorded()
+            && !self.may_be_replayed()
             && self.state == NodeState::Joining
     }
 
     /// Whether this node has had direct contact with the peer, by datagram or link.
     pub const fn was_met(&self) -> bool {
-        self.met || self.linked
+        self.has_sent_datagram || self.linked
     }
 
     /// Whether the only evidence of the session is a report from another node.
-    pub const fn is_hearsay(&self) -> bool {
-        !self.met && !self.linked && !self.gossiped
+    pub const fn is_second_hand(&self) -> bool {
+        !self.has_sent_datagram && !self.linked && !self.in_gossip
     }
 
     /// Whether the session's datagrams could be replays of recorded traffic: none of them answers this node, and there
     /// is no other evidence of the session (X2).
-    pub(super) const fn may_be_recorded(&self) -> bool {
-        let answers = self.echoed.is_some() || self.linked || self.broke.is_some();
-        self.met && !answers && !self.gossiped && self.via.is_none()
+    pub(super) const fn may_be_replayed(&self) -> bool {
+        let answers = self.echoed.is_some() || self.linked || self.link_broke_at.is_some();
+        self.has_sent_datagram && !answers && !self.in_gossip && self.relay.is_none()
     }
 
     /// Whether this node expects echoes from the peer: it has met the peer, whose session has not ended. In `lonely`
     /// and `quorum`, missing echoes lead to self-fencing.
     pub const fn may_echo(&self) -> bool {
-        self.was_met() && !self.may_be_recorded() && !self.has_ended()
+        self.was_met() && !self.may_be_replayed() && !self.has_ended()
     }
 
     /// Whether the session has left or was superseded, so that no link to it can come up again.
@@ -182,38 +182,38 @@ impl Peer {
             NodeState::Draining => self.load.running > 0,
             _ => true,
         };
-        was_up && self.gone.is_none() && self.was_met() && !self.may_be_recorded()
+        was_up && self.gone.is_none() && self.was_met() && !self.may_be_replayed()
     }
 
     /// Whether the peer may be given copies to keep. A cordoned node qualifies: it accepts no tasks, but it stays.
-    pub fn keeps(&self) -> bool {
+    pub fn can_be_replica(&self) -> bool {
         self.is_live() && self.state != NodeState::Draining
     }
 
     /// Applies a header's state, unless a newer header is known: datagrams can be reordered, and relayed headers are
     /// late. Returns whether the state has changed.
-    pub(super) fn says(&mut self, now: Time, state: NodeState, version: u64) -> bool {
+    pub(super) fn apply_header(&mut self, now: Time, state: NodeState, version: u64) -> bool {
         if version < self.version {
             return false;
         }
         if version > self.version {
-            self.said = now;
+            self.header_at = now;
         }
         self.version = version;
-        self.fenced = state.is_fenced().then(|| self.fenced.unwrap_or(now));
+        self.fenced_since = state.is_fenced().then(|| self.fenced_since.unwrap_or(now));
         let drains = matches!(state, NodeState::Draining | NodeState::Leaving);
-        self.drains = drains.then(|| self.drains.unwrap_or(now));
+        self.draining_since = drains.then(|| self.draining_since.unwrap_or(now));
         std::mem::replace(&mut self.state, state) != state
     }
 
     /// Applies the state from a `Message::State`. A build that does not number its headers sends version 0.
-    pub fn states(&mut self, now: Time, state: NodeState, version: u64) {
-        self.says(now, state, if version == 0 { self.version } else { version });
+    pub fn apply_state_message(&mut self, now: Time, state: NodeState, version: u64) {
+        self.apply_header(now, state, if version == 0 { self.version } else { version });
     }
 
     pub(super) fn unlink(&mut self, now: Time) {
         if std::mem::take(&mut self.linked) {
-            self.broke = Some(now);
+            self.link_broke_at = Some(now);
         }
     }
 
@@ -228,17 +228,17 @@ impl Peer {
 
     /// Reverses another node's report that the peer is gone. Returns whether there was such a report.
     pub(super) fn refute(&mut self) -> bool {
-        let wrong = std::mem::take(&mut self.rumoured) && self.gone.is_some();
+        let wrong = std::mem::take(&mut self.gone_by_report) && self.gone.is_some();
         if wrong {
             self.gone = None;
-            self.dead_to.clear();
+            self.death_observers.clear();
         }
         wrong
     }
 
     /// Reverses the inference that the peer is silent or dead. Returns whether it had counted as either.
     pub(super) fn revive(&mut self) -> bool {
-        self.dead_to.clear();
+        self.death_observers.clear();
         if matches!(self.gone, Some((Gone::Silent | Gone::Dead, _))) {
             self.gone = None;
             return true;

@@ -10,11 +10,11 @@ use crate::io::Gone;
 
 /// The interval and the timeout of a registrar's exchanges with its peers.
 #[derive(Clone, Copy, Debug)]
-pub struct Rounds {
+pub struct RegistrarTiming {
     /// The time between two anti-entropy rounds, and between repetitions of an unanswered request.
-    pub every: Duration,
+    pub interval: Duration,
     /// How long a request waits for the peers' answers.
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 /// Whether other nodes are consulted before a name is registered.
@@ -44,19 +44,19 @@ pub enum Event {
     /// A caller asks to register these names, each with its metadata.
     Register { call: u64, names: Vec<(Name, Meta)>, consent: Consent },
     /// Replaces the metadata of the registration that was made at this time.
-    Update { name: Name, born: u64, meta: Meta },
+    Update { name: Name, registered_at: u64, meta: Meta },
     /// Releases these registrations, each given by its name and its registration time.
     Release { names: Vec<(Name, u64)> },
     /// A caller waits until this many peers have received all of this node's present registrations.
-    Reach { call: u64, peers: usize },
+    AwaitPeers { call: u64, peers: usize },
     /// A caller waits until this node has received the whole table of every reachable peer.
-    Know { call: u64 },
+    AwaitAllNames { call: u64 },
     /// A peer has joined the scope.
-    Up(SessionId),
+    PeerUp(SessionId),
     /// The link to a peer is up.
     Linked(SessionId),
     /// The link to a peer has broken.
-    Cut(SessionId),
+    Unlinked(SessionId),
     /// A peer has left, or was declared dead.
     Gone(SessionId, Gone),
     /// A message from a peer's registrar has arrived.
@@ -69,15 +69,15 @@ pub enum Action {
     /// Send the message to each of these peers.
     Send { to: Vec<SessionId>, message: Box<Message> },
     /// Answers `Event::Register`: this node holds all names of the call, except the refused ones.
-    Registered { call: u64, born: u64, refused: Vec<(Name, Refusal)> },
-    /// Ends the wait of an `Event::Reach` or an `Event::Know`.
-    Reached { call: u64 },
+    Registered { call: u64, registered_at: u64, refused: Vec<(Name, Refusal)> },
+    /// Ends the wait of an `Event::AwaitPeers` or an `Event::AwaitAllNames`.
+    WaitEnded { call: u64 },
     /// Report a change to the watchers.
-    Tell(Change),
+    Notify(Change),
     /// This node has released or lost a name. If other sessions hold the name too, watchers may see no change.
-    LetGo(Name),
+    Released(Name),
     /// A peer holds more names than this node's limit for one session, so this many were ignored.
-    LeftOut { of: SessionId, names: usize },
+    OverLimit { of: SessionId, names: usize },
 }
 
 /// A change of a name's registration, as this node sees it. At least one of the two records is present.
@@ -87,14 +87,14 @@ pub struct Change {
     pub before: Option<Arc<Record>>,
     /// The record that wins the name after the change.
     pub after: Option<Arc<Record>>,
-    pub why: Why,
+    pub cause: ChangeCause,
 }
 
 /// Why a name's registration has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Why {
+pub enum ChangeCause {
     /// The holder has registered, updated or released the name.
-    Said,
+    ByHolder,
     /// Two sessions held the name, and one of them has lost it.
     Conflict,
     /// The holder has left, or was declared dead.

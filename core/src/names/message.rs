@@ -13,7 +13,7 @@ use crate::later::grows;
 use crate::limits;
 
 /// The most names in one message.
-pub const LISTED: usize = 4096;
+pub const MAX_NAMES: usize = 4096;
 /// The most bytes of names and metadata in one message. A larger message would delay the others on its link.
 const MAX_BYTES: usize = 256 << 10;
 
@@ -22,7 +22,7 @@ const MAX_BYTES: usize = 256 << 10;
 pub enum Message {
     /// Reports the sender's position in a table. The table's writer, or a relay, replies with the entries that follow.
     #[serde(rename = "h")]
-    Have {
+    Position {
         /// The session that writes the table.
         of: SessionId,
         /// The sender has all entries up to this sequence number.
@@ -30,9 +30,11 @@ pub enum Message {
         upto: u64,
         /// The table's head when the sender began to read it, copied from the first [`Message::Delta`].
         #[serde(deserialize_with = "limits::count")]
-        begun: u64,
+        #[serde(rename = "begun")]
+        start_head: u64,
         /// The table's writer must reply even if the sender lacks nothing.
-        ask: bool,
+        #[serde(rename = "ask")]
+        wants_reply: bool,
     },
     /// The entries of a table that follow a position.
     #[serde(rename = "d")]
@@ -47,59 +49,65 @@ pub enum Message {
         upto: u64,
         /// The table's head when the reader began to read it.
         #[serde(deserialize_with = "limits::count")]
-        begun: u64,
+        #[serde(rename = "begun")]
+        start_head: u64,
         /// The releases up to this position were pruned, and cannot be sent. 0 if the reader has missed none of them.
         #[serde(default, deserialize_with = "limits::count", skip_serializing_if = "is_zero")]
-        forgotten: u64,
+        #[serde(rename = "forgotten")]
+        pruned_upto: u64,
         /// The highest epoch among the pruned releases.
         #[serde(default, deserialize_with = "limits::count", skip_serializing_if = "is_zero")]
-        outdone: u64,
-        /// The reader must acknowledge the delta with a `Message::Have`.
+        #[serde(rename = "outdone")]
+        pruned_epoch: u64,
+        /// The reader must acknowledge the delta with a `Message::Position`.
         ack: bool,
         /// The table has further entries after `upto`.
         more: bool,
         /// The entries, by ascending sequence number.
-        #[serde(deserialize_with = "limits::list::<_, _, { LISTED }>")]
+        #[serde(deserialize_with = "limits::list::<_, _, { MAX_NAMES }>")]
         changes: Vec<Change>,
     },
     /// Asks whether the sender may register these names (Rule 13).
     #[serde(rename = "q")]
     Ask {
         /// The request's id, which the answer repeats.
-        ask: u64,
+        #[serde(rename = "ask")]
+        id: u64,
         /// The registration time that the new records would have. The earlier of two requests wins.
         #[serde(deserialize_with = "limits::count")]
-        born: u64,
-        #[serde(deserialize_with = "limits::list::<_, _, { LISTED }>")]
+        #[serde(rename = "born")]
+        registered_at: u64,
+        #[serde(deserialize_with = "limits::list::<_, _, { MAX_NAMES }>")]
         names: Vec<Name>,
     },
     /// Allows all names of a `Message::Ask`, except the refused ones.
     #[serde(rename = "r")]
     Answer {
         /// The id of the request.
-        ask: u64,
+        #[serde(rename = "ask")]
+        id: u64,
         /// The sender's logical clock, which the receiver's new epochs must exceed.
         #[serde(deserialize_with = "limits::count")]
         clock: u64,
         /// Each refused name's index in the request, and the session that holds the name or asked first.
-        #[serde(deserialize_with = "limits::rows::<_, _, { LISTED }>")]
+        #[serde(deserialize_with = "limits::rows::<_, _, { MAX_NAMES }>")]
         refused: Vec<(u32, SessionId)>,
     },
     /// Withdraws the sender's request for these names, so that peers drop their reservations.
     #[serde(rename = "w")]
     Withdraw {
-        #[serde(deserialize_with = "limits::list::<_, _, { LISTED }>")]
+        #[serde(deserialize_with = "limits::list::<_, _, { MAX_NAMES }>")]
         names: Vec<Name>,
     },
     /// Tells the winner of a conflict that the sender holds these names too, and will release them on `Message::Kept`.
     #[serde(rename = "y")]
     Concede {
-        #[serde(deserialize_with = "limits::list::<_, _, { LISTED }>")]
+        #[serde(deserialize_with = "limits::list::<_, _, { MAX_NAMES }>")]
         names: Vec<Name>,
     },
     /// Tells a returning peer that sessions which are gone have held names in its absence, possibly the peer's own.
     #[serde(rename = "p")]
-    Passed {
+    DepartedEpoch {
         /// The highest epoch of those sessions' names. The peer raises its own epochs above it.
         #[serde(deserialize_with = "limits::count")]
         epoch: u64,
@@ -107,7 +115,7 @@ pub enum Message {
     /// Answers `Message::Concede`: the sender keeps these names.
     #[serde(rename = "k")]
     Kept {
-        #[serde(deserialize_with = "limits::list::<_, _, { LISTED }>")]
+        #[serde(deserialize_with = "limits::list::<_, _, { MAX_NAMES }>")]
         names: Vec<Name>,
     },
 }
@@ -119,7 +127,7 @@ pub enum Message {
 pub struct Change(
     #[serde(deserialize_with = "limits::count")] pub u64,
     pub Name,
-    pub Held,
+    pub WireRecord,
     pub Option<bool>,
 );
 
@@ -128,7 +136,7 @@ grows!(Change);
 /// A `Record` without its name, holder and sequence number. It is a tuple to save bytes, because there may be millions.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
-pub struct Held(
+pub struct WireRecord(
     /// The registration time.
     #[serde(deserialize_with = "limits::count")]
     pub u64,
@@ -139,35 +147,35 @@ pub struct Held(
     pub Meta,
 );
 
-grows!(Held);
+grows!(WireRecord);
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde gives it so")]
 const fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-impl Held {
+impl WireRecord {
     pub(super) fn of(record: &Record) -> Self {
-        Self(record.born, record.epoch.0, record.meta.clone())
+        Self(record.registered_at, record.epoch.0, record.meta.clone())
     }
 }
 
 /// Takes as many items as fit into one message, but at least one.
-pub(super) fn batch<T>(
+pub(super) fn take_batch<T>(
     items: &mut Peekable<impl Iterator<Item = T>>,
     len: impl Fn(&T) -> usize,
 ) -> Vec<T> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     while let Some(item) = items.next_if(|item| {
         bytes += len(item);
-        batch.is_empty() || (batch.len() < LISTED && bytes <= MAX_BYTES)
+        batch.is_empty() || (batch.len() < MAX_NAMES && bytes <= MAX_BYTES)
     }) {
         batch.push(item);
     }
     batch
 }
 
-impl fmt::Debug for Held {
+impl fmt::Debug for WireRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}, {} bytes", self.0, self.1, self.2.as_ref().len())
     }

@@ -8,13 +8,13 @@
 //! then *held*. If several sessions hold it, the name is *contested* until only the *winner* is left (`conflicts.rs`).
 //! Start reading at `Registrar::handle` and `Registrar::turn`.
 
-mod asking;
-mod book;
+mod conflicts;
+mod index;
 mod io;
 mod message;
 mod record;
 mod registrar;
-mod rivals;
+mod requests;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -42,10 +42,10 @@ pub enum Scope {
 // A scope of a later build is read as one that this node has not joined.
 grows!(Scope, "j");
 
-pub use book::{Book, MEMBER};
-pub use io::{Action, Change, Consent, Event, Refusal, Rounds, Why};
-pub use message::Held;
-pub use message::{Change as Written, LISTED, Message};
-pub use record::{Meta, Reach, Record};
-pub use registrar::{LOOKS, Registrar};
-pub use rivals::Resolver;
+pub use conflicts::Resolver;
+pub use index::{MEMBER_SEPARATOR, NameIndex};
+pub use io::{Action, Change, ChangeCause, Consent, Event, Refusal, RegistrarTiming};
+pub use message::WireRecord;
+pub use message::{Change as Written, MAX_NAMES, Message};
+pub use record::{Meta, Reachability, Record};
+pub use registrar::{MAX_TURN_INTERVAL, Registrar};

@@ -16,74 +16,74 @@ use crate::time::Time;
 #[derive(Debug)]
 pub struct Holder {
     pub session: SessionId,
-    reach: AtomicU8,
+    reachability: AtomicU8,
     /// Since when this node's copy of the holder's table may be incomplete, in microseconds. 0 while it is complete.
-    behind: AtomicU64,
-    /// The number of the holder's records in the `Book`.
-    pub(super) listed: AtomicUsize,
+    behind_since: AtomicU64,
+    /// The number of the holder's records in the `NameIndex`.
+    pub(super) indexed: AtomicUsize,
 }
 
 /// Whether this node can reach a holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reach {
+pub enum Reachability {
     /// The link to the holder is up.
     Linked,
     /// This node has no link to the holder. The holder may be alive, so its names are not free.
-    Cut,
+    Unlinked,
     /// The holder has left or was declared dead, so it holds no names.
     Gone,
 }
 
 impl Holder {
     /// Creates a holder that counts as linked and up to date, as this node itself always is.
-    pub fn here(session: SessionId) -> Arc<Self> {
-        let (reach, behind, listed) = Default::default();
-        Arc::new(Self { session, reach, behind, listed })
+    pub fn new(session: SessionId) -> Arc<Self> {
+        let (reachability, behind_since, indexed) = Default::default();
+        Arc::new(Self { session, reachability, behind_since, indexed })
     }
 
     /// Creates the holder for a peer to which there is no link yet.
-    pub(super) fn elsewhere(session: SessionId, now: Time) -> Arc<Self> {
-        let holder = Self::here(session);
-        holder.away(Reach::Cut, now);
+    pub(super) fn new_unlinked(session: SessionId, now: Time) -> Arc<Self> {
+        let holder = Self::new(session);
+        holder.mark_unreachable(Reachability::Unlinked, now);
         holder
     }
 
     /// Whether this node can reach the holder at present.
-    pub fn reach(&self) -> Reach {
-        match self.reach.load(Memory::Relaxed) {
-            0 => Reach::Linked,
-            1 => Reach::Cut,
-            _ => Reach::Gone,
+    pub fn reachability(&self) -> Reachability {
+        match self.reachability.load(Memory::Relaxed) {
+            0 => Reachability::Linked,
+            1 => Reachability::Unlinked,
+            _ => Reachability::Gone,
         }
     }
 
     /// Since when this node may have missed changes: from the link's failure, or from the first news of the holder.
     pub fn behind_since(&self) -> Option<Time> {
-        let behind = self.behind.load(Memory::Relaxed);
+        let behind = self.behind_since.load(Memory::Relaxed);
         (behind > 0).then_some(Time::from_micros(behind))
     }
 
-    pub(super) fn linked(&self) {
-        self.reach.store(Reach::Linked as u8, Memory::Relaxed);
+    pub(super) fn mark_linked(&self) {
+        self.reachability.store(Reachability::Linked as u8, Memory::Relaxed);
     }
 
     /// Records that the holder has confirmed over its link that this node has its whole table.
-    pub(super) fn known(&self) {
-        if self.reach() == Reach::Linked {
-            self.behind.store(0, Memory::Relaxed);
+    pub(super) fn mark_up_to_date(&self) {
+        if self.reachability() == Reachability::Linked {
+            self.behind_since.store(0, Memory::Relaxed);
         }
     }
 
-    pub(super) fn away(&self, reach: Reach, now: Time) {
+    pub(super) fn mark_unreachable(&self, reachability: Reachability, now: Time) {
         if self.behind_since().is_none() {
-            self.behind.store(now.as_micros().max(1), Memory::Relaxed);
+            self.behind_since.store(now.as_micros().max(1), Memory::Relaxed);
         }
-        self.reach.store(reach as u8, Memory::Relaxed);
+        self.reachability.store(reachability as u8, Memory::Relaxed);
     }
 
     /// Whether the holder has left or was declared dead, which frees its names.
     pub fn is_gone(&self) -> bool {
-        self.reach() == Reach::Gone
+        self.reachability() == Reachability::Gone
     }
 }
 
@@ -93,7 +93,7 @@ pub struct Record {
     pub name: Name,
     pub holder: Arc<Holder>,
     /// The registration time, on the logical clock that all nodes advance (L. Lamport, 1978).
-    pub born: u64,
+    pub registered_at: u64,
     /// The fencing epoch, which exceeds those of the name's earlier holders.
     pub epoch: Epoch,
     /// The record's sequence number in the holder's table.
@@ -136,11 +136,11 @@ impl<'de> Deserialize<'de> for Meta {
 
 impl Record {
     /// Orders two registrations of a name, the winner first: the earlier one, or in a tie the older session's.
-    pub fn order(&self, other: &Self) -> Ordering {
-        self.key().cmp(&other.key())
+    pub fn cmp_precedence(&self, other: &Self) -> Ordering {
+        self.precedence().cmp(&other.precedence())
     }
 
-    pub(super) fn key(&self) -> (u64, &SessionId) {
-        (self.born, &self.holder.session)
+    pub(super) fn precedence(&self) -> (u64, &SessionId) {
+        (self.registered_at, &self.holder.session)
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::gates::Gates;
-use super::{Queue, Seen};
+use super::{ObservedRun, Queue};
 use crate::backoff::Backoff;
 use crate::claim::Spec;
 use crate::controls::Controls;
@@ -59,13 +59,13 @@ impl Pass {
     /// Lets the tasks whose time has come take turns. `now_ms` is in Unix milliseconds.
     pub fn begin(queue: &mut Queue, now_ms: u64) -> Self {
         let until_due = queue.advance(now_ms).map(|at| Duration::from_millis(at - now_ms));
-        Self { queued_before: queue.waiting(), until_due, ..Self::default() }
+        Self { queued_before: queue.queued(), until_due, ..Self::default() }
     }
 
     /// Whether the pass has used up its time. Always false until a task has left the queue, because a
     /// kind that is slow to be refused would otherwise block the rest.
     pub fn is_overdue(&self, queue: &Queue, elapsed: Duration) -> bool {
-        elapsed >= MAX_PASS_TIME && queue.waiting() < self.queued_before
+        elapsed >= MAX_PASS_TIME && queue.queued() < self.queued_before
     }
 
     /// Returns `None` when the pass is over. Skips paused kinds, and keys that are paused or at their rate.
@@ -114,7 +114,7 @@ impl Pass {
     pub fn started(&mut self, queue: &mut Queue, name: &Name, run: Uuid) {
         self.refused
             .retain(|kind| !(self.full.contains(kind) && self.reopened.insert(kind.clone())));
-        queue.observe(name, Some(Seen::Live(run)));
+        queue.observe(name, Some(ObservedRun::Live(run)));
     }
 
     /// Records that all nodes were full. The first such start of a kind is repeated, because a slot
@@ -132,12 +132,12 @@ impl Pass {
 
     /// Whether the pass has changed the stored state.
     pub fn has_changed(&self, queue: &Queue) -> bool {
-        queue.waiting() < self.queued_before || self.has_new_follow_up
+        queue.queued() < self.queued_before || self.has_new_follow_up
     }
 
     /// Returns the time until the next pass, or `Duration::MAX` if no task needs one.
     pub fn finish(&self, queue: &Queue, backoff: &mut Backoff) -> Duration {
-        let has_shrunk = queue.waiting() < self.queued_before;
+        let has_shrunk = queue.queued() < self.queued_before;
         if has_shrunk {
             backoff.reset();
         }

@@ -16,7 +16,7 @@ pub struct Gates {
     /// The keys that are closed in the queue.
     closed: BTreeSet<Name>,
     /// The kinds and keys that nodes have held back, and until when.
-    held_back: BTreeMap<(Kind, Name), Time>,
+    deferred: BTreeMap<(Kind, Name), Time>,
 }
 
 impl Gates {
@@ -45,10 +45,10 @@ impl Gates {
                 }
             }
         }
-        self.held_back.retain(|(kind, key), until| {
+        self.deferred.retain(|(kind, key), until| {
             match *until > now {
                 true => next = next.min(until.since(now)),
-                false => queue.set_held_back(kind, key, false),
+                false => queue.set_deferred(kind, key, false),
             }
             *until > now
         });
@@ -57,8 +57,8 @@ impl Gates {
 
     /// Starts no task of a kind with a key before this time.
     pub fn hold_back(&mut self, queue: &mut Queue, kind: &Kind, key: &Name, until: Time) {
-        queue.set_held_back(kind, key, true);
-        let known = self.held_back.entry((kind.clone(), key.clone())).or_insert(until);
+        queue.set_deferred(kind, key, true);
+        let known = self.deferred.entry((kind.clone(), key.clone())).or_insert(until);
         *known = until.max(*known);
     }
 

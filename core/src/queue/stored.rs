@@ -11,7 +11,7 @@ use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use uuid::Uuid;
 
-use super::{Queue, Started, Waiter};
+use super::{Queue, QueuedTask, Started};
 use crate::ids::{Kind, Name};
 
 /// The prefix of the key that lists the started runs of one priority.
@@ -22,7 +22,7 @@ const FOLLOW_UPS: &str = "handover.queue/follow-ups";
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Stored<'a> {
-    waiting: Cow<'a, BTreeMap<Name, (u64, Waiter)>>,
+    waiting: Cow<'a, BTreeMap<Name, (u64, QueuedTask)>>,
     arrivals: u64,
     bytes: usize,
     /// The started runs, by limit key.
@@ -43,7 +43,7 @@ impl Serialize for Queue {
         if !self.follow_ups.is_empty() {
             under_way.insert(reserved(FOLLOW_UPS)?, self.follow_ups.clone());
         }
-        let (waiting, cancelled) = (Cow::Borrowed(&self.waiting), Cow::Borrowed(&self.cancelled));
+        let (waiting, cancelled) = (Cow::Borrowed(&self.queued), Cow::Borrowed(&self.cancelled));
         Stored { waiting, arrivals: self.arrivals, bytes: self.bytes, under_way, cancelled }
             .serialize(serializer)
     }
@@ -54,12 +54,12 @@ impl<'de> Deserialize<'de> for Queue {
         let Stored { waiting, arrivals, under_way, cancelled, .. } =
             Stored::deserialize(deserializer)?;
         let mut queue = Self { arrivals, cancelled: cancelled.into_owned(), ..Self::default() };
-        for (arrival, waiter) in waiting.into_owned().into_values() {
-            queue.insert(arrival, waiter);
+        for (arrival, task) in waiting.into_owned().into_values() {
+            queue.insert(arrival, task);
         }
         for (key, mut runs) in under_way {
             if key.as_str() == FOLLOW_UPS {
-                runs.retain(|name, _| queue.waiting.contains_key(name));
+                runs.retain(|name, _| queue.queued.contains_key(name));
                 queue.follow_ups = runs;
                 continue;
             }

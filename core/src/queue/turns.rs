@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Waiter;
+use super::QueuedTask;
 use crate::family;
 use crate::ids::{Kind, Name};
 
@@ -18,14 +18,14 @@ pub(super) struct Turn {
 }
 
 impl Turn {
-    pub(super) fn of(arrival: u64, waiter: &Waiter) -> Self {
-        let ancestors = family::ancestors(&waiter.spec.name).count();
-        Self { priority: Reverse(waiter.priority), ancestors: Reverse(ancestors), arrival }
+    pub(super) fn of(arrival: u64, task: &QueuedTask) -> Self {
+        let ancestors = family::ancestors(&task.spec.name).count();
+        Self { priority: Reverse(task.priority), ancestors: Reverse(ancestors), arrival }
     }
 }
 
 /// Tasks in the order of their turns.
-type Lane = BTreeMap<Turn, Name>;
+type OrderedTasks = BTreeMap<Turn, Name>;
 
 /// The tasks with one limit key, or with none.
 #[derive(Clone, Debug, Default)]
@@ -35,19 +35,21 @@ struct Group {
     /// The key is paused, or waits for its rate.
     is_closed: bool,
     /// The kinds that start no task for now, because many of their started tasks already wait for the key's rate.
-    held_back: BTreeSet<Kind>,
+    deferred: BTreeSet<Kind>,
     /// The due tasks, in one subqueue for each kind and concurrency limit. If a subqueue's first task cannot start,
     /// none of its tasks can.
-    lanes: BTreeMap<(Kind, usize), Lane>,
+    subqueues: BTreeMap<(Kind, usize), OrderedTasks>,
 }
 
 impl Group {
     /// The first task of each subqueue that is not blocked.
     fn heads(&self) -> impl Iterator<Item = (&Kind, &Turn, &Name)> {
-        let open = self.lanes.iter().filter(|((kind, max), _)| {
-            !self.is_closed && self.taken < *max && !self.held_back.contains(kind)
+        let open = self.subqueues.iter().filter(|((kind, max), _)| {
+            !self.is_closed && self.taken < *max && !self.deferred.contains(kind)
         });
-        open.filter_map(|((kind, _), lane)| lane.first_key_value().map(|it| (kind, it.0, it.1)))
+        open.filter_map(|((kind, _), subqueue)| {
+            subqueue.first_key_value().map(|it| (kind, it.0, it.1))
+        })
     }
 }
 
@@ -60,31 +62,31 @@ pub(super) struct Turns {
     later: BTreeMap<(u64, u64), Name>,
     groups: BTreeMap<Option<Name>, Group>,
     /// The [heads](Group::heads) of all groups.
-    heads: BTreeMap<Kind, Lane>,
+    heads: BTreeMap<Kind, OrderedTasks>,
 }
 
 impl Turns {
     /// Adds a task. Adding it again changes nothing.
-    pub(super) fn insert(&mut self, arrival: u64, waiter: &Waiter) {
-        self.remove(arrival, waiter);
-        let name = waiter.spec.name.clone();
-        if waiter.not_before_ms > self.now_ms {
-            self.later.insert((waiter.not_before_ms, arrival), name);
+    pub(super) fn insert(&mut self, arrival: u64, task: &QueuedTask) {
+        self.remove(arrival, task);
+        let name = task.spec.name.clone();
+        if task.not_before_ms > self.now_ms {
+            self.later.insert((task.not_before_ms, arrival), name);
             return;
         }
-        let (key, lane) = lane_of(waiter);
+        let (key, subqueue) = subqueue_of(task);
         self.edit(key, |group| {
-            group.lanes.entry(lane).or_default().insert(Turn::of(arrival, waiter), name);
+            group.subqueues.entry(subqueue).or_default().insert(Turn::of(arrival, task), name);
         });
     }
 
     /// Removes a task, if it is there.
-    pub(super) fn remove(&mut self, arrival: u64, waiter: &Waiter) {
-        self.later.remove(&(waiter.not_before_ms, arrival));
-        let ((key, lane), turn) = (lane_of(waiter), Turn::of(arrival, waiter));
-        let tasks = self.groups.get(&key).and_then(|group| group.lanes.get(&lane));
+    pub(super) fn remove(&mut self, arrival: u64, task: &QueuedTask) {
+        self.later.remove(&(task.not_before_ms, arrival));
+        let ((key, subqueue), turn) = (subqueue_of(task), Turn::of(arrival, task));
+        let tasks = self.groups.get(&key).and_then(|group| group.subqueues.get(&subqueue));
         if tasks.is_some_and(|tasks| tasks.contains_key(&turn)) {
-            self.edit(key, |group| remove_from(&mut group.lanes, &lane, &turn));
+            self.edit(key, |group| remove_from(&mut group.subqueues, &subqueue, &turn));
         }
     }
 
@@ -100,8 +102,11 @@ impl Turns {
 
     /// The first task that is due, not blocked, and not of a `refused` kind.
     pub(super) fn first(&self, refused: &BTreeSet<Kind>) -> Option<(Turn, &Name)> {
-        let lanes = self.heads.iter().filter(|(kind, _)| !refused.contains(*kind));
-        lanes.filter_map(|(_, lane)| lane.first_key_value()).map(|(turn, name)| (*turn, name)).min()
+        let subqueues = self.heads.iter().filter(|(kind, _)| !refused.contains(*kind));
+        subqueues
+            .filter_map(|(_, subqueue)| subqueue.first_key_value())
+            .map(|(turn, name)| (*turn, name))
+            .min()
     }
 
     /// The number of runs that count against a key.
@@ -121,10 +126,10 @@ impl Turns {
         self.edit(Some(key.clone()), |group| group.is_closed = is_closed);
     }
 
-    pub(super) fn set_held_back(&mut self, kind: &Kind, key: &Name, is_held_back: bool) {
-        self.edit(Some(key.clone()), |group| match is_held_back {
-            true => _ = group.held_back.insert(kind.clone()),
-            false => _ = group.held_back.remove(kind),
+    pub(super) fn set_deferred(&mut self, kind: &Kind, key: &Name, is_deferred: bool) {
+        self.edit(Some(key.clone()), |group| match is_deferred {
+            true => _ = group.deferred.insert(kind.clone()),
+            false => _ = group.deferred.remove(kind),
         });
     }
 
@@ -138,8 +143,8 @@ impl Turns {
         }
         if group.taken == 0
             && !group.is_closed
-            && group.held_back.is_empty()
-            && group.lanes.is_empty()
+            && group.deferred.is_empty()
+            && group.subqueues.is_empty()
         {
             self.groups.remove(&key);
         }
@@ -151,13 +156,16 @@ impl Turns {
     }
 }
 
-fn lane_of(waiter: &Waiter) -> (Option<Name>, (Kind, usize)) {
-    let (key, max) = waiter.limit.clone().unzip();
-    (key, (waiter.spec.kind.clone(), max.map_or(usize::MAX, |max| max as usize)))
+fn subqueue_of(task: &QueuedTask) -> (Option<Name>, (Kind, usize)) {
+    let (key, max) = task.limit.clone().unzip();
+    (key, (task.spec.kind.clone(), max.map_or(usize::MAX, |max| max as usize)))
 }
 
-fn remove_from<K: Ord>(lanes: &mut BTreeMap<K, Lane>, key: &K, turn: &Turn) {
-    if lanes.get_mut(key).is_some_and(|lane| lane.remove(turn).is_some() && lane.is_empty()) {
-        lanes.remove(key);
+fn remove_from<K: Ord>(subqueues: &mut BTreeMap<K, OrderedTasks>, key: &K, turn: &Turn) {
+    if subqueues
+        .get_mut(key)
+        .is_some_and(|subqueue| subqueue.remove(turn).is_some() && subqueue.is_empty())
+    {
+        subqueues.remove(key);
     }
 }

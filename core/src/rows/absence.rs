@@ -8,52 +8,57 @@ use std::collections::BTreeMap;
 
 /// Whether a session is alive, according to gossip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum Liveness {
     /// Gossip reaches the session.
-    Present,
+    Reachable,
     /// The session has left or died.
     Ended,
     /// The session is silent, or gossip has never known it.
-    Missed,
+    Silent,
 }
 
 /// The polls without a beat before a dead session is evicted. A firewall can make a live session look dead.
-const AFTER_DEATH: u32 = 2;
+const POLLS_AFTER_DEATH: u32 = 2;
 
 /// Each session's heartbeat counter, and the number of polls for which the counter has not changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Absences(BTreeMap<String, (u64, u32)>);
+pub(super) struct HeartbeatCounters(BTreeMap<String, (u64, u32)>);
 
 /// The conclusions from one poll.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Roll {
+pub(super) struct Findings {
     /// The sessions that are to lose their runs.
     pub evict: Vec<String>,
     /// A session that gossip cannot reach still beats. That session may also consider this node dead.
-    pub is_cut: bool,
+    pub is_partitioned: bool,
 }
 
-impl Absences {
+impl HeartbeatCounters {
     /// Takes one poll's heartbeat counters. A silent session is evicted after `timeout_polls` polls without a beat.
-    pub(super) fn look(
+    pub(super) fn evaluate(
         &mut self,
         beats: Vec<(String, u64)>,
-        patience: u32,
-        heard: impl Fn(&str) -> Heard,
-    ) -> Roll {
-        let (before, mut roll) = (std::mem::take(&mut self.0), Roll::default());
+        timeout_polls: u32,
+        liveness: impl Fn(&str) -> Liveness,
+    ) -> Findings {
+        let (before, mut findings) = (std::mem::take(&mut self.0), Findings::default());
         for (session, beat) in beats {
             let last = before.get(&session);
-            let still = last.filter(|(last, _)| *last == beat).map_or(0, |(_, still)| still + 1);
-            match heard(&session) {
-                Heard::Present => {}
-                Heard::Ended if still >= AFTER_DEATH => roll.evict.push(session.clone()),
-                Heard::Missed if still >= patience => roll.evict.push(session.clone()),
-                _ => roll.is_cut |= last.is_some() && still == 0,
+            let stalled =
+                last.filter(|(last, _)| *last == beat).map_or(0, |(_, stalled)| stalled + 1);
+            match liveness(&session) {
+                Liveness::Reachable => {}
+                Liveness::Ended if stalled >= POLLS_AFTER_DEATH => {
+                    findings.evict.push(session.clone())
+                }
+                Liveness::Silent if stalled >= timeout_polls => {
+                    findings.evict.push(session.clone())
+                }
+                _ => findings.is_partitioned |= last.is_some() && stalled == 0,
             }
-            self.0.insert(session, (beat, still.min(patience.max(AFTER_DEATH))));
+            self.0.insert(session, (beat, stalled.min(timeout_polls.max(POLLS_AFTER_DEATH))));
         }
-        roll
+        findings
     }
 }
 
@@ -62,29 +67,31 @@ mod tests {
     use super::*;
 
     /// Returns the index of the first poll after which the session is evicted.
-    fn evicted_at(heard: Heard, beat: impl Fn(u64) -> u64) -> Option<u64> {
-        let mut absences = Absences::default();
+    fn evicted_at(liveness: Liveness, beat: impl Fn(u64) -> u64) -> Option<u64> {
+        let mut absences = HeartbeatCounters::default();
         (0..100).find(|poll| {
-            !absences.look(vec![("b".into(), beat(*poll))], 10, |_| heard).evict.is_empty()
+            !absences.evaluate(vec![("b".into(), beat(*poll))], 10, |_| liveness).evict.is_empty()
         })
     }
 
     #[test]
     fn only_a_session_that_gossip_and_the_store_both_miss_is_evicted() {
-        assert_eq!(evicted_at(Heard::Missed, |_| 7), Some(10));
-        assert_eq!(evicted_at(Heard::Ended, |_| 7), Some(2));
-        assert_eq!(evicted_at(Heard::Missed, |poll| poll.min(30)), Some(40));
-        assert_eq!(evicted_at(Heard::Present, |_| 7), None);
-        assert_eq!(evicted_at(Heard::Missed, |poll| poll / 9), None);
-        assert_eq!(evicted_at(Heard::Ended, |poll| poll), None);
+        assert_eq!(evicted_at(Liveness::Silent, |_| 7), Some(10));
+        assert_eq!(evicted_at(Liveness::Ended, |_| 7), Some(2));
+        assert_eq!(evicted_at(Liveness::Silent, |poll| poll.min(30)), Some(40));
+        assert_eq!(evicted_at(Liveness::Reachable, |_| 7), None);
+        assert_eq!(evicted_at(Liveness::Silent, |poll| poll / 9), None);
+        assert_eq!(evicted_at(Liveness::Ended, |poll| poll), None);
     }
 
     #[test]
-    fn a_session_that_beats_unheard_shows_a_cut() {
-        let mut absences = Absences::default();
-        let mut look = |beat, heard| absences.look(vec![("b".into(), beat)], 10, |_| heard).is_cut;
-        assert!(!look(1, Heard::Missed), "one number shows no life");
-        assert!(look(2, Heard::Missed));
-        assert!(!look(3, Heard::Present));
+    fn an_unreachable_session_that_beats_shows_a_partition() {
+        let mut absences = HeartbeatCounters::default();
+        let mut evaluate = |beat, liveness| {
+            absences.evaluate(vec![("b".into(), beat)], 10, |_| liveness).is_partitioned
+        };
+        assert!(!evaluate(1, Liveness::Silent), "one number shows no life");
+        assert!(evaluate(2, Liveness::Silent));
+        assert!(!evaluate(3, Liveness::Reachable));
     }
 }

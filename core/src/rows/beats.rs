@@ -3,24 +3,24 @@
 use std::collections::BTreeSet;
 use std::mem::{replace, take};
 
-use super::absence::Absences;
-use super::{BEAT, Beat, Cluster, Heard, Output};
+use super::absence::HeartbeatCounters;
+use super::{BEAT_INTERVAL, Beat, ClusterSurvey, Liveness, Output};
 use crate::ids::SessionId;
 use crate::time::Time;
 
 /// The beats between two regular reviews. In a review, a node fetches its runs without a grant again, in case gossip
 /// has dropped one.
-const REVIEW: u32 = 60;
+const REVIEW_BEATS: u32 = 60;
 /// The beats until an extra review, after a task has lost to another claim, or a poll or write has failed. The other
 /// claim's task may have fallen asleep since, and its node then never claims the row. A failed request may still reach
 /// the store, and assign runs that the node never learns of.
-const REVIEW_AFTER_FAILURE: u32 = 4;
+const EXTRA_REVIEW_BEATS: u32 = 4;
 /// The beats between two checks of whether nodes without a link to this node have taken its tasks.
-const REVIEW_UNLINKED: u32 = 10;
+const GRANT_CHECK_BEATS: u32 = 10;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Beats {
-    absences: Absences,
+    counters: HeartbeatCounters,
     /// The send time of the last answered beat on the boot clock, and the store's generation in its answer.
     last: Option<(Time, u64)>,
     /// The beats until the next regular review.
@@ -34,9 +34,9 @@ pub(super) struct Beats {
     may_seem_dead: bool,
     pub(super) has_tasks: bool,
     /// A pause in gossip may have been lifted in its row since the last review of the pauses.
-    pub(super) doubts_pauses: bool,
+    pub(super) must_review_pauses: bool,
     /// The number of beats since the runs on this node's disk were claimed or dropped.
-    since_disk: u32,
+    since_disk_settled: u32,
     /// The peers whose claims await a review.
     relinked: BTreeSet<SessionId>,
 }
@@ -44,18 +44,18 @@ pub(super) struct Beats {
 /// The fields of the next [`Poll`](super::Poll) that a beat decides.
 pub(super) struct NextPoll {
     pub(super) evict: Vec<String>,
-    pub(super) again: bool,
+    pub(super) refetch: bool,
 }
 
 impl Beats {
     /// Whether the node needs extra beats, to prove that it is alive if a firewall refuses connections to it.
-    pub(super) const fn must_be_quick(&self) -> bool {
+    pub(super) const fn needs_quick_beats(&self) -> bool {
         self.may_seem_dead && self.has_tasks
     }
 
     /// Schedules a review after a failed poll, which may reach the store at any time until that review.
     pub(super) const fn expect_late_poll(&mut self) {
-        (self.until_review, self.may_have_late_poll) = (REVIEW_AFTER_FAILURE, true);
+        (self.until_review, self.may_have_late_poll) = (EXTRA_REVIEW_BEATS, true);
     }
 
     /// Returns true once after a failed poll, at the first review by which that poll must have reached the store.
@@ -66,7 +66,7 @@ impl Beats {
     pub(super) fn compare(
         &mut self,
         Beat { sent, generation, counters }: Beat,
-        mut cluster: Cluster,
+        mut cluster: ClusterSurvey,
         predecessors: &[String],
         out: &mut Vec<Output>,
     ) -> NextPoll {
@@ -77,29 +77,29 @@ impl Beats {
         let timeout_beats =
             u32::try_from(cluster.silence_floor.as_secs()).unwrap_or(u32::MAX).max(2);
         // The predecessors count as ended. An eviction skips locked rows, so their first one may have left some.
-        let heard = |session: &str| match predecessors.iter().any(|it| it == session) {
-            true => Heard::Ended,
-            false => sessions.get(session).copied().unwrap_or(Heard::Missed),
+        let liveness = |session: &str| match predecessors.iter().any(|it| it == session) {
+            true => Liveness::Ended,
+            false => sessions.get(session).copied().unwrap_or(Liveness::Silent),
         };
-        let roll = self.absences.look(counters, timeout_beats, heard);
-        out.extend(roll.evict.iter().cloned().map(Output::Evicting));
-        let has_unlinked = roll.is_cut;
-        let reachable = sessions.iter().filter(|(_, heard)| **heard == Heard::Present);
+        let findings = self.counters.evaluate(counters, timeout_beats, liveness);
+        out.extend(findings.evict.iter().cloned().map(Output::Evicting));
+        let has_unlinked = findings.is_partitioned;
+        let reachable = sessions.iter().filter(|(_, liveness)| **liveness == Liveness::Reachable);
         let reachable: BTreeSet<_> = reachable.map(|(session, _)| session.clone()).collect();
 
         let last = self.last.replace((sent, generation));
         let has_failed_over = last.is_some_and(|(_, before)| before != generation);
-        let was_absent = last.is_some_and(|(before, _)| sent.since(before) >= BEAT * 2);
+        let was_absent = last.is_some_and(|(before, _)| sent.since(before) >= BEAT_INTERVAL * 2);
         let is_review_due = self.count_down(&cluster);
         // Only the store can pass a draining node's tasks to nodes without a link, so return the tasks to it at once.
         let drains_to_unlinked = cluster.is_draining && reachable.len() == 1 && has_unlinked;
 
         self.begin_reviews(&mut cluster, out);
         // A resume goes only to the run's assignee, which may be a node without a link.
-        self.doubts_pauses |= has_unlinked;
+        self.must_review_pauses |= has_unlinked;
         // Nodes that have never met this node take its tasks only after `timeout_beats` polls without a beat.
         let may_be_replaced = has_unlinked
-            && (self.until_review.is_multiple_of(REVIEW_UNLINKED)
+            && (self.until_review.is_multiple_of(GRANT_CHECK_BEATS)
                 || reachable.len() < sessions.len());
         if has_failed_over || was_absent || may_be_replaced {
             // A task in a long step writes nothing, and would not learn that it has lost its grant.
@@ -107,31 +107,31 @@ impl Beats {
         }
         out.push(Output::AnnounceBeat { sent, reachable, older_node: cluster.older_node });
         NextPoll {
-            evict: roll.evict,
-            again: has_failed_over || is_review_due || drains_to_unlinked,
+            evict: findings.evict,
+            refetch: has_failed_over || is_review_due || drains_to_unlinked,
         }
     }
 
     /// Counts one beat, and returns whether a review of the runs without a grant is due.
-    fn count_down(&mut self, cluster: &Cluster) -> bool {
-        self.until_review = self.until_review.checked_sub(1).unwrap_or(REVIEW - 1);
+    fn count_down(&mut self, cluster: &ClusterSurvey) -> bool {
+        self.until_review = self.until_review.checked_sub(1).unwrap_or(REVIEW_BEATS - 1);
         self.until_extra_reviews.iter_mut().for_each(|beats| *beats -= 1);
         let is_due = self.until_review == 0 || self.until_extra_reviews.contains(&0);
         self.until_extra_reviews.retain(|beats| *beats > 0);
         let failed_at = cluster.write_failed_at;
         if replace(&mut self.write_failed_at, failed_at) != failed_at || cluster.has_lost_task {
-            self.until_extra_reviews.push(REVIEW_AFTER_FAILURE);
+            self.until_extra_reviews.push(EXTRA_REVIEW_BEATS);
         }
         is_due
     }
 
-    fn begin_reviews(&mut self, cluster: &mut Cluster, out: &mut Vec<Output>) {
+    fn begin_reviews(&mut self, cluster: &mut ClusterSurvey, out: &mut Vec<Output>) {
         if cluster.has_settled_disk {
-            self.since_disk = self.since_disk.saturating_add(1);
+            self.since_disk_settled = self.since_disk_settled.saturating_add(1);
             // The store may have lifted a pause that the disk still had.
-            self.doubts_pauses |= self.since_disk == REVIEW_AFTER_FAILURE;
+            self.must_review_pauses |= self.since_disk_settled == EXTRA_REVIEW_BEATS;
         }
-        if !cluster.is_reviewing_pauses && take(&mut self.doubts_pauses) {
+        if !cluster.is_reviewing_pauses && take(&mut self.must_review_pauses) {
             out.push(Output::ReviewPauses);
         }
         self.relinked.append(&mut cluster.relinked);

@@ -5,22 +5,22 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use crate::claim::Want;
+use crate::claim::RunCommand;
 use crate::io::{Outcome, Stuck};
 use crate::time::Time;
 
 /// How the task came to this node, and the settings that its claim of the row depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Terms {
+pub struct ClaimContext {
     pub run: Uuid,
     /// The previous owner, if it has handed the task over or has died.
     pub predecessor: Option<String>,
     /// The only evidence of the previous owner's death is a refused connection, which a firewall can also cause.
-    pub follows_refusal: bool,
+    pub only_port_refused: bool,
     /// A caller has retried the run.
     pub is_retry: bool,
     /// The time within which gossip stops one of two copies whose nodes reach each other.
-    pub settles_in: Duration,
+    pub conflict_timeout: Duration,
     /// The store is a `Ledger`.
     pub has_ledger: bool,
 }
@@ -63,11 +63,11 @@ pub enum Step {
     /// Watch this session's heartbeat counter until it is clear whether the session has stopped.
     WatchHeartbeat(String),
     /// Claim the row, even if the session `over` has its grant. `revives` reopens a failed run.
-    Claim { over: Option<String>, revives: bool },
+    Claim { take_from: Option<String>, revives: bool },
     /// Read why the row is paused.
     ReadPause,
     /// Report the news to the cluster, if there is any, and wait for the node's next beat.
-    Standby(Option<News>),
+    Standby(Option<RowNews>),
     /// Run the task.
     Run,
     /// End the run in gossip.
@@ -78,21 +78,21 @@ pub enum Step {
 
 /// A fact from the row that the cluster may not know.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum News {
+pub enum RowNews {
     /// This session has the grant.
     Holder(String),
     /// The run is paused, by a command without a version. A store without a ledger does not record the cause.
     Paused { is_cause_known: bool },
     /// The row has this command for the run.
-    Command { run: Uuid, want: Want, version: u64 },
+    Command { run: Uuid, command: RunCommand, version: u64 },
 }
 
 /// Decides how one task loop gets its row's grant, before the task's first step.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Claimant {
-    terms: Terms,
+    context: ClaimContext,
     /// The session from which the next claim may take the row.
-    over: Option<String>,
+    take_from: Option<String>,
     /// The session that the last refusal named.
     holder: Option<String>,
     /// Since when the holder has been reachable by gossip at every refusal.
@@ -101,40 +101,40 @@ pub struct Claimant {
 
 impl Claimant {
     /// Creates a claimant, whose first input is [`Input::Ready`].
-    pub fn new(mut terms: Terms) -> Self {
-        Self { over: terms.predecessor.take(), terms, holder: None, reachable_since: None }
+    pub fn new(mut context: ClaimContext) -> Self {
+        Self { take_from: context.predecessor.take(), context, holder: None, reachable_since: None }
     }
 
     /// Takes the result of the last step, and returns the next step. `now` is on the boot clock.
     pub fn step(&mut self, now: Time, input: Input) -> Step {
         let standby = |news| Step::Standby(Some(news));
         match input {
-            Input::Ready => match (take(&mut self.terms.follows_refusal), &self.over) {
+            Input::Ready => match (take(&mut self.context.only_port_refused), &self.take_from) {
                 (true, Some(suspect)) => Step::WatchHeartbeat(suspect.clone()),
                 _ => self.claim(),
             },
             Input::Heartbeat { has_stopped } => {
-                self.over.take_if(|_| !has_stopped);
+                self.take_from.take_if(|_| !has_stopped);
                 self.claim()
             }
             Input::Granted => Step::Run,
             Input::HeldBy { holder, is_reachable } => self.stand_by(now, holder, is_reachable),
-            Input::Paused if self.terms.has_ledger => Step::ReadPause,
-            Input::Paused => standby(News::Paused { is_cause_known: false }),
+            Input::Paused if self.context.has_ledger => Step::ReadPause,
+            Input::Paused => standby(RowNews::Paused { is_cause_known: false }),
             Input::Pause(None) => Step::Standby(None),
             Input::Pause(Some(Pause::Quarantined(why))) => Step::Park(Stuck::Quarantined(why)),
             // Park the task again. If it were only paused, operators would no longer be alerted to it.
-            Input::Pause(Some(Pause::Parked(why))) => Step::Park(Stuck::Unkeepable(why)),
+            Input::Pause(Some(Pause::Parked(why))) => Step::Park(Stuck::Unsavable(why)),
             Input::Pause(Some(Pause::Commanded { version: 0, .. })) => {
-                standby(News::Paused { is_cause_known: true })
+                standby(RowNews::Paused { is_cause_known: true })
             }
             Input::Pause(Some(Pause::Commanded { run, version })) => {
-                standby(News::Command { run, want: Want::Pause, version })
+                standby(RowNews::Command { run, command: RunCommand::Pause, version })
             }
             // The cancel needs a version: a node that has the run's tombstone beside this copy ignores one without.
-            Input::Ended(Outcome::Cancelled) => standby(News::Command {
-                run: self.terms.run,
-                want: Want::CancelWithoutUndo,
+            Input::Ended(Outcome::Cancelled) => standby(RowNews::Command {
+                run: self.context.run,
+                command: RunCommand::CancelWithoutUndo,
                 version: 1,
             }),
             Input::Ended(outcome) => Step::End(outcome),
@@ -146,17 +146,20 @@ impl Claimant {
     }
 
     fn claim(&mut self) -> Step {
-        Step::Claim { over: self.over.take(), revives: take(&mut self.terms.is_retry) }
+        Step::Claim { take_from: self.take_from.take(), revives: take(&mut self.context.is_retry) }
     }
 
     fn stand_by(&mut self, now: Time, holder: String, is_reachable: bool) -> Step {
-        debug_assert!(self.over.is_none(), "a refusal without a claim");
+        debug_assert!(self.take_from.is_none(), "a refusal without a claim");
         self.reachable_since = is_reachable.then(|| self.reachable_since.unwrap_or(now));
         // If the holder still ran the task, gossip would have stopped one of the two copies by now. So take the row.
-        if self.reachable_since.is_some_and(|since| now.since(since) > self.terms.settles_in) {
-            self.over = Some(holder.clone());
+        if self
+            .reachable_since
+            .is_some_and(|since| now.since(since) > self.context.conflict_timeout)
+        {
+            self.take_from = Some(holder.clone());
         }
         let is_new = self.holder.replace(holder.clone()).as_ref() != Some(&holder);
-        Step::Standby(is_new.then_some(News::Holder(holder)))
+        Step::Standby(is_new.then_some(RowNews::Holder(holder)))
     }
 }

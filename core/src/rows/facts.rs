@@ -15,10 +15,10 @@ pub struct Clocks {
 
 /// The winning claim of a name in this node's gossip, or the name's tombstone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Gossiped {
+pub struct GossipedRun {
     /// The run's id. A later run of the name has a greater id.
     pub run: Uuid,
-    pub state: Shown,
+    pub state: GossipedState,
     /// The run's mode is `external`, so it has a row.
     pub has_row: bool,
     /// The run has ended, and its retention has expired.
@@ -27,7 +27,7 @@ pub struct Gossiped {
 
 /// A run's state in gossip: the library's `TaskState`, without the distinctions that no decision needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shown {
+pub enum GossipedState {
     /// A node has claimed the run, and is asking its peers whether the name is free.
     Starting,
     Running,
@@ -48,7 +48,7 @@ pub enum Shown {
     Cancelled,
 }
 
-impl Shown {
+impl GossipedState {
     pub(super) const fn is_ended(self) -> bool {
         matches!(self, Self::Superseded | Self::Finished | Self::Failed | Self::Cancelled)
     }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::Heard;
-use super::placement::{Origin, Placed, Placement};
-use crate::claim::{Spec, Want};
+use super::Liveness;
+use super::placement::{Origin, Placement, PlacementResult};
+use crate::claim::{RunCommand, Spec};
 use crate::ids::{Kind, Name, NodeId, SessionId};
 use crate::lease::Epoch;
 use crate::time::Time;
@@ -22,11 +22,11 @@ pub enum Input {
     /// The poll has failed or timed out. It may have reached the store, or may still do so.
     PollFailed,
     /// The answer to [`Output::ExchangeCommands`].
-    Exchanged { fetched: Fetched, has_stored_pause: bool },
+    CommandsExchanged { fetched: Fetched, has_stored_pause: bool },
     /// The answer to [`Output::Survey`].
-    Surveyed(Beat, Cluster),
+    Surveyed(Beat, ClusterSurvey),
     /// The placement that [`Output::Place`] began for this name has ended.
-    Placed(Name, Placed),
+    Placed(Name, PlacementResult),
     /// The store has answered the releases of an [`Output::ReleaseUnused`] or an [`Output::ReleaseAndReport`].
     Released,
     /// The store has sent a notification.
@@ -45,7 +45,7 @@ pub enum Output {
     /// Collect the present state of this node and its peers, and reply with [`Input::Surveyed`].
     Survey(Beat),
     /// Wait for [`delay_for_others`](super::delay_for_others), so that less busy workers poll first.
-    GiveWay,
+    DelayForOthers,
     /// Keep a poll's grant until the run's task takes it. `sent` is the poll's time on the boot clock.
     KeepGrant { name: Name, run: Uuid, kind: Kind, epoch: Epoch, sent: Time },
     /// Release the grant that is kept for this run, if there is one.
@@ -64,7 +64,7 @@ pub enum Output {
     DropCancelled(Vec<(Name, Uuid)>),
     /// Pass the commands to the cluster. Write a pause to the row of each run in `unpaused` that
     /// gossip shows as paused; the row answers with a later resume if it has one. Reply with
-    /// [`Input::Exchanged`].
+    /// [`Input::CommandsExchanged`].
     ExchangeCommands { commands: Vec<Command>, unpaused: Vec<(Name, Uuid)>, fetched: Fetched },
     /// Log that the next poll evicts this session.
     Evicting(String),
@@ -171,7 +171,7 @@ pub struct Answer {
     /// The poll has reached its limit of woken sleepers, so more may be due.
     pub has_more_sleepers: bool,
     /// The time until another poll may find work.
-    pub next: Option<Duration>,
+    pub next_work_in: Option<Duration>,
     /// The grants of earlier polls, whose answers may have been lost.
     pub earlier_grants: Vec<(Name, Uuid, Epoch)>,
     /// The runs that have received a signal.
@@ -202,7 +202,7 @@ pub struct Assignment {
 pub struct Command {
     pub name: Name,
     pub run: Uuid,
-    pub want: Want,
+    pub command: RunCommand,
     /// Of two commands, the higher version wins.
     pub version: u64,
 }
@@ -226,9 +226,9 @@ pub struct Beat {
 
 /// The state of this node and its peers, just after a regular beat.
 #[derive(Clone, Debug, Default)]
-pub struct Cluster {
+pub struct ClusterSurvey {
     /// Each session that gossip knows, including this one.
-    pub sessions: BTreeMap<String, Heard>,
+    pub sessions: BTreeMap<String, Liveness>,
     /// The peers whose broken links have come back since the last survey.
     pub relinked: BTreeSet<SessionId>,
     /// A live node whose release cannot use a ledger.

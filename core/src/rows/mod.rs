@@ -32,19 +32,19 @@ mod tests;
 
 use std::time::Duration;
 
-pub use self::absence::Heard;
-pub use self::facts::{Clocks, Gossiped, Row, Shown};
+pub use self::absence::Liveness;
+pub use self::facts::{Clocks, GossipedRun, GossipedState, Row};
 pub use self::io::{
-    Answer, Assignment, Beat, Capacity, Cluster, Command, Fetched, Input, KindCapacity, Output,
-    Poll, Share, Wait,
+    Answer, Assignment, Beat, Capacity, ClusterSurvey, Command, Fetched, Input, KindCapacity,
+    Output, Poll, Share, Wait,
 };
 pub use self::reconciler::{Reconciler, Settings};
 pub use self::sharing::delay_for_others;
 
 /// The time between two regular beats, and the longest that work waits without a notification.
-pub const BEAT: Duration = Duration::from_secs(1);
+pub const BEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between two beats of a node that has tasks and peers.
-pub const QUICK_BEAT: Duration = Duration::from_millis(150);
+pub const QUICK_BEAT_INTERVAL: Duration = Duration::from_millis(150);
 /// A task must take a poll's grant within this time from the poll. After a longer stall, the store
 /// may have given the run to another node.
 pub const POLL_GRANT_TIMEOUT: Duration = Duration::from_secs(1);

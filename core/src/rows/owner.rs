@@ -2,7 +2,7 @@
 
 use uuid::Uuid;
 
-use super::{Gossiped, Row, Shown};
+use super::{GossipedRun, GossipedState, Row};
 
 /// The owner of a run, according to gossip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub enum Owner {
 
 /// Which run the name's row belongs to, relative to the observed run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RowOf {
+pub enum RowMatch {
     /// The row belongs to an earlier run, so the observed run has not begun.
     EarlierRun,
     /// Another run has taken the name.
@@ -39,12 +39,12 @@ pub enum RowOf {
 /// Remembers where a subscriber has seen its run. In all methods, a `run` of `None` accepts any run of the name.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Observer {
-    seen: Seen,
+    seen: SeenIn,
 }
 
 /// Where the run was seen before its end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Seen {
+enum SeenIn {
     #[default]
     Nowhere,
     InRow,
@@ -60,8 +60,8 @@ impl Owner {
 
 impl Observer {
     /// Returns the run's owner, given what gossip shows under its name.
-    pub fn by_gossip(&mut self, run: Option<Uuid>, gossiped: Gossiped) -> Owner {
-        let was_in_gossip = self.seen == Seen::InGossip;
+    pub fn by_gossip(&mut self, run: Option<Uuid>, gossiped: GossipedRun) -> Owner {
+        let was_in_gossip = self.seen == SeenIn::InGossip;
         let owner = match (run, gossiped.state) {
             // The observed run has not reached this node's gossip yet.
             (Some(run), _) if run > gossiped.run && !was_in_gossip => Owner::Unknown,
@@ -69,43 +69,45 @@ impl Observer {
             (None, _) if gossiped.expired => Owner::Unknown,
             (None, state) if state.may_lose_its_name() => Owner::Contested,
             // One node's claim has lost, but the run itself has not ended, and may sleep in the store.
-            (_, Shown::Superseded) => Owner::Unknown,
-            (_, Shown::Finished | Shown::Failed | Shown::Cancelled) => {
+            (_, GossipedState::Superseded) => Owner::Unknown,
+            (_, GossipedState::Finished | GossipedState::Failed | GossipedState::Cancelled) => {
                 Owner::LastNode { may_be_outdated: !was_in_gossip }
             }
-            (_, Shown::Running) => Owner::RunningOnNode,
-            (_, Shown::Halted) => Owner::HaltedOnNode,
-            (_, Shown::Asleep) => Owner::Store,
-            (_, Shown::Starting | Shown::InTransit | Shown::Released) => Owner::NextNode,
+            (_, GossipedState::Running) => Owner::RunningOnNode,
+            (_, GossipedState::Halted) => Owner::HaltedOnNode,
+            (_, GossipedState::Asleep) => Owner::Store,
+            (_, GossipedState::Starting | GossipedState::InTransit | GossipedState::Released) => {
+                Owner::NextNode
+            }
         };
         if owner.has_open_run() {
-            self.seen = Seen::InGossip;
+            self.seen = SeenIn::InGossip;
         }
         owner
     }
 
     /// Returns which run the name's row belongs to.
-    pub fn by_row(&self, run: Option<Uuid>, row: &Row) -> RowOf {
+    pub fn by_row(&self, run: Option<Uuid>, row: &Row) -> RowMatch {
         match run {
-            Some(run) if row.run < run && !self.was_open() => RowOf::EarlierRun,
-            Some(run) if row.run != run => RowOf::OtherRun,
-            _ => RowOf::ThisRun,
+            Some(run) if row.run < run && !self.was_open() => RowMatch::EarlierRun,
+            Some(run) if row.run != run => RowMatch::OtherRun,
+            _ => RowMatch::ThisRun,
         }
     }
 
     /// Notes that the row has shown the run before its end.
     pub fn saw_open_row(&mut self) {
-        self.seen = self.seen.max(Seen::InRow);
+        self.seen = self.seen.max(SeenIn::InRow);
     }
 
     /// Whether gossip or the row has shown the run before its end.
     pub fn was_open(&self) -> bool {
-        self.seen != Seen::Nowhere
+        self.seen != SeenIn::Nowhere
     }
 }
 
 /// Whether the store or the queue has a retry or the next run, while gossip still shows an end.
-pub fn row_overrules_end(run: Option<Uuid>, end: Gossiped, row: &Row) -> bool {
+pub fn row_overrules_end(run: Option<Uuid>, end: GossipedRun, row: &Row) -> bool {
     // The queue learns of an end later than gossip.
     let is_later = end.has_row || row.run != end.run;
     !row.is_ended && run.is_none_or(|run| run == row.run) && is_later

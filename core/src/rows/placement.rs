@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::{BEAT, Clocks, Gossiped, POLL_GRANT_TIMEOUT, Shown};
+use super::{BEAT_INTERVAL, Clocks, GossipedRun, GossipedState, POLL_GRANT_TIMEOUT};
 use crate::backoff::Backoff;
 use crate::time::Time;
 
@@ -14,10 +14,10 @@ pub const OFFER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Durat
 /// A task that runs has its row's grant. So if the store assigns that task, the task is moving, or
 /// this node has not yet learnt that it sleeps or has failed. The node waits this long for gossip
 /// to show that.
-const NEWS: Duration = Duration::from_secs(2);
+const GOSSIP_UPDATE_TIMEOUT: Duration = Duration::from_secs(2);
 /// After a stall this long, the store may have evicted this session, given its runs to other nodes,
 /// and forgotten what it watches.
-pub const STALL: Duration = Duration::from_secs(5);
+pub const MAX_POLL_GAP: Duration = Duration::from_secs(5);
 
 /// The reason why the store has assigned a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -32,7 +32,7 @@ pub enum Origin {
 
 /// The result of a placement. Unless the run is taken, the next poll returns it to the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Placed {
+pub enum PlacementResult {
     /// A node of the cluster has taken the run.
     Taken,
     /// The run has lost its slot to another task. If this node kept the run, other nodes would give
@@ -46,7 +46,7 @@ pub enum Placed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// End the placement.
-    End(Placed),
+    End(PlacementResult),
     /// Offer the run to the cluster. If no node takes it, back off and ask for the next step.
     Offer,
     /// Cancel the earlier run that gossip shows, and then offer this one. The store has ended the earlier run, but a
@@ -57,7 +57,7 @@ pub enum Step {
     StoreEnd { unless_undoing: bool },
     /// Ask for the next step when gossip changes. If nothing changes by `until`, drop the claim if `drops_claim` is
     /// set. Then end with `result`, or offer the run if that is `None`.
-    AwaitNews { until: Time, drops_claim: bool, result: Option<Placed> },
+    AwaitGossip { until: Time, drops_claim: bool, result: Option<PlacementResult> },
 }
 
 /// Decides the steps for one assigned run, until a node of the cluster has taken it.
@@ -86,7 +86,7 @@ impl Placement {
         }
     }
 
-    pub(super) const fn short(self, is_short: bool) -> Self {
+    pub(super) const fn with_short(self, is_short: bool) -> Self {
         Self { is_short, ..self }
     }
 
@@ -102,56 +102,69 @@ impl Placement {
 
     /// Whether the run may start on this node under its poll's grant. Otherwise the node releases
     /// that grant before the first [`step`](Self::step).
-    pub fn may_use_grant(&self, now: Clocks, gossiped: Option<Gossiped>) -> bool {
+    pub fn may_use_grant(&self, now: Clocks, gossiped: Option<GossipedRun>) -> bool {
         now.boot.since(self.last_step) < POLL_GRANT_TIMEOUT
             && gossiped.is_none_or(|it| it.run < self.run && it.state.is_ended())
     }
 
     /// Compares the assignment with what gossip shows under the run's name.
-    pub fn step(&mut self, now: Clocks, gossiped: Option<Gossiped>) -> Step {
-        let until = *self.first_step.get_or_insert(now.timer) + NEWS;
-        if now.boot.since(replace(&mut self.last_step, now.boot)) > STALL {
-            return Step::End(Placed::Doubtful);
+    pub fn step(&mut self, now: Clocks, gossiped: Option<GossipedRun>) -> Step {
+        let until = *self.first_step.get_or_insert(now.timer) + GOSSIP_UPDATE_TIMEOUT;
+        if now.boot.since(replace(&mut self.last_step, now.boot)) > MAX_POLL_GAP {
+            return Step::End(PlacementResult::Doubtful);
         }
         match gossiped {
             Some(it) if it.run == self.run => self.step_for_same_run(it, until),
             Some(it) if it.run < self.run && it.state.is_on_node() => {
-                Step::AwaitNews { until, drops_claim: true, result: None }
+                Step::AwaitGossip { until, drops_claim: true, result: None }
             }
-            Some(it) if it.run < self.run && it.state == Shown::Halted => Step::CancelEarlier,
+            Some(it) if it.run < self.run && it.state == GossipedState::Halted => {
+                Step::CancelEarlier
+            }
             // Offering an outdated run for ever would keep the name's later runs waiting.
-            Some(it) if it.run > self.run && now.timer >= until => Step::End(Placed::Doubtful),
+            Some(it) if it.run > self.run && now.timer >= until => {
+                Step::End(PlacementResult::Doubtful)
+            }
             _ => Step::Offer,
         }
     }
 
-    fn step_for_same_run(&self, Gossiped { state, has_row, .. }: Gossiped, until: Time) -> Step {
+    fn step_for_same_run(
+        &self,
+        GossipedRun { state, has_row, .. }: GossipedRun,
+        until: Time,
+    ) -> Step {
         let is_retried = self.origin == Origin::Retried;
         let drops_claim = self.origin == Origin::Woken && state.is_on_node();
-        let doubt = Step::AwaitNews { until, drops_claim, result: Some(Placed::Doubtful) };
+        let doubt =
+            Step::AwaitGossip { until, drops_claim, result: Some(PlacementResult::Doubtful) };
         match state {
-            Shown::Running if self.has_ledger => doubt,
+            GossipedState::Running if self.has_ledger => doubt,
             // The attempt before the retry may have failed before gossip reported its start.
-            Shown::Starting | Shown::Released if self.origin != Origin::Queued => doubt,
-            Shown::Starting
-            | Shown::Running
-            | Shown::InTransit
-            | Shown::Released
-            | Shown::Halted => Step::End(Placed::Taken),
-            Shown::Asleep | Shown::Superseded => Step::Offer,
+            GossipedState::Starting | GossipedState::Released if self.origin != Origin::Queued => {
+                doubt
+            }
+            GossipedState::Starting
+            | GossipedState::Running
+            | GossipedState::InTransit
+            | GossipedState::Released
+            | GossipedState::Halted => Step::End(PlacementResult::Taken),
+            GossipedState::Asleep | GossipedState::Superseded => Step::Offer,
             // The failure in gossip may predate a retry that this node has missed. If instead a failover
             // has lost it, the run fails again, because only its task loop writes the state for a retry.
-            Shown::Failed if is_retried || (has_row && self.has_ledger) => Step::Offer,
-            Shown::Failed | Shown::Finished => Step::StoreEnd { unless_undoing: false },
+            GossipedState::Failed if is_retried || (has_row && self.has_ledger) => Step::Offer,
+            GossipedState::Failed | GossipedState::Finished => {
+                Step::StoreEnd { unless_undoing: false }
+            }
             // A node may have ended the run without knowing of its undos.
-            Shown::Cancelled => Step::StoreEnd { unless_undoing: is_retried },
+            GossipedState::Cancelled => Step::StoreEnd { unless_undoing: is_retried },
         }
     }
 
-    /// Whether a refused offer ends the placement with [`Placed::NoSlot`] if this node is full. A
+    /// Whether a refused offer ends the placement with [`PlacementResult::NoSlot`] if this node is full. A
     /// node with a free slot keeps the run, because its next poll would only fetch the run again.
     pub fn is_overdue(&self, now: Clocks) -> bool {
-        self.first_step.is_some_and(|began| now.timer.since(began) >= BEAT)
+        self.first_step.is_some_and(|began| now.timer.since(began) >= BEAT_INTERVAL)
     }
 
     /// Returns the pause after a refused offer.

@@ -7,20 +7,20 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::beats::Beats;
-use super::placement::{Placed, Placement};
-use super::sharing::{ROUND, Sharing};
-use super::short_runs::{Pace, ShortRuns};
+use super::placement::{Placement, PlacementResult};
+use super::sharing::{ROUND_INTERVAL, Sharing};
+use super::short_runs::{FetchLimit, ShortRuns};
 use super::{
-    Answer, Assignment, BEAT, Beat, Capacity, Clocks, Fetched, Input, KindCapacity, Output, Poll,
-    QUICK_BEAT, Share, Wait,
+    Answer, Assignment, BEAT_INTERVAL, Beat, Capacity, Clocks, Fetched, Input, KindCapacity,
+    Output, Poll, QUICK_BEAT_INTERVAL, Share, Wait,
 };
 use crate::ids::{Kind, Name};
 use crate::time::Time;
 
 /// The most runs that one poll fetches. Runs that are still being placed count against their kind's share of this.
-const AT_ONCE: usize = 256;
+const MAX_FETCHED: usize = 256;
 /// A node without capacity polls only for commands, and at most this often.
-const WHILE_FULL: Duration = Duration::from_millis(200);
+const COMMAND_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The facts that stay the same for a whole session.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -52,15 +52,15 @@ pub struct Reconciler {
     /// When to ask for runs again, if [`ShortRuns`] has postponed that.
     postponed_until: Option<Time>,
     /// The runs that are assigned to this session, and that the cluster does not have yet.
-    placing: BTreeMap<Name, Placing>,
+    placing: BTreeMap<Name, OpenPlacement>,
     /// The sessions to evict. Each poll repeats them until a poll is answered.
     evict: Vec<String>,
     /// Each poll sets [`Poll::again`] until a poll is answered.
-    again: bool,
+    refetch: bool,
     /// The store may have runs that this node has not asked for.
-    has_more: bool,
+    may_have_runs: bool,
     /// The store may have commands or sleepers, which need no free slot.
-    has_commands: bool,
+    may_have_commands: bool,
     is_full: bool,
     last_poll_failed: bool,
     next_beat: Time,
@@ -72,7 +72,7 @@ pub struct Reconciler {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Placing {
+struct OpenPlacement {
     kind: Kind,
     run: Uuid,
     since: Time,
@@ -83,7 +83,12 @@ struct Placing {
 impl Reconciler {
     /// Creates a reconciler whose first beat is due at once.
     pub fn new(settings: Settings) -> Self {
-        Self { evict: settings.predecessors.clone(), settings, has_more: true, ..Self::default() }
+        Self {
+            evict: settings.predecessors.clone(),
+            settings,
+            may_have_runs: true,
+            ..Self::default()
+        }
     }
 
     /// Applies one input, and returns what the node is to do.
@@ -93,28 +98,31 @@ impl Reconciler {
             Input::Capacity(capacity) => out.extend(self.due_poll(now, capacity).map(Output::Poll)),
             Input::Answered(poll, answer) => self.on_answer(now.timer, &poll, answer, &mut out),
             Input::PollFailed => {
-                (self.again, self.last_poll_failed, self.next_work) = (true, true, None);
+                (self.refetch, self.last_poll_failed, self.next_work) = (true, true, None);
                 self.beats.expect_late_poll();
             }
-            Input::Exchanged { fetched, has_stored_pause } => {
-                self.beats.doubts_pauses |= has_stored_pause;
+            Input::CommandsExchanged { fetched, has_stored_pause } => {
+                self.beats.must_review_pauses |= has_stored_pause;
                 self.on_fetched(now.timer, fetched, &mut out);
             }
             Input::Surveyed(beat, cluster) => {
                 let next = self.beats.compare(beat, cluster, &self.settings.predecessors, &mut out);
                 self.evict = next.evict;
-                self.again |= next.again;
+                self.refetch |= next.refetch;
             }
             Input::Placed(name, placed) => {
                 let placing = self.placing.remove(&name);
                 debug_assert!(placing.is_some(), "{name} was not being placed");
-                self.again |= placed != Placed::Taken || placing.is_some_and(|it| it.has_successor);
+                self.refetch |=
+                    placed != PlacementResult::Taken || placing.is_some_and(|it| it.has_successor);
             }
-            Input::Released => (self.again, self.has_more) = (true, true),
+            Input::Released => (self.refetch, self.may_have_runs) = (true, true),
             Input::Notified => {
-                let is_idle =
-                    !self.has_more && self.next_work.is_none_or(|at| at > now.timer + ROUND);
-                out.extend((is_idle && self.sharing.limits_any()).then_some(Output::GiveWay));
+                let is_idle = !self.may_have_runs
+                    && self.next_work.is_none_or(|at| at > now.timer + ROUND_INTERVAL);
+                out.extend(
+                    (is_idle && self.sharing.limits_any()).then_some(Output::DelayForOthers),
+                );
                 self.expect_work();
             }
             Input::TaskStarted => self.beats.has_tasks = true,
@@ -124,30 +132,30 @@ impl Reconciler {
                 }
             }
         }
-        debug_assert!(self.again || !self.last_poll_failed, "a lost answer would stay lost");
-        debug_assert!(self.next_beat <= now.timer + BEAT, "the heartbeat would stall");
+        debug_assert!(self.refetch || !self.last_poll_failed, "a lost answer would stay lost");
+        debug_assert!(self.next_beat <= now.timer + BEAT_INTERVAL, "the heartbeat would stall");
         out
     }
 
     /// Returns what to wait for before the next input.
     pub fn wait(&self, now: Clocks, is_store_up: bool) -> Wait {
         let commands =
-            Some(self.next_command_poll).filter(|at| self.has_commands && *at > now.timer);
+            Some(self.next_command_poll).filter(|at| self.may_have_commands && *at > now.timer);
         let times = [self.quick_beat(is_store_up), commands, self.next_work, self.postponed_until];
         Wait {
             until: times.into_iter().flatten().fold(self.next_beat, Time::min),
             for_task: !self.beats.has_tasks,
-            for_slot: self.has_more,
-            for_node_state: self.has_more && self.is_full,
+            for_slot: self.may_have_runs,
+            for_node_state: self.may_have_runs && self.is_full,
         }
     }
 
     const fn expect_work(&mut self) {
-        (self.has_more, self.has_commands) = (true, self.settings.has_ledger);
+        (self.may_have_runs, self.may_have_commands) = (true, self.settings.has_ledger);
     }
 
     fn quick_beat(&self, is_store_up: bool) -> Option<Time> {
-        (is_store_up && self.beats.must_be_quick()).then_some(self.next_quick_beat)
+        (is_store_up && self.beats.needs_quick_beats()).then_some(self.next_quick_beat)
     }
 
     fn due_poll(&mut self, clocks: Clocks, mut capacity: Capacity) -> Option<Poll> {
@@ -161,23 +169,23 @@ impl Reconciler {
         kinds.retain(|it| {
             it.slots > 0 || (takes_sleepers && it.waiting_for_slot < self.settings.max_woken)
         });
-        let room = slots.min(kinds.iter().map(|it| it.slots).sum());
+        let max_runs = slots.min(kinds.iter().map(|it| it.slots).sum());
         let mut claims: Vec<_> = kinds.iter().map(|it| self.max_claims(it).min(it.slots)).collect();
         // Do not limit a refetch: it unassigns the node's paused and parked runs, and has to get them all back.
-        self.sharing.limit(now, kinds.iter_mut().filter(|it| it.is_shared && !self.again));
-        self.is_full = room == 0;
+        self.sharing.limit(now, kinds.iter_mut().filter(|it| it.is_shared && !self.refetch));
+        self.is_full = max_runs == 0;
 
         let is_regular = now >= self.next_beat;
         let beat = is_regular || self.quick_beat(is_store_up).is_some_and(|at| now >= at);
-        let room = self.paced(now, room, beat);
-        let is_due =
-            (room > 0 && self.has_more) || (self.has_commands && now >= self.next_command_poll);
+        let max_runs = self.limit_for_short_runs(now, max_runs, beat);
+        let is_due = (max_runs > 0 && self.may_have_runs)
+            || (self.may_have_commands && now >= self.next_command_poll);
         if !(beat || (is_due && is_store_up)) {
             return None;
         }
-        (self.has_commands, self.next_command_poll) = (false, now + WHILE_FULL);
+        (self.may_have_commands, self.next_command_poll) = (false, now + COMMAND_POLL_INTERVAL);
         if is_regular {
-            self.next_beat = now + BEAT;
+            self.next_beat = now + BEAT_INTERVAL;
         }
         // A claim waits for the store's disk and standby, which must not delay a heartbeat.
         if beat || !self.evict.is_empty() {
@@ -186,8 +194,8 @@ impl Reconciler {
         Some(Poll {
             beat,
             evict: self.evict.clone(),
-            again: self.again,
-            room,
+            again: self.refetch,
+            room: max_runs,
             omits_kinds: kinds.len() < unpaused,
             kinds: kinds.into_iter().map(|it| (it.kind, it.slots)).collect(),
             claims,
@@ -209,12 +217,12 @@ impl Reconciler {
     }
 
     /// Lowers the number of runs for a poll that expects short runs. A poll that evicts or refetches is not limited.
-    fn paced(&mut self, now: Time, room: usize, is_beat: bool) -> usize {
+    fn limit_for_short_runs(&mut self, now: Time, max_runs: usize, is_beat: bool) -> usize {
         self.postponed_until = None;
-        match self.short_runs.pace(now, is_beat) {
-            _ if room == 0 || self.again || !self.evict.is_empty() => room,
-            Pace::AtMost(most) => room.min(most),
-            Pace::Wait(until) => {
+        match self.short_runs.fetch_limit(now, is_beat) {
+            _ if max_runs == 0 || self.refetch || !self.evict.is_empty() => max_runs,
+            FetchLimit::AtMost(most) => max_runs.min(most),
+            FetchLimit::Wait(until) => {
                 self.postponed_until = Some(until);
                 0
             }
@@ -223,12 +231,12 @@ impl Reconciler {
 
     fn subtract_placing(&self, now: Time, capacity: &mut Capacity) {
         // A run that is still unplaced after a beat blocks only its own kind, because no node may be able to take it.
-        let recent = self.placing.values().filter(|it| now.since(it.since) < BEAT).count();
-        capacity.slots = capacity.slots.saturating_sub(recent).min(AT_ONCE);
+        let recent = self.placing.values().filter(|it| now.since(it.since) < BEAT_INTERVAL).count();
+        capacity.slots = capacity.slots.saturating_sub(recent).min(MAX_FETCHED);
         for KindCapacity { kind, slots, waiting_for_slot, .. } in &mut capacity.kinds {
             let placing = self.placing.values().filter(|it| it.kind == *kind).count();
             *waiting_for_slot += placing;
-            *slots = (*slots).min(AT_ONCE).saturating_sub(placing).min(capacity.slots);
+            *slots = (*slots).min(MAX_FETCHED).saturating_sub(placing).min(capacity.slots);
         }
     }
 
@@ -258,26 +266,26 @@ impl Reconciler {
     }
 
     fn plan_next_poll(&mut self, now: Time, poll: &Poll, answer: &Answer) {
-        (self.again, self.evict) = (false, Vec::new());
+        (self.refetch, self.evict) = (false, Vec::new());
         if poll.beat {
-            self.next_quick_beat = answer.received + QUICK_BEAT;
+            self.next_quick_beat = answer.received + QUICK_BEAT_INTERVAL;
         }
         answer.runs.iter().for_each(|run| self.sharing.record(now, &run.kind));
-        self.has_commands = answer.has_more_sleepers;
-        self.has_more = poll.omits_kinds || answer.runs.len() >= poll.room;
+        self.may_have_commands = answer.has_more_sleepers;
+        self.may_have_runs = poll.omits_kinds || answer.runs.len() >= poll.room;
         if poll.room > 0 {
             self.short_runs.was_beat = poll.beat;
             self.short_runs.has_backlog = answer.runs.len() >= poll.room;
         }
-        let mut next = answer.next;
+        let mut next = answer.next_work_in;
         let assigned = |kind: &Kind| answer.runs.iter().filter(|run| run.kind == *kind).count();
         for (kind, _) in poll.kinds.iter().filter(|(kind, asked)| assigned(kind) >= *asked) {
-            match self.sharing.limits(kind) {
-                true => next = Some(next.map_or(ROUND, |it| it.min(ROUND))),
-                false => self.has_more = true,
+            match self.sharing.is_limited(kind) {
+                true => next = Some(next.map_or(ROUND_INTERVAL, |it| it.min(ROUND_INTERVAL))),
+                false => self.may_have_runs = true,
             }
         }
-        self.next_work = next.map(|next| now + next.min(BEAT));
+        self.next_work = next.map(|next| now + next.min(BEAT_INTERVAL));
     }
 
     fn on_fetched(&mut self, now: Time, fetched: Fetched, out: &mut Vec<Output>) {
@@ -312,9 +320,10 @@ impl Reconciler {
                 out.push(Output::ReleaseAndReport(name, run));
             }
             (None, Ok(spec)) => {
-                self.placing.insert(name, Placing { kind, run, since: now, has_successor: false });
+                self.placing
+                    .insert(name, OpenPlacement { kind, run, since: now, has_successor: false });
                 let placement = Placement::new(run, origin, polled, self.settings.has_ledger);
-                out.push(Output::Place(spec, placement.short(is_short)));
+                out.push(Output::Place(spec, placement.with_short(is_short)));
             }
             (None, Err(why)) => {
                 out.extend([Output::Release(name.clone(), run), Output::Fail(name, run, why)]);

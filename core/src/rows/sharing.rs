@@ -10,12 +10,12 @@ use super::KindCapacity;
 use crate::ids::Kind;
 use crate::time::Time;
 
-pub(super) const ROUND: Duration = Duration::from_millis(50);
-/// A round takes one run, plus one for every this many runs that the node has taken within [`RECENT`].
-const RECENT_PER_RUN: usize = 5;
-const RECENT: Duration = Duration::from_secs(1);
+pub(super) const ROUND_INTERVAL: Duration = Duration::from_millis(50);
+/// A round takes one run, plus one for every this many runs that the node has taken within [`RECENT_WINDOW`].
+const INTAKE_DIVISOR: usize = 5;
+const RECENT_WINDOW: Duration = Duration::from_secs(1);
 /// Each short run that has ended allows this many more runs in a round, because short runs do not affect the balance.
-const PER_SHORT_END: usize = 4;
+const RUNS_PER_SHORT_END: usize = 4;
 /// A node answers a notification this much later for each busy task, up to a round.
 const DELAY_PER_TASK: Duration = Duration::from_millis(1);
 
@@ -40,8 +40,9 @@ impl Sharing {
                 let rounds = self.rounds.get(kind).into_iter().flatten();
                 rounds.filter(|(began, _)| now.since(*began) < age).map(|(_, runs)| runs).sum()
             };
-            let left = (within(RECENT) / RECENT_PER_RUN).saturating_sub(within(ROUND));
-            let most = 1 + left + *short_ends * PER_SHORT_END;
+            let left =
+                (within(RECENT_WINDOW) / INTAKE_DIVISOR).saturating_sub(within(ROUND_INTERVAL));
+            let most = 1 + left + *short_ends * RUNS_PER_SHORT_END;
             if most < *slots {
                 *slots = most;
                 self.limited.insert(kind.clone());
@@ -52,16 +53,18 @@ impl Sharing {
     /// Counts a run that the node has taken.
     pub(super) fn record(&mut self, now: Time, kind: &Kind) {
         let rounds = self.rounds.entry(kind.clone()).or_default();
-        if let Some((_, runs)) = rounds.back_mut().filter(|(began, _)| now.since(*began) < ROUND) {
+        if let Some((_, runs)) =
+            rounds.back_mut().filter(|(began, _)| now.since(*began) < ROUND_INTERVAL)
+        {
             *runs += 1;
         } else {
-            rounds.retain(|(began, _)| now.since(*began) < RECENT);
+            rounds.retain(|(began, _)| now.since(*began) < RECENT_WINDOW);
             rounds.push_back((now, 1));
         }
     }
 
     /// Whether further runs of the kind have to wait for the next round.
-    pub(super) fn limits(&self, kind: &Kind) -> bool {
+    pub(super) fn is_limited(&self, kind: &Kind) -> bool {
         self.limited.contains(kind)
     }
 
@@ -72,5 +75,5 @@ impl Sharing {
 
 /// How long a node waits after a notification, so that workers with fewer busy slots poll first.
 pub fn delay_for_others(busy_slots: u32) -> Duration {
-    DELAY_PER_TASK.saturating_mul(busy_slots).min(ROUND)
+    DELAY_PER_TASK.saturating_mul(busy_slots).min(ROUND_INTERVAL)
 }

@@ -13,13 +13,13 @@ use crate::time::Time;
 /// The most credits of a kind while the queue is empty. The limit is low, so that a burst of long runs is still spread.
 const IDLE_CREDITS: usize = 8;
 /// The most credits of a kind during a backlog: one batch runs while a poll fetches the next.
-const MAX_CREDITS: usize = 2 * BATCH;
+const MAX_CREDITS: usize = 2 * MAX_BATCH;
 /// The most short runs in one poll. Small batches let nodes take turns, and let runs end before they enter gossip.
-const BATCH: usize = 32;
+const MAX_BATCH: usize = 32;
 /// A node that has used its credits on a backlog waits this long for new ones.
-const PATIENCE: Duration = Duration::from_millis(100);
+const CREDIT_TIMEOUT: Duration = Duration::from_millis(100);
 /// A node expects further short runs for this long after it has fetched some, or one has ended.
-const BUSY: Duration = Duration::from_millis(250);
+const BUSY_WINDOW: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct ShortRuns {
@@ -29,7 +29,7 @@ pub(super) struct ShortRuns {
     /// The last poll that asked for runs was a beat. A beat claims nothing, so its runs say nothing about short runs.
     pub(super) was_beat: bool,
     /// The last fetched batch, if it was mostly short runs.
-    last: Option<Batch>,
+    last_batch: Option<Batch>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -46,7 +46,7 @@ struct Batch {
 }
 
 /// How many runs the next poll should fetch.
-pub(super) enum Pace {
+pub(super) enum FetchLimit {
     AtMost(usize),
     /// Fetch no runs. Decide again at this time, or when a run has ended.
     Wait(Time),
@@ -61,7 +61,8 @@ impl ShortRuns {
     pub(super) fn earn(&mut self, now: Time, kind: &Kind, ends: usize) {
         let (each, most) = if self.has_backlog { (2, MAX_CREDITS) } else { (1, IDLE_CREDITS) };
         // After a lull the next runs may be long, so keep only one credit. One long run does not upset the balance.
-        if let Some(old) = self.credits.get_mut(kind).filter(|it| now >= it.earned_at + BUSY) {
+        if let Some(old) = self.credits.get_mut(kind).filter(|it| now >= it.earned_at + BUSY_WINDOW)
+        {
             old.count = old.count.min(1);
         }
         if ends > 0 {
@@ -69,7 +70,7 @@ impl ShortRuns {
             self.credits.insert(kind.clone(), Credits { count, earned_at: now });
             if !self.has_backlog {
                 // Expect more short runs even without a fetched batch: other nodes may have placed these here.
-                self.last.get_or_insert_with(|| Batch {
+                self.last_batch.get_or_insert_with(|| Batch {
                     at: Time::ZERO,
                     used: [(kind.clone(), 0)].into(),
                 });
@@ -92,24 +93,26 @@ impl ShortRuns {
         if !runs.is_empty() && !self.was_beat {
             let is_short =
                 runs.iter().filter(|run| used.contains_key(&run.kind)).count() * 2 > runs.len();
-            self.last = is_short.then_some(Batch { at: now, used });
+            self.last_batch = is_short.then_some(Batch { at: now, used });
         }
         are_short
     }
 
     /// Limits a poll to the runs that it can claim, because placing the others costs several times as much. The limit
     /// is for all kinds together, because a limit for one kind would give its slots to runs of a lower priority.
-    pub(super) fn pace(&self, now: Time, is_beat: bool) -> Pace {
-        let Some(Batch { at, used }) = &self.last else { return Pace::AtMost(usize::MAX) };
+    pub(super) fn fetch_limit(&self, now: Time, is_beat: bool) -> FetchLimit {
+        let Some(Batch { at, used }) = &self.last_batch else {
+            return FetchLimit::AtMost(usize::MAX);
+        };
         let credits: usize = used.keys().map(|kind| self.credits(kind)).sum();
         let expects_credits = self.has_backlog && used.values().sum::<usize>() >= IDLE_CREDITS;
-        if credits < IDLE_CREDITS && expects_credits && now < *at + PATIENCE {
-            Pace::Wait(*at + PATIENCE)
-        } else if is_beat && now < *at + BUSY {
+        if credits < IDLE_CREDITS && expects_credits && now < *at + CREDIT_TIMEOUT {
+            FetchLimit::Wait(*at + CREDIT_TIMEOUT)
+        } else if is_beat && now < *at + BUSY_WINDOW {
             // A beat claims nothing, so leave the runs to the poll that follows it.
-            Pace::Wait(now)
+            FetchLimit::Wait(now)
         } else {
-            Pace::AtMost(credits.clamp(IDLE_CREDITS, BATCH))
+            FetchLimit::AtMost(credits.clamp(IDLE_CREDITS, MAX_BATCH))
         }
     }
 }

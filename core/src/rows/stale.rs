@@ -14,9 +14,9 @@ use crate::claim::Phase;
 
 /// Between two reads of a row, a run that has just started gets its row, and the report of one that
 /// has just ended arrives. A failed read is repeated after the same time.
-pub const BETWEEN_READS: Duration = Duration::from_secs(2);
+pub const ROW_READ_INTERVAL: Duration = Duration::from_secs(2);
 /// The most reads of a row in one review. A row can stay inconclusive while its task moves to another node.
-const READS: u8 = 5;
+const MAX_READS: u8 = 5;
 
 /// The comparison of one peer's claim with its row.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -33,9 +33,9 @@ pub struct ClaimReview {
 pub enum Verdict {
     /// Keep the claim, and let gossip update it.
     Keep,
-    /// The claim is stale: report [`Event::Overruled`](crate::io::Event::Overruled) to the machine.
+    /// The claim is stale: report [`Event::ClaimOverruled`](crate::io::Event::ClaimOverruled) to the machine.
     Drop,
-    /// Read the row again after [`BETWEEN_READS`].
+    /// Read the row again after [`ROW_READ_INTERVAL`].
     ReadAgain(ClaimReview),
 }
 
@@ -57,7 +57,7 @@ impl ClaimReview {
         };
         match self.reads + 1 {
             _ if seems_stale && self.seemed_stale => Verdict::Drop,
-            READS => Verdict::Keep,
+            MAX_READS => Verdict::Keep,
             reads => Verdict::ReadAgain(Self { reads, seemed_stale: seems_stale, ..self }),
         }
     }

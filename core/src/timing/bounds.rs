@@ -72,8 +72,8 @@ impl Timing {
     #[must_use]
     pub fn overlap_after_heal(&self, pace: &Pace) -> Duration {
         let proof = if pace.relayed { self.convergence() } else { Duration::ZERO };
-        let heard = self.gossip_interval.saturating_mul(2).saturating_add(proof);
-        heard.saturating_add(pace.delay.saturating_mul(8)).saturating_add(self.stop_within(pace))
+        let detected = self.gossip_interval.saturating_mul(2).saturating_add(proof);
+        detected.saturating_add(pace.delay.saturating_mul(8)).saturating_add(self.stop_within(pace))
     }
 
     /// Returns how long two copies of a task can run at once (W) because of a partition of length
@@ -121,7 +121,7 @@ impl Timing {
 
     /// The earliest time after its last sign of life at which a silent owner can lose a task.
     fn first_takeover(&self) -> Duration {
-        self.silence_floor.saturating_sub(self.unheard_after())
+        self.silence_floor.saturating_sub(self.unreachable_after())
     }
 
     /// Returns how long a task runs nowhere (U) after its owner fails silently, for example when
@@ -145,7 +145,7 @@ impl Timing {
     /// three times `silence_floor` (Rule 7 in `docs/internals/protocol.md`).
     #[must_use]
     pub fn gap_of_many(&self, pace: &Pace) -> Duration {
-        self.gap_of_silence(pace).saturating_add(self.brake())
+        self.gap_of_silence(pace).saturating_add(self.brake_duration())
     }
 }
 
@@ -157,7 +157,7 @@ mod tests {
     const S: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_minutes_cut_runs_a_task_twice_for_a_little_less_than_a_minute() {
+    fn a_partition_of_a_minute_runs_a_task_twice_for_a_little_less() {
         let (timing, pace) = (Timing::default(), Pace { delay: Duration::ZERO, ..Pace::default() });
         assert_eq!(timing.overlap_after_heal(&pace), S * 2);
         assert_eq!(timing.overlap_after_heal(&Pace { relayed: true, ..pace }), S * 4);
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_not_heard_runs_on_for_a_few_seconds_at_most() {
+    fn an_isolated_node_overlaps_for_a_few_seconds_at_most() {
         let (timing, pace) = (Timing::default(), Pace { step: S * 60, ..Pace::default() });
         assert_eq!(timing.overlap_unheard(&pace), S * (5 + 10 + 1 - 10) + S * 3 / 2);
         assert_eq!(timing.overlap_unheard(&Pace::default()), Duration::ZERO);

@@ -7,12 +7,12 @@
 //! scheduling lag ε, a replaced holder has therefore stopped F + S + ε ≤ T after its last contact with the voter. Any
 //! two majorities share a voter, so two sessions never run a task at once.
 //!
-//! Start reading at `Voter::vote` for the voter's side, and at `Votes::evidence` for the claimant's.
+//! Start reading at `Voter::vote` for the voter's side, and at `Votes::quorum_echoed_at` for the claimant's.
 
-mod support;
+mod tally;
 #[cfg(test)]
 mod tests;
 mod voter;
 
-pub use support::{Echoes, Votes};
-pub use voter::{Ballot, Denial, Seen, Voter};
+pub use tally::{Echoes, Votes};
+pub use voter::{Ballot, Denial, RivalClaims, Voter};

@@ -45,7 +45,7 @@ grows!(Denial, "Full");
 
 /// What the voter's node knows of other sessions' claims to the name of a ballot.
 #[derive(Clone, Debug, Default)]
-pub struct Seen {
+pub struct RivalClaims {
     /// The highest epoch under which another session has claimed the name.
     pub epoch: Option<Epoch>,
     /// The other sessions that own the task, each with its claim's epoch and failure timeout.
@@ -56,39 +56,45 @@ pub struct Seen {
 #[derive(Clone, Debug)]
 pub struct Voter {
     /// This node's failure timeout.
-    floor: Duration,
+    failure_timeout: Duration,
     /// When this voter started. It does not know the votes of its previous process.
-    born: Time,
+    started_at: Time,
     /// The most names for which votes are remembered.
-    limit: usize,
-    swept: Time,
-    given: BTreeMap<Name, Given>,
+    max_names: usize,
+    last_sweep: Time,
+    granted: BTreeMap<Name, GrantedVote>,
 }
 
 /// The latest vote for a name.
 #[derive(Clone, Debug)]
-pub(super) struct Given {
+pub(super) struct GrantedVote {
     pub(super) to: SessionId,
     pub(super) epoch: Epoch,
     /// How long the holder must be silent before another session can get the vote.
-    pub(super) floor: Duration,
+    pub(super) failure_timeout: Duration,
     pub(super) at: Time,
     /// The holder has released the name. The name is free, but this epoch cannot be granted again.
-    pub(super) stopped: bool,
+    pub(super) is_released: bool,
 }
 
 impl Voter {
     /// Creates a voter that has given no votes.
-    pub const fn new(born: Time, floor: Duration, limit: usize) -> Self {
-        Self { floor, born, limit, swept: born, given: BTreeMap::new() }
+    pub const fn new(started_at: Time, failure_timeout: Duration, max_names: usize) -> Self {
+        Self {
+            failure_timeout,
+            started_at,
+            max_names,
+            last_sweep: started_at,
+            granted: BTreeMap::new(),
+        }
     }
 
     /// When this voter begins to vote. Until then, the votes of its previous process may still count.
-    pub fn begins(&self) -> Time {
-        self.born + self.floor
+    pub fn votes_from(&self) -> Time {
+        self.started_at + self.failure_timeout
     }
 
-    /// Grants a name to a session. `news` returns a session's last sign of life, by any path (Rule 4).
+    /// Grants a name to a session. `last_seen` returns a session's last sign of life, by any path (Rule 4).
     ///
     /// # Errors
     /// See [`Denial`]. A denial leaves the voter unchanged.
@@ -97,106 +103,112 @@ impl Voter {
         now: Time,
         to: &SessionId,
         ballot: &Ballot,
-        seen: &Seen,
-        news: impl Fn(&SessionId) -> Option<Time>,
+        rivals: &RivalClaims,
+        last_seen: impl Fn(&SessionId) -> Option<Time>,
     ) -> Result<(), Denial> {
-        let age = now.since(self.born);
-        if age < self.floor {
-            return Err(Denial::Later(self.floor.saturating_sub(age)));
+        let age = now.since(self.started_at);
+        if age < self.failure_timeout {
+            return Err(Denial::Later(self.failure_timeout.saturating_sub(age)));
         }
         if planted(Bug::TwoVotes) {
             return Ok(());
         }
         let stopped =
             |of: &SessionId, epoch| ballot.stopped.iter().any(|(s, e)| s == of && *e >= epoch);
-        let lives = |of: &SessionId, since: Time, floor: Duration| {
-            let heard = news(of).map_or(since, |news| news.max(since));
-            now.since(heard) < floor.max(self.floor)
+        let is_alive = |of: &SessionId, since: Time, failure_timeout: Duration| {
+            let seen_at = last_seen(of).map_or(since, |last_seen| last_seen.max(since));
+            now.since(seen_at) < failure_timeout.max(self.failure_timeout)
         };
-        if let Some(given) = self.given.get(&ballot.name) {
+        if let Some(vote) = self.granted.get(&ballot.name) {
             // The holder asks again, because an answer was lost or its echoes have lapsed.
-            if given.to == *to && given.epoch == ballot.epoch && !given.stopped {
+            if vote.to == *to && vote.epoch == ballot.epoch && !vote.is_released {
                 return Ok(());
             }
-            if ballot.epoch <= given.epoch {
-                return Err(Denial::Outbid(given.epoch));
+            if ballot.epoch <= vote.epoch {
+                return Err(Denial::Outbid(vote.epoch));
             }
-            if given.to != *to
-                && !given.stopped
-                && !stopped(&given.to, given.epoch)
-                && lives(&given.to, given.at, given.floor)
+            if vote.to != *to
+                && !vote.is_released
+                && !stopped(&vote.to, vote.epoch)
+                && is_alive(&vote.to, vote.at, vote.failure_timeout)
             {
-                return Err(Denial::Held(given.to.clone()));
+                return Err(Denial::Held(vote.to.clone()));
             }
-        } else if self.given.len() >= self.limit {
+        } else if self.granted.len() >= self.max_names {
             return Err(Denial::Full);
         }
-        if let Some(above) = seen.epoch.filter(|epoch| *epoch >= ballot.epoch) {
+        if let Some(above) = rivals.epoch.filter(|epoch| *epoch >= ballot.epoch) {
             return Err(Denial::Outbid(above));
         }
-        let owner = seen.owners.iter().find(|(owner, epoch, floor)| {
-            owner != to && !stopped(owner, *epoch) && lives(owner, Time::ZERO, *floor)
+        let owner = rivals.owners.iter().find(|(owner, epoch, failure_timeout)| {
+            owner != to && !stopped(owner, *epoch) && is_alive(owner, Time::ZERO, *failure_timeout)
         });
         if let Some((owner, ..)) = owner {
             return Err(Denial::Held(owner.clone()));
         }
         let (to, epoch) = (to.clone(), ballot.epoch);
-        let given = Given { to, epoch, floor: ballot.silence_floor, at: now, stopped: false };
-        self.given.insert(ballot.name.clone(), given);
+        let vote = GrantedVote {
+            to,
+            epoch,
+            failure_timeout: ballot.silence_floor,
+            at: now,
+            is_released: false,
+        };
+        self.granted.insert(ballot.name.clone(), vote);
         Ok(())
     }
 
     /// Records that a session has released a name, or never had it, under `epoch` and all lower epochs.
-    pub fn stopped(&mut self, name: &Name, of: &SessionId, epoch: Epoch) {
-        if let Some(given) = self.given.get_mut(name)
-            && given.to == *of
-            && given.epoch <= epoch
+    pub fn record_release(&mut self, name: &Name, of: &SessionId, epoch: Epoch) {
+        if let Some(vote) = self.granted.get_mut(name)
+            && vote.to == *of
+            && vote.epoch <= epoch
         {
-            given.stopped = true;
+            vote.is_released = true;
         }
     }
 
     /// Forgets a retired name, unless a session still counts on the vote.
     pub fn forget(&mut self, name: &Name) {
-        if self.given.get(name).is_some_and(|given| given.stopped) {
-            self.given.remove(name);
+        if self.granted.get(name).is_some_and(|vote| vote.is_released) {
+            self.granted.remove(name);
         }
     }
 
     /// Returns the session that has this voter's vote for a name, and the epoch.
-    pub fn given(&self, name: &Name) -> Option<(&SessionId, Epoch)> {
-        let given = self.given.get(name).filter(|given| !given.stopped)?;
-        Some((&given.to, given.epoch))
+    pub fn granted(&self, name: &Name) -> Option<(&SessionId, Epoch)> {
+        let vote = self.granted.get(name).filter(|vote| !vote.is_released)?;
+        Some((&vote.to, vote.epoch))
     }
 
     /// Forgets each vote that is twice the failure timeout old, if its holder has released the name or has been silent
     /// for that long. No session counts on such a vote any more.
-    pub fn sweep(&mut self, now: Time, news: impl Fn(&SessionId) -> Option<Time>) {
-        let floor = self.floor;
-        if now.since(self.swept) < floor {
+    pub fn sweep(&mut self, now: Time, last_seen: impl Fn(&SessionId) -> Option<Time>) {
+        let failure_timeout = self.failure_timeout;
+        if now.since(self.last_sweep) < failure_timeout {
             return;
         }
-        self.swept = now;
-        self.given.retain(|_, given| {
-            let heard = news(&given.to).filter(|_| !given.stopped);
-            let last = heard.map_or(given.at, |news| news.max(given.at));
-            now.since(last) < given.floor.max(floor) * 2
+        self.last_sweep = now;
+        self.granted.retain(|_, vote| {
+            let seen_at = last_seen(&vote.to).filter(|_| !vote.is_released);
+            let last = seen_at.map_or(vote.at, |last_seen| last_seen.max(vote.at));
+            now.since(last) < vote.failure_timeout.max(failure_timeout) * 2
         });
     }
 
     /// The number of names with a remembered vote.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.given.len()
+        self.granted.len()
     }
 
     #[cfg(test)]
-    pub(super) const fn names(&self) -> &BTreeMap<Name, Given> {
-        &self.given
+    pub(super) const fn names(&self) -> &BTreeMap<Name, GrantedVote> {
+        &self.granted
     }
 
     #[cfg(test)]
-    pub(super) const fn born(&self) -> Time {
-        self.born
+    pub(super) const fn started_at(&self) -> Time {
+        self.started_at
     }
 }

@@ -26,7 +26,7 @@ const BEFORE_GENERATION: &str = "set transaction isolation level read committed;
     set local statement_timeout = 0; set local synchronous_commit = off;
     select set_config('transaction_timeout', '0', true) where current_setting('transaction_timeout', true) <> '0';";
 /// The generations of all hosts are compared at this interval.
-const WATCH_EVERY: Duration = Duration::from_secs(10);
+const GENERATION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
 pub(crate) struct Dialer {
@@ -108,7 +108,7 @@ impl Dialer {
     /// this node's connections to the old primary. Returns if there is only one host.
     pub(crate) async fn watch_hosts(self) {
         loop {
-            sleep(WATCH_EVERY).await;
+            sleep(GENERATION_CHECK_INTERVAL).await;
             match self.endpoints().await {
                 Ok(endpoints) if endpoints.len() == 1 => return,
                 Ok(endpoints) => {

@@ -9,20 +9,20 @@ use super::{Connection, Dialer, within};
 use crate::Error;
 
 /// The time between two checks of the connection, and between two attempts to listen.
-const PAUSE: Duration = Duration::from_secs(1);
-const PATIENCE: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Dialer {
     /// Passes notifications on. Returns only if a pooler in transaction mode answers.
     pub(crate) async fn listen(&self, wake: &watch::Sender<()>) {
         let mut has_warned = false;
         loop {
-            match within(PATIENCE, self.subscribe()).await {
+            match within(LISTEN_TIMEOUT, self.subscribe()).await {
                 Ok(Some(connection)) => {
                     has_warned = false;
                     wake.send_replace(());
                     while connection.is_usable(&self.newest) {
-                        if timeout(PAUSE, connection.notified.notified()).await.is_ok() {
+                        if timeout(CHECK_INTERVAL, connection.notified.notified()).await.is_ok() {
                             wake.send_replace(());
                         }
                     }
@@ -38,7 +38,7 @@ impl Dialer {
                 ),
                 Err(_) => {}
             }
-            sleep(PAUSE).await;
+            sleep(CHECK_INTERVAL).await;
         }
     }
 

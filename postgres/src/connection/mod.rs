@@ -29,11 +29,11 @@ use crate::Error;
 use crate::epochs::NewestEpoch;
 
 /// Connecting, and each query during the start, may take this long.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// An idle connection is pinged this often, so that no NAT gateway or proxy forgets it.
-const PING_EVERY: Duration = Duration::from_secs(2);
+const PING_INTERVAL: Duration = Duration::from_secs(2);
 /// A connection is closed if a ping takes this long.
-const PING_PATIENCE: Duration = Duration::from_secs(5);
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A statement whose caller has given up must not keep a server process waiting for a lock.
 const BEGIN: &str =
@@ -115,12 +115,12 @@ impl Connection {
 /// Returns when a ping has failed.
 async fn ping_while_idle(client: &Client, mut is_busy: watch::Receiver<bool>) {
     loop {
-        sleep(PING_EVERY / 2).await;
+        sleep(PING_INTERVAL / 2).await;
         if is_busy.has_changed().unwrap_or(false) || *is_busy.borrow() {
             is_busy.mark_unchanged();
             continue;
         }
-        if !matches!(timeout(PING_PATIENCE, client.batch_execute("")).await, Ok(Ok(()))) {
+        if !matches!(timeout(PING_TIMEOUT, client.batch_execute("")).await, Ok(Ok(()))) {
             return;
         }
         is_busy.mark_changed();

@@ -12,7 +12,7 @@ use super::dialer::connect_client;
 use super::socket::{Connector, Opened};
 use super::tls::Tls;
 use super::url::{self, Parameters};
-use super::{PATIENCE, dialects};
+use super::{START_TIMEOUT, dialects};
 use crate::Error;
 
 /// The environment variables of libpq that supply a parameter which the URL omits. Unsupported
@@ -55,7 +55,7 @@ const IMPLIED: [(&str, &[&str]); 7] = [
 ];
 
 /// A node gives a call 5 s, in which the next host has to get its turn.
-const PATIENCE_AMONG_HOSTS: Duration = Duration::from_secs(2);
+const MULTI_HOST_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How to reach a database: its hosts, the credentials and the use of TLS.
 ///
@@ -250,7 +250,7 @@ impl Settings {
         {
             return Err(Error::settings("`host`, `hostaddr` and `port` differ in length"));
         }
-        let usual = if count > 1 { PATIENCE_AMONG_HOSTS } else { PATIENCE };
+        let usual = if count > 1 { MULTI_HOST_CONNECT_TIMEOUT } else { START_TIMEOUT };
         let patience = all.get_connect_timeout().copied().unwrap_or(usual);
         let endpoint = |index: usize| {
             let mut config = without_hosts(all);

@@ -114,7 +114,7 @@ fn a_directory_of_a_build_that_knew_no_revisions_is_read() {
         members: members(),
     };
     let body = rmp_serde::to_vec_named(&before).unwrap();
-    fs::write(temp.path().join(IDENTITY), FORMAT.seal(&[], &body).unwrap()).unwrap();
+    fs::write(temp.path().join(IDENTITY), FORMAT.encode(&[], &body).unwrap()).unwrap();
     let (directory, inheritance) = open(temp.path(), 1).unwrap();
     assert_eq!((inheritance.predecessor, inheritance.generation), (Some(nonce(9)), 7));
     assert!(!inheritance.killed, "nobody knows");
@@ -282,7 +282,7 @@ fn a_damaged_identity_is_refused_whatever_the_damage() {
 }
 
 #[test]
-fn a_write_cut_short_by_a_crash_is_not_seen() {
+fn a_write_interrupted_by_a_crash_is_not_seen() {
     let temp = tempdir().unwrap();
     open(temp.path(), 1).unwrap();
     fs::write(temp.path().join("identity.new"), b"half of an iden").unwrap();

@@ -78,7 +78,7 @@ impl FailingDisk {
     }
 
     /// The disk after a power loss: all synced writes, and any part of the others.
-    pub(super) fn after_power_cut(&self, seed: u64) -> Self {
+    pub(super) fn after_power_loss(&self, seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let disk = self.lock();
         let mut bytes = disk.synced.clone();

@@ -299,7 +299,7 @@ impl Scan {
             let output = self.outputs.contains(&rows::run_key(&run_key))
                 || has_failed && self.outputs.contains(&rows::long_key(&run_key));
             let mut run = Run::new(record.spec);
-            run.desired = record.desired.map(Box::new);
+            run.command = record.command.map(Box::new);
             run.set_deaths(record.deaths);
             run.end = record.end.map(|end| (Box::new(end), output));
             restore_branches(&mut run, self.checkpoints.remove(&run_key).unwrap_or_default());
@@ -397,7 +397,7 @@ mod tests {
     #[test]
     fn rows_of_a_newer_build_are_carried_over_under_their_keys() {
         let newer = Format { magic: *b"HORN", version: 2, max_header: 0, max_body: 100 };
-        let row = newer.seal(b"", b"who knows").unwrap();
+        let row = newer.encode(b"", b"who knows").unwrap();
         let (old, new) = (empty(), empty());
         let transaction = old.begin_write().unwrap();
         for table in Table::ALL {

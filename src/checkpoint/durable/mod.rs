@@ -230,7 +230,7 @@ impl Inner {
         // Whatever can be refused is refused before the catalog changes.
         let (output_key, value) = match write {
             Write::Put { header, state, .. } => (Vec::new(), envelope::encode(header, state)?),
-            Write::End { output: Some(output), .. } => rows::seal_output(&run_key, output)?,
+            Write::End { output: Some(output), .. } => rows::encode_output(&run_key, output)?,
             _ => Default::default(),
         };
         let before = self.catalog.get(&run_key).cloned();
@@ -300,11 +300,11 @@ impl Inner {
         let run = self.catalog.get(run_key).ok_or(StoreError::Invalid("the run is unknown"))?;
         let record = Record {
             spec: run.spec.clone(),
-            desired: run.desired.as_deref().cloned(),
+            command: run.command.as_deref().cloned(),
             deaths: run.deaths(),
             end: run.end.as_ref().map(|(end, _)| (**end).clone()),
         };
-        Ok(record.seal()?)
+        Ok(record.to_frame()?)
     }
 
     /// Closes the file once in a while; the next use opens it again.

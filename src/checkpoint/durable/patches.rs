@@ -138,7 +138,7 @@ fn plan(
             return None;
         }
         let patch = Patch { base, fallback, spare, digest: reduced.digest, delta };
-        Some((FORMAT.seal(&[], &msgpack::encode(&patch).ok()?).ok()?, fallback_row))
+        Some((FORMAT.encode(&[], &msgpack::encode(&patch).ok()?).ok()?, fallback_row))
     };
     Ok(base_row.and_then(rows))
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::{from_value, json};
 use uuid::Uuid;
 
-use super::rows::{Record, Row, Table, long_key, open_output, seal_output};
+use super::rows::{Record, Row, Table, encode_output, long_key, open_output};
 use super::{Op, tombstones};
 use crate::checkpoint::envelope;
 use crate::checkpoint::testing::{end, header, name, run, session, spec};
@@ -16,7 +16,7 @@ use crate::released::{
 };
 use crate::rules::archive::{Archive, Body, Change, Tombstone};
 use crate::rules::branch::Progress;
-use crate::rules::claim::{Cut, Phase, RunContext};
+use crate::rules::claim::{InterruptedStep, Phase, RunContext};
 use crate::rules::lease::Epoch;
 use crate::rules::limits;
 use crate::rules::stored::{StoredDeaths, StoredEnd};
@@ -34,15 +34,15 @@ fn run_rows_of_the_second_release_keep_their_crashes() {
             "c": {"step": 4, "times": 3},
         });
         let deaths = from_value(deaths).unwrap();
-        let record = Record { spec: spec("t", 1), desired: None, deaths, end: None };
-        vec![("resumed_after_quarantine".to_owned(), record.seal().unwrap())]
+        let record = Record { spec: spec("t", 1), command: None, deaths, end: None };
+        vec![("resumed_after_quarantine".to_owned(), record.to_frame().unwrap())]
     };
     let [(_, row)] = recorded("rows_runs_with_deaths", write).try_into().unwrap();
     let Row::Run(record) = Row::open(Table::Runs, &row).unwrap() else { panic!("not a run") };
     assert_eq!(record.spec, spec("t", 1));
-    assert_eq!(record.deaths.cut, Some(Cut { step: 4, times: 3 }));
+    assert_eq!(record.deaths.interrupted_step, Some(InterruptedStep { step: 4, times: 3 }));
     assert_eq!(record.deaths.running.map(|running| running.epoch), Some(Epoch(4)));
-    assert_eq!(record.deaths.known.all(), 2);
+    assert_eq!(record.deaths.known.total(), 2);
     assert!(record.deaths.known.is_reopened());
 }
 
@@ -54,10 +54,10 @@ fn last_states_of_the_second_release_are_read_and_written_alike() {
     check(
         "rows_last_states",
         [("failed", last)],
-        |(header, state)| seal_output(&key, &envelope::encode(header, state).unwrap()).unwrap().1,
+        |(header, state)| encode_output(&key, &envelope::encode(header, state).unwrap()).unwrap().1,
         |row| envelope::decode(&open_output(row).unwrap().into()).unwrap(),
     );
-    let long = || seal_output(&key, &vec![0; limits::OUTPUT + 1]).unwrap().0;
+    let long = || encode_output(&key, &vec![0; limits::OUTPUT + 1]).unwrap().0;
     let [(_, recorded)] =
         recorded("row_keys_of_long_states", || vec![("long".into(), long())]).try_into().unwrap();
     assert_eq!((long(), long_key(&key)), (recorded.clone(), recorded));
@@ -133,9 +133,9 @@ fn timelines_and_backoffs_of_the_fourth_release_are_read_and_written_alike() {
 
     let record = Record {
         spec: spec("t", 1),
-        desired: None,
+        command: None,
         deaths: StoredDeaths {
-            failed: Some(Box::new(failed_attempts())),
+            failed_attempts: Some(Box::new(failed_attempts())),
             ..StoredDeaths::default()
         },
         end: Some(StoredEnd { record: flow_record().encode(), ..end("t", 3, Phase::Cancelled) }),
@@ -147,7 +147,7 @@ fn timelines_and_backoffs_of_the_fourth_release_are_read_and_written_alike() {
     check(
         "91730a90/rows_runs",
         [("with_backoff_and_record", record)],
-        |it| it.seal().unwrap(),
+        |it| it.to_frame().unwrap(),
         open,
     );
 }

@@ -10,7 +10,7 @@ use crate::checkpoint::catalog::{CheckpointKey, RunKey};
 use crate::checkpoint::envelope;
 use crate::checkpoint::frame::{Format, FrameError};
 use crate::rules::branch::{Header, Position};
-use crate::rules::claim::{Desired, Spec};
+use crate::rules::claim::{DesiredState, Spec};
 use crate::rules::ids::{Name, NodeId, RunId, SessionId};
 use crate::rules::lease::Epoch;
 use crate::rules::limits;
@@ -57,7 +57,8 @@ fn says_nothing(deaths: &StoredDeaths) -> bool {
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) spec: Spec,
-    pub(super) desired: Option<Desired>,
+    #[serde(rename = "desired")]
+    pub(super) command: Option<DesiredState>,
     #[serde(default, skip_serializing_if = "says_nothing")]
     pub(super) deaths: StoredDeaths,
     pub(super) end: Option<StoredEnd>,
@@ -68,17 +69,17 @@ impl Record {
         (self.spec.name.clone(), self.spec.run)
     }
 
-    pub(super) fn seal(&self) -> Result<Vec<u8>, FrameError> {
+    pub(super) fn to_frame(&self) -> Result<Vec<u8>, FrameError> {
         let body = rmp_serde::to_vec_named(self)
             .map_err(|_| FrameError::Corrupt("the record of the run cannot be encoded"))?;
-        RUN.seal(&[], &body)
+        RUN.encode(&[], &body)
     }
 }
 
 /// The row of what an end brought, with its key.
-pub(super) fn seal_output(run: &RunKey, output: &[u8]) -> Result<(Vec<u8>, Vec<u8>), FrameError> {
+pub(super) fn encode_output(run: &RunKey, output: &[u8]) -> Result<(Vec<u8>, Vec<u8>), FrameError> {
     let key = if output.len() > limits::OUTPUT { long_key(run) } else { run_key(run) };
-    let row = OUTPUT.seal(&key, output)?;
+    let row = OUTPUT.encode(&key, output)?;
     Ok((key, row))
 }
 
@@ -194,34 +195,34 @@ mod tests {
     use crate::checkpoint::testing::{end, name, position, run, session, spec};
     use crate::fuzz::{all_survive, items, survives};
     use crate::released::check;
-    use crate::rules::claim::{Phase, Want};
+    use crate::rules::claim::{Phase, RunCommand};
 
     #[test]
     fn rows_of_the_first_release_are_read_and_written_alike() {
         let plain =
-            || Record { spec: spec("t", 1), desired: None, deaths: Default::default(), end: None };
+            || Record { spec: spec("t", 1), command: None, deaths: Default::default(), end: None };
         let writer = session("w");
-        let desired = Desired {
+        let command = DesiredState {
             name: name("t"),
             run: run(1),
             version: 2,
             writer,
-            want: Want::Pause,
+            command: RunCommand::Pause,
             log: Default::default(),
             pauses: Default::default(),
             failure: None,
         };
         let end = Some(end("t", 3, Phase::Finished));
         let runs =
-            [("going_on", plain()), ("ended", Record { desired: Some(desired), end, ..plain() })];
+            [("going_on", plain()), ("ended", Record { command: Some(command), end, ..plain() })];
         let read = |bytes: &[u8]| match Row::open(Table::Runs, bytes).unwrap() {
             Row::Run(record) => *record,
             row => panic!("{row:?}"),
         };
-        check("rows_runs", runs, |run| run.seal().unwrap(), read);
+        check("rows_runs", runs, |run| run.to_frame().unwrap(), read);
 
         let key = (name("t"), run(1));
-        let output = |output: &Vec<u8>| seal_output(&key, output).unwrap().1;
+        let output = |output: &Vec<u8>| encode_output(&key, output).unwrap().1;
         check("rows_outputs", [("o", b"o".to_vec())], output, |row| {
             open_output(row).unwrap().into()
         });
@@ -239,7 +240,7 @@ mod tests {
         let body = |row: &Vec<u8>| RUN.open(row).unwrap().1.to_vec();
         let bodies: Vec<_> = items("rows_runs").iter().map(body).collect();
         all_survive("run_records", &bodies, |damaged| {
-            drop(Row::open(Table::Runs, &RUN.seal(&[], damaged).unwrap()));
+            drop(Row::open(Table::Runs, &RUN.encode(&[], damaged).unwrap()));
         });
         survives("rows_outputs", |damaged| drop(open_output(damaged).map(<[u8]>::len)));
     }

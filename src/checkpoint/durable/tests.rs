@@ -425,7 +425,7 @@ fn a_death_in_the_middle_of_a_commit_keeps_what_was_acknowledged() {
         disk.lock().short_writes = deaths % 2 == 1;
         let (acknowledged, attempted, ended) = script(&store);
         let survivors: Vec<FailingDisk> = (0..2)
-            .map(|seed| disk.after_power_cut(deaths * 10 + seed))
+            .map(|seed| disk.after_power_loss(deaths * 10 + seed))
             .chain([disk.after_kill()])
             .collect();
         drop(store);

@@ -37,7 +37,7 @@ pub(super) fn op(change: &Change, wall_ms: u64) -> Option<Op> {
         Change::Removed(name) => Op::Tombstone(key(name), None),
         Change::Put(tombstone) => {
             let body = rmp_serde::to_vec_named(&Row { tombstone, wall_ms }).ok()?;
-            Op::Tombstone(key(&tombstone.name), Some(ROW.seal(&[], &body).ok()?))
+            Op::Tombstone(key(&tombstone.name), Some(ROW.encode(&[], &body).ok()?))
         }
     })
 }

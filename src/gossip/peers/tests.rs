@@ -140,7 +140,7 @@ fn an_advertised_address_that_nobody_answers_at_is_neither_used_nor_remembered()
 }
 
 #[test]
-fn outside_of_the_networks_allowed_only_where_a_peer_is_heard_is_believed() {
+fn outside_the_allowed_networks_only_a_peers_source_address_is_believed() {
     let mut peers = peers_with(NetworkLimits::default(), &["10.1.0.0/16", "192.0.2.7/32"]);
     meet(&mut peers, 2, 2, 1, at(0));
     let ip = |text: &str| -> SocketAddr { text.parse().unwrap() };
@@ -429,7 +429,7 @@ fn a_seed_is_probed_for_ever_and_oneself_never() {
 }
 
 #[test]
-fn a_flood_of_sessions_pushes_out_nobody_who_is_heard() {
+fn a_flood_of_sessions_evicts_no_reachable_peer() {
     let mut peers = peers();
     for number in 2..12 {
         assert!(peers.accept(&header(number, 1, None), (address(2), 100), 0, at(0)).is_ok());
@@ -461,13 +461,13 @@ fn a_path_open_in_one_direction_alone_is_noticed_in_either() {
         peers.accept(&header(3, counter, Some(1)), (address(3), 100), 9, at(ms)).unwrap();
         peers.accept(&header(4, counter, Some(1)), (address(4), 100), 9, at(ms)).unwrap();
         let unechoed = usize::from(ms > 2100);
-        assert_eq!(one_way(&peers, ms), OneWay { unechoed, unheard: 0 }, "{ms}");
+        assert_eq!(one_way(&peers, ms), OneWay { unechoed, second_hand: 0 }, "{ms}");
     }
     // Now 2 is heard no more, while others go on hearing it; 3 is gone for everybody.
     for ms in (6000..12_000).step_by(200) {
         peers.advertised(&session(2), address(2), at(ms));
         let unheard = usize::from(ms > 5800 + 2000);
-        let expected = OneWay { unechoed: usize::from(ms <= 5800 + 2000), unheard };
+        let expected = OneWay { unechoed: usize::from(ms <= 5800 + 2000), second_hand: unheard };
         assert_eq!(one_way(&peers, ms), expected, "{ms}");
     }
     assert_eq!(one_way(&peers, 20_000), OneWay::default(), "silence is another matter");
@@ -485,7 +485,7 @@ fn a_silent_address_is_also_asked_who_is_there_now() {
 }
 
 #[test]
-fn what_the_dead_have_advertised_makes_room_for_those_that_live() {
+fn adverts_of_dead_sessions_are_evicted_for_live_ones() {
     let mut peers = peers();
     for number in 2..20 {
         peers.advertised(&session(number), address(number as u16), at(0));

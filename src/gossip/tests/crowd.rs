@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_come_and_go_leave_room_for_those_that_follow() {
+async fn nodes_that_come_and_go_leave_capacity_for_later_ones() {
     let node = async |number, seeds| {
         let mut config = config(session(number), seeds, Faulty::default());
         // Some 25 sessions, and each is told of for two seconds after its death.

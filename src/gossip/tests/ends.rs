@@ -45,7 +45,7 @@ async fn goes_on(a: &Node, b: &Node) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_of_the_pump_is_reported_and_it_goes_on_under_the_same_counters() {
+async fn a_panic_of_the_pump_is_reported_and_it_continues_with_the_same_counters() {
     let (a, b) = pair().await;
     a.gossip.shared.doomed.lock().replace(Part::Pump);
     until_ended(&a, "pump: it panicked: a test wants it").await;
@@ -88,10 +88,10 @@ async fn a_broken_socket_is_reported_and_bound_again_as_soon_as_that_is_possible
 }
 
 #[tokio::test(start_paused = true)]
-async fn gossip_that_is_told_to_end_while_it_waits_to_go_on_ends() {
+async fn gossip_can_be_stopped_while_it_waits_to_restart() {
     let (a, _b) = pair().await;
     a.faults.unbindable.store(u64::MAX, Ordering::Relaxed);
     a.faults.broken.store(1, Ordering::Relaxed);
     until_ended(&a, "pump: the datagram socket cannot be bound").await;
-    tokio::time::timeout(PATIENCE, a.gossip.shutdown()).await.expect("it ends");
+    tokio::time::timeout(TEST_TIMEOUT, a.gossip.shutdown()).await.expect("it ends");
 }

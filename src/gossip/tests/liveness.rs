@@ -12,7 +12,7 @@ async fn state_and_watermark_reach_a_peer() {
     let b = Node::start(2, &[&a]).await;
     a.gossip.set_header(NodeState::Draining, 2, 17, vec![21, 19, 3]);
     b.until_event("the header arrives", |event| match event {
-        GossipEvent::Heard {
+        GossipEvent::Datagram {
             from,
             state: NodeState::Draining,
             version: 2,
@@ -26,7 +26,7 @@ async fn state_and_watermark_reach_a_peer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fenced_node_is_heard_but_its_heartbeat_stops() {
+async fn a_fenced_node_is_reachable_but_its_heartbeat_stops() {
     let a = Node::start(1, &[]).await;
     let b = Node::start(2, &[&a]).await;
     let c = Node::start(3, &[&a]).await;
@@ -41,7 +41,7 @@ async fn a_fenced_node_is_heard_but_its_heartbeat_stops() {
     for node in [&b, &c] {
         assert_eq!(node.count(beats_of(&a.session)), 0, "a heartbeat went out");
         let fenced = node.count(|event| {
-            matches!(event, GossipEvent::Heard { from, state: NodeState::Fenced, .. } if *from == a.session)
+            matches!(event, GossipEvent::Datagram { from, state: NodeState::Fenced, .. } if *from == a.session)
         });
         assert!(fenced >= 3, "heard {fenced} times");
     }
@@ -49,7 +49,7 @@ async fn a_fenced_node_is_heard_but_its_heartbeat_stops() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_comes_back_is_heard_and_gossiped_with_at_once() {
+async fn a_node_that_comes_back_is_reachable_and_gossiped_with_at_once() {
     let took = come_back().await;
     assert!(took < Duration::from_millis(700), "{took:?}");
 }
@@ -121,7 +121,7 @@ async fn shutdown_frees_the_address_and_ends_the_events() {
     let address = gossip.local_addr();
     gossip.shutdown().await;
     let drained = async { while receiver.recv().await.is_some() {} };
-    tokio::time::timeout(PATIENCE, drained).await.unwrap();
+    tokio::time::timeout(TEST_TIMEOUT, drained).await.unwrap();
     assert!(crate::net::SystemNetwork.bind(address).await.is_ok());
 }
 
@@ -148,7 +148,7 @@ async fn an_echo_never_claims_to_be_sent_later_than_it_was() {
     // Waits for a fresh echo.
     for _ in 0..20 {
         for event in b.drain() {
-            if let GossipEvent::Heard { echoed, .. } = event {
+            if let GossipEvent::Datagram { echoed, .. } = event {
                 echoes.extend(echoed);
             }
         }
@@ -240,7 +240,7 @@ async fn a_path_open_in_one_direction_alone_shows_in_a_gauge() {
                 left.retain(|way| !holds(&gauges.take(way)));
             }
         };
-        assert!(tokio::time::timeout(PATIENCE, waiting).await.is_ok(), "in vain: {what}");
+        assert!(tokio::time::timeout(TEST_TIMEOUT, waiting).await.is_ok(), "in vain: {what}");
     };
     // It does not hear b, although c does, and so b is not echoed.
     a.faults.deaf_to.lock().unwrap().insert(b.gossip.local_addr());
@@ -252,7 +252,7 @@ async fn a_path_open_in_one_direction_alone_shows_in_a_gauge() {
 /// Rule 3. After a cut of twelve seconds each silent peer would be probed every 1.2 seconds if it were
 /// for its own silence alone; some pairs would meet long after others.
 #[tokio::test(start_paused = true)]
-async fn when_a_cut_heals_all_of_both_sides_hear_each_other_at_once() {
+async fn when_a_partition_heals_all_nodes_reach_each_other_at_once() {
     let took = cut_and_heal().await;
     assert!(took < Duration::from_millis(500), "{took:?}");
 }
@@ -289,7 +289,7 @@ async fn cut_and_heal() -> Duration {
         for node in side {
             for lost in other {
                 node.until_event("it is back", |event| {
-                    matches!(event, GossipEvent::Heard { from, returned: true, .. } if *from == lost.session)
+                    matches!(event, GossipEvent::Datagram { from, returned: true, .. } if *from == lost.session)
                 })
                 .await;
             }

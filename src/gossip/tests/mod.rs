@@ -37,7 +37,7 @@ mod records;
 mod strangers;
 
 /// How long a test waits for a condition.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A network with faults.
 #[derive(Clone, Debug, Default)]
@@ -235,7 +235,7 @@ impl Node {
                 self.news.notified().await;
             }
         };
-        if tokio::time::timeout(PATIENCE, waiting).await.is_err() {
+        if tokio::time::timeout(TEST_TIMEOUT, waiting).await.is_err() {
             panic!("{} waited in vain until {what}", self.session);
         }
     }
@@ -295,7 +295,7 @@ fn noise(len: usize) -> String {
 
 fn heard_of(session: &SessionId) -> impl Fn(&GossipEvent) -> bool + use<> {
     let session = session.clone();
-    move |event| matches!(event, GossipEvent::Heard { from, .. } if *from == session)
+    move |event| matches!(event, GossipEvent::Datagram { from, .. } if *from == session)
 }
 
 fn beats_of(session: &SessionId) -> impl Fn(&GossipEvent) -> bool + use<> {

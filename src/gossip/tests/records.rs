@@ -85,7 +85,7 @@ async fn three_nodes_learn_of_each_other_through_one_seed() {
     .await;
     c.until_event(
         "b is heard directly, with an echo",
-        |event| matches!(event, GossipEvent::Heard { from, echoed: Some(_), .. } if *from == b.session),
+        |event| matches!(event, GossipEvent::Datagram { from, echoed: Some(_), .. } if *from == b.session),
     )
     .await;
     let book: BTreeSet<SessionId> =
@@ -338,7 +338,7 @@ async fn a_forged_version_near_the_end_of_numbers_only_costs_a_generation() {
 /// A heal does not wait for rounds: what either side has published meanwhile, many messages long, is
 /// exchanged until both are equal.
 #[tokio::test(start_paused = true)]
-async fn what_both_sides_of_a_cut_published_is_exchanged_at_once_when_it_heals() {
+async fn records_of_both_sides_are_exchanged_at_once_when_a_partition_heals() {
     let slow = |number, seeds, faults: Faulty| {
         let mut config = config(session(number), seeds, faults.clone());
         config.timing.gossip_interval = Duration::from_secs(6);

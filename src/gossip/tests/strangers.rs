@@ -1,15 +1,15 @@
 //! What strangers get, and what peers that lie about themselves can bring about.
 
 use super::super::digest::tests::syn_in;
+use super::super::encryption::{Cipher, OVERHEAD};
 use super::super::header::{Echo, Fragment, Header, Payload};
-use super::super::seal::{OVERHEAD, Sealer};
 use super::super::view::engine_id;
 use super::*;
 
 /// Somebody who says what a test tells it to.
 struct Stranger {
     socket: Arc<dyn Datagrams>,
-    sealer: Sealer,
+    sealer: Cipher,
     session: SessionId,
     counter: u64,
     message: u64,
@@ -20,7 +20,7 @@ impl Stranger {
     async fn with_key(key: u8, cluster: &str) -> Self {
         Self {
             socket: MemoryNetwork.bind(([127, 0, 0, 1], 0).into()).await.unwrap(),
-            sealer: Sealer::new(&Key::new([key; 32]).into(), cluster),
+            sealer: Cipher::new(&Key::new([key; 32]).into(), cluster),
             session: session(66),
             counter: 0,
             message: 0,
@@ -48,7 +48,7 @@ impl Stranger {
         header::encode(&header, payload, &mut plain);
         plain.resize(plain.len() + padding, 0);
         let mut sealed = Vec::new();
-        self.sealer.seal(&plain, &mut sealed).unwrap();
+        self.sealer.encrypt(&plain, &mut sealed).unwrap();
         sealed
     }
 
@@ -81,7 +81,7 @@ impl Stranger {
         let received = self.socket.recv_from(&mut buffer);
         let (len, _) = tokio::time::timeout(patience, received).await.ok()?.unwrap();
         let (header, payload) =
-            header::decode(self.sealer.open(&mut buffer[..len]).unwrap()).unwrap();
+            header::decode(self.sealer.decrypt(&mut buffer[..len]).unwrap()).unwrap();
         Some((len, header, payload == Payload::Answer))
     }
 
@@ -118,7 +118,7 @@ async fn strangers_are_not_answered_and_change_nothing() {
     let probe = right.seal(Payload::Probe, None, 150);
     right.send(&a, &probe).await;
     right.send(&a, &probe).await;
-    let (len, answer, is_answer) = right.hear(PATIENCE).await.unwrap();
+    let (len, answer, is_answer) = right.hear(TEST_TIMEOUT).await.unwrap();
     assert!(is_answer);
     assert_eq!(answer.session, a.session);
     assert_eq!(answer.echo, Some(Echo { nonce: right.session.nonce, counter: 1 }));
@@ -212,7 +212,7 @@ async fn a_flood_is_dropped_unopened_and_peers_do_not_notice() {
 async fn direct_at(a: &Node, other: &SessionId, victim: &dyn Datagrams) -> Vec<usize> {
     let mut liar = Stranger::inside().await;
     liar.probe(a).await;
-    let (_, answer, _) = liar.hear(PATIENCE).await.unwrap();
+    let (_, answer, _) = liar.hear(TEST_TIMEOUT).await.unwrap();
     let mut echo = Echo { nonce: a.session.nonce, counter: answer.counter };
     let id = engine_id(other, TokioClock.wall_ms(), victim.local_addr().unwrap());
     let mut drawn = Vec::new();
@@ -283,7 +283,7 @@ async fn a_forged_heartbeat_or_incarnation_makes_nobody_look_dead() {
     a.until_caught_up(&b).await;
     let mut liar = Stranger::inside().await;
     liar.probe(&a).await;
-    let (_, answer, _) = liar.hear(PATIENCE).await.unwrap();
+    let (_, answer, _) = liar.hear(TEST_TIMEOUT).await.unwrap();
     let echo = Echo { nonce: a.session.nonce, counter: answer.counter };
     let generation = b.generations.lock().unwrap()[0];
     let id = |generation| engine_id(&b.session, generation, b.gossip.local_addr());

@@ -65,7 +65,7 @@ fn a_conflict_outlives_a_day_of_deploys_and_their_moves() {
         "moves had to make room"
     );
 
-    log.expire(now + KEPT_MS + 1);
+    log.expire(now + ENTRY_TTL_MS + 1);
     assert_eq!((log.records.len(), log.seen.len(), log.counts), (0, 0, [0; 5]));
 }
 

@@ -34,7 +34,7 @@ async fn a_process_that_takes_datagrams_is_not_held_for_dead_because_streams_are
     let listener = SystemNetwork.listen(loopback()).await.unwrap();
     let mut scripted = Scripted { session: session("b"), listener };
     let datagrams = UdpSocket::bind(scripted.address()).await.unwrap();
-    a.links.want(&scripted.session, scripted.address());
+    a.links.keep_linked(&scripted.session, scripted.address());
     let connection = scripted.accept(0).await;
     a.expect_up(&scripted.session).await;
     let lives = scripted.session.clone();
@@ -54,7 +54,7 @@ async fn patient(node: &str) -> Node {
 async fn a_dying_listener_that_still_accepts_does_not_hide_the_death() {
     let mut a = patient("a").await;
     let mut scripted = Scripted::listen("b").await;
-    a.links.want(&scripted.session, scripted.address());
+    a.links.keep_linked(&scripted.session, scripted.address());
     let connection = scripted.accept(0).await;
     a.expect_up(&scripted.session).await;
     drop(connection);
@@ -68,13 +68,13 @@ async fn a_dying_listener_that_still_accepts_does_not_hide_the_death() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wanted_peer_that_is_gone_is_dialled_on_and_found_when_it_listens() {
+async fn a_peer_that_is_gone_is_redialled_until_it_listens() {
     let mut a = Node::start("a").await;
     let b = session("b");
     let place = listen().await;
     let address = place.local_addr().unwrap();
     drop(place);
-    a.links.want(&b, address);
+    a.links.keep_linked(&b, address);
     a.links.send(&b, Class::Control, Bytes::from_static(b"lost")).unwrap();
     for _ in 0..2 {
         assert_eq!(a.next().await, LinkEvent::Refused { session: b.clone() });
@@ -94,10 +94,10 @@ async fn a_wanted_peer_that_is_gone_is_dialled_on_and_found_when_it_listens() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cut_link_to_a_living_process_comes_back() {
+async fn a_broken_link_to_a_living_process_comes_back() {
     let (mut a, mut b) = (Node::start("a").await, Node::start("b").await);
     let proxy = Proxy::to(b.address()).await;
-    a.links.want(&b.session, proxy.address());
+    a.links.keep_linked(&b.session, proxy.address());
     a.expect_up(&b.session).await;
     b.expect_up(&a.session).await;
     proxy.cut();
@@ -109,10 +109,10 @@ async fn a_cut_link_to_a_living_process_comes_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_was_cut_short_arrives_once_over_the_next_connection() {
+async fn an_interrupted_message_arrives_once_over_the_next_connection() {
     let (mut a, mut b) = (Node::start("a").await, Node::start("b").await);
     let proxy = Proxy::to(b.address()).await;
-    a.links.want(&b.session, proxy.address());
+    a.links.keep_linked(&b.session, proxy.address());
     a.expect_up(&b.session).await;
     b.expect_up(&a.session).await;
     // Too large for the sockets on its way: some of it is still queued when the link is cut.
@@ -146,7 +146,7 @@ async fn a_peer_that_falls_silent_is_down_within_the_limit() {
     let mut a = Node::with("a", impatient).await;
     let mut b = Node::with("b", impatient).await;
     let proxy = Proxy::to(b.address()).await;
-    a.links.want(&b.session, proxy.address());
+    a.links.keep_linked(&b.session, proxy.address());
     a.expect_up(&b.session).await;
     b.expect_up(&a.session).await;
     // An idle link lives by its pings.
@@ -198,10 +198,10 @@ async fn a_newer_session_of_a_node_leaves_the_link_to_the_older_one_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_no_longer_wanted_is_reported_no_more() {
+async fn an_unlinked_peer_is_reported_no_more() {
     let (mut a, mut b) = (Node::start("a").await, Node::start("b").await);
     linked(&mut a, &mut b).await;
-    a.links.unwant(&b.session);
+    a.links.unlink(&b.session);
     assert!(!a.links.is_up(&b.session));
     assert_eq!(a.links.send(&b.session, Class::Control, Bytes::new()), Err(SendError::NotLinked));
     // b looks whether a still lives, once, and so is a new link to a.
@@ -229,7 +229,7 @@ async fn a_connection_accepted_without_a_handshake_is_no_life() {
     .await;
     let mut mute = listen().await;
     let b = session("b");
-    a.links.want(&b, mute.local_addr().unwrap());
+    a.links.keep_linked(&b, mute.local_addr().unwrap());
     let (mut first, _) = mute.accept().await.unwrap();
     // The handshake is given up, and tried again.
     let mut said = Vec::new();

@@ -149,12 +149,12 @@ async fn two_nodes_that_dial_each_other_end_with_one_connection_and_lose_nothing
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_nodes_that_both_dial_again_after_a_cut_end_with_one_connection() {
+async fn two_nodes_that_both_redial_after_a_break_end_with_one_connection() {
     let (mut a, open_a) = counted("a", 0).await;
     let (mut b, open_b) = counted("b", 1).await;
     let (to_a, to_b) = (Proxy::to(a.address()).await, Proxy::to(b.address()).await);
-    a.links.want(&b.session, to_b.address());
-    b.links.want(&a.session, to_a.address());
+    a.links.keep_linked(&b.session, to_b.address());
+    b.links.keep_linked(&a.session, to_a.address());
     a.expect_up(&b.session).await;
     b.expect_up(&a.session).await;
     for _ in 0..20 {
@@ -197,7 +197,7 @@ async fn a_connection_that_was_given_up_does_not_displace_a_later_one() {
 async fn a_dial_that_began_before_the_peer_accepted_ours_is_void() {
     let mut a = Node::start("a").await;
     let mut scripted = Scripted::listen("b").await;
-    a.links.want(&scripted.session, scripted.address());
+    a.links.keep_linked(&scripted.session, scripted.address());
     let connection = scripted.accept(5).await;
     a.expect_up(&scripted.session).await;
     let stream = connect(a.address()).await;
@@ -210,7 +210,7 @@ async fn a_dial_that_began_before_the_peer_accepted_ours_is_void() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_nodes_that_all_want_each_other_are_all_linked_once() {
+async fn many_nodes_that_all_dial_each_other_are_all_linked_once() {
     let mut nodes = Vec::new();
     for name in ["a", "b", "c", "d", "e", "f"] {
         nodes.push(counted(name, 0).await);
@@ -237,7 +237,7 @@ async fn a_changed_address_is_dialled_at_once() {
     let b = Node::start("b").await;
     let mut place = listen().await;
     // Accepts, and says nothing.
-    a.links.want(&b.session, place.local_addr().unwrap());
+    a.links.keep_linked(&b.session, place.local_addr().unwrap());
     place.accept().await.unwrap();
     a.want(&b);
     a.links.send(&b.session, Class::Control, Bytes::new()).unwrap();
@@ -280,7 +280,7 @@ async fn the_bound_on_peers_holds_for_strangers() {
 
 /// A cut has healed: nobody waits for a pause that was meant for it.
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_is_heard_again_is_dialled_at_once() {
+async fn a_peer_that_is_reachable_again_is_dialled_at_once() {
     let mut a = Node::with("a", |config| {
         config.limits.backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(60));
     })
@@ -291,7 +291,7 @@ async fn a_peer_that_is_heard_again_is_dialled_at_once() {
     drop(free);
     let session = config.session.clone();
     a.links.hasten(&session);
-    a.links.want(&session, config.listen);
+    a.links.keep_linked(&session, config.listen);
     assert_eq!(a.next().await, LinkEvent::Refused { session: session.clone() });
     let (sender, _events) = mpsc::channel(16);
     let _links = Links::start(config, sender).await.unwrap();

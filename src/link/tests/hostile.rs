@@ -168,7 +168,7 @@ async fn strangers_who_hold_every_place_do_not_keep_a_peer_out() {
         held.push(connect_from([127, 0, 0, 2 + i / 4], a.address()));
     }
     assert!(!is_held(&mut connect_from(peer, a.address())).await, "a stranger as well");
-    a.links.want(&session("b"), (peer, 1).into());
+    a.links.keep_linked(&session("b"), (peer, 1).into());
     assert!(!is_held(&mut connect_from([127, 0, 0, 10], a.address())).await);
     for _ in 0..4 {
         let mut stream = connect_from(peer, a.address());
@@ -183,7 +183,7 @@ async fn strangers_who_hold_every_place_do_not_keep_a_peer_out() {
 async fn who_connects_without_end_from_a_peers_host_does_not_keep_it_out() {
     let a = Node::with("a", |config| config.limits.connections_of_source = 1).await;
     let peer = [127, 0, 0, 9];
-    a.links.want(&session("b"), (peer, 1).into());
+    a.links.keep_linked(&session("b"), (peer, 1).into());
     for _ in 0..6 {
         drop(connect_from(peer, a.address()));
     }
@@ -238,7 +238,7 @@ async fn authenticated(node: &mut Node, name: &SessionId) -> Connection {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_announces_a_tebibyte_is_cut_off() {
+async fn a_peer_that_announces_a_tebibyte_is_disconnected() {
     let mut a = Node::start("a").await;
     let liar = session("liar");
     let mut connection = authenticated(&mut a, &liar).await;
@@ -246,7 +246,7 @@ async fn a_peer_that_announces_a_tebibyte_is_cut_off() {
     record.extend((1_u64 << 40).to_be_bytes());
     record.extend([0, 1, 0]);
     let mut out = Vec::new();
-    connection.sealer.seal(&record, &mut out).unwrap();
+    connection.encryptor.encrypt(&record, &mut out).unwrap();
     connection.stream.write_all(&out).await.unwrap();
     a.expect_down(&liar, true).await;
     let mut rest = Vec::new();
@@ -254,13 +254,13 @@ async fn a_peer_that_announces_a_tebibyte_is_cut_off() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn frames_repeated_forged_or_cut_close_the_link() {
+async fn repeated_forged_or_truncated_frames_close_the_link() {
     let mut a = Node::start("a").await;
     for case in 0..4 {
         let liar = session("liar");
         let mut connection = authenticated(&mut a, &liar).await;
         let mut frame = Vec::new();
-        connection.sealer.seal(&[0], &mut frame).unwrap();
+        connection.encryptor.encrypt(&[0], &mut frame).unwrap();
         let out = match case {
             // A replay of a frame.
             0 => [frame.clone(), frame].concat(),
@@ -282,7 +282,7 @@ async fn frames_repeated_forged_or_cut_close_the_link() {
 
 /// It shows that it lives, and that is all it does.
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_never_reads_is_cut_off_and_nothing_is_kept_for_it() {
+async fn a_peer_that_never_reads_is_disconnected_and_nothing_is_kept_for_it() {
     let mut a = Node::with("a", |config| {
         config.limits.stalled_after = Duration::from_millis(500);
     })
@@ -292,7 +292,7 @@ async fn a_peer_that_never_reads_is_cut_off_and_nothing_is_kept_for_it() {
     let pings = async {
         loop {
             let mut ping = Vec::new();
-            connection.sealer.seal(&[0], &mut ping).unwrap();
+            connection.encryptor.encrypt(&[0], &mut ping).unwrap();
             if connection.stream.write_all(&ping).await.is_err() {
                 return;
             }

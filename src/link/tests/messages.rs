@@ -95,7 +95,7 @@ async fn nothing_is_taken_for_a_session_that_is_not_linked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_queue_says_so_and_has_room_again_when_the_peer_reads() {
+async fn a_full_queue_says_so_and_has_capacity_again_when_the_peer_reads() {
     let mut a = Node::with("a", |config| {
         config.limits.bulk = QueueLimits { messages: 100, bytes: 1 << 20 };
     })
@@ -208,10 +208,10 @@ async fn what_waits_for_the_node_is_bounded_in_bytes_of_each_peer_and_of_all() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_that_is_cut_is_made_again() {
+async fn a_disconnected_link_reconnects() {
     let (mut a, mut b) = (Node::start("a").await, Node::start("b").await);
     linked(&mut a, &mut b).await;
-    b.links.cut(&a.session);
+    b.links.disconnect(&a.session);
     b.expect_down(&a.session, false).await;
     a.expect_down(&b.session, false).await;
     a.expect_up(&b.session).await;

@@ -143,7 +143,7 @@ impl Node {
     }
 
     fn want(&self, other: &Self) {
-        self.links.want(&other.session, other.address());
+        self.links.keep_linked(&other.session, other.address());
     }
 
     async fn next(&mut self) -> LinkEvent {

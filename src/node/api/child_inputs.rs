@@ -14,7 +14,7 @@ use crate::task::{Cx, Job};
 /// The most children that are read at a time.
 const MAX_READS: usize = 64;
 /// During these delays, gossip can bring a child that another node has started.
-const GOSSIP_WAITS_MS: [u64; 5] = [1, 5, 25, 125, 625];
+const GOSSIP_DELAYS_MS: [u64; 5] = [1, 5, 25, 125, 625];
 
 impl Cx {
     /// Matches inputs with the children that exist, and returns the number of those too.
@@ -65,7 +65,7 @@ impl Cx {
 
     fn check_input(&self, key: String, input: Fingerprint) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            for pause in GOSSIP_WAITS_MS.map(Duration::from_millis) {
+            for pause in GOSSIP_DELAYS_MS.map(Duration::from_millis) {
                 match self.input_of(key.clone()).await? {
                     Some(Some(other)) if other.content != input.content => {
                         let cause =

@@ -14,7 +14,7 @@ use crate::node::shared::error::{OutputError, RunError};
 use crate::node::{Handle, Node};
 use crate::registry::TaskState;
 use crate::rules::backoff::Backoff;
-use crate::rules::claim::Want;
+use crate::rules::claim::RunCommand;
 use crate::rules::family::{self, Bond};
 use crate::rules::ids::Name;
 use crate::store::{Status, Summary};
@@ -118,8 +118,9 @@ impl Cx {
         let name = child.name().map_err(|error| Error::fatal(error.to_string()))?;
         // A child that has failed may be retried at this moment.
         let has_ended = child.state().is_some_and(|it| it.is_ended() && it != TaskState::Failed);
-        let _aside = (!has_ended)
-            .then(|| self.waiting(Wait::Child(ChildWait { name: name.clone(), for_room: false })));
+        let _aside = (!has_ended).then(|| {
+            self.waiting(Wait::Child(ChildWait { name: name.clone(), awaits_capacity: false }))
+        });
         let output = tokio::select! {
             biased;
             // First, or a loop over many children that have ended would never yield.
@@ -171,7 +172,8 @@ impl Cx {
     ) -> Result<Option<Result<T::Output, ChildError>>> {
         let name = self.child_name(Bond::Attached, key)?;
         let child = self.node()?.get::<T>(name.as_str());
-        let _waiting = self.waiting(Wait::Child(ChildWait { name: name.clone(), for_room: false }));
+        let _waiting =
+            self.waiting(Wait::Child(ChildWait { name: name.clone(), awaits_capacity: false }));
         tokio::select! {
             biased;
             () = self.shared().yields() => Err(Error::moved()),
@@ -214,7 +216,7 @@ impl Cx {
         let Some(Summary { name, run, version, .. }) = row else { return false };
         let version = version.max(1);
         node.local()
-            .read(move |it| it.spread_command(name, run, Want::Cancel, version))
+            .read(move |it| it.spread_command(name, run, RunCommand::Cancel, version))
             .await
             .is_ok()
     }
@@ -254,14 +256,15 @@ impl Cx {
     ) -> BoxFuture<'a, Result<(Node, TaskRef)>> {
         Box::pin(async move {
             let (mut aside, mut backoff) = (None, START_BACKOFF);
-            let for_room = || Wait::Child(ChildWait { name: name.clone(), for_room: true });
+            let capacity_wait =
+                || Wait::Child(ChildWait { name: name.clone(), awaits_capacity: true });
             // A start that is under way may finish first, so that it does not race with its repetition.
             while !self.is_leaving() {
                 self.until_resumed().await?;
                 let node = self.node()?;
                 match node.backend().run_child(self, new).await {
                     Err(RunError::Full) => {
-                        aside.get_or_insert_with(|| self.waiting(for_room()));
+                        aside.get_or_insert_with(|| self.waiting(capacity_wait()));
                     }
                     // The drain has not found a node for this task yet either. That is no failure.
                     Err(RunError::NotUp(_)) if self.draining() => {}

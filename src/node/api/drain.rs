@@ -15,7 +15,7 @@ use crate::node::shared::timings::DUPLICATE_SIGNAL_WINDOW;
 use crate::signal::{Signal, Signals};
 
 /// After its tasks have left, a drain waits this long for their casts to follow them.
-const LAST_CASTS: Duration = Duration::from_secs(3);
+const CAST_FORWARD_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The event that starts a drain: any future, or the process's signals.
 ///
@@ -98,14 +98,14 @@ impl Node {
         let mut begun = tokio::select! {
             biased;
             Some(_) = signals.next() => Some(Instant::now()),
-            _ = views.wait_for(|view| view.ordered_to_drain) => None,
+            _ = views.wait_for(|view| view.is_drain_commanded) => None,
         };
         let budget = self.local().drain_budget;
         let drained = async {
             let report = self.local().request(|reply| Command::Drain { budget, reply }).await;
             // Unread casts follow their tasks from here.
             let office = &self.local().board.tasks;
-            if timeout(LAST_CASTS, office.without_strays()).await.is_err() {
+            if timeout(CAST_FORWARD_TIMEOUT, office.without_strays()).await.is_err() {
                 office.drop_strays("its task has not resumed before the node that held it stopped");
             }
             report.unwrap_or_else(|_| self.local().board.report())
@@ -179,8 +179,8 @@ impl Node {
         self.local().running.join().await;
         // Another call of this may have been the first.
         let goodbye = goodbye.or_else(|closed| self.local().board.goodbye().ok_or(closed))?;
-        if goodbye.heard < goodbye.told {
-            return Err(LeaveError::Unheard { heard: goodbye.heard, told: goodbye.told });
+        if goodbye.acknowledged < goodbye.told {
+            return Err(LeaveError::Unheard { heard: goodbye.acknowledged, told: goodbye.told });
         }
         Ok(())
     }

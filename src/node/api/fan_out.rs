@@ -20,7 +20,7 @@ use crate::task::{ChildWait, Cx, Job, Wait};
 use crate::{AnyTask, Handle};
 
 /// A failed child is checked at this interval until its result arrives.
-const CHECK_FAILED_EVERY: Duration = Duration::from_secs(1);
+const FAILED_CHILD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// # Many children
 impl Cx {
@@ -188,7 +188,7 @@ impl Cx {
             // The task keeps its slot while it starts a child, or a new parent would take the slot.
             let _waiting = match (starting.is_terminated(), under_way.values().next().cloned()) {
                 (true, Some(name)) => {
-                    Some(self.waiting(Wait::Child(ChildWait { name, for_room: false })))
+                    Some(self.waiting(Wait::Child(ChildWait { name, awaits_capacity: false })))
                 }
                 (true, None) => {
                     self.until_resumed().await?;
@@ -246,7 +246,7 @@ const fn has_failed(state: TaskState) -> bool {
 /// Asks the child's owner or the store, because this node's own record of the child may be stale.
 async fn until_retried(child: AnyTask) {
     loop {
-        sleep(CHECK_FAILED_EVERY).await;
+        sleep(FAILED_CHILD_POLL_INTERVAL).await;
         if child.describe().await.is_ok_and(|info| !has_failed(info.state)) {
             return;
         }

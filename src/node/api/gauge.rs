@@ -12,19 +12,19 @@ use crate::node::shared::records::task_state;
 use crate::node::shared::samples::minute_of;
 use crate::store::{State, Stats};
 
-const INTERVAL: Duration = Duration::from_secs(10);
+const COUNT_INTERVAL: Duration = Duration::from_secs(10);
 /// A count keeps the node alive, so it must not take long.
-const PATIENCE: Duration = Duration::from_secs(2);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sets the gauge until the node ends. A count that fails leaves the last values.
 pub(in crate::node) async fn gauge(node: WeakNode) {
     let mut shown = BTreeMap::new();
     loop {
-        sleep(INTERVAL).await;
+        sleep(COUNT_INTERVAL).await;
         let Some(node) = node.upgrade().filter(|node| !node.local().board.view().closed) else {
             return;
         };
-        let Ok(Ok(counts)) = timeout(PATIENCE, node.backend().count()).await else { continue };
+        let Ok(Ok(counts)) = timeout(COUNT_TIMEOUT, node.backend().count()).await else { continue };
         let before = std::mem::take(&mut shown);
         for count in node.with_bounded_kinds(&counts).into_iter().chain(node.count_archived()) {
             if count.state == State::Waiting {

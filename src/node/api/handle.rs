@@ -27,11 +27,11 @@ use crate::node::Node;
 use crate::node::backend::messages::Errand;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::HandleError;
-use crate::node::shared::mail::{MailError, PATIENCE};
+use crate::node::shared::mail::{MAIL_TIMEOUT, MailError};
 use crate::post::{Body, Message};
 use crate::registry::{Entry, TaskState};
 use crate::rules::branch::Progress;
-use crate::rules::claim::Want;
+use crate::rules::claim::RunCommand;
 use crate::rules::ids::{InvalidName, Name, NodeId, RunId};
 use crate::task::Job;
 
@@ -146,7 +146,7 @@ impl<T> Handle<T> {
     /// The same as for [`Handle::pause`], except that cancelling a cancelled run succeeds. With
     /// Postgres, that also drops a run that was enqueued `again` since the first cancel.
     pub async fn cancel(&self) -> Result<(), HandleError> {
-        self.node.backend().cancel(self.task()?, Want::Cancel).await
+        self.node.backend().cancel(self.task()?, RunCommand::Cancel).await
     }
 
     /// Stops the task after its current step, and keeps its state until [`Handle::resume`].
@@ -164,7 +164,7 @@ impl<T> Handle<T> {
     /// cancelled; or the node is closed. After [`HandleError::TimedOut`], the command may still
     /// take effect.
     pub async fn pause(&self) -> Result<(), HandleError> {
-        self.node.backend().command(self.task()?, Want::Pause).await
+        self.node.backend().command(self.task()?, RunCommand::Pause).await
     }
 
     /// Resumes a task that is paused, quarantined or parked. An [undo](crate::flow::Call::undo)
@@ -178,7 +178,7 @@ impl<T> Handle<T> {
     /// # Errors
     /// The same as for [`Handle::pause`].
     pub async fn resume(&self) -> Result<(), HandleError> {
-        self.node.backend().command(self.task()?, Want::Run).await
+        self.node.backend().command(self.task()?, RunCommand::Run).await
     }
 
     /// Continues a failed run from its last saved state. A run fails on a fatal error, or when it
@@ -274,7 +274,7 @@ impl<T> Handle<T> {
     /// # Errors
     /// The same as for [`Handle::cancel`].
     pub async fn cancel_without_undo(&self) -> Result<(), HandleError> {
-        self.node.backend().cancel(self.task()?, Want::CancelWithoutUndo).await
+        self.node.backend().cancel(self.task()?, RunCommand::CancelWithoutUndo).await
     }
 
     /// Moves the task to `node`, regardless of the placement strategy, and returns once it runs
@@ -364,7 +364,7 @@ impl<T: Job> Handle<T> {
     /// # Errors
     /// See [`MailError`]. After an error, the message was not sent.
     pub async fn cast<M: Message>(&self, message: M) -> Result<(), MailError> {
-        self.send(Errand::Cast, PATIENCE, Body::new(message)).await
+        self.send(Errand::Cast, MAIL_TIMEOUT, Body::new(message)).await
     }
 
     async fn send<R: Message>(

@@ -75,11 +75,11 @@ impl Node {
         rate: Option<Rate>,
     ) -> Result<(), ControlError> {
         let key = Name::new(key)?;
-        let order = match rate {
+        let command = match rate {
             Some(rate) => format!("set the rate of {key} to {rate}"),
             None => format!("remove the rate of {key}"),
         };
-        self.control(order, ControlChange::SetRate(key, rate)).await
+        self.control(command, ControlChange::SetRate(key, rate)).await
     }
 
     /// Returns the pauses and rates that this node obeys. Reads from memory.
@@ -87,7 +87,7 @@ impl Node {
         Controls::clone(&self.local().board.controls.get())
     }
 
-    async fn control(&self, order: String, change: ControlChange) -> Result<(), ControlError> {
+    async fn control(&self, command: String, change: ControlChange) -> Result<(), ControlError> {
         let is_removal =
             matches!(change, ControlChange::Resume(_) | ControlChange::SetRate(_, None));
         if let Some(node) =
@@ -100,7 +100,7 @@ impl Node {
         }
         self.backend().call(None, |it| it.change_controls(change)).await?;
         // The change stands, even if this node has closed since.
-        let _ = self.local().record(None, Happened::Ordered { order, node: None }).await;
+        let _ = self.local().record(None, Happened::Ordered { order: command, node: None }).await;
         Ok(())
     }
 }

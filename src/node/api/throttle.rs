@@ -14,21 +14,21 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::error::{Classify, Error, Result};
 use crate::node::shared::board::Board;
-use crate::node::shared::throttled::{Group, MAX_HOLD_BACK};
+use crate::node::shared::throttled::{Group, MAX_ADMISSION_DELAY};
 use crate::node::{Node, NodeClosed, WeakNode};
 use crate::rules::backoff::Backoff;
 use crate::rules::ids::Name;
 use crate::rules::limits;
-use crate::rules::rates::{Permits, Rate, TOLERANCE};
+use crate::rules::rates::{PERMIT_TTL, Permits, Rate};
 use crate::task::rate_waits::RateWaits;
-use crate::task::yielding::PATIENCE;
+use crate::task::yielding::YIELD_DELAY;
 use crate::task::{Cx, Wait, changed};
 
 const RESERVE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 /// A key's waiting calls are evaluated at least this often.
-const REVIEW: Duration = Duration::from_secs(60);
+const MAX_REVIEW_INTERVAL: Duration = Duration::from_secs(60);
 /// A call keeps its slot for this long. Under a rate that is not used up, its turn comes sooner.
-const SHORT_WAIT: Duration = Duration::from_millis(100);
+const SLOT_RELEASE_DELAY: Duration = Duration::from_millis(100);
 
 /// Adds a call to those that wait for a key.
 fn join(node: &Node, key: &Name, rate: Rate, has_missed_turn: bool) -> oneshot::Receiver<Instant> {
@@ -46,9 +46,9 @@ async fn serve(node: WeakNode, board: Arc<Board>, key: Name) {
         let current = controls.borrow_and_update().clone();
         let rate = current.rates.get(&key).copied().unwrap_or(default);
         let batch =
-            (TOLERANCE.as_micros() / rate.interval().as_micros()).clamp(1, calls as u128) as u32;
+            (PERMIT_TTL.as_micros() / rate.interval().as_micros()).clamp(1, calls as u128) as u32;
         let permits = match current.paused_keys.contains_key(&key) {
-            true => Some((Permits::new(REVIEW, 0), Instant::now())),
+            true => Some((Permits::new(MAX_REVIEW_INTERVAL, 0), Instant::now())),
             false => reserve(&node, &key, rate, batch).await,
         };
         if permits.is_some() {
@@ -56,7 +56,7 @@ async fn serve(node: WeakNode, board: Arc<Board>, key: Name) {
         }
         let (Permits { delay, count, .. }, sent) =
             permits.unwrap_or_else(|| (Permits::new(backoff.next_delay(), 0), Instant::now()));
-        let delay = delay.min(REVIEW);
+        let delay = delay.min(MAX_REVIEW_INTERVAL);
         if count == 0 {
             let _ = timeout(delay.max(backoff.first()), changed(&mut controls)).await;
             continue;
@@ -65,12 +65,12 @@ async fn serve(node: WeakNode, board: Arc<Board>, key: Name) {
         // the tolerance from the request would lose every turn.
         let received = Instant::now();
         let begun = if was_slow { received } else { sent };
-        was_slow = received - sent > TOLERANCE / 2;
+        was_slow = received - sent > PERMIT_TTL / 2;
         for offset in (0..count.min(batch)).map(|turn| delay + rate.interval() * turn) {
             if received + offset > Instant::now() {
                 sleep_until(received + offset).await;
             }
-            let until = begun + offset + TOLERANCE;
+            let until = begun + offset + PERMIT_TTL;
             if Instant::now() < until && !controls.borrow().paused_keys.contains_key(&key) {
                 board.lanes.grant(&key, until);
             }
@@ -94,7 +94,7 @@ async fn hold_back(node: WeakNode, board: Arc<Board>, group: Group, default: Rat
         let rate = board.controls.get().rates.get(key).copied().unwrap_or(default);
         // New tasks can start before the waiting ones have had their turns, so no turn goes unused.
         let backlog = rate.interval().saturating_mul(u32::try_from(tasks).unwrap_or(u32::MAX));
-        let delay = (backlog / 2).clamp(SHORT_WAIT, MAX_HOLD_BACK);
+        let delay = (backlog / 2).clamp(SLOT_RELEASE_DELAY, MAX_ADMISSION_DELAY);
         let renewal = Instant::now() + delay / 2;
         if let Some(node) = node.upgrade() {
             node.backend().without_waits().hold_back(kind, key, delay).await;
@@ -184,7 +184,7 @@ impl Cx {
         tokio::select! {
             biased;
             result = turn => result,
-            () = async { sleep(PATIENCE).await; self.shared().yields().await } => Err(Error::moved()),
+            () = async { sleep(YIELD_DELAY).await; self.shared().yields().await } => Err(Error::moved()),
         }
     }
 
@@ -207,12 +207,12 @@ impl Cx {
 
     /// After a short wait, lets the task give up its slot until this future is dropped.
     async fn give_up_slot(&self, key: &Name, rate: Rate) -> Infallible {
-        sleep(SHORT_WAIT).await;
+        sleep(SLOT_RELEASE_DELAY).await;
         let Ok((node, board)) = self.node().map(|it| (it.downgrade(), it.local().board.clone()))
         else {
             return pending().await;
         };
-        let (spec, slots) = (&self.shared().spec, self.shared().seat.limit());
+        let (spec, slots) = (&self.shared().spec, self.shared().slot_handle.limit());
         let group = (spec.kind.clone(), key.clone());
         let counted = board.throttled.count((&group, &spec.name), slots, || {
             self.shared().handle.spawn(hold_back(node, board.clone(), group.clone(), rate, slots));

@@ -28,7 +28,8 @@ impl Cx {
                 match node.backend().open_descendants(self.task(), self.run()).await {
                     Ok(open) if open.is_empty() => return Ok(true),
                     Ok(open) => {
-                        let child = |name: &Name| ChildWait { name: name.clone(), for_room: false };
+                        let child =
+                            |name: &Name| ChildWait { name: name.clone(), awaits_capacity: false };
                         _waiting =
                             open.keys().next().map(|it| self.waiting(Wait::Child(child(it))));
                         // The next search finds a task again whose cancel has failed.

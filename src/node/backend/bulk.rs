@@ -8,7 +8,7 @@ use super::task::TaskRef;
 use crate::inspect::bulk::Pass;
 use crate::inspect::{BulkCommand, BulkProgress};
 use crate::node::shared::error::HandleError;
-use crate::rules::claim::Want;
+use crate::rules::claim::RunCommand;
 use crate::rules::ids::Name;
 use crate::store::Summary;
 
@@ -56,8 +56,8 @@ impl dyn Backend {
             (BulkCommand::Cancel, None) => self.cancel_active(&task).await,
             (BulkCommand::Retry, _) => retries.retry(&task).await,
             (BulkCommand::Dismiss, _) => self.call(Some(&task.name), |it| it.dismiss(&task)).await,
-            (BulkCommand::Pause, _) => self.command(&task, Want::Pause).await,
-            (BulkCommand::Resume, _) => self.command(&task, Want::Run).await,
+            (BulkCommand::Pause, _) => self.command(&task, RunCommand::Pause).await,
+            (BulkCommand::Resume, _) => self.command(&task, RunCommand::Run).await,
         };
         (task.name, result)
     }
@@ -67,9 +67,11 @@ impl dyn Backend {
     async fn cancel_active(&self, task: &TaskRef) -> Result<(), HandleError> {
         let name = task.name.clone();
         let run = task.node.registry().get(&name).map(|it| it.run);
-        let cancelled =
-            task.node.read(move |it| it.machine().run_wanted(&name, Want::Cancel)).await?;
-        self.cancel_family(task, Want::Cancel).await?;
+        let cancelled = task
+            .node
+            .read(move |it| it.machine().run_with_command(&name, RunCommand::Cancel))
+            .await?;
+        self.cancel_family(task, RunCommand::Cancel).await?;
         if run.is_some() && run == cancelled { Err(HandleError::Cancelled) } else { Ok(()) }
     }
 }

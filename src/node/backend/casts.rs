@@ -18,13 +18,13 @@ use crate::rules::backoff::Backoff;
 use crate::rules::ids::{Name, SessionId};
 
 /// Casts wait this long for a task that does not read them.
-const KEEP: Duration = Duration::from_secs(600);
+const CAST_TTL: Duration = Duration::from_secs(600);
 /// The delay between two attempts to forward a mailbox's casts to their task.
 const FORWARD_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(500));
 /// One request to another node or to the store may take this long.
-const ATTEMPT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// A sender waits this long for its earlier casts. After that, its next message may overtake them.
-const IN_ORDER: Duration = Duration::from_secs(2);
+const ORDERING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Forwards casts, and reviews unreadable messages, until the node ends.
 /// The future does not keep the node alive.
@@ -96,15 +96,15 @@ async fn attempt(
             return Err("the last node is stopping");
         }
         None | Some((TaskState::Waiting, _)) => {
-            let wake = timeout(ATTEMPT, backend.wake(&task)).await;
+            let wake = timeout(REQUEST_TIMEOUT, backend.wake(&task)).await;
             let is_unknown = matches!(wake, Ok(None | Some(Wake::Unknown)));
-            if is_unknown && entry.is_none() && waited >= node.hearsay() {
+            if is_unknown && entry.is_none() && waited >= node.discovery_time() {
                 return Err("no task has this name");
             }
         }
         Some(_) => {}
     }
-    if waited < KEEP { Ok(false) } else { Err("the task has not read it within ten minutes") }
+    if waited < CAST_TTL { Ok(false) } else { Err("the task has not read it within ten minutes") }
 }
 
 /// Returns whether any casts have left.
@@ -115,8 +115,11 @@ async fn send_on(office: &Office, mailbox: &Mailbox, to: &SessionId) -> bool {
             mailbox.report(Loss::Refused, 1, "a cast cannot be encoded to follow its task");
             continue;
         };
-        match timeout(ATTEMPT, office.forward_cast(to, mailbox.name(), body, cast.sender.clone()))
-            .await
+        match timeout(
+            REQUEST_TIMEOUT,
+            office.forward_cast(to, mailbox.name(), body, cast.sender.clone()),
+        )
+        .await
         {
             Ok(Ok(())) => sent += 1,
             // The office has reported it.
@@ -130,7 +133,7 @@ async fn send_on(office: &Office, mailbox: &Mailbox, to: &SessionId) -> bool {
     // Their senders may write to that node as soon as this mailbox is gone.
     if sent > 0
         && office.serves(to) == Some(true)
-        && let Ok(None) = timeout(ATTEMPT, holds_casts(office, to, mailbox.name())).await
+        && let Ok(None) = timeout(REQUEST_TIMEOUT, holds_casts(office, to, mailbox.name())).await
     {
         mailbox.report(
             Loss::Link,
@@ -158,6 +161,6 @@ pub(super) async fn await_earlier_casts(office: &Office, name: &Name, on: &Sessi
             sleep(backoff.next_delay()).await;
         }
     });
-    let _ = timeout(IN_ORDER, followed).await;
+    let _ = timeout(ORDERING_TIMEOUT, followed).await;
     office.forget_holder(name, &earlier);
 }

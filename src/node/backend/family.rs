@@ -16,7 +16,7 @@ use crate::node::shared::command::Continuation;
 use crate::node::shared::error::{HandleError, RunError};
 use crate::registry::{Entry, TaskState};
 use crate::rules::aside;
-use crate::rules::claim::Want;
+use crate::rules::claim::RunCommand;
 use crate::rules::family::{self, Parent};
 use crate::rules::ids::{Name, RunId};
 use crate::rules::undo::is_pending;
@@ -33,15 +33,19 @@ impl dyn Backend {
     pub(super) async fn cancel_family(
         &self,
         task: &TaskRef,
-        want: Want,
+        command: RunCommand,
     ) -> Result<(), HandleError> {
-        match self.command(task, want).await {
-            Err(HandleError::Ended) => Box::pin(self.cancel_failed_parent(task, want)).await,
+        match self.command(task, command).await {
+            Err(HandleError::Ended) => Box::pin(self.cancel_failed_parent(task, command)).await,
             result => result,
         }
     }
 
-    async fn cancel_failed_parent(&self, task: &TaskRef, want: Want) -> Result<(), HandleError> {
+    async fn cancel_failed_parent(
+        &self,
+        task: &TaskRef,
+        command: RunCommand,
+    ) -> Result<(), HandleError> {
         let mut changes = task.node.registry().changes_of(&task.name);
         let failed = || task.entry().filter(|it| it.state == TaskState::Failed);
         let run = match failed() {
@@ -56,13 +60,14 @@ impl dyn Backend {
         if open.is_empty() {
             return Err(HandleError::Ended);
         }
-        let can_continue =
-            |it: Entry| !it.in_store && aside::obstacle(&it.name, it.run, &it.note).is_none();
+        let can_continue = |it: Entry| {
+            !it.in_store && aside::why_not_retryable(&it.name, it.run, &it.note).is_none()
+        };
         if task.entry().is_some_and(can_continue) && self.claim_to_cancel(task).await? {
             let shown = async { while failed().is_some() && changes.next().await.is_ok() {} };
-            timeout(task.node.hearsay(), shown).await.map_err(|_| HandleError::TimedOut)?;
+            timeout(task.node.discovery_time(), shown).await.map_err(|_| HandleError::TimedOut)?;
             // This confirms the cancel, or gives it to a run that was retried meanwhile.
-            return self.command(task, want).await;
+            return self.command(task, command).await;
         }
         // The failure has expired, or its store cannot change it.
         self.cancel_topmost(&open, &mut BTreeSet::new()).await
@@ -101,7 +106,7 @@ impl dyn Backend {
         };
         let cancel = |(name, _): (&Name, &bool)| {
             let task = TaskRef::named(self.node(), name.clone());
-            async move { self.command(&task, Want::Cancel).await.map(|()| task.name) }
+            async move { self.command(&task, RunCommand::Cancel).await.map(|()| task.name) }
         };
         let cancels: Vec<_> = open.iter().filter(is_due).map(cancel).collect();
         let answers: Vec<_> = stream::iter(cancels).buffer_unordered(AT_ONCE).collect().await;

@@ -17,7 +17,7 @@ use super::task::TaskRef;
 use super::{Backend, Inspection, Operations, output};
 use crate::node::shared::error::{HandleError, NodeClosed, OutputError, RunError, SignalError};
 use crate::registry::Entry;
-use crate::rules::claim::Want;
+use crate::rules::claim::RunCommand;
 use crate::rules::ids::Name;
 use crate::rules::import::ImportStage;
 use crate::store::client::import::{Import, NodesCall};
@@ -79,9 +79,9 @@ impl dyn Backend {
     pub(crate) fn command<'a>(
         &'a self,
         task: &'a TaskRef,
-        want: Want,
+        command: RunCommand,
     ) -> Reply<'a, (), HandleError> {
-        self.call(Some(&task.name), move |it| it.command(task, want))
+        self.call(Some(&task.name), move |it| it.command(task, command))
     }
 
     /// [`Operations::wake`]. A task that an import delays is still coming.

@@ -22,7 +22,7 @@ use crate::task::yielding::{answered, asking, yielding_since};
 
 const RESEND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
 /// A keyed call that has met a full mailbox waits up to this much longer.
-const MAX_FULL_PAUSE: Duration = Duration::from_secs(2);
+const MAX_FULL_MAILBOX_DELAY: Duration = Duration::from_secs(2);
 /// The bounds of the interval at which a message asks the store to wake a task that no node has.
 /// Between them it is a quarter of the wait so far, because callers pile up behind a queued task.
 const MIN_WAKE_INTERVAL: Duration = Duration::from_millis(500);
@@ -187,7 +187,7 @@ async fn deliver(
 ) -> Result<(Body, SessionId), MailError> {
     let (office, began, mut wait) =
         (&task.node.board.tasks, Instant::now(), RESEND_BACKOFF.first());
-    let hearsay = task.node.hearsay_of(task.run);
+    let discovery_time = task.node.discovery_time_of(task.run);
     // The store's word on a task that no node has, and when it was asked.
     let mut woken: Option<(Wake, Instant)> = None;
     loop {
@@ -202,7 +202,7 @@ async fn deliver(
                 (woken, wait) = (Some((answer, Instant::now())), RESEND_BACKOFF.first());
             }
             match &woken {
-                Some((Wake::Unlinked(keeper), _)) => taker = Taker::Unlinked(keeper.clone()),
+                Some((Wake::Unlinked(assignee), _)) => taker = Taker::Unlinked(assignee.clone()),
                 Some((Wake::Coming, _)) => taker = Taker::Expected,
                 Some((Wake::Never, _)) => taker = Taker::Nobody,
                 Some((Wake::Unknown, _)) | None => {}
@@ -258,7 +258,7 @@ async fn deliver(
                     if let Some(ticket) = ticket.filter(|_| is_full) {
                         // The repetitions of a large burst must leave the task time to serve it.
                         let jitter = f64::from(ticket.key as u8) / 256.0;
-                        wait += (began.elapsed() / 2).min(MAX_FULL_PAUSE).mul_f64(jitter);
+                        wait += (began.elapsed() / 2).min(MAX_FULL_MAILBOX_DELAY).mul_f64(jitter);
                     }
                     *standing = if is_full { MailError::Full { name } } else { not_found(task) };
                 } else {
@@ -270,12 +270,12 @@ async fn deliver(
             Taker::Unlinked(Unlinked { node, session, .. }) => {
                 *standing = MailError::NoLink { name: task.name.clone(), by: node };
                 // Gossip would have brought a new node by now, and a dead one would not poll.
-                if began.elapsed() >= hearsay + session.silent_for {
+                if began.elapsed() >= discovery_time + session.silent_for {
                     return Err(standing.clone());
                 }
             }
             Taker::Unknown | Taker::Nobody if task.may_be_on_a_disk() => {}
-            Taker::Unknown if began.elapsed() < hearsay => {}
+            Taker::Unknown if began.elapsed() < discovery_time => {}
             // The run that `or_start` has enqueued waits for a slot.
             Taker::Unknown
                 if ticket.is_some()

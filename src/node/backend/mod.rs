@@ -66,7 +66,7 @@ use crate::node::shared::local::LocalNode;
 use crate::node::shared::records::is_in_ledger;
 use crate::registry::{Entry, TaskState};
 use crate::rules::branch::Header;
-use crate::rules::claim::{Spec, Want};
+use crate::rules::claim::{RunCommand, Spec};
 use crate::rules::controls::ControlChange;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::import::ImportStage;
@@ -239,8 +239,8 @@ pub(crate) trait Operations: Inspection {
     }
 
     /// Pauses, resumes or cancels one task.
-    async fn command(&self, task: &TaskRef, want: Want) -> Result<(), HandleError> {
-        cluster::commands::command(self.as_dyn(), task, want).await
+    async fn command(&self, task: &TaskRef, command: RunCommand) -> Result<(), HandleError> {
+        cluster::commands::command(self.as_dyn(), task, command).await
     }
 
     /// Cancels an inactive run, for the defaults of [`Self::command`] and [`Self::command_all`].
@@ -359,9 +359,9 @@ impl dyn Backend {
         let found = self.describe(name, known.as_ref().map(|it| it.run.uuid)).await;
         if let Ok(Some(row)) = &found
             && row.status.state().is_none()
-            && let Some(keeper) = row.session.as_deref().and_then(session_of)
+            && let Some(assignee) = row.session.as_deref().and_then(session_of)
         {
-            self.fetch_quiet_runs(Some((keeper, name.clone()))).await;
+            self.fetch_quiet_runs(Some((assignee, name.clone()))).await;
             if self.node().registry().get(name).is_some_and(|entry| entry.is_active()) {
                 return Ok(None);
             }

@@ -14,7 +14,7 @@ use crate::rules::machine::NewerBuild;
 
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
 /// The longest delay while no node of a newer build takes the task.
-const MAX_BUSY_PAUSE: Duration = Duration::from_secs(2);
+const MAX_BUSY_DELAY: Duration = Duration::from_secs(2);
 /// Messages wait this long for their task to move.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -41,7 +41,7 @@ pub(super) async fn review(node: &Weak<Inner>, mailbox: Mailbox) {
             Ok(NewerBuild::Busy) if began.elapsed() < MOVE_TIMEOUT => {
                 // An overloaded node may take the task at a later attempt.
                 tried.clear();
-                pause = (began.elapsed() / 4).clamp(POLL_BACKOFF.max(), MAX_BUSY_PAUSE);
+                pause = (began.elapsed() / 4).clamp(POLL_BACKOFF.max(), MAX_BUSY_DELAY);
             }
             Ok(NewerBuild::Unknown) if began.elapsed() < node.convergence => {}
             _ => {

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::{sleep, timeout};
 
 use super::Backend;
-use super::task::{ASK_DEADLINE, ATTEMPTS, RETRY, STATE_DEADLINE, TaskRef};
+use super::task::{ATTEMPTS, QUERY_RETRY_DELAY, QUERY_TIMEOUT, STATE_QUERY_TIMEOUT, TaskRef};
 use crate::node::shared::error::{NodeClosed, OutputError};
 use crate::node::wire::{Answer, Query};
 use crate::registry::TaskState;
@@ -52,21 +52,21 @@ async fn output(backend: &dyn Backend, task: &TaskRef) -> Result<Bytes, OutputEr
         return Err(OutputError::OtherKind { name, running, asked });
     }
     // A link to those who have it may only just have broken, or not be up yet.
-    let attempts = task.node.hearsay().as_millis().div_ceil(RETRY.as_millis());
+    let attempts = task.node.discovery_time().as_millis().div_ceil(QUERY_RETRY_DELAY.as_millis());
     for attempt in 0..ATTEMPTS.max(usize::try_from(attempts).unwrap_or(ATTEMPTS)) {
         if task.node.registry().get(&name).is_some_and(|e| e.run == run && e.expired) {
             break;
         }
         let query = Query::Output { name: name.clone(), run };
         // This node's own disk may be slow. A question to a peer expires sooner.
-        let patience = if attempt < ATTEMPTS / 2 { ASK_DEADLINE } else { STATE_DEADLINE };
+        let patience = if attempt < ATTEMPTS / 2 { QUERY_TIMEOUT } else { STATE_QUERY_TIMEOUT };
         match task.ask_for(patience, query, attempt).await? {
             // An output that is too large for the links is in the store alone.
             Some(Answer::Output(bytes)) if bytes.is_empty() => break,
             Some(Answer::Output(bytes)) => return Ok(bytes),
             // An import has moved the output from the nodes to its row.
             _ if attempt.is_power_of_two() && has_ended_row(backend, &name, run).await => break,
-            _ => sleep(RETRY).await,
+            _ => sleep(QUERY_RETRY_DELAY).await,
         }
     }
     // The store keeps an output for longer than the nodes do.
@@ -98,7 +98,7 @@ fn stored_output(task: &TaskRef, record: Record) -> Result<Bytes, OutputError> {
 pub(super) async fn ended(task: &TaskRef) -> Result<(TaskState, RunId, String), OutputError> {
     let name = &task.name;
     let mut changes = task.node.registry().changes_of(name);
-    let unknown = sleep(task.node.hearsay_of(task.run));
+    let unknown = sleep(task.node.discovery_time_of(task.run));
     tokio::pin!(unknown);
     let mut seen = false;
     loop {
@@ -124,7 +124,7 @@ pub(super) async fn ended(task: &TaskRef) -> Result<(TaskState, RunId, String), 
                 return Err(if was { OutputError::Gone } else { OutputError::Unknown });
             }
             // A new node pulls the tombstones of retired runs without reporting a change.
-            () = sleep(RETRY), if !seen => {}
+            () = sleep(QUERY_RETRY_DELAY), if !seen => {}
         }
     }
 }

@@ -5,7 +5,7 @@ use tokio::time::{Instant, sleep};
 use super::Backend;
 use super::inbox::post_signal;
 use super::starts::NewRun;
-use super::task::{RETRY, TaskRef};
+use super::task::{QUERY_RETRY_DELAY, TaskRef};
 use crate::node::shared::error::{HandleError, RunError, SignalError};
 use crate::registry::{Entry, TaskState};
 use crate::rules::claim::Spec;
@@ -55,7 +55,7 @@ impl dyn Backend {
         if task.may_be_on_a_disk() || task.state() == Some(TaskState::Stored) {
             task.node.until_resumed().await.map_err(HandleError::Refused)?;
         }
-        let unknown_at = Instant::now() + task.node.hearsay_of(task.run);
+        let unknown_at = Instant::now() + task.node.discovery_time_of(task.run);
         while !self.call_with_signal(&task.name, |it| it.try_signal(task, signal)).await? {
             if Instant::now() >= unknown_at {
                 return Err(match task.node.registry().get(&task.name) {
@@ -68,7 +68,7 @@ impl dyn Backend {
                         .into(),
                 });
             }
-            sleep(RETRY).await;
+            sleep(QUERY_RETRY_DELAY).await;
         }
         Ok(())
     }

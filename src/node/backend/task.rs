@@ -20,13 +20,13 @@ use crate::rules::io::CallError;
 use crate::store::Summary;
 use crate::task::unpack_last;
 
-pub(crate) const ASK_DEADLINE: Duration = inquiry::PATIENCE;
+pub(crate) const QUERY_TIMEOUT: Duration = inquiry::ANSWER_TIMEOUT;
 /// The last state of a failed run can be large, and the disk slow.
-pub(crate) const STATE_DEADLINE: Duration = Duration::from_secs(10);
+pub(crate) const STATE_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a question is asked before "nobody knows" is believed.
 pub(crate) const ATTEMPTS: usize = 6;
 /// A task that is moving has usually arrived after this delay.
-pub(crate) const RETRY: Duration = Duration::from_millis(100);
+pub(crate) const QUERY_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The attempts to learn a task's kind before a command or a read of its output: first from its owner, then from a
 /// replica.
 const KNOW_THE_KIND: usize = 2;
@@ -140,7 +140,7 @@ impl TaskRef {
 
     /// Returns false if the run's node confirms the active `entry`. Otherwise waits until gossip has changed it.
     pub(super) async fn await_news(&self, entry: &Entry) -> Result<bool, HandleError> {
-        if self.goes_on(entry).await? {
+        if self.is_confirmed_active(entry).await? {
             return Ok(false);
         }
         let registry = self.node.registry();
@@ -149,13 +149,13 @@ impl TaskRef {
         let changed = async {
             while registry.get(&self.name).is_some_and(is_same) && changes.next().await.is_ok() {}
         };
-        timeout(self.node.hearsay(), changed).await.map_err(|_| HandleError::TimedOut)?;
+        timeout(self.node.discovery_time(), changed).await.map_err(|_| HandleError::TimedOut)?;
         Ok(true)
     }
 
     /// Whether the run's node confirms that it has the run, and that the run has not ended. A node that
     /// has just joined may know only an earlier owner, or have no link to the owner yet.
-    async fn goes_on(&self, entry: &Entry) -> Result<bool, HandleError> {
+    async fn is_confirmed_active(&self, entry: &Entry) -> Result<bool, HandleError> {
         // The node has an output or a last state before it publishes the end.
         let query = Query::Output { name: self.name.clone(), run: entry.run };
         let output = self.node.call(|reply| Command::Ask { query, attempt: 0, reply }).await?;
@@ -179,7 +179,7 @@ impl TaskRef {
         attempt: usize,
     ) -> Result<Option<Option<(Header, Bytes)>>, HandleError> {
         let query = Query::Output { name: self.name.clone(), run };
-        match self.ask_for(STATE_DEADLINE, query, attempt).await? {
+        match self.ask_for(STATE_QUERY_TIMEOUT, query, attempt).await? {
             Some(Answer::Output(packed)) => {
                 unpack_last(&packed).map(Some).map_err(HandleError::Refused)
             }
@@ -231,7 +231,7 @@ impl TaskRef {
         query: Query,
         attempt: usize,
     ) -> Result<Option<Answer>, NodeClosed> {
-        self.ask_for(ASK_DEADLINE, query, attempt).await
+        self.ask_for(QUERY_TIMEOUT, query, attempt).await
     }
 
     /// Asks the task's holder, and then a node with a copy.

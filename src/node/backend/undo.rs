@@ -6,35 +6,40 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::Backend;
-use super::retry::RESTART;
+use super::retry::RESTART_TIMEOUT;
 use super::task::TaskRef;
 use crate::node::shared::error::{HandleError, NodeClosed, RunError};
 use crate::node::shared::local::LocalNode;
 use crate::registry::TaskState;
-use crate::rules::claim::{Spec, Want};
+use crate::rules::claim::{RunCommand, Spec};
 use crate::rules::ids::RunId;
 use crate::store::{Status, Summary};
 use crate::task::yielding::yielding;
 
 /// A start is repeated at least this often while the name's previous run undoes its work.
-const START_AGAIN: Duration = Duration::from_secs(1);
+const START_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl dyn Backend {
     /// Cancels a task, with or without its undos.
-    pub(crate) async fn cancel(&self, task: &TaskRef, want: Want) -> Result<(), HandleError> {
+    pub(crate) async fn cancel(
+        &self,
+        task: &TaskRef,
+        command: RunCommand,
+    ) -> Result<(), HandleError> {
         let mut changes = task.node.registry().changes_of(&task.name);
-        self.cancel_family(task, want).await?;
+        self.cancel_family(task, command).await?;
         // The tombstone of a ledger's run does not change if the row ends at once.
         let will_restart = || {
-            task.entry()
-                .is_some_and(|it| it.has_pending_undos() && (want == Want::Cancel || !it.in_store))
+            task.entry().is_some_and(|it| {
+                it.has_pending_undos() && (command == RunCommand::Cancel || !it.in_store)
+            })
         };
         let is_blocked = |row: Summary| matches!(row.status, Status::Blocked(_));
         if will_restart() && self.row(&task.name).await.is_some_and(is_blocked) {
             return Ok(());
         }
         let restarted = async { while will_restart() && changes.next().await.is_ok() {} };
-        let _ = timeout(RESTART, restarted).await;
+        let _ = timeout(RESTART_TIMEOUT, restarted).await;
         Ok(())
     }
 }
@@ -52,7 +57,7 @@ pub(super) async fn place(node: &LocalNode, spec: Spec, again: bool) -> Result<R
                 if !node.registry().get(&spec.name).is_some_and(|it| is_stuck(it.state)) => {}
             placed => return placed,
         }
-        if let Ok(Err(_)) = yielding(pin!(timeout(START_AGAIN, changes.next()))).await {
+        if let Ok(Err(_)) = yielding(pin!(timeout(START_RETRY_DELAY, changes.next()))).await {
             return Err(NodeClosed.into());
         }
     }

@@ -19,7 +19,7 @@ use crate::rules::claim::{Claim, Phase};
 use crate::rules::compat::Feature;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::{Action, Event, Notice, Origin};
-use crate::rules::machine::Own;
+use crate::rules::machine::OwnTask;
 use crate::rules::message::Message;
 use crate::task::{Launch, Past, Permit};
 
@@ -28,7 +28,7 @@ pub(super) const SMALL: usize = 16 << 10;
 
 /// A caller that learns that tasks still run ends the process next. This delay lets the peers learn
 /// which tasks those are.
-const LAST_WORDS: Duration = Duration::from_millis(100);
+const EXIT_DELAY: Duration = Duration::from_millis(100);
 
 impl Control {
     /// Carries out everything that has been decided.
@@ -36,12 +36,12 @@ impl Control {
         let mut given_up = Vec::new();
         while let Some(action) = self.machine.poll() {
             match &action {
-                Action::Publish(claim) if !claim.phase.is_held() => {
+                Action::Publish(claim) if !claim.phase.holds_name() => {
                     given_up.push(claim.name.clone());
                 }
                 // A quiet run publishes no end.
                 Action::Retract(name)
-                | Action::Tell(Notice::Ended { name, phase: Phase::Finished }) => {
+                | Action::Notify(Notice::Ended { name, phase: Phase::Finished }) => {
                     given_up.push(name.clone());
                 }
                 _ => {}
@@ -51,8 +51,8 @@ impl Control {
         // An end that has not become the name's owner by now has lost. Another owner before that
         // proves nothing: a run that finishes here wins over a copy that has taken it over.
         for name in given_up {
-            self.runner.leave_seat(&name);
-            if !self.machine.own(&name).is_some_and(|own| own.claim().phase.is_held()) {
+            self.runner.release_slot(&name);
+            if !self.machine.own(&name).is_some_and(|own| own.claim().phase.holds_name()) {
                 self.board.tasks.run_ended(&name, false);
             }
         }
@@ -70,17 +70,27 @@ impl Control {
             Action::Retract(name) => self.put(Table::Claims, &name, None::<&()>),
             Action::PublishSpec(spec) => self.put(Table::Specs, &spec.name, Some(&spec)),
             Action::RetractSpec(name) => self.put(Table::Specs, &name, None::<&()>),
-            Action::PublishDesired(desired) => {
-                self.put(Table::Desires, &desired.name, Some(&desired));
+            Action::PublishDesired(desired_state) => {
+                self.put(Table::Commands, &desired_state.name, Some(&desired_state));
             }
-            Action::RetractDesired(name) => self.put(Table::Desires, &name, None::<&()>),
-            Action::Header { state, version, watermark, released } => {
+            Action::RetractDesired(name) => self.put(Table::Commands, &name, None::<&()>),
+            Action::SetHeader { state, version, watermark, released } => {
                 self.gossip.set_header(state, version, watermark, released);
                 self.show_state(state);
             }
             Action::PublishLoad(load) => self.gossip.set_load(load),
             Action::ImportStage(stage) => self.enter_import_stage(stage),
-            Action::Start { spec, lease, from, lineage, seq, as_is, failed, closely, proof } => {
+            Action::Start {
+                spec,
+                lease,
+                from,
+                lineage,
+                seq,
+                may_drop_fields: as_is,
+                failed_attempts: failed,
+                commit_all_for: closely,
+                prove_after: proof,
+            } => {
                 if let Origin::Checkpoint { header, .. } = &from {
                     self.note_progress(header);
                     let now_ms = self.clock.wall_ms();
@@ -89,24 +99,24 @@ impl Control {
                 }
                 self.telemetry.tally.begun(self.clock.boot(), &spec.name, spec.run, &from);
                 let own = self.machine.own(&spec.name);
-                let attempts = own.and_then(|own| own.claim().failed.as_ref());
+                let attempts = own.and_then(|own| own.claim().failed_attempts.as_ref());
                 let past = Past {
                     as_is,
                     failed,
-                    backoff: attempts.and_then(|it| it.backoff.clone()).map(Box::new),
+                    backoff: attempts.and_then(|it| it.delay.clone()).map(Box::new),
                     closely,
                     proof,
-                    retried: own.is_some_and(Own::is_retried),
+                    retried: own.is_some_and(OwnTask::is_retried),
                     paused: self.machine.paused_for(&spec.name, spec.run),
-                    is_cancelled: own.is_some_and(Own::is_cancelled),
-                    failure: own.and_then(Own::final_failure),
-                    waits: own.is_some_and(|own| own.claim().waits),
+                    is_cancelled: own.is_some_and(OwnTask::is_cancelled),
+                    failure: own.and_then(OwnTask::final_failure),
+                    waits: own.is_some_and(|own| own.claim().mostly_waits),
                     is_last_build: self.machine.is_last_build(&spec),
                 };
                 let arrival = self.arrival(&spec, &from);
                 self.runner.start(Launch { spec, lease, from, lineage, seq, past, arrival });
             }
-            Action::Reepoch { name, lease } => self.runner.reepoch(&name, lease),
+            Action::RaiseEpoch { name, lease } => self.runner.reepoch(&name, lease),
             Action::Reconcile { spec, epoch, branches } => {
                 self.telemetry.tally.reconciling(&spec.name);
                 let config = self.machine.config();
@@ -140,9 +150,9 @@ impl Control {
                 let answer = Written::Checkpoint { header: Box::new(Header::clone(&header)), from };
                 self.write_to_store(Write::Put { spec, header, state }, answer);
             }
-            Action::StoreRun { spec, desired, deaths } => {
+            Action::StoreRun { spec, desired: desired_state, deaths } => {
                 let answer = Written::Run { name: spec.name.clone() };
-                self.write_to_store(Write::Run { spec, desired, deaths }, answer);
+                self.write_to_store(Write::Run { spec, command: desired_state, deaths }, answer);
             }
             Action::StoreEnd { end, spec, output, from } => {
                 let answer = Written::End { name: spec.name.clone(), run: spec.run, from };
@@ -185,7 +195,7 @@ impl Control {
                 view.set_resuming(resuming);
                 true
             }),
-            Action::Found { name, run, best } => {
+            Action::FoundOnDisk { name, run, best } => {
                 let epoch = best.as_ref().map(|header| header.position.epoch);
                 let in_store = self.may_have_row(&name, run);
                 let found =
@@ -195,7 +205,7 @@ impl Control {
                     self.note_progress(&header);
                 }
             }
-            Action::Owner { name, claim } => self.show_owner(&name, claim.as_ref()),
+            Action::OwnerChanged { name, claim } => self.show_owner(&name, claim.as_ref()),
             Action::Reply { call, result } => {
                 if let Some(caller) = self.calls.remove(&call) {
                     // Whoever called may have stopped waiting.
@@ -203,27 +213,27 @@ impl Control {
                 }
             }
             Action::Drained => self.on_drained(),
-            Action::Stays { running } => {
+            Action::CannotLeave { running } => {
                 self.close_drain_report();
                 let replies = std::mem::take(&mut self.shutdown.goodbye);
                 tokio::spawn(async move {
-                    tokio::time::sleep(LAST_WORDS).await;
+                    tokio::time::sleep(EXIT_DELAY).await;
                     for reply in replies {
                         // Whoever asked may have stopped waiting.
                         let _ = reply.send(Err(running.clone()));
                     }
                 });
             }
-            Action::Left { heard, told } => {
+            Action::Left { acknowledged, notified: told } => {
                 self.close_drain_report();
-                let goodbye = Goodbye { heard, told };
+                let goodbye = Goodbye { acknowledged, told };
                 self.board.left(goodbye);
                 for reply in self.shutdown.goodbye.drain(..) {
                     let _ = reply.send(Ok(goodbye));
                 }
                 self.shutdown.ending = Some(Ending::Left);
             }
-            Action::Tell(notice) => self.tell(notice),
+            Action::Notify(notice) => self.tell(notice),
         }
     }
 
@@ -279,7 +289,7 @@ impl Control {
             }
         };
         for (to, bytes) in all.iter().zip(std::iter::repeat_n(bytes, all.len())) {
-            self.want(to);
+            self.keep_linked(to);
             if let Err(error) = self.links.send(to, class(&bytes), bytes) {
                 metrics::message_dropped();
                 tracing::debug!(target: "handover::link", peer = %to, %error, "a message was not sent");

@@ -51,10 +51,13 @@ mod tests {
     use super::*;
 
     /// A receiver that takes a limited number of items.
-    fn into<'a>(taken: &'a mut Vec<u32>, room: &'a mut usize) -> impl FnMut(u32) -> Option<u32> {
-        move |item| match room.checked_sub(1) {
+    fn into<'a>(
+        taken: &'a mut Vec<u32>,
+        capacity: &'a mut usize,
+    ) -> impl FnMut(u32) -> Option<u32> {
+        move |item| match capacity.checked_sub(1) {
             Some(left) => {
-                *room = left;
+                *capacity = left;
                 taken.push(item);
                 None
             }

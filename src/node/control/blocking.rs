@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::node::control::{Control, GAUGES};
+use crate::node::control::{Control, GAUGE_INTERVAL};
 use crate::node::shared::event::NodeEvent;
 use crate::node::shared::metrics;
 use crate::rules::ids::Name;
@@ -12,7 +12,7 @@ use crate::rules::io::Event;
 use crate::task::Blocking;
 
 /// Code that blocks its thread for this long is reported.
-const PATIENCE: Duration = Duration::from_secs(3);
+const BLOCKING_THRESHOLD: Duration = Duration::from_secs(3);
 
 /// What is known of the tasks' runtime.
 #[derive(Debug)]
@@ -51,21 +51,23 @@ impl Runtime {
 }
 
 impl Control {
-    /// To be called every [`GAUGES`].
+    /// To be called every [`GAUGE_INTERVAL`].
     pub(crate) fn look_at_runtime(&mut self) {
         if self.runtime.is_lost {
             return;
         }
         let (blocking, still) = self.runner.look();
-        let lasting = blocking.iter().map(|code| (code.name.clone(), GAUGES * code.looks));
-        let long = PATIENCE.min(self.silence_floor / 2);
+        let lasting = blocking.iter().map(|code| (code.name.clone(), GAUGE_INTERVAL * code.looks));
+        let long = BLOCKING_THRESHOLD.min(self.silence_floor / 2);
         self.runtime.blocking = lasting.filter(|(_, lasts)| *lasts >= long).collect();
         for Blocking { name, epoch, looks, overdue, writes } in &blocking {
             if *overdue {
                 self.feed(Event::Unstoppable { name: name.clone(), epoch: *epoch });
             }
-            if GAUGES * *looks >= PATIENCE && self.runtime.told.insert(name.clone()) {
-                let lasts = GAUGES * *looks;
+            if GAUGE_INTERVAL * *looks >= BLOCKING_THRESHOLD
+                && self.runtime.told.insert(name.clone())
+            {
+                let lasts = GAUGE_INTERVAL * *looks;
                 if *writes {
                     tracing::warn!(target: "handover::task", ?name, "writing the state of {name:?} has taken {lasts:?} so far, and blocks a thread that other tasks need. Check the state's size and its Serialize implementation. Keep bulk data in a file or a store, and its address in the state");
                 } else {
@@ -75,11 +77,11 @@ impl Control {
             }
         }
         self.runtime.told.retain(|name| self.machine.own(name).is_some());
-        let is_blocked = GAUGES * still >= self.silence_floor;
+        let is_blocked = GAUGE_INTERVAL * still >= self.silence_floor;
         if is_blocked != self.runtime.is_blocked {
             let by = blocking.into_iter().map(|blocking| blocking.name).collect();
             self.on_blocked(is_blocked, by);
-        } else if is_blocked && self.runtime.ends && self.machine.may_end() {
+        } else if is_blocked && self.runtime.ends && self.machine.tasks_survive_exit() {
             // Since the last check, the peers have been told which tasks to blame.
             (self.abort)();
         }
@@ -88,7 +90,7 @@ impl Control {
     fn on_blocked(&mut self, is_blocked: bool, by: Vec<Name>) {
         self.runtime.is_blocked = is_blocked;
         metrics::blocked(is_blocked);
-        self.feed(Event::Blocked(is_blocked.then(|| by.clone())));
+        self.feed(Event::RuntimeBlocked(is_blocked.then(|| by.clone())));
         self.show_state(self.machine.state());
         if !is_blocked {
             tracing::info!(target: "handover::node", session = %self.me, "the tasks' runtime is no longer blocked");
@@ -100,7 +102,7 @@ impl Control {
             by => by.iter().map(Name::as_str).collect::<Vec<_>>().join(", "),
         };
         let next = match self.runtime.ends {
-            true if self.machine.may_end() => {
+            true if self.machine.tasks_survive_exit() => {
                 "the process ends, so that other nodes take over its tasks"
             }
             true => {

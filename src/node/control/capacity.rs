@@ -24,7 +24,7 @@ impl Control {
     pub(super) fn mark_waiting(&mut self, limit: usize) {
         self.runner.tidy_desks();
         for (name, epoch, waits) in self.runner.sample_waits(limit) {
-            self.feed(Event::Waiting { name, epoch, waits });
+            self.feed(Event::MostlyWaiting { name, epoch, waits });
         }
     }
 }

@@ -27,7 +27,7 @@ use crate::rules::ids::SessionId;
 use crate::rules::restart::StopRecord;
 
 use crate::rules::import::ImportStage;
-use crate::rules::stored::{SIGN_OF_LIFE, StoredRun};
+use crate::rules::stored::{SIGN_OF_LIFE_INTERVAL, StoredRun};
 use crate::rules::time::Time;
 
 /// A node's store, and what it was before.
@@ -68,12 +68,12 @@ pub(crate) struct Keep {
 }
 
 /// A member list that could not be saved is written again after this time.
-const RETRY: Duration = Duration::from_secs(10);
+const SAVE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 impl Keep {
-    /// Closes the store; the next process is told whether this one ended `in_order`.
-    pub(crate) fn close(self, in_order: bool, record: StopRecord) {
-        if let Some(directory) = self.directory.as_ref().filter(|_| in_order)
+    /// Closes the store; the next process is told whether this one ended `is_orderly`.
+    pub(crate) fn close(self, is_orderly: bool, record: StopRecord) {
+        if let Some(directory) = self.directory.as_ref().filter(|_| is_orderly)
             && let Err(error) = directory.has_ended(record)
         {
             tracing::warn!(
@@ -113,7 +113,7 @@ impl Keep {
         if let Some(done) = self.saving_stop.take_if(|it| it.is_finished())
             && matches!(done.now_or_never(), Some(Ok(false) | Err(_)))
         {
-            (self.stop, self.retry) = (None, now + RETRY);
+            (self.stop, self.retry) = (None, now + SAVE_RETRY_DELAY);
         }
         let record = (self.saving_stop.is_none() && now >= self.retry).then(record);
         let Some(record) = record.filter(|it| self.stop.as_ref() != Some(it)) else { return };
@@ -158,7 +158,7 @@ impl Keep {
                 tracing::debug!(target: "handover::node", %error, "the time of the last activity could not be written to the data directory");
             }
         });
-        self.sign = (Some(showing), now + SIGN_OF_LIFE);
+        self.sign = (Some(showing), now + SIGN_OF_LIFE_INTERVAL);
     }
 
     /// Saves the address book if it has changed, off the control thread.
@@ -178,7 +178,7 @@ impl Keep {
             }
             match saving.now_or_never() {
                 Some(Ok(true)) => self.saved = book,
-                _ => self.retry = now + RETRY,
+                _ => self.retry = now + SAVE_RETRY_DELAY,
             }
         }
         let book: BTreeMap<SessionId, SocketAddr> = book.into_iter().collect();
@@ -404,7 +404,7 @@ mod tests {
         std::fs::create_dir(&in_the_way).unwrap();
         save(&mut keep, &book, Time::ZERO).await;
         std::fs::remove_dir(&in_the_way).unwrap();
-        for after in [S, RETRY / 2, RETRY + S, RETRY + S * 2] {
+        for after in [S, SAVE_RETRY_DELAY / 2, SAVE_RETRY_DELAY + S, SAVE_RETRY_DELAY + S * 2] {
             save(&mut keep, &book, Time::ZERO + after).await;
         }
         drop(keep);

@@ -27,7 +27,7 @@ enum Fate {
 
 /// Who keeps what a drained node had.
 #[derive(Clone, Debug)]
-pub(crate) struct Keepers {
+pub(crate) struct Whereabouts {
     /// The released names whose last state no other node has received.
     pub(crate) unsaved: BTreeSet<Name>,
     /// The names whose last commit its own disk has.
@@ -56,7 +56,7 @@ pub(crate) struct Draining {
     hurried: bool,
     forced: Option<Signal>,
     fates: BTreeMap<Name, Fate>,
-    cut: BTreeMap<Name, CutStep>,
+    interrupted: BTreeMap<Name, CutStep>,
     waiting: Vec<oneshot::Sender<DrainReport>>,
     report: Option<DrainReport>,
     /// The report is final.
@@ -73,7 +73,7 @@ impl Draining {
             hurried: false,
             forced: None,
             fates: BTreeMap::new(),
-            cut: BTreeMap::new(),
+            interrupted: BTreeMap::new(),
             waiting: Vec::new(),
             report: None,
             is_closed: false,
@@ -167,8 +167,8 @@ impl Draining {
         self.fates.insert(name.clone(), Fate::Unstoppable);
     }
 
-    pub(crate) fn cut(&mut self, step: CutStep) {
-        self.cut.insert(step.name.clone(), step);
+    pub(crate) fn interrupted(&mut self, step: CutStep) {
+        self.interrupted.insert(step.name.clone(), step);
     }
 
     /// Gives the report to those who wait for it.
@@ -186,14 +186,14 @@ impl Draining {
         &mut self,
         now: Time,
         own: &BTreeMap<Name, Claim>,
-        keepers: &Keepers,
+        whereabouts: &Whereabouts,
         abort: Option<Signal>,
     ) -> &DrainReport {
         self.report.insert(DrainReport {
             elapsed: now.since(self.begun),
             forced: abort.or(self.forced),
-            cut: self.cut.values().cloned().collect(),
-            ..self.count_fates(own, keepers)
+            cut: self.interrupted.values().cloned().collect(),
+            ..self.count_fates(own, whereabouts)
         })
     }
 
@@ -202,9 +202,9 @@ impl Draining {
     pub(crate) fn close(
         &mut self,
         own: &BTreeMap<Name, Claim>,
-        keepers: &Keepers,
+        whereabouts: &Whereabouts,
     ) -> Option<&DrainReport> {
-        let still_abandoned = self.count_fates(own, keepers).abandoned;
+        let still_abandoned = self.count_fates(own, whereabouts).abandoned;
         let report = self.report.as_mut().filter(|_| !self.is_closed)?;
         self.is_closed = true;
         let before = report.abandoned.len();
@@ -216,13 +216,13 @@ impl Draining {
     fn count_fates(
         &self,
         own: &BTreeMap<Name, Claim>,
-        Keepers { unsaved, stored, in_store, linked, elsewhere, unrunnable, failed }: &Keepers,
+        Whereabouts { unsaved, stored, in_store, linked, elsewhere, unrunnable, failed }: &Whereabouts,
     ) -> DrainReport {
         let mut report = DrainReport::default();
         let mut abandoned = failed.clone();
         for (name, fate) in &self.fates {
             // A claim that still holds the name is more than what was once reported of it.
-            if own.get(name).is_some_and(|claim| claim.phase.is_held())
+            if own.get(name).is_some_and(|claim| claim.phase.holds_name())
                 && !matches!(fate, Fate::Unstoppable)
             {
                 continue;
@@ -270,7 +270,7 @@ impl Draining {
             report.moved +=
                 usize::from(fate.is_none() && matches!(claim.phase, Phase::Transferred { .. }));
             let unstoppable = matches!(fate, Some(Fate::Unstoppable));
-            if !claim.phase.is_held() || unstoppable {
+            if !claim.phase.holds_name() || unstoppable {
                 continue;
             }
             // Not handed over, yet somebody or something else keeps its state.
@@ -316,10 +316,10 @@ mod tests {
         of.iter().map(|node| NodeId::new(node).unwrap())
     }
 
-    fn kept(on_disk: bool, linked: &[&str]) -> Keepers {
+    fn kept(on_disk: bool, linked: &[&str]) -> Whereabouts {
         let stored = on_disk.then(|| name("t")).into_iter().collect();
         let (elsewhere, unrunnable) = (BTreeMap::new(), BTreeSet::new());
-        Keepers {
+        Whereabouts {
             unsaved: BTreeSet::new(),
             stored,
             in_store: BTreeSet::new(),
@@ -340,7 +340,11 @@ mod tests {
         BTreeMap::from([(name("t"), claim)])
     }
 
-    fn report(draining: &mut Draining, own: &BTreeMap<Name, Claim>, by: &Keepers) -> DrainReport {
+    fn report(
+        draining: &mut Draining,
+        own: &BTreeMap<Name, Claim>,
+        by: &Whereabouts,
+    ) -> DrainReport {
         draining.finish(Time::from_micros(1), own, by, None).clone()
     }
 
@@ -361,10 +365,10 @@ mod tests {
     fn what_its_new_node_cannot_run_counts_as_parked() {
         for (parked, expected) in [(false, (1, 0)), (true, (0, 1))] {
             let elsewhere = BTreeMap::from([(name("t"), parked)]);
-            let keepers = Keepers { elsewhere, ..kept(false, &["b"]) };
+            let whereabouts = Whereabouts { elsewhere, ..kept(false, &["b"]) };
             let mut draining = draining();
             draining.moved(&name("t"));
-            let report = report(&mut draining, &BTreeMap::new(), &keepers);
+            let report = report(&mut draining, &BTreeMap::new(), &whereabouts);
             assert_eq!((report.moved, report.parked), expected);
         }
     }
@@ -391,37 +395,39 @@ mod tests {
     /// Its peers were back before it had ended, took the task, and said that it need not keep its copy.
     #[test]
     fn what_was_released_and_no_other_node_can_run_counts_as_parked() {
-        let keepers = Keepers { unrunnable: BTreeSet::from([name("t")]), ..kept(false, &["b"]) };
+        let whereabouts =
+            Whereabouts { unrunnable: BTreeSet::from([name("t")]), ..kept(false, &["b"]) };
         let mut draining = draining();
         draining.released(&name("t"), 2);
-        let report = report(&mut draining, &own(Phase::Released, &["b"]), &keepers);
+        let report = report(&mut draining, &own(Phase::Released, &["b"]), &whereabouts);
         assert_eq!((report.released, report.parked), (0, 1));
     }
 
     #[test]
     fn what_was_released_and_has_been_taken_is_not_abandoned() {
         let elsewhere = BTreeMap::from([(name("t"), false)]);
-        let keepers = Keepers { elsewhere, ..kept(false, &[]) };
+        let whereabouts = Whereabouts { elsewhere, ..kept(false, &[]) };
         let mut draining = draining();
         draining.released(&name("t"), 0);
-        let report = report(&mut draining, &own(Phase::Released, &[]), &keepers);
+        let report = report(&mut draining, &own(Phase::Released, &[]), &whereabouts);
         assert_eq!((report.released, report.abandoned.len()), (1, 0));
     }
 
     #[test]
     fn released_task_whose_last_state_no_peer_has_is_abandoned() {
-        let unsaved = Keepers { unsaved: BTreeSet::from([name("t")]), ..kept(false, &["b"]) };
-        let taken = Keepers { elsewhere: BTreeMap::from([(name("t"), false)]), ..unsaved.clone() };
+        let unsaved = Whereabouts { unsaved: BTreeSet::from([name("t")]), ..kept(false, &["b"]) };
+        let taken =
+            Whereabouts { elsewhere: BTreeMap::from([(name("t"), false)]), ..unsaved.clone() };
         let mut unacknowledged = own(Phase::Released, &[]);
         unacknowledged.values_mut().for_each(|claim| claim.checkpointed = false);
-        for (own, keepers) in [
+        for (own, whereabouts) in [
             (unacknowledged, &unsaved),
             (own(Phase::Released, &["b"]), &taken),
             (BTreeMap::new(), &taken),
         ] {
             let mut draining = draining();
             draining.released(&name("t"), 0);
-            assert_eq!(report(&mut draining, &own, keepers).abandoned, [name("t")], "{own:?}");
+            assert_eq!(report(&mut draining, &own, whereabouts).abandoned, [name("t")], "{own:?}");
         }
     }
 
@@ -436,11 +442,15 @@ mod tests {
     #[test]
     fn disk_does_not_save_a_state_that_remaining_peers_have_missed() {
         for (peers, code) in [(&["b"][..], 75), (&[], 0)] {
-            let keepers = Keepers { unsaved: BTreeSet::from([name("t")]), ..kept(true, peers) };
+            let whereabouts =
+                Whereabouts { unsaved: BTreeSet::from([name("t")]), ..kept(true, peers) };
             let mut draining = draining();
             assert!(draining.is_overdue(draining.deadline()));
             draining.released(&name("t"), 0);
-            assert_eq!(report(&mut draining, &own(Phase::Released, &[]), &keepers).code(), code);
+            assert_eq!(
+                report(&mut draining, &own(Phase::Released, &[]), &whereabouts).code(),
+                code
+            );
         }
     }
 

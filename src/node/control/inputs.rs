@@ -100,7 +100,7 @@ impl Turns {
         {
             self.sort_gossip(event, &mut heartbeats);
         }
-        heartbeats.values_mut().for_each(|heard| self.queue_releases(heard));
+        heartbeats.values_mut().for_each(|datagram| self.queue_releases(datagram));
         let free = MAX_WAITING.saturating_sub(self.tasks.len());
         ready(&mut inputs.runner, free).for_each(|event| self.tasks.push(event));
         let left = [inputs.links.len(), self.tasks.len(), self.gossip.len()];
@@ -130,9 +130,9 @@ impl Turns {
     }
 
     /// Ahead of the records, a heartbeat's releases would make an ended or moved task look free.
-    fn queue_releases(&mut self, heard: &mut GossipEvent) {
+    fn queue_releases(&mut self, event: &mut GossipEvent) {
         let is_records = |it: &Input| matches!(it, Input::Gossip(GossipEvent::Records { .. }));
-        if let GossipEvent::Heard { from, watermark, released, .. } = heard
+        if let GossipEvent::Datagram { from, watermark, released, .. } = event
             && (*watermark > 0 || !released.is_empty())
             && self.gossip.iter().any(is_records)
         {
@@ -149,14 +149,14 @@ impl Turns {
         heartbeats: &mut BTreeMap<SessionId, GossipEvent>,
     ) {
         match event {
-            GossipEvent::Heard {
+            GossipEvent::Datagram {
                 ref from,
                 ref mut echoed,
                 ref mut returned,
                 ref mut released,
                 ..
             } => {
-                if let Some(GossipEvent::Heard {
+                if let Some(GossipEvent::Datagram {
                     echoed: echo,
                     returned: back,
                     released: mut more,

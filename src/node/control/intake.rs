@@ -16,14 +16,14 @@ use crate::node::wire::{Answer, Wire};
 use crate::rules::branch::Header;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::{Event, Gone};
-use crate::rules::machine::Own;
+use crate::rules::machine::OwnTask;
 use crate::rules::message::Message;
 use crate::rules::names;
 
 impl Control {
     pub(crate) fn on_gossip(&mut self, event: GossipEvent) {
         match event {
-            GossipEvent::Heard {
+            GossipEvent::Datagram {
                 from,
                 address,
                 state,
@@ -33,8 +33,8 @@ impl Control {
                 echoed,
                 returned,
             } => {
-                self.peers.heard(&from, address, self.clock.boot());
-                let heard = Event::Heard {
+                self.peers.on_datagram(&from, address, self.clock.boot());
+                let datagram = Event::Datagram {
                     from: from.clone(),
                     state,
                     version,
@@ -42,8 +42,8 @@ impl Control {
                     released,
                     echoed,
                 };
-                self.feed(heard);
-                self.want(&from);
+                self.feed(datagram);
+                self.keep_linked(&from);
                 if returned {
                     self.links.hasten(&from);
                     // Datagrams of a session still arrive for a while after its goodbye.
@@ -54,7 +54,7 @@ impl Control {
             }
             GossipEvent::Located { of, address } => {
                 self.peers.located(&of, address);
-                self.want(&of);
+                self.keep_linked(&of);
             }
             GossipEvent::Stranger { from, why } => {
                 tracing::warn!(target: "handover::gossip", %from, why, "received datagrams that cannot be decrypted");
@@ -70,16 +70,16 @@ impl Control {
             }
             GossipEvent::Static { of, record } => {
                 self.peers.advertised(&of, record.address);
-                self.feed(Event::Record { of: of.clone(), record });
+                self.feed(Event::PeerRecord { of: of.clone(), record });
                 self.tell_offices_of_peers();
                 self.send_settings(&of);
-                self.want(&of);
+                self.keep_linked(&of);
             }
-            GossipEvent::Load { of, load } => self.feed(Event::Load { of, load }),
+            GossipEvent::Load { of, load } => self.feed(Event::PeerLoad { of, load }),
             GossipEvent::Records { of, table, changes } => self.on_records(of, table, changes),
             GossipEvent::CaughtUp { of } => self.feed(Event::CaughtUp { of }),
             GossipEvent::Forgotten { of } => {
-                self.unwant(&of);
+                self.unlink(&of);
                 self.names.feed(&*self.clock, || names::Event::Gone(of.clone(), Gone::Silent));
                 self.peers.remove(&of);
                 self.telemetry.conflicts.forget(&of);
@@ -98,9 +98,9 @@ impl Control {
                 let specs = self.read(&of, changes).filter_map(|(_, spec)| spec).collect();
                 self.feed(Event::Specs { specs });
             }
-            Table::Desires => {
-                let desires = self.read(&of, changes).filter_map(|(_, desired)| desired).collect();
-                self.feed(Event::Desires { desires });
+            Table::Commands => {
+                let states = self.read(&of, changes).filter_map(|(_, state)| state).collect();
+                self.feed(Event::DesiredStates { desires: states });
             }
         }
     }
@@ -140,18 +140,18 @@ impl Control {
     }
 
     /// Keeps a link to a session whose address is known.
-    pub(crate) fn want(&mut self, session: &SessionId) {
+    pub(crate) fn keep_linked(&mut self, session: &SessionId) {
         if !self.machine.has_ended(session)
-            && let Some(address) = self.peers.wants(session)
+            && let Some(address) = self.peers.new_dial_address(session)
         {
-            self.links.want(session, address);
+            self.links.keep_linked(session, address);
         }
     }
 
     /// Closes the link to a session that has ended.
-    pub(crate) fn unwant(&mut self, session: &SessionId) {
-        self.links.unwant(session);
-        self.peers.unwanted(session);
+    pub(crate) fn unlink(&mut self, session: &SessionId) {
+        self.links.unlink(session);
+        self.peers.on_link_dropped(session);
         self.queries.lost(session);
         self.deltas.outgoing.forget_peer(session);
     }
@@ -174,7 +174,7 @@ impl Control {
                 if !self.machine.is_gone(&session) {
                     self.names.feed(&*self.clock, || names::Event::Linked(session.clone()));
                 }
-                self.want(&session);
+                self.keep_linked(&session);
             }
             LinkEvent::Down { session, refused } => self.on_link_down(session, refused),
             LinkEvent::Refused { session } => self.on_link_down(session, true),
@@ -191,10 +191,10 @@ impl Control {
         self.deltas.outgoing.forget_peer(&with);
         self.telemetry.conflicts.link_down(&with);
         self.peers.rerouted = true;
-        self.names.feed(&*self.clock, || names::Event::Cut(with.clone()));
+        self.names.feed(&*self.clock, || names::Event::Unlinked(with.clone()));
         self.peers.link_down(&with, self.clock.boot());
         if self.machine.has_ended(&with) {
-            self.unwant(&with);
+            self.unlink(&with);
         }
         self.feed(Event::LinkDown { with, refused });
     }
@@ -240,7 +240,7 @@ impl Control {
                 let conflict = Conflict { name, kept, overlap };
                 self.on_told_conflict(from, (number, oldest), conflict);
             }
-            Some(Wire::ConflictHeard { number }) => {
+            Some(Wire::ConflictAck { number }) => {
                 self.telemetry.conflicts.confirmed(&from, number);
             }
             Some(Wire::Happened(page)) => self.on_happened(from, *page),
@@ -262,7 +262,7 @@ impl Control {
         metrics::frame_rejected(error.reason());
         let foul = error.is_foul();
         if foul {
-            self.links.cut(from);
+            self.links.disconnect(from);
         }
         let rest = if foul { None } else { salvage(bytes) };
         if let Some(unsaid) = self.telemetry.log.bad_frames.speak(self.clock.boot()) {
@@ -286,8 +286,8 @@ impl Control {
     }
 
     pub(crate) fn on_runner(&mut self, event: Event) {
-        if let Event::Commanded { name, run, want, version } = event {
-            return self.obey_row(name, run, want, version);
+        if let Event::StoreCommand { name, run, command, version } = event {
+            return self.obey_row(name, run, command, version);
         }
         self.runner.tell_store(&event);
         match &event {
@@ -295,26 +295,26 @@ impl Control {
                 self.note_progress(header);
                 self.telemetry.tally.committed(&header.name, header.wall_ms);
             }
-            Event::Stopped { name, epoch, sealed, lost } => {
+            Event::Stopped { name, epoch, final_checkpoint, lost_work: lost } => {
                 if let Some(record) = self.runner.take_record(name) {
-                    self.feed(Event::Recorded { name: name.clone(), epoch: *epoch, record });
+                    self.feed(Event::FlowRecorded { name: name.clone(), epoch: *epoch, record });
                 }
-                let header = sealed.as_ref().map(|(header, _)| header);
+                let header = final_checkpoint.as_ref().map(|(header, _)| header);
                 if let Some(header) = header {
                     self.note_progress(header);
                 }
                 self.note_stop(name, header, lost.is_some());
-                self.telemetry.tally.sealed(name, header, *lost);
+                self.telemetry.tally.record_final_checkpoint(name, header, *lost);
             }
             Event::Ended { name, epoch, outcome, .. } => {
                 self.count_end(name, outcome);
                 if let Some(record) = self.runner.take_record(name) {
-                    self.feed(Event::Recorded { name: name.clone(), epoch: *epoch, record });
+                    self.feed(Event::FlowRecorded { name: name.clone(), epoch: *epoch, record });
                 }
                 // No commit has the progress of the last step.
                 let last = self.runner.last_progress(name);
                 if let (Some(progress), Some(claim)) =
-                    (last, self.machine.own(name).map(Own::claim))
+                    (last, self.machine.own(name).map(OwnTask::claim))
                 {
                     let (name, run) = (name.clone(), claim.run);
                     self.checkpoints.progress.insert(name.clone(), (run, progress.clone()));
@@ -325,8 +325,8 @@ impl Control {
             }
             Event::Failing { name, times, .. } => self.record_failing(name, *times),
             Event::Stuck { name, .. } => self.note_stop(name, None, false),
-            Event::Slept { name, sealed, .. } => {
-                sealed.iter().for_each(|(header, _)| self.note_progress(header));
+            Event::Slept { name, final_checkpoint, .. } => {
+                final_checkpoint.iter().for_each(|(header, _)| self.note_progress(header));
                 self.note_stop(name, None, false);
                 self.telemetry.tally.paused(name);
             }
@@ -337,8 +337,8 @@ impl Control {
     }
 
     /// Nothing of a task runs here any more.
-    fn note_stop(&mut self, name: &Name, sealed: Option<&Header>, dropped: bool) {
+    fn note_stop(&mut self, name: &Name, final_checkpoint: Option<&Header>, dropped: bool) {
         let now = (self.clock.boot(), self.clock.wall_ms());
-        self.telemetry.tally.stopped(now, name, sealed, dropped);
+        self.telemetry.tally.stopped(now, name, final_checkpoint, dropped);
     }
 }

@@ -69,20 +69,20 @@ use crate::node::shared::timings::DISK_FLUSH_TIMEOUT;
 use crate::rules::claim::Phase;
 use crate::rules::ids::SessionId;
 use crate::rules::io::Event;
-use crate::rules::machine::{Machine, Own};
+use crate::rules::machine::{Machine, OwnTask};
 use crate::rules::mode::Mode;
 use crate::rules::record::NodeState;
 use crate::rules::time::Time;
 use crate::task::Runner;
 
 /// After this much work the loop yields. Links and gossip share its thread, and send nothing meanwhile.
-const SLICE: Duration = Duration::from_micros(300);
+const TIME_SLICE: Duration = Duration::from_micros(300);
 /// The loop reads the clock at least this often, because timers may stand still during a suspend.
-const LOOK: Duration = Duration::from_millis(50);
-const _: () = assert!(LOOK.as_millis() < crate::rules::names::LOOKS.as_millis());
+const MAX_SLEEP: Duration = Duration::from_millis(50);
+const _: () = assert!(MAX_SLEEP.as_millis() < crate::rules::names::MAX_TURN_INTERVAL.as_millis());
 /// At this interval the loop sets the gauges, checks the tasks' runtime, and saves a changed
 /// address book.
-pub(super) const GAUGES: Duration = Duration::from_secs(1);
+pub(super) const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Ends the process.
 pub(crate) type LastResort = Arc<dyn Fn() + Send + Sync>;
@@ -192,9 +192,9 @@ impl Control {
         while self.shutdown.ending.is_none() {
             let has_work = turns.has_backlog() || self.shedding.has_due_starts();
             let timeout =
-                if has_work { ended } else { self.next_timeout().clamp(ended, ended + LOOK) };
+                if has_work { ended } else { self.next_timeout().clamp(ended, ended + MAX_SLEEP) };
             let mut yielded = Duration::ZERO;
-            if worked >= SLICE {
+            if worked >= TIME_SLICE {
                 worked = Duration::ZERO;
                 yield_now().await;
                 yielded = self.clock.boot().since(ended);
@@ -320,7 +320,7 @@ impl Control {
         if self.machine.claims_any() {
             self.checkpoints.disk.show_life(now, self.clock.wall_ms());
         }
-        if now.since(self.telemetry.gauged) >= GAUGES {
+        if now.since(self.telemetry.gauged) >= GAUGE_INTERVAL {
             self.telemetry.gauged = now;
             metrics::overload(&self.shedding.overload);
             self.count_failed_attempts();
@@ -350,7 +350,7 @@ impl Control {
             return;
         };
         let shown_ms = self.board.drain_progress().map_or(0, |shown| shown.elapsed_ms);
-        if draining.lasts(now) >= Duration::from_millis(shown_ms) + LOOK / 2 {
+        if draining.lasts(now) >= Duration::from_millis(shown_ms) + MAX_SLEEP / 2 {
             self.board.show_drain(draining.progress(now));
         }
     }
@@ -373,9 +373,9 @@ impl Control {
 
     fn set_gauges(&mut self) {
         self.telemetry.tally.gauge(&self.machine);
-        metrics::names(self.machine.names());
+        metrics::names(self.machine.name_count());
         metrics::archive(&self.machine.archives().read().replicated);
-        metrics::registrations(self.board.names.book.held());
+        metrics::registrations(self.board.names.index.held_count());
     }
 
     /// Shows where the node stands.
@@ -401,7 +401,7 @@ impl Control {
         let promised = self
             .machine
             .all_own()
-            .map(Own::claim)
+            .map(OwnTask::claim)
             .any(|claim| claim.phase == Phase::Running && claim.terms.mode == Mode::Quorum);
         let closures = self.runner.cancel_all();
         self.close_store(left).await;

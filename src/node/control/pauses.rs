@@ -14,13 +14,13 @@ use crate::node::wire::question::Question;
 use crate::rules::compat::Feature;
 use crate::rules::controls::{ControlChange, Settings};
 use crate::rules::ids::{Kind, Name, SessionId};
-use crate::rules::rates::{Pacer, Permits, Rate, TOLERANCE};
+use crate::rules::rates::{PERMIT_TTL, Pacer, Permits, Rate};
 use crate::rules::time::Time;
 
 /// The interval at which one peer gets the settings again, in case a message was lost.
-const REPAIR: Duration = Duration::from_secs(10);
+const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 /// The least time between two reports that a kind's steps have become long or short.
-const STEP_REPORTS: Duration = Duration::from_secs(60);
+const STEP_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// This file's part of the control loop's state.
 #[derive(Default)]
@@ -118,7 +118,7 @@ impl Control {
     pub(in crate::node) fn keep_controls(&mut self, now: Time) {
         self.paces_for(now);
         self.report_steps(now);
-        if now.since(self.controls.repaired.1) >= REPAIR {
+        if now.since(self.controls.repaired.1) >= REPAIR_INTERVAL {
             let last = self.controls.repaired.0.as_ref();
             let next = self.peers_with(Feature::Controls).find(|peer| Some(*peer) > last);
             let next = next.or_else(|| self.peers_with(Feature::Controls).next()).cloned();
@@ -144,7 +144,7 @@ impl Control {
             let Some(usual) = meter.usual_step() else { continue };
             let is_long = usual > self.shutdown.drain_budget;
             let is_news = |(was_long, at): &(bool, Time)| {
-                *was_long != is_long && (is_long || now.since(*at) >= STEP_REPORTS)
+                *was_long != is_long && (is_long || now.since(*at) >= STEP_REPORT_INTERVAL)
             };
             if reported_steps.get(kind).is_none_or(is_news) {
                 reported_steps.insert(kind.clone(), (is_long, now));
@@ -173,10 +173,10 @@ impl Control {
     pub(in crate::node) fn reserve(&mut self, key: &Name, rate: Rate, wanted: u32) -> Permits {
         let now = self.clock.boot();
         // Each node may still hold one batch of turns from this node's predecessor.
-        let quiet = TOLERANCE * (self.peers_with(Feature::Controls).take(9).count() as u32 + 2);
+        let quiet = PERMIT_TTL * (self.peers_with(Feature::Controls).take(9).count() as u32 + 2);
         match self.paces_for(now) {
             Some(age) if age >= quiet => self.controls.pacer.reserve(key, rate, wanted, now),
-            age => Permits::new(age.map_or(TOLERANCE / 2, |age| quiet - age), 0),
+            age => Permits::new(age.map_or(PERMIT_TTL / 2, |age| quiet - age), 0),
         }
     }
 }

@@ -23,11 +23,11 @@ struct Route {
     /// Where an echo has come from that it advertises: what is dialled.
     located: Option<SocketAddr>,
     /// The address of the peer's last datagram or link. It is shown until the peer's record arrives.
-    heard_at: Option<SocketAddr>,
+    last_address: Option<SocketAddr>,
     /// A socket is open. It can outlast the session's goodbye.
     linked: bool,
     /// The address a link is kept to.
-    wanted: Option<SocketAddr>,
+    dial_address: Option<SocketAddr>,
     /// The last that came from itself.
     alive: Option<Time>,
     /// When its link broke last.
@@ -41,7 +41,7 @@ struct Route {
 impl Route {
     /// Where it is, for all that is known.
     fn address(&self) -> Option<SocketAddr> {
-        self.located.or(self.advertised).or(self.heard_at)
+        self.located.or(self.advertised).or(self.last_address)
     }
 }
 
@@ -65,7 +65,7 @@ impl Peers {
     /// Among so many every change is shown at once.
     const FEW: usize = 8;
     /// Among more peers, a change waits at most this long.
-    const REST: Duration = Duration::from_millis(50);
+    const MAX_CHANGE_DELAY: Duration = Duration::from_millis(50);
 
     /// Where a session is reached.
     pub(crate) fn address(&self, session: &SessionId) -> Option<SocketAddr> {
@@ -85,7 +85,7 @@ impl Peers {
         found.into_iter().map(|(session, _)| session).collect()
     }
 
-    pub(crate) fn heard(&mut self, session: &SessionId, at: SocketAddr, now: Time) {
+    pub(crate) fn on_datagram(&mut self, session: &SessionId, at: SocketAddr, now: Time) {
         let Some(peer) = self.entry(session) else {
             return;
         };
@@ -93,7 +93,7 @@ impl Peers {
         if !peer.linked {
             peer.unlinked.get_or_insert(now);
         }
-        peer.heard_at = Some(at);
+        peer.last_address = Some(at);
     }
 
     pub(crate) fn located(&mut self, session: &SessionId, at: SocketAddr) {
@@ -116,7 +116,7 @@ impl Peers {
             peer.linked = true;
             peer.unlinked = None;
             peer.told_unlinked = false;
-            peer.heard_at = peer.heard_at.or(address);
+            peer.last_address = peer.last_address.or(address);
             self.dirty = true;
         }
     }
@@ -158,22 +158,22 @@ impl Peers {
 
     /// The address to keep a link to, if that is not kept already. Neither the source of a datagram,
     /// which behind NAT is nobody's listener, nor an address that is only said to be the peer's.
-    pub(crate) fn wants(&mut self, session: &SessionId) -> Option<SocketAddr> {
+    pub(crate) fn new_dial_address(&mut self, session: &SessionId) -> Option<SocketAddr> {
         let peer = self.all.get_mut(session)?;
         let address = peer.located?;
-        if peer.wanted == Some(address) {
+        if peer.dial_address == Some(address) {
             return None;
         }
-        peer.wanted = Some(address);
+        peer.dial_address = Some(address);
         Some(address)
     }
 
     /// No link is kept any more.
-    pub(crate) fn unwanted(&mut self, session: &SessionId) {
+    pub(crate) fn on_link_dropped(&mut self, session: &SessionId) {
         if let Some(peer) = self.all.get_mut(session) {
             self.dirty |= peer.linked;
             peer.linked = false;
-            peer.wanted = None;
+            peer.dial_address = None;
         }
     }
 
@@ -260,7 +260,7 @@ impl Peers {
             return None;
         }
         if self.all.len() > Self::FEW {
-            self.rests_until = now + Self::REST;
+            self.rests_until = now + Self::MAX_CHANGE_DELAY;
         }
         Some(self.shown(members).into())
     }
@@ -296,8 +296,8 @@ impl Peers {
 
     /// Forgets one peer that is neither linked nor dialled, preferring the one that was seen longest ago. Gossip does
     /// not report the end of a session that it never listed.
-    fn make_room(&mut self) -> bool {
-        let idle = self.all.iter().filter(|(_, peer)| !peer.linked && peer.wanted.is_none());
+    fn make_space(&mut self) -> bool {
+        let idle = self.all.iter().filter(|(_, peer)| !peer.linked && peer.dial_address.is_none());
         let least = idle.min_by_key(|(_, peer)| (peer.advertised.is_some(), peer.alive));
         let least = least.map(|(session, _)| session.clone());
         least.is_some_and(|least| self.all.remove(&least).is_some())
@@ -305,7 +305,7 @@ impl Peers {
 
     fn entry(&mut self, session: &SessionId) -> Option<&mut Route> {
         if !self.all.contains_key(session) {
-            if self.all.len() >= Self::MAX && !self.make_room() {
+            if self.all.len() >= Self::MAX && !self.make_space() {
                 return None;
             }
             self.dirty = true;
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn sessions_that_only_ever_had_a_link_make_room_for_others_and_linked_ones_stay() {
+    fn sessions_that_only_ever_had_a_link_are_evicted_and_linked_ones_stay() {
         let mut peers = Peers::default();
         let at = |second| Time::from_micros(second * 1_000_000);
         let address = ([127, 0, 0, 1], 4000).into();
@@ -359,14 +359,14 @@ mod tests {
             peers.link_up(&session(number), None);
             peers.link_down(&session(number), at(number as u64));
         }
-        peers.heard(&session(20_000), address, at(20_000));
+        peers.on_datagram(&session(20_000), address, at(20_000));
         assert_eq!(peers.last_sign_of(&session(20_000)), Some(at(20_000)));
         assert!(peers.all.len() <= Peers::MAX);
         assert_eq!(peers.all.values().filter(|peer| peer.linked).count(), 100);
     }
 
     #[test]
-    fn who_is_heard_without_a_link_is_told_of_once_until_a_link_has_stood() {
+    fn a_reachable_peer_without_a_link_is_reported_once_until_it_links() {
         let (mut peers, one) = (Peers::default(), session(1));
         let at = |second| Time::from_micros(second * 1_000_000);
         let address: SocketAddr = ([127, 0, 0, 1], 4000).into();
@@ -375,38 +375,38 @@ mod tests {
         tell(&mut there, 1, None);
         tell(&mut away, 1, Some(Gone::Silent));
         let told = |peers: &mut Peers| peers.unlinked(floor, &there);
-        let hear = |peers: &mut Peers, seconds: std::ops::Range<u64>| {
+        let receive = |peers: &mut Peers, seconds: std::ops::Range<u64>| {
             for second in seconds {
-                peers.heard(&one, address, at(second));
+                peers.on_datagram(&one, address, at(second));
             }
         };
-        hear(&mut peers, 0..11);
+        receive(&mut peers, 0..11);
         assert_eq!(told(&mut peers), [], "not for longer than that, and perhaps dead since");
-        hear(&mut peers, 11..12);
+        receive(&mut peers, 11..12);
         assert_eq!(peers.unlinked(floor, &nobody()), [], "it is not there yet");
         assert_eq!(peers.unlinked(floor, &away), [], "or not any more");
         assert_eq!(told(&mut peers), [(one.clone(), address)]);
-        hear(&mut peers, 12..100);
+        receive(&mut peers, 12..100);
         assert_eq!(told(&mut peers), [], "once");
 
         // A link stands, and breaks.
         peers.link_up(&one, Some(address));
-        hear(&mut peers, 100..150);
+        receive(&mut peers, 100..150);
         assert_eq!(told(&mut peers), []);
         peers.link_down(&one, at(150));
-        hear(&mut peers, 151..162);
+        receive(&mut peers, 151..162);
         assert_eq!(told(&mut peers), []);
-        hear(&mut peers, 162..163);
+        receive(&mut peers, 162..163);
         assert_eq!(told(&mut peers), [(one.clone(), address)]);
 
         // Who was away is given as long again.
         peers.link_up(&one, Some(address));
         peers.link_down(&one, at(170));
-        hear(&mut peers, 170..172);
+        receive(&mut peers, 170..172);
         peers.gone(&one, Gone::Silent);
-        hear(&mut peers, 190..201);
+        receive(&mut peers, 190..201);
         assert_eq!(told(&mut peers), []);
-        hear(&mut peers, 201..202);
+        receive(&mut peers, 201..202);
         assert_eq!(told(&mut peers), [(one.clone(), address)]);
     }
 

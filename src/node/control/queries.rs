@@ -38,7 +38,7 @@ impl Asker {
 }
 
 /// A question to a peer stays open for longer than its asker usually waits.
-const OPEN: Duration = inquiry::PATIENCE.saturating_mul(2);
+const QUERY_TTL: Duration = inquiry::ANSWER_TIMEOUT.saturating_mul(2);
 
 /// Questions that were sent and not answered yet.
 #[derive(Debug, Default)]
@@ -66,7 +66,7 @@ impl Queries {
             return None;
         }
         self.next += 1;
-        let until = now + OPEN;
+        let until = now + QUERY_TTL;
         self.open.insert(self.next, Open { to, until, asker });
         Some(self.next)
     }
@@ -128,9 +128,9 @@ mod tests {
         let mut queries = Queries::default();
         let (asker, mut answer) = oneshot::channel();
         queries.open(Time::ZERO, session("a"), Asker::Handle(asker)).unwrap();
-        queries.expire(Time::ZERO + OPEN / 2);
+        queries.expire(Time::ZERO + QUERY_TTL / 2);
         assert_eq!(answer.try_recv(), Err(oneshot::error::TryRecvError::Empty));
-        queries.expire(Time::ZERO + OPEN);
+        queries.expire(Time::ZERO + QUERY_TTL);
         assert_eq!(answer.try_recv(), Ok(None));
     }
 

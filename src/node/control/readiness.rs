@@ -13,8 +13,8 @@ use crate::rules::seeds::SeedAnswer;
 use crate::rules::time::Time;
 
 /// A start that takes no longer than this logs no warning.
-const QUIET_START: Duration = Duration::from_secs(5);
-const REPEAT_WARNING: Duration = Duration::from_secs(30);
+const FIRST_WARNING_DELAY: Duration = Duration::from_secs(5);
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(crate) struct Readiness {
@@ -25,7 +25,7 @@ pub(crate) struct Readiness {
 
 impl Readiness {
     pub(crate) fn new(started: Time) -> Self {
-        Self { failure: None, next_warning: started + QUIET_START }
+        Self { failure: None, next_warning: started + FIRST_WARNING_DELAY }
     }
 }
 
@@ -44,7 +44,7 @@ impl Control {
             return;
         }
         let Some(Why { text, advice, command, .. }) = self.why_unready() else { return };
-        self.readiness.next_warning = now + REPEAT_WARNING;
+        self.readiness.next_warning = now + WARNING_INTERVAL;
         let advice = advice.unwrap_or_default();
         let command = command.map(|it| format!(": `{it}`")).unwrap_or_default();
         self.warn(format!("this node {text}; {advice}{command}"));

@@ -14,7 +14,7 @@ use crate::node::shared::unlinked::Unlinked;
 use crate::node::wire::question::Question;
 use crate::node::wire::{Answer, Query};
 use crate::rules::archive::{Body, Tombstone};
-use crate::rules::claim::Want;
+use crate::rules::claim::RunCommand;
 use crate::rules::compat::Feature;
 use crate::rules::controls::{ControlChange, Settings};
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
@@ -39,8 +39,8 @@ impl ControlLoop for Control {
         Self::body_of(self, name, run)
     }
 
-    fn spread_command(&mut self, name: Name, run: Uuid, want: Want, version: u64) {
-        self.feed(Event::Commanded { name, run, want, version });
+    fn spread_command(&mut self, name: Name, run: Uuid, command: RunCommand, version: u64) {
+        self.feed(Event::StoreCommand { name, run, command, version });
     }
 
     fn present(&self) -> Vec<SessionId> {

@@ -17,7 +17,9 @@ use crate::rate::Seldom;
 use crate::registry::Directory;
 use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::rules::io::Gone;
-use crate::rules::names::{self, Action, Consent, Event, Reach, Registrar, Rounds, Scope, Why};
+use crate::rules::names::{
+    self, Action, ChangeCause, Consent, Event, Reachability, Registrar, RegistrarTiming, Scope,
+};
 use crate::rules::record::NodeState;
 use crate::rules::time::Time;
 use crate::rules::timing::Timing;
@@ -29,7 +31,7 @@ const RELEASED: usize = 4_096;
 #[derive(Debug)]
 pub(crate) struct Registrations {
     scopes: BTreeMap<Scope, Registration>,
-    rounds: Rounds,
+    rounds: RegistrarTiming,
     /// Names that a node may hold in each.
     limit: usize,
     /// This node is fenced, and holds no locks.
@@ -86,8 +88,9 @@ impl Registrations {
         limit: usize,
         (directory, office): (Arc<Directory>, Arc<Office>),
     ) -> Self {
-        let rounds = Rounds { every: timing.gossip_interval, patience: timing.convergence() };
-        let book = directory.book.clone();
+        let rounds =
+            RegistrarTiming { interval: timing.gossip_interval, timeout: timing.convergence() };
+        let book = directory.index.clone();
         let registrar = Registrar::new(me.clone(), (now, clock(wall_ms)), rounds, limit, book);
         let common = Registration::new(registrar, directory, office);
         let scopes = BTreeMap::from([(Scope::All, common)]);
@@ -174,17 +177,17 @@ impl Control {
                 Event::Register { call, names, consent }
             }
             Wish::Update { name, born, meta, reply } => {
-                scope.registrar.handle(now, Event::Update { name, born, meta });
+                scope.registrar.handle(now, Event::Update { name, registered_at: born, meta });
                 let _ = reply.send(());
                 return;
             }
             Wish::Reach { peers, reply } => {
                 scope.reaching.insert(call, reply);
-                Event::Reach { call, peers }
+                Event::AwaitPeers { call, peers }
             }
             Wish::Know { reply } => {
                 scope.reaching.insert(call, reply);
-                Event::Know { call }
+                Event::AwaitAllNames { call }
             }
             Wish::Resolve { by } => return scope.registrar.resolver = Some(by),
             Wish::Nodes { reply } => {
@@ -200,24 +203,24 @@ impl Control {
     /// Everybody may be in it: those that are not say so when they are asked.
     fn join_scope(&mut self, scope: Scope) -> (Arc<Directory>, Arc<Office>) {
         let common = self.names.scopes.get(&Scope::All).map(|common| common.registrar.peers());
-        let peers: Vec<(SessionId, Reach)> = common.into_iter().flatten().collect();
+        let peers: Vec<(SessionId, Reachability)> = common.into_iter().flatten().collect();
         let joined = match self.names.scopes.entry(scope) {
             Entry::Occupied(joined) => joined.into_mut(),
             Entry::Vacant(free) => {
                 let directory = Arc::new(self.board.names.another());
                 directory.bar_locks(self.names.barred);
-                let office = self.board.offices.open(free.key(), directory.book.clone());
+                let office = self.board.offices.open(free.key(), directory.index.clone());
                 let (now, wall_ms) = (self.clock.boot(), self.clock.wall_ms());
                 let mut registrar = Registrar::new(
                     self.me.clone(),
                     (now, clock(wall_ms).max(self.names.ended)),
                     self.names.rounds,
                     self.names.limit,
-                    directory.book.clone(),
+                    directory.index.clone(),
                 );
                 for (peer, reach) in peers {
-                    registrar.handle(now, Event::Up(peer.clone()));
-                    if reach == Reach::Linked {
+                    registrar.handle(now, Event::PeerUp(peer.clone()));
+                    if reach == Reachability::Linked {
                         registrar.handle(now, Event::Linked(peer));
                     }
                 }
@@ -234,7 +237,7 @@ impl Control {
         }
         if let Some(left) = self.names.scopes.remove(scope) {
             self.board.offices.close(scope);
-            self.names.ended = self.names.ended.max(left.registrar.end());
+            self.names.ended = self.names.ended.max(left.registrar.successor_clock());
             let others: Vec<SessionId> =
                 left.registrar.peers().map(|(session, _)| session).collect();
             self.send_names(&others, scope, None);
@@ -258,7 +261,7 @@ impl Control {
                     // Its last words may come after its goodbye.
                     && !self.machine.is_gone(&from)
                 {
-                    joined.registrar.handle(now, Event::Up(from.clone()));
+                    joined.registrar.handle(now, Event::PeerUp(from.clone()));
                     if is_linked {
                         joined.registrar.handle(now, Event::Linked(from.clone()));
                     }
@@ -282,7 +285,7 @@ impl Control {
             scope.take_released(now, RELEASED);
             if !scope.reaching.is_empty() {
                 scope.reaching.retain(|_, reply| !reply.is_closed());
-                scope.registrar.retain_reaches(|call| scope.reaching.contains_key(&call));
+                scope.registrar.retain_waiting(|call| scope.reaching.contains_key(&call));
             }
             scope.registrar.turn(now);
             let (mut changes, mut lost) = (Vec::new(), Vec::new());
@@ -291,7 +294,7 @@ impl Control {
                     Action::Send { to, message } => {
                         messages.push((to, id.clone(), *message));
                     }
-                    Action::Registered { call, born, refused } => {
+                    Action::Registered { call, registered_at: born, refused } => {
                         let Some((mut names, reply)) = scope.registering.remove(&call) else {
                             continue;
                         };
@@ -301,19 +304,22 @@ impl Control {
                         // Whoever asked may have stopped waiting.
                         drop(reply.send(Some(Granted { directory, names, born, refused })));
                     }
-                    Action::Reached { call } => {
+                    Action::WaitEnded { call } => {
                         if let Some(reply) = scope.reaching.remove(&call) {
                             // Whoever asked may have stopped waiting.
                             let _ = reply.send(());
                         }
                     }
-                    Action::Tell(change) => {
-                        let before = change.before.as_ref().filter(|_| change.why == Why::Conflict);
+                    Action::Notify(change) => {
+                        let before = change
+                            .before
+                            .as_ref()
+                            .filter(|_| change.cause == ChangeCause::Conflict);
                         lost.extend(before.filter(|it| it.holder.session == self.me).cloned());
                         changes.push(change);
                     }
-                    Action::LetGo(name) => scope.directory.touch(&name),
-                    Action::LeftOut { of, names } => {
+                    Action::Released(name) => scope.directory.touch(&name),
+                    Action::OverLimit { of, names } => {
                         metrics::registrations_left_out(names);
                         if let Some(unsaid) = self.names.left_out.speak(now) {
                             tracing::warn!(

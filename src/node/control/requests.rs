@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::draining::{Draining, Keepers, names_for_log};
+use super::draining::{Draining, Whereabouts, names_for_log};
 use super::pending::{Pending, Whom};
 use super::queries::{Asker, Handle};
 use super::shedding::Start;
@@ -25,12 +25,12 @@ use crate::rules::branch::{Header, Progress};
 use crate::rules::claim::Claim;
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
 use crate::rules::io::{Action, CallError, Event};
-use crate::rules::machine::Own;
+use crate::rules::machine::OwnTask;
 use crate::rules::record::Versions;
 use crate::signal::Signal;
 
 /// The tasks of a runtime that has shut down get this long to move before they are released.
-const AFTER_LOSS: Duration = Duration::from_secs(5);
+const RUNTIME_LOSS_DRAIN_BUDGET: Duration = Duration::from_secs(5);
 
 impl Control {
     pub(crate) fn on_command(&mut self, command: Command) {
@@ -44,13 +44,13 @@ impl Control {
                 let call = self.calls.add(reply);
                 self.feed(Event::RunHere { call, spec, is_short });
             }
-            Command::Want { name, run, want, reply } => {
+            Command::CommandRun { name, run, command: run_command, reply } => {
                 let call = self.calls.add(reply);
-                self.feed(Event::Want { call, name, run, want });
+                self.feed(Event::Command { call, name, run, command: run_command });
             }
             Command::SetAside { name, run, last, reply } => {
                 let call = self.calls.add(reply);
-                self.feed(Event::SetAside { call, name, run, last });
+                self.feed(Event::SetAside { call, name, run, payload: last });
             }
             Command::Retry { name, run, failure, how, last, reply } => {
                 let now = self.board.registry.get(&name).map(|it| (it.state, it.epoch));
@@ -65,8 +65,10 @@ impl Control {
                 }
                 let (call, last) = (self.calls.add(reply), last.map(|last| *last));
                 self.feed(match how {
-                    Continuation::Cancel => Event::CancelFailure { call, name, run, last },
-                    _ => Event::Retry { call, name, run, last },
+                    Continuation::Cancel => {
+                        Event::CancelFailure { call, name, run, last_state: last }
+                    }
+                    _ => Event::Retry { call, name, run, last_state: last },
                 });
             }
             Command::Move { name, run, node, reply } => {
@@ -168,7 +170,7 @@ impl Control {
                 {
                     return self.reply(whom, Some(Answer::Output(record.results)));
                 }
-                let latest = self.machine.own(&name).and_then(Own::latest).cloned();
+                let latest = self.machine.own(&name).and_then(OwnTask::latest).cloned();
                 match latest
                     .filter(|it| it.run == run && it.len as usize <= crate::store::MAX_PAYLOAD)
                 {
@@ -183,7 +185,7 @@ impl Control {
             }
             Query::Events { name, run } => {
                 let latest =
-                    self.machine.own(&name).and_then(Own::latest).filter(|it| it.run == run);
+                    self.machine.own(&name).and_then(OwnTask::latest).filter(|it| it.run == run);
                 match latest.map(|it| (it.position, it.writer.clone())) {
                     Some((position, writer)) => {
                         let load = Request::Load { name, run, position, writer };
@@ -268,7 +270,7 @@ impl Control {
             return;
         }
         let now = self.clock.boot();
-        let holding = self.machine.all_own().filter(|own| own.claim().phase.is_held()).count();
+        let holding = self.machine.all_own().filter(|own| own.claim().phase.holds_name()).count();
         let mut draining = Draining::new(now, budget).of(holding);
         draining.wait(reply);
         let deadline = draining.deadline();
@@ -301,8 +303,8 @@ impl Control {
         tracing::error!(target: "handover::node", session = %self.me, "the tasks' runtime has been shut down: the tasks are handed over from their last checkpoints");
         self.board.tell(NodeEvent::RuntimeLost);
         // Nobody waits for this report; whoever drains later gets it.
-        self.drain(AFTER_LOSS, oneshot::channel().0);
-        self.runner.bury();
+        self.drain(RUNTIME_LOSS_DRAIN_BUDGET, oneshot::channel().0);
+        self.runner.reap();
     }
 
     fn hurry(&mut self, signal: Option<Signal>) {
@@ -333,11 +335,11 @@ impl Control {
                 self.carry_out(action);
             }
         }
-        let (now, (own, keepers)) = (self.clock.boot(), self.own_claims_and_keepers());
+        let (now, (own, whereabouts)) = (self.clock.boot(), self.own_claims_and_whereabouts());
         let Some(draining) = self.shutdown.draining.as_mut() else {
             return;
         };
-        let report = draining.finish(now, &own, &keepers, abort);
+        let report = draining.finish(now, &own, &whereabouts, abort);
         metrics::drained(report);
         tracing::info!(
             target: "handover::drain",
@@ -376,8 +378,8 @@ impl Control {
 
     /// Makes the report final, because this node does no more for its tasks, and names the lost ones.
     pub(crate) fn close_drain_report(&mut self) {
-        let (own, keepers) = self.own_claims_and_keepers();
-        let closed = self.shutdown.draining.as_mut().and_then(|it| it.close(&own, &keepers));
+        let (own, whereabouts) = self.own_claims_and_whereabouts();
+        let closed = self.shutdown.draining.as_mut().and_then(|it| it.close(&own, &whereabouts));
         let Some(report) = closed else { return };
         if !report.abandoned.is_empty() {
             let (count, tasks) = (report.abandoned.len(), names_for_log(&report.abandoned));
@@ -386,13 +388,13 @@ impl Control {
         self.board.drained(report.clone());
     }
 
-    fn own_claims_and_keepers(&self) -> (BTreeMap<Name, Claim>, Keepers) {
+    fn own_claims_and_whereabouts(&self) -> (BTreeMap<Name, Claim>, Whereabouts) {
         let linked = self
             .peers
             .staying(self.machine.members())
             .map(|session| session.node.clone())
             .collect();
-        let name = |own: Own<'_>| own.claim().name.clone();
+        let name = |own: OwnTask<'_>| own.claim().name.clone();
         let stored = self.machine.all_own().filter(|own| own.is_on_disk()).map(name);
         let stored = stored.filter(|name| !self.checkpoints.unrecorded.contains(name)).collect();
         let entries = self.board.registry.in_gossip("").into_iter();
@@ -406,11 +408,11 @@ impl Control {
         let unrunnable = self.machine.all_own().filter(|own| !own.is_runnable_elsewhere());
         let unrunnable = unrunnable.map(name).collect();
         let own = self.machine.all_own().map(|own| (name(own), own.claim().clone())).collect();
-        let in_store = self.machine.all_own().filter(|own| self.needs_no_keeper(own.claim()));
+        let in_store = self.machine.all_own().filter(|own| self.needs_no_replica(own.claim()));
         let in_store = in_store.map(name).collect();
         let unsaved = self.machine.unsaved().cloned().collect();
         let failed = self.machine.failures_only_in_memory();
-        (own, Keepers { unsaved, stored, in_store, linked, elsewhere, unrunnable, failed })
+        (own, Whereabouts { unsaved, stored, in_store, linked, elsewhere, unrunnable, failed })
     }
 
     fn status(&self) -> Status {
@@ -451,7 +453,7 @@ impl Control {
                 (kind.clone(), KindStatus { oldest, newest, writes, one_way: 0 })
             })
             .collect();
-        for own in self.machine.all_own().filter(|own| own.is_one_way()) {
+        for own in self.machine.all_own().filter(|own| own.is_rollback_lossy()) {
             if let Some(kind) = kinds.get_mut(own.kind()) {
                 kind.one_way += 1;
             }

@@ -122,6 +122,6 @@ impl Control {
 
     fn start_now(&mut self, Start { spec, again, reply }: Start) {
         let call = self.calls.add(reply);
-        self.feed(Event::Run { call, spec, again });
+        self.feed(Event::Run { call, spec, is_rerun: again });
     }
 }

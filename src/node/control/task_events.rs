@@ -64,7 +64,7 @@ const fn task_of(event: &Event) -> Option<&Name> {
         | Event::Stopped { name, .. }
         | Event::Slept { name, .. }
         | Event::Unstoppable { name, .. }
-        | Event::Backoff { name, .. }
+        | Event::RetryDelay { name, .. }
         | Event::Failing { name, .. }
         | Event::Resting { name, .. }
         | Event::Ended { name, .. }

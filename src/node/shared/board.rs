@@ -49,7 +49,7 @@ pub(crate) struct View {
     /// A drain has begun; it never ends otherwise than with the node.
     pub(crate) draining: bool,
     /// A person has ordered the drain, in the place of a signal.
-    pub(crate) ordered_to_drain: bool,
+    pub(crate) is_drain_commanded: bool,
     /// The control loop has ended.
     pub(crate) closed: bool,
     /// The other nodes.
@@ -139,7 +139,7 @@ impl Board {
         Self {
             registry: Arc::new(Registry::new(backlog)),
             tasks: offices.open(&Scope::Tasks, Arc::default()),
-            office: offices.open(&Scope::All, names.book.clone()),
+            office: offices.open(&Scope::All, names.index.clone()),
             names,
             offices,
             members: AtomicU64::new(0),
@@ -160,7 +160,7 @@ impl Board {
                 resuming: false,
                 runs_found_at: None,
                 draining: false,
-                ordered_to_drain: false,
+                is_drain_commanded: false,
                 closed: false,
                 peers: Arc::new([]),
             }),

@@ -11,7 +11,7 @@ use super::names::Wish;
 use super::status::Status;
 use crate::node::wire::{Answer, Query};
 use crate::rules::branch::Header;
-use crate::rules::claim::{Spec, Want};
+use crate::rules::claim::{RunCommand, Spec};
 use crate::rules::ids::{Name, NodeId, RunId};
 use crate::rules::io::CallError;
 use crate::rules::lease::Epoch;
@@ -31,10 +31,10 @@ pub(crate) enum Command {
     /// Start a run on this node, whose poll has claimed it in the store.
     RunHere { spec: Spec, is_short: bool, reply: oneshot::Sender<Result<RunId, CallError>> },
     /// Pause, resume, cancel.
-    Want {
+    CommandRun {
         name: Name,
         run: Option<RunId>,
-        want: Want,
+        command: RunCommand,
         reply: oneshot::Sender<Result<RunId, CallError>>,
     },
     /// Record a failure under its second name.
@@ -102,7 +102,7 @@ pub(crate) type Farewell = Result<Goodbye, Vec<Name>>;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Goodbye {
     /// Peers that acknowledged.
-    pub(crate) heard: usize,
+    pub(crate) acknowledged: usize,
     /// Peers that were told.
     pub(crate) told: usize,
 }

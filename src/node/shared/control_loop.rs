@@ -12,7 +12,7 @@ use crate::inspect::{Happened, History, HistoryQuery, NodeInfo, TaskInfo, Unansw
 use crate::node::wire::question::Question;
 use crate::node::wire::{Answer, Query};
 use crate::rules::archive::{Body, Tombstone};
-use crate::rules::claim::Want;
+use crate::rules::claim::RunCommand;
 use crate::rules::compat::Feature;
 use crate::rules::controls::{ControlChange, Settings};
 use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
@@ -28,7 +28,7 @@ pub(crate) trait ControlLoop: Any {
     fn body_of(&self, name: &Name, run: RunId) -> Option<Body>;
 
     /// Spreads a command that has its version already, ahead of the assignee's next poll (Rule 23).
-    fn spread_command(&mut self, name: Name, run: Uuid, want: Want, version: u64);
+    fn spread_command(&mut self, name: Name, run: Uuid, command: RunCommand, version: u64);
 
     // Questions to other nodes.
 

@@ -44,7 +44,7 @@ impl Executor {
 }
 
 /// When the node's own runtime ends, it waits this long for its blocking work on the disk.
-const LINGER: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A control loop that was started.
 #[derive(Debug)]
@@ -75,7 +75,7 @@ impl Running {
                 Some(thread::Builder::new().name("handover".into()).spawn(move || {
                     let _guard = guard;
                     runtime.block_on(work);
-                    runtime.shutdown_timeout(LINGER);
+                    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
                 })?)
             }
         };

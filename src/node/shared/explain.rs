@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::timings::{DISK_FLUSH_TIMEOUT, RELEASE_TIMEOUT};
 use crate::rules::ids::Kind;
-use crate::rules::machine::GOODBYE;
+use crate::rules::machine::GOODBYE_TIMEOUT;
 use crate::rules::machine::OnLostState;
 use crate::rules::mode::{Mode, Voters};
 use crate::rules::timing::{Pace, Timing};
@@ -101,8 +101,8 @@ impl Promises {
             "The process needs a grace period of {} between SIGTERM and SIGKILL, plus the time \
              that you allow for open requests. The period covers {first}, {} to leave the \
              cluster{for_disk}.",
-            time(drain.max(self.accept_delay).saturating_add(GOODBYE + disk)),
-            time(GOODBYE),
+            time(drain.max(self.accept_delay).saturating_add(GOODBYE_TIMEOUT + disk)),
+            time(GOODBYE_TIMEOUT),
         )
     }
 
@@ -164,12 +164,12 @@ impl Promises {
                 time(self.store_grace),
             );
         }
-        let cut = timing.silence_floor.saturating_mul(6).max(Duration::from_secs(60));
+        let partition = timing.silence_floor.saturating_mul(6).max(Duration::from_secs(60));
         let halves = format!(
             "for {} in a partition of {}, with steps of {}. The second copy stops within {} after \
              the partition heals, or {} with the longest steps.",
-            time(timing.overlap_of_cut(cut, &usual)),
-            time(cut),
+            time(timing.overlap_of_cut(partition, &usual)),
+            time(partition),
             time(usual.step),
             time(timing.overlap_after_heal(&usual)),
             time(timing.overlap_after_heal(&longest)),

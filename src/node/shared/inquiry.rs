@@ -18,7 +18,7 @@ use crate::rules::compat::Feature;
 use crate::rules::ids::{Name, RunId, SessionId};
 
 /// A node, or the store, gets this long to answer a question.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The answer of one node, or why there is none.
 pub(crate) type Asked = Result<Reply, Unanswered>;
@@ -56,7 +56,7 @@ impl LocalNode {
         if let Err(unanswered) = sent.await? {
             return Ok(Err(unanswered));
         }
-        Ok(match timeout(PATIENCE, answer).await {
+        Ok(match timeout(ANSWER_TIMEOUT, answer).await {
             Ok(Ok(Some(Answer::Inspected(reply)))) => Ok(*reply),
             _ => Err(Unanswered::TimedOut),
         })

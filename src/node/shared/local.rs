@@ -78,14 +78,14 @@ impl LocalNode {
 
     /// How long a name that exists may be unknown here: until gossip has brought it, or, in a young
     /// node, until what was found on disk has been compared with what others have.
-    pub(crate) fn hearsay(&self) -> Duration {
+    pub(crate) fn discovery_time(&self) -> Duration {
         let young = self.booting.saturating_sub(self.started.elapsed());
         self.convergence + young
     }
 
     /// The same for a run that is known to exist: another node may only just have found it on its disk.
-    pub(crate) fn hearsay_of(&self, run: Option<RunId>) -> Duration {
-        run.map_or_else(|| self.hearsay(), |_| self.convergence + self.comparing)
+    pub(crate) fn discovery_time_of(&self, run: Option<RunId>) -> Duration {
+        run.map_or_else(|| self.discovery_time(), |_| self.convergence + self.comparing)
     }
 
     /// Asks the control loop and waits for its answer.

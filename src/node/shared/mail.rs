@@ -10,7 +10,7 @@ use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::task::yielding::answered;
 
 /// By default, a call waits this long for its answer, and a cast for capacity in the mailbox.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const MAIL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// To one name, on the node that has it as far as is known.
 pub(crate) struct Way<'a> {
@@ -23,7 +23,7 @@ pub(crate) struct Way<'a> {
 
 impl Way<'_> {
     pub(crate) async fn cast(&self, body: Body) -> Result<(), MailError> {
-        let sent = timeout(PATIENCE, self.office.cast(self.to, self.name, body)).await;
+        let sent = timeout(MAIL_TIMEOUT, self.office.cast(self.to, self.name, body)).await;
         let full = |_| {
             self.office.report(
                 Loss::Full,

@@ -353,8 +353,8 @@ pub(crate) fn fenced(mode: Mode, fenced: bool) {
     gauge!("handover_fenced", "mode" => mode.to_string()).set(f64::from(u8::from(fenced)));
 }
 
-pub(crate) fn cut_off(cut_off: bool) {
-    gauge!("handover_cut_off").set(f64::from(u8::from(cut_off)));
+pub(crate) fn isolated(is_isolated: bool) {
+    gauge!("handover_cut_off").set(f64::from(u8::from(is_isolated)));
 }
 
 pub(crate) fn blocked(blocked: bool) {
@@ -399,7 +399,7 @@ pub(crate) fn unstoppable() {
     counter!("handover_unstoppable_total").increment(1);
 }
 
-pub(crate) fn step_cut() {
+pub(crate) fn step_interrupted() {
     counter!("handover_steps_cut_total").increment(1);
 }
 

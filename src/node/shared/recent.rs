@@ -14,7 +14,7 @@ use crate::rules::limits;
 use crate::task::yielding::answered;
 
 /// A push waits up to 100 ms, and a round of gossip replaces a lost push.
-const PATIENCE: Duration = Duration::from_millis(500);
+const GOSSIP_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl LocalNode {
     /// If this node does not know the name and a witness does, waits for the owner's next push.
@@ -29,7 +29,7 @@ impl LocalNode {
                 while is_unknown() && changes.next().await.is_ok() {}
             }
         };
-        let _ = Box::pin(timeout(PATIENCE, known)).await;
+        let _ = Box::pin(timeout(GOSSIP_TIMEOUT, known)).await;
     }
 
     /// Waits until gossip has brought all tasks that have started before this call. A step needs
@@ -48,7 +48,9 @@ impl LocalNode {
         self.await_recent_start(name).await;
         let (of, name) = (name.clone(), name.clone());
         match self.read(move |control| control.machine().kind_of(&of, run).cloned()).await.ok()? {
-            None => timeout(PATIENCE, self.ask_witness(Query::Kind { name, run })).await.ok()?,
+            None => {
+                timeout(GOSSIP_TIMEOUT, self.ask_witness(Query::Kind { name, run })).await.ok()?
+            }
             known => known,
         }
     }

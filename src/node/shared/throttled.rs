@@ -7,7 +7,7 @@ use crate::mutex::Mutex;
 use crate::rules::ids::{Kind, Name};
 
 /// The longest time for which one request keeps queued tasks from starting.
-pub(crate) const MAX_HOLD_BACK: Duration = Duration::from_secs(4);
+pub(crate) const MAX_ADMISSION_DELAY: Duration = Duration::from_secs(4);
 
 /// A kind and a limit key.
 pub(crate) type Group = (Kind, Name);
@@ -20,7 +20,7 @@ struct Tasks {
     /// The number of waiting calls of each task.
     calls: BTreeMap<Name, usize>,
     /// A background task holds the group's queued tasks back.
-    is_held_back: bool,
+    is_deferred: bool,
 }
 
 /// Counts one call until it is dropped.
@@ -48,7 +48,7 @@ impl ThrottledTasks {
             return None;
         }
         *tasks.calls.entry(task.clone()).or_default() += 1;
-        if tasks.calls.len() >= slots && !std::mem::replace(&mut tasks.is_held_back, true) {
+        if tasks.calls.len() >= slots && !std::mem::replace(&mut tasks.is_deferred, true) {
             hold_back();
         }
         Some(Counted { all: self, group, task })
@@ -58,13 +58,13 @@ impl ThrottledTasks {
     /// task has to end.
     pub(crate) fn excess(&self, group: &Group, slots: usize) -> Option<usize> {
         self.edit(group, |tasks| {
-            tasks.is_held_back = tasks.calls.len() >= slots.max(1);
-            tasks.is_held_back.then_some(tasks.calls.len())
+            tasks.is_deferred = tasks.calls.len() >= slots.max(1);
+            tasks.is_deferred.then_some(tasks.calls.len())
         })
     }
 
-    pub(crate) fn is_held_back(&self, group: &Group) -> bool {
-        self.0.lock().get(group).is_some_and(|tasks| tasks.is_held_back)
+    pub(crate) fn is_deferred(&self, group: &Group) -> bool {
+        self.0.lock().get(group).is_some_and(|tasks| tasks.is_deferred)
     }
 
     /// Changes a group, and removes it if nothing is left.
@@ -72,7 +72,7 @@ impl ThrottledTasks {
         let mut groups = self.0.lock();
         let tasks = groups.entry(group.clone()).or_default();
         let result = change(tasks);
-        if tasks.calls.is_empty() && !tasks.is_held_back {
+        if tasks.calls.is_empty() && !tasks.is_deferred {
             groups.remove(group);
         }
         result

@@ -19,7 +19,7 @@ use crate::clock;
 use crate::node::Node;
 use crate::node::backend::Inner;
 use crate::node::backend::inbox::{Forwarder, InboxTask};
-use crate::node::backend::queue::Keeper;
+use crate::node::backend::queue::QueueTask;
 use crate::node::control::blocking::Runtime;
 use crate::node::control::calls::Calls;
 use crate::node::control::checkpoints::Checkpoints;
@@ -54,7 +54,7 @@ const COMMANDS: usize = 1024;
 /// Events of each source that wait for the control loop; the source waits beyond that.
 pub(super) const EVENTS: usize = 4096;
 /// How long the calls of a node with a ledger wait for it to learn whether its peers have the store.
-const JOINS_WITHIN: Duration = Duration::from_secs(5);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the start of a single process waits for it to be ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -92,10 +92,10 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
             settings.kinds.register(Forwarder)?;
         }
         if has_ledger {
-            settings.kinds.register_for_import(Keeper)?;
+            settings.kinds.register_for_import(QueueTask)?;
         }
     }
-    let joins_within = if settings.seeds.any() { JOINS_WITHIN } else { Duration::ZERO };
+    let joins_within = if settings.seeds.any() { JOIN_TIMEOUT } else { Duration::ZERO };
     let kinds = Arc::new(std::mem::take(&mut settings.kinds));
     let board = Arc::new(Board::new(settings.event_backlog));
     let ready_check = settings.ready_check.clone();

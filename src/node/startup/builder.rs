@@ -232,7 +232,7 @@ impl NodeBuilder {
     /// If the last node with this setting stops, the others keep `handover.queue` parked. The
     /// queued tasks continue when such a node returns. [`Node::can_stop`] refuses that stop.
     pub fn queue(self) -> Self {
-        self.task(crate::node::backend::queue::Keeper)
+        self.task(crate::node::backend::queue::QueueTask)
     }
 
     /// Sets the number of slots: the maximum number of steps that run at once on this node. The

@@ -22,7 +22,7 @@ use crate::node::wire::{Answer, Query};
 use crate::node::{ASK_TIMEOUT, ActorCall, Executor, MailError, Node, SignalError, StartError};
 use crate::post::{Body, EventPosition, Office};
 use crate::rules::branch::Progress;
-use crate::rules::claim::{Spec, Want};
+use crate::rules::claim::{RunCommand, Spec};
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
 use crate::rules::inbox::StoredSignal;
 use crate::rules::io::CallError;
@@ -160,7 +160,12 @@ pub(crate) async fn events(node: &Node, name: &Name) -> (Vec<Bytes>, bool) {
 fn answer(command: Command, cluster: &mut dyn Cluster) {
     match command {
         Command::Run { spec, again, reply } => _ = reply.send(cluster.run(spec, again)),
-        Command::Want { name, want: Want::Cancel | Want::CancelWithoutUndo, reply, .. } => {
+        Command::CommandRun {
+            name,
+            command: RunCommand::Cancel | RunCommand::CancelWithoutUndo,
+            reply,
+            ..
+        } => {
             _ = reply.send(cluster.cancel(&name));
         }
         Command::Ask { query, reply, .. } => {

@@ -76,7 +76,7 @@ async fn family(id: &str, seed: Option<&Node>, gate: &Gate, places: u32) -> Node
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_parent_on_a_node_with_one_place_makes_room_for_its_children() {
+async fn a_parent_on_a_node_with_one_slot_frees_it_for_its_children() {
     let gate = Gate::default();
     gate.open.store(true, Ordering::Relaxed);
     let a = family("a", None, &gate, 1).await;

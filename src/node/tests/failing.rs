@@ -239,7 +239,7 @@ impl Task for Hog {
 
 /// S5: the heartbeat does not share an executor with task code.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_tasks_block_every_thread_of_their_runtime_is_heard_and_keeps_them() {
+async fn a_node_whose_tasks_block_every_thread_of_their_runtime_stays_reachable_and_keeps_them() {
     const THREADS: usize = 2;
     log();
     let mut runtime = tokio::runtime::Builder::new_multi_thread();

@@ -125,7 +125,7 @@ async fn a_node_that_is_fenced_has_lost_its_locks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_not_heard_says_so_and_its_tasks_go_on_elsewhere() {
+async fn an_unreachable_node_says_so_and_its_tasks_continue_elsewhere() {
     let (cables, nodes) = three(Mode::Lonely).await;
     nodes[0].run::<Count>("count/1", CountTo { end: 10, pause_ms: 10 }).await.unwrap();
     let at =

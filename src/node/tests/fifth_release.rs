@@ -74,7 +74,7 @@ fn restart_status_is_read_and_written_alike() {
         is_current: true,
         is_drained: true,
         has_unshared: true,
-        spreads_for: Duration::from_millis(1500),
+        spreading_time_left: Duration::from_millis(1500),
         has_unclaimed: true,
     };
     let statuses = [("empty_restart", RestartStatus::default()), ("restart", status)];

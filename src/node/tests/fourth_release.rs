@@ -14,7 +14,7 @@ use crate::node::wire::{Answer, Query, Wire};
 use crate::released::{check, check_wire, failed_attempts, flow_record, parse, round_trip};
 use crate::rules::archive::Tombstone;
 use crate::rules::branch::{Header, Progress, Wait};
-use crate::rules::claim::{Claim, Desired, Phase, RunContext, Spec, Unread, Want};
+use crate::rules::claim::{Claim, DesiredState, Phase, RunCommand, RunContext, Spec, UnreadableBy};
 use crate::rules::controls::{ControlChange, Settings, Target};
 use crate::rules::delta::{Signature, fingerprint};
 use crate::rules::ids::Kind;
@@ -29,11 +29,11 @@ use crate::task::last::Ending;
 #[test]
 fn gossip_is_read_and_written_alike() {
     let running = || claim("t", 3, Phase::Running);
-    let unread = Unread { revisions: Vec::new(), why: "why".into(), only_args: true };
+    let unread = UnreadableBy { revisions: Vec::new(), why: "why".into(), only_args: true };
     let claims = [
-        ("backoff", Claim { failed: Some(Box::new(failed_attempts())), ..running() }),
-        ("unread_args", Claim { unread: Some(Box::new(unread)), ..running() }),
-        ("undo_failed", Claim { note: format!("{}why", undo::FAILED), ..running() }),
+        ("backoff", Claim { failed_attempts: Some(Box::new(failed_attempts())), ..running() }),
+        ("unread_args", Claim { unreadable_by: Some(Box::new(unread)), ..running() }),
+        ("undo_failed", Claim { note: format!("{}why", undo::FAILED_PREFIX), ..running() }),
         (
             "not_undone",
             Claim { note: undo::mark_pending("why".into()), ..claim("t", 3, Phase::Failed) },
@@ -55,21 +55,21 @@ fn gossip_is_read_and_written_alike() {
 
 #[test]
 fn commands_are_read_and_written_alike() {
-    let desired = |want| Desired {
+    let desired = |want| DesiredState {
         name: name("t"),
         run: run(1),
         version: 2,
         writer: session("a"),
-        want,
+        command: want,
         log: flow_record().commands,
-        pauses: RunPauses::default().after(Want::Pause, 10).after(want, 30),
-        failure: (want == Want::Undo).then(|| "why".to_owned().into()),
+        pauses: RunPauses::default().after(RunCommand::Pause, 10).after(want, 30),
+        failure: (want == RunCommand::Undo).then(|| "why".to_owned().into()),
     };
     let wants = [
-        ("pause", Want::Pause),
-        ("undo", Want::Undo),
-        ("retry_undo", Want::RetryUndo),
-        ("cancel_without_undo", Want::CancelWithoutUndo),
+        ("pause", RunCommand::Pause),
+        ("undo", RunCommand::Undo),
+        ("retry_undo", RunCommand::RetryUndo),
+        ("cancel_without_undo", RunCommand::CancelWithoutUndo),
     ];
     check_wire("91730a90/desires", wants.map(|(label, want)| (label, desired(want))));
 }
@@ -168,14 +168,14 @@ fn messages_between_machines_are_read_and_written_alike() {
         name: name("t"),
         run: run(1),
         epoch: Epoch(3),
-        sealed: None,
+        final_checkpoint: None,
         holders: vec![session("a")],
     };
     let ended = Message::Ended {
         claim: claim("t", 3, Phase::Finished),
         spec: spec("t", 1),
         output: Some("o".into()),
-        last: None,
+        last_state: None,
         age: Duration::ZERO,
         record: flow_record().encode(),
     };

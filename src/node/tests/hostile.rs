@@ -38,7 +38,7 @@ pub(super) async fn link_to(node: &Node) -> (SessionId, Links, mpsc::Receiver<Li
         mail: Arc::new(Offices::default()),
     };
     let links = Links::start(config, sender).await.unwrap();
-    links.want(node.session(), node.address());
+    links.keep_linked(node.session(), node.address());
     assert!(matches!(event(&mut events).await, LinkEvent::Up { .. }));
     (errs, links, events)
 }
@@ -52,7 +52,7 @@ async fn who_sends_what_no_build_sends_loses_its_link_and_who_sends_what_a_later
     if let Ok(event) = timeout(Duration::from_millis(300), event(&mut events)).await {
         panic!("{event:?}");
     }
-    let many = Message::Buried { sessions: vec![errs; 257] };
+    let many = Message::Forgotten { sessions: vec![errs; 257] };
     let many = wire::encode(&Wire::Core(Box::new(many))).unwrap();
     links.send(node.session(), Class::Control, many).unwrap();
     assert!(matches!(event(&mut events).await, LinkEvent::Down { refused: false, .. }));

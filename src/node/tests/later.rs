@@ -11,13 +11,15 @@ use crate::checkpoint::testing::{claim, name, run, session, spec};
 use crate::node::wire::salvage::salvage;
 use crate::node::wire::{self, Query, Wire, decode, encode};
 use crate::rules::branch::{Header, Position};
-use crate::rules::claim::{Claim, Desired, Phase, Unread, Want};
+use crate::rules::claim::{Claim, DesiredState, Phase, RunCommand, UnreadableBy};
 use crate::rules::deaths::Deaths;
 use crate::rules::ids::Name;
 use crate::rules::io::{Cause, Gone};
 use crate::rules::lease::Epoch;
 use crate::rules::limits;
-use crate::rules::message::{Answer, Message, Past, Question, Refusal, Rejection, Verdict, Vote};
+use crate::rules::message::{
+    Answer, Message, NameHistory, Question, Refusal, Rejection, Verdict, Vote,
+};
 use crate::rules::mode::Mode;
 use crate::rules::names::{self, Scope};
 use crate::rules::record::NodeState;
@@ -57,17 +59,17 @@ fn reads_as(said: Message, part: &impl Serialize, read: Message) {
     }
 }
 
-fn answers(phase: Phase, verdict: Verdict, past: Past) -> Message {
+fn answers(phase: Phase, verdict: Verdict, past: NameHistory) -> Message {
     let answer = |verdict, known| Answer {
         name: name("t"),
         epoch: Epoch(3),
         verdict,
         askers: Vec::new(),
         known,
-        held: None,
-        only: None,
+        newest_copy: None,
+        only_copy_hash: None,
         testimony: None,
-        past,
+        history: past,
         deaths: Deaths::default(),
     };
     let known = vec![claim("t", 1, phase)];
@@ -76,10 +78,10 @@ fn answers(phase: Phase, verdict: Verdict, past: Past) -> Message {
 
 #[test]
 fn an_unknown_variant_costs_no_message() {
-    let answer = |phase| answers(phase, Verdict::Ok, Past::Unknown);
+    let answer = |phase| answers(phase, Verdict::Ok, NameHistory::Unknown);
     reads_as(answer(Phase::Recovering), &Phase::Recovering, answer(Phase::Running));
-    let answer = |verdict| answers(Phase::Running, verdict, Past::Unknown);
-    reads_as(answer(Verdict::Buried), &Verdict::Buried, answer(Verdict::Later));
+    let answer = |verdict| answers(Phase::Running, verdict, NameHistory::Unknown);
+    reads_as(answer(Verdict::Forgotten), &Verdict::Forgotten, answer(Verdict::Later));
 
     let refused = |why| Message::StartReply { call: 1, result: Err(why) };
     reads_as(refused(Refusal::Full), &Refusal::Full, refused(Refusal::Later));
@@ -104,19 +106,19 @@ fn an_unknown_variant_costs_no_message() {
         cause,
     };
     reads_as(offer(Cause::Rollback), &Cause::Rollback, offer(Cause::Moved));
-    let wants = |want| Message::Desire {
-        desired: Desired {
+    let wants = |want| Message::Command {
+        desired: DesiredState {
             name: name("t"),
             run: run(1),
             version: 1,
             writer: session("a"),
-            want,
+            command: want,
             log: Default::default(),
             pauses: Default::default(),
             failure: None,
         },
     };
-    reads_as(wants(Want::Pause), &Want::Pause, wants(Want::Run));
+    reads_as(wants(RunCommand::Pause), &RunCommand::Pause, wants(RunCommand::Run));
     let denied = |why| Message::Votes {
         votes: vec![Vote { name: name("t"), epoch: Epoch(1), sent: Time::ZERO, result: Err(why) }],
     };
@@ -144,7 +146,7 @@ fn a_checkpoint_refused_for_a_new_reason_is_refused() {
 fn an_unknown_word_alone_is_read_with_care() {
     for new in NEW {
         let bytes = encode(&new).unwrap();
-        assert_eq!(decode::<Past>(&bytes).unwrap(), Past::Awaited);
+        assert_eq!(decode::<NameHistory>(&bytes).unwrap(), NameHistory::Awaited);
         let scope: Scope = decode(&bytes).unwrap();
         assert!(matches!(scope, Scope::Joined(name) if name.as_str().contains("later build")));
     }
@@ -186,7 +188,7 @@ fn question(task: &str) -> Question {
         claim: claim(task, 1, Phase::Claimed),
         spec: spec(task, 1),
         from: None,
-        unseen: false,
+        needs_testimony: false,
     }
 }
 
@@ -194,7 +196,7 @@ fn question(task: &str) -> Question {
 fn an_unreadable_item_costs_no_other_item_of_its_list() {
     type List = fn(&[&str]) -> Message;
     let asks: List = |tasks| Message::Ask { asks: tasks.iter().copied().map(question).collect() };
-    let found: List = |tasks| Message::Found {
+    let found: List = |tasks| Message::FoundOnDisk {
         offers: tasks.iter().map(|task| (name(task), run(1), None)).collect(),
     };
     let votes: List = |tasks| {
@@ -214,15 +216,16 @@ fn an_unreadable_item_costs_no_other_item_of_its_list() {
     assert_eq!(reshaped_message(relayed(asks(&all)), &"odd"), relayed(asks(&rest)));
 
     let delta = |held: &[&str]| {
-        let change =
-            |held| names::Written(1, name(held), names::Held(5, 6, names::Meta::default()), None);
+        let change = |held| {
+            names::Written(1, name(held), names::WireRecord(5, 6, names::Meta::default()), None)
+        };
         let delta = names::Message::Delta {
             of: session("a"),
             after: 0,
             upto: 1,
-            begun: 0,
-            forgotten: 0,
-            outdone: 0,
+            start_head: 0,
+            pruned_upto: 0,
+            pruned_epoch: 0,
             ack: false,
             more: false,
             changes: held.iter().copied().map(change).collect(),
@@ -246,7 +249,7 @@ fn an_unreadable_claim_in_a_message_holds_its_name() {
     holds(&asks[0].claim);
     assert_eq!(asks[1], question("u"));
 
-    let held = answers(Phase::Running, Verdict::Held(Box::new(odd.clone())), Past::Known);
+    let held = answers(Phase::Running, Verdict::Held(Box::new(odd.clone())), NameHistory::Known);
     let Message::Answers { answers } = reshaped_message(held, &"odd") else { panic!() };
     let Verdict::Held(read) = &answers[0].verdict else { panic!("{answers:?}") };
     holds(read);
@@ -255,7 +258,7 @@ fn an_unreadable_claim_in_a_message_holds_its_name() {
 #[test]
 fn an_unreadable_answer_is_no_consent() {
     let found = Verdict::Found(Box::new(spec("odd", 1)), None);
-    let said = answers(Phase::Running, found, Past::Known);
+    let said = answers(Phase::Running, found, NameHistory::Known);
     let Message::Answers { answers } = reshaped_message(said, &"odd") else { panic!() };
     let read: Vec<_> = answers.into_iter().map(|answer| (answer.epoch, answer.verdict)).collect();
     assert_eq!(read, [(Epoch(3), Verdict::Later), (Epoch(3), Verdict::Yields)]);
@@ -306,7 +309,7 @@ fn tuples_take_further_elements() {
     let stopped = (name("t"), Epoch(4));
     let longer = [
         (
-            Message::Found { offers: vec![offer.clone(); 2] },
+            Message::FoundOnDisk { offers: vec![offer.clone(); 2] },
             encode(&offer).unwrap(),
             encode(&(&offer.0, &offer.1, &offer.2, "more", [1, 2])).unwrap(),
         ),
@@ -328,7 +331,7 @@ fn tuples_take_further_elements() {
         assert_eq!(decode::<Message>(&bytes).unwrap(), message);
     }
 
-    let held = names::Held(5, 6, names::Meta::default());
+    let held = names::WireRecord(5, 6, names::Meta::default());
     let change = names::Written(7, name("t"), held.clone(), None);
     let more = (7, name("t"), (5, 6, names::Meta::default(), "more"), None::<bool>, "and more");
     assert_eq!(decode::<names::Written>(&encode(&more).unwrap()).unwrap(), change);
@@ -340,7 +343,7 @@ fn gossip_has_no_word_that_the_first_release_does_not_know() {
     let phases = "Claimed Incoming Recovering Running Paused Parked Quarantined Transferred Released Superseded \
                   Finished Failed Cancelled";
     assert_eq!(words(Phase::deserialize), phases);
-    assert_eq!(words(Want::deserialize), "r p c");
+    assert_eq!(words(RunCommand::deserialize), "r p c");
 }
 
 /// The variants of an enum, as they are written.
@@ -388,7 +391,7 @@ fn no_limit_is_above_that_of_a_release_that_may_be_in_the_cluster() {
         ("note of a claim", Claim::MAX_NOTE, 512),
         ("lineage", Header::MAX_LINEAGE, 32),
         ("deaths", Deaths::MAX, 8),
-        ("builds that could not read a task", Unread::MAX, 8),
+        ("builds that could not read a task", UnreadableBy::MAX, 8),
     ];
     for (what, now, first) in limits {
         assert!(

@@ -157,5 +157,5 @@ fn sleeper(rest_s: u64) -> Plan {
 
 /// The number of tasks that a node's state machine knows.
 async fn known(node: &Node) -> usize {
-    node.local().read(|control| control.machine().names()).await.unwrap()
+    node.local().read(|control| control.machine().name_count()).await.unwrap()
 }

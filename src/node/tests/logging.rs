@@ -13,7 +13,7 @@ pub(super) fn log_of_this_thread() -> (tempfile::NamedTempFile, impl Sized) {
         .with_ansi(false)
         .with_writer(Mutex::new(file.reopen().unwrap()))
         .finish();
-    (file, (crate::test_log::every_place_is_heard(), tracing::subscriber::set_default(log)))
+    (file, (crate::test_log::keep_callsites_enabled(), tracing::subscriber::set_default(log)))
 }
 
 #[tokio::test(start_paused = true)]

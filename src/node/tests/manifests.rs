@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::node::shared::timings::{DISK_FLUSH_TIMEOUT, RELEASE_TIMEOUT};
-use crate::rules::machine::GOODBYE;
+use crate::rules::machine::GOODBYE_TIMEOUT;
 use crate::rules::mode::Mode;
 
 const PAGE: &str = include_str!("../../../docs/operations/deploying.md");
@@ -22,7 +22,7 @@ fn time_to_stop(drain_budget: Duration) -> Duration {
     let grace = seconds_after("REQUEST_GRACE: Duration = Duration::from_secs(", RUN);
     let requests = Node::builder("sheep").0.accept_delay + grace;
     // The disk is waited for twice: to take what is left, and to close.
-    (drain_budget + RELEASE_TIMEOUT).max(requests) + GOODBYE + DISK_FLUSH_TIMEOUT * 2
+    (drain_budget + RELEASE_TIMEOUT).max(requests) + GOODBYE_TIMEOUT + DISK_FLUSH_TIMEOUT * 2
 }
 
 #[test]

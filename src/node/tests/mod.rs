@@ -39,7 +39,6 @@ mod changed_waits;
 mod changes;
 mod children;
 mod console;
-mod cut_steps;
 #[cfg(feature = "redb")]
 mod damage;
 mod deltas;
@@ -55,6 +54,7 @@ mod full_stop;
 mod hash_order;
 mod hostile;
 mod inspecting;
+mod interrupted_steps;
 mod large;
 mod later;
 mod ledger;

@@ -286,7 +286,7 @@ async fn a_group_is_told_and_asked_as_one_and_loses_those_that_go() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_is_watched_and_who_asks_it_waits_for_the_slow_no_longer_than_it_wants_to() {
+async fn a_group_is_watched_and_an_ask_waits_for_slow_members_only_until_its_timeout() {
     let [a, b, c] = cluster().await;
     let mut watch = a.names().watch_group("room");
     let member = b.names().join("room", &1).await.unwrap();
@@ -703,7 +703,7 @@ async fn what_a_dead_node_held_in_a_scope_is_free_there_and_the_other_scopes_sta
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_running_task_is_asked_from_every_node_and_goes_on_counting_where_it_moves() {
+async fn a_running_task_is_asked_from_every_node_and_keeps_counting_after_a_move() {
     let [a, b, c] = cluster().await;
     let task = a.run::<Asked>("asked/1", ()).await.unwrap();
     let ask = async |node: &Node, message: &str| {
@@ -737,7 +737,7 @@ async fn a_running_task_is_asked_from_every_node_and_goes_on_counting_where_it_m
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_waits_for_so_many_nodes_goes_on_when_they_are_there() {
+async fn a_wait_for_a_number_of_nodes_ends_when_they_are_there() {
     let a = start("a", None).await;
     let waiting = tokio::spawn({
         let a = a.clone();
@@ -852,7 +852,10 @@ async fn a_resolver_that_panics_leaves_the_name_to_whoever_was_first() {
         let first = one.key().min(other.key());
         until("one is left, and it was first", || {
             let left = [&a, &b].map(|node| node.names().lookup(name.as_str()));
-            left.iter().flatten().filter(|it| (it.0.born, it.session().clone()) == first).count()
+            left.iter()
+                .flatten()
+                .filter(|it| (it.0.registered_at, it.session().clone()) == first)
+                .count()
                 == 2
         })
         .await;

@@ -9,7 +9,7 @@ async fn labelled(id: &str, seed: Option<&Node>, label: &str) -> Node {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_runs_where_its_labels_are_and_moves_to_where_it_is_wanted() {
+async fn a_task_runs_where_its_labels_are_and_moves_to_the_requested_node() {
     let a = labelled("a", None, "cpu").await;
     let b = labelled("b", Some(&a), "gpu").await;
     let c = labelled("c", Some(&a), "gpu").await;

@@ -11,16 +11,20 @@ use crate::checkpoint::testing::{claim, header, name, position, run, session, sp
 use crate::node::wire::records::Named;
 use crate::released::check_wire;
 use crate::rules::branch::{Ancestor, Header, Progress};
-use crate::rules::claim::{Claim, Cut, Desired, Failed, Phase, Revision, Spec, Unread, Want};
+use crate::rules::claim::{
+    Claim, DesiredState, FailedAttempts, InterruptedStep, Phase, Revision, RunCommand, Spec,
+    UnreadableBy,
+};
 use crate::rules::deaths::{Death, Deaths};
 use crate::rules::ids::{Kind, Label, NodeId};
 use crate::rules::io::{Cause, Gone};
 use crate::rules::lease::Epoch;
 use crate::rules::message::{
-    Answer as Reply, Message, Past, Question, Refusal, Rejection, Said, Testimony, Verdict, Vote,
+    Answer as Reply, Message, NameHistory, Question, Refusal, Rejection, RelayedHeader, Testimony,
+    Verdict, Vote,
 };
-use crate::rules::mode::{Mode, Terms};
-use crate::rules::names::{Held, Message as Registrar, Meta, Scope, Written};
+use crate::rules::mode::{Mode, TakeoverTerms};
+use crate::rules::names::{Message as Registrar, Meta, Scope, WireRecord, Written};
 use crate::rules::nodes::Nodes;
 use crate::rules::record::{Load, NodeRecord, Versions};
 use crate::rules::stored::{Running, StoredDeaths};
@@ -34,7 +38,7 @@ fn ancestor() -> Ancestor {
 /// With a value in each field that can be absent.
 fn full_claim() -> Claim {
     Claim {
-        terms: Terms {
+        terms: TakeoverTerms {
             mode: Mode::Lonely,
             silence_floor: Duration::from_secs(10),
             fence_after: Duration::from_millis(7500),
@@ -44,10 +48,10 @@ fn full_claim() -> Claim {
         floor: Some(ancestor()),
         strikes: 2,
         note: "why".into(),
-        heeded: 4,
+        parked_at_version: 4,
         expired: true,
         resting: true,
-        lost: true,
+        state_lost: true,
         ..claim("t", 3, Phase::Parked { until_resumed: true })
     }
 }
@@ -62,13 +66,13 @@ fn full_header() -> Header {
     Header { lineage: vec![ancestor()], progress: Some(progress), ..header("t", 3, 10, "w", b"s") }
 }
 
-fn desired(want: Want) -> Desired {
-    Desired {
+fn desired(want: RunCommand) -> DesiredState {
+    DesiredState {
         name: name("t"),
         run: run(1),
         version: 2,
         writer: session("w"),
-        want,
+        command: want,
         log: Default::default(),
         pauses: Default::default(),
         failure: None,
@@ -101,23 +105,34 @@ fn claims_of_the_first_release_are_read_and_written_alike() {
 /// Fields that came after the first release: released builds say them, too.
 #[test]
 fn fields_that_came_later_are_read_and_written_alike() {
-    let cut = Claim { cut: Some(Cut { step: 4, times: 3 }), ..claim("t", 3, Phase::Released) };
-    let unread = Unread {
+    let cut = Claim {
+        interrupted_step: Some(InterruptedStep { step: 4, times: 3 }),
+        ..claim("t", 3, Phase::Released)
+    };
+    let unread = UnreadableBy {
         revisions: vec![Revision("r2".into())],
         why: "no such field".into(),
         only_args: false,
     };
     let parked = Phase::Parked { until_resumed: false };
-    let unread = Claim { unread: Some(Box::new(unread)), ..claim("t", 3, parked) };
-    let failed = Failed { times: 8, nodes: vec![NodeId::new("a").unwrap()], backoff: None };
-    let failed = Claim { failed: Some(Box::new(failed)), ..claim("t", 3, Phase::Running) };
+    let unread = Claim { unreadable_by: Some(Box::new(unread)), ..claim("t", 3, parked) };
+    let failed = FailedAttempts { times: 8, nodes: vec![NodeId::new("a").unwrap()], delay: None };
+    let failed = Claim { failed_attempts: Some(Box::new(failed)), ..claim("t", 3, Phase::Running) };
     let mut deaths = Deaths::default();
     let node = NodeId::new("a").unwrap();
-    let death = Death { epoch: Epoch(3), node, lived: 700, revision: 5, process: 6, tried: true };
+    let death = Death {
+        epoch: Epoch(3),
+        node,
+        lifetime_ms: 700,
+        revision: 5,
+        process: 6,
+        in_isolated_retry: true,
+    };
     deaths.add(death);
     let mut known = deaths.clone();
-    let deaths = Claim { deaths: deaths.tried(true), ..claim("t", 4, Phase::Running) };
-    let unkept = Claim { unkept: true, ..claim("t", 3, Phase::Released) };
+    let deaths =
+        Claim { deaths: deaths.with_isolated_retry(true), ..claim("t", 4, Phase::Running) };
+    let unkept = Claim { release_reported: true, ..claim("t", 3, Phase::Released) };
     let claims = [
         ("cut", cut),
         ("unread", unread),
@@ -156,30 +171,35 @@ fn fields_that_came_later_are_read_and_written_alike() {
         claim: claim("t", 3, Phase::Failed),
         spec: spec("t", 1),
         output: None,
-        last: Some(Bytes::from_static(b"s")),
+        last_state: Some(Bytes::from_static(b"s")),
         record: None,
         age: Duration::ZERO,
     };
     let messages = [("state", state), ("checkpoint", checkpoint), ("ended", ended)];
     check_wire("messages_with_later_fields", messages);
 
-    known.pass(Epoch(4), Some(8));
+    known.forgive_before(Epoch(4), Some(8));
     let answer = Reply {
         name: name("t"),
         epoch: Epoch(4),
         verdict: Verdict::Ok,
         askers: Vec::new(),
         known: Vec::new(),
-        held: None,
-        past: Past::Known,
+        newest_copy: None,
+        history: NameHistory::Known,
         deaths: known,
-        only: Some(7),
+        only_copy_hash: Some(7),
         testimony: None,
     };
     let testimony = Some(Box::new(Testimony { strikes: 1, deaths: answer.deaths.clone() }));
     let answers = vec![Reply { testimony, ..answer.clone() }];
-    let claim = Claim { retried: Some(Epoch(2)), ..claim("t", 4, Phase::Claimed) };
-    let asks = vec![Question { claim, spec: spec("t", 1), from: Some(session("a")), unseen: true }];
+    let claim = Claim { retried_epoch: Some(Epoch(2)), ..claim("t", 4, Phase::Claimed) };
+    let asks = vec![Question {
+        claim,
+        spec: spec("t", 1),
+        from: Some(session("a")),
+        needs_testimony: true,
+    }];
     check_wire(
         "testimonies",
         [("ask", Message::Ask { asks }), ("answers", Message::Answers { answers })],
@@ -190,7 +210,8 @@ fn fields_that_came_later_are_read_and_written_alike() {
 #[test]
 fn records_of_the_first_release_are_read_and_written_alike() {
     check_wire("specs", [("anywhere", spec("t", 1)), ("on_some_nodes", full_spec())]);
-    let wants = [("run", Want::Run), ("pause", Want::Pause), ("cancel", Want::Cancel)];
+    let wants =
+        [("run", RunCommand::Run), ("pause", RunCommand::Pause), ("cancel", RunCommand::Cancel)];
     check_wire("desires", wants.map(|(label, want)| (label, desired(want))));
     let node = NodeRecord {
         address: ([127, 0, 0, 1], 7000).into(),
@@ -239,22 +260,22 @@ fn messages_of_the_first_release_are_read_and_written_alike() {
         verdict,
         askers: vec![session("a")],
         known: vec![claim("t", 2, Phase::Released)],
-        held: Some(position(2, 9)),
-        past,
-        only: None,
+        newest_copy: Some(position(2, 9)),
+        history: past,
+        only_copy_hash: None,
         testimony: None,
         deaths: Default::default(),
     };
     let held = Verdict::Held(Box::new(claim("t", 4, Phase::Running)));
     let found = Verdict::Found(Box::new(spec("t", 1)), Some(position(2, 9)));
     let answers = vec![
-        answer(Verdict::Ok, Past::Known),
-        answer(Verdict::Yields, Past::Awaited),
-        answer(held, Past::Unknown),
-        answer(Verdict::Buried, Past::Known),
-        answer(found, Past::Known),
+        answer(Verdict::Ok, NameHistory::Known),
+        answer(Verdict::Yields, NameHistory::Awaited),
+        answer(held, NameHistory::Unknown),
+        answer(Verdict::Forgotten, NameHistory::Known),
+        answer(found, NameHistory::Known),
     ];
-    let said = |state| Said {
+    let said = |state| RelayedHeader {
         session: session("a"),
         version: 2,
         state,
@@ -275,7 +296,7 @@ fn messages_of_the_first_release_are_read_and_written_alike() {
         claim: claim("t", 3, Phase::Running),
         epoch: Epoch(4),
         spec: spec("t", 1),
-        desired: Some(desired(Want::Pause)),
+        desired: Some(desired(RunCommand::Pause)),
         idle: true,
         version: Some(1),
         cause,
@@ -302,7 +323,7 @@ fn messages_of_the_first_release_are_read_and_written_alike() {
         claim: full_claim(),
         spec: full_spec(),
         from: Some(session("a")),
-        unseen: false,
+        needs_testimony: false,
     };
     check_wire(
         "messages",
@@ -325,13 +346,13 @@ fn messages_of_the_first_release_are_read_and_written_alike() {
                     overloaded: false,
                 },
             ),
-            ("unheard", Message::Unheard { sessions: vec![session("a")] }),
-            ("hearsay", Message::Hearsay { said: states.map(said).into() }),
+            ("unheard", Message::AskHeaders { sessions: vec![session("a")] }),
+            ("hearsay", Message::RelayedHeaders { headers: states.map(said).into() }),
             ("leave", Message::Leave),
-            ("leave_heard", Message::LeaveHeard),
+            ("leave_heard", Message::LeaveAck),
             ("dead", Message::Dead { session: session("a") }),
             ("gone", Message::Gone { sessions: gone.map(|why| (session("a"), why)).into() }),
-            ("buried", Message::Buried { sessions: vec![session("a")] }),
+            ("buried", Message::Forgotten { sessions: vec![session("a")] }),
             ("obsolete", Message::Obsolete { header: full_header() }),
             ("start", Message::Start { call: 1, spec: spec("t", 1) }),
             ("start_reply", Message::StartReply { call: 1, result: Ok(run(1)) }),
@@ -378,7 +399,7 @@ fn messages_of_the_first_release_are_read_and_written_alike() {
                     name: name("t"),
                     run: run(1),
                     epoch: Epoch(4),
-                    sealed: Some(full_header()),
+                    final_checkpoint: Some(full_header()),
                     holders: Vec::new(),
                 },
             ),
@@ -408,13 +429,13 @@ fn messages_of_the_first_release_are_read_and_written_alike() {
                     spec: spec("t", 1),
                     output: Some(Bytes::from_static(b"o")),
                     age: Duration::from_millis(1500),
-                    last: None,
+                    last_state: None,
                     record: None,
                 },
             ),
             ("ended_reply", Message::EndedReply { name: name("t"), run: run(1) }),
-            ("desire", Message::Desire { desired: desired(Want::Pause) }),
-            ("desired", Message::Desired { desired: desired(Want::Pause) }),
+            ("desire", Message::Command { desired: desired(RunCommand::Pause) }),
+            ("desired", Message::CommandReply { desired: desired(RunCommand::Pause) }),
             ("vote", Message::Vote { ballots: vec![ballot], stopped: vec![(name("u"), Epoch(1))] }),
             (
                 "votes",
@@ -428,7 +449,10 @@ fn messages_of_the_first_release_are_read_and_written_alike() {
                     ],
                 },
             ),
-            ("found", Message::Found { offers: vec![(name("t"), run(1), Some(position(3, 10)))] }),
+            (
+                "found",
+                Message::FoundOnDisk { offers: vec![(name("t"), run(1), Some(position(3, 10)))] },
+            ),
         ],
     );
 }
@@ -436,14 +460,14 @@ fn messages_of_the_first_release_are_read_and_written_alike() {
 #[test]
 fn what_registrars_of_the_first_release_say_is_read_and_written_alike() {
     let meta: Meta = wire::decode(&wire::encode(&Bytes::from_static(b"m")).unwrap()).unwrap();
-    let written = |lost| Written(1, name("n"), Held(2, 3, meta.clone()), lost);
+    let written = |lost| Written(1, name("n"), WireRecord(2, 3, meta.clone()), lost);
     let delta = |forgotten, outdone| Registrar::Delta {
         of: session("a"),
         after: 1,
         upto: 2,
-        begun: 3,
-        forgotten,
-        outdone,
+        start_head: 3,
+        pruned_upto: forgotten,
+        pruned_epoch: outdone,
         ack: true,
         more: false,
         changes: vec![written(None), written(Some(true))],
@@ -451,14 +475,17 @@ fn what_registrars_of_the_first_release_say_is_read_and_written_alike() {
     check_wire(
         "names",
         [
-            ("have", Registrar::Have { of: session("a"), upto: 1, begun: 2, ask: true }),
+            (
+                "have",
+                Registrar::Position { of: session("a"), upto: 1, start_head: 2, wants_reply: true },
+            ),
             ("delta", delta(0, 0)),
             ("delta_with_all_fields", delta(4, 5)),
-            ("ask", Registrar::Ask { ask: 1, born: 2, names: vec![name("n")] }),
-            ("answer", Registrar::Answer { ask: 1, clock: 2, refused: vec![(0, session("b"))] }),
+            ("ask", Registrar::Ask { id: 1, registered_at: 2, names: vec![name("n")] }),
+            ("answer", Registrar::Answer { id: 1, clock: 2, refused: vec![(0, session("b"))] }),
             ("withdraw", Registrar::Withdraw { names: vec![name("n")] }),
             ("concede", Registrar::Concede { names: vec![name("n")] }),
-            ("passed", Registrar::Passed { epoch: 3 }),
+            ("passed", Registrar::DepartedEpoch { epoch: 3 }),
             ("kept", Registrar::Kept { names: vec![name("n")] }),
         ],
     );
@@ -502,7 +529,7 @@ fn frames_of_the_first_release_are_read_and_written_alike() {
                     overlap: Duration::from_millis(1500),
                 },
             ),
-            ("conflict_heard", Wire::ConflictHeard { number: 3 }),
+            ("conflict_heard", Wire::ConflictAck { number: 3 }),
         ],
     );
 }

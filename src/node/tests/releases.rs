@@ -240,7 +240,7 @@ impl Task for Pay {
 
 /// Also a state that is longer than an output may be, and from a node that had nothing to do with it.
 #[tokio::test(start_paused = true)]
-async fn a_failed_run_goes_on_from_its_last_state_with_the_keys_that_it_had() {
+async fn a_failed_run_continues_from_its_last_state_with_the_keys_that_it_had() {
     for len in [10, 300_000] {
         log();
         let (broken, keys) = (Arc::new(AtomicBool::new(true)), Arc::default());

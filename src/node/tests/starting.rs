@@ -28,7 +28,7 @@ async fn refused(builder: NodeBuilder) -> StartError {
 }
 
 #[tokio::test]
-async fn a_node_that_others_could_reach_wants_a_key() {
+async fn a_node_that_others_could_reach_requires_a_key() {
     let error = refused(real().listen("0.0.0.0:0")).await;
     assert!(matches!(error, StartError::ListenWithoutKey(_)), "{error}");
     let error = refused(real().listen("0.0.0.0:0").key(Key::new([1; 32]))).await;
@@ -164,7 +164,7 @@ async fn an_address_that_nobody_could_send_to_cannot_be_advertised() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_backlog_without_bounds_is_cut_to_what_can_be_kept() {
+async fn a_backlog_without_bounds_is_clamped_to_what_can_be_kept() {
     for (asked, kept) in [(0, 1), (usize::MAX, 1 << 20)] {
         let builder = plain().event_backlog(asked);
         assert_eq!(builder.0.event_backlog, kept);
@@ -201,7 +201,7 @@ async fn an_address_that_this_host_does_not_have_is_told_with_what_to_do() {
 }
 
 #[test]
-fn a_node_wants_a_runtime() {
+fn a_node_requires_a_runtime() {
     let mut start = Box::pin(plain().start());
     let waker = std::task::Waker::noop();
     let polled = start.as_mut().poll(&mut std::task::Context::from_waker(waker));

@@ -59,7 +59,7 @@ async fn nodes_that_are_asked_at_once_get_one_yes_and_the_next_once_that_node_ha
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dry_run_counts_the_room_of_the_takers_and_a_no_reserves_nothing() {
+async fn a_dry_run_counts_the_free_slots_of_the_takers_and_a_no_reserves_nothing() {
     let [a, b] = cluster(|node| node.max_running(2)).await;
     b.cordon().await.unwrap();
     until("a knows", || a.peers()[0].state == NodeState::Cordoned).await;

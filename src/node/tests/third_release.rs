@@ -14,7 +14,7 @@ use crate::node::wire::{Answer, Query, Wire};
 use crate::released::{check, check_wire, parse, settings, trace};
 use crate::rules::branch::{Header, RunStart, Trail, TrailStep, Wait};
 use crate::rules::claim::{Claim, Phase, RunContext, Spec};
-use crate::rules::inbox::Marks;
+use crate::rules::inbox::SignalMarks;
 use crate::rules::nodes::Nodes;
 use crate::rules::rates::{Permits, Rate};
 use crate::rules::record::NodeRecord;
@@ -23,7 +23,7 @@ use crate::store::Work;
 #[test]
 fn gossip_is_read_and_written_alike() {
     let running = || claim("t", 3, Phase::Running);
-    let waits = Claim { waits: true, ..running() };
+    let waits = Claim { mostly_waits: true, ..running() };
     let cleared = Claim { deaths: parse(json!({"p": 1, "c": 2, "a": 1})), ..running() };
     check_wire("5d8bce0/claims", [("waits", waits), ("cleared", cleared)]);
     let context = RunContext::boxed(Some(name("customer/7")), Some(trace()));
@@ -49,7 +49,11 @@ fn checkpoint_headers_are_read_and_written_alike() {
         start: Some(RunStart { unix_ms: 4, retried: true }),
         wait: Some(Wait { ms: 9000, listens: true, failed: 3, is_backoff: false }),
         ended_wait: None,
-        signals: Some(Arc::new(Marks { read: vec![-1], again: vec![2], awaited: vec![name("s")] })),
+        signals: Some(Arc::new(SignalMarks {
+            read: vec![-1],
+            redeliver: vec![2],
+            awaited: vec![name("s")],
+        })),
         trail: Some(Arc::new(Trail(vec![step]))),
         children: None,
         more_handled: None,

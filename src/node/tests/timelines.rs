@@ -248,7 +248,7 @@ async fn ended_flows_keep_their_steps_commands_and_results_for_the_retention() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cancel_shows_the_step_that_it_cuts_off() {
+async fn a_cancel_shows_the_step_that_it_interrupts() {
     Cluster::each(async |it| {
         for (name, plot, before) in
             [("first", Plot::SlowFirst, vec![]), ("second", Plot::SlowSecond, vec![LOGIN])]

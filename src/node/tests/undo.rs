@@ -464,24 +464,24 @@ async fn the_cancel_of_a_task_without_undos_has_its_children_undone() {
 #[tokio::test(start_paused = true)]
 async fn a_copy_ends_with_the_final_failure_of_the_other_side_of_a_partition() {
     use crate::node::control::Control;
-    use crate::rules::claim::{Desired, Want};
+    use crate::rules::claim::{DesiredState, RunCommand};
     use crate::rules::io::Event;
 
     let agency = Agency::new(Keeps::Nothing, None).await;
     agency.book(Then::Sleep).await;
     let (node, entry) = (agency.nodes[0].local(), agency.nodes[0].whereis("t").unwrap());
-    let command = Desired {
+    let command = DesiredState {
         name: entry.name,
         run: entry.run,
         version: 1,
         writer: node.session.clone(),
-        want: Want::Undo,
+        command: RunCommand::Undo,
         log: Default::default(),
         pauses: Default::default(),
         failure: Some("declined".to_owned().into()),
     };
     for node in &agency.nodes {
-        let heard = Event::Desires { desires: vec![command.clone()] };
+        let heard = Event::DesiredStates { desires: vec![command.clone()] };
         node.local().read(|it| Control::behind(it).unwrap().feed(heard)).await.unwrap();
     }
     let end = agency.end().await;

@@ -152,7 +152,7 @@ async fn what_has_not_returned_when_the_drain_ends_is_unstoppable_however_long_i
 
 /// Others run it once this node has had its time to stop it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn in_quorum_the_process_ends_where_code_goes_on_that_was_to_stop() {
+async fn in_quorum_the_process_ends_if_code_ignores_its_stop() {
     code_goes_on(|node, cable| {
         cable.cut.store(true, Ordering::Relaxed);
         Some(node)

@@ -23,7 +23,7 @@ pub(super) async fn next<S: futures_core::Stream + Unpin>(stream: &mut S) -> S::
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_calls_leave_hears_how_it_went() {
+async fn every_caller_of_leave_gets_its_result() {
     let a = start_with("a", None, Arc::default()).await;
     let b = start_with("b", Some(&a), Arc::default()).await;
     let again = a.clone();
@@ -35,7 +35,7 @@ async fn whoever_calls_leave_hears_how_it_went() {
 
 /// What is told before `start` has returned would be heard by nobody.
 #[tokio::test(start_paused = true)]
-async fn the_first_who_listens_hears_of_the_start() {
+async fn the_first_listener_receives_the_start_event() {
     let a = start_with("a", None, Arc::default()).await;
     timeout(SOON, a.wait_ready()).await.unwrap().unwrap();
     // That it is ready is shown before it is told.

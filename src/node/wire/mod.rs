@@ -22,7 +22,7 @@ use crate::rules::ids::{Kind, Name, RunId, SessionId};
 use crate::rules::later::grows;
 use crate::rules::limits;
 use crate::rules::machine::LastRun;
-use crate::rules::message::{Message, Unfit};
+use crate::rules::message::{InvalidMessage, Message};
 use crate::rules::names;
 
 /// One frame.
@@ -79,7 +79,7 @@ pub(crate) enum Wire {
     },
     /// Acknowledges a [`Wire::Conflict`].
     #[serde(rename = "h")]
-    ConflictHeard {
+    ConflictAck {
         /// Of what it was told.
         number: u64,
     },
@@ -226,7 +226,7 @@ pub(crate) enum BadFrame {
     OverLimit(String),
     /// No build says that.
     #[error(transparent)]
-    Unfit(#[from] Unfit),
+    Unfit(#[from] InvalidMessage),
 }
 
 impl BadFrame {
@@ -248,7 +248,7 @@ impl Wire {
     /// Reads a frame of a peer's, held to every limit.
     pub(crate) fn read(bytes: &[u8]) -> Result<Self, BadFrame> {
         let wire = decode(bytes).map_err(|error| match error.to_string() {
-            error if error.contains(limits::REFUSED) => BadFrame::OverLimit(error),
+            error if error.contains(limits::ERROR_PREFIX) => BadFrame::OverLimit(error),
             error => BadFrame::Undecodable(error),
         })?;
         if let Self::Core(message) = &wire {
@@ -271,8 +271,10 @@ mod tests {
     use crate::rules::ids::{Kind, NodeId, SessionId};
     use crate::rules::io::Gone;
     use crate::rules::lease::Epoch;
-    use crate::rules::message::{Answer as Reply, Past, Question, Rejection, Said, Verdict};
-    use crate::rules::mode::Terms;
+    use crate::rules::message::{
+        Answer as Reply, NameHistory, Question, Rejection, RelayedHeader, Verdict,
+    };
+    use crate::rules::mode::TakeoverTerms;
     use crate::rules::record::NodeState;
 
     fn question(name: &str) -> Query {
@@ -300,7 +302,7 @@ mod tests {
                 kept: SessionId::new(NodeId::new("n").unwrap(), Uuid::nil()),
                 overlap: Duration::from_millis(1_500),
             },
-            Wire::ConflictHeard { number: 3 },
+            Wire::ConflictAck { number: 3 },
             Wire::RelayedNames {
                 from: session("a"),
                 to: session("b"),
@@ -376,23 +378,23 @@ mod tests {
             run,
             epoch: Epoch(1),
             phase: Phase::Running,
-            terms: Terms::available(Duration::from_secs(10)),
+            terms: TakeoverTerms::available(Duration::from_secs(10)),
             replicas: vec![NodeId::new("c").unwrap(); replicas],
             floor: None,
             checkpointed: true,
             strikes: 0,
             deaths: Deaths::default(),
             note: text(note),
-            heeded: 0,
+            parked_at_version: 0,
             expired: false,
-            unkept: false,
+            release_reported: false,
             resting: false,
-            waits: false,
-            lost: false,
-            cut: None,
-            unread: None,
-            failed: None,
-            retried: None,
+            mostly_waits: false,
+            state_lost: false,
+            interrupted_step: None,
+            unreadable_by: None,
+            failed_attempts: None,
+            retried_epoch: None,
         };
         let header = |lineage, revision, note, len| Header {
             name: name.clone(),
@@ -421,7 +423,14 @@ mod tests {
         let sessions = |count| vec![session("a"); count];
         let ended = |claim, spec, len| {
             let output = Some(blob(len));
-            Message::Ended { claim, spec, output, last: None, record: None, age: Duration::ZERO }
+            Message::Ended {
+                claim,
+                spec,
+                output,
+                last_state: None,
+                record: None,
+                age: Duration::ZERO,
+            }
         };
         let reply = |why| Message::CheckpointReply {
             name: name.clone(),
@@ -429,8 +438,8 @@ mod tests {
             position: Position::default(),
             result: Err(Rejection::Unavailable(text(why))),
         };
-        let said = |released| Message::Hearsay {
-            said: vec![Said {
+        let said = |released| Message::RelayedHeaders {
+            headers: vec![RelayedHeader {
                 session: session("a"),
                 version: 1,
                 state: NodeState::Up,
@@ -443,10 +452,10 @@ mod tests {
             answers: vec![
                 Reply {
                     deaths: Deaths::default(),
-                    held: None,
-                    only: None,
+                    newest_copy: None,
+                    only_copy_hash: None,
                     testimony: None,
-                    past: Past::Known,
+                    history: NameHistory::Known,
                     name: name.clone(),
                     epoch: Epoch(1),
                     verdict: Verdict::Ok,
@@ -458,7 +467,12 @@ mod tests {
         };
         let asks = |count| Message::Ask {
             asks: vec![
-                Question { claim: claim(0, 0), spec: spec(0), from: None, unseen: false };
+                Question {
+                    claim: claim(0, 0),
+                    spec: spec(0),
+                    from: None,
+                    needs_testimony: false
+                };
                 count
             ],
         };
@@ -466,18 +480,18 @@ mod tests {
             header: Header { len: len as u64, ..header },
             state: Some(blob(len)),
         };
-        let found = |count| Message::Found { offers: vec![(name.clone(), run, None); count] };
+        let found = |count| Message::FoundOnDisk { offers: vec![(name.clone(), run, None); count] };
         let gone = |count| Message::Gone { sessions: vec![(session("a"), Gone::Left); count] };
         let states =
             |count| Message::States { name: name.clone(), run, headers: vec![plain(); count] };
         let cases: Vec<(Message, Message)> = vec![
             (
-                Message::Unheard { sessions: sessions(256) },
-                Message::Unheard { sessions: sessions(257) },
+                Message::AskHeaders { sessions: sessions(256) },
+                Message::AskHeaders { sessions: sessions(257) },
             ),
             (
-                Message::Buried { sessions: sessions(256) },
-                Message::Buried { sessions: sessions(257) },
+                Message::Forgotten { sessions: sessions(256) },
+                Message::Forgotten { sessions: sessions(257) },
             ),
             (gone(256), gone(257)),
             (said(64), said(65)),
@@ -517,7 +531,11 @@ mod tests {
     #[test]
     fn what_is_said_of_names_has_its_limits_too() {
         let name = || Name::new("t").unwrap();
-        let ask = |born, count| names::Message::Ask { ask: 1, born, names: vec![name(); count] };
+        let ask = |born, count| names::Message::Ask {
+            id: 1,
+            registered_at: born,
+            names: vec![name(); count],
+        };
         let said = |message| Wire::Names(names::Scope::All, Some(message));
         let longest = said(ask(1 << 62, 4096));
         assert_eq!(Wire::read(&encode(&longest).unwrap()).unwrap(), longest);
@@ -532,7 +550,7 @@ mod tests {
         let twice = relayed(relayed(Message::Leave));
         let dead = relayed(Message::Dead { session: session("c") });
         for message in [twice, dead] {
-            assert!(matches!(read(message), Err(BadFrame::Unfit(Unfit::Relayed))));
+            assert!(matches!(read(message), Err(BadFrame::Unfit(InvalidMessage::NotRelayable))));
         }
         assert!(read(relayed(Message::Leave)).is_ok());
         #[derive(Serialize)]

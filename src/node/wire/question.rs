@@ -22,7 +22,7 @@ use crate::rules::rates::{Permits, Rate};
 use crate::store::Sample;
 
 /// A [`Question::Promise`] expires after this time.
-pub(crate) const HOLDS: Duration = Duration::from_secs(60);
+pub(crate) const PROMISE_TTL: Duration = Duration::from_secs(60);
 /// Bound on the names in [`Reply::Troubled`]: the default of `max_names`.
 pub(crate) const MAX_TROUBLED: usize = 100_000;
 /// Bound on the counts in a [`Brief`], and on the samples in a reply.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
 use crate::node::wire;
-use crate::rules::claim::{Claim, Desired, Outline, Spec};
+use crate::rules::claim::{Claim, ClaimOutline, DesiredState, Spec};
 use crate::rules::ids::{Name, SessionId};
 
 /// A record that is kept under its name.
@@ -29,7 +29,7 @@ impl Named for Claim {
 
     /// Else a name that a later build holds would look free here.
     fn outline(bytes: &[u8]) -> Option<Self> {
-        wire::decode::<Outline>(bytes).ok().map(Self::from)
+        wire::decode::<ClaimOutline>(bytes).ok().map(Self::from)
     }
 
     /// A claim speaks for its claimant alone.
@@ -44,7 +44,7 @@ impl Named for Spec {
     }
 }
 
-impl Named for Desired {
+impl Named for DesiredState {
     fn name(&self) -> &Name {
         &self.name
     }
@@ -93,7 +93,7 @@ mod tests {
     use crate::rules::ids::{Kind, NodeId, RunId};
     use crate::rules::lease::Epoch;
     use crate::rules::limits;
-    use crate::rules::mode::{Mode, Terms};
+    use crate::rules::mode::{Mode, TakeoverTerms};
 
     fn session(node: &str) -> SessionId {
         SessionId::new(NodeId::new(node).unwrap(), Uuid::from_u128(1))
@@ -108,23 +108,23 @@ mod tests {
             run: RunId { number: 1, uuid: Uuid::from_u128(2) },
             epoch: Epoch(4),
             phase: Phase::Incoming { from: session("b") },
-            terms: Terms::available(Duration::from_secs(10)),
+            terms: TakeoverTerms::available(Duration::from_secs(10)),
             replicas: vec![NodeId::new("c").unwrap()],
             floor: None,
             checkpointed: true,
             strikes: 0,
             deaths: Deaths::default(),
             note: String::new(),
-            heeded: 0,
+            parked_at_version: 0,
             expired: false,
-            unkept: false,
+            release_reported: false,
             resting: false,
-            waits: false,
-            lost: false,
-            cut: None,
-            unread: None,
-            failed: None,
-            retried: None,
+            mostly_waits: false,
+            state_lost: false,
+            interrupted_step: None,
+            unreadable_by: None,
+            failed_attempts: None,
+            retried_epoch: None,
         }
     }
 
@@ -152,7 +152,10 @@ mod tests {
         raw.extend(later);
         raw.extend(&bytes[at + terms.len()..]);
         let read = read::<Claim>(&session("a"), &claim().name, &Bytes::from(raw)).unwrap();
-        let terms = Terms { mode: Mode::Unknown, ..Terms::available(Duration::from_secs(15)) };
+        let terms = TakeoverTerms {
+            mode: Mode::Unknown,
+            ..TakeoverTerms::available(Duration::from_secs(15))
+        };
         assert_eq!(read, Claim { terms, ..claim() });
         assert_eq!(wire::decode::<Claim>(&wire::encode(&read).unwrap()).unwrap(), read);
     }

@@ -18,7 +18,7 @@ use crate::rules::claim::Claim;
 use crate::rules::ids::{Name, RunId};
 use crate::rules::later::Row;
 use crate::rules::lease::Epoch;
-use crate::rules::message::{Answer, Question, Said, Vote};
+use crate::rules::message::{Answer, Question, RelayedHeader, Vote};
 use crate::rules::names;
 use crate::rules::votes::Ballot;
 
@@ -29,7 +29,7 @@ type Mend = fn(&[u8]) -> Option<Vec<u8>>;
 type Plan = fn(&str) -> Option<Mend>;
 
 /// No list of any message is longer.
-const MAX_ITEMS: usize = names::LISTED;
+const MAX_ITEMS: usize = names::MAX_NAMES;
 
 /// The readable part of a frame; none if the trouble is not confined to claims and items of lists.
 pub(crate) fn salvage(frame: &[u8]) -> Option<Wire> {
@@ -43,7 +43,7 @@ fn in_frame(field: &str) -> Option<Mend> {
     Some(match field {
         "asks" => |list| items(list, readable::<Question>),
         "answers" => |list| items(list, |item| readable::<Answer>(item).or_else(|| refusal(item))),
-        "said" => |list| items(list, readable::<Said>),
+        "said" => |list| items(list, readable::<RelayedHeader>),
         "ballots" => |list| items(list, readable::<Ballot>),
         "votes" => |list| items(list, readable::<Vote>),
         "offers" => |list| items(list, readable::<Row<(Name, RunId, Option<Position>)>>),

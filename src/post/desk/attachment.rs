@@ -103,7 +103,7 @@ impl Attachment {
 }
 
 /// The most bytes that this header can carry as its attachment.
-pub(super) fn room_in(header: &Header) -> usize {
+pub(super) fn space_in(header: &Header) -> usize {
     let may_be_long =
         header.trail.is_some() || header.signals.is_some() || header.children.is_some();
     let used = may_be_long.then(|| msgpack::encode(header).map_or(MAX_HEADER, |it| it.len()));
@@ -135,7 +135,7 @@ pub(crate) fn reduce(mut header: Header, mut state: Bytes) -> Option<Reduced> {
     let answers = Vec::from_iter(named.map(|(key, .., outcome)| (key, outcome)));
     let digest = xxh3_128(&msgpack::encode(&(timeless, answers, &contents.events)).ok()?);
     let bytes = msgpack::encode(&contents).ok()?;
-    match bytes.len() <= room_in(&header) {
+    match bytes.len() <= space_in(&header) {
         true => Attachment::InHeader(bytes).attach(&mut header, &mut state),
         false => Attachment::BehindState(bytes).attach(&mut header, &mut state),
     }

@@ -22,9 +22,9 @@ use crate::rules::lease::Epoch;
 use crate::rules::time::Time;
 
 /// Events beyond the backlog stay in memory this long, for nodes that are slow or have not come yet.
-const RECENT: Duration = Duration::from_secs(10);
+const EVENT_TTL: Duration = Duration::from_secs(10);
 /// For this long after its last batch a node counts as following, and checkpoints keep what it lacks.
-const ACTIVE: Duration = Duration::from_secs(2);
+const FOLLOWER_TTL: Duration = Duration::from_secs(2);
 /// The most bytes that an encoded event takes beside its body.
 const OVERHEAD: usize = 40;
 
@@ -100,7 +100,7 @@ pub(super) fn of_run(mut page: Page, run: Uuid) -> Page {
 
 impl Follower {
     fn is_active(&self, now: Time) -> bool {
-        self.reply.is_some() || now.since(self.seen) < ACTIVE
+        self.reply.is_some() || now.since(self.seen) < FOLLOWER_TTL
     }
 
     pub(super) fn wants_saved(&self, now: Time) -> bool {
@@ -198,17 +198,17 @@ impl Papers {
     }
 
     pub(super) fn trim(&mut self, now: Time) {
-        self.log.trim(|number, at| number <= self.saved_event && now.since(at) >= RECENT);
+        self.log.trim(|number, at| number <= self.saved_event && now.since(at) >= EVENT_TTL);
         // Dropping a reply only sends a letter.
         self.followers.retain(|it| it.is_active(now) && now.since(it.seen) < FETCH_TTL);
     }
 
     /// The events for the checkpoint of `step`: the backlog, and what following nodes still lack.
-    pub(super) fn page_for(&self, step: u64, room: usize, now: Time) -> Page {
+    pub(super) fn page_for(&self, step: u64, space: usize, now: Time) -> Page {
         let last = self.log.last_of(step);
         let active = self.followers.iter().filter(|it| it.is_active(now));
         let lacking = active.map(|it| it.fetch.after.number()).chain([self.last_saved_by(step)]);
         let start = lacking.fold(self.log.backlog_start(last), u64::min);
-        self.log.page(start.max(self.log.start_within(last, room, OVERHEAD)), last)
+        self.log.page(start.max(self.log.start_within(last, space, OVERHEAD)), last)
     }
 }

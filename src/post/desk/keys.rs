@@ -12,7 +12,7 @@ use crate::rules::later::grows;
 /// The keys of users that a task remembers: so many, with so many bytes of answers.
 const REMEMBERED: (usize, usize) = (1024, 256 << 10);
 /// By this node's clock, a caller's node may repeat a call this much longer than its ticket states.
-const SKEW_MS: u64 = 60_000;
+const MAX_SKEW_MS: u64 = 60_000;
 /// The most bytes that an encoded [`Record`] takes beside its answer.
 pub(super) const OVERHEAD: usize = 64;
 
@@ -99,7 +99,7 @@ impl Keys {
 
     /// Notes a new call, which `step` receives. Returns its id.
     pub(super) fn add(&mut self, ticket: &Ticket, reply: Reply, step: u64, wall_ms: u64) -> u64 {
-        let until = wall_ms.saturating_add(ticket.patience_ms.into()).saturating_add(SKEW_MS);
+        let until = wall_ms.saturating_add(ticket.patience_ms.into()).saturating_add(MAX_SKEW_MS);
         let repeater = Some((ticket.caller, ticket.number, until));
         self.insert((ticket.key, ticket.is_named, repeater, Outcome::Unanswered), step);
         if let Some(call) = self.get(ticket.key) {
@@ -230,14 +230,19 @@ impl Keys {
         self.calls.values_mut().flat_map(|call| std::mem::take(&mut call.waiters)).collect()
     }
 
-    /// The calls that the state of `step` has received, the oldest first. The newest ones take `room` first.
+    /// The calls that the state of `step` has received, the oldest first. The newest ones take `space` first.
     /// `current` is the id of a call that the task was about to answer.
-    pub(super) fn records(&self, step: u64, current: Option<u64>, room: &mut usize) -> Vec<Record> {
+    pub(super) fn records(
+        &self,
+        step: u64,
+        current: Option<u64>,
+        space: &mut usize,
+    ) -> Vec<Record> {
         let others = self.calls.iter().filter(|(_, call)| !call.is_remembered);
         let remembered = self.remembered.iter().filter_map(|key| self.calls.get_key_value(key));
         let mut records = Vec::new();
         for (key, call) in remembered.chain(others).rev().filter(|(_, it)| it.received <= step) {
-            let Some(rest) = room.checked_sub(OVERHEAD) else { break };
+            let Some(rest) = space.checked_sub(OVERHEAD) else { break };
             let outcome = match &call.outcome {
                 _ if current == Some(call.id) => Outcome::Forgotten,
                 // An answer that has left stays the first answer, whatever becomes of its step.
@@ -245,7 +250,7 @@ impl Keys {
                 outcome if outcome.len() > rest => Outcome::Forgotten,
                 outcome => outcome.clone(),
             };
-            *room = rest - outcome.len();
+            *space = rest - outcome.len();
             records.push((*key, call.is_remembered, call.repeater, outcome));
         }
         records.reverse();

@@ -382,19 +382,19 @@ impl Desk {
         header: &Header,
         state_len: usize,
     ) -> Attachment {
-        let (step, in_header) = (header.position.seq, attachment::room_in(header));
+        let (step, in_header) = (header.position.seq, attachment::space_in(header));
         let behind = match self.context.older_node() {
             Some(_) => 0,
             // The last state of a failed run must fit with its header.
             None => limits::STATE.saturating_sub(state_len + (128 << 10) + attachment::FOOTER),
         };
-        let Some(mut room) = in_header.max(behind).checked_sub(OVERHEAD) else {
+        let Some(mut space) = in_header.max(behind).checked_sub(OVERHEAD) else {
             return Attachment::None;
         };
-        let keys = papers.keys.records(step, current, &mut room);
+        let keys = papers.keys.records(step, current, &mut space);
         let last = papers.log.last_of(step);
         let mut tentative = Vec::from_iter(papers.tentative.numbers(step).filter(|it| *it <= last));
-        let events = papers.page_for(step, room, self.clock.boot());
+        let events = papers.page_for(step, space, self.clock.boot());
         tentative.retain(|number| *number > events.after);
         if keys.is_empty() && last == 0 && papers.promised == 0 {
             return Attachment::None;

@@ -25,18 +25,18 @@ impl Receipts {
         msgpack::decode(bytes).unwrap_or_default()
     }
 
-    /// Encodes the newest receipts in at most `room` bytes.
-    pub(crate) fn encode(mut self, room: usize) -> Bytes {
-        let mut room = room.saturating_sub(OVERHEAD);
+    /// Encodes the newest receipts in at most `space` bytes.
+    pub(crate) fn encode(mut self, space: usize) -> Bytes {
+        let mut space = space.saturating_sub(OVERHEAD);
         self.records.retain_mut(|(.., repeater, outcome)| {
-            let Some(rest) = room.checked_sub(OVERHEAD) else {
+            let Some(rest) = space.checked_sub(OVERHEAD) else {
                 self.is_complete &= repeater.is_none();
                 return false;
             };
             if outcome.len() > rest / 2 {
                 *outcome = Outcome::Forgotten;
             }
-            room = rest - outcome.len();
+            space = rest - outcome.len();
             true
         });
         msgpack::encode(&self).unwrap_or_default()

@@ -21,7 +21,7 @@ use crate::rules::ids::{Name, SessionId};
 /// The desks of ended loops stay for their events: so many, with so many bytes.
 const CLOSED_DESKS: (usize, usize) = (4096, 32 << 20);
 /// A sender remembers at least this long where its last cast to a task went.
-const LAST_CAST: Duration = Duration::from_secs(60);
+const LAST_CAST_TTL: Duration = Duration::from_secs(60);
 
 const CLOSED: &str = "the node that held it has closed";
 
@@ -186,7 +186,7 @@ impl Office {
         let LastCasts { casts, swept } = &mut *self.tasks.last_casts.lock();
         casts.insert(name.clone(), (to.clone(), Instant::now()));
         if casts.len() > 2 * (*swept).max(512) {
-            casts.retain(|_, (_, at)| at.elapsed() < LAST_CAST);
+            casts.retain(|_, (_, at)| at.elapsed() < LAST_CAST_TTL);
             *swept = casts.len();
         }
     }

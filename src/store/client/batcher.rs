@@ -11,13 +11,13 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Client, FAILURE_BACKOFF, PATIENCE, timed_out};
+use super::{CALL_TIMEOUT, Client, FAILURE_BACKOFF, timed_out};
 use crate::mutex::Mutex;
 use crate::store::StoreError;
 
 /// A request that fails within this time is sent once more, so that one broken connection does not
 /// fail hundreds of callers.
-const QUICK_FAILURE: Duration = Duration::from_secs(1);
+const QUICK_FAILURE_THRESHOLD: Duration = Duration::from_secs(1);
 
 type Answered<A> = Result<A, StoreError>;
 
@@ -76,12 +76,12 @@ impl<R: Clone + PartialEq, A: Clone> Batcher<R, A> {
         }
         loop {
             let before = self.progress.load(Ordering::Relaxed);
-            match timeout(PATIENCE, &mut answer).await {
+            match timeout(CALL_TIMEOUT, &mut answer).await {
                 Ok(Ok(answer)) => return answer,
                 // The node is starting, or has ended.
                 Ok(Err(_)) => return self.send(client, &[request]).await.swap_remove(0),
                 Err(_) if self.progress.load(Ordering::Relaxed) != before => {}
-                Err(_) => return Err(timed_out(PATIENCE)),
+                Err(_) => return Err(timed_out(CALL_TIMEOUT)),
             }
         }
     }
@@ -98,7 +98,8 @@ impl<R: Clone + PartialEq, A: Clone> Batcher<R, A> {
             }
             let sent = Instant::now();
             let mut answers = self.send(client, &requests).await.into_iter();
-            let (may_repeat, mut repeats) = (self.repeats && sent.elapsed() < QUICK_FAILURE, false);
+            let (may_repeat, mut repeats) =
+                (self.repeats && sent.elapsed() < QUICK_FAILURE_THRESHOLD, false);
             let batch = std::mem::take(&mut requests).into_iter().zip(std::mem::take(&mut callers));
             for (request, mut waiting) in batch {
                 match answers.next() {
@@ -142,14 +143,14 @@ impl<R: Clone + PartialEq, A: Clone> Batcher<R, A> {
 
     /// Returns at least one answer.
     async fn send(&self, client: &Client, requests: &[R]) -> Vec<Answered<A>> {
-        let error = match timeout(PATIENCE, (self.call)(client, requests)).await {
+        let error = match timeout(CALL_TIMEOUT, (self.call)(client, requests)).await {
             Ok(answers) if (1..=requests.len()).contains(&answers.len()) => {
                 self.progress
                     .fetch_add(answers.iter().any(Result::is_ok).into(), Ordering::Relaxed);
                 return answers;
             }
             Ok(_) => StoreError::new("the number of answers does not fit the number of requests"),
-            Err(_) => timed_out(PATIENCE),
+            Err(_) => timed_out(CALL_TIMEOUT),
         };
         vec![Err(error); requests.len()]
     }

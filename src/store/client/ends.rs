@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Client, LATE_WRITE};
+use super::{Client, LATE_WRITE_WINDOW};
 use crate::mutex::Mutex;
 use crate::rules::ids::Name;
-use crate::rules::rows::placement::STALL;
+use crate::rules::rows::placement::MAX_POLL_GAP;
 use crate::store::Assigned;
 use crate::waiters::{Changes, Waiters};
 
 /// All waiters read their runs at this interval, for changes that the store does not report, such
 /// as a row that was deleted by hand.
-const REVIEW: Duration = Duration::from_secs(300);
+const REVIEW_INTERVAL: Duration = Duration::from_secs(300);
 
 pub(super) struct Ends {
     waiters: Waiters,
@@ -39,7 +39,8 @@ impl Ends {
         let mut last_poll = self.last_poll.lock();
         let (last, Some(assigned)) = (last_poll.take(), assigned) else { return };
         let (now, generation) = (Instant::now(), assigned.polled.generation);
-        let last = last.filter(|it| it.generation == generation && now - it.answered < STALL);
+        let last =
+            last.filter(|it| it.generation == generation && now - it.answered < MAX_POLL_GAP);
         let next_review = match last {
             Some(last) if now < last.next_review => {
                 assigned.ended.iter().for_each(|name| self.waiters.notify(name));
@@ -48,7 +49,7 @@ impl Ends {
             last => {
                 self.waiters.notify_all();
                 // A failed poll may still reach the store, and take reports with it.
-                now + if last.is_some() { REVIEW } else { LATE_WRITE }
+                now + if last.is_some() { REVIEW_INTERVAL } else { LATE_WRITE_WINDOW }
             }
         };
         *last_poll = Some(LastPoll { answered: now, generation, next_review });

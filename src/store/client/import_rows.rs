@@ -69,7 +69,7 @@ impl Client {
         }
         // This import has made the row, and gossip has ended its run since.
         let is_own =
-            row.session.as_ref().is_some_and(|it| self.sight.borrow().present.contains(it));
+            row.session.as_ref().is_some_and(|it| self.health.borrow().present.contains(it));
         is_placeholder(row) || (is_own && stage.is_importing() && !is_return)
     }
 

@@ -10,12 +10,12 @@ use super::Client;
 use crate::mutex::Mutex;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::lease::Epoch;
-use crate::rules::machine::QUIET;
+use crate::rules::machine::QUIET_PERIOD;
 use crate::rules::rows::POLL_GRANT_TIMEOUT;
 use crate::rules::time::Time;
 use crate::store::{Change, Held, Write};
 
-const RECENT: Duration = Duration::from_millis(250);
+const RECENT_END_WINDOW: Duration = Duration::from_millis(250);
 /// As many runs as one poll fetches at most.
 const MAX_RECENT: usize = 256;
 
@@ -93,7 +93,7 @@ impl Client {
     /// Notes the end of a run whose first step `began` on this node.
     pub(crate) fn note_end(&self, kind: &Kind, began: Time) {
         let now = self.clock.boot();
-        if now.since(began) < QUIET {
+        if now.since(began) < QUIET_PERIOD {
             let mut state = self.poll_claims.0.lock();
             let ends = state.short_ends.entry(kind.clone()).or_default();
             ends.drain(..(ends.len() + 1).saturating_sub(MAX_RECENT));
@@ -108,9 +108,10 @@ impl Client {
     pub(crate) fn short_ends(&self, kind: &Kind) -> (usize, usize) {
         let (now, mut state) = (self.clock.boot(), self.poll_claims.0.lock());
         let Some(ends) = state.short_ends.get_mut(kind) else { return (0, 0) };
-        ends.drain(..ends.partition_point(|at| now.since(*at) >= RECENT));
+        ends.drain(..ends.partition_point(|at| now.since(*at) >= RECENT_END_WINDOW));
         let recent = ends.len();
-        let unreported = state.unreported.remove(kind).filter(|(_, at)| now.since(*at) < RECENT);
+        let unreported =
+            state.unreported.remove(kind).filter(|(_, at)| now.since(*at) < RECENT_END_WINDOW);
         (recent, unreported.map_or(0, |(count, _)| count))
     }
 }

@@ -31,7 +31,7 @@ pub(super) struct Reads {
     sessions: Batcher<(), Vec<Session>>,
     active: Batcher<(Vec<String>, Filter), ActiveRuns>,
     permits: Batcher<(Name, Rate, u32), (Permits, Instant)>,
-    held_back: Batcher<(Kind, Name, Duration), ()>,
+    deferrals: Batcher<(Kind, Name, Duration), ()>,
     watches: Batcher<(Name, Uuid), Watched>,
     listings: Batcher<Filter, Listing>,
     counts: Batcher<(), Vec<Count>>,
@@ -80,7 +80,7 @@ impl Default for Reads {
                 let answers = ledger.reserve_many(keys).await.into_iter();
                 answers.map(|answer| answer.map(|permits| (permits, sent))).collect()
             }),
-            held_back: with_ledger!(BATCH, |ledger, keys| {
+            deferrals: with_ledger!(BATCH, |ledger, keys| {
                 vec![ledger.hold_back(keys).await; keys.len()]
             }),
             watches: Batcher::new(BATCH, |client, runs| match client.ledger() {
@@ -125,7 +125,7 @@ impl Client {
             reads.sessions.serve(self),
             reads.active.serve(self),
             reads.permits.serve(self),
-            reads.held_back.serve(self),
+            reads.deferrals.serve(self),
             reads.watches.serve(self),
             reads.listings.serve(self),
             reads.counts.serve(self),
@@ -206,7 +206,7 @@ impl Client {
         key: &Name,
         delay: Duration,
     ) -> Result<(), StoreError> {
-        self.reads.held_back.ask(self, (kind.clone(), key.clone(), delay)).await
+        self.reads.deferrals.ask(self, (kind.clone(), key.clone(), delay)).await
     }
 
     /// Subscribe with [`Client::ends_of`] first.

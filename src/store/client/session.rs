@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::SemaphorePermit;
 use uuid::Uuid;
 
-use super::{Client, PATIENCE, SESSION_REQUESTS, STARTING, patiently};
+use super::{CALL_TIMEOUT, Client, SESSION_REQUESTS, START_CALL_TIMEOUT, patiently};
 use crate::rules::ids::{Kind, Name};
 use crate::store::{Assigned, Poll, Report, StoreError};
 
@@ -42,9 +42,9 @@ impl Client {
         let polled = match self.store.ledger() {
             Some(ledger) => {
                 let request = ledger.assign_and_claim(&self.session, &self.revision, poll, claims);
-                patiently(PATIENCE, request).await
+                patiently(CALL_TIMEOUT, request).await
             }
-            None => patiently(PATIENCE, self.store.poll(&self.session, poll))
+            None => patiently(CALL_TIMEOUT, self.store.poll(&self.session, poll))
                 .await
                 .map(|polled| Assigned { polled, ..Assigned::default() }),
         };
@@ -68,11 +68,11 @@ impl Client {
         &self,
         reports: &[(Name, Uuid, Option<Report>)],
     ) -> Result<Vec<Name>, StoreError> {
-        patiently(PATIENCE, self.ledger()?.report(&self.session, reports)).await
+        patiently(CALL_TIMEOUT, self.ledger()?.report(&self.session, reports)).await
     }
 
     pub(crate) async fn admit(&self, cluster: &str) -> Result<(), StoreError> {
-        patiently(STARTING, self.store.admit(cluster)).await
+        patiently(START_CALL_TIMEOUT, self.store.admit(cluster)).await
     }
 
     pub(crate) async fn note_retentions(
@@ -80,7 +80,7 @@ impl Client {
         kinds: &[(Kind, Duration)],
     ) -> Result<(), StoreError> {
         let Some(ledger) = self.store.ledger() else { return Ok(()) };
-        patiently(STARTING, ledger.note_retentions(kinds)).await
+        patiently(START_CALL_TIMEOUT, ledger.note_retentions(kinds)).await
     }
 
     pub(crate) async fn announce(
@@ -88,6 +88,6 @@ impl Client {
         address: SocketAddr,
     ) -> Result<Vec<Option<SocketAddr>>, StoreError> {
         let _permit = self.session_permit().await?;
-        patiently(STARTING, self.store.announce(&self.session, address)).await
+        patiently(START_CALL_TIMEOUT, self.store.announce(&self.session, address)).await
     }
 }

@@ -25,8 +25,8 @@ impl SleeperNews {
             self.sessions.send_if_modified(|before| std::mem::replace(before, now) != *before);
         }
         self.unawaited.send_if_modified(|names| {
-            let room = MAX_UNAWAITED.saturating_sub(names.len());
-            names.extend(assigned.unawaited.iter().take(room).cloned());
+            let capacity = MAX_UNAWAITED.saturating_sub(names.len());
+            names.extend(assigned.unawaited.iter().take(capacity).cloned());
             !assigned.unawaited.is_empty()
         });
     }

@@ -9,15 +9,15 @@ use tokio::sync::{
 };
 use tokio::time::{sleep, timeout};
 
-use crate::rules::rows::BEAT;
+use crate::rules::rows::BEAT_INTERVAL;
 use crate::store::{MAX_DEATHS, Suspect};
 
 const LARGE_GROUP: u32 = 16;
 const SMALL_GROUP: u32 = 4;
 /// A suspect joins a full group after this time, because its crashes may have had another cause.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(60);
-const UNKNOWN_LIFETIME: Duration = Duration::from_secs(10);
-const LONGEST_TURN: Duration = Duration::from_secs(3600);
+const DEFAULT_LIFETIME: Duration = Duration::from_secs(10);
+const MAX_TURN_TIME: Duration = Duration::from_secs(3600);
 
 pub(crate) struct Suspects {
     group: Arc<Semaphore>,
@@ -66,8 +66,8 @@ impl Suspects {
     /// Completes when a suspect has run twice as long as before its crashes, and another one waits.
     pub(crate) async fn end_of_turn(&self, suspect: Suspect) {
         // The process may have lived until its next heartbeat was due.
-        let lived = suspect.lived.unwrap_or(UNKNOWN_LIFETIME).saturating_add(BEAT);
-        sleep(lived.saturating_mul(2).min(LONGEST_TURN)).await;
+        let lived = suspect.lived.unwrap_or(DEFAULT_LIFETIME).saturating_add(BEAT_INTERVAL);
+        sleep(lived.saturating_mul(2).min(MAX_TURN_TIME)).await;
         let _ = self.waiting.subscribe().wait_for(|waiting| *waiting > 0).await;
     }
 }

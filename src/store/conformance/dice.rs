@@ -210,7 +210,7 @@ impl Dice {
     }
 
     pub(super) fn poll(&mut self) -> Result<Poll, Violation> {
-        let (evict, room) = (
+        let (evict, capacity) = (
             self.maybe(Self::session).into_iter().collect(),
             self.below(2) as usize * FAMILY.len(),
         );
@@ -218,8 +218,8 @@ impl Dice {
             beat: false,
             evict,
             again: self.below(3) == 0,
-            room,
-            kinds: vec![(self.kind()?, room)],
+            room: capacity,
+            kinds: vec![(self.kind()?, capacity)],
         })
     }
 

@@ -20,7 +20,7 @@ pub(super) const RUN: Uuid = Uuid::from_u128(1 << 100 | 0xa);
 
 pub(super) async fn check(store: &dyn Store) -> Checked {
     one_owner_at_a_time(&Bench::new(store, "owner")?).await?;
-    runs_outlive_their_keeper(&Bench::new(store, "keeper")?).await?;
+    runs_outlive_their_assignee(&Bench::new(store, "keeper")?).await?;
     the_queue_keeps_its_conditions(&Bench::new(store, "queue")?).await
 }
 
@@ -67,7 +67,7 @@ async fn one_owner_at_a_time(bench: &Bench<'_>) -> Checked {
     expect("epochs rise past a deleted record", later.is_some_and(|held| held.epoch > epoch), true)
 }
 
-async fn runs_outlive_their_keeper(bench: &Bench<'_>) -> Checked {
+async fn runs_outlive_their_assignee(bench: &Bench<'_>) -> Checked {
     bench.claim("gone", "t", None).await?;
     expect("a kept run is given to nobody", bench.take("b", 9, &[]).await?, vec![])?;
     let beats = bench.store.poll("b", &Poll { beat: true, ..Poll::default() }).await?.beats;
@@ -185,13 +185,15 @@ impl<'a> Bench<'a> {
     pub(super) async fn take(
         &self,
         session: &str,
-        room: usize,
+        capacity: usize,
         evict: &[&str],
     ) -> Checked<Vec<Name>> {
         let (evict, kinds) =
-            (evict.iter().map(|&of| of.into()).collect(), vec![(self.work.kind.clone(), room)]);
-        let polled =
-            self.store.poll(session, &Poll { evict, room, kinds, ..Poll::default() }).await?;
+            (evict.iter().map(|&of| of.into()).collect(), vec![(self.work.kind.clone(), capacity)]);
+        let polled = self
+            .store
+            .poll(session, &Poll { evict, room: capacity, kinds, ..Poll::default() })
+            .await?;
         Ok(polled.runs.into_iter().map(|(name, ..)| name).collect())
     }
 

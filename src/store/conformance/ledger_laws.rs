@@ -28,7 +28,7 @@ pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
     poison_task_is_quarantined(&case("poison")?).await?;
     super::crash_laws::check(store, ledger).await?;
     repeated_claim_gets_the_same_answer(&case("repeat")?).await?;
-    signal_reaches_its_keeper_or_wakes_its_sleeper(&case("signal")?).await?;
+    signal_reaches_its_assignee_or_wakes_its_sleeper(&case("signal")?).await?;
     inbox_is_bounded(&case("inbox")?).await?;
     super::signal_laws::check(store, ledger).await?;
     large_arguments_are_read_separately(&case("large")?).await
@@ -38,7 +38,7 @@ fn signal(id: i64, name: &str, len: usize) -> Checked<Action> {
     Ok(Action::Signal(StoredSignal::new(id, Name::new(name)?, vec![0; len].into())))
 }
 
-async fn signal_reaches_its_keeper_or_wakes_its_sleeper(case: &Case<'_>) -> Checked {
+async fn signal_reaches_its_assignee_or_wakes_its_sleeper(case: &Case<'_>) -> Checked {
     let signals = vec![Name::new("go")?];
     let sleep = |held| {
         Action::Sleep(Sleep { signals: signals.clone(), ..Sleep::new(held, checkpoint(1), HOUR) })
@@ -327,18 +327,18 @@ impl<'a> Case<'a> {
         answer.ok_or_else(|| Violation("a command has no answer".into()))
     }
 
-    pub(super) async fn assign(&self, room: usize) -> Checked<Assigned> {
-        let kinds = vec![(self.bench.work.kind.clone(), room)];
+    pub(super) async fn assign(&self, capacity: usize) -> Checked<Assigned> {
+        let kinds = vec![(self.bench.work.kind.clone(), capacity)];
         let mut assigned =
-            self.ledger.assign("a", &Poll { room, kinds, ..Poll::default() }).await?;
+            self.ledger.assign("a", &Poll { room: capacity, kinds, ..Poll::default() }).await?;
         assigned
             .cancelled
             .retain(|(name, _)| name.as_str().starts_with(self.bench.work.kind.as_str()));
         Ok(assigned)
     }
 
-    pub(super) async fn expect_taken(&self, law: &str, room: usize, names: &[&str]) -> Checked {
-        let taken = self.assign(room).await?.polled.runs.into_iter().map(|(name, ..)| name);
+    pub(super) async fn expect_taken(&self, law: &str, capacity: usize, names: &[&str]) -> Checked {
+        let taken = self.assign(capacity).await?.polled.runs.into_iter().map(|(name, ..)| name);
         let names: Checked<Vec<_>> = names.iter().map(|name| self.bench.name(name)).collect();
         expect(law, taken.collect(), names?)
     }

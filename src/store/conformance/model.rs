@@ -6,7 +6,7 @@ use super::Violation;
 use super::dice::{ABOVE_ANY_TIME, Dice};
 use crate::rules::ids::Name;
 use crate::rules::lease::Epoch;
-use crate::store::versions::{FIRST_TIMED, want_of};
+use crate::store::versions::{FIRST_TIMED, command_of};
 use crate::store::{
     Action, Answer, Change, Command, ControlChange, Filter, Held, Ledger, MemoryStore, Poll, State,
     Status, Store, Summary, Write,
@@ -182,7 +182,8 @@ impl Side<'_> {
                     admitted.insert(name.clone(), (it.key, it.waited.is_some()));
                 }
                 for Command { name, run, action, version } in assigned.commands {
-                    commands.insert(name, (run, want_of(&action), version.map(timeless_version)));
+                    commands
+                        .insert(name, (run, command_of(&action), version.map(timeless_version)));
                 }
                 (assigned.polled.runs, assigned.retried, assigned.cancelled)
             }

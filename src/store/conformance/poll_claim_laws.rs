@@ -12,9 +12,9 @@ const NEW: Uuid = Uuid::from_u128(1 << 126 | 0xc);
 pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
     let case = Case::new(store, ledger, "claimed")?;
     let (bench, session) = (&case.bench, "claimer");
-    let poll = async |again, room, claims| -> Checked<Assigned> {
-        let kinds = vec![(bench.work.kind.clone(), room)];
-        let poll = Poll { again, room, kinds, ..Poll::default() };
+    let poll = async |again, capacity, claims| -> Checked<Assigned> {
+        let kinds = vec![(bench.work.kind.clone(), capacity)];
+        let poll = Poll { again, room: capacity, kinds, ..Poll::default() };
         Ok(ledger.assign_and_claim(session, "r1", &poll, &[claims]).await?)
     };
     for (name, priority) in [("third", 0), ("first", 2), ("second", 1)] {

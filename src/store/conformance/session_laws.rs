@@ -12,11 +12,16 @@ pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
     let own = async || -> Checked<_> {
         Ok(ledger.sessions().await?.into_iter().find(|it| it.name == "lone"))
     };
-    for room in [0, 3] {
-        let poll = Poll { beat: true, room, kinds: vec![(kind.clone(), room)], ..Poll::default() };
+    for capacity in [0, 3] {
+        let poll = Poll {
+            beat: true,
+            room: capacity,
+            kinds: vec![(kind.clone(), capacity)],
+            ..Poll::default()
+        };
         ledger.assign("lone", &poll).await?;
         let Some(session) = own().await? else { return Ok(()) };
-        expect("a session has its last kinds", session.kinds, vec![(kind.clone(), room > 0)])?;
+        expect("a session has its last kinds", session.kinds, vec![(kind.clone(), capacity > 0)])?;
         expect("a session has just sent a heartbeat", session.silent_for < HOUR, true)?;
     }
 

@@ -18,7 +18,7 @@ pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
     let evict = ledger.sessions().await?.into_iter().map(|session| session.name).collect();
     ledger.assign("a", &Poll { evict, ..Poll::default() }).await?;
     let case = |kind| Case::new(store, ledger, kind);
-    unread_signals_go_on_while_runs_read_them(&case("forward")?).await?;
+    unread_signals_are_forwarded_while_runs_read_them(&case("forward")?).await?;
     cancel_drops_only_earlier_signals(&case("dropped")?).await?;
     other_signal_reports_its_sleeper(&case("unawaited")?).await?;
     full_inbox_takes_another_name(&case("reserve")?).await
@@ -77,7 +77,7 @@ impl Runs<'_> {
     }
 }
 
-async fn unread_signals_go_on_while_runs_read_them(case: &Case<'_>) -> Checked {
+async fn unread_signals_are_forwarded_while_runs_read_them(case: &Case<'_>) -> Checked {
     let (task, done) = (Runs(case, case.bench.name("t")?), End::Finished("out".into()));
     for id in [1, 3, 2, 1] {
         task.forward(id).await?;

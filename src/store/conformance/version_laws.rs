@@ -3,8 +3,8 @@
 use super::Violation;
 use super::laws::{Checked, RUN, checkpoint, expect};
 use super::ledger_laws::{CANCEL, Case, HOUR, failure};
-use crate::rules::claim::Want;
-use crate::store::versions::want_of;
+use crate::rules::claim::RunCommand;
+use crate::store::versions::command_of;
 use crate::store::{
     Action, Answer, Change, Command, End, Enqueue, Filter, Ledger, Poll, Sleep, State, Status,
     Store,
@@ -25,14 +25,22 @@ pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
 async fn late_command_changes_nothing(case: &Case<'_>) -> Checked {
     case.claim("t").await?;
     case.command("t", Action::Pause, 3).await?;
-    expect("the keeper learns of a command", case.reported(false).await?, vec![(Want::Pause, 3)])?;
+    expect(
+        "the keeper learns of a command",
+        case.reported(false).await?,
+        vec![(RunCommand::Pause, 3)],
+    )?;
     expect("a command is reported once", case.reported(false).await?, vec![])?;
-    expect("a lost report is repeated", case.reported(true).await?, vec![(Want::Pause, 3)])?;
+    expect("a lost report is repeated", case.reported(true).await?, vec![(RunCommand::Pause, 3)])?;
     case.command("t", Action::Resume, 4).await?;
     case.reported(false).await?;
     case.command("t", Action::Pause, 3).await?;
     expect("a late pause changes nothing", case.status("t").await?, Some(Status::Active))?;
-    expect("a late pause is contradicted", case.reported(false).await?, vec![(Want::Run, 4)])?;
+    expect(
+        "a late pause is contradicted",
+        case.reported(false).await?,
+        vec![(RunCommand::Run, 4)],
+    )?;
     case.command("t", CANCEL, 2).await?;
     expect("a cancel always applies", case.status("t").await?, Some(Status::Cancelling))?;
     let refusal = case.command("t", Action::Resume, 10).await?;
@@ -47,7 +55,11 @@ async fn pause_outlasts_a_move(case: &Case<'_>) -> Checked {
     let claim = case.bench.write("a", "t", case.bench.claiming(Some("b"))).await?;
     expect("a claim obeys a pause", claim, Answer::Paused)?;
     case.command("t", Action::Resume, 2).await?;
-    expect("the claimant learns of the resume", case.reported(false).await?, vec![(Want::Run, 2)])?;
+    expect(
+        "the claimant learns of the resume",
+        case.reported(false).await?,
+        vec![(RunCommand::Run, 2)],
+    )?;
     case.claim("t").await?;
     expect("a claim ends the reports of a resume", case.reported(true).await?, vec![])
 }
@@ -147,11 +159,11 @@ impl Case<'_> {
     }
 
     /// The commands that the next poll reports for this law's runs.
-    async fn reported(&self, again: bool) -> Checked<Vec<(Want, u64)>> {
+    async fn reported(&self, again: bool) -> Checked<Vec<(RunCommand, u64)>> {
         let commands = self.ledger.assign("a", &Poll { again, ..Poll::default() }).await?.commands;
         let own = commands
             .iter()
             .filter(|it| it.name.as_str().starts_with(self.bench.work.kind.as_str()));
-        Ok(own.filter_map(|it| want_of(&it.action).zip(it.version)).collect())
+        Ok(own.filter_map(|it| command_of(&it.action).zip(it.version)).collect())
     }
 }

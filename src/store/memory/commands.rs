@@ -9,10 +9,10 @@ use super::writes::tag;
 use super::{Notice, Tables};
 use crate::clock::ms;
 use crate::rules::aside;
-use crate::rules::claim::Want;
+use crate::rules::claim::RunCommand;
 use crate::rules::family;
 use crate::rules::ids::{Name, RunId};
-use crate::store::versions::{next_version, want_of};
+use crate::store::versions::{command_of, next_version};
 use crate::store::{
     Action, Answer, Applied, Checkpoint, Command, End, Filter, INBOX_FULL, Sleep, Summary,
 };
@@ -47,7 +47,8 @@ impl Tables {
         if let (Action::Cancel { retention }, true) = (action, row.end.is_some() && row.is_open()) {
             return self.cancel(name, *retention, None);
         }
-        if let Some(version) = version.filter(|_| row.end.is_none() && want_of(action).is_some()) {
+        if let Some(version) = version.filter(|_| row.end.is_none() && command_of(action).is_some())
+        {
             return self.versioned_command(name, action, version);
         }
         let answer = Answer::Run(row.run, row.work.kind.clone());
@@ -61,7 +62,7 @@ impl Tables {
                 row.queued_ms = self.now_ms;
                 row.commands.push("retry", self.now_ms);
                 let after = row.version.max(self.now_ms.saturating_mul(1000));
-                row.version = next_version(after, Want::Run);
+                row.version = next_version(after, RunCommand::Run);
             }
             (Action::Consume(ids), _) => row.consume(ids),
             (Action::LastReads { held, ids }, _) => {
@@ -149,7 +150,7 @@ impl Tables {
             Action::Resume => row.end.is_none() && row.paused,
             _ => false,
         };
-        let (names, last) = self.first_matches(filter, |row| row.keeper.is_none());
+        let (names, last) = self.first_matches(filter, |row| row.assignee.is_none());
         let commands: Vec<_> = names
             .iter()
             .filter_map(|name| self.rows.get_key_value(name))
@@ -216,7 +217,7 @@ impl Tables {
         row.awaited.clone_from(&sleep.signals);
         row.sleep =
             Some(row.cancelling.map_or(Alarm { at_ms, listens: sleep.listens }, |_| Alarm::UNDO));
-        (row.keeper, row.held, row.lease_is_void, row.deaths) = (None, false, true, 0);
+        (row.assignee, row.held, row.lease_is_void, row.deaths) = (None, false, true, 0);
         row.last_error.clone_from(&sleep.error);
         Answer::Holds(epoch)
     }
@@ -261,13 +262,16 @@ impl Tables {
         }
         let (run, at_ms) = (row.run, self.now_ms);
         // A paused run has no assignee while all nodes are full, and any of them may have it in memory.
-        let sessions = match row.keeper.take() {
+        let sessions = match row.assignee.take() {
             None if row.paused && row.sleep.is_none() && informed.is_none() => {
                 self.beats.keys().cloned().collect()
             }
-            keeper => Vec::from_iter(keeper.filter(|keeper| Some(keeper.as_str()) != informed)),
+            assignee => {
+                Vec::from_iter(assignee.filter(|assignee| Some(assignee.as_str()) != informed))
+            }
         };
-        let notice = |keeper| Notice { keeper, name: name.clone(), run, at_ms, is_command: false };
+        let notice =
+            |assignee| Notice { assignee, name: name.clone(), run, at_ms, is_command: false };
         self.notices.extend(sessions.into_iter().map(notice));
         let retention = self.retentions.get(&row.work.kind).copied().unwrap_or(retention);
         row.finish(End::Cancelled, at_ms, retention);

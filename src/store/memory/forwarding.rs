@@ -75,7 +75,7 @@ impl Row {
         let Forwarding { mut unread, keys, mut owed, .. } = std::mem::take(&mut old.forwarding);
         owed.extend(report);
         unread.values_mut().for_each(|it| it.is_late = false);
-        self.inbox = old.inbox.carry(|signal| unread.contains_key(&signal.id));
+        self.inbox = old.inbox.for_next_run(|signal| unread.contains_key(&signal.id));
         self.forwarding = Forwarding { unread, keys, owed, ..Forwarding::default() };
     }
 

@@ -126,7 +126,7 @@ impl Tables {
             _ if row.quarantine.is_some() => Status::Quarantined,
             _ if row.paused => Status::Paused,
             (_, Some(alarm)) if self.now_ms < alarm.at_ms => Status::Sleeping(alarm.at_ms),
-            _ if row.keeper.is_none() => Status::Ready,
+            _ if row.assignee.is_none() => Status::Ready,
             _ if row.cancelling.is_some() => Status::Cancelling,
             _ => Status::Active,
         }

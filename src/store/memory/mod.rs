@@ -37,7 +37,7 @@ use crate::mutex::Mutex;
 use crate::rules::controls::{ControlChange, Controls};
 use crate::rules::family::Parent;
 use crate::rules::ids::{Kind, Name};
-use crate::rules::inbox::Wanted;
+use crate::rules::inbox::SignalFilter;
 use crate::rules::lease::Fence;
 use crate::rules::rates::{Pacer, Permits, Rate};
 use crate::rules::time::Time;
@@ -69,7 +69,7 @@ struct Tables {
     start_turns: Pacer,
     call_turns: Pacer,
     /// No run of the kind with the key starts before this Unix millisecond.
-    held_back: BTreeMap<(Kind, Name), u64>,
+    deferred: BTreeMap<(Kind, Name), u64>,
     samples: BTreeMap<(u32, Kind), Stats>,
     retentions: BTreeMap<Kind, Duration>,
     /// The time of the current request, in Unix milliseconds.
@@ -86,7 +86,7 @@ impl Tables {
 /// A cancellation or a command that the run's assignee has not fetched yet.
 #[derive(Clone, Debug)]
 struct Notice {
-    keeper: String,
+    assignee: String,
     name: Name,
     run: Uuid,
     at_ms: u64,
@@ -252,10 +252,13 @@ impl Ledger for MemoryStore {
         run: Uuid,
         known: &[i64],
     ) -> Result<Vec<StoredSignal>, StoreError> {
-        let wanted = Wanted { known: known.iter().copied().collect(), ..Wanted::default() };
+        let filter =
+            SignalFilter { known: known.iter().copied().collect(), ..SignalFilter::default() };
         let tables = self.tables.lock();
         let row = tables.rows.get(name).filter(|row| row.run == run);
-        let news = row.iter().flat_map(|row| row.inbox.news(&wanted).filter(|it| !row.hides(it)));
+        let news = row
+            .iter()
+            .flat_map(|row| row.inbox.missing_signals(&filter).filter(|it| !row.hides(it)));
         Ok(news.cloned().collect())
     }
 
@@ -379,10 +382,10 @@ impl Ledger for MemoryStore {
     }
 
     async fn hold_back(&self, keys: &[(Kind, Name, Duration)]) -> Result<(), StoreError> {
-        let Tables { held_back, now_ms, .. } = &mut *self.begin();
-        held_back.retain(|_, until_ms| until_ms > now_ms);
+        let Tables { deferred, now_ms, .. } = &mut *self.begin();
+        deferred.retain(|_, until_ms| until_ms > now_ms);
         for (kind, key, delay) in keys {
-            let until_ms = held_back.entry((kind.clone(), key.clone())).or_default();
+            let until_ms = deferred.entry((kind.clone(), key.clone())).or_default();
             *until_ms = now_ms.saturating_add(ms(*delay)).max(*until_ms);
         }
         Ok(())

@@ -15,7 +15,7 @@ use crate::store::timings::DEFAULT_RETENTION;
 use crate::store::{Admitted, Assigned, End, MAX_INLINE_ARGS, MAX_WOKEN, Poll, Waits, Work};
 
 /// The notice of a cancellation is dropped after this time, because its assignee must be gone.
-const NOTICE_MS: u64 = 600_000;
+const NOTICE_TTL_MS: u64 = 600_000;
 
 impl Tables {
     /// A session that does not use the ledger gets no runs with large arguments.
@@ -28,19 +28,20 @@ impl Tables {
         self.note_session(session, poll);
         if poll.beat {
             *self.beats.entry(session.to_owned()).or_default() += 1;
-            let keepers = self.rows.values().filter_map(|row| Some((row.keeper.clone()?, 0)));
-            let beats: BTreeMap<_, _> = keepers.chain(self.beats.clone()).collect();
+            let assignees = self.rows.values().filter_map(|row| Some((row.assignee.clone()?, 0)));
+            let beats: BTreeMap<_, _> = assignees.chain(self.beats.clone()).collect();
             assigned.polled.beats = beats.into_iter().collect();
             self.delete_expired();
         }
         self.beats.retain(|session, _| !poll.evict.contains(session));
         for row in self.rows.values_mut() {
             let is_free = poll.again && row.holder(&self.epochs).is_none();
-            let is_lost =
-                |keeper: &mut String| poll.evict.contains(keeper) || (is_free && keeper == session);
-            row.held &= row.keeper.take_if(is_lost).is_none();
+            let is_lost = |assignee: &mut String| {
+                poll.evict.contains(assignee) || (is_free && assignee == session)
+            };
+            row.held &= row.assignee.take_if(is_lost).is_none();
         }
-        let (mine, others) = self.notices.drain(..).partition(|notice| notice.keeper == session);
+        let (mine, others) = self.notices.drain(..).partition(|notice| notice.assignee == session);
         self.notices = others;
         let mut noticed = Vec::new();
         for Notice { name, run, is_command, .. } in Vec::into_iter(mine) {
@@ -59,7 +60,7 @@ impl Tables {
         let resumed: Vec<_> =
             runs.filter(|(_, it)| it.waited.is_none()).map(|(run, _)| &run.0).collect();
         assigned.commands = self.commands_for(&noticed, |name, row| {
-            resumed.contains(&name) || (poll.again && row.keeper.as_deref() == Some(session))
+            resumed.contains(&name) || (poll.again && row.assignee.as_deref() == Some(session))
         });
         assigned.clock_us = self.now_ms.saturating_mul(1000);
         assigned
@@ -101,8 +102,8 @@ impl Tables {
     /// Wakes the sleepers that have their signal. Reports the other signalled runs.
     fn deliver_signals(&mut self, session: &str, poll: &Poll, assigned: &mut Assigned) {
         for (name, row) in self.rows.iter_mut().filter(|(_, row)| row.is_signalled) {
-            match (&row.keeper, &mut row.sleep) {
-                (Some(keeper), _) if keeper != session => continue,
+            match (&row.assignee, &mut row.sleep) {
+                (Some(assignee), _) if assignee != session => continue,
                 (Some(_), _) => assigned.signalled.push(name.clone()),
                 (None, Some(alarm)) if !row.paused && row.inbox.has_any(&row.awaited) => {
                     alarm.at_ms = alarm.at_ms.min(self.now_ms);
@@ -148,19 +149,19 @@ impl Tables {
         for name in expired.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             self.rows.remove(&name);
         }
-        self.notices.retain(|notice| self.now_ms < notice.at_ms.saturating_add(NOTICE_MS));
+        self.notices.retain(|notice| self.now_ms < notice.at_ms.saturating_add(NOTICE_TTL_MS));
     }
 
     fn take(&mut self, session: &str, poll: &Poll, uses_ledger: bool, assigned: &mut Assigned) {
         let (mut started, now) = (self.started_by_key(), self.now());
         let is_large = |row: &Row| row.work.args.len() > MAX_INLINE_ARGS;
-        let full = poll.kinds.iter().filter(|(_, room)| *room == 0 && uses_ledger);
+        let full = poll.kinds.iter().filter(|(_, capacity)| *capacity == 0 && uses_ledger);
         let mut spare_undos: BTreeMap<_, _> =
             full.clone().map(|(kind, _)| (kind, self.spare_undos(session, kind))).collect();
         // The highest priority of a new run that waits only for a slot.
         let mut highest = i32::MIN;
         let mut open: Vec<_> = self.rows.iter_mut().collect();
-        open.retain(|(_, row)| row.end.is_none() && row.keeper.is_none());
+        open.retain(|(_, row)| row.end.is_none() && row.assignee.is_none());
         open.retain(|(_, row)| uses_ledger || !is_large(row));
         open.retain(|(_, row)| match row.started {
             _ if row.is_undoing() => true,
@@ -172,7 +173,8 @@ impl Tables {
             let wakes_ms = row.sleep.filter(|_| !row.is_queued()).map(|alarm| alarm.at_ms);
             (row.is_queued(), wakes_ms, rank, row.number)
         });
-        let (mut rooms, polled) = (BTreeMap::from_iter(poll.kinds.clone()), &mut assigned.polled);
+        let (mut capacities, polled) =
+            (BTreeMap::from_iter(poll.kinds.clone()), &mut assigned.polled);
         let mut spare: BTreeMap<_, _> = full.map(|(kind, _)| (kind, MAX_WOKEN)).collect();
         let mut left = poll.room;
         for (name, row) in open {
@@ -181,7 +183,7 @@ impl Tables {
             let delay = rate.map(|(key, rate)| self.start_turns.delay(key, *rate, now));
             let delay_ms = delay.unwrap_or_default().as_micros().div_ceil(1000) as u64;
             let held_ms =
-                key.and_then(|key| self.held_back.get(&(row.work.kind.clone(), key.clone())));
+                key.and_then(|key| self.deferred.get(&(row.work.kind.clone(), key.clone())));
             let delay_ms =
                 held_ms.map_or(0, |until| until.saturating_sub(self.now_ms)).max(delay_ms);
             let waits = match row.sleep {
@@ -191,7 +193,7 @@ impl Tables {
                 _ => row.waits(self.now_ms, |key| started.get(key).copied().unwrap_or(0)),
             };
             let is_new = !row.started && !row.awaits_undo();
-            if is_new && waits == Waits::Room && rooms.contains_key(&row.work.kind) {
+            if is_new && waits == Waits::Room && capacities.contains_key(&row.work.kind) {
                 highest = highest.max(row.how.priority);
             }
             let spare = match row.awaits_undo() {
@@ -206,10 +208,10 @@ impl Tables {
                 let next = Duration::from_millis(at - self.now_ms);
                 polled.next = Some(polled.next.map_or(next, |sooner| sooner.min(next)));
             }
-            match (waits, spare, rooms.get_mut(&row.work.kind)) {
+            match (waits, spare, capacities.get_mut(&row.work.kind)) {
                 (Waits::Room, Some(spare @ 1..), _) => *spare -= 1,
-                (Waits::Room, _, Some(room @ 1..)) if left > 0 => {
-                    (*room, left) = (*room - 1, left - 1);
+                (Waits::Room, _, Some(capacity @ 1..)) if left > 0 => {
+                    (*capacity, left) = (*capacity - 1, left - 1);
                 }
                 _ => continue,
             }
@@ -228,7 +230,7 @@ impl Tables {
             if let Some(limit) = row.how.limit.as_ref().filter(|_| !row.started) {
                 *started.entry(limit.key.clone()).or_default() += 1;
             }
-            (row.started, row.keeper, row.sleep) = (true, Some(session.to_owned()), None);
+            (row.started, row.assignee, row.sleep) = (true, Some(session.to_owned()), None);
             let args = if is_large(row) { Bytes::new() } else { row.work.args.clone() };
             polled.runs.push((name.clone(), row.run, Work { args, ..row.work.clone() }));
             assigned.retried.extend(row.retried.then(|| name.clone()));

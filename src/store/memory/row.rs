@@ -38,7 +38,7 @@ pub(super) struct Row {
     pub(super) end: Option<(End, u64)>,
     /// The last end is a failure that was dismissed.
     pub(super) dismissed: bool,
-    pub(super) keeper: Option<String>,
+    pub(super) assignee: Option<String>,
     /// The last claim.
     pub(super) owner: Option<(String, Held)>,
     /// The run has slept or was retried since the last claim, so gossip may count leases from zero.
@@ -136,7 +136,7 @@ impl Row {
             end: None,
             dismissed: false,
             paused_for: Duration::ZERO,
-            keeper: None,
+            assignee: None,
             owner: None,
             lease_is_void: false,
             offer_epoch: None,
@@ -229,7 +229,7 @@ impl Row {
             self.remains = self.checkpoint.as_ref().and_then(remains);
         }
         self.checkpoint.take_if(|_| !matches!(end, End::Failed(_)));
-        (self.end, self.keeper, self.held) = (Some((end, until_ms)), None, false);
+        (self.end, self.assignee, self.held) = (Some((end, until_ms)), None, false);
         (self.sleep, self.last_error, self.quarantine, self.cancelling) = (None, None, None, None);
     }
 
@@ -284,7 +284,7 @@ impl Row {
         let is_paused = self.command == Some(Action::Pause);
         if is_paused && repeated.is_none() {
             if self.sleep.is_none() && !self.held {
-                self.keeper = Some(me.to_owned());
+                self.assignee = Some(me.to_owned());
             }
             return Answer::Paused;
         }
@@ -385,7 +385,7 @@ impl Row {
     }
 
     fn give(&mut self, me: &str, held: Held) {
-        (self.owner, self.keeper) = (Some((me.to_owned(), held)), Some(me.to_owned()));
+        (self.owner, self.assignee) = (Some((me.to_owned(), held)), Some(me.to_owned()));
         (self.started, self.held, self.lease_is_void) = (true, true, false);
         (self.sleep, self.last_error, self.retried) = (None, None, false);
     }

@@ -20,12 +20,13 @@ pub(super) struct LastBeat {
 impl Tables {
     pub(super) fn note_session(&mut self, session: &str, poll: &Poll) {
         if poll.beat {
-            let kinds = poll.kinds.iter().map(|(kind, room)| (kind.clone(), *room > 0)).collect();
+            let kinds =
+                poll.kinds.iter().map(|(kind, capacity)| (kind.clone(), *capacity > 0)).collect();
             self.last_beats.insert(session.to_owned(), LastBeat { at_ms: self.now_ms, kinds });
         }
         for evicted in &poll.evict {
             let Some(beat) = self.last_beats.remove(evicted) else { continue };
-            let kept = self.rows.values_mut().filter(|row| row.keeper.as_ref() == Some(evicted));
+            let kept = self.rows.values_mut().filter(|row| row.assignee.as_ref() == Some(evicted));
             kept.for_each(|row| row.end_life(beat.at_ms));
         }
     }
@@ -62,7 +63,10 @@ impl Tables {
         let page = rows.iter().take(filter.limit);
         ActiveRuns {
             runs: page.map(|(name, row)| self.summary(name, row)).collect(),
-            counts: counts.into_iter().map(|((keeper, kind), runs)| (keeper, kind, runs)).collect(),
+            counts: counts
+                .into_iter()
+                .map(|((assignee, kind), runs)| (assignee, kind, runs))
+                .collect(),
             reported: groups.into_values().collect(),
         }
     }
@@ -75,7 +79,7 @@ impl Tables {
         let mut again = Vec::new();
         for (name, run, report) in reports {
             let is_own = |row: &&mut Row| {
-                row.run == *run && (row.is_owner(me) || row.keeper.as_deref() == Some(me))
+                row.run == *run && (row.is_owner(me) || row.assignee.as_deref() == Some(me))
             };
             let Some(row) = self.rows.get_mut(name).filter(is_own) else { continue };
             if row.held && report.as_ref().is_some_and(|it| it.parked.is_some()) {
@@ -90,7 +94,7 @@ impl Tables {
 
 impl Row {
     pub(super) fn session(&self) -> Option<&String> {
-        self.keeper.as_ref().or(self.owner.as_ref().map(|(session, _)| session))
+        self.assignee.as_ref().or(self.owner.as_ref().map(|(session, _)| session))
     }
 
     pub(super) fn current_report(&self) -> Option<&Report> {
@@ -98,7 +102,7 @@ impl Row {
         let is_awake = self.started && self.end.is_none() && self.sleep.is_none();
         let applies = match report.parked {
             Some(_) => self.command != Some(Action::Pause),
-            None => self.keeper.is_some() && !self.paused,
+            None => self.assignee.is_some() && !self.paused,
         };
         (*epoch == held.epoch && is_awake && self.quarantine.is_none() && applies).then_some(report)
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Tables;
 use super::row::{Alarm, Row};
-use crate::rules::claim::Want;
+use crate::rules::claim::RunCommand;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::undo::UndoStage;
 use crate::store::Action;
@@ -60,7 +60,7 @@ impl Tables {
     /// for an operator do not count.
     pub(super) fn spare_undos(&self, session: &str, kind: &Kind) -> usize {
         let kept = self.rows.iter().filter(|(name, row)| {
-            (row.is_undoing() && row.keeper.as_deref() == Some(session) && row.work.kind == *kind)
+            (row.is_undoing() && row.assignee.as_deref() == Some(session) && row.work.kind == *kind)
                 && (row.held || row.undo == Some(UndoStage::Pending))
                 && !self.has_children(name, row.run)
         });
@@ -87,7 +87,8 @@ impl Tables {
     /// Gives the assignee of a cancelling run its cancel, with a new version. `logged` is what the caller asked for. An
     /// odd version tells a resume from a repeated cancel.
     pub(super) fn send_cancel(&mut self, name: &Name, logged: &str) {
-        let Some(version) = self.rows.get(name).map(|row| self.next_version(row, Want::Cancel))
+        let Some(version) =
+            self.rows.get(name).map(|row| self.next_version(row, RunCommand::Cancel))
         else {
             return;
         };
@@ -97,6 +98,6 @@ impl Tables {
             row.commands.push(logged, self.now_ms);
             (row.paused, row.quarantine, row.deaths) = (false, None, 0);
         }
-        self.notify_keeper(name);
+        self.notify_assignee(name);
     }
 }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::row::{Alarm, Row};
 use super::{Notice, Tables};
-use crate::rules::claim::Want;
+use crate::rules::claim::RunCommand;
 use crate::rules::ids::Name;
-use crate::store::versions::{FIRST_TIMED, next_version, want_of};
+use crate::store::versions::{FIRST_TIMED, command_of, next_version};
 use crate::store::{Action, Answer, Applied, Command, End, Filter};
 
 impl Tables {
@@ -31,7 +31,7 @@ impl Tables {
             _ if row.cancelling.is_some() => return Answer::Ended(End::Cancelled, None),
             _ if version > row.version => drop(self.record(name, action, version)),
             _ if is_pause && is_unversioned_pause => drop(self.record(name, action, row.version)),
-            _ if is_pause != row.paused => self.notify_keeper(name),
+            _ if is_pause != row.paused => self.notify_assignee(name),
             _ => {}
         }
         answer
@@ -57,14 +57,14 @@ impl Tables {
         names.retain(|name| self.rows.get(name).is_some_and(|row| changes(name, row)));
         names.retain(|name| !(*action == Action::Retry && self.has_cancelled_parent(name)));
         let is_kept =
-            |row: &Row| *action == Action::Resume && !is_versioned(row) && row.keeper.is_some();
+            |row: &Row| *action == Action::Resume && !is_versioned(row) && row.assignee.is_some();
         let (still_paused, names): (Vec<_>, Vec<_>) =
             names.into_iter().partition(|name| self.rows.get(name).is_some_and(is_kept));
         for name in &names {
             let Some(row) = self.rows.get(name) else { continue };
-            let version = want_of(action)
-                .filter(|want| *want != Want::Run || is_versioned(row))
-                .map(|want| self.next_version(row, want));
+            let version = command_of(action)
+                .filter(|run_command| *run_command != RunCommand::Run || is_versioned(row))
+                .map(|run_command| self.next_version(row, run_command));
             let command =
                 Command { version, ..Command::new(name.clone(), row.run, action.clone()) };
             self.apply_to_match(&command);
@@ -91,8 +91,8 @@ impl Tables {
         open.filter_map(command).collect()
     }
 
-    pub(super) fn next_version(&self, row: &Row, want: Want) -> u64 {
-        next_version(row.version.max(self.now_ms.saturating_mul(1000)), want)
+    pub(super) fn next_version(&self, row: &Row, command: RunCommand) -> u64 {
+        next_version(row.version.max(self.now_ms.saturating_mul(1000)), command)
     }
 
     fn record(&mut self, name: &Name, action: &Action, version: u64) -> Answer {
@@ -125,14 +125,14 @@ impl Tables {
                 _ => "cancel",
             };
             row.commands.push(logged, self.now_ms);
-            self.notify_keeper(name);
+            self.notify_assignee(name);
         }
         answer
     }
 
-    pub(super) fn notify_keeper(&mut self, name: &Name) {
-        let Some(Row { keeper: Some(keeper), run, .. }) = self.rows.get(name) else { return };
-        let (keeper, name, at_ms) = (keeper.clone(), name.clone(), self.now_ms);
-        self.notices.push(Notice { keeper, name, run: *run, at_ms, is_command: true });
+    pub(super) fn notify_assignee(&mut self, name: &Name) {
+        let Some(Row { assignee: Some(assignee), run, .. }) = self.rows.get(name) else { return };
+        let (assignee, name, at_ms) = (assignee.clone(), name.clone(), self.now_ms);
+        self.notices.push(Notice { assignee, name, run: *run, at_ms, is_command: true });
     }
 }

@@ -72,7 +72,7 @@ impl Tables {
                     // Only the holder ends a run with undos. If another node has ended it in gossip, it starts again.
                     if row.undo.is_some() {
                         row.undo.take_if(|_| held.is_some());
-                        (row.retried, _) = (true, row.keeper.take_if(|_| !row.held));
+                        (row.retried, _) = (true, row.assignee.take_if(|_| !row.held));
                     }
                     self.cancel(name, *retention, held.map(|_| me));
                     return Ok(Answer::Ended(End::Cancelled, None));
@@ -137,11 +137,11 @@ impl Tables {
         run: Uuid,
         work: &Work,
         how: &Enqueue,
-        keeper: Option<&str>,
+        assignee: Option<&str>,
     ) -> &mut Row {
         self.made += 1;
         let mut row = Row::new(run, work.clone(), how.clone(), self.made, self.now_ms);
-        (row.started, row.keeper) = (keeper.is_some(), keeper.map(str::to_owned));
+        (row.started, row.assignee) = (assignee.is_some(), assignee.map(str::to_owned));
         if let Some(old) = self.rows.get_mut(name) {
             row.inherit_signals(name, old);
         }

@@ -38,7 +38,7 @@ impl Runner {
         let retry =
             self.config.kinds.get(&shared.spec.kind).map(|kind| kind.settings.retry.clone());
         let mut account = shared.account.lock().clone();
-        account.held = account.held.or_else(|| shared.seat.queued_for().map(Held::Slot));
+        account.held = account.held.or_else(|| shared.slot_handle.queued_for().map(Held::Slot));
         account.inbox = shared.reader.get().map(|reader| Box::new(reader.facts()));
         let retry = account.retry.as_deref().cloned().or(retry);
         Some((account, retry))

@@ -9,13 +9,13 @@ use tokio::time::sleep;
 use super::Inboxes;
 use crate::rules::claim::Spec;
 use crate::rules::import::ImportStage;
-use crate::rules::inbox::{StoredSignal, Wanted};
+use crate::rules::inbox::{SignalFilter, StoredSignal};
 use crate::store::client::Client;
 use crate::store::client::import::NodesCall;
 
 /// A reader or an inbox checks at this interval whether the signals that it waits for have been
 /// imported.
-pub(crate) const LOOK: Duration = Duration::from_millis(50);
+pub(crate) const IMPORT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the place where a loop with this store finds its signals.
 pub(crate) fn inboxes(nodes: &Arc<dyn Inboxes>, store: Option<&Arc<Client>>) -> Arc<dyn Inboxes> {
@@ -43,7 +43,7 @@ impl Importing {
         while import.stage().is_importing()
             && self.nodes.has_signals_of(&of.name, Some(of.run.uuid))
         {
-            sleep(LOOK).await;
+            sleep(IMPORT_POLL_INTERVAL).await;
         }
         (&*self.client, None)
     }
@@ -51,9 +51,9 @@ impl Importing {
 
 #[async_trait]
 impl Inboxes for Importing {
-    async fn fetch(&self, of: &Spec, wanted: Wanted) -> Result<Vec<StoredSignal>, String> {
+    async fn fetch(&self, of: &Spec, filter: SignalFilter) -> Result<Vec<StoredSignal>, String> {
         let (inboxes, _call) = self.current(of).await;
-        inboxes.fetch(of, wanted).await
+        inboxes.fetch(of, filter).await
     }
 
     async fn consume(&self, of: &Spec, ids: &[i64]) -> Result<(), String> {
@@ -68,15 +68,15 @@ impl Inboxes for Importing {
         }
     }
 
-    async fn changed(&self, of: &Spec, wanted: Wanted) {
+    async fn changed(&self, of: &Spec, filter: SignalFilter) {
         let import = &self.client.import;
         if !import.stage().is_before_switch() {
-            return self.client.changed(of, wanted).await;
+            return self.client.changed(of, filter).await;
         }
         tokio::select! {
             biased;
             () = import.until(|stage| stage >= ImportStage::Closing) => {}
-            () = self.nodes.changed(of, wanted) => {}
+            () = self.nodes.changed(of, filter) => {}
         }
     }
 }

@@ -339,7 +339,7 @@ impl Cx {
             let _waiting = self.waiting(Wait::Signals(names.to_vec()));
             // An answer usually takes a millisecond, so a drain need not repeat the step for it.
             let must_leave = async {
-                sleep(super::yielding::PATIENCE).await;
+                sleep(super::yielding::YIELD_DELAY).await;
                 self.leaving().await;
             };
             tokio::select! {

@@ -13,20 +13,20 @@ use crate::error::{Error, Result, one_line};
 use crate::rules::backoff::Backoff;
 use crate::rules::claim::{Claim, Spec};
 use crate::rules::ids::Name;
-use crate::rules::inbox::{MAX_AWAITED, Marks, StoredSignal, Wanted};
+use crate::rules::inbox::{MAX_AWAITED, SignalFilter, SignalMarks, StoredSignal};
 use crate::rules::limits;
 use crate::store::client::Client;
 use crate::store::{Action, Command};
 
 const REQUEST_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(500));
 /// The store is read at this interval even if no poll has reported a signal.
-const REVIEW: Duration = Duration::from_secs(60);
+const REVIEW_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The place where the signals of runs wait. Errors are sentences for the operator.
 #[async_trait]
 pub(crate) trait Inboxes: Send + Sync {
     /// Returns the wanted signals, the oldest first.
-    async fn fetch(&self, of: &Spec, wanted: Wanted) -> Result<Vec<StoredSignal>, String>;
+    async fn fetch(&self, of: &Spec, filter: SignalFilter) -> Result<Vec<StoredSignal>, String>;
 
     async fn consume(&self, of: &Spec, ids: &[i64]) -> Result<(), String>;
 
@@ -40,13 +40,13 @@ pub(crate) trait Inboxes: Send + Sync {
     }
 
     /// Completes when a fetch may find a wanted signal. Cancel-safe.
-    async fn changed(&self, of: &Spec, wanted: Wanted);
+    async fn changed(&self, of: &Spec, filter: SignalFilter);
 }
 
 #[async_trait]
 impl Inboxes for Client {
-    async fn fetch(&self, of: &Spec, wanted: Wanted) -> Result<Vec<StoredSignal>, String> {
-        let known = Vec::from_iter(wanted.known);
+    async fn fetch(&self, of: &Spec, filter: SignalFilter) -> Result<Vec<StoredSignal>, String> {
+        let known = Vec::from_iter(filter.known);
         self.signals(&of.name, of.run.uuid, known).await.map_err(|error| error.to_string())
     }
 
@@ -56,8 +56,8 @@ impl Inboxes for Client {
     }
 
     /// The node's polls report new signals through [`Reader::refresh`].
-    async fn changed(&self, _: &Spec, _: Wanted) {
-        sleep(REVIEW).await;
+    async fn changed(&self, _: &Spec, _: SignalFilter) {
+        sleep(REVIEW_INTERVAL).await;
     }
 }
 
@@ -83,7 +83,7 @@ struct State {
     fetched: Vec<StoredSignal>,
     unreadable: BTreeMap<i64, (Name, String)>,
     /// The marks of the task's newest state, including the present step.
-    marks: Marks,
+    marks: SignalMarks,
     has_read: bool,
     /// The reads that a durable checkpoint has recorded.
     durable: BTreeSet<i64>,
@@ -104,9 +104,9 @@ impl State {
         self.fetched.iter().map(|signal| signal.id).filter(|id| self.durable.contains(id))
     }
 
-    fn wanted(&self) -> Wanted {
+    fn filter(&self) -> SignalFilter {
         let known = self.fetched.iter().map(|signal| signal.id).collect();
-        Wanted { known, again: self.marks.again.clone() }
+        SignalFilter { known, again: self.marks.redeliver.clone() }
     }
 
     const fn is_loaded(&self) -> bool {
@@ -223,23 +223,23 @@ impl Reader {
     }
 
     /// The marks for a checkpoint of the newest state.
-    pub(crate) fn marks(&self) -> Option<Arc<Marks>> {
+    pub(crate) fn marks(&self) -> Option<Arc<SignalMarks>> {
         let marks = &self.0.borrow().marks;
-        (*marks != Marks::default()).then(|| Arc::new(marks.clone()))
+        (*marks != SignalMarks::default()).then(|| Arc::new(marks.clone()))
     }
 
     /// Goes back to the marks of a checkpoint.
-    pub(crate) fn restore(&self, marks: Option<&Marks>) {
+    pub(crate) fn restore(&self, marks: Option<&SignalMarks>) {
         self.0.send_modify(|state| state.marks = marks.cloned().unwrap_or_default());
     }
 
     /// The checkpoint with these marks is durable, so the inbox may consume its reads.
-    pub(crate) fn confirm(&self, marks: &Marks) {
+    pub(crate) fn confirm(&self, marks: &SignalMarks) {
         self.0.send_modify(|state| state.durable = marks.read.iter().copied().collect());
     }
 
     /// The reads of a state that the inbox may not have consumed.
-    pub(crate) fn unconsumed(&self, marks: &Marks) -> Vec<i64> {
+    pub(crate) fn unconsumed(&self, marks: &SignalMarks) -> Vec<i64> {
         let state = self.0.borrow();
         let is_open = |id: &i64| state.answered == 0 || state.fetched.iter().any(|it| it.id == *id);
         marks.read.iter().copied().filter(is_open).collect()
@@ -277,13 +277,13 @@ impl Reader {
                 continue;
             }
             backoff.reset();
-            let wanted = self.0.borrow().wanted();
+            let filter = self.0.borrow().filter();
             let has_work =
                 |it: &State| it.requested > it.answered || it.consumable().next().is_some();
             tokio::select! {
                 biased;
                 () = self.until(has_work) => {}
-                () = inboxes.changed(&spec, wanted) => self.refresh(),
+                () = inboxes.changed(&spec, filter) => self.refresh(),
             }
         }
     }
@@ -291,10 +291,10 @@ impl Reader {
     async fn exchange(&self, inboxes: &dyn Inboxes, spec: &Spec) -> Result<(), String> {
         let due = {
             let state = self.0.borrow();
-            (state.requested > state.answered).then(|| (state.requested, state.wanted()))
+            (state.requested > state.answered).then(|| (state.requested, state.filter()))
         };
-        if let Some((number, wanted)) = due {
-            let news = inboxes.fetch(spec, wanted).await?;
+        if let Some((number, filter)) = due {
+            let news = inboxes.fetch(spec, filter).await?;
             self.0.send_modify(|state| {
                 state.fetched.extend(news);
                 state.answered = number;

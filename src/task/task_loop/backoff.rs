@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use super::TaskLoop;
 use super::sleep::Sleep;
-use super::waits::LONG_WAIT;
+use super::waits::MIN_REPORTED_WAIT;
 use crate::error::{Error, one_line};
 use crate::rules::branch::Wait;
-use crate::rules::claim::{Backoff, Claim};
+use crate::rules::claim::{Claim, RetryDelay};
 use crate::rules::io::Event;
 use crate::rules::limits;
 
@@ -23,7 +23,7 @@ impl TaskLoop {
         is_requested: bool,
     ) -> Sleep {
         let sleep = Sleep::until(self.wires.now() + delay);
-        let backoff = Backoff {
+        let backoff = RetryDelay {
             seq: self.failures.at,
             began_ms: self.wires.clock.wall_ms(),
             ms: Wait::new(delay, false).ms,
@@ -33,7 +33,7 @@ impl TaskLoop {
         self.note_for_store(&backoff);
         self.failures.unreported = Some(Box::new(backoff));
         // Each report is a new version of the claim, and a step may ask for delays without end.
-        if delay >= if is_requested { Wait::LONG } else { LONG_WAIT } {
+        if delay >= if is_requested { Wait::LONG } else { MIN_REPORTED_WAIT } {
             self.report_backoff().await;
             // Otherwise the header goes with the sleep or the commit that follows, or with the release.
             let is_due = delay < Wait::LONG && self.line.is_small() && !self.line.is_uncommitted();
@@ -50,7 +50,7 @@ impl TaskLoop {
         if let Some(backoff) = unreported.filter(|backoff| self.line.seq() <= backoff.seq) {
             let (name, epoch) = (self.spec.name.clone(), self.line.lease().epoch);
             let times = self.failures.in_a_row;
-            self.wires.send(Event::Backoff { name, epoch, times, backoff }).await;
+            self.wires.send(Event::RetryDelay { name, epoch, times, delay: backoff }).await;
         }
     }
 
@@ -62,7 +62,7 @@ impl TaskLoop {
             let Wait { ms, failed, .. } =
                 header.wait.filter(|it| it.is_backoff || it.failed > 0)?;
             let (began_ms, is_requested) = (header.wall_ms, failed == 0);
-            Some((failed, Backoff { seq, began_ms, ms, is_requested, error: String::new() }))
+            Some((failed, RetryDelay { seq, began_ms, ms, is_requested, error: String::new() }))
         });
         let mut claimed = self.past.backoff.take().map(|it| (self.failures.in_a_row, *it));
         // A store may have had a later state than gossip.
@@ -76,7 +76,7 @@ impl TaskLoop {
         self.note_for_store(&backoff);
 
         let length = Duration::from_millis(backoff.ms);
-        let rest = Wait::new(length, false).rest(backoff.began_ms, self.wires.clock.wall_ms());
+        let rest = Wait::new(length, false).remaining(backoff.began_ms, self.wires.clock.wall_ms());
         let mut error = Some(backoff.error).filter(|error| !error.is_empty());
         let (now, mut account) = (self.wires.now(), self.cx.shared().account.lock());
         if backoff.is_requested {
@@ -95,7 +95,7 @@ impl TaskLoop {
     }
 
     /// Has every later write of the kept state to the store carry the backoff.
-    fn note_for_store(&mut self, backoff: &Backoff) {
+    fn note_for_store(&mut self, backoff: &RetryDelay) {
         let Some(hold) = &self.wires.hold else { return };
         let failed = self.failures.in_a_row;
         let wait = Wait { ms: backoff.ms, listens: false, failed, is_backoff: true };

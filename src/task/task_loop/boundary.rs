@@ -6,12 +6,12 @@ use futures_util::future::{BoxFuture, OptionFuture};
 use tokio::time::{sleep, timeout};
 
 use super::sleep::Sleep;
-use super::waits::{LONG_WAIT, Waits};
+use super::waits::{MIN_REPORTED_WAIT, Waits};
 use super::{Next, TaskLoop, signals};
 use crate::error::Result;
 use crate::task::activity::Held;
 use crate::task::capacity::Rank;
-use crate::task::orders::{Halt, changed};
+use crate::task::commands::{Halt, changed};
 use crate::task::slots::Urgency;
 
 impl TaskLoop {
@@ -21,7 +21,7 @@ impl TaskLoop {
         // Work that has begun is not held for a pause, for other tasks, or by an overload.
         let is_in_flight = self.instance.as_ref().is_some_and(|it| it.has_work_in_flight());
         if !is_in_flight {
-            self.cx.shared().seat.take_turns();
+            self.cx.shared().slot_handle.take_turns();
         } else if Box::pin(self.continues_work_in_flight()).await {
             self.confirm_signals();
             self.prepare_signals(None);
@@ -36,14 +36,14 @@ impl TaskLoop {
                 sleep.until = self.timeouts.cap(sleep.due);
             }
             let resume_at = asleep.map(|sleep| sleep.until);
-            let (halt, ordered) = self.obey();
+            let (halt, commits_requested) = self.obey();
             self.confirm_signals();
             let sleeps = resume_at.is_some_and(|at| at > self.wires.now());
             let pause = if sleeps || is_in_flight { None } else { self.cx.shared().paused_by() };
             let awaits_turn = !sleeps && self.turn.is_some();
             let is_idle = sleeps || pause.is_some() || awaits_turn;
             if is_idle {
-                self.cx.shared().seat.release();
+                self.cx.shared().slot_handle.release();
             }
             let steps_on = match halt {
                 Some(Halt::By(_)) => return Ok(Next::Stop),
@@ -73,17 +73,17 @@ impl TaskLoop {
             let is_ready = !is_idle && !held && steps_on;
             let is_queued = is_ready && !self.takes_step_slot();
             let may_commit = is_idle || is_queued || !steps_on;
-            if self.commits < ordered || (may_commit && due) {
+            if self.commits < commits_requested || (may_commit && due) {
                 if pending {
                     self.commit(false).await?;
                 }
-                self.commits = ordered;
+                self.commits = commits_requested;
                 continue;
             }
             let rests = is_queued
                 || pause.is_some()
                 || awaits_turn
-                || resume_at.is_some_and(|at| self.wires.until(at) >= LONG_WAIT);
+                || resume_at.is_some_and(|at| self.wires.until(at) >= MIN_REPORTED_WAIT);
             let is_news = |waits: &&mut Waits| rests && waits.is_needed() && !waits.is_resting();
             if let Some(waits) = self.waits.as_deref_mut().filter(is_news) {
                 Box::pin(waits.begin()).await;
@@ -129,7 +129,7 @@ impl TaskLoop {
             let awaits_signal = sleeps && asleep.is_some_and(|sleep| sleep.ends_on_signal);
             tokio::select! {
                 biased;
-                () = changed(&mut self.wires.orders) => {}
+                () = changed(&mut self.wires.commands) => {}
                 () = changed(&mut self.wires.permit), if held => {}
                 () = served, if commit_at.is_some() => {}
                 Some(()) = OptionFuture::from(delay.as_mut()) => delay = None,
@@ -137,7 +137,7 @@ impl TaskLoop {
                 () = self.wires.slots.reserve(&self.spec.name, len, urgency), if leaving => {}
                 () = sleep(wait.unwrap_or_default()), if wait.is_some() => {}
                 () = self.cx.shared().pause_changed(pause.as_ref()), if pause.is_some() => {}
-                () = self.cx.shared().seat.granted(), if is_queued => {}
+                () = self.cx.shared().slot_handle.granted(), if is_queued => {}
                 () = self.cx.shared().inbox.needs_step(), if listens => asleep = None,
                 () = signals::arrival(self.cx.shared()), if awaits_signal => asleep = None,
             }
@@ -158,7 +158,7 @@ impl TaskLoop {
             || self.line.seq() > 0
             || self.failures.in_a_row > 0
             || self.pace.has_stepped();
-        self.cx.shared().seat.take(if has_begun { Rank::Begun } else { Rank::New })
+        self.cx.shared().slot_handle.take(if has_begun { Rank::Begun } else { Rank::New })
             || self.timeouts.of_run(self.wires.now()).is_some()
     }
 

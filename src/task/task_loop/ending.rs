@@ -15,9 +15,9 @@ use crate::error::one_line;
 use crate::rules::claim::Claim;
 use crate::rules::io::{Event, Outcome, Stuck};
 use crate::rules::limits;
+use crate::task::commands::{Halt, changed, gated};
 use crate::task::dropped::without_resume;
 use crate::task::last;
-use crate::task::orders::{Halt, changed, gated};
 
 impl TaskLoop {
     /// The task has ended by itself.
@@ -27,7 +27,7 @@ impl TaskLoop {
         self.permitted().await;
         self.line.drop_wait();
         if let Some(why) = self.refuses_output(&outcome) {
-            return self.stuck(Stuck::Unkeepable(why)).await;
+            return self.stuck(Stuck::Unsavable(why)).await;
         }
         self.end_serving(matches!(outcome, Outcome::Done(_))).await;
         if !self.note_last_reads(&outcome).await || !self.store_end(&outcome).await {
@@ -45,24 +45,29 @@ impl TaskLoop {
         let (name, epoch) = (self.spec.name, self.line.lease().epoch);
         let text = match outcome {
             Outcome::Failed(text) => text,
-            Outcome::Cancelled => return Event::Ended { name, epoch, outcome, last: None },
+            Outcome::Cancelled => return Event::Ended { name, epoch, outcome, last_state: None },
             Outcome::Done(mut output) => {
                 // Readers find an output that is too large for the links in the store.
                 if output.len() > limits::OUTPUT {
                     output = Bytes::new();
                 }
-                return Event::Ended { name, epoch, outcome: Outcome::Done(output), last: None };
+                return Event::Ended {
+                    name,
+                    epoch,
+                    outcome: Outcome::Done(output),
+                    last_state: None,
+                };
             }
         };
         let text = limits::clipped(text, Claim::MAX_NOTE);
         self.line.drop_wait();
-        let sealed = self.line.into_sealed();
-        match last::pack(sealed.as_ref()) {
+        let final_checkpoint = self.line.into_final_checkpoint();
+        match last::pack(final_checkpoint.as_ref()) {
             Some(last) => {
-                Event::Ended { name, epoch, outcome: Outcome::Failed(text), last: Some(last) }
+                Event::Ended { name, epoch, outcome: Outcome::Failed(text), last_state: Some(last) }
             }
             // A failed run could not be retried from this state, so the task is parked instead, and nothing is lost.
-            None => Event::Stuck { name, epoch, sealed, why: Stuck::Unkeepable(text) },
+            None => Event::Stuck { name, epoch, final_checkpoint, why: Stuck::Unsavable(text) },
         }
     }
 
@@ -91,10 +96,10 @@ impl TaskLoop {
                 Stuck::UnreadableArgs(limits::clipped(why, Claim::MAX_NOTE))
             }
             Stuck::Quarantined(why) => Stuck::Quarantined(limits::clipped(why, Claim::MAX_NOTE)),
-            Stuck::Unkeepable(why) => Stuck::Unkeepable(limits::clipped(why, Claim::MAX_NOTE)),
+            Stuck::Unsavable(why) => Stuck::Unsavable(limits::clipped(why, Claim::MAX_NOTE)),
         };
         let (name, epoch) = (self.spec.name, self.line.lease().epoch);
-        Event::Stuck { name, epoch, sealed: self.line.into_sealed(), why }
+        Event::Stuck { name, epoch, final_checkpoint: self.line.into_final_checkpoint(), why }
     }
 
     /// Stops the task, and returns when none of its code runs any more (Rule 15). The final checkpoint is the newest
@@ -112,7 +117,7 @@ impl TaskLoop {
                 }
                 // After several steps, the next owner repeats them, and parks the task at the step whose state cannot be kept.
                 Err(error) if error.is_stuck() && self.line.ahead() <= 1 => {
-                    return self.stuck(Stuck::Unkeepable(error.to_string())).await;
+                    return self.stuck(Stuck::Unsavable(error.to_string())).await;
                 }
                 Err(error) if error.is_fatal() && !error.is_stuck() => {
                     let exit = self.give_up(error.to_string());
@@ -135,13 +140,13 @@ impl TaskLoop {
         self.joined().await;
         self.obey();
         // The step of a copy that the store has refused does not count as interrupted by a drain.
-        let is_refused = self.wires.hold.is_some() && self.wires.orders.borrow().token.is_none();
+        let is_refused = self.wires.hold.is_some() && self.wires.commands.borrow().token.is_none();
         let lost = lost.filter(|_| !is_refused);
         Event::Stopped {
             name: self.spec.name,
             epoch: self.line.lease().epoch,
-            sealed: self.line.into_sealed(),
-            lost,
+            final_checkpoint: self.line.into_final_checkpoint(),
+            lost_work: lost,
         }
     }
 
@@ -178,7 +183,7 @@ impl TaskLoop {
             tokio::select! {
                 biased;
                 result = &mut returned => break result.is_ok(),
-                () = changed(&mut self.wires.orders) => {}
+                () = changed(&mut self.wires.commands) => {}
                 () = sleep(wait) => break false,
             }
         };

@@ -12,7 +12,7 @@ use crate::task::Retry;
 use crate::task::hold::Hold;
 
 /// With a store, attempts are at least this far apart, because each failure causes a request.
-const STORE_RETRY: Duration = Duration::from_millis(20);
+const MIN_STORE_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl TaskLoop {
     /// Discards what the attempt did. From here on every state is kept until the step succeeds.
@@ -77,7 +77,7 @@ impl TaskLoop {
         let text = limits::clipped(error.to_string(), Claim::MAX_NOTE);
         self.cx.shared().account.lock().failed(self.wires.now(), attempts, text);
         let delay = own_delay.or_else(|| self.retry().delay(attempts, (self.jitter)()));
-        let floor = if self.wires.hold.is_some() { STORE_RETRY } else { Duration::ZERO };
+        let floor = if self.wires.hold.is_some() { MIN_STORE_RETRY_DELAY } else { Duration::ZERO };
         match delay.filter(|_| !error.is_fatal()).map(|delay| delay.max(floor)) {
             Some(delay) => {
                 tracing::warn!(

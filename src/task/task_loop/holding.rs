@@ -10,18 +10,18 @@ use super::{Past, TaskLoop};
 use crate::checkpoint::envelope;
 use crate::error::one_line;
 use crate::rules::branch::{Header, RunStart};
-use crate::rules::claim::{Spec, Want};
+use crate::rules::claim::{RunCommand, Spec};
 use crate::rules::ids::Name;
 use crate::rules::io::{Event, Outcome, Stuck};
 use crate::rules::limits;
-use crate::rules::rows::claimant::{Claimant, Input, News, Step, Terms};
+use crate::rules::rows::claimant::{ClaimContext, Claimant, Input, RowNews, Step};
 use crate::store::client::session_text;
 use crate::store::facts::Resume;
 use crate::store::{Answer, Checkpoint, End, MAX_DEATHS, MAX_PAYLOAD, Suspect};
 use crate::task::activity::Held;
+use crate::task::commands::{Halt, Wires, changed};
 use crate::task::hold::Hold;
 use crate::task::last::Ending;
-use crate::task::orders::{Halt, Wires, changed};
 use crate::task::slots::Urgency;
 
 /// Why a loop ends before its first step.
@@ -70,22 +70,22 @@ impl TaskLoop {
     /// Carries out the steps of a [`Claimant`]. Returns the crashes that the store counts against the run.
     async fn await_grant(&mut self, hold: &Hold) -> Result<Option<Suspect>, Unclaimed> {
         let (client, len) = (hold.client(), self.line.kept_len());
-        let mut claimant = Claimant::new(Terms {
+        let mut claimant = Claimant::new(ClaimContext {
             run: self.spec.run.uuid,
             predecessor: hold.arrival.over.as_ref().map(session_text),
-            follows_refusal: hold.arrival.follows_refusal,
+            only_port_refused: hold.arrival.follows_refusal,
             is_retry: self.past.retried,
-            settles_in: hold.arrival.settles_in,
+            conflict_timeout: hold.arrival.settles_in,
             has_ledger: client.has_ledger(),
         });
-        let (mut input, mut suspect, mut sights) = (Input::Ready, None, client.sights());
+        let (mut input, mut suspect, mut health_rx) = (Input::Ready, None, client.watch_health());
         loop {
             input = match claimant.step(self.wires.now(), input) {
                 Step::WatchHeartbeat(session) => {
                     let watch = client.heartbeats.has_stopped(&session);
                     Input::Heartbeat { has_stopped: self.unless_stopped(len, watch).await? }
                 }
-                Step::Claim { over, revives } => {
+                Step::Claim { take_from: over, revives } => {
                     let has = self.line.kept().map(|(header, _)| header);
                     let (answer, crashes) = tokio::select! {
                         biased;
@@ -93,7 +93,9 @@ impl TaskLoop {
                         answer = hold.claim(has, over, revives) => answer,
                     };
                     suspect = crashes;
-                    self.take_answer(answer, |it| sights.borrow_and_update().present.contains(it))?
+                    self.take_answer(answer, |it| {
+                        health_rx.borrow_and_update().present.contains(it)
+                    })?
                 }
                 Step::ReadPause => {
                     let row = client.describe(&self.spec.name).await;
@@ -103,7 +105,7 @@ impl TaskLoop {
                     if let Some(news) = news {
                         self.pass_on(news).await;
                     }
-                    self.unless_stopped(len, changed(&mut sights)).await?;
+                    self.unless_stopped(len, changed(&mut health_rx)).await?;
                     Input::Ready
                 }
                 Step::Run => return Ok(suspect),
@@ -131,14 +133,14 @@ impl TaskLoop {
         Ok(input)
     }
 
-    async fn pass_on(&mut self, news: News) {
+    async fn pass_on(&mut self, news: RowNews) {
         let name = self.spec.name.clone();
         match news {
-            News::Holder(holder) => {
+            RowNews::Holder(holder) => {
                 tracing::info!(target: "handover::store", "on standby: {} holds the task", one_line(&holder));
                 self.show(Some(Held::Owner(holder.into())));
             }
-            News::Paused { is_cause_known } => {
+            RowNews::Paused { is_cause_known } => {
                 if !is_cause_known {
                     tracing::warn!(
                         target: "handover::store",
@@ -146,11 +148,11 @@ impl TaskLoop {
                     );
                 }
                 // No caller has the number 0.
-                let (run, want) = (Some(self.spec.run), Want::Pause);
-                self.wires.send(Event::Want { call: 0, name, run, want }).await;
+                let (run, command) = (Some(self.spec.run), RunCommand::Pause);
+                self.wires.send(Event::Command { call: 0, name, run, command }).await;
             }
-            News::Command { run, want, version } => {
-                self.wires.send(Event::Commanded { name, run, want, version }).await;
+            RowNews::Command { run, command, version } => {
+                self.wires.send(Event::StoreCommand { name, run, command, version }).await;
             }
         }
     }
@@ -170,13 +172,13 @@ impl TaskLoop {
 
     /// Reads args that are too large for gossip.
     async fn read_args(&mut self, hold: &Hold) -> Result<(), Unclaimed> {
-        let (mut sights, len) = (hold.client().sights(), self.line.kept_len());
+        let (mut health_rx, len) = (hold.client().watch_health(), self.line.kept_len());
         let Spec { name, run, args, .. } = &mut self.spec;
         let reading = async {
             loop {
                 match hold.client().read(name).await {
                     Ok(record) => return record.filter(|record| record.run == run.uuid),
-                    Err(_) => changed(&mut sights).await,
+                    Err(_) => changed(&mut health_rx).await,
                 }
             }
         };
@@ -187,7 +189,7 @@ impl TaskLoop {
         };
         *args = record.map(|record| record.work.args).unwrap_or_default();
         let lost = "the store has lost its args, which no node keeps: restore the record, or cancel the task";
-        if args.is_empty() { Err(Unclaimed::Stuck(Stuck::Unkeepable(lost.into()))) } else { Ok(()) }
+        if args.is_empty() { Err(Unclaimed::Stuck(Stuck::Unsavable(lost.into()))) } else { Ok(()) }
     }
 
     /// Why the run cannot end with this output yet.
@@ -206,7 +208,7 @@ impl TaskLoop {
             let why = format!(
                 "its checkpoint in the store is damaged ({error}): restore the record, or cancel the task"
             );
-            Unclaimed::Stuck(Stuck::Unkeepable(why))
+            Unclaimed::Stuck(Stuck::Unsavable(why))
         };
         let stored = stored.map(|stored| envelope::decode(&stored.bytes)).transpose();
         self.line.adopt(stored.map_err(damaged)?);
@@ -216,14 +218,14 @@ impl TaskLoop {
     /// Whether an attempt has failed under a token that the store no longer accepts. Such an attempt does not count.
     pub(super) async fn was_outdated(&mut self) -> bool {
         let Some(hold) = self.wires.hold.clone() else { return false };
-        let mut sights = hold.client().sights();
+        let mut health_rx = hold.client().watch_health();
         tokio::select! {
             biased;
-            _ = sights.wait_for(|sight| sight.trouble().is_some()) => {}
+            _ = health_rx.wait_for(|health| health.trouble().is_some()) => {}
             () = overdue(&mut self.wires) => {}
             () = hold.check() => {}
         }
-        self.wires.orders.borrow().token != self.cx.turn().token
+        self.wires.commands.borrow().token != self.cx.turn().token
     }
 
     /// Has the store accept the end of the run. False if it has refused, or the time to stop is over first.
@@ -232,10 +234,11 @@ impl TaskLoop {
         self.began_anew.inspect(|began| hold.client().note_end(&self.spec.kind, *began));
         // The next task need not wait for the store. A crash repeats the tasks whose ends are not
         // stored yet, so there are at most about as many of those as slots.
-        let seat = &self.cx.shared().seat;
-        if matches!(outcome, Outcome::Done(_)) && hold.client().has_fewer_writes_than(seat.limit())
+        let slot_handle = &self.cx.shared().slot_handle;
+        if matches!(outcome, Outcome::Done(_))
+            && hold.client().has_fewer_writes_than(slot_handle.limit())
         {
-            seat.release();
+            slot_handle.release();
         }
         let (end, last) = match outcome {
             Outcome::Done(output) => (End::Finished(output.clone()), None),
@@ -267,7 +270,7 @@ impl TaskLoop {
 /// Completes when a task that is between two steps is to stop. Cancel-safe.
 pub(super) async fn must_go(wires: &mut Wires, name: &Name, len: usize) {
     loop {
-        let halt = wires.orders.borrow_and_update().halt;
+        let halt = wires.commands.borrow_and_update().halt;
         tokio::select! {
             biased;
             () = async {}, if matches!(halt, Some(Halt::By(_))) => return,
@@ -276,7 +279,7 @@ pub(super) async fn must_go(wires: &mut Wires, name: &Name, len: usize) {
                     return;
                 }
             }
-            () = changed(&mut wires.orders) => {}
+            () = changed(&mut wires.commands) => {}
         }
     }
 }
@@ -284,11 +287,11 @@ pub(super) async fn must_go(wires: &mut Wires, name: &Name, len: usize) {
 /// Completes when the time that a task had to stop is over. Cancel-safe.
 pub(super) async fn overdue(wires: &mut Wires) {
     loop {
-        let halt = wires.orders.borrow_and_update().halt;
+        let halt = wires.commands.borrow_and_update().halt;
         let wait = if let Some(Halt::By(time)) = halt { Some(wires.until(time)) } else { None };
         tokio::select! {
             biased;
-            () = changed(&mut wires.orders) => {}
+            () = changed(&mut wires.commands) => {}
             () = sleep(wait.unwrap_or_default()), if wait.is_some() => return,
         }
     }

@@ -15,7 +15,7 @@ use crate::task::cx::Shared;
 
 /// A step keeps its slot this long for the answer to a call, unless other tasks are queued. Most
 /// answers come sooner, and such a step is at work.
-const ANSWER: Duration = Duration::from_millis(20);
+const SLOT_RELEASE_DELAY: Duration = Duration::from_millis(20);
 
 /// The waker of a step. It tells the step's own wake-ups from those of the loop around the step.
 #[derive(Default)]
@@ -60,7 +60,7 @@ impl Woken {
 
 /// Runs a step, which holds a slot at first, and polls the step only while it holds one.
 pub(super) async fn in_slot<F: Future>(shared: &Shared, mut step: Pin<&mut F>) -> F::Output {
-    let (woken, seat) = (Arc::<Woken>::default(), &shared.seat);
+    let (woken, slot_handle) = (Arc::<Woken>::default(), &shared.slot_handle);
     loop {
         if let Poll::Ready(output) = woken.poll(step.as_mut()) {
             return output;
@@ -73,12 +73,12 @@ pub(super) async fn in_slot<F: Future>(shared: &Shared, mut step: Pin<&mut F>) -
             woken.wait().await;
             continue;
         }
-        let keeps_slot = !is_idle && !seat.is_wanted();
+        let keeps_slot = !is_idle && !slot_handle.is_contended();
         if keeps_slot || !shared.tracker.is_empty() {
             // Boxed, here and below, so that the future of every step stays small.
             let only_waits = Box::pin(async {
                 if keeps_slot {
-                    sleep(ANSWER).await;
+                    sleep(SLOT_RELEASE_DELAY).await;
                 }
                 shared.tracker.wait().await;
             });
@@ -88,9 +88,9 @@ pub(super) async fn in_slot<F: Future>(shared: &Shared, mut step: Pin<&mut F>) -
                 () = only_waits => {}
             }
         }
-        seat.release();
+        slot_handle.release();
         woken.wait().await;
-        if !seat.take(Rank::Begun) {
+        if !slot_handle.take(Rank::Begun) {
             Box::pin(queued(shared)).await;
         }
     }
@@ -101,8 +101,8 @@ async fn queued(shared: &Shared) {
     shared.account.lock().queue(shared.clock.boot());
     tokio::select! {
         biased;
-        () = shared.seat.granted() => {}
-        () = shared.leaving() => shared.seat.overdraw(),
+        () = shared.slot_handle.granted() => {}
+        () = shared.leaving() => shared.slot_handle.overdraw(),
     }
     shared.account.lock().dequeue(shared.clock.boot());
 }

@@ -8,13 +8,13 @@ use tokio::time::timeout;
 use super::TaskLoop;
 use crate::error::Result;
 use crate::rules::backoff::Backoff;
-use crate::rules::machine::LAST_GRACE;
+use crate::rules::machine::LAST_STEP_GRACE;
 use crate::rules::time::Time;
-use crate::task::orders::{Halt, changed};
+use crate::task::commands::{Halt, changed};
 
 /// With a store, more tasks with such steps move at once. They have few chances to leave before
 /// they must stop and queue, and the store serves a large batch faster than many small ones.
-const LONG_STEP: Duration = Duration::from_millis(500);
+const LONG_STEP_THRESHOLD: Duration = Duration::from_millis(500);
 
 /// The delay after a step that took less than the first delay. Such a step may have ended early
 /// because the node drains, and must not be repeated in a busy loop.
@@ -22,7 +22,7 @@ const FAST_STEP_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(1), Duration::from_millis(32));
 
 /// Work in flight waits this long for an acknowledgement before a stop may drop it.
-const ACK_IN_FLIGHT: Duration = Duration::from_secs(1);
+const IN_FLIGHT_ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the steps of a task have taken on this node.
 #[derive(Debug, Default)]
@@ -57,7 +57,7 @@ impl TaskLoop {
     /// Whether a task that has no slot yet may begin another step, which is to end by `until`.
     pub(super) fn may_step_on(&self, until: Time) -> bool {
         // A short step ends within the grace that a drain gives after its budget, however late it begins.
-        let fits = |step| step < LAST_GRACE || self.wires.now() + step <= until;
+        let fits = |step| step < LAST_STEP_GRACE || self.wires.now() + step <= until;
         // A step would end at once after `Cx::leaving`, and a failed one may fare better elsewhere.
         !self.cx.shared().leaves.is_cancelled()
             && self.failures.in_a_row == 0
@@ -67,7 +67,7 @@ impl TaskLoop {
     /// Whether the next step follows at once, even if the task is to stop. The concurrent steps of
     /// a flow get the same grace as any other step, also while their flow waits for a commit.
     pub(super) async fn continues_work_in_flight(&mut self) -> bool {
-        let latest = self.wires.now() + ACK_IN_FLIGHT;
+        let latest = self.wires.now() + IN_FLIGHT_ACK_TIMEOUT;
         loop {
             let end = match self.obey().0 {
                 Some(Halt::By(end)) if end <= self.wires.now() => return false,
@@ -77,7 +77,7 @@ impl TaskLoop {
             if self.awaited.is_none() || end <= self.wires.now() {
                 return self.held_by().is_none();
             }
-            let _ = timeout(self.wires.until(end), changed(&mut self.wires.orders)).await;
+            let _ = timeout(self.wires.until(end), changed(&mut self.wires.commands)).await;
         }
     }
 
@@ -97,7 +97,7 @@ impl TaskLoop {
 
     /// Charges the task's slot for the state that it hands over.
     pub(super) fn resize_slot(&self) {
-        let is_light = self.wires.hold.is_some() && self.pace.last >= LONG_STEP;
+        let is_light = self.wires.hold.is_some() && self.pace.last >= LONG_STEP_THRESHOLD;
         self.wires.slots.resize(&self.spec.name, self.line.kept_len(), is_light);
     }
 

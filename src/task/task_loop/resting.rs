@@ -13,7 +13,7 @@ use crate::rules::time::Time;
 
 /// A task that reads messages stays in memory this long, because one message often follows another.
 /// A task that came back for a message stays long enough for its sender to find it.
-pub(super) const STAY: Duration = Duration::from_secs(2);
+pub(super) const MIN_TIME_IN_MEMORY: Duration = Duration::from_secs(2);
 
 impl TaskLoop {
     /// When the store is to take over a delay that begins now. None if the delay stays in memory.
@@ -27,10 +27,10 @@ impl TaskLoop {
         let is_long = self.wires.until(sleep.until) >= Wait::LONG - Wait::LONG / 100;
         let stay = match self.cx.shared().inbox.idle_in().filter(|_| sleep.ends_on_call) {
             Some(idle_in) => idle_in,
-            None if sleep.ends_on_call || sleep.ends_on_signal => STAY,
+            None if sleep.ends_on_call || sleep.ends_on_signal => MIN_TIME_IN_MEMORY,
             None => Duration::ZERO,
         };
-        (hold.is_some() && is_long && self.spec.takes_place()).then(|| self.wires.now() + stay)
+        (hold.is_some() && is_long && self.spec.needs_slot()).then(|| self.wires.now() + stay)
     }
 
     /// Whether the store can take the task now. If not, sets the time of the next look.
@@ -40,7 +40,8 @@ impl TaskLoop {
         else {
             return false;
         };
-        sleep.store_at = Some(now + STAY).filter(|at| *at + STAY < sleep.until);
+        sleep.store_at =
+            Some(now + MIN_TIME_IN_MEMORY).filter(|at| *at + MIN_TIME_IN_MEMORY < sleep.until);
         // The store keeps neither messages nor open calls.
         self.cx.shared().inbox.is_empty()
             && !self.line.desk().is_serving()
@@ -81,8 +82,8 @@ impl TaskLoop {
             self.line.desk().saved(header.position.seq);
         }
         match self.stopped(None).await {
-            Event::Stopped { name, epoch, sealed, .. } if is_stored => {
-                Event::Slept { name, epoch, sealed }
+            Event::Stopped { name, epoch, final_checkpoint, .. } if is_stored => {
+                Event::Slept { name, epoch, final_checkpoint }
             }
             stopped => stopped,
         }

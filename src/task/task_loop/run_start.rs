@@ -11,10 +11,10 @@ use super::holding::{Unclaimed, must_go};
 use crate::planted::{Bug, planted};
 use crate::rules::claim::Spec;
 use crate::store::Summary;
+use crate::task::commands::changed;
 use crate::task::erased::Instance;
 use crate::task::hold::Hold;
 use crate::task::line::Line;
-use crate::task::orders::changed;
 
 /// The nodes' queue, as a retried or cancelled run needs it.
 #[async_trait]
@@ -67,13 +67,13 @@ impl TaskLoop {
 
     /// The ledger's summary of this run. Waits while the store is unavailable.
     pub(super) async fn read_row(&mut self, hold: &Hold) -> Result<Option<Summary>, Unclaimed> {
-        let (mut sights, len) = (hold.client().sights(), self.line.kept_len());
+        let (mut health_rx, len) = (hold.client().watch_health(), self.line.kept_len());
         let Spec { name, run, .. } = &self.spec;
         let reading = async {
             loop {
                 match hold.client().describe(name).await {
                     Ok(row) => return row.filter(|row| row.run == run.uuid),
-                    Err(_) => changed(&mut sights).await,
+                    Err(_) => changed(&mut health_rx).await,
                 }
             }
         };

@@ -5,22 +5,22 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::holding::{must_go, overdue};
-use super::resting::STAY;
+use super::resting::MIN_TIME_IN_MEMORY;
 use super::sleep::Sleep;
-use super::{TaskLoop, committed, room};
+use super::{TaskLoop, committed, reserve_event};
 use crate::rules::time::Time;
 use crate::task::capacity::Rank;
-use crate::task::orders::{Halt, changed};
+use crate::task::commands::{Halt, changed};
 
 /// A task that stops for another reason than a move waits this long for its answers to be saved.
-const LAST_SAVE: Duration = Duration::from_secs(1);
+const LAST_SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A task that waits to move gets no new messages, so that it can finish. If a request is still open
 /// after this time, others must not wait with it. The last part of the wait is as quiet.
-const QUIET: Duration = Duration::from_millis(250);
+const QUIET_PERIOD: Duration = Duration::from_millis(250);
 /// A task that waits to move checks its mailbox and its sleep at this interval.
-const LOOK: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The end of a run waits this long for its followers to fetch its last events.
-const LAST_EVENTS: Duration = Duration::from_secs(1);
+const LAST_EVENTS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl TaskLoop {
     /// Call it once the loop has its checkpoint.
@@ -29,7 +29,7 @@ impl TaskLoop {
         inbox.open_desk();
         let has_ledger = self.wires.hold.as_ref().is_some_and(|it| it.client().has_ledger());
         if let Some(after) = self.settings.idle_after.filter(|_| has_ledger) {
-            inbox.idle_after(after, after.max(STAY));
+            inbox.idle_after(after, after.max(MIN_TIME_IN_MEMORY));
         }
     }
 
@@ -55,7 +55,9 @@ impl TaskLoop {
             if now >= until || !(is_serving || desk.is_waited_for()) {
                 break;
             }
-            let is_slow = now >= began + QUIET && now + QUIET < until && desk.has_early_request();
+            let is_slow = now >= began + QUIET_PERIOD
+                && now + QUIET_PERIOD < until
+                && desk.has_early_request();
             shared.inbox.serve_while_leaving(is_slow);
             let has_message = is_slow && !shared.inbox.is_empty();
             let is_due = desk.wants_commit() && self.line.is_uncommitted();
@@ -71,25 +73,25 @@ impl TaskLoop {
                 if !desk.is_serving() {
                     continue;
                 }
-                if !shared.seat.take(Rank::Begun) {
-                    shared.seat.overdraw();
+                if !shared.slot_handle.take(Rank::Begun) {
+                    shared.slot_handle.overdraw();
                 }
                 self.has_served_on = Some(true);
                 self.prepare_signals(asleep);
                 return true;
             }
-            let wait = self.wires.until(until).min(LOOK);
+            let wait = self.wires.until(until).min(POLL_INTERVAL);
             let may_commit = is_due && self.wires.is_permitted();
             tokio::select! {
                 biased;
-                room = room(&self.wires.events, Duration::ZERO), if may_commit => {
+                permit = reserve_event(&self.wires.events, Duration::ZERO), if may_commit => {
                     if self.wires.is_permitted()
                         && let Some(event) = committed(&mut self.line, &self.meters, self.wires.now(), false)
                     {
-                        room.send(event);
+                        permit.send(event);
                     }
                 }
-                () = changed(&mut self.wires.orders) => {}
+                () = changed(&mut self.wires.commands) => {}
                 () = changed(&mut self.wires.permit) => {}
                 () = change => {}
                 () = sleep(wait) => {}
@@ -107,7 +109,7 @@ impl TaskLoop {
         match self.obey().0 {
             Some(Halt::By(end)) if self.cx.draining() => (true, end.min(grace)),
             // The task is paused or cancelled, or another copy continues.
-            Some(Halt::By(end)) => (false, end.min(began + LAST_SAVE)),
+            Some(Halt::By(end)) => (false, end.min(began + LAST_SAVE_TIMEOUT)),
             _ => (true, grace),
         }
     }
@@ -130,7 +132,7 @@ impl TaskLoop {
         };
         tokio::select! {
             biased;
-            _ = timeout(LAST_EVENTS, fetched) => {}
+            _ = timeout(LAST_EVENTS_TIMEOUT, fetched) => {}
             () = overdue(&mut self.wires) => {}
         }
     }

@@ -53,7 +53,7 @@ impl TaskLoop {
     }
 
     /// Keeps the step in which a flow was interrupted, for the timeline of a run that is cancelled.
-    pub(super) fn keep_cut_step(&mut self) {
+    pub(super) fn keep_interrupted_step(&mut self) {
         let Some(trail) = self.cx.shared().account.lock().trail.clone() else { return };
         if self.wires.hold.is_some() && !self.line.is_ahead() {
             self.keep_initial_if_none();
@@ -85,7 +85,7 @@ impl TaskLoop {
     pub(super) fn confirm_signals(&self) {
         if let Some((header, _)) = self.line.kept()
             && let Some(marks) = &header.signals
-            && self.wires.orders.borrow().acknowledged >= Some(header.position)
+            && self.wires.commands.borrow().acknowledged >= Some(header.position)
         {
             self.cx.shared().signals().confirm(marks);
         }

@@ -50,7 +50,7 @@ impl TaskLoop {
         let wait = Wait::new(length, self.cx.shared().inbox.was_read());
         let sleep = self.sleep_of(wait, self.wires.now() + length);
         // The library's own tasks read the clock, and must see a new build's settings at once.
-        (sleep, (wait.ms > 0 && self.spec.takes_place()).then_some(wait))
+        (sleep, (wait.ms > 0 && self.spec.needs_slot()).then_some(wait))
     }
 
     /// Continues the wait or the backoff with which this loop starts. With a store, call this
@@ -60,7 +60,8 @@ impl TaskLoop {
     /// This build cannot read the task. That must show now, while the previous build may still run.
     pub(super) fn resume_wait(&mut self) -> Result<Option<Sleep>, String> {
         let wall_ms = self.wires.clock.wall_ms();
-        let wait = self.line.kept().and_then(|(it, _)| Some((it.wait?, it.rest_of_wait(wall_ms))));
+        let wait =
+            self.line.kept().and_then(|(it, _)| Some((it.wait?, it.remaining_wait(wall_ms))));
         // Before `resume_backoff`, which would hide the error of a first `open`.
         if wait.is_some() || self.past.backoff.is_some() {
             self.open()?;

@@ -9,13 +9,13 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::store::Suspect;
 use crate::task::activity::Held;
+use crate::task::commands::LoopCommands;
 use crate::task::cx::Shared;
 use crate::task::hold::Hold;
-use crate::task::orders::Orders;
 
 /// The other suspects of a batch get this long to report that they wait, because the first may
 /// crash at once.
-const GATHERING: Duration = Duration::from_millis(250);
+const BATCH_REPORT_DELAY: Duration = Duration::from_millis(250);
 
 pub(super) struct Suspicion {
     shared: Arc<Shared>,
@@ -40,14 +40,14 @@ impl Suspicion {
         let suspect = Some(suspect).filter(|it| it.crashes > 0 && hold.arrival.fresh);
         let mut this = Self { shared, hold, seq, suspect, turn: None };
         if suspect.is_some() {
-            this.take_turn(GATHERING).await;
+            this.take_turn(BATCH_REPORT_DELAY).await;
             this.report_work().await;
         }
         this
     }
 
     pub(super) fn is_cleared(&self) -> bool {
-        has_stored_past(&self.shared.orders.borrow(), self.seq)
+        has_stored_past(&self.shared.commands.borrow(), self.seq)
             || self.turn.as_ref().is_some_and(AbortOnDropHandle::is_finished)
     }
 
@@ -65,21 +65,21 @@ impl Suspicion {
     /// Waits for at least `delay`, and then for a turn, unless the task is told to stop.
     pub(super) async fn take_turn(&mut self, delay: Duration) {
         let Some(suspect) = self.suspect else { return };
-        let (hold, mut orders, seq) =
-            (Arc::clone(&self.hold), self.shared.orders.clone(), self.seq);
+        let (hold, mut commands, seq) =
+            (Arc::clone(&self.hold), self.shared.commands.clone(), self.seq);
         hold.report_wait_for_turn();
         self.show_wait(true);
         sleep(delay).await;
         let turn = tokio::select! {
             biased;
             turn = hold.client().suspects.turn(suspect) => Some(turn),
-            _ = orders.wait_for(|orders| orders.halt.is_some()) => None,
+            _ = commands.wait_for(|commands| commands.halt.is_some()) => None,
         };
         self.show_wait(false);
         self.turn = Some(AbortOnDropHandle::new(tokio::spawn(async move {
             tokio::select! {
                 biased;
-                _ = orders.wait_for(|orders| has_stored_past(orders, seq)) => {}
+                _ = commands.wait_for(|commands| has_stored_past(commands, seq)) => {}
                 // The task works on, but the next crash resets its count, as during a wait.
                 () = hold.client().suspects.end_of_turn(suspect) => drop(hold.report_wait(true)),
             }
@@ -94,6 +94,6 @@ impl Suspicion {
     }
 }
 
-fn has_stored_past(orders: &Orders, seq: u64) -> bool {
-    orders.acknowledged.is_some_and(|position| position.seq > seq)
+fn has_stored_past(commands: &LoopCommands, seq: u64) -> bool {
+    commands.acknowledged.is_some_and(|position| position.seq > seq)
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use super::TaskLoop;
 use super::holding::{Unclaimed, must_go};
 use crate::error::{Error, one_line};
-use crate::rules::claim::Want;
+use crate::rules::claim::RunCommand;
 use crate::rules::io::{Event, Outcome, Stuck};
 use crate::rules::undo::{self, UndoStage};
 use crate::store::Status;
@@ -45,7 +45,9 @@ impl TaskLoop {
             return Ok(());
         };
         let (name, run, version) = (row.name, row.run, row.version.max(1));
-        self.wires.send(Event::Commanded { name, run, want: Want::Cancel, version }).await;
+        self.wires
+            .send(Event::StoreCommand { name, run, command: RunCommand::Cancel, version })
+            .await;
         // The node stops this loop, and starts one that undoes.
         must_go(&mut self.wires, &self.spec.name, self.line.kept_len()).await;
         Err(Unclaimed::Stop)
@@ -96,7 +98,7 @@ impl TaskLoop {
         self.line.advance();
         self.commit(true)
             .await
-            .map_err(|error| Exit::Stuck(Stuck::Unkeepable(error.to_string())))?;
+            .map_err(|error| Exit::Stuck(Stuck::Unsavable(error.to_string())))?;
         self.forget_attempts();
         self.failures.at = self.line.seq();
         self.cx.shared().account.lock().postponed = None;
@@ -136,7 +138,7 @@ impl TaskLoop {
                     self.line.advance();
                     self.keep().unwrap_or_else(|_| self.fall_back());
                 }
-                Exit::Stuck(Stuck::Unkeepable(format!("{}{text}", undo::FAILED)))
+                Exit::Stuck(Stuck::Unsavable(format!("{}{text}", undo::FAILED_PREFIX)))
             }
             // The stop may be a cancel, whose caller must not see a failure first.
             Some(UndoStage::Pending) if self.must_stop() => Exit::Stop,

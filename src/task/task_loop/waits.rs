@@ -17,10 +17,10 @@ use crate::rules::io::Event;
 use crate::task::cx::Shared;
 
 /// Shorter waits are not reported: each report is a new version of the task's claim.
-pub(super) const LONG_WAIT: Duration = Duration::from_secs(1);
+pub(super) const MIN_REPORTED_WAIT: Duration = Duration::from_secs(1);
 
 /// The first wait after a start is reported sooner, because the next crash may be near.
-const REPORT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), LONG_WAIT);
+const REPORT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), MIN_REPORTED_WAIT);
 
 /// A task leaves its wait after this time, even if no replica or store has answered.
 const WAKE_TIMEOUT: Duration = Duration::from_millis(200);
@@ -58,7 +58,7 @@ impl Waits {
 
     /// Reports that the task waits.
     pub(super) async fn begin(&mut self) {
-        (self.is_resting, self.threshold) = (true, LONG_WAIT);
+        (self.is_resting, self.threshold) = (true, MIN_REPORTED_WAIT);
         self.store.take_if(|it| it.is_cleared());
         self.store.iter_mut().for_each(Suspicion::report_wait);
         self.report(true).await;
@@ -69,13 +69,13 @@ impl Waits {
         if let Some(store) = self.store.as_mut().filter(|it| !it.is_cleared()) {
             store.take_turn(Duration::ZERO).await;
         }
-        let mut orders = self.shared.orders.clone();
-        let before = orders.borrow().wakes;
+        let mut commands = self.shared.commands.clone();
+        let before = commands.borrow().wakes;
         let stored = OptionFuture::from(self.store.as_ref().map(Suspicion::report_work));
         self.report(false).await;
         let known = async {
             stored.await;
-            drop(orders.wait_for(|orders| orders.wakes != before).await);
+            drop(commands.wait_for(|commands| commands.wakes != before).await);
         };
         let _ = timeout(WAKE_TIMEOUT, known).await;
         self.is_resting = false;
@@ -83,13 +83,13 @@ impl Waits {
 
     /// Whether the task still has a crash against it, as of the last wake.
     pub(super) fn is_needed(&self) -> bool {
-        let is_blamed = self.shared.orders.borrow().is_blamed;
+        let is_blamed = self.shared.commands.borrow().is_blamed;
         is_blamed || self.store.as_ref().is_some_and(|it| !it.is_cleared())
     }
 
     async fn report(&self, resting: bool) {
         let (name, epoch) =
-            (self.shared.spec.name.clone(), self.shared.orders.borrow().lease.epoch);
+            (self.shared.spec.name.clone(), self.shared.commands.borrow().lease.epoch);
         // Nobody receives once the node has closed, and the task is dropped next.
         let _ = self.events.send(Event::Resting { name, epoch, resting }).await;
     }

@@ -8,7 +8,7 @@ use tokio::runtime::{Builder, Runtime};
 use super::*;
 
 /// As often as a test looks.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// One task computes until it is released, the other waits.
 fn computing(released: &Arc<AtomicBool>) -> Script {
@@ -33,7 +33,7 @@ fn runtime(threads: usize) -> Runtime {
 fn looked(world: &mut World, looks: u32) -> (Vec<(String, bool)>, u32) {
     let mut seen = (vec![], 0);
     for _ in 0..looks {
-        sleep(LOOK);
+        sleep(POLL_INTERVAL);
         let (blocking, still) = world.runner.look();
         let names = blocking.into_iter().map(|it| (it.name.as_str().to_owned(), it.overdue));
         seen = (names.collect(), still);
@@ -65,8 +65,8 @@ fn a_step_that_never_awaits_is_seen_and_is_overdue_after_its_grace() {
     until_seen(&mut world, 10, |blocking, still| {
         blocking == [("computes".to_owned(), false)] && still < 5
     });
-    world.stop("computes", LOOK);
-    world.stop("waits", LOOK);
+    world.stop("computes", POLL_INTERVAL);
+    world.stop("waits", POLL_INTERVAL);
     until_seen(&mut world, 5, |blocking, _| blocking == [("computes".to_owned(), true)]);
     released.store(true, Ordering::Relaxed);
     runtime.block_on(async {
@@ -108,7 +108,7 @@ fn a_runtime_that_works_through_a_long_queue_does_not_stand_still() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_work_that_is_lost_with_a_cut_step_is_how_long_it_had_run() {
+async fn the_work_that_is_lost_with_an_interrupted_step_is_how_long_it_had_run() {
     let mut world = World::new(Script::new(|_, _, at| {
         Box::pin(async move {
             at.n += 1;
@@ -120,7 +120,7 @@ async fn the_work_that_is_lost_with_a_cut_step_is_how_long_it_had_run() {
     world.start("a");
     tokio::time::sleep(ms(1_000)).await;
     world.stop("a", ms(500));
-    let Event::Stopped { lost, .. } = world.last().await else { panic!("it stops") };
+    let Event::Stopped { lost_work: lost, .. } = world.last().await else { panic!("it stops") };
     let lost = lost.expect("a step was cut off");
     assert!((ms(1_190)..ms(1_210)).contains(&lost), "{lost:?}");
 }

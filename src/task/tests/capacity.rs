@@ -35,7 +35,7 @@ fn script(works: &Works) -> Script {
                     let _ = timeout(length, cx.receive::<u64>()).await;
                 }
                 "parent" => {
-                    let child = ChildWait { name: super::name("child"), for_room: false };
+                    let child = ChildWait { name: super::name("child"), awaits_capacity: false };
                     let _waiting = cx.waiting(Wait::Child(child));
                     sleep(length).await;
                 }

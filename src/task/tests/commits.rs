@@ -41,7 +41,7 @@ async fn the_first_step_is_committed_at_once_and_then_one_an_interval() {
 
 /// After a crash its new node has other tasks to start.
 #[tokio::test(start_paused = true)]
-async fn a_task_that_goes_on_from_a_checkpoint_commits_again_after_an_interval() {
+async fn a_task_that_resumes_from_a_checkpoint_commits_again_after_an_interval() {
     let mut world = World::new(stepping());
     world.start("a");
     let (header, state, _) = world.commit().await;
@@ -54,7 +54,7 @@ async fn a_task_that_goes_on_from_a_checkpoint_commits_again_after_an_interval()
 
 /// Else nobody could tell in which step its process died.
 #[tokio::test(start_paused = true)]
-async fn a_task_on_trial_commits_every_state() {
+async fn a_task_in_an_isolated_retry_commits_every_state() {
     let mut world = World::new(stepping());
     let past = Past { closely: ms(50), ..Past::default() };
     world.runner.start(Launch { past, ..fresh(spec(Script::KIND, "a")) });
@@ -79,7 +79,7 @@ async fn a_state_of_several_mebibytes_is_committed_as_much_more_rarely() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_that_waits_for_room_among_the_events_takes_no_further_step() {
+async fn a_task_takes_no_further_step_while_the_event_channel_is_full() {
     let mut world = World::with(stepping(), |config| {
         config.throttle.interval = Duration::ZERO;
     });
@@ -202,7 +202,7 @@ async fn a_task_that_waits_for_an_acknowledgement_can_be_stopped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_permit_no_step_begins_and_a_renewal_lets_it_go_on() {
+async fn without_a_permit_no_step_begins_until_a_renewal() {
     let steps = Log::new();
     let script = {
         let steps = steps.clone();
@@ -282,7 +282,7 @@ async fn a_state_kept_before_a_long_step_is_not_committed_without_a_permit() {
 
 /// Rule 17: the permit is looked at when the commit can go out, not when it could not yet.
 #[tokio::test(start_paused = true)]
-async fn a_commit_that_waited_for_room_is_held_to_the_permit_of_then() {
+async fn a_commit_that_waited_for_the_event_channel_checks_the_permit_again() {
     let script = Script::new(|_, _, at| {
         Box::pin(async move {
             at.n += 1;
@@ -366,7 +366,7 @@ async fn a_new_epoch_holds_from_the_next_step_on_and_the_old_one_becomes_an_ance
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_kept_state_is_sealed_under_the_newest_epoch() {
+async fn the_final_checkpoint_has_the_newest_epoch() {
     let mut world = World::new(stepping());
     world.start("a");
     world.commit().await;
@@ -397,7 +397,7 @@ async fn a_task_resumed_and_stopped_before_its_first_step_gives_back_what_it_was
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_that_never_committed_seals_nothing() {
+async fn a_task_that_never_committed_has_no_final_checkpoint() {
     let mut world = World::new(stepping());
     world.start("a");
     world.stop("a", ms(0));

@@ -25,7 +25,7 @@ fn busy(parts: &Log<&'static str>) -> Script {
 
 /// What was begun before a machine slept must not go on before anybody has looked at the clock.
 #[tokio::test(start_paused = true)]
-async fn no_code_runs_from_the_fence_on_before_the_node_is_heard_again_or_the_task_told_to_stop() {
+async fn no_code_runs_after_the_fence_until_the_node_is_reachable_or_the_task_is_stopped() {
     let parts = Log::new();
     let mut world = World::with(busy(&parts), |config| config.mode = Mode::Lonely);
     world.permit(ms(105));
@@ -42,7 +42,7 @@ async fn no_code_runs_from_the_fence_on_before_the_node_is_heard_again_or_the_ta
 }
 
 #[tokio::test(start_paused = true)]
-async fn in_available_a_step_goes_on_whoever_hears_the_node() {
+async fn in_available_a_step_continues_on_an_unreachable_node() {
     let parts = Log::new();
     let mut world = World::new(busy(&parts));
     world.permit(ms(105));

@@ -43,7 +43,7 @@ async fn a_task_that_is_handed_over_again_and_again_loses_and_repeats_nothing() 
         tokio::time::sleep(ms(150)).await;
         world.stop("ledger", Duration::from_secs(5));
         match world.last().await {
-            Event::Stopped { sealed, lost, epoch: under, .. } => {
+            Event::Stopped { final_checkpoint: sealed, lost_work: lost, epoch: under, .. } => {
                 assert_eq!(lost, None);
                 assert_eq!(under, Epoch(epoch));
                 let (header, state) = sealed.unwrap();

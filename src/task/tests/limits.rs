@@ -113,7 +113,7 @@ async fn a_state_that_grows_fast_is_told_of_at_half_of_its_limit_as_well() {
 async fn notice(world: &mut World) -> String {
     loop {
         match world.next().await {
-            Event::Noticed { text } => return text,
+            Event::Warning { text } => return text,
             Event::Committed { .. } | Event::Resting { .. } | Event::Failing { .. } => {}
             other => panic!("expected a notice: {other:?}"),
         }
@@ -132,7 +132,7 @@ async fn a_state_that_reaches_half_of_its_limit_is_told_once_before_the_task_is_
     loop {
         match world.next().await {
             Event::Stuck { .. } => break,
-            Event::Noticed { text } => panic!("told again: {text}"),
+            Event::Warning { text } => panic!("told again: {text}"),
             _ => {}
         }
     }
@@ -207,7 +207,7 @@ where
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_state_that_encodes_and_cannot_be_decoded_is_told_at_once_while_the_run_goes_on() {
+async fn a_state_that_encodes_and_cannot_be_decoded_is_reported_at_once_while_the_run_continues() {
     let address = |peers: &mut Peers| {
         peers.by_name.insert(format!("n{}", peers.by_name.len()), Peer { at: 1 });
         peers.by_name.len() == 20
@@ -218,7 +218,7 @@ async fn a_state_that_encodes_and_cannot_be_decoded_is_told_at_once_while_the_ru
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_state_that_is_read_again_without_a_part_of_it_is_told_at_once_while_the_run_goes_on() {
+async fn a_state_that_loses_a_part_when_decoded_is_reported_at_once_while_the_run_continues() {
     let seen = |cursor: &mut Cursor| {
         let (Cursor::Short { n } | Cursor::Long { n, .. }) = *cursor;
         *cursor = Cursor::Long { n: n + 1, seen: n + 7 };
@@ -251,7 +251,7 @@ async fn a_build_that_would_drop_fields_leaves_the_task_to_others_unless_it_is_r
     let mut world = other("r2");
     world.resume(2, header.clone(), state.clone());
     match world.last().await {
-        Event::Stuck { why: Stuck::Unreadable(why), sealed, .. } => {
+        Event::Stuck { why: Stuck::Unreadable(why), final_checkpoint: sealed, .. } => {
             for part in ["kind careless", "`m`", "`n`", "alias", "`resume`"] {
                 assert!(why.contains(part), "{part}: {why}");
             }

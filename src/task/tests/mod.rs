@@ -33,10 +33,10 @@ use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use super::codec::{Limits, Value};
+use super::commands::Permit;
 use super::erased::Job;
 use super::kinds::Kinds;
 use super::line::Throttle;
-use super::orders::Permit;
 use super::runner::{Launch, Runner, RunnerConfig};
 use super::task_loop::Past;
 use super::{Cx, Retry, Step, Task, codec};
@@ -46,7 +46,7 @@ use crate::post::{Body, Office, Offices};
 use crate::rules::branch::{Ancestor, Header};
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
-use crate::rules::io::{Event, Fences, Origin, Outcome, Stop, Stuck};
+use crate::rules::io::{Event, FenceDeadlines, Origin, Outcome, Stop, Stuck};
 use crate::rules::lease::{Epoch, Lease};
 use crate::rules::mode::Mode;
 use crate::rules::names::Scope;
@@ -210,7 +210,7 @@ impl World {
 
     fn permit(&self, lasts: Duration) {
         let until = self.clock.boot() + lasts;
-        let fences = Fences { lonely: until, quorum: until };
+        let fences = FenceDeadlines { lonely: until, quorum: until };
         self.runner.permit(Permit { until, fences });
     }
 
@@ -245,7 +245,7 @@ impl World {
         loop {
             match self.next().await {
                 Event::Committed { header, state, forced } => return (header, state, forced),
-                Event::Backoff { .. } => {}
+                Event::RetryDelay { .. } => {}
                 other => panic!("expected a commit: {other:?}"),
             }
         }
@@ -257,9 +257,9 @@ impl World {
             match self.next().await {
                 Event::Committed { .. }
                 | Event::Resting { .. }
-                | Event::Backoff { .. }
+                | Event::RetryDelay { .. }
                 | Event::Failing { .. }
-                | Event::Noticed { .. } => {}
+                | Event::Warning { .. } => {}
                 other => return other,
             }
         }
@@ -276,7 +276,9 @@ impl World {
     /// What a task that cannot be kept any more has left, and why it cannot.
     async fn unkeepable(&mut self) -> (Option<(Header, Bytes)>, String) {
         match self.last().await {
-            Event::Stuck { sealed, why: Stuck::Unkeepable(why), .. } => (sealed, why),
+            Event::Stuck { final_checkpoint: sealed, why: Stuck::Unsavable(why), .. } => {
+                (sealed, why)
+            }
             other => panic!("expected it to be stuck: {other:?}"),
         }
     }
@@ -284,7 +286,9 @@ impl World {
     /// What the next task to stop has left, commits aside.
     async fn sealed(&mut self) -> (Option<(Header, Bytes)>, bool) {
         match self.last().await {
-            Event::Stopped { sealed, lost, .. } => (sealed, lost.is_some()),
+            Event::Stopped { final_checkpoint: sealed, lost_work: lost, .. } => {
+                (sealed, lost.is_some())
+            }
             other => panic!("expected a stop: {other:?}"),
         }
     }

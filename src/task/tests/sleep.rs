@@ -95,7 +95,7 @@ async fn endless_wait_ends_at_the_run_timeout_and_leaves_no_wait_for_a_retry() {
     );
     let wait = header.wait;
     world.resume(2, header, state);
-    let Event::Ended { last: Some(last), .. } = world.last().await else { panic!() };
+    let Event::Ended { last_state: Some(last), .. } = world.last().await else { panic!() };
     assert_about(steps.all()[0].elapsed(), HOUR / 2);
     let (last, _) = crate::task::unpack_last(&last).unwrap().unwrap();
     assert_eq!((last.wait, last.ended_wait), (None, wait));

@@ -248,7 +248,7 @@ impl Drop for Grenade {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_while_a_cut_step_is_dropped_costs_that_step_and_no_more() {
+async fn a_panic_while_an_interrupted_step_is_dropped_costs_that_step_and_no_more() {
     let script = Script::new(|_, _, at| {
         Box::pin(async {
             at.n += 1;
@@ -513,7 +513,7 @@ async fn a_step_longer_than_the_drain_budget_is_warned_about_once_while_it_runs(
     let writer = written.clone();
     let subscriber =
         tracing_subscriber::fmt().with_writer(move || writer.clone()).with_ansi(false).finish();
-    let _every_place = crate::test_log::every_place_is_heard();
+    let _every_place = crate::test_log::keep_callsites_enabled();
     let _guard = tracing::subscriber::set_default(subscriber);
     let warnings = || {
         let text = String::from_utf8(written.all()).unwrap();

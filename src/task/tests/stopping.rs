@@ -18,7 +18,7 @@ fn as_long_as_named() -> Script {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_waits_for_the_boundary_and_seals_the_newest_state() {
+async fn a_stop_waits_for_the_boundary_and_checkpoints_the_newest_state() {
     let script = Script::new(|_, _, at| {
         Box::pin(async move {
             tokio::time::sleep(ms(100)).await;
@@ -41,7 +41,7 @@ async fn a_stop_waits_for_the_boundary_and_seals_the_newest_state() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hung_step_is_dropped_after_the_grace_and_the_state_before_it_is_sealed() {
+async fn a_hung_step_is_dropped_after_the_grace_and_the_state_before_it_is_the_final_checkpoint() {
     let script = Script::new(|_, _, at| {
         Box::pin(async move {
             at.n += 1;
@@ -204,7 +204,7 @@ fn a_closure_whose_step_is_dropped_before_it_has_a_thread_is_not_begun() {
 #[tokio::test]
 async fn a_closure_that_outlives_its_runtime_has_not_stopped_until_it_returns() {
     let (mut world, release) = in_a_closure().await;
-    world.runner.bury();
+    world.runner.reap();
     assert!(matches!(world.next().await, Event::Unstoppable { .. }));
     world.quiet(ms(300)).await;
     release.send(()).unwrap();

@@ -64,7 +64,7 @@ impl World {
 
     async fn stopped(&mut self) -> Name {
         match self.last().await {
-            Event::Stopped { name, lost: None, .. } => name,
+            Event::Stopped { name, lost_work: None, .. } => name,
             other => panic!("expected a stop at a boundary: {other:?}"),
         }
     }
@@ -243,7 +243,7 @@ async fn step_that_only_ends_its_wait_for_a_move_makes_no_checkpoint() {
         });
         let mut world = World::with(script, |_| {});
         world.drain_after(ms(5_000), &[how]).await;
-        let Event::Stopped { sealed: Some((header, _)), .. } = world.last().await else {
+        let Event::Stopped { final_checkpoint: Some((header, _)), .. } = world.last().await else {
             panic!("{how}")
         };
         assert_eq!(header.position.seq, seq, "{how}");

@@ -121,7 +121,7 @@ async fn first(world: &mut World) -> (Header, Bytes) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_state_is_written_in_the_version_wanted_if_the_task_can() {
+async fn a_state_is_written_in_the_requested_version_if_the_task_can() {
     for job in [true, false] {
         let mut world = if job {
             started(Growing::new(Older::Writes), 1)

@@ -15,7 +15,7 @@ async fn report(world: &mut World) -> Option<bool> {
     loop {
         match timeout(ms(5_000), world.events.recv()).await.ok()?? {
             Event::Resting { resting, .. } => return Some(resting),
-            Event::Committed { .. } | Event::Backoff { .. } => {}
+            Event::Committed { .. } | Event::RetryDelay { .. } => {}
             other => panic!("expected a report: {other:?}"),
         }
     }

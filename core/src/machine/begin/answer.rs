@@ -7,7 +7,7 @@ use crate::claim::{Claim, Phase};
 use crate::ids::{RunId, SessionId};
 use crate::io::Action;
 use crate::limits;
-use crate::machine::doing::Doing;
+use crate::machine::activity::Activity;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::message::{Answer, Message, Question, Verdict};
@@ -15,41 +15,46 @@ use crate::planted::{Bug, planted};
 
 impl Task {
     fn answer(&mut self, env: &mut Env, question: Question) -> Answer {
-        let Question { claim, spec, from, unseen } = question;
-        self.before_answer(env, &claim);
-        let (verdict, step_back) = self.verdict(env, &claim);
-        let is_buried = from.is_some_and(|dead| env.is_buried(&dead));
+        let Question { claim, spec, from, needs_testimony: unseen } = question;
+        self.prepare_retired_for_claim(env, &claim);
+        let (verdict, withdraw_for) = self.verdict(env, &claim);
+        let is_forgotten = from.is_some_and(|dead| env.is_forgotten(&dead));
         let mut answer = Answer {
-            verdict: if verdict == Verdict::Ok && is_buried { Verdict::Buried } else { verdict },
-            past: env.boot.past(env.now.at, env.config.timing.boot_wait),
-            testimony: unseen.then(|| self.testimony(env, &claim)).flatten().map(Box::new),
+            verdict: if verdict == Verdict::Ok && is_forgotten {
+                Verdict::Forgotten
+            } else {
+                verdict
+            },
+            history: env.boot.name_history(env.now.at, env.config.timing.boot_wait),
+            testimony: unseen.then(|| self.crash_report(env, &claim)).flatten().map(Box::new),
             ..Answer::ok(self.name.clone(), claim.epoch)
         };
-        if !self.admits(env) {
+        if !self.admit_name(env) {
             return answer;
         }
         answer.askers = self.remember_asker(env, &claim);
-        answer.held = self.checkpoints(claim.run).map(|header| header.position).max();
-        let only = self.held.get(&claim.run).and_then(Branches::only);
-        answer.only = only.filter(|header| self.is_stored(header)).map(Header::mark);
+        answer.newest_copy = self.checkpoints(claim.run).map(|header| header.position).max();
+        let only = self.branches.get(&claim.run).and_then(Branches::only);
+        answer.only_copy_hash =
+            only.filter(|header| self.is_stored(header)).map(Header::short_hash);
         // List the inactive claims that outrank or end the asker's claim. Live claimants answer for themselves.
         answer.known = (self.claims.iter())
             .filter(|known| known.session != claim.session)
-            .filter(|known| !known.phase.is_held() || env.is_void(known))
-            .filter(|known| !env.is_buried(&known.session))
+            .filter(|known| !known.phase.holds_name() || env.is_void(known))
+            .filter(|known| !env.is_forgotten(&known.session))
             .filter(|known| known.beats(&claim) || known.ends(&claim))
             .take(limits::OF_ONE)
             .cloned()
             .collect();
         answer.deaths = self.deaths_on_disk(spec.run);
-        self.learn(env, spec);
+        self.learn_spec(env, spec);
         // Store the claim as if gossiped. The asker stays in `askers`, as later claimants may not see its claim yet.
         let (asker, run) = (claim.session.clone(), claim.run);
-        self.merge(env, claim);
-        self.tell_next_owner(env, &asker, run);
+        self.merge_claim(env, claim);
+        self.send_command_to_next_owner(env, &asker, run);
         self.record_for_diskless_owner(env, &asker, run);
-        if let Some(winner) = step_back {
-            self.withdraw(env, winner);
+        if let Some(winner) = withdraw_for {
+            self.withdraw_claim(env, winner);
         }
         answer
     }
@@ -58,32 +63,32 @@ impl Task {
     fn record_for_diskless_owner(&mut self, env: &mut Env, asker: &SessionId, run: RunId) {
         let is_unsaved = |owner: &Claim| {
             (&owner.session, owner.run) == (asker, run)
-                && (owner.phase == Phase::Running || owner.phase.is_kept())
+                && (owner.phase == Phase::Running || owner.phase.is_suspended())
                 && !owner.checkpointed
-                && self.kept_end(env, owner).is_none()
+                && self.end_covering(env, owner).is_none()
         };
         if env.config.durable
             && env.has_disk(asker) == Some(false)
-            && !self.held.contains_key(&run)
+            && !self.branches.contains_key(&run)
             && self.claims.owner().is_some_and(is_unsaved)
             && let Some(spec) = self.spec_of(run).cloned()
         {
             // The empty entry makes the clean-up remove the stored run, as it does for checkpoints.
-            self.held.entry(run).or_default();
-            let desired = self.desired_of(run).cloned();
+            self.branches.entry(run).or_default();
+            let desired = self.command_of(run).cloned();
             env.push(Action::StoreRun { spec, desired, deaths: Default::default() });
         }
     }
 
     /// Remembers the asker, and returns the other sessions that it must ask too.
     fn remember_asker(&mut self, env: &mut Env, claim: &Claim) -> Vec<SessionId> {
-        if self.rare.askers.is_empty() && !env.has_room_beside(env.known.remembered) {
+        if self.rare.askers.is_empty() && !env.has_name_capacity(env.known.remembered) {
             return Vec::new();
         }
         // Include every session that holds a claim, because the asker may not see that claim yet.
         let holders = self.claims.iter();
         let mut named: BTreeSet<SessionId> = holders
-            .filter(|known| known.phase.is_held() && !env.is_void(known))
+            .filter(|known| known.phase.holds_name() && !env.is_void(known))
             .map(|known| known.session.clone())
             .collect();
         let others = &mut self.rare.askers;
@@ -95,27 +100,28 @@ impl Task {
 
     /// Decides the answer. If this node's own claim yields, also returns the claim for which it must withdraw.
     fn verdict(&self, env: &Env, claim: &Claim) -> (Verdict, Option<Claim>) {
-        if let Some(end) = self.kept_end(env, claim) {
+        if let Some(end) = self.end_covering(env, claim) {
             return (Verdict::Held(Box::new(end.clone())), None);
         }
         // A found run is outdated if it has ended since, or if a store has handed it out again under a higher number.
         let is_outdated = |run: RunId| {
             claim.run.number > run.number && (claim.checkpointed || claim.run.uuid == run.uuid)
         };
-        let found = self.found_first().filter(|it| it.run != claim.run && !is_outdated(it.run));
+        let found =
+            self.unclaimed_found_run().filter(|it| it.run != claim.run && !is_outdated(it.run));
         if let Some(found) = found.filter(|_| !planted(Bug::FilesOfOthersIgnored)) {
-            let best = self.best_held(found.run);
+            let best = self.best_position(found.run);
             return (Verdict::Found(Box::new(found.clone()), best), None);
         }
         let Some(local) = &self.local else { return (Verdict::Ok, None) };
         let mine = &local.claim();
         let held = || (Verdict::Held(Box::new(mine.clone())), None);
-        match &local.doing {
-            Doing::Settling(_) if claim.yields_to(mine) => held(),
-            Doing::Settling(_) if mine.beats(claim) && !mine.yields_to(claim) => held(),
-            Doing::Settling(_) => (Verdict::Yields, Some(claim.clone())),
+        match &local.activity {
+            Activity::Settling(_) if claim.yields_to(mine) => held(),
+            Activity::Settling(_) if mine.beats(claim) && !mine.yields_to(claim) => held(),
+            Activity::Settling(_) => (Verdict::Yields, Some(claim.clone())),
             // The source answers for the task from the offer until the target runs it or is gone.
-            Doing::Moving { .. } => match &local.hand {
+            Activity::Transferring { .. } => match &local.handover {
                 Some(hand) if hand.to != claim.session && !env.members.is_gone(&hand.to) => {
                     match self.claims.get(&hand.to) {
                         Some(theirs) => (Verdict::Held(Box::new(theirs.clone())), None),
@@ -124,26 +130,26 @@ impl Task {
                 }
                 _ => (Verdict::Ok, None),
             },
-            Doing::Over { .. } if mine.ends(claim) => held(),
-            Doing::Ending { .. } if mine.run >= claim.run => held(),
-            Doing::Over { .. } | Doing::Ending { .. } => (Verdict::Ok, None),
+            Activity::Closed { .. } if mine.ends(claim) => held(),
+            Activity::Ending { .. } if mine.run >= claim.run => held(),
+            Activity::Closed { .. } | Activity::Ending { .. } => (Verdict::Ok, None),
             // The source has since offered the task to the asker, which replaces the offer to this node.
-            Doing::Incoming { .. } if self.offered_above(env, claim) => (Verdict::Ok, None),
-            Doing::Finding(_)
-            | Doing::Fetching { .. }
-            | Doing::Voting(_)
-            | Doing::Running
-            | Doing::Stopping(_)
-            | Doing::Incoming { .. }
-            | Doing::Reconciling(_)
-            | Doing::Kept(_)
-            | Doing::Sealing { .. }
-            | Doing::Parting { .. } => held(),
+            Activity::Incoming { .. } if self.is_later_offer(env, claim) => (Verdict::Ok, None),
+            Activity::Finding(_)
+            | Activity::Fetching { .. }
+            | Activity::Voting(_)
+            | Activity::Running
+            | Activity::Stopping(_)
+            | Activity::Incoming { .. }
+            | Activity::Reconciling(_)
+            | Activity::Kept(_)
+            | Activity::SendingCheckpoint { .. }
+            | Activity::Releasing { .. } => held(),
         }
     }
 
     /// Whether `claim` comes from a later offer by the same source as this node's incoming claim.
-    fn offered_above(&self, env: &Env, claim: &Claim) -> bool {
+    fn is_later_offer(&self, env: &Env, claim: &Claim) -> bool {
         let Phase::Incoming { from } = &claim.phase else { return false };
         self.claims.get(&env.config.me).is_some_and(|mine| {
             matches!(&mine.phase, Phase::Incoming { from: source } if source == from)
@@ -155,12 +161,12 @@ impl Task {
 impl Machine {
     pub(crate) fn on_ask(&mut self, from: &SessionId, asks: Vec<Question>) {
         // A session may ask only about its own claims.
-        let is_sound = |Question { claim, spec, .. }: &Question| {
+        let is_valid = |Question { claim, spec, .. }: &Question| {
             claim.session == *from && spec.name == claim.name && spec.run == claim.run
         };
         let answer =
-            |ask: Question| self.on(&ask.claim.name.clone(), |task, env| task.answer(env, ask));
-        let answers: Vec<Answer> = asks.into_iter().filter(is_sound).map(answer).collect();
+            |ask: Question| self.update(&ask.claim.name.clone(), |task, env| task.answer(env, ask));
+        let answers: Vec<Answer> = asks.into_iter().filter(is_valid).map(answer).collect();
         if !answers.is_empty() {
             self.env.send(from, Message::Answers { answers });
         }

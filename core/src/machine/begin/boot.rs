@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use crate::ids::{NodeId, SessionId};
 use crate::io::{Gone, Notice};
-use crate::machine::doing::Doing;
+use crate::machine::activity::Activity;
 use crate::machine::local::Local;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
-use crate::message::Past;
+use crate::message::NameHistory;
 use crate::record::{Check, NodeState};
 use crate::seeds::{self, SeedAnswer};
 use crate::time::Time;
@@ -22,9 +22,9 @@ pub(crate) struct Boot {
     /// The nodes in the saved member list that have not been seen since the start.
     missing: BTreeSet<NodeId>,
     /// When a missing node last returned, or else when this node came up.
-    heard_at: Time,
+    last_return_at: Time,
     up_since: Option<Time>,
-    told: bool,
+    sent_found_runs: bool,
     /// When the peers were last asked whether they still miss a node.
     asked_at: Time,
     /// The latest answers of the seeds, while the node waits for its cluster.
@@ -55,19 +55,19 @@ impl Boot {
     }
 
     /// Ends the joining of a node that must stop before it is up, so that it can still hand over the runs on its disk.
-    pub(crate) fn cut_short(&mut self, now: Time) {
+    pub(crate) fn skip_joining(&mut self, now: Time) {
         if self.up_since.is_none() {
-            (self.up_since, self.heard_at) = (Some(now), now);
+            (self.up_since, self.last_return_at) = (Some(now), now);
         }
     }
 
     /// How well this node knows the names from before its start. After being up for the given time, it knows them all.
-    pub(crate) fn past(&self, now: Time, patience: Duration) -> Past {
-        let is_new = self.up_since.is_none_or(|up| now.since(up) < patience);
+    pub(crate) fn name_history(&self, now: Time, timeout: Duration) -> NameHistory {
+        let is_new = self.up_since.is_none_or(|up| now.since(up) < timeout);
         match self.missing.is_empty() {
-            _ if !is_new => Past::Known,
-            true => Past::Unknown,
-            false => Past::Awaited,
+            _ if !is_new => NameHistory::Known,
+            true => NameHistory::Unknown,
+            false => NameHistory::Awaited,
         }
     }
 }
@@ -88,33 +88,35 @@ impl Machine {
             self.env.members.mark_gone(self.env.now.at, &session, Gone::Superseded);
         }
         let runs = std::mem::take(&mut self.env.config.boot);
-        let on_trial = self.env.died_on_trial(&runs);
+        let isolated_retry = self.env.died_in_isolated_retry(&runs);
         for stored in runs {
-            self.on(&stored.spec.name.clone(), |task, env| {
-                task.load_deaths(env, &stored, on_trial.as_ref());
-                task.load(env, stored);
+            self.update(&stored.spec.name.clone(), |task, env| {
+                task.load_deaths(env, &stored, isolated_retry.as_ref());
+                task.load_stored_run(env, stored);
             });
         }
-        self.each(|task, env| task.show_found(env));
+        self.update_all(|task, env| task.report_found(env));
         self.report_unclaimed();
     }
 
     /// Brings a joining node up once it has caught up with its peers, or has waited long enough alone.
     pub(crate) fn tick_join(&mut self) {
-        if self.env.said.state != NodeState::Joining || self.awaits_cluster() {
+        if self.env.status.state != NodeState::Joining || self.awaits_cluster() {
             return;
         }
         let now = self.env.now.at;
-        let waited = now.since(self.env.pulse.started);
+        let waited = now.since(self.env.health.started_at);
         let timing = &self.env.config.timing;
         let mut others = self.env.members.iter().filter(|(_, peer)| peer.gone.is_none()).peekable();
         let known = others.peek().is_some();
         // Do not wait forever for a peer that cannot reach this node, or whose clock is so far ahead that gossip
         // rejects it.
-        let mute = |since: Time| now.since(since) >= timing.silence_floor;
+        let is_silent = |since: Time| now.since(since) >= timing.silence_floor;
         let up = if known {
             self.env.members.is_connected(now)
-                && others.all(|(_, peer)| peer.caught_up || mute(peer.direct.min(peer.heartbeat)))
+                && others.all(|(_, peer)| {
+                    peer.caught_up || is_silent(peer.last_datagram.min(peer.last_heartbeat))
+                })
                 && waited >= timing.gossip_interval
         } else if self.env.config.rollout.waits_for_cluster {
             // The seeds list this node alone.
@@ -122,19 +124,19 @@ impl Machine {
         } else {
             match self.env.config.seeds {
                 // A node that would fence itself when alone never starts alone.
-                true => self.env.fencing.goes_on_alone() && waited >= timing.alone_after,
+                true => self.env.fencing.may_run_alone() && waited >= timing.alone_after,
                 false => waited >= timing.solo_after,
             }
         };
         drop(others);
         if up {
-            self.come_up();
+            self.finish_joining();
         }
     }
 
-    fn come_up(&mut self) {
+    fn finish_joining(&mut self) {
         let (now, boot) = (self.env.now.at, &mut self.env.boot);
-        (boot.up_since, boot.heard_at, boot.seeds) = (Some(now), now, Vec::new());
+        (boot.up_since, boot.last_return_at, boot.seeds) = (Some(now), now, Vec::new());
         let state = if boot.cordoned { NodeState::Cordoned } else { NodeState::Up };
         self.set_state(state);
         let ends = self.tasks.iter().filter(|task| task.end.is_some());
@@ -143,7 +145,7 @@ impl Machine {
 
     /// Whether this node may neither join nor found a cluster yet (Rule 44).
     pub fn awaits_cluster(&self) -> bool {
-        let Env { config, members, boot, fencing, said, .. } = &self.env;
+        let Env { config, members, boot, fencing, status: said, .. } = &self.env;
         if !config.rollout.waits_for_cluster || said.state != NodeState::Joining {
             return false;
         }
@@ -154,7 +156,7 @@ impl Machine {
         // The modes that fence promise not to run alone, unless this node is the only voter.
         let is_only_voter = config.voters.quorum() == 1 && config.voters.contains(&config.me.node);
         let may_found = seeds::may_found(&boot.seeds, has_met)
-            && (!is_alone || fencing.goes_on_alone() || is_only_voter);
+            && (!is_alone || fencing.may_run_alone() || is_only_voter);
         !may_found && !members.iter().any(|(_, peer)| peer.is_established())
     }
 
@@ -162,8 +164,8 @@ impl Machine {
     pub(crate) fn start_without_cluster(&mut self) {
         let text = "this node starts without the nodes that it has not met, as an operator has \
                     ordered: if they are running, tasks can run twice";
-        self.env.tell(Notice::Warning(text.to_owned()));
-        self.come_up();
+        self.env.notify(Notice::Warning(text.to_owned()));
+        self.finish_joining();
     }
 
     /// Claims the runs found on disk, once the former members, which may have newer states, are back or overdue.
@@ -173,7 +175,7 @@ impl Machine {
         if !self.env.boot.missing.is_empty() {
             for (session, peer) in self.env.members.iter() {
                 if peer.is_live() && self.env.boot.missing.remove(&session.node) {
-                    self.env.boot.heard_at = now;
+                    self.env.boot.last_return_at = now;
                 }
             }
         }
@@ -181,15 +183,15 @@ impl Machine {
         if self.env.agenda.found.is_empty() {
             return;
         }
-        if !std::mem::replace(&mut self.env.boot.told, true) {
+        if !std::mem::replace(&mut self.env.boot.sent_found_runs, true) {
             let peers: Vec<SessionId> = self.env.members.live().cloned().collect();
-            peers.iter().for_each(|peer| self.found_to(peer));
+            peers.iter().for_each(|peer| self.send_found_runs(peer));
         }
-        if !self.env.has_heard_former_peers() && !self.env.is_out_of_time() {
+        if !self.env.is_wait_for_peers_over() && !self.env.is_drain_out_of_time() {
             return;
         }
         for name in self.env.agenda.found.clone() {
-            self.on(&name, |task, env| task.claim_found(env, up_since));
+            self.update(&name, |task, env| task.claim_found(env, up_since));
         }
     }
 
@@ -197,7 +199,7 @@ impl Machine {
     /// and each waiting claim takes a slot.
     fn renew_awaited_answers(&mut self, up_since: Time) {
         let (now, timing, boot) = (self.env.now.at, &self.env.config.timing, &mut self.env.boot);
-        if boot.past(now, timing.boot_wait) != Past::Unknown
+        if boot.name_history(now, timing.boot_wait) != NameHistory::Unknown
             || now.since(boot.asked_at) < timing.gossip_interval
         {
             return;
@@ -205,15 +207,18 @@ impl Machine {
         boot.asked_at = now;
         let end_of_wait = up_since + timing.boot_wait;
         let is_settling = |task: &Task| task.local.as_deref().is_some_and(Local::is_settling);
-        self.tasks.each_of(&mut self.env, is_settling, |task, env| {
+        self.tasks.update_matching(&mut self.env, is_settling, |task, env| {
             let Some(local) = task.local.as_deref_mut() else { return };
-            let Doing::Settling(settling) = &mut local.doing else { return };
+            let Activity::Settling(settling) = &mut local.activity else { return };
             let can_all_answer = !settling.asked.iter().any(|peer| env.members.is_gone(peer));
-            if settling.past == Past::Awaited && settling.waiting.is_empty() && can_all_answer {
-                settling.asked.extend(env.members.asked().cloned());
-                settling.waiting.clone_from(&settling.asked);
+            if settling.past == NameHistory::Awaited
+                && settling.awaited.is_empty()
+                && can_all_answer
+            {
+                settling.asked.extend(env.members.peers_to_ask().cloned());
+                settling.awaited.clone_from(&settling.asked);
                 // A peer that does not answer may still miss a node.
-                (settling.past, settling.until) = (Past::Unknown, end_of_wait);
+                (settling.past, settling.until) = (NameHistory::Unknown, end_of_wait);
                 settling.asked.clone().into_iter().for_each(|to| env.out.ask(to, local));
             }
         });
@@ -222,21 +227,21 @@ impl Machine {
 
 impl Env {
     /// Whether the nodes of the saved member list are back, or the wait for them has timed out.
-    pub(crate) fn has_heard_former_peers(&self) -> bool {
+    pub(crate) fn is_wait_for_peers_over(&self) -> bool {
         let Some(up_since) = self.boot.up_since else { return false };
         let (now, timing) = (self.now.at, &self.config.timing);
         let are_back = self.boot.missing.is_empty();
         // After a planned stop, `restart` knows which nodes matter.
-        let may_be_cut_off =
+        let may_be_isolated =
             !(are_back || self.members.is_connected(now) || self.config.last_stop.is_planned);
-        let patience = if may_be_cut_off { timing.alone_after } else { timing.boot_wait };
+        let timeout = if may_be_isolated { timing.alone_after } else { timing.boot_wait };
         // Wait one extra gossip interval, so that the last node's knowledge has arrived too.
-        let settled = now.since(self.boot.heard_at) >= timing.gossip_interval * 2;
-        (are_back && settled) || now.since(up_since) >= patience
+        let settled = now.since(self.boot.last_return_at) >= timing.gossip_interval * 2;
+        (are_back && settled) || now.since(up_since) >= timeout
     }
 
     /// Whether a drain must hand over the found runs now, without waiting for further nodes.
-    pub(crate) fn is_out_of_time(&self) -> bool {
-        self.said.state == NodeState::Draining && !self.has_time_to_drain()
+    pub(crate) fn is_drain_out_of_time(&self) -> bool {
+        self.status.state == NodeState::Draining && !self.has_time_to_drain()
     }
 }

@@ -12,7 +12,7 @@ use crate::record::{Check, NodeState};
 
 impl Task {
     /// Whether a node whose readiness check is in the state `check` may get the task.
-    pub(crate) fn is_allowed_by(
+    pub(crate) fn is_allowed_by_check(
         &self,
         env: &Env,
         check: Check,
@@ -31,18 +31,18 @@ impl Task {
     /// Whether no other process has had the run.
     fn is_new(&self, env: &Env, spec: &Spec) -> bool {
         let mut claims = self.claims.iter().filter(|claim| claim.run == spec.run);
-        self.found_first().is_none() && claims.all(|claim| claim.session == env.config.me)
+        self.unclaimed_found_run().is_none() && claims.all(|claim| claim.session == env.config.me)
     }
 }
 
 impl Env {
     /// The nodes that have passed their check and are not leaving, including this one.
     fn checked_nodes(&self) -> impl Iterator<Item = Candidate<'_>> {
-        let peers = self.members.iter().filter(|(_, peer)| peer.keeps());
+        let peers = self.members.iter().filter(|(_, peer)| peer.can_be_replica());
         let peers = peers.filter_map(|(session, peer)| {
             Some(Candidate { session, record: peer.record.as_ref()?, load: peer.load })
         });
-        let stays = matches!(self.said.state, NodeState::Up | NodeState::Cordoned);
+        let stays = matches!(self.status.state, NodeState::Up | NodeState::Cordoned);
         let me = stays.then(|| self.as_candidate(self.load_now()));
         peers.chain(me).filter(|node| node.load.check == Check::Passed)
     }
@@ -75,7 +75,7 @@ impl Machine {
     pub(crate) fn set_check(&mut self, check: Check) {
         self.env.boot.check = check;
         self.env.publish_header();
-        self.env.review_later();
-        self.env.agenda.later.extend(self.tasks.claimed().cloned());
+        self.env.schedule_review();
+        self.env.agenda.deferred.extend(self.tasks.claimed().cloned());
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::branch::{Ancestor, Branches, Header, Position, higher};
+use crate::branch::{Ancestor, Branches, Header, Position, higher_floor};
 use crate::claim::{Claim, Phase, Spec};
 use crate::ids::{NodeId, RunId, SessionId};
 use crate::io::{Action, Cause};
@@ -21,7 +21,7 @@ use crate::time::Time;
 
 /// A run that was found on a disk, and that no node has claimed yet.
 #[derive(Clone, Debug)]
-pub(crate) struct Found {
+pub(crate) struct FoundRun {
     pub spec: Spec,
     /// The best checkpoint that this node's disk had at the start.
     pub best: Option<Position>,
@@ -29,26 +29,26 @@ pub(crate) struct Found {
     pub compare_at: Time,
     /// The newest checkpoint that a planned stop has left on any disk. Older ones may lack confirmed work (Rule 20).
     pub floor: Option<Ancestor>,
-    place: Place,
+    location: FoundAt,
     /// The peers that have a run of the name on their disks, each with its best checkpoint.
     finders: BTreeMap<SessionId, (RunId, Option<Position>)>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Place {
+enum FoundAt {
     /// On this node's disk. `damaged` means that the run has checkpoints, but none is readable.
     Here { damaged: bool },
     /// Only on the disk of a peer, which reported the run at this time.
     Elsewhere(Time),
 }
 
-impl Found {
+impl FoundRun {
     const fn is_here(&self) -> bool {
-        matches!(self.place, Place::Here { .. })
+        matches!(self.location, FoundAt::Here { .. })
     }
 
     pub(crate) const fn is_damaged(&self) -> bool {
-        matches!(self.place, Place::Here { damaged: true })
+        matches!(self.location, FoundAt::Here { damaged: true })
     }
 
     /// The nodes that have reported a checkpoint of `run`.
@@ -60,10 +60,10 @@ impl Found {
 
 impl Task {
     /// Loads one run from the data directory into the task's record.
-    pub(crate) fn load(&mut self, env: &mut Env, stored: StoredRun) {
+    pub(crate) fn load_stored_run(&mut self, env: &mut Env, stored: StoredRun) {
         let run = stored.spec.run;
         if env.is_archived(&stored) {
-            return self.discard(env, run);
+            return self.discard_run(env, run);
         }
         // A checkpoint with a higher epoch shows that the run continued, which revokes the failure (Rule 9).
         let is_revoked = |claim: &Claim| {
@@ -76,33 +76,33 @@ impl Task {
         for header in stored.checkpoints {
             // Remember that some build reads this version: it may return, even if all nodes were replaced at once.
             let read = Versions { oldest: 0, newest: header.state_version };
-            env.versions.readers.see(env.now.at, &header.kind, read);
-            self.claims.raise(header.position.epoch);
-            self.held.entry(header.run).or_default().admit(header);
+            env.versions.readers.observe(env.now.at, &header.kind, read);
+            self.claims.raise_epoch(header.position.epoch);
+            self.branches.entry(header.run).or_default().admit(header);
         }
         self.note_pins(env, run);
         if let Some(desired) = stored.desired
-            && self.desired.as_deref().is_none_or(|known| desired.replaces(known))
+            && self.command.as_deref().is_none_or(|known| desired.replaces(known))
         {
             env.push(Action::PublishDesired(desired.clone()));
-            self.desired = Some(Box::new(desired));
+            self.command = Some(Box::new(desired));
         }
         if let Some((StoredEnd { claim, at, record }, output)) = end {
-            self.claims.raise(claim.epoch);
+            self.claims.raise_epoch(claim.epoch);
             if self.end.as_deref().is_none_or(|known| claim.beats(&known.claim)) {
                 // If the clock was set back, the end record seems younger than it is, and is merely kept longer.
                 let age = Duration::from_secs(env.now.unix().saturating_sub(at));
                 let bare = claim.phase == Phase::Finished && !output;
                 let end =
-                    End { stored: true, record, ..End::new(claim, env.now.at.back(age), bare) };
+                    End { is_stored: true, record, ..End::new(claim, env.now.at.back(age), bare) };
                 self.set_end(env, end);
                 env.agenda.dirty.insert(self.name.clone());
             } else {
                 env.push(Action::Discard { name: self.name.clone(), run, headers: Vec::new() });
             }
         } else {
-            self.held.entry(run).or_default();
-            self.note_found(env, &stored.spec, Place::Here { damaged });
+            self.branches.entry(run).or_default();
+            self.note_found(env, &stored.spec, FoundAt::Here { damaged });
         }
         if self.spec.as_ref().is_none_or(|known| run > known.run) {
             self.spec = Some(stored.spec);
@@ -110,31 +110,31 @@ impl Task {
     }
 
     /// Reports the found run to the registry, unless it or a later run has ended. Call after loading the whole disk.
-    pub(crate) fn show_found(&mut self, env: &mut Env) {
+    pub(crate) fn report_found(&mut self, env: &mut Env) {
         let Some(run) = self.found_run() else { return };
         if self.end.as_deref().is_some_and(|end| end.claim.run >= run) {
             return self.drop_found(env);
         }
-        let best = self.held.get(&run).and_then(Branches::best).cloned();
-        if let Some(found) = &mut self.found {
+        let best = self.branches.get(&run).and_then(Branches::best).cloned();
+        if let Some(found) = &mut self.found_on_disk {
             found.best = best.as_ref().map(|header| header.position);
         }
         // After a planned stop the disk is current. So is the disk of a node that ran alone, and had no replicas.
         if env.config.last_stop.is_planned || env.boot.missing().next().is_none() {
             self.raise_found_floor(env, best.as_slice());
         }
-        env.push(Action::Found { name: self.name.clone(), run, best });
+        env.push(Action::FoundOnDisk { name: self.name.clone(), run, best });
     }
 
     /// Keeps a found run from resuming below the newest of these checkpoints.
     pub(crate) fn raise_found_floor(&mut self, env: &Env, headers: &[Header]) {
         let needs_disks = self.was_found_without_store(env);
-        let Some(found) = self.found.as_deref_mut().filter(|_| needs_disks) else { return };
+        let Some(found) = self.found_on_disk.as_deref_mut().filter(|_| needs_disks) else { return };
         // After a rollback, `resume` may go back to a version that this build reads (Rule 31).
         let counts =
-            |it: &&Header| it.run == found.spec.run && env.reads(&it.kind, it.state_version);
-        let points = headers.iter().filter(counts).map(|it| Some(it.point()));
-        found.floor = points.fold(found.floor.take(), higher);
+            |it: &&Header| it.run == found.spec.run && env.can_read(&it.kind, it.state_version);
+        let points = headers.iter().filter(counts).map(|it| Some(it.as_ancestor()));
+        found.floor = points.fold(found.floor.take(), higher_floor);
     }
 
     /// A peer has a run on its disk. This node claims the run if the peer does not.
@@ -145,13 +145,13 @@ impl Task {
         spec: Spec,
         best: Option<Position>,
     ) {
-        if self.note_found(env, &spec, Place::Elsewhere(env.now.at)) {
-            env.push(Action::Found { name: self.name.clone(), run: spec.run, best: None });
+        if self.note_found(env, &spec, FoundAt::Elsewhere(env.now.at)) {
+            env.push(Action::FoundOnDisk { name: self.name.clone(), run: spec.run, best: None });
         }
-        if let Some(found) = &mut self.found {
+        if let Some(found) = &mut self.found_on_disk {
             found.finders.insert(from.clone(), (spec.run, best));
         }
-        self.learn(env, spec);
+        self.learn_spec(env, spec);
     }
 
     /// A peer lists a run that it has found. It competes for the name only if the name was found here too.
@@ -162,14 +162,15 @@ impl Task {
         run: RunId,
         best: Option<Position>,
     ) {
-        self.thaw_run(env, run);
+        self.restore_end_of_run(env, run);
         // The finder may be no witness of the name, and must still be asked before a new run starts.
-        if !self.is_in_use() && env.has_room_beside(env.known.remembered) {
+        if !self.is_in_use() && env.has_name_capacity(env.known.remembered) {
             self.rare.askers.insert(from.clone());
         }
         // Evaluate the task to publish its end or its newer owner, so that the finder does not restart its stale copy.
         env.agenda.dirty.insert(self.name.clone());
-        if let Some(found) = self.found.as_mut().filter(|_| env.members.get(from).is_some()) {
+        if let Some(found) = self.found_on_disk.as_mut().filter(|_| env.members.get(from).is_some())
+        {
             found.finders.insert(from.clone(), (run, best));
             // The peer's return ends the wait for it, and it may crash before it has claimed the run.
             if !env.config.last_stop.successors.is_empty()
@@ -182,27 +183,33 @@ impl Task {
     }
 
     /// Remembers a run if it is the newest that was found. Returns whether it is.
-    fn note_found(&mut self, env: &mut Env, spec: &Spec, place: Place) -> bool {
+    fn note_found(&mut self, env: &mut Env, spec: &Spec, location: FoundAt) -> bool {
         if self.found_run() >= Some(spec.run) {
             return false;
         }
-        let finders = self.found.take().map(|older| older.finders).unwrap_or_default();
+        let finders = self.found_on_disk.take().map(|older| older.finders).unwrap_or_default();
         let (spec, compare_at) = (spec.clone(), Time::ZERO);
-        self.found =
-            Some(Box::new(Found { spec, best: None, compare_at, floor: None, place, finders }));
+        self.found_on_disk = Some(Box::new(FoundRun {
+            spec,
+            best: None,
+            compare_at,
+            floor: None,
+            location,
+            finders,
+        }));
         env.agenda.found.insert(self.name.clone());
         true
     }
 
     pub(crate) fn drop_found(&mut self, env: &mut Env) {
-        self.found = None;
+        self.found_on_disk = None;
         env.agenda.found.remove(&self.name);
     }
 
     /// Claims a found run once it is this node's turn. `since` is the time at which this node came up.
     pub(crate) fn claim_found(&mut self, env: &mut Env, since: Time) {
-        let Some(found) = self.found.as_deref() else { return };
-        if self.has_gone_on(&found.spec) || self.mine().is_some() {
+        let Some(found) = self.found_on_disk.as_deref() else { return };
+        if self.has_continued(&found.spec) || self.active_local().is_some() {
             // The run has an owner, or the ordinary takeover rules apply. The local files only count as a replica.
             return self.yield_found(env);
         }
@@ -210,27 +217,29 @@ impl Task {
             true => since.max(env.restart.waited_until),
             false => since,
         };
-        if self.may_be_stale(env) || (env.now.at < since && !env.is_out_of_time()) {
+        if self.may_be_stale(env) || (env.now.at < since && !env.is_drain_out_of_time()) {
             return;
         }
-        let drains = env.said.state == NodeState::Draining;
-        let gives = drains || env.said.state == NodeState::Cordoned;
-        if env.said.state != NodeState::Up && !(gives && found.is_here()) {
+        let drains = env.status.state == NodeState::Draining;
+        let hands_over = drains || env.status.state == NodeState::Cordoned;
+        if env.status.state != NodeState::Up && !(hands_over && found.is_here()) {
             return;
         }
-        let (rank, since) = match found.place {
-            Place::Here { .. } => (self.finder_rank(env, found), since),
+        let (rank, since) = match found.location {
+            FoundAt::Here { .. } => (self.finder_rank(env, found), since),
             // Nodes that have the files rank before nodes that only know of them.
-            Place::Elsewhere(told) => (self.finder_rank(env, found) + 1, since.max(told)),
+            FoundAt::Elsewhere(reported_at) => {
+                (self.finder_rank(env, found) + 1, since.max(reported_at))
+            }
         };
         let (timing, waited) = (&env.config.timing, env.now.at.since(since));
         let turn =
             timing.boot_wait + timing.takeover_delay * u32::try_from(rank).unwrap_or(u32::MAX);
-        if rank > 0 && waited < turn && !env.is_out_of_time() {
+        if rank > 0 && waited < turn && !env.is_drain_out_of_time() {
             return;
         }
         let spec = found.spec.clone();
-        let version = self.held_version(spec.run);
+        let version = self.best_state_version(spec.run);
         let purpose = match self.may_take(env, &spec, version) {
             true => Purpose::Run,
             false if env.boot.check == Check::Pending && !drains => return,
@@ -248,13 +257,13 @@ impl Task {
     }
 
     /// This node's rank among the nodes that have found the run: the best checkpoint first, then the rendezvous order.
-    fn finder_rank(&self, env: &Env, found: &Found) -> usize {
+    fn finder_rank(&self, env: &Env, found: &FoundRun) -> usize {
         let (me, run) = (&env.config.me, found.spec.run);
         let rivals =
             found.finders.iter().filter(|(s, (of, _))| *of == run && !env.members.is_gone(s));
         let mut best: BTreeMap<_, _> =
             rivals.map(|(session, (_, best))| (session, *best)).collect();
-        best.insert(me, self.best_held(run));
+        best.insert(me, self.best_position(run));
         let mut order = placement::rendezvous(&self.name, best.keys().copied());
         order.sort_by_key(|session| std::cmp::Reverse(best.get(session)));
         order.iter().position(|session| *session == me).unwrap_or(0)
@@ -262,31 +271,32 @@ impl Task {
 
     /// Whether some node has claimed or ended the found run, or has begun a later run. A later run that is still
     /// settling, or has withdrawn, does not count.
-    fn has_gone_on(&self, found: &Spec) -> bool {
+    fn has_continued(&self, found: &Spec) -> bool {
         // An older disk may have a failure that was retried since.
-        let goes_on = |c: &Claim| {
-            (c.run == found.run && !self.is_outdone(c)) || (c.run > found.run && c.has_won())
+        let continues = |c: &Claim| {
+            (c.run == found.run && !self.has_continued_past(c))
+                || (c.run > found.run && c.has_won())
         };
-        self.claims.iter().any(goes_on)
-            || self.local.as_deref().is_some_and(|local| goes_on(&local.claim()))
+        self.claims.iter().any(continues)
+            || self.local.as_deref().is_some_and(|local| continues(&local.claim()))
             || self.end.as_deref().is_some_and(|end| end.claim.run >= found.run)
     }
 
     /// The run that this node or a peer has found on disk, if it still takes precedence over any new run of the name.
-    pub(crate) fn found_first(&self) -> Option<&Spec> {
-        Some(&self.found.as_ref()?.spec).filter(|spec| !self.has_gone_on(spec))
+    pub(crate) fn unclaimed_found_run(&self) -> Option<&Spec> {
+        Some(&self.found_on_disk.as_ref()?.spec).filter(|spec| !self.has_continued(spec))
     }
 
     /// Whether a found run outranks `claim`, because that is still settling, has withdrawn, or ended an earlier run.
     pub(crate) fn is_behind_found(&self, claim: &Claim) -> bool {
-        self.found_first().is_some_and(|it| match claim.has_won() {
+        self.unclaimed_found_run().is_some_and(|it| match claim.has_won() {
             true => claim.phase.is_terminal() && claim.run.number < it.run.number,
             false => claim.run.number <= it.run.number,
         })
     }
 
     pub(crate) fn found_run(&self) -> Option<RunId> {
-        Some(self.found.as_ref()?.spec.run)
+        Some(self.found_on_disk.as_ref()?.spec.run)
     }
 }
 
@@ -301,20 +311,22 @@ impl Machine {
     }
 
     /// Whether this node's disk has an unclaimed run that a live peer could take, so that a drain must wait.
-    pub(crate) fn has_finds(&self) -> bool {
-        let is_here = |task: &&Task| task.found.as_deref().is_some_and(Found::is_here);
-        let is_open = |task: &Task| task.found_first().is_some() && !task.may_be_stale(&self.env);
+    pub(crate) fn has_unclaimed_runs(&self) -> bool {
+        let is_here = |task: &&Task| task.found_on_disk.as_deref().is_some_and(FoundRun::is_here);
+        let is_open =
+            |task: &Task| task.unclaimed_found_run().is_some() && !task.may_be_stale(&self.env);
         self.with_found_runs().filter(is_here).any(is_open)
             && self.env.members.live().next().is_some()
     }
 
     /// Sends a peer the list of found runs, each with this node's best checkpoint.
-    pub(crate) fn found_to(&mut self, peer: &SessionId) {
-        let listed =
-            |task: &Task| task.found_run().map(|run| (task.name.clone(), run, task.best_held(run)));
+    pub(crate) fn send_found_runs(&mut self, peer: &SessionId) {
+        let listed = |task: &Task| {
+            task.found_run().map(|run| (task.name.clone(), run, task.best_position(run)))
+        };
         let offers: Vec<_> = self.with_found_runs().filter_map(listed).collect();
         for chunk in offers.chunks(limits::FOUND) {
-            self.env.send(peer, Message::Found { offers: chunk.to_vec() });
+            self.env.send(peer, Message::FoundOnDisk { offers: chunk.to_vec() });
         }
     }
 }

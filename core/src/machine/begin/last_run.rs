@@ -45,7 +45,7 @@ pub enum Intent {
 
 /// Signs that a peer knows of ended runs that this node has missed. Each entry has its expiry time.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Gaps {
+pub(crate) struct MissedEnds {
     /// Peers that have just become reachable, and have yet to offer their archives.
     peers: BTreeMap<SessionId, Time>,
     /// Names whose last claim a peer has retracted before any tombstone arrived.
@@ -55,13 +55,14 @@ pub(crate) struct Gaps {
 impl Env {
     pub(crate) fn expect_archive_of(&mut self, peer: &SessionId) {
         if self.members.get(peer).is_some() {
-            let until = self.now.at + self.config.timing.convergence() + self.members.slack(peer);
+            let until =
+                self.now.at + self.config.timing.convergence() + self.members.extra_timeout(peer);
             self.retired.gaps.peers.insert(peer.clone(), until);
         }
     }
 
-    pub(crate) fn tick_gaps(&mut self) {
-        let (now, Gaps { peers, names }) = (self.now.at, &mut self.retired.gaps);
+    pub(crate) fn tick_missed_ends(&mut self) {
+        let (now, MissedEnds { peers, names }) = (self.now.at, &mut self.retired.gaps);
         peers.retain(|_, until| now < *until);
         names.retain(|_, (_, until)| now < *until);
     }
@@ -82,13 +83,12 @@ impl Task {
     }
 
     fn run_in_gossip(&self, env: &Env) -> Option<LastRun> {
-        let holder = self
-            .claims
-            .holder()
-            .filter(|claim| claim.phase != Phase::Superseded && !env.is_buried(&claim.session))?;
+        let holder = self.claims.holder().filter(|claim| {
+            claim.phase != Phase::Superseded && !env.is_forgotten(&claim.session)
+        })?;
         // The owner and the replicas have an end before it is published.
-        let Claim { run, epoch, phase, .. } = self.kept_end(env, holder).unwrap_or(holder);
-        let is_cancelled = self.desired_of(*run).is_some_and(|it| it.want.is_cancel());
+        let Claim { run, epoch, phase, .. } = self.end_covering(env, holder).unwrap_or(holder);
+        let is_cancelled = self.command_of(*run).is_some_and(|it| it.command.is_cancel());
         Some(LastRun {
             run: *run,
             epoch: *epoch,

@@ -7,8 +7,8 @@ use crate::branch::Header;
 use crate::claim::{Claim, Phase};
 use crate::ids::{Name, RunId, SessionId};
 use crate::io::Notice;
-use crate::machine::begin::found::Found;
-use crate::machine::conflict::Owed;
+use crate::machine::begin::found::FoundRun;
+use crate::machine::conflict::PendingBranch;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::message::Message;
@@ -16,7 +16,7 @@ use crate::mode::Mode;
 use crate::time::Time;
 
 /// The most names in [`UnmergedStates`].
-const NAMED: usize = 3;
+const MAX_NAMES_LISTED: usize = 3;
 
 /// The checkpoints that this node has brought too late to be reconciled.
 #[derive(Clone, Debug)]
@@ -53,13 +53,14 @@ impl Task {
             return self.drop_found(env);
         };
         // If this node is the owner, it reconciles its own branches anyway.
-        if self.checkpoint_ahead(env).is_none() || self.mine().is_some() {
+        if self.checkpoint_ahead(env).is_none() || self.active_local().is_some() {
             self.report_fresh_start(env);
             return self.drop_found(env);
         }
         let run = owner.run;
-        let has_state = owner.phase == Phase::Running || owner.phase.is_kept();
-        if let Some(found) = self.found.as_deref_mut().filter(|it| env.now.at >= it.compare_at)
+        let has_state = owner.phase == Phase::Running || owner.phase.is_suspended();
+        if let Some(found) =
+            self.found_on_disk.as_deref_mut().filter(|it| env.now.at >= it.compare_at)
             && has_state
             && !env.is_void(owner)
         {
@@ -89,8 +90,8 @@ impl Task {
     /// since ended or moved into a store, so no owner reconciles it.
     pub(crate) fn report_late_state(&self, env: &mut Env) {
         let in_store = &env.config.last_stop.kinds_in_store;
-        let had_state = |it: &Found| it.best.is_some() && !in_store.contains(&it.spec.kind);
-        if env.restart.was_skipped && self.found.as_deref().is_some_and(had_state) {
+        let had_state = |it: &FoundRun| it.best.is_some() && !in_store.contains(&it.spec.kind);
+        if env.restart.was_skipped && self.found_on_disk.as_deref().is_some_and(had_state) {
             let what = format!(
                 "ended or moved into the store while {} was away with a state that may be newer, \
                  which is not merged",
@@ -105,10 +106,10 @@ impl Task {
         let none = || UnmergedStates { names: Vec::new(), count: 0, at };
         let all = env.restart.unmerged.get_or_insert_with(none);
         (all.count, all.at) = (all.count + 1, at);
-        if all.names.len() < NAMED {
+        if all.names.len() < MAX_NAMES_LISTED {
             all.names.push(self.name.clone());
         }
-        env.tell(Notice::StateLost { name: self.name.clone(), what });
+        env.notify(Notice::StateLost { name: self.name.clone(), what });
     }
 
     /// Compares the found checkpoint with the owner's list `theirs`, and sends it as a branch if the owner lacks it.
@@ -123,15 +124,15 @@ impl Task {
             return;
         };
         let Some(owner) = self.claims.owner().filter(|it| it.session == *from) else { return };
-        if !theirs.iter().any(|header| header.contains(&mine.point())) {
+        if !theirs.iter().any(|header| header.contains(&mine.as_ancestor())) {
             let (session, epoch) = (env.config.me.clone(), mine.position.epoch);
             let claim = Claim { session, epoch, phase: Phase::Released, ..owner.clone() };
-            env.tell(Notice::Warning(format!(
+            env.notify(Notice::Warning(format!(
                 "{} has resumed on {} without the newer checkpoint that this node has: the two \
                  states will be reconciled",
                 self.name, from.node
             )));
-            self.rare.owed = Some(Box::new(Owed::new(mine, claim, env.now.at)));
+            self.rare.pending_branch = Some(Box::new(PendingBranch::new(mine, claim, env.now.at)));
             env.agenda.dirty.insert(self.name.clone());
         }
         self.drop_found(env);
@@ -139,7 +140,7 @@ impl Task {
 
     /// The checkpoint that the disk had at the start, unless a descendant has replaced it.
     fn checkpoint_ahead(&self, env: &Env) -> Option<&Header> {
-        let found = self.found.as_deref().filter(|_| env.restart.may_be_ahead)?;
+        let found = self.found_on_disk.as_deref().filter(|_| env.restart.may_be_ahead)?;
         self.checkpoints(found.spec.run).find(|header| Some(header.position) == found.best)
     }
 }

@@ -1,6 +1,6 @@
 //! A run starts or resumes on this node, by a call of `run`, by a takeover or after a restart.
 //!
-//! `start` chooses the node for a new run. That node publishes a claim, which passes these states of `Doing`:
+//! `start` chooses the node for a new run. That node publishes a claim, which passes these states of `Activity`:
 //!
 //! 1. `Settling`: `settle` asks the peers, or only the `witnesses`, whether the name is free. `answer` is their side.
 //! 2. `Finding` and `Fetching`: `recover` gets the best checkpoint, unless the run is new.

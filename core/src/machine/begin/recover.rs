@@ -12,10 +12,10 @@ use crate::branch::{Branches, Header, Position};
 use crate::claim::Phase;
 use crate::ids::{RunId, SessionId};
 use crate::io::{self, Action, Notice};
-use crate::machine::doing::{Doing, Finding};
-use crate::machine::local::{HeldThere, Local, Prior, Purpose, Resumed};
-use crate::machine::phases::Holds;
-use crate::machine::run::keep::writing;
+use crate::machine::activity::{Activity, Finding};
+use crate::machine::local::{Local, PeerCopy, PriorState, Purpose, Resumed};
+use crate::machine::phases::HeldPhase;
+use crate::machine::run::keep::checkpoint_id;
 use crate::machine::task::Task;
 use crate::machine::{Env, OnLostState};
 use crate::message::Message;
@@ -23,62 +23,62 @@ use crate::mode::Mode;
 use crate::timing::Timing;
 
 /// A search for a checkpoint asks its peers again at this interval.
-pub(crate) const ASK_AGAIN: Duration = Duration::from_secs(1);
+pub(crate) const FETCH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The timeout for receiving a checkpoint of `len` bytes. It allows for a queue, and for a link of 1 MiB per second.
 pub(crate) fn transfer_time(len: u64) -> Duration {
-    ASK_AGAIN * 2 + Duration::from_secs(len >> 20)
+    FETCH_RETRY_INTERVAL * 2 + Duration::from_secs(len >> 20)
 }
 
 impl Task {
     /// Begins the search for the task's state, once the claim is settled. A new run starts at once.
-    pub(crate) fn recover(&mut self, env: &mut Env) {
+    pub(crate) fn recover_state(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
-        let own = self.held.get(&local.draft.run);
+        let own = self.branches.get(&local.draft.run);
         // A previous owner may have committed since its claim was seen. Only a new run surely has no checkpoint.
         let new = local.prior.session.is_none() && !local.prior.checkpointed;
         if new && own.is_none_or(Branches::is_empty) {
-            return self.start(env, io::Origin::Initial);
+            return self.start_loop(env, io::Origin::Initial);
         }
         let me = &env.config.me;
         let replicas = local.prior.replicas.iter().filter(|node| **node != me.node);
         let replicas = replicas.filter_map(|node| env.members.session_of(node));
         // Do not ask a peer that has reported exactly this node's checkpoint, and no other.
         let only = own.and_then(Branches::only);
-        let is_mine = |held: &HeldThere| only.is_some_and(|mine| held.is(mine));
+        let is_mine = |held: &PeerCopy| only.is_some_and(|mine| held.matches(mine));
         let replicas = replicas.filter(|s| !local.prior.holders.get(*s).is_some_and(is_mine));
         // Compare the steps too, because the branch with the lower epoch may be the longer one.
         let mine = || own.into_iter().flat_map(Branches::iter).map(|header| header.position);
-        let is_more = |held: &HeldThere| {
+        let is_ahead = |held: &PeerCopy| {
             let held = held.position;
             mine().all(|mine| held.epoch > mine.epoch || held.seq > mine.seq)
         };
-        let holders = local.prior.holders.iter().filter(|(_, held)| is_more(held));
+        let holders = local.prior.holders.iter().filter(|(_, held)| is_ahead(held));
         let holders = holders.map(|(session, _)| session).filter(|s| !env.members.is_gone(s));
         let replicas: BTreeSet<SessionId> = replicas.chain(holders).cloned().collect();
         let held_here =
             local.prior.replicas.contains(&me.node) && own.is_some_and(|b| !b.is_empty());
-        let everyone = !held_here && replicas.is_empty();
-        let waiting: BTreeSet<SessionId> =
-            if everyone { env.members.live().cloned().collect() } else { replicas };
+        let asked_all = !held_here && replicas.is_empty();
+        let awaited: BTreeSet<SessionId> =
+            if asked_all { env.members.live().cloned().collect() } else { replicas };
         let run = local.draft.run;
         let now = env.now.at;
-        let Some(phase) = local.doing.same_phase() else { return };
+        let Some(phase) = local.activity.same_phase() else { return };
         let finding = Finding {
             phase,
-            waiting: waiting.clone(),
+            awaited: awaited.clone(),
             found: Vec::new(),
-            until: now + ASK_AGAIN,
-            give_up: now + env.config.timing.state_wait,
-            everyone,
-            failed: match &local.doing {
-                Doing::Fetching { failed, .. } => failed.clone(),
+            until: now + FETCH_RETRY_INTERVAL,
+            give_up_at: now + env.config.timing.state_wait,
+            asked_all,
+            failed: match &local.activity {
+                Activity::Fetching { failed, .. } => failed.clone(),
                 _ => BTreeSet::new(),
             },
         };
-        self.edit(|local| local.doing = Doing::Finding(finding));
-        env.send_all(&waiting, &Message::FindState { name: self.name.clone(), run });
-        self.look_finding(env);
+        self.edit_local(|local| local.activity = Activity::Finding(finding));
+        env.send_all(&awaited, &Message::FindState { name: self.name.clone(), run });
+        self.evaluate_finding(env);
     }
 
     pub(crate) fn on_find_state(&mut self, env: &mut Env, from: &SessionId, run: RunId) {
@@ -99,54 +99,58 @@ impl Task {
         if local.draft.run != run {
             return;
         }
-        let sane = headers.into_iter().filter(|h| h.name == self.name && h.run == run);
-        let Doing::Finding(finding) = &mut local.doing else {
-            let sane: Vec<Header> = sane.collect();
-            return self.found_after_all(env, &sane);
+        let valid = headers.into_iter().filter(|h| h.name == self.name && h.run == run);
+        let Activity::Finding(finding) = &mut local.activity else {
+            let valid: Vec<Header> = valid.collect();
+            return self.on_lost_state_found(env, &valid);
         };
-        finding.waiting.remove(from);
-        finding.found.extend(sane.take(Branches::MAX).map(|header| (from.clone(), header)));
+        finding.awaited.remove(from);
+        finding.found.extend(valid.take(Branches::MAX).map(|header| (from.clone(), header)));
         env.agenda.dirty.insert(self.name.clone());
     }
 
     /// Fetches the best checkpoint at or above the floor, once the answers are in. If there is none, asks all peers,
     /// and finally treats the state as lost.
-    pub(crate) fn look_finding(&mut self, env: &mut Env) {
-        if self.yields_before_it_starts(env) {
+    pub(crate) fn evaluate_finding(&mut self, env: &mut Env) {
+        if self.withdraw_if_beaten(env) {
             return;
         }
         let now = env.now.at;
         let Some(local) = &self.local else { return };
-        let Doing::Finding(finding) = &local.doing else { return };
-        if !finding.waiting.is_empty() && now < finding.until {
-            return env.alarm(&self.name, finding.until);
+        let Activity::Finding(finding) = &local.activity else { return };
+        if !finding.awaited.is_empty() && now < finding.until {
+            return env.set_alarm(&self.name, finding.until);
         }
-        if !finding.waiting.is_empty() && env.is_unheard(local) {
-            return self.wait_to_be_heard(env);
+        if !finding.awaited.is_empty() && env.is_isolated_taker(local) {
+            return self.restart_answer_timeout(env);
         }
         // In an overload, the missing answers are probably in a queue (Rule 37).
-        let is_unread = finding.waiting.iter().any(|peer| env.members.is_slow(peer));
-        let give_up = finding.give_up + env.config.timing.alone_after * u32::from(is_unread);
+        let is_unread = finding.awaited.iter().any(|peer| env.members.is_slow(peer));
+        let give_up = finding.give_up_at + env.config.timing.alone_after * u32::from(is_unread);
         let (floor, run) = (local.prior.floor.clone(), local.draft.run);
-        let mut branches = self.held.get(&run).cloned().unwrap_or_default();
+        let mut branches = self.branches.get(&run).cloned().unwrap_or_default();
         for (_, header) in &finding.found {
             branches.admit(header.clone());
         }
         if let Some(best) = branches.best_from(floor.as_ref()) {
-            let (best, kind, older) =
-                (best.clone(), local.spec.kind.clone(), local.arrival.purpose == Purpose::Older);
+            let (best, kind, older) = (
+                best.clone(),
+                local.spec.kind.clone(),
+                local.arrival.purpose == Purpose::RunOlderVersion,
+            );
             if env.is_newer_awaited(local, finding, &best) {
                 if now < give_up {
-                    return self.ask_silent(env);
+                    return self.repeat_state_request(env);
                 }
                 let text = format!(
                     "{} resumes from an older checkpoint, because the node that reportedly holds \
                      a newer checkpoint does not answer",
                     self.name
                 );
-                env.tell(Notice::Warning(text));
+                env.notify(Notice::Warning(text));
             }
-            let readable = branches.best_of(floor.as_ref(), |v| env.reads(&kind, v)).cloned();
+            let readable =
+                branches.best_readable(floor.as_ref(), |v| env.can_read(&kind, v)).cloned();
             if let Some(local) =
                 self.local.as_deref_mut().filter(|_| readable.as_ref() != Some(&best))
             {
@@ -155,70 +159,70 @@ impl Task {
             // Fetch even a checkpoint that this build cannot read, to keep it for a node that can.
             return match readable {
                 Some(readable) if older && readable != best => {
-                    env.tell_older(&self.name, best.state_version, &readable);
-                    self.fetch(env, readable);
+                    env.report_older_version(&self.name, best.state_version, &readable);
+                    self.fetch_checkpoint(env, readable);
                 }
-                _ => self.fetch(env, best),
+                _ => self.fetch_checkpoint(env, best),
             };
         }
         // The store has the state (Rule 30).
         if local.draft.terms.mode == Mode::External && !env.config.import.is_before_switch() {
-            return self.start(env, io::Origin::Initial);
+            return self.start_loop(env, io::Origin::Initial);
         }
-        if !finding.everyone {
-            return self.ask_everyone(env);
+        if !finding.asked_all {
+            return self.ask_all_for_state(env);
         }
         // A peer that has reported a checkpoint may only be slow to answer.
-        let is_held = local.prior.holders.keys().any(|holder| finding.waiting.contains(holder));
+        let is_held = local.prior.holders.keys().any(|holder| finding.awaited.contains(holder));
         if !local.prior.checkpointed && !is_held && branches.is_empty() {
-            return self.start(env, io::Origin::Initial);
+            return self.start_loop(env, io::Origin::Initial);
         }
         if now < finding.until {
-            return env.alarm(&self.name, finding.until);
+            return env.set_alarm(&self.name, finding.until);
         }
         if now < give_up {
-            return self.ask_everyone(env);
+            return self.ask_all_for_state(env);
         }
         let kind = &local.spec.kind;
-        let older = branches.best_of(None, |version| env.reads(kind, version)).cloned();
-        self.state_lost(env, older);
+        let older = branches.best_readable(None, |version| env.can_read(kind, version)).cloned();
+        self.on_state_lost(env, older);
     }
 
-    fn ask_everyone(&mut self, env: &mut Env) {
+    fn ask_all_for_state(&mut self, env: &mut Env) {
         let live: BTreeSet<SessionId> = env.members.live().cloned().collect();
         let Some(local) = &mut self.local else { return };
-        let Doing::Finding(finding) = &mut local.doing else { return };
-        (finding.everyone, finding.waiting) = (true, live);
+        let Activity::Finding(finding) = &mut local.activity else { return };
+        (finding.asked_all, finding.awaited) = (true, live);
         if *finding.phase != Phase::Recovering {
-            finding.phase = Holds::RECOVERING;
+            finding.phase = HeldPhase::RECOVERING;
             self.publish(env);
         }
-        self.ask_silent(env);
+        self.repeat_state_request(env);
     }
 
     /// Repeats the request to the peers that have not answered. The claim's phase is left alone, because no state is
     /// known to be lost, and a returning owner may continue.
-    fn ask_silent(&mut self, env: &mut Env) {
-        let until = env.now.at + ASK_AGAIN + env.members.lag() * 4;
+    fn repeat_state_request(&mut self, env: &mut Env) {
+        let until = env.now.at + FETCH_RETRY_INTERVAL + env.members.lag() * 4;
         let Some(local) = &mut self.local else { return };
-        let Doing::Finding(finding) = &mut local.doing else { return };
+        let Activity::Finding(finding) = &mut local.activity else { return };
         finding.until = until;
         env.send_all(
-            &finding.waiting,
+            &finding.awaited,
             &Message::FindState { name: self.name.clone(), run: local.draft.run },
         );
-        env.alarm(&self.name, until);
+        env.set_alarm(&self.name, until);
     }
 
     /// Applies `on_lost_state`, because no checkpoint at or above the floor was found.
-    fn state_lost(&mut self, env: &mut Env, older: Option<Header>) {
+    fn on_state_lost(&mut self, env: &mut Env, older: Option<Header>) {
         // A task that stays paused or parked needs no state yet. The search is repeated when it is to run.
-        if self.keep_instead(env) {
+        if self.keep_if_not_to_run(env) {
             let parked = Phase::Parked { until_resumed: true };
             if let Some(local) = self.local.as_deref_mut().filter(|local| *local.phase() == parked)
             {
                 // The next `resume` then accepts the loss of the state.
-                local.parking.get_or_insert_default().lost = true;
+                local.parking.get_or_insert_default().is_state_lost = true;
             }
             return;
         }
@@ -227,22 +231,23 @@ impl Task {
             .as_deref()
             .is_some_and(|local| local.arrival.resumed == Some(Resumed::WithoutState));
         let choice = if resumed { OnLostState::UseOlder } else { env.config.on_lost_state };
-        let mut tell = |what: &str| {
-            env.tell(Notice::StateLost { name: self.name.clone(), what: what.to_owned() });
+        let mut report = |what: &str| {
+            env.notify(Notice::StateLost { name: self.name.clone(), what: what.to_owned() });
         };
         match (choice, older) {
-            (OnLostState::Restart, _) => tell("restarted from the initial state"),
+            (OnLostState::Restart, _) => report("restarted from the initial state"),
             (OnLostState::UseOlder, Some(older)) => {
-                tell("continued from an older checkpoint");
-                return self.fetch(env, older);
+                report("continued from an older checkpoint");
+                return self.fetch_checkpoint(env, older);
             }
             (OnLostState::UseOlder, None) if resumed => {
-                tell("restarted from the initial state, because `resume` was called");
+                report("restarted from the initial state, because `resume` was called");
             }
             _ => {
-                tell("parked until the state is found or `resume` is called");
-                self.edit(|local| {
-                    (local.draft.lost, local.parking.get_or_insert_default().lost) = (true, true);
+                report("parked until the state is found or `resume` is called");
+                self.edit_local(|local| {
+                    (local.draft.state_lost, local.parking.get_or_insert_default().is_state_lost) =
+                        (true, true);
                 });
                 return self.park(
                     env,
@@ -253,16 +258,16 @@ impl Task {
                 );
             }
         }
-        self.start(env, io::Origin::Initial);
+        self.start_loop(env, io::Origin::Initial);
     }
 
     /// Requests a checkpoint's state from the local store, or else from a peer that has it.
-    pub(crate) fn fetch(&mut self, env: &mut Env, header: Header) {
-        let here = self.holds(&header);
+    pub(crate) fn fetch_checkpoint(&mut self, env: &mut Env, header: Header) {
+        let here = self.has_checkpoint(&header);
         let Some(local) = &mut self.local else { return };
-        let Some(phase) = local.doing.same_phase() else { return };
-        let (from, failed) = match &local.doing {
-            Doing::Finding(Finding { found, failed, .. }) => {
+        let Some(phase) = local.activity.same_phase() else { return };
+        let (from, failed) = match &local.activity {
+            Activity::Finding(Finding { found, failed, .. }) => {
                 let holders = found.iter().filter(|(_, found)| *found == header);
                 let holders = holders.map(|(session, _)| session);
                 (holders.min_by_key(|s| failed.contains(*s)).cloned(), failed.clone())
@@ -271,11 +276,11 @@ impl Task {
         };
         let from = if here { None } else { from };
         // The local store always answers eventually, so it gets the longest timeout.
-        let patience = from
-            .as_ref()
-            .map_or(Timing::LONGEST, |from| transfer_time(header.len) + env.members.slack(from));
-        let until = env.now.at + patience;
-        local.doing = Doing::Fetching {
+        let timeout = from.as_ref().map_or(Timing::LONGEST, |from| {
+            transfer_time(header.len) + env.members.extra_timeout(from)
+        });
+        let until = env.now.at + timeout;
+        local.activity = Activity::Fetching {
             phase,
             header: Box::new(header.clone()),
             from: from.clone(),
@@ -283,7 +288,7 @@ impl Task {
             failed,
         };
         if from.is_some() {
-            env.alarm(&self.name, until);
+            env.set_alarm(&self.name, until);
         }
         match from {
             None => env.push(Action::Load { header }),
@@ -310,7 +315,7 @@ impl Task {
         let header = self.checkpoints(run).find(|held| held.key() == (position, writer)).cloned();
         // Ignore an unknown checkpoint, which keeps `readers` bounded. The asker tries elsewhere after its timeout.
         if let Some(header) = header {
-            self.rare.readers.insert((writing(&header), from.clone()));
+            self.rare.readers.insert((checkpoint_id(&header), from.clone()));
             env.push(Action::Load { header });
         }
     }
@@ -318,7 +323,8 @@ impl Task {
     /// Removes and returns the peers that wait for this checkpoint.
     fn take_readers(&mut self, header: &Header) -> Vec<SessionId> {
         let readers = std::mem::take(&mut self.rare.readers).into_iter();
-        let (these, others): (BTreeSet<_>, _) = readers.partition(|(of, _)| *of == writing(header));
+        let (these, others): (BTreeSet<_>, _) =
+            readers.partition(|(of, _)| *of == checkpoint_id(header));
         self.rare.readers = others;
         these.into_iter().map(|(_, reader)| reader).collect()
     }
@@ -327,13 +333,13 @@ impl Task {
     /// and a local fetch is retried.
     pub(crate) fn on_load_failed(&mut self, env: &mut Env, header: &Header) {
         self.take_readers(header);
-        let due = env.now.at + ASK_AGAIN;
-        let doing = self.local.as_deref_mut().map(|local| &mut local.doing);
-        if let Some(Doing::Fetching { header: wanted, from: None, until, .. }) = doing
+        let due = env.now.at + FETCH_RETRY_INTERVAL;
+        let activity = self.local.as_deref_mut().map(|local| &mut local.activity);
+        if let Some(Activity::Fetching { header: wanted, from: None, until, .. }) = activity
             && **wanted == *header
         {
             *until = due;
-            env.alarm(&header.name, due);
+            env.set_alarm(&header.name, due);
         }
     }
 
@@ -346,9 +352,9 @@ impl Task {
                 env.note_saved(&reader, &self.name, header.position);
             }
         }
-        self.branch_loaded(env, &header, state.as_ref());
+        self.on_branch_loaded(env, &header, state.as_ref());
         if state.is_none()
-            && let Some(branches) = self.held.get_mut(&header.run)
+            && let Some(branches) = self.branches.get_mut(&header.run)
         {
             branches.drop_exact(&header);
         }
@@ -361,7 +367,7 @@ impl Task {
     /// Starts the task from the fetched state, or parks it if this build cannot read that state.
     pub(crate) fn on_state_data(&mut self, env: &mut Env, header: Header, state: Option<Bytes>) {
         let Some(local) = &self.local else { return };
-        let Doing::Fetching { header: wanted, .. } = &local.doing else { return };
+        let Activity::Fetching { header: wanted, .. } = &local.activity else { return };
         if **wanted != header {
             return;
         }
@@ -369,13 +375,13 @@ impl Task {
             Some(state) => {
                 let from = io::Origin::Checkpoint { header: header.clone(), state: state.clone() };
                 let spec = local.spec.clone();
-                self.keep(env, &spec, header.clone(), state, None);
-                if env.reads(&spec.kind, header.state_version) {
-                    return self.start(env, from);
+                self.keep_checkpoint(env, &spec, header.clone(), state, None);
+                if env.can_read(&spec.kind, header.state_version) {
+                    return self.start_loop(env, from);
                 }
                 let why = self.why_no_node(env, &spec, Some(header.state_version));
-                self.edit(|local| local.latest = Some(header.into()));
-                if !self.keep_instead(env) {
+                self.edit_local(|local| local.latest = Some(header.into()));
+                if !self.keep_if_not_to_run(env) {
                     self.park(env, false, &why);
                 }
             }
@@ -385,30 +391,30 @@ impl Task {
 
     /// Repeats the search after a failed fetch, to find another holder or the next best checkpoint.
     fn fetch_failed(&mut self, env: &mut Env) {
-        let doing = self.local.as_deref_mut().map(|local| &mut local.doing);
-        if let Some(Doing::Fetching { from: Some(from), failed, .. }) = doing {
+        let activity = self.local.as_deref_mut().map(|local| &mut local.activity);
+        if let Some(Activity::Fetching { from: Some(from), failed, .. }) = activity {
             failed.insert(from.clone());
             let text = format!(
                 "{from} holds a checkpoint of {} and did not deliver it: this node asks other \
                  nodes for the checkpoint, and repeats its request",
                 self.name
             );
-            env.tell(Notice::Warning(text));
+            env.notify(Notice::Warning(text));
         }
-        self.recover(env);
+        self.recover_state(env);
     }
 
     /// Checks whether a fetch has timed out, or its peer is gone.
-    pub(crate) fn look_fetching(&mut self, env: &mut Env) {
-        if self.yields_before_it_starts(env) {
+    pub(crate) fn evaluate_fetching(&mut self, env: &mut Env) {
+        if self.withdraw_if_beaten(env) {
             return;
         }
         let Some(local) = &self.local else { return };
-        let Doing::Fetching { header, until, from, .. } = &local.doing else { return };
+        let Activity::Fetching { header, until, from, .. } = &local.activity else { return };
         let late = env.now.at >= *until;
         let Some(from) = from else {
             if late {
-                self.fetch(env, (**header).clone());
+                self.fetch_checkpoint(env, (**header).clone());
             }
             return;
         };
@@ -416,16 +422,16 @@ impl Task {
             self.fetch_failed(env);
         } else {
             let until = *until;
-            env.alarm(&self.name, until);
+            env.set_alarm(&self.name, until);
         }
     }
 
     /// Starts the task's loop, unless the task must be cancelled, kept or voted on first. The claim is published before
     /// the loop starts (L6).
-    pub(crate) fn start(&mut self, env: &mut Env, mut from: io::Origin) {
+    pub(crate) fn start_loop(&mut self, env: &mut Env, mut from: io::Origin) {
         // A retry ends every earlier wait, even in a checkpoint from a node that did not know of the retry.
         if let io::Origin::Checkpoint { header, .. } = &mut from
-            && self.claims.retried(header.run) >= Some(header.position.epoch)
+            && self.claims.retried_epoch(header.run) >= Some(header.position.epoch)
         {
             (header.wait, header.ended_wait) = (None, None);
         }
@@ -433,68 +439,85 @@ impl Task {
         let Some(local) = &self.local else { return };
         // The checkpoint may be from a later owner than was known at the claim. Commits need a higher epoch (L3).
         if header.as_ref().is_some_and(|header| header.position.epoch >= local.draft.epoch) {
-            self.remint(env);
+            self.raise_epoch(env);
         }
         let Some(local) = &mut self.local else { return };
         local.latest = header.clone().map(Into::into);
         if let Some(header) = &header {
             // Peers that already have this checkpoint count as having acknowledged it.
-            let have = local.prior.holders.iter().filter(|(_, held)| held.is(header));
+            let have = local.prior.holders.iter().filter(|(_, held)| held.matches(header));
             let have = have.map(|(session, _)| session).filter(|s| !env.members.is_gone(s));
             have.for_each(|session| local.replicas.copies.acknowledge(session, header.position));
         }
         self.inherit_backoff(header.as_ref().map_or(0, |header| header.position.seq));
-        if self.cancel_before_start(env) || self.keep_instead(env) {
+        if self.cancel_before_start(env) || self.keep_if_not_to_run(env) {
             return;
         }
-        if self.isolate_instead(env) {
+        if self.isolate_if_needed(env) {
             return;
         }
         // Votes come last, because they block other claimants.
-        let may_run = |local: &Local| env.has_votes(local) && env.is_noted(local);
+        let may_run = |local: &Local| env.has_votes(local) && env.would_count_crash(local);
         if !self.local.as_deref().is_some_and(may_run) {
             return self.ask_for_votes(env, from);
         }
-        let (as_is, is_cancelled) = (self.accepts_loss(), self.wanted().is_cancel());
+        let (as_is, is_cancelled) = (self.retry_unreadable(), self.current_command().is_cancel());
         let command_version = self.command_version();
         let Some(local) = &mut self.local else { return };
-        (local.steps.undoes, local.steps.command_version) = (is_cancelled, command_version);
-        (local.draft.resting, local.draft.lost) = (false, false);
+        (local.loop_state.is_undoing, local.loop_state.command_version) =
+            (is_cancelled, command_version);
+        (local.draft.resting, local.draft.state_lost) = (false, false);
         local.draft.note.clear();
-        local.doing = Doing::Running;
-        if local.draft.waits && local.spec.takes_place() {
-            env.numbers.holding.add_idle(&local.spec.kind);
+        local.activity = Activity::Running;
+        if local.draft.mostly_waits && local.spec.needs_slot() {
+            env.own_claims.held.add_idle(&local.spec.kind);
         }
-        (local.steps.since, local.steps.went_on, local.steps.past) = (env.now.at, env.now.at, None);
-        (local.steps.woke, local.steps.waking) = (env.now.at, false);
-        let ran_here = local.steps.began.replace(local.draft.epoch).is_some();
-        (local.steps.unstoppable, local.steps.stop_by, local.replicas.fresh) =
+        (
+            local.loop_state.started_at,
+            local.loop_state.progressed_at,
+            local.loop_state.survival_commit,
+        ) = (env.now.at, env.now.at, None);
+        (local.loop_state.woke_at, local.loop_state.is_waking) = (env.now.at, false);
+        let ran_here = local.loop_state.start_epoch.replace(local.draft.epoch).is_some();
+        (local.loop_state.unstoppable, local.loop_state.stop_by, local.replicas.is_just_started) =
             (false, None, header.is_some());
-        let noted = local.steps.noted;
-        let failed = local.draft.failed.as_ref().map_or(0, |failed| failed.times);
+        let is_recorded = local.loop_state.is_recorded;
+        let failed = local.draft.failed_attempts.as_ref().map_or(0, |failed| failed.times);
         let deaths = &local.draft.deaths;
-        let closely = if deaths.is_on_trial() { deaths.trial() } else { Duration::ZERO };
+        let closely =
+            if deaths.is_in_isolated_retry() { deaths.retry_duration() } else { Duration::ZERO };
         let len = header.as_ref().map_or(0, |header| header.len);
-        let proof = if local.draft.is_blamed() { env.proof(local, len) } else { Duration::ZERO };
-        local.hand = None;
+        let proof =
+            if local.draft.is_blamed() { env.survival_time(local, len) } else { Duration::ZERO };
+        local.handover = None;
         let lease = local.draft.lease();
         let (spec, cause, source) =
             (local.spec.clone(), local.arrival.cause, local.arrival.from.clone());
-        let freed = local.arrival.freed.take();
+        let freed = local.arrival.free_since.take();
         let lineage = header.as_ref().map(Header::lineage_after).unwrap_or_default();
         let seq = header.as_ref().map_or(0, |header| header.position.seq);
-        if !noted {
-            self.keep_run(env);
+        if !is_recorded {
+            self.store_run_record(env);
         }
-        self.note_branches(env);
+        self.schedule_reconcile(env);
         self.publish(env);
         let epoch = lease.epoch;
-        env.push(Action::Start { spec, lease, from, lineage, seq, as_is, failed, closely, proof });
+        env.push(Action::Start {
+            spec,
+            lease,
+            from,
+            lineage,
+            seq,
+            may_drop_fields: as_is,
+            failed_attempts: failed,
+            commit_all_for: closely,
+            prove_after: proof,
+        });
         // A task that only stopped for a reconciliation has not moved, so no start is reported.
         if !ran_here {
             let reason = self.local.as_deref().and_then(|local| self.start_reason(env, local));
             let (name, from) = (self.name.clone(), source);
-            env.tell(Notice::Started { name, epoch, cause, reason, from, freed });
+            env.notify(Notice::Started { name, epoch, cause, reason, from, freed });
         }
     }
 }
@@ -502,15 +525,15 @@ impl Task {
 impl Env {
     /// Whether a peer that has not answered may have a newer checkpoint than `best`.
     fn is_newer_awaited(&self, local: &Local, finding: &Finding, best: &Header) -> bool {
-        let Prior { replicas, holders, epoch, .. } = &local.prior;
+        let PriorState { replicas, holders, epoch, .. } = &local.prior;
         let me = &self.config.me;
         let is_mine = best.writer == *me && epoch.is_none_or(|ran| best.position.epoch >= ran);
-        let heard = is_mine
+        let replica_answered = is_mine
             || replicas.contains(&me.node)
             || finding.found.iter().any(|(from, _)| replicas.contains(&from.node));
-        finding.waiting.iter().any(|silent| {
+        finding.awaited.iter().any(|silent| {
             let holds_more = holders.get(silent).is_some_and(|held| held.position > best.position);
-            holds_more || !heard && replicas.contains(&silent.node)
+            holds_more || !replica_answered && replicas.contains(&silent.node)
         })
     }
 }

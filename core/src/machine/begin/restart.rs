@@ -21,7 +21,7 @@ pub(crate) struct Restart {
     pub own: RestartStatus,
     pub peers: BTreeMap<SessionId, RestartStatus>,
     /// The peers that were sent the current value of `own`.
-    pub told: BTreeSet<SessionId>,
+    pub sent_to: BTreeSet<SessionId>,
     missing_successors: BTreeSet<NodeId>,
     missing_companions: BTreeSet<NodeId>,
     /// Found runs may be claimed from this time on, when the wait for absent nodes is over.
@@ -63,19 +63,19 @@ impl Machine {
 
     /// The error for a call that must wait for absent nodes, if any are awaited.
     pub fn restart_wait(&self) -> Option<CallError> {
-        self.env.restart.missing().next().map(|_| self.env.awaits_nodes())
+        self.env.restart.missing().next().map(|_| self.env.awaits_nodes_error())
     }
 
     /// Tells the peers whether their lookups may still lack runs from this node's disk.
     pub(crate) fn report_unclaimed(&mut self) {
         let config = &self.env.config;
-        let mut unclaimed = self.with_found_runs().filter_map(Task::found_first);
+        let mut unclaimed = self.with_found_runs().filter_map(Task::unclaimed_found_run);
         let has_unclaimed = config.last_stop.successors.is_empty()
             && unclaimed.any(|it| !config.is_in_store(&it.kind));
         drop(unclaimed);
         let restart = &mut self.env.restart;
         if std::mem::replace(&mut restart.own.has_unclaimed, has_unclaimed) != has_unclaimed {
-            restart.told.clear();
+            restart.sent_to.clear();
         }
     }
 }
@@ -110,7 +110,7 @@ impl Env {
         if status.is_current && !was_current {
             self.spread_to_newcomer();
         }
-        self.join_spreading(status.spreads_for);
+        self.join_spreading(status.spreading_time_left);
         // The peer may leave before this node is current, and must then recognize this node's directory.
         if status.is_current {
             let own = &mut self.restart.own.record;
@@ -130,9 +130,9 @@ impl Env {
         if missing.is_empty() {
             return;
         }
-        self.tell(Notice::Warning(format!(
+        self.notify(Notice::Warning(format!(
             "the cluster continues without {}, so tasks may repeat work or start afresh",
-            listed(&missing)
+            join_ids(&missing)
         )));
         self.become_current(missing);
         self.restart.own.record.companions.clear();
@@ -145,9 +145,9 @@ impl Env {
         }
         let members = &self.members;
         self.restart.peers.retain(|peer, _| members.get(peer).is_some());
-        self.restart.told.retain(|peer| members.get(peer).is_some());
+        self.restart.sent_to.retain(|peer| members.get(peer).is_some());
         self.find_missing();
-        self.show_resuming();
+        self.report_resuming();
         let Some(up_since) = self.boot.up_since() else { return self.send_restart_status() };
         if self.has_stale_files() {
             // Gossip needs this time to bring the ends and commands that a returning node has.
@@ -164,11 +164,11 @@ impl Env {
         if self.config.on_lost_state != OnLostState::Park {
             self.stop_waiting();
         } else if !std::mem::replace(&mut self.restart.has_warned, true) {
-            self.tell(Notice::Warning(self.awaits_nodes().to_string()));
+            self.notify(Notice::Warning(self.awaits_nodes_error().to_string()));
         }
     }
 
-    fn show_resuming(&mut self) {
+    fn report_resuming(&mut self) {
         // A node that joins a running cluster has yet to learn that its runs have owners.
         let counts = |peer| self.members.get(peer).is_some_and(|it| it.is_live());
         let uses_store =
@@ -182,16 +182,18 @@ impl Env {
     }
 
     /// The error for a call that must wait for absent nodes.
-    pub(crate) fn awaits_nodes(&self) -> CallError {
-        let nodes = listed(self.restart.missing());
+    pub(crate) fn awaits_nodes_error(&self) -> CallError {
+        let nodes = join_ids(self.restart.missing());
         CallError::AwaitsNodes { nodes, here: self.config.me.node.clone() }
     }
 
-    fn present(&self) -> Present<'_> {
+    fn present_nodes(&self) -> Present<'_> {
         // The record of a joining node counts at once, but its files count only when it is up.
         let is_present = |session: &SessionId| {
             let is_awaited = || self.restart.missing().any(|node| *node == session.node);
-            self.members.get(session).is_some_and(|it| it.is_live() || it.joins() && !is_awaited())
+            self.members
+                .get(session)
+                .is_some_and(|it| it.is_live() || it.is_joining() && !is_awaited())
         };
         let peers = self.restart.peers.iter().filter(|(session, _)| is_present(session));
         let all = peers.chain([(&self.config.me, &self.restart.own)]);
@@ -199,7 +201,7 @@ impl Env {
     }
 
     fn find_missing(&mut self) {
-        let present = self.present();
+        let present = self.present_nodes();
         // A node of an older release resumes tasks without waiting, and sends no record.
         let is_mixed = self.members.iter().any(|(_, peer)| {
             peer.is_live() && peer.record.is_some() && !peer.supports(Feature::Restarts)
@@ -222,16 +224,16 @@ impl Env {
     /// Marks this node as current, and copies its peers' stop record. Call this only when no successor is missing.
     fn follow_cluster(&mut self) {
         let own = &self.restart.own;
-        if own.is_current || self.present().values().any(|it| it.continues(&own.record)) {
+        if own.is_current || self.present_nodes().values().any(|it| it.continues(&own.record)) {
             self.become_current(BTreeSet::new());
-        } else if self.drain.is_some() || self.has_heard_former_peers() {
+        } else if self.drain.is_some() || self.is_wait_for_peers_over() {
             let absent = self.boot.missing().map(|(node, _)| node);
             self.become_current(absent.filter(|it| own.peers_at_crash.contains(it)).collect());
         }
     }
 
     fn become_current(&mut self, without: BTreeSet<NodeId>) {
-        let present = self.present();
+        let present = self.present_nodes();
         let origin = present.values().filter_map(|it| it.record.origin).min();
         // A skipped node stays on the list until it has returned, and has read the list.
         let sources = present.values().filter(|_| !self.restart.own.is_current).copied();
@@ -248,7 +250,7 @@ impl Env {
         if !own.is_current || own.record != record {
             (own.is_current, own.record) = (true, record);
             own.peers_at_crash.clear();
-            self.restart.told.clear();
+            self.restart.sent_to.clear();
         }
     }
 
@@ -256,14 +258,17 @@ impl Env {
         let can_relay = |via| self.members.supports(via, Feature::Restarts);
         let due = self.members.iter().filter(|(session, peer)| {
             peer.supports(Feature::Restarts)
-                && !self.restart.told.contains(session)
+                && !self.restart.sent_to.contains(session)
                 && (peer.linked || self.relay_to(session).is_some_and(can_relay))
         });
         for to in due.map(|(session, _)| session.clone()).collect::<Vec<_>>() {
-            let spreads_for = self.spreads_for();
-            let status = Box::new(RestartStatus { spreads_for, ..self.restart.own.clone() });
+            let spreads_for = self.spreading_time_left();
+            let status = Box::new(RestartStatus {
+                spreading_time_left: spreads_for,
+                ..self.restart.own.clone()
+            });
             self.send(&to, Message::Restart { status });
-            self.restart.told.insert(to);
+            self.restart.sent_to.insert(to);
         }
     }
 }
@@ -275,12 +280,13 @@ impl Task {
     }
 
     pub(crate) fn was_found_without_store(&self, env: &Env) -> bool {
-        self.found_first().is_some_and(|it| !env.config.last_stop.kinds_in_store.contains(&it.kind))
+        self.unclaimed_found_run()
+            .is_some_and(|it| !env.config.last_stop.kinds_in_store.contains(&it.kind))
     }
 
     /// Whether an absent node may have a later command or end, which would overrule a command given now.
     pub(crate) fn delays_commands(&self, env: &Env) -> bool {
-        let is_held = self.claims.iter().any(|claim| claim.phase.is_held());
+        let is_held = self.claims.iter().any(|claim| claim.phase.holds_name());
         self.may_be_stale(env) || (env.has_stale_files() && !is_held && !env.config.uses_ledger())
     }
 
@@ -289,13 +295,13 @@ impl Task {
         if !env.restart.given_up.is_empty() && self.was_found_without_store(env) {
             let what = format!(
                 "continued from a checkpoint that may be older than the one on {}",
-                listed(&env.restart.given_up)
+                join_ids(&env.restart.given_up)
             );
-            env.tell(Notice::StateLost { name: self.name.clone(), what });
+            env.notify(Notice::StateLost { name: self.name.clone(), what });
         }
     }
 }
 
-fn listed<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
+fn join_ids<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
     nodes.into_iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
 }

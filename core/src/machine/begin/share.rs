@@ -27,12 +27,12 @@ impl Machine {
             _ if matches!(env.config.strategy, Strategy::Own(_)) => Share::None,
             [_] => Share::All,
             newest if matches!(env.config.strategy, Strategy::LeastLoaded) => {
-                let in_my_terms = |other: &Candidate<'_>| {
+                let scaled_load = |other: &Candidate<'_>| {
                     u64::from(other.running()) * u64::from(me.max_running())
                         / u64::from(other.max_running().max(1))
                 };
                 let others = newest.iter().filter(|it| it.session != me.session);
-                let least = others.map(in_my_terms).min().unwrap_or(0);
+                let least = others.map(scaled_load).min().unwrap_or(0);
                 Share::Short { at_least: usize::from(u64::from(me.running()) <= least) }
             }
             _ => Share::None,

@@ -9,9 +9,9 @@ use crate::claim::{Claim, Phase, Spec};
 use crate::ids::{Kind, RunId, SessionId};
 use crate::io::{CallError, Cause};
 use crate::machine::local::{Caller, Purpose};
-use crate::machine::run::confirm::Unconfirmed;
+use crate::machine::run::confirm::UnconfirmedCommand;
 use crate::machine::task::Task;
-use crate::machine::{Env, Machine, QUIET};
+use crate::machine::{Env, Machine, QUIET_PERIOD};
 use crate::members::Peer;
 use crate::message::{Message, Refusal};
 use crate::placement::Candidate;
@@ -25,7 +25,7 @@ pub(crate) struct Calls {
     placing: BTreeMap<u64, Placing>,
     /// Callers that wait until another node's claim is settled.
     following: Option<Following>,
-    pub command: Option<Unconfirmed>,
+    pub command: Option<UnconfirmedCommand>,
 }
 
 impl Calls {
@@ -40,7 +40,7 @@ struct Following {
     spec: Spec,
     callers: Vec<Caller>,
     /// When the followed claim was first seen withdrawn or void.
-    stopped: Option<Time>,
+    stopped_at: Option<Time>,
 }
 
 /// A new run that is offered to one node after another, until one starts it.
@@ -52,12 +52,12 @@ struct Placing {
     tried: BTreeSet<SessionId>,
     /// The last target's reason for refusing.
     refusal: Option<Refusal>,
-    until: Time,
+    deadline: Time,
 }
 
 /// A target gets this long to answer before the next one is asked. Its settling takes at most
 /// `Timing::convergence`.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TARGET_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Only a call for the same kind of task joins a run.
 pub(crate) fn same_kind(asked: &Kind, of: &Kind) -> Result<(), CallError> {
@@ -66,7 +66,7 @@ pub(crate) fn same_kind(asked: &Kind, of: &Kind) -> Result<(), CallError> {
 
 impl Task {
     pub(crate) fn on_run(&mut self, env: &mut Env, caller: Caller, spec: Spec, again: bool) {
-        if env.said.state == NodeState::Joining || env.said.state.is_fenced() {
+        if env.status.state == NodeState::Joining || env.status.state.is_fenced() {
             return env.reply_to(caller, Err(CallError::NotReady));
         }
         if again && self.delays_next_run(env) {
@@ -81,13 +81,13 @@ impl Task {
                 Err(other) => env.reply_to(caller, Err(other)),
             };
         }
-        if let Some(found) = self.found_first() {
+        if let Some(found) = self.unclaimed_found_run() {
             let result = same_kind(&spec.kind, &found.kind).map(|()| found.run);
             return env.reply_to(caller, result);
         }
         if let Some(retired) = self.last_tombstone(env) {
             return match again || retired.in_ledger || retired.is_expired() {
-                true => self.place_anew(env, spec, vec![caller]),
+                true => self.place_new_run(env, spec, vec![caller]),
                 false => {
                     env.reply_to(
                         caller,
@@ -96,10 +96,10 @@ impl Task {
                 }
             };
         }
-        let claimed = self.claimed_elsewhere(env).map(|claim| claim.run);
-        let standing = self.claims.standing().filter(|claim| !self.is_outlived(env, claim));
+        let claimed = self.unsettled_peer_claim(env).map(|claim| claim.run);
+        let standing = self.claims.established().filter(|claim| !self.is_stale_claim(env, claim));
         if let (None, Some(run)) = (standing, claimed) {
-            return self.follow(env, spec, run, vec![caller]);
+            return self.follow_claim(env, spec, run, vec![caller]);
         }
         let last = self.last_run();
         let standing = standing.or_else(|| self.claims.owner());
@@ -113,25 +113,25 @@ impl Task {
             let has_left =
                 standing.is_none() && run.uuid <= spec.run.uuid && self.is_in_ledger(env);
             if !(superseded || forgotten || ((ended || has_left) && again)) {
-                let result = self.joined(run, &spec.kind);
+                let result = self.join_run(run, &spec.kind);
                 return env.reply_to(caller, result);
             }
         }
         match claimed {
-            Some(run) => self.follow(env, spec, run, vec![caller]),
-            None => self.place_anew(env, spec, vec![caller]),
+            Some(run) => self.follow_claim(env, spec, run, vec![caller]),
+            None => self.place_new_run(env, spec, vec![caller]),
         }
     }
 
     /// Whether a claim's session is gone and a later run has been claimed, which shows that the claim's run had ended.
-    fn is_outlived(&self, env: &Env, claim: &Claim) -> bool {
+    fn is_stale_claim(&self, env: &Env, claim: &Claim) -> bool {
         let stands = |other: &&Claim| other.phase != Phase::Superseded;
         let mut others = self.claims.iter().filter(stands);
         env.is_void(claim) && others.any(|other| other.run.number > claim.run.number)
     }
 
     /// The result for a call that joins `run`. It is an error if the run is of another kind than `asked`.
-    fn joined(&self, run: RunId, asked: &Kind) -> Result<RunId, CallError> {
+    fn join_run(&self, run: RunId, asked: &Kind) -> Result<RunId, CallError> {
         match self.spec_of(run) {
             Some(known) => same_kind(asked, &known.kind).map(|()| run),
             None => Ok(run),
@@ -143,29 +143,29 @@ impl Task {
         self.claims.last_run().max(self.spec.as_ref().map(|spec| spec.run))
     }
 
-    fn place_anew(&mut self, env: &mut Env, mut spec: Spec, callers: Vec<Caller>) {
+    fn place_new_run(&mut self, env: &mut Env, mut spec: Spec, callers: Vec<Caller>) {
         if env.delays_new_run(&spec.kind) {
-            return env.reply_to_all(callers, Err(env.awaits_nodes()));
+            return env.reply_to_all(callers, Err(env.awaits_nodes_error()));
         }
         let last = self.last_run().max(env.tombstone(&self.name).map(|retired| retired.run));
         // Gossip shows a departed node's pause long after the run was resumed and left for the
         // store. A higher number keeps that command from applying again.
-        let commanded = self.desired.as_deref().map(|desired| desired.run);
+        let commanded = self.command.as_deref().map(|desired| desired.run);
         let returns = |run: &RunId| env.config.has_ledger && run.uuid == spec.run.uuid;
         let last = last.max(commanded.filter(returns));
         // Reuse the number of a withdrawn run, so as not to outrank the run that beat it, which may be active.
-        let stepped_back = |run| {
+        let has_withdrawn = |run| {
             let top = self.claims.top();
             top.is_some_and(|c| c.run == run && c.phase == Phase::Superseded)
         };
-        let next = |run: RunId| run.number.saturating_add(u64::from(!stepped_back(run)));
+        let next = |run: RunId| run.number.saturating_add(u64::from(!has_withdrawn(run)));
         spec.run.number = last.map_or(1, next);
         self.place(env, spec, callers);
     }
 
     /// A peer's claim of a new run whose outcome is still open. A settling claim may withdraw for a run unknown here. A
     /// released claim has withdrawn or ended, and only a header has said so yet. A dead node's claim may be taken over.
-    fn claimed_elsewhere(&self, env: &Env) -> Option<&Claim> {
+    fn unsettled_peer_claim(&self, env: &Env) -> Option<&Claim> {
         let owner = self.claims.owner()?;
         let unsettled = match &owner.phase {
             Phase::Claimed | Phase::Released => !owner.checkpointed,
@@ -176,27 +176,27 @@ impl Task {
     }
 
     /// Answers the callers that wait for a peer's claim, once its outcome is known.
-    pub(crate) fn look_following(&mut self, env: &mut Env) {
+    pub(crate) fn evaluate_following(&mut self, env: &mut Env) {
         let Some(following) = self.calls.as_ref().and_then(|calls| calls.following.as_ref()) else {
             return;
         };
         let number = following.spec.run.number;
-        let since = following.stopped;
-        let found = self.claims.standing().or_else(|| self.claims.owner());
+        let since = following.stopped_at;
+        let found = self.claims.established().or_else(|| self.claims.owner());
         let found = found.filter(|c| c.run.number >= number && c.phase != Phase::Superseded);
         let run = found.map(|claim| claim.run);
         if found.is_none_or(|claim| !claim.has_won())
-            && let Some(claimed) = self.claimed_elsewhere(env)
+            && let Some(claimed) = self.unsettled_peer_claim(env)
         {
             // If the claim has stopped, allow gossip the time to bring its outcome.
             let stopped = claimed.phase != Phase::Claimed || env.is_void(claimed);
             let stopped = stopped.then(|| since.unwrap_or(env.now.at));
             let due = stopped.map(|at| at + env.config.timing.convergence());
             if let Some(following) = &mut self.calls.get_or_insert_default().following {
-                following.stopped = stopped;
+                following.stopped_at = stopped;
             }
             if due.is_none_or(|due| env.now.at < due) {
-                return due.into_iter().for_each(|due| env.alarm(&self.name, due));
+                return due.into_iter().for_each(|due| env.set_alarm(&self.name, due));
             }
         }
         let following = self.calls.as_mut().and_then(|calls| calls.following.take());
@@ -205,7 +205,7 @@ impl Task {
         match (settling, run) {
             (Some(local), _) => local.callers.extend(callers),
             (None, Some(run)) => {
-                let result = self.joined(run, &spec.kind);
+                let result = self.join_run(run, &spec.kind);
                 env.reply_to_all(callers, result);
             }
             // The claim led to no run. Reuse its number, because it may have withdrawn for a run on a disk (Rule 14).
@@ -214,7 +214,7 @@ impl Task {
     }
 
     /// Makes `callers` wait for the outcome of a peer's claim of the run `claimed`.
-    pub(crate) fn follow(
+    pub(crate) fn follow_claim(
         &mut self,
         env: &mut Env,
         mut spec: Spec,
@@ -225,7 +225,7 @@ impl Task {
             return;
         }
         spec.run.number = claimed.number;
-        let new = Following { spec, callers: Vec::new(), stopped: None };
+        let new = Following { spec, callers: Vec::new(), stopped_at: None };
         self.calls.get_or_insert_default().following.get_or_insert(new).callers.extend(callers);
         env.agenda.dirty.insert(self.name.clone());
     }
@@ -234,61 +234,62 @@ impl Task {
     pub(crate) fn place(&mut self, env: &mut Env, spec: Spec, callers: Vec<Caller>) {
         if matches!(callers[..], [Caller::Claimed { .. }]) {
             env.balance.placed.add(env.now.at, env.config.timing.convergence());
-            return self.begin(env, spec, callers);
+            return self.claim_or_join(env, spec, callers);
         }
-        let id = env.agenda.next_start;
-        env.agenda.next_start += 1;
+        let id = env.agenda.next_start_id;
+        env.agenda.next_start_id += 1;
         let (tried, until) = (BTreeSet::new(), env.now.at);
         self.place_next(
             env,
             id,
-            Placing { spec, callers, target: None, tried, refusal: None, until },
+            Placing { spec, callers, target: None, tried, refusal: None, deadline: until },
         );
     }
 
     fn place_next(&mut self, env: &mut Env, id: u64, mut placing: Placing) {
-        let Some(target) = self.choose(env, &placing.spec, None, &placing.tried) else {
+        let Some(target) = self.choose_node(env, &placing.spec, None, &placing.tried) else {
             let Placing { spec, callers, refusal, .. } = placing;
             // A target that timed out may have claimed the run anyway, and may be waiting for other nodes' disks.
             let run = spec.run;
-            let has_it = |claim: &Claim| {
-                claim.run == run && (claim.phase.is_held() || claim.phase.is_terminal())
+            let has_run = |claim: &Claim| {
+                claim.run == run && (claim.phase.holds_name() || claim.phase.is_terminal())
             };
-            if self.claims.iter().any(has_it) {
-                return self.follow(env, spec, run, callers);
+            if self.claims.iter().any(has_run) {
+                return self.follow_claim(env, spec, run, callers);
             }
             if self.may_wake_here(env, &spec, &callers) {
-                return self.begin(env, spec, callers);
+                return self.claim_or_join(env, spec, callers);
             }
-            let refusal = refusal.unwrap_or_else(|| env.why_nobody(&spec, None));
+            let refusal = refusal.unwrap_or_else(|| env.why_no_candidate(&spec, None));
             return env.reply_to_all(callers, Err(CallError::NoNode(refusal)));
         };
         if target == env.config.me {
-            return self.begin(env, placing.spec, placing.callers);
+            return self.claim_or_join(env, placing.spec, placing.callers);
         }
         env.send(&target, Message::Start { call: id, spec: placing.spec.clone() });
         placing.tried.insert(target.clone());
-        (placing.target, placing.until) = (Some(target), env.now.at + PATIENCE);
+        (placing.target, placing.deadline) = (Some(target), env.now.at + TARGET_TIMEOUT);
         self.calls.get_or_insert_default().placing.insert(id, placing);
         env.agenda.starts.insert(id, self.name.clone());
     }
 
     /// Handles a target's answer to a start request, or its timeout. Requests that fail the predicate are left alone.
-    fn placed(
+    fn on_placement_result(
         &mut self,
         env: &mut Env,
         id: u64,
-        is_of: impl Fn(&Placing) -> bool,
+        is_from_target: impl Fn(&Placing) -> bool,
         result: Result<RunId, Refusal>,
     ) {
-        let calls = self.calls.as_mut().filter(|calls| calls.placing.get(&id).is_some_and(is_of));
+        let calls =
+            self.calls.as_mut().filter(|calls| calls.placing.get(&id).is_some_and(is_from_target));
         let Some(placing) = calls.and_then(|calls| calls.placing.remove(&id)) else { return };
         env.agenda.starts.remove(&id);
         match result {
             Ok(run) => {
                 // The caller's node keeps the spec too, so that one more copy survives a crash of the owner.
                 if placing.spec.run == run {
-                    self.learn(env, placing.spec);
+                    self.learn_spec(env, placing.spec);
                 }
                 env.reply_to_all(placing.callers, Ok(run));
             }
@@ -323,21 +324,21 @@ impl Task {
     /// Whether a sleeper from the store may wait for a slot here, as one in memory would.
     fn may_wake_here(&self, env: &Env, spec: &Spec, callers: &[Caller]) -> bool {
         callers.iter().any(|caller| matches!(caller, Caller::Waking(_)))
-            && env.pulse.blocked_by.is_none()
+            && env.health.blocked_by.is_none()
             && self.may_run_here(env, spec, None)
     }
 
     /// Why this node may not take a task.
-    pub(crate) fn why_not_here(&self, env: &Env, spec: &Spec, version: Option<u32>) -> Refusal {
-        if env.said.state == NodeState::Up && self.is_full_here(env, spec) {
+    pub(crate) fn refusal_here(&self, env: &Env, spec: &Spec, version: Option<u32>) -> Refusal {
+        if env.status.state == NodeState::Up && self.is_full_here(env, spec) {
             return Refusal::Full;
         }
         // If no other reason applies, this node is fenced.
-        self.refuses(env, &env.config.me, spec, version).unwrap_or(Refusal::NotUp)
+        self.expected_refusal(env, &env.config.me, spec, version).unwrap_or(Refusal::NotUp)
     }
 
     /// Chooses the node that starts or receives a task, excluding the nodes in `tried`.
-    pub(crate) fn choose(
+    pub(crate) fn choose_node(
         &mut self,
         env: &mut Env,
         spec: &Spec,
@@ -350,7 +351,7 @@ impl Task {
             candidates.retain(|node| env.responds(node));
         }
         let is_steady = |node: &Candidate<'_>| !env.unresponsive.has_just_woken(node.session);
-        if self.mine().is_none() && candidates.iter().any(is_steady) {
+        if self.active_local().is_none() && candidates.iter().any(is_steady) {
             candidates.retain(is_steady);
         }
         let chosen = env.config.strategy.choose(spec, &candidates)?.clone();
@@ -377,30 +378,32 @@ impl Task {
             .filter(|(session, peer)| peer.is_up() && !tried.contains(*session))
             .filter(|(_, peer)| !self.is_full_at(peer, spec))
             .filter_map(|(session, peer)| {
-                let running = peer.load.running.saturating_add(peer.placed.of_late(now, late));
+                let running = peer.load.running.saturating_add(peer.placed.unreported(now, late));
                 let load = Load { running, ..peer.load };
                 Some(Candidate { session, record: peer.record.as_ref()?, load })
             })
             .filter(|candidate| self.can_run_on(candidate, spec, state_version))
-            .filter(|candidate| self.is_allowed_by(env, candidate.load.check, spec, state_version))
+            .filter(|candidate| {
+                self.is_allowed_by_check(env, candidate.load.check, spec, state_version)
+            })
             .collect();
         if self.may_take(env, spec, state_version) && !tried.contains(&env.config.me) {
             let load = env.load_now();
             // Count this node's recent placements as for peers. Otherwise all short tasks would stay on this node.
-            let running = load.running.max(env.balance.placed.of_late(now, late));
+            let running = load.running.max(env.balance.placed.unreported(now, late));
             candidates.push(env.as_candidate(Load { running, ..load }));
         }
         candidates
     }
 
     pub(crate) fn on_start(&mut self, env: &mut Env, from: &SessionId, call: u64, spec: Spec) {
-        self.begin(env, spec, vec![Caller::There(from.clone(), call)]);
+        self.claim_or_join(env, spec, vec![Caller::Remote(from.clone(), call)]);
     }
 
     /// Claims a new run on this node, or joins a run that has appeared since the placement. A `Start` message can
     /// arrive late, and must not displace a run that began meanwhile.
-    fn begin(&mut self, env: &mut Env, mut spec: Spec, callers: Vec<Caller>) {
-        let here = self.local.as_deref_mut().filter(|t| !t.is_over());
+    fn claim_or_join(&mut self, env: &mut Env, mut spec: Spec, callers: Vec<Caller>) {
+        let here = self.local.as_deref_mut().filter(|t| !t.is_closed());
         if let Some(local) = here {
             let same = same_kind(&spec.kind, &local.spec.kind);
             if local.is_settling() && same.is_ok() {
@@ -419,7 +422,7 @@ impl Task {
             };
             return env.reply_to_all(callers, result);
         }
-        if let Some(found) = self.found_first() {
+        if let Some(found) = self.unclaimed_found_run() {
             let result = same_kind(&spec.kind, &found.kind).map(|()| found.run);
             return env.reply_to_all(callers, result);
         }
@@ -430,42 +433,42 @@ impl Task {
             if !retired.in_ledger && (!retired.is_expired() || retired.run == spec.run) {
                 let result = same_kind(&spec.kind, &retired.kind).map(|()| retired.run);
                 // Publish the end again, so that the node that placed the run learns of it.
-                self.thaw(env, &retired);
+                self.restore_end(env, &retired);
                 return env.reply_to_all(callers, result);
             }
             spec.run.number = retired.run.number.saturating_add(1);
         }
-        let standing = self.claims.standing().or_else(|| self.claims.owner());
+        let standing = self.claims.established().or_else(|| self.claims.owner());
         if let Some(owner) = standing
             && owner.run.number >= spec.run.number
             && owner.phase != Phase::Superseded
         {
             let run = owner.run;
-            if !owner.has_won() && self.claimed_elsewhere(env).is_some() {
-                return self.follow(env, spec, run, callers);
+            if !owner.has_won() && self.unsettled_peer_claim(env).is_some() {
+                return self.follow_claim(env, spec, run, callers);
             }
-            let result = self.joined(run, &spec.kind);
+            let result = self.join_run(run, &spec.kind);
             return env.reply_to_all(callers, result);
         }
         let refusal = match self.may_take(env, &spec, None) {
-            _ if !self.admits(env) => Refusal::TooManyNames,
+            _ if !self.admit_name(env) => Refusal::TooManyNames,
             true => {
                 let is_quiet = matches!(callers[..], [Caller::Claimed { is_short: true, .. }])
                     && self.may_start_quietly(env, &spec);
-                let quiet_until = is_quiet.then(|| env.now.at + QUIET);
+                let quiet_until = is_quiet.then(|| env.now.at + QUIET_PERIOD);
                 self.claim_quietly(env, spec, (Cause::Start, Purpose::Run), quiet_until);
-                self.edit(|local| local.callers.extend(callers));
+                self.edit_local(|local| local.callers.extend(callers));
                 return self.ask_callers(env);
             }
             false if self.may_wake_here(env, &spec, &callers) => {
                 self.claim(env, spec, Cause::Start, Purpose::Run);
-                self.edit(|local| {
-                    local.draft.waits = true;
+                self.edit_local(|local| {
+                    local.draft.mostly_waits = true;
                     local.callers.extend(callers);
                 });
                 return self.publish(env);
             }
-            false => self.why_not_here(env, &spec, None),
+            false => self.refusal_here(env, &spec, None),
         };
         let result = Err(CallError::NoNode(refusal));
         env.reply_to_all(callers, result);
@@ -473,7 +476,7 @@ impl Task {
 
     /// Replies to all calls of `run` that wait for this node's claim.
     pub(crate) fn answer_callers(&mut self, env: &mut Env, result: Result<RunId, CallError>) {
-        self.edit(|local| env.reply_to_all(std::mem::take(&mut local.callers), result));
+        self.edit_local(|local| env.reply_to_all(std::mem::take(&mut local.callers), result));
     }
 }
 
@@ -486,28 +489,30 @@ impl Machine {
     ) {
         let Some(name) = self.env.agenda.starts.get(&id).cloned() else { return };
         let is_asked = |placing: &Placing| placing.target.as_ref() == Some(from);
-        self.on(&name, |task, env| task.placed(env, id, is_asked, result));
+        self.update(&name, |task, env| task.on_placement_result(env, id, is_asked, result));
     }
 
     /// Sends the open starts to other nodes, because their target is gone or unreachable. If both nodes claim a run,
     /// settling picks one.
-    pub(crate) fn starts_lost(&mut self, session: &SessionId) {
+    pub(crate) fn retry_starts_sent_to(&mut self, session: &SessionId) {
         self.give_up_starts(|placing| placing.target.as_ref() == Some(session));
     }
 
-    pub(crate) fn starts_tick(&mut self) {
+    pub(crate) fn tick_starts(&mut self) {
         let now = self.env.now.at;
         // A start takes four messages, and each can wait in an overloaded cluster (Rule 37).
         let slack = self.env.members.lag() * 4;
-        self.give_up_starts(|placing| now >= placing.until + slack);
+        self.give_up_starts(|placing| now >= placing.deadline + slack);
         for (id, name) in self.env.agenda.starts.clone() {
-            self.on(&name, |task, env| task.redirect_start(env, id));
+            self.update(&name, |task, env| task.redirect_start(env, id));
         }
     }
 
     fn give_up_starts(&mut self, is_lost: impl Fn(&Placing) -> bool) {
         for (id, name) in self.env.agenda.starts.clone() {
-            self.on(&name, |task, env| task.placed(env, id, &is_lost, Err(Refusal::NoAnswer)));
+            self.update(&name, |task, env| {
+                task.on_placement_result(env, id, &is_lost, Err(Refusal::NoAnswer))
+            });
         }
     }
 }
@@ -518,25 +523,25 @@ impl Env {
     }
 
     /// Why no node can start the task.
-    pub(crate) fn why_nobody(&self, spec: &Spec, version: Option<u32>) -> Refusal {
+    pub(crate) fn why_no_candidate(&self, spec: &Spec, version: Option<u32>) -> Refusal {
         let suits = |session, record| {
             Candidate { session, record, load: Load::default() }.can_run(spec, version)
         };
         let state = match self.fencing.is_fenced(self.config.mode_of(&spec.kind)) {
             true => NodeState::Fencing,
-            false => self.said.state,
+            false => self.status.state,
         };
         // An unchecked node has refused for another reason than its capacity (Rule 45).
         let state = if self.boot.check == Check::Passed { state } else { NodeState::Joining };
         let me = suits(&self.config.me, &self.config.record).then_some(state);
-        let there = || self.members.iter().filter(|(_, peer)| peer.gone.is_none());
-        let able = there().filter(|(session, peer)| {
+        let peers = || self.members.iter().filter(|(_, peer)| peer.gone.is_none());
+        let able = peers().filter(|(session, peer)| {
             peer.record.as_ref().is_some_and(|record| suits(session, record))
         });
         let state_of =
             |peer: &Peer| if peer.is_checked() { peer.state } else { NodeState::Joining };
         let states: Vec<NodeState> = able.map(|(_, peer)| state_of(peer)).chain(me).collect();
-        let unknown = there().any(|(_, peer)| peer.record.is_none());
+        let unknown = peers().any(|(_, peer)| peer.record.is_none());
         match states.as_slice() {
             [] if !unknown => self.why_unsuited(spec, version),
             states if states.contains(&NodeState::Up) => Refusal::Full,
@@ -565,7 +570,7 @@ impl Env {
             Caller::Here(call) | Caller::Waking(call) | Caller::Claimed { call, .. } => {
                 self.out.replies.push((call, result));
             }
-            Caller::There(session, call) => {
+            Caller::Remote(session, call) => {
                 let result = result.map_err(|error| match error {
                     CallError::NoNode(refusal) => refusal,
                     CallError::OtherKind(kind) => Refusal::OtherKind(kind),

@@ -12,23 +12,23 @@ use crate::ids::{Name, SessionId};
 use crate::io;
 use crate::lease::Epoch;
 use crate::limits;
-use crate::machine::doing::Doing;
-use crate::machine::fence::is_defended;
+use crate::machine::activity::Activity;
+use crate::machine::fence::needs_votes_renewed;
 use crate::machine::local::Local;
-use crate::machine::phases::{Holds, Last};
+use crate::machine::phases::{FinalPhase, HeldPhase};
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::message::{Message, Vote};
 use crate::mode::Mode;
 use crate::record::NodeState;
 use crate::time::Time;
-use crate::votes::{Ballot, Denial, Echoes, Seen, Voter};
+use crate::votes::{Ballot, Denial, Echoes, RivalClaims, Voter};
 
 /// A task that is ready to run, and waits for votes or for the disk to record its start.
 #[derive(Clone, Debug)]
 pub(crate) struct Voting {
-    pub phase: Holds,
-    from: io::Origin,
+    pub phase: HeldPhase,
+    origin: io::Origin,
     /// When to give up, so that other claimants can try.
     until: Time,
 }
@@ -49,7 +49,7 @@ struct ToVoter {
 }
 
 /// A session with only some of the votes keeps them from other sessions for at most this long.
-const PATIENCE: Duration = Duration::from_secs(2);
+const VOTE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Ballots {
     /// See [`Voter::forget`].
@@ -57,9 +57,9 @@ impl Ballots {
         self.voter.forget(name);
     }
 
-    /// See [`Voter::begins`].
+    /// See [`Voter::votes_from`].
     pub(crate) fn begins(&self) -> Time {
-        self.voter.begins()
+        self.voter.votes_from()
     }
 
     pub(crate) const fn new(now: Time, floor: Duration, max_names: usize) -> Self {
@@ -76,44 +76,44 @@ impl Ballots {
 impl Task {
     /// Enters the state `Voting`. The task starts from `from` once it has the votes, and the start is on disk.
     pub(crate) fn ask_for_votes(&mut self, env: &mut Env, from: io::Origin) {
-        let until = env.now.at + PATIENCE;
+        let until = env.now.at + VOTE_TIMEOUT;
         // Store a new run now: `run` has returned, voting can take long, and no checkpoint has put the run on a disk.
         let is_new = from.header().is_none();
         let Some(local) = &mut self.local else { return };
-        let Some(phase) = local.doing.same_phase() else { return };
-        local.doing = Doing::Voting(Box::new(Voting { phase, from, until }));
-        if is_new || !env.is_noted(local) {
-            self.keep_run(env);
+        let Some(phase) = local.activity.same_phase() else { return };
+        local.activity = Activity::Voting(Box::new(Voting { phase, origin: from, until }));
+        if is_new || !env.would_count_crash(local) {
+            self.store_run_record(env);
         }
-        self.look_voting(env);
+        self.evaluate_voting(env);
     }
 
-    pub(crate) fn look_voting(&mut self, env: &mut Env) {
-        if self.yields_before_it_starts(env) {
+    pub(crate) fn evaluate_voting(&mut self, env: &mut Env) {
+        if self.withdraw_if_beaten(env) {
             return;
         }
         let voters = env.voters();
         self.ask_voters(env, &voters, env.config.timing.gossip_interval / 2);
         let Some(local) = &self.local else { return };
-        let Doing::Voting(voting) = &local.doing else { return };
+        let Activity::Voting(voting) = &local.activity else { return };
         let (until, may_run) = (voting.until, env.has_votes(local));
         let late = env.now.at >= until;
-        if may_run && (late || env.is_noted(local)) {
-            let from = voting.from.clone();
+        if may_run && (late || env.would_count_crash(local)) {
+            let from = voting.origin.clone();
             // A hung disk must not keep the task from running.
-            self.edit(|local| local.steps.noted = true);
-            return self.start(env, from);
+            self.edit_local(|local| local.loop_state.is_recorded = true);
+            return self.start_loop(env, from);
         }
         if late {
-            return self.lose(env);
+            return self.give_up_voting(env);
         }
-        env.alarm(&self.name, until);
-        env.alarm_in(&self.name, env.config.timing.gossip_interval / 2);
+        env.set_alarm(&self.name, until);
+        env.set_alarm_in(&self.name, env.config.timing.gossip_interval / 2);
     }
 
     /// Releases a claim that got no majority, which frees its votes. The next attempt comes after a pseudo-random
     /// delay, or split votes would never resolve.
-    fn lose(&mut self, env: &mut Env) {
+    fn give_up_voting(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let (run, epoch) = (local.draft.run, local.draft.epoch);
         // The core has no random generator, but a session's nonce is random.
@@ -121,9 +121,9 @@ impl Task {
         let part = xxh3_64_with_seed(&epoch.0.to_le_bytes(), seed) % 1024;
         let delay = env.config.timing.takeover_delay;
         let until = env.now.at + delay + delay * 2 * part as u32 / 1024;
-        self.rare.left_to_others = Some(until);
+        self.rare.claim_again_at = Some(until);
         self.answer_callers(env, Ok(run));
-        self.close(env, Last::RELEASED);
+        self.close(env, FinalPhase::RELEASED);
     }
 
     /// Sends a ballot to each voter whose vote is missing or has lapsed, at most once per `every`.
@@ -131,8 +131,8 @@ impl Task {
         let (now, me) = (env.now.at, env.config.me.clone());
         let Some(local) = &self.local else { return };
         let due = |voter: &&SessionId| {
-            !local.votes.counts(voter, env.echoes_of(voter))
-                && local.votes.asked(voter).is_none_or(|at| now.since(at) >= every)
+            !local.votes.is_vote_valid(voter, env.echoes_of(voter))
+                && local.votes.last_asked(voter).is_none_or(|at| now.since(at) >= every)
         };
         let due: Vec<SessionId> = voters.iter().filter(due).cloned().collect();
         if due.is_empty() {
@@ -152,7 +152,7 @@ impl Task {
             sent: now,
         };
         for voter in due {
-            self.edit(|local| local.votes.ask(&voter, ballot.epoch, now));
+            self.edit_local(|local| local.votes.record_request(&voter, ballot.epoch, now));
             if voter == me {
                 let vote = self.vote(env, &me, ballot.clone());
                 self.on_vote(env, &me, vote);
@@ -165,7 +165,7 @@ impl Task {
     /// The sessions and epochs of the claims that no longer hold the name.
     fn known_to_have_stopped(&self, env: &Env) -> Vec<(SessionId, Epoch)> {
         let left = |claim: &Claim| env.members.has_left(&claim.session);
-        let over = self.claims.iter().filter(|claim| !claim.phase.is_held() || left(claim));
+        let over = self.claims.iter().filter(|claim| !claim.phase.holds_name() || left(claim));
         over.map(|claim| (claim.session.clone(), claim.epoch)).take(limits::OF_ONE - 1).collect()
     }
 
@@ -175,26 +175,28 @@ impl Task {
         ballot.stopped.extend(self.known_to_have_stopped(env));
         let others = || self.claims.iter().filter(|claim| claim.session != *to);
         let highest = self.claims.epoch().filter(|seen| *seen > ballot.epoch);
-        let has_it = |claim: &&Claim| claim.phase == Phase::Running || claim.phase.is_kept();
-        let seen = Seen {
+        let holds_name =
+            |claim: &&Claim| claim.phase == Phase::Running || claim.phase.is_suspended();
+        let seen = RivalClaims {
             epoch: others().map(|claim| claim.epoch).chain(highest).max(),
             owners: others()
-                .filter(has_it)
+                .filter(holds_name)
                 .map(|claim| (claim.session.clone(), claim.epoch, claim.terms.silence_floor))
                 .collect(),
         };
         let is_up =
-            matches!(env.said.state, NodeState::Up | NodeState::Cordoned | NodeState::Draining);
+            matches!(env.status.state, NodeState::Up | NodeState::Cordoned | NodeState::Draining);
         let votes = is_up && env.config.voters.contains(&env.config.me.node);
         let (now, members, me) = (env.now.at, &env.members, &env.config.me);
         let result = match votes {
-            true => {
-                env.ballots.voter.vote(now, to, &ballot, &seen, |of| news(members, me, now, of))
-            }
+            true => env
+                .ballots
+                .voter
+                .vote(now, to, &ballot, &seen, |of| last_sign_of_life(members, me, now, of)),
             false => Err(Denial::Later(env.config.timing.gossip_interval)),
         };
         if result.is_ok() {
-            self.claims.raise(ballot.epoch);
+            self.claims.raise_epoch(ballot.epoch);
         } else if matches!(result, Err(Denial::Held(_))) {
             env.remind_holder(&name);
         }
@@ -203,8 +205,8 @@ impl Task {
 
     pub(crate) fn on_vote(&mut self, env: &mut Env, from: &SessionId, vote: Vote) {
         let Vote { name, epoch, sent, result } = vote;
-        let has_it = |local: &&mut Local| local.phase().is_held();
-        let Some(local) = self.local.as_deref_mut().filter(has_it) else {
+        let holds_name = |local: &&mut Local| local.phase().holds_name();
+        let Some(local) = self.local.as_deref_mut().filter(holds_name) else {
             // The claim was released before this vote arrived, so give the vote back.
             if result.is_ok() && *from != env.config.me {
                 env.ballots.out.entry(from.clone()).or_default().stopped.push((name, epoch));
@@ -213,20 +215,20 @@ impl Task {
         };
         let current = local.draft.epoch;
         match result {
-            Ok(()) => local.votes.yes(from, epoch, sent),
+            Ok(()) => local.votes.record_grant(from, epoch, sent),
             Err(Denial::Later(after)) => {
                 let floor = env.config.timing.silence_floor;
-                if let Doing::Voting(voting) = &mut local.doing {
-                    voting.until = voting.until.max(env.now.at + after.min(floor) + PATIENCE);
+                if let Activity::Voting(voting) = &mut local.activity {
+                    voting.until = voting.until.max(env.now.at + after.min(floor) + VOTE_TIMEOUT);
                 }
             }
             Err(Denial::Outbid(above)) => {
                 // A task that is stopping anyway needs no higher epoch.
-                let goes_on = local.goes_on();
-                let waits = goes_on || matches!(local.doing, Doing::Voting(_));
-                self.claims.raise(above);
+                let continues = local.continues();
+                let waits = continues || matches!(local.activity, Activity::Voting(_));
+                self.claims.raise_epoch(above);
                 if waits && above >= current {
-                    self.remint(env);
+                    self.raise_epoch(env);
                 }
             }
             Err(Denial::Held(_) | Denial::Full) => {}
@@ -239,7 +241,7 @@ impl Machine {
     /// The session to which this node has granted a name, as a voter.
     #[cfg(test)]
     pub(crate) fn voted_for(&self, name: &Name) -> Option<&SessionId> {
-        self.env.ballots.voter.given(name).map(|(to, _)| to)
+        self.env.ballots.voter.granted(name).map(|(to, _)| to)
     }
 
     /// Renews the missing or lapsed votes of each running task, because other voters may fail next.
@@ -248,11 +250,11 @@ impl Machine {
             return;
         }
         let (now, members, me) = (self.env.now.at, &self.env.members, &self.env.config.me);
-        self.env.ballots.voter.sweep(now, |of| news(members, me, now, of));
+        self.env.ballots.voter.sweep(now, |of| last_sign_of_life(members, me, now, of));
         let voters = self.env.voters();
         let every = self.env.config.timing.gossip_interval;
-        let defends = |task: &Task| task.local.as_deref().is_some_and(is_defended);
-        self.tasks.each_of(&mut self.env, defends, |task, env| {
+        let needs_votes = |task: &Task| task.local.as_deref().is_some_and(needs_votes_renewed);
+        self.tasks.update_matching(&mut self.env, needs_votes, |task, env| {
             task.ask_voters(env, &voters, every);
         });
     }
@@ -264,11 +266,13 @@ impl Machine {
         stopped: Vec<(Name, Epoch)>,
     ) {
         for (name, epoch) in stopped {
-            self.env.ballots.voter.stopped(&name, from, epoch);
+            self.env.ballots.voter.record_release(&name, from, epoch);
         }
         let votes: Vec<Vote> = ballots
             .into_iter()
-            .map(|ballot| self.on(&ballot.name.clone(), |task, env| task.vote(env, from, ballot)))
+            .map(|ballot| {
+                self.update(&ballot.name.clone(), |task, env| task.vote(env, from, ballot))
+            })
             .collect();
         if !votes.is_empty() {
             self.env.send(from, Message::Votes { votes });
@@ -279,21 +283,21 @@ impl Machine {
 impl Env {
     /// Whether the task has a current majority, or its mode needs none.
     pub(crate) fn has_votes(&self, local: &Local) -> bool {
-        let heard = || self.heard_by_voters(local);
+        let echoed_at = || self.majority_echoed_at(local);
         local.draft.terms.mode != Mode::Quorum
-            || heard().is_some_and(|at| self.now.at.since(at) < self.config.timing.fence_after)
+            || echoed_at().is_some_and(|at| self.now.at.since(at) < self.config.timing.fence_after)
     }
 
     /// Returns s* for a claim in `quorum`: the send time of the newest datagram that a majority has echoed, counting
     /// only voters that granted the name. `None` without such a majority.
-    pub(crate) fn heard_by_voters(&self, local: &Local) -> Option<Time> {
-        local.votes.evidence(self.config.voters.quorum(), |voter| self.echoes_of(voter))
+    pub(crate) fn majority_echoed_at(&self, local: &Local) -> Option<Time> {
+        local.votes.quorum_echoed_at(self.config.voters.quorum(), |voter| self.echoes_of(voter))
     }
 
     fn echoes_of(&self, voter: &SessionId) -> Option<Echoes> {
         if *voter == self.config.me {
             // This node's own vote is always fresh.
-            return Some(Echoes { newest: self.now.at, unbroken: Time::ZERO });
+            return Some(Echoes { newest: self.now.at, unbroken_since: Time::ZERO });
         }
         self.members.get(voter)?.echoes()
     }
@@ -313,10 +317,10 @@ impl Env {
     }
 
     /// Tells the voters that this node's claim no longer holds its name, so that they may grant the name again at once.
-    pub(crate) fn tell_voters(&mut self, claim: &Claim, asked: impl Iterator<Item = SessionId>) {
+    pub(crate) fn release_votes(&mut self, claim: &Claim, asked: impl Iterator<Item = SessionId>) {
         for voter in asked {
             if voter == self.config.me {
-                self.ballots.voter.stopped(&claim.name, &voter, claim.epoch);
+                self.ballots.voter.record_release(&claim.name, &voter, claim.epoch);
             } else {
                 let out = self.ballots.out.entry(voter).or_default();
                 out.stopped.push((claim.name.clone(), claim.epoch));
@@ -338,7 +342,7 @@ impl Env {
 
     /// Repeats this voter's grant to the name's holder. If the holder's release was lost, the holder resends it.
     fn remind_holder(&mut self, name: &Name) {
-        let Some((holder, epoch)) = self.ballots.voter.given(name) else { return };
+        let Some((holder, epoch)) = self.ballots.voter.granted(name) else { return };
         let (holder, name) = (holder.clone(), name.clone());
         if holder != self.config.me {
             let vote = Vote { name, epoch, sent: Time::ZERO, result: Ok(()) };
@@ -348,11 +352,11 @@ impl Env {
 }
 
 /// The time of a session's last sign of life (Rule 4). For this node, that is `now`.
-fn news(
+fn last_sign_of_life(
     members: &crate::members::Members,
     me: &SessionId,
     now: Time,
     of: &SessionId,
 ) -> Option<Time> {
-    if of == me { Some(now) } else { members.get(of).map(|peer| peer.news) }
+    if of == me { Some(now) } else { members.get(of).map(|peer| peer.last_seen) }
 }

@@ -13,7 +13,7 @@ use crate::limits;
 use crate::machine::Env;
 use crate::machine::task::Task;
 use crate::members::Peer;
-use crate::message::{Answer, Past, Verdict};
+use crate::message::{Answer, NameHistory, Verdict};
 use crate::placement::{self, Candidate};
 use crate::record::NodeState;
 
@@ -21,7 +21,7 @@ use crate::record::NodeState;
 const WITNESSES: usize = 3;
 
 /// If the witnesses have not answered within this time, the claimant asks all peers.
-pub(crate) const PATIENCE: Duration = Duration::from_millis(250);
+pub(crate) const WITNESS_TIMEOUT: Duration = Duration::from_millis(250);
 
 impl Task {
     /// The peers to ask about a new run, or `None` if all peers must be asked.
@@ -43,14 +43,15 @@ impl Task {
             peer.and_then(|it| {
                 Some(Candidate { session, record: it.record.as_ref()?, load: it.load })
             })
-            .is_some_and(|candidate| candidate.suits(spec))
+            .is_some_and(|candidate| candidate.is_eligible(spec))
         };
         // The first taker needs the spec, in case this node dies before its next push.
         let taker = order.iter().find(could_take_over);
         let asked: Vec<&SessionId> = order.iter().take(WITNESSES).chain(taker).copied().collect();
         // The spec must also survive the loss of this node's zone.
-        let judge = |session: &SessionId, peer: &Peer| peer.keeps().then(|| env.doubts(session));
-        let further = self.spread(env).with_spec(spec).choose(&asked, 0, judge);
+        let doubts_of =
+            |session: &SessionId, peer: &Peer| peer.can_be_replica().then(|| env.doubts(session));
+        let further = self.spread(env).with_spec(spec).choose(&asked, 0, doubts_of);
         Some(asked.into_iter().cloned().chain(further).collect())
     }
 }
@@ -61,7 +62,7 @@ impl Answer {
         self.verdict == Verdict::Ok
             && self.askers.is_empty()
             && self.known.is_empty()
-            && self.held.is_none()
+            && self.newest_copy.is_none()
     }
 }
 
@@ -78,16 +79,17 @@ impl Env {
     }
 
     fn reaches_all_peers(&self) -> bool {
-        let lately = self.config.timing.convergence();
-        let is_reached =
-            |peer: &Peer| peer.is_live() && peer.linked && self.now.at.since(peer.news) <= lately;
-        self.said.state == NodeState::Up
+        let max_age = self.config.timing.convergence();
+        let is_reached = |peer: &Peer| {
+            peer.is_live() && peer.linked && self.now.at.since(peer.last_seen) <= max_age
+        };
+        self.status.state == NodeState::Up
             && self.members.iter().all(|(_, peer)| peer.gone.is_some() || is_reached(peer))
     }
 
     /// After a restart of all nodes, any peer's disk may list a member that has not returned (Rule 14).
     pub(super) fn may_miss_a_disk(&self) -> bool {
-        self.boot.past(self.now.at, self.config.timing.boot_wait) != Past::Known
+        self.boot.name_history(self.now.at, self.config.timing.boot_wait) != NameHistory::Known
             && self.members.iter().any(|(session, _)| self.has_disk(session) == Some(true))
     }
 
@@ -103,6 +105,6 @@ impl Env {
             && self.config.record.supports(Feature::Witnesses)
             && self.members.all_support(Feature::Witnesses)
             // A witness at its limit of names remembers no claimant.
-            && self.has_room_beside(self.known.remembered + self.config.max_names / 10)
+            && self.has_name_capacity(self.known.remembered + self.config.max_names / 10)
     }
 }

@@ -13,16 +13,16 @@ use crate::family::{self, Parent};
 use crate::ids::{Kind, Name, RunId, SessionId};
 use crate::io::{Action, Notice};
 use crate::limits;
-use crate::machine::begin::last_run::Gaps;
+use crate::machine::begin::last_run::MissedEnds;
 use crate::machine::{Env, Machine, MachineConfig};
 use crate::message::Message;
 use crate::time::Time;
 
 /// The memory for tombstones of runs that a ledger records: about 30,000 of them. Late gossip of a run is recognised
 /// for as long as its tombstone lasts.
-const CACHE: usize = 4 << 20;
+const CACHE_BYTES: usize = 4 << 20;
 /// The buckets swept in one tick, so that a pass over all of them takes under a minute.
-const SWEPT: usize = 32;
+const BUCKETS_PER_TICK: usize = 32;
 /// The most entries in [`Retired::kinds`].
 const MAX_KINDS: usize = 4096;
 /// A batch of tombstones is sent when its outputs and records have this many bytes.
@@ -34,19 +34,19 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 /// The archives, and this node's progress in retiring ended runs (Rule 32).
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone))]
-pub(crate) struct Retired {
+pub(crate) struct Retirement {
     pub archives: SharedArchives,
     /// The ends that this node publishes and has not begun to retire, oldest first.
-    pub whole: BTreeSet<(Time, Name)>,
+    pub unretired: BTreeSet<(Time, Name)>,
     /// Retired claims that are still in gossip, with the time at which each is retracted.
     pub retractions: VecDeque<(Time, Name)>,
     /// [`Env::may_retire`] at the last tick.
     pub is_allowed: bool,
     pub exchange: Exchange,
-    pub gaps: Gaps,
+    pub gaps: MissedEnds,
     pub reminders: Reminders,
     /// The number of the last [`Action::Archive`], and of the last one that was answered.
-    pub written: (u64, u64),
+    pub write_numbers: (u64, u64),
     /// The kinds of archived runs, for callers that borrow a kind.
     kinds: BTreeSet<Kind>,
     /// The next batch of tombstones for the peers, each with the time of its end, and the batch's size in bytes.
@@ -57,21 +57,21 @@ pub(crate) struct Retired {
     has_warned: bool,
 }
 
-impl Retired {
+impl Retirement {
     pub(crate) fn new(now: Time, config: &mut MachineConfig) -> Self {
         let mut replicated = std::mem::take(&mut config.archive);
         replicated.set_time(now);
-        let cached = Archive::new(CACHE, config.timing.tombstone_retention, now);
+        let cached = Archive::new(CACHE_BYTES, config.timing.tombstone_retention, now);
         Self {
             kinds: replicated.counts().map(|(kind, ..)| kind.clone()).collect(),
             archives: SharedArchives::new(Archives { replicated, cached }),
-            whole: BTreeSet::new(),
+            unretired: BTreeSet::new(),
             retractions: VecDeque::new(),
             is_allowed: false,
             exchange: Exchange::default(),
-            gaps: Gaps::default(),
+            gaps: MissedEnds::default(),
             reminders: Reminders::default(),
-            written: (0, 0),
+            write_numbers: (0, 0),
             unsent: (Vec::new(), 0),
             send_at: None,
             sent_at: now,
@@ -124,9 +124,9 @@ impl Env {
             self.push(Action::Unarchived { names });
         }
         if self.config.durable && !changes.is_empty() {
-            self.retired.written.0 += 1;
+            self.retired.write_numbers.0 += 1;
             changes.shrink_to_fit();
-            self.push(Action::Archive { number: self.retired.written.0, changes });
+            self.push(Action::Archive { number: self.retired.write_numbers.0, changes });
         }
     }
 
@@ -176,7 +176,7 @@ impl Machine {
 
     /// The number of archive writes that were requested from the disk, and the number that have ended.
     pub const fn archive_writes(&self) -> (u64, u64) {
-        self.env.retired.written
+        self.env.retired.write_numbers
     }
 
     /// A tombstone that dismisses a failure for as long as the failure is kept.
@@ -199,17 +199,19 @@ impl Machine {
             let Archives { replicated, cached } = &mut *self.env.retired.archives.write();
             replicated.set_time(self.env.now.at);
             cached.set_time(self.env.now.at);
-            cached.sweep(SWEPT);
-            (replicated.sweep(SWEPT), replicated.evicted(), replicated.budget())
+            cached.sweep(BUCKETS_PER_TICK);
+            (replicated.sweep(BUCKETS_PER_TICK), replicated.evicted(), replicated.budget())
         };
         for child in pinned {
-            if !family::parent_of(&child).is_some_and(|(parent, _)| self.may_ask(&parent)) {
+            if !family::parent_of(&child)
+                .is_some_and(|(parent, _)| self.may_need_child_results(&parent))
+            {
                 self.env.retired.archives.write().replicated.unpin(&child);
             }
         }
         self.env.store_archive();
         if evicted > 0 && !std::mem::replace(&mut self.env.retired.has_warned, true) {
-            self.env.tell(Notice::Warning(format!(
+            self.env.notify(Notice::Warning(format!(
                 "the records of ended tasks fill their {budget} bytes (`max_ended_bytes`), so \
                  this node forgets the oldest ones early, and `run` starts those names again: \
                  raise the limit on every node, or shorten `retention` and `tombstone_retention`"
@@ -218,7 +220,7 @@ impl Machine {
     }
 
     /// Whether a parent may still ask for the results of its children (Rule 29).
-    fn may_ask(&self, parent: &Parent) -> bool {
+    fn may_need_child_results(&self, parent: &Parent) -> bool {
         let is_parent = |run| family::tag(run) == parent.run;
         let second = aside::name(&parent.name, parent.run);
         let is_set_aside =

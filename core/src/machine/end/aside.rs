@@ -5,9 +5,9 @@ use bytes::Bytes;
 use crate::claim::{Claim, Phase, Spec};
 use crate::ids::{Name, RunId};
 use crate::io::{CallError, Cause};
-use crate::machine::doing::Doing;
+use crate::machine::activity::Activity;
 use crate::machine::local::{Arrival, Caller, Local, Purpose};
-use crate::machine::phases::Still;
+use crate::machine::phases::StoppedPhase;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::record::NodeState;
@@ -17,14 +17,14 @@ impl Machine {
     /// Copies a failure to its second name. Answers once the new end is stored and replicated.
     pub(crate) fn set_aside(&mut self, call: u64, name: &Name, run: RunId, last: Option<Bytes>) {
         let caller = Caller::Here(call);
-        if self.env.said.state == NodeState::Joining || self.env.said.state.is_fenced() {
+        if self.env.status.state == NodeState::Joining || self.env.status.state.is_fenced() {
             return self.env.reply_to(caller, Err(CallError::NotReady));
         }
-        let Some((failure, spec)) = self.on(name, |task, env| task.failure_of(env, run)) else {
+        let Some((failure, spec)) = self.update(name, |task, env| task.failure_of(env, run)) else {
             return self.env.reply_to(caller, Err(CallError::Superseded));
         };
         let record = self.flow_record(name, run).map(Box::new);
-        self.on(&aside::name(name, family::tag(run)), |task, env| {
+        self.update(&aside::name(name, family::tag(run)), |task, env| {
             if !task.claims.is_empty() || env.tombstone(&task.name).is_some() {
                 return env.reply_to(caller, Ok(run));
             }
@@ -32,21 +32,21 @@ impl Machine {
             let claim = Claim {
                 name: task.name.clone(),
                 session: env.config.me.clone(),
-                number: env.take_number(),
+                number: env.next_claim_number(),
                 version: 0,
                 replicas: Vec::new(),
                 note: String::new(),
                 // The new name has had no command.
-                heeded: 0,
+                parked_at_version: 0,
                 ..failure
             };
             let spec = Spec { name: task.name.clone(), ..spec };
             task.set_spec(spec.clone());
             // If this node dies before the end is replicated, no peer starts the run.
-            let doing = Doing::Kept(Still::parked(true));
+            let doing = Activity::Kept(StoppedPhase::parked(true));
             let arrival = Arrival::new(Cause::Start, Purpose::Custody);
             let local = Local::new(claim.with_phase(()), spec, doing, arrival);
-            task.replace_local(env, Local { record, callers: vec![caller], ..local });
+            task.replace_local(env, Local { flow_record: record, callers: vec![caller], ..local });
             task.end(env, Phase::Failed, last, note);
         });
     }

@@ -11,10 +11,10 @@ use crate::claim::{Claim, Phase, Spec};
 use crate::ids::{Kind, RunId};
 use crate::io::{Action, Cause, Notice};
 use crate::machine::Env;
+use crate::machine::activity::Activity;
 use crate::machine::copies::Copies;
-use crate::machine::doing::Doing;
 use crate::machine::local::{Arrival, Local, Purpose};
-use crate::machine::phases::{Last, Subset};
+use crate::machine::phases::{FinalPhase, Subset};
 use crate::machine::quarantine::Blame;
 use crate::machine::task::Task;
 use crate::record::{NodeRecord, NodeState};
@@ -23,10 +23,14 @@ impl Env {
     /// The retention of a kind. A node that does not run the kind uses the longest retention among the peers that do,
     /// because it keeps copies for them.
     pub(crate) fn retention_of(&self, kind: &Kind) -> Duration {
-        let says = |record: &NodeRecord| record.retention.get(kind).copied();
+        let retention_in = |record: &NodeRecord| record.retention.get(kind).copied();
         let of_kind = match self.config.record.kinds.contains_key(kind) {
-            true => says(&self.config.record),
-            false => self.members.iter().filter_map(|(_, peer)| says(peer.record.as_ref()?)).max(),
+            true => retention_in(&self.config.record),
+            false => self
+                .members
+                .iter()
+                .filter_map(|(_, peer)| retention_in(peer.record.as_ref()?))
+                .max(),
         };
         of_kind.map_or(self.config.timing.retention, |time| time.min(NodeRecord::MAX_RETENTION))
     }
@@ -44,44 +48,46 @@ impl Task {
     }
 
     /// Republishes an end whose publisher is gone. A node with a copy does that, or else the name's home node.
-    pub(crate) fn look_end(&mut self, env: &mut Env) {
-        self.outlive_failures(env);
-        if env.said.state == NodeState::Joining {
+    pub(crate) fn evaluate_end(&mut self, env: &mut Env) {
+        self.mark_overridden_failures(env);
+        if env.status.state == NodeState::Joining {
             return;
         }
         self.revoke_failure(env);
         // This node's own claim prevents republishing, unless the node has given that claim up.
-        let speaks = |local: &Local| {
+        let is_active = |local: &Local| {
             let phase = local.phase();
             // A released claim may be replaced by an end that covers it.
-            let open = *phase == Phase::Released && self.kept_end(env, &local.claim()).is_none();
-            let over = local.is_over();
-            !over || phase.is_held() || phase.is_terminal() || open
+            let open =
+                *phase == Phase::Released && self.end_covering(env, &local.claim()).is_none();
+            let over = local.is_closed();
+            !over || phase.holds_name() || phase.is_terminal() || open
         };
-        if self.local.as_deref().is_some_and(speaks) {
+        if self.local.as_deref().is_some_and(is_active) {
             return;
         }
-        let Some(end) = self.end.as_deref() else { return self.look_orphaned_end(env) };
+        let Some(end) = self.end.as_deref() else { return self.evaluate_orphaned_end(env) };
         let end = end.claim.clone();
         if end.phase == Phase::Failed && env.awaits_later_disks() {
             // The node that stopped last may have retried the run.
-            return env.alarm_in(&self.name, env.config.timing.gossip_interval);
+            return env.set_alarm_in(&self.name, env.config.timing.gossip_interval);
         }
         let writer = env.members.get(&end.session);
-        let spoken_for = end.session != env.config.me && writer.is_some_and(|p| p.gone.is_none());
+        let has_publisher =
+            end.session != env.config.me && writer.is_some_and(|p| p.gone.is_none());
         let newer = self.claims.iter().any(|claim| claim.run > end.run && claim.replaces(&end));
         let lives = |claim: &Claim| {
-            claim.phase.is_terminal() || (claim.phase.is_held() && !env.is_void(claim))
+            claim.phase.is_terminal() || (claim.phase.holds_name() && !env.is_void(claim))
         };
         // A run that began later counts even without a live claim, because its owner may just have died.
-        let goes_on = |claim: &Claim| {
+        let continues = |claim: &Claim| {
             lives(claim) || (claim.run.uuid > end.run.uuid && claim.phase != Phase::Superseded)
         };
         let later = |claim: &Claim| {
-            claim.run != end.run && goes_on(claim) && self.kept_end(env, claim).is_none()
+            claim.run != end.run && continues(claim) && self.end_covering(env, claim).is_none()
         };
         let newer = newer || self.claims.iter().any(later);
-        if spoken_for || newer || self.is_ended_alive(env, &end) {
+        if has_publisher || newer || self.has_live_publisher(env, &end) {
             return;
         }
         // If the run's spec is forgotten, another run's spec is good enough, because the run never starts again.
@@ -92,27 +98,27 @@ impl Task {
     }
 
     /// Republishes an end that only gossip remembers, so that it is not forgotten with its publisher.
-    fn look_orphaned_end(&mut self, env: &mut Env) {
+    fn evaluate_orphaned_end(&mut self, env: &mut Env) {
         let Some(end) = self.claims.ended().filter(|end| env.is_void(end)).cloned() else { return };
         // Count from the departure of the last publisher.
         let ends = self.claims.iter().filter(|c| c.run == end.run && c.phase.is_terminal());
         let gone = ends.filter_map(|claim| env.members.get(&claim.session)?.gone);
         let gone = gone.map(|(_, at)| at).max();
-        let (Some(at), false) = (gone, self.is_ended_alive(env, &end)) else { return };
+        let (Some(at), false) = (gone, self.has_live_publisher(env, &end)) else { return };
         // Give the end's replicas time to republish it first.
         let due = at + env.config.timing.silence_floor;
         if env.now.at < due {
-            return env.alarm(&self.name, due);
+            return env.set_alarm(&self.name, due);
         }
         let home = env.is_home_of(&self.name);
         if let Some(spec) = self.spec.as_ref().filter(|spec| home && spec.run == end.run).cloned() {
-            self.keep_end(env, &end, &spec);
+            self.store_gossiped_end(env, &end, &spec);
             self.adopt_end(env, end, spec);
         }
     }
 
     /// Whether a live node publishes the run's end. A failure from before a retry does not count.
-    fn is_ended_alive(&self, env: &Env, end: &Claim) -> bool {
+    fn has_live_publisher(&self, env: &Env, end: &Claim) -> bool {
         let was_retried = |claim: &Claim| {
             claim.phase == Phase::Failed && (claim.epoch < end.epoch || end.phase != Phase::Failed)
         };
@@ -126,21 +132,22 @@ impl Task {
 
     /// Publishes an end that this node has a copy of, as this node's own claim.
     pub(super) fn adopt_end(&mut self, env: &mut Env, end: Claim, spec: Spec) {
-        let Some(phase) = Last::of(&end.phase) else { return };
-        let number = env.take_number();
+        let Some(phase) = FinalPhase::of(&end.phase) else { return };
+        let number = env.next_claim_number();
         // The last publisher's replicas may be gone. Those that remain report their copies.
         let replicas = Vec::new();
         let claim = Claim { session: env.config.me.clone(), number, version: 0, replicas, ..end };
-        let doing = Doing::over(phase);
+        let activity = Activity::closed(phase);
         let arrival = Arrival::new(Cause::Start, Purpose::Custody);
-        self.local = Some(Box::new(Local::new(claim.with_phase(()), spec.clone(), doing, arrival)));
-        self.answer_for_end(env, Copies::default());
+        self.local =
+            Some(Box::new(Local::new(claim.with_phase(()), spec.clone(), activity, arrival)));
+        self.take_on_end_replication(env, Copies::default());
         env.push(Action::PublishSpec(spec));
         self.publish(env);
     }
 
     /// Stores an end that is known only from gossip, in place of the run's checkpoints.
-    fn keep_end(&mut self, env: &mut Env, end: &Claim, spec: &Spec) {
+    fn store_gossiped_end(&mut self, env: &mut Env, end: &Claim, spec: &Spec) {
         self.set_end(env, End::new(end.clone(), env.now.at, true));
         self.forget_runs(env, end.run);
         self.store_end(env, spec.clone(), None, None);
@@ -148,10 +155,10 @@ impl Task {
 
     /// This node's copy of the end, if it ends `claim`. A very old end does not end a later run, because nodes that
     /// have forgotten the name restart its run numbers.
-    pub(crate) fn kept_end(&self, env: &Env, claim: &Claim) -> Option<&Claim> {
+    pub(crate) fn end_covering(&self, env: &Env, claim: &Claim) -> Option<&Claim> {
         let End { claim: end, at, .. } = self.end.as_deref()?;
-        let memory = self.retention(env) + env.config.timing.tombstone_retention;
-        let over = env.now.at.since(*at) >= memory;
+        let keep_for = self.retention(env) + env.config.timing.tombstone_retention;
+        let over = env.now.at.since(*at) >= keep_for;
         (end.ends(claim) && !(over && claim.run.uuid > end.run.uuid)).then_some(end)
     }
 
@@ -159,12 +166,12 @@ impl Task {
     pub(crate) fn set_end(&mut self, env: &mut Env, mut end: End) {
         match self.end.take() {
             Some(old) if old.claim.run == end.claim.run => {
-                (end.copies, end.told) = (old.copies, old.told);
+                (end.copies, end.informed_publisher) = (old.copies, old.informed_publisher);
                 if old.claim.phase == end.claim.phase && old.claim.epoch == end.claim.epoch {
                     end.record = end.record.or(old.record);
                 }
             }
-            Some(old) => self.discard(env, old.claim.run),
+            Some(old) => self.discard_run(env, old.claim.run),
             None => {}
         }
         self.end = Some(Box::new(end));
@@ -176,22 +183,23 @@ impl Task {
     }
 
     /// Tells the checkpoint store to delete all that it has of a run.
-    pub(crate) fn discard(&mut self, env: &mut Env, run: RunId) {
+    pub(crate) fn discard_run(&mut self, env: &mut Env, run: RunId) {
         env.push(Action::Discard { name: self.name.clone(), run, headers: Vec::new() });
     }
 
     /// Whether a failure no longer ends its run, because the run has continued at a higher epoch (Rule 9).
     pub(crate) fn is_revoked(&self, env: &Env, end: &Claim) -> bool {
-        let lives = |claim: &Claim| claim.phase.is_held() && !env.is_void(claim);
+        let lives = |claim: &Claim| claim.phase.holds_name() && !env.is_void(claim);
         let above = |claim: &Claim| claim.run == end.run && claim.beats(end) && lives(claim);
-        end.phase == Phase::Failed && (self.is_outdone(end) || self.claims.iter().any(above))
+        end.phase == Phase::Failed
+            && (self.has_continued_past(end) || self.claims.iter().any(above))
     }
 
     /// Whether a failure was retried, or this node has a checkpoint with a higher epoch.
-    pub(crate) fn is_outdone(&self, end: &Claim) -> bool {
-        let held = self.held.get(&end.run);
+    pub(crate) fn has_continued_past(&self, end: &Claim) -> bool {
+        let held = self.branches.get(&end.run);
         let above = |header: &Header| header.position.epoch > end.epoch;
-        let is_retried = || self.claims.retried(end.run) >= Some(end.epoch);
+        let is_retried = || self.claims.retried_epoch(end.run) >= Some(end.epoch);
         end.phase == Phase::Failed
             && (is_retried() || held.is_some_and(|held| held.iter().any(above)))
     }
@@ -208,17 +216,17 @@ impl Task {
     }
 
     /// Marks overridden failures, so that they stay overridden when the node that continued the run stops too.
-    fn outlive_failures(&mut self, env: &mut Env) {
+    fn mark_overridden_failures(&mut self, env: &mut Env) {
         let lives = |claim: &&Claim| claim.phase.has_begun() && !env.is_void(claim);
         let top = self.claims.iter().filter(lives).max_by(|a, b| a.order(b));
         let below = |failed: &Claim| {
             top.is_some_and(|top| top.run == failed.run && top.beats(failed))
-                || self.is_outdone(failed)
+                || self.has_continued_past(failed)
         };
         let others = self.claims.iter().filter(|claim| claim.session != env.config.me);
         let failed = others.filter(|claim| claim.phase == Phase::Failed && below(claim));
         for session in failed.map(|claim| claim.session.clone()).collect::<Vec<_>>() {
-            self.claims.outlived(&session);
+            self.claims.revoke_failure(&session);
             env.agenda.dirty.insert(self.name.clone());
         }
     }
@@ -236,14 +244,17 @@ impl Task {
             let is_running = claim.phase == Phase::Running && !env.is_void(claim);
             claim.run == run && is_running && claim.beats(&end.claim)
         };
-        if !end.bare && !self.is_outdone(&end.claim) && !self.claims.iter().any(runs) {
+        if !end.lacks_output
+            && !self.has_continued_past(&end.claim)
+            && !self.claims.iter().any(runs)
+        {
             env.push(Action::LoadLastState { name: self.name.clone(), run });
         }
         self.drop_end(env);
         // Any remaining checkpoints were written after the failure, and must not be discarded with it.
-        let held = self.held.get(&run);
+        let held = self.branches.get(&run);
         if held.is_none_or(Branches::is_empty) {
-            self.discard(env, run);
+            self.discard_run(env, run);
         }
     }
 
@@ -254,37 +265,37 @@ impl Task {
         }
         if let Some(spec) = self.spec_of(header.run).filter(|_| header.describes(&state)).cloned() {
             let header = Header { wait: header.ended_wait, ended_wait: None, ..header };
-            self.keep(env, &spec, header, state, None);
-            self.keep_run(env);
+            self.keep_checkpoint(env, &spec, header, state, None);
+            self.store_run_record(env);
         }
     }
 
     /// Forgets the checkpoints of an ended run and of the runs before it. In the checkpoint store, the end itself
     /// replaces those of its own run.
     pub(crate) fn forget_runs(&mut self, env: &mut Env, ended: RunId) {
-        let older: Vec<RunId> = self.held.keys().copied().filter(|run| *run < ended).collect();
-        self.held.retain(|run, _| *run > ended);
-        older.into_iter().for_each(|run| self.discard(env, run));
+        let older: Vec<RunId> = self.branches.keys().copied().filter(|run| *run < ended).collect();
+        self.branches.retain(|run, _| *run > ended);
+        older.into_iter().for_each(|run| self.discard_run(env, run));
     }
 
     /// Removes this node's outdated claim, and expired ends and checkpoints (Rule 12).
-    pub(crate) fn look_cleanup(&mut self, env: &mut Env) {
-        self.clean_own(env);
+    pub(crate) fn evaluate_cleanup(&mut self, env: &mut Env) {
+        self.clean_own_claim(env);
         self.clean_end(env);
-        self.clean_held(env);
+        self.clean_checkpoints(env);
     }
 
-    fn clean_own(&mut self, env: &mut Env) {
+    fn clean_own_claim(&mut self, env: &mut Env) {
         let now = env.now.at;
-        let patience = env.config.timing.convergence();
+        let delay = env.config.timing.convergence();
         let Some(local) = &mut self.local else { return };
-        let Doing::Over { dominated, .. } = &local.doing else { return };
+        let Activity::Closed { outranked_since: dominated, .. } = &local.activity else { return };
         let above = self
             .claims
             .iter()
             .filter(|other| other.session != env.config.me && !env.is_void(other))
             .find(|other| other.replaces(&local.claim()));
-        let twice = above
+        let duplicate = above
             .filter(|above| {
                 *local.phase() == Phase::Finished
                     && above.phase == Phase::Finished
@@ -293,10 +304,10 @@ impl Task {
             })
             .map(|above| above.session.clone());
         // A superseded claim is also retracted after that delay, unless another claimant is still undecided.
-        let heard = *local.phase() == Phase::Superseded
+        let is_obsolete = *local.phase() == Phase::Superseded
             && self.claims.iter().all(|other| {
                 other.session == env.config.me
-                    || env.is_buried(&other.session)
+                    || env.is_forgotten(&other.session)
                     || other.phase == Phase::Superseded
                     || other.has_won()
             });
@@ -304,29 +315,31 @@ impl Task {
             let has_moved = matches!(local.phase(), Phase::Transferred { .. });
             !drain.is_over() && (has_moved || drain.unsaved.contains_key(&self.name))
         });
-        let (above, dominated) = (above.is_some() || heard, *dominated);
-        let Doing::Over { dominated: since, .. } = &mut local.doing else { return };
+        let (above, dominated) = (above.is_some() || is_obsolete, *dominated);
+        let Activity::Closed { outranked_since: since, .. } = &mut local.activity else { return };
         match (above, dominated) {
             (false, _) => *since = None,
             (true, None) => {
                 *since = Some(now);
-                env.alarm_in(&self.name, patience);
-                if let Some(kept) = twice {
+                env.set_alarm_in(&self.name, delay);
+                if let Some(kept) = duplicate {
                     let stopped = env.config.me.clone();
-                    env.tell(Notice::Conflict { name: self.name.clone(), kept, stopped });
+                    env.notify(Notice::Conflict { name: self.name.clone(), kept, stopped });
                 }
             }
-            (true, Some(at)) if now.since(at) < patience => env.alarm(&self.name, at + patience),
+            (true, Some(at)) if now.since(at) < delay => env.set_alarm(&self.name, at + delay),
             // The drain's report and the goodbye need this claim.
-            (true, Some(_)) if is_for_goodbye => env.alarm_in(&self.name, patience),
+            (true, Some(_)) if is_for_goodbye => env.set_alarm_in(&self.name, delay),
             // Wait until the end's publisher has this node's copy of the output.
-            (true, Some(_)) if self.unaware(env).is_some() => env.alarm_in(&self.name, patience),
+            (true, Some(_)) if self.uninformed_publisher(env).is_some() => {
+                env.set_alarm_in(&self.name, delay)
+            }
             (true, Some(_)) => {
                 if let Some(local) = self.local.take() {
-                    env.numbers.holding.remove(local.draft.number);
+                    env.own_claims.held.remove(local.draft.number);
                 }
                 if let Some(end) = self.end.as_deref_mut() {
-                    (end.copies, end.told) = (None, None);
+                    (end.copies, end.informed_publisher) = (None, None);
                 }
                 self.drop_claim(env, &env.config.me.clone());
                 env.push(Action::Retract(self.name.clone()));
@@ -340,40 +353,40 @@ impl Task {
         let Some(end) = self.end.as_deref().filter(|_| !self.is_ending()) else { return };
         let (run, at) = (end.claim.run, end.at);
         let timing = &env.config.timing;
-        let (retention, memory) = (self.retention(env), timing.tombstone_retention);
+        let (retention, keep_for) = (self.retention(env), timing.tombstone_retention);
         if env.now.at.since(at) < retention {
-            return env.alarm(&self.name, at + retention);
+            return env.set_alarm(&self.name, at + retention);
         }
         // A node that has just started may still meet a copy that was resumed without knowing of the end (Rule 14).
-        let met = env.boot.up_since().unwrap_or(env.now.at) + timing.boot_wait;
-        let bury = (at + retention + memory).max(met);
+        let boot_ends = env.boot.up_since().unwrap_or(env.now.at) + timing.boot_wait;
+        let forget_at = (at + retention + keep_for).max(boot_ends);
         let lower = self.claims.iter().any(|other| {
             other.session != env.config.me
                 && !other.phase.is_terminal()
-                && self.kept_end(env, other).is_some()
+                && self.end_covering(env, other).is_some()
         });
-        if env.now.at < bury || lower {
-            self.expire(env);
-            return env.alarm(&self.name, bury.max(env.now.at + retention));
+        if env.now.at < forget_at || lower {
+            self.expire_output(env);
+            return env.set_alarm(&self.name, forget_at.max(env.now.at + retention));
         }
         self.drop_end(env);
-        self.discard(env, run);
+        self.discard_run(env, run);
         // If the run numbers have restarted, a later run can have a lower number, so compare the UUIDs too.
         let later = |claim: &Claim| claim.run > run || claim.run.uuid > run.uuid;
         if self.claims.iter().any(later) {
             return;
         }
-        if self.mine().is_none() {
+        if self.active_local().is_none() {
             self.forget(env);
         }
     }
 
     /// Drops an end's output, and publishes the expiry for the nodes that have no copy of the end.
-    fn expire(&mut self, env: &mut Env) {
+    fn expire_output(&mut self, env: &mut Env) {
         let Some(end) = self.end.as_deref_mut() else { return };
         let run = end.claim.run;
         let had_record = end.record.take().is_some();
-        if !std::mem::replace(&mut end.bare, true) || had_record {
+        if !std::mem::replace(&mut end.lacks_output, true) || had_record {
             env.push(Action::DropOutput { name: self.name.clone(), run });
         }
         // Mark the claim even if there was no output to drop, because other nodes cannot tell that it has expired.
@@ -381,7 +394,7 @@ impl Task {
             return;
         }
         let published = self.local.as_deref_mut().filter(|local| {
-            local.draft.run == run && local.phase().is_terminal() && local.is_over()
+            local.draft.run == run && local.phase().is_terminal() && local.is_closed()
         });
         if let Some(local) = published {
             local.draft.expired = true;
@@ -390,31 +403,31 @@ impl Task {
     }
 
     /// Removes the checkpoints of a run that has ended elsewhere, or that another run has replaced.
-    fn clean_held(&mut self, env: &mut Env) {
-        if self.held.is_empty() {
+    fn clean_checkpoints(&mut self, env: &mut Env) {
+        if self.branches.is_empty() {
             return;
         }
-        let mine = self.mine().map(|local| local.draft.run);
+        let mine = self.active_local().map(|local| local.draft.run);
         let ended = self
             .claims
             .ended()
-            .filter(|end| Some(end.run) != mine && self.held.contains_key(&end.run))
+            .filter(|end| Some(end.run) != mine && self.branches.contains_key(&end.run))
             .filter(|end| self.end.as_deref().is_none_or(|known| end.beats(&known.claim)))
             .filter(|end| !self.is_contested(env, end))
             .cloned();
         // A finished end may have its output, so do not replace it with one that is known only from gossip.
-        let whole = |end: &Claim| {
+        let has_finished_end = |end: &Claim| {
             let kept = self.end.as_deref().map(|kept| &kept.claim);
             kept.is_some_and(|kept| kept.run == end.run && kept.phase == Phase::Finished)
         };
-        if let Some(end) = ended.filter(|end| !whole(end))
+        if let Some(end) = ended.filter(|end| !has_finished_end(end))
             && let Some(spec) = self.spec_of(end.run).cloned()
         {
-            return self.keep_end(env, &end, &spec);
+            return self.store_gossiped_end(env, &end, &spec);
         }
         let won = self.claims.iter().filter(|claim| claim.has_won()).map(|c| c.run).max();
         let replaced: Vec<RunId> =
-            self.held.keys().copied().filter(|run| won.is_some_and(|won| *run < won)).collect();
+            self.branches.keys().copied().filter(|run| won.is_some_and(|won| *run < won)).collect();
         for run in replaced {
             self.clean_replaced(env, run);
         }
@@ -425,22 +438,22 @@ impl Task {
         let since = *self.rare.outdated.entry(run).or_insert(env.now.at);
         let due = since + self.retention(env);
         if env.now.at < due {
-            return env.alarm(&self.name, due);
+            return env.set_alarm(&self.name, due);
         }
         self.rare.outdated.remove(&run);
-        self.held.remove(&run);
-        self.discard(env, run);
+        self.branches.remove(&run);
+        self.discard_run(env, run);
     }
 
     /// Forgets a name of which only the highest epoch, the spec or the command is left. They are kept as long as a
     /// tombstone, so that memory does not grow for ever.
-    pub(crate) fn look_idle(&mut self, env: &mut Env) {
+    pub(crate) fn evaluate_idle(&mut self, env: &mut Env) {
         let remembered = self.claims.epoch().is_some()
             || self.spec.is_some()
-            || self.desired.is_some()
+            || self.command.is_some()
             || !self.rare.askers.is_empty();
         if self.is_in_use() || !remembered {
-            self.rare.idle = None;
+            self.rare.unused_since = None;
             return;
         }
         let tombstone = env.tombstone(&self.name);
@@ -451,19 +464,20 @@ impl Task {
         }
         let timing = &env.config.timing;
         let is_remembered = tombstone.is_some() || self.is_in_ledger(env) && env.may_retire();
-        let memory = if is_remembered { timing.silence_floor } else { timing.tombstone_retention };
-        let due = *self.rare.idle.get_or_insert(env.now.at) + memory;
+        let keep_for =
+            if is_remembered { timing.silence_floor } else { timing.tombstone_retention };
+        let due = *self.rare.unused_since.get_or_insert(env.now.at) + keep_for;
         if env.now.at < due {
             // Check again soon, because a node that is still joining will then be allowed to retire runs.
             let again = self.is_in_ledger(env).then(|| env.now.at + timing.silence_floor);
-            return env.alarm(&self.name, again.map_or(due, |again| again.min(due)));
+            return env.set_alarm(&self.name, again.map_or(due, |again| again.min(due)));
         }
         self.forget(env);
     }
 
     pub(crate) fn forget(&mut self, env: &mut Env) {
         if let Some(local) = self.local.take() {
-            env.numbers.holding.remove(local.draft.number);
+            env.own_claims.held.remove(local.draft.number);
             env.push(Action::Retract(self.name.clone()));
         }
         self.rare.other_specs.clear();
@@ -471,17 +485,17 @@ impl Task {
         if self.spec.take().is_some() {
             env.push(Action::RetractSpec(self.name.clone()));
         }
-        if self.desired.take().is_some() {
+        if self.command.take().is_some() {
             env.push(Action::RetractDesired(self.name.clone()));
         }
         env.known.claims.forget(&mut self.claims);
         self.blame = Blame::default();
-        self.held.clear();
+        self.branches.clear();
         self.rare.askers.clear();
         self.rare.free_since = None;
-        self.left_alone = false;
-        self.rare.left_to_others = None;
-        self.rare.unread_here = None;
-        self.rare.idle = None;
+        self.has_unsupported_mode = false;
+        self.rare.claim_again_at = None;
+        self.rare.unreadable_run = None;
+        self.rare.unused_since = None;
     }
 }

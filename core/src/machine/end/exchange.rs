@@ -17,16 +17,16 @@ use crate::time::Time;
 /// A page is complete when it has this many bytes.
 const PAGE_BYTES: usize = 128 << 10;
 /// Offers are repeated this often, since a link can drop a [`Message::Retired`].
-const OFFER_EVERY: Duration = Duration::from_secs(300);
+const OFFER_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The progress of the archive exchange with each peer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Exchange {
     /// When each peer last got an offer or a page.
-    offered: BTreeMap<SessionId, Time>,
+    offered_at: BTreeMap<SessionId, Time>,
     /// The next bucket to pull from each peer that has made an offer.
     cursors: BTreeMap<SessionId, u32>,
-    step: Step,
+    state: PullState,
     /// Whether this node has ever pulled a whole archive.
     has_pulled: bool,
     /// The peers that have pulled from the first bucket on since the drain began.
@@ -36,7 +36,7 @@ pub(crate) struct Exchange {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-enum Step {
+enum PullState {
     #[default]
     Idle,
     /// A page is awaited from this peer, until this deadline.
@@ -53,7 +53,7 @@ impl Exchange {
 
     /// Offers the archive again over a new link, because the peer may have missed tombstones.
     pub(crate) fn offer_again(&mut self, to: &SessionId) {
-        self.offered.remove(to);
+        self.offered_at.remove(to);
     }
 }
 
@@ -64,49 +64,53 @@ impl Env {
         let is_linked = |session: &SessionId| {
             members.get(session).is_some_and(|peer| peer.linked && peer.gone.is_none())
         };
-        exchange.offered.retain(|session, _| is_linked(session));
+        exchange.offered_at.retain(|session, _| is_linked(session));
         exchange.cursors.retain(|session, _| is_linked(session));
-        if matches!(&exchange.step, Step::Asked(of, until) if now >= *until || !is_linked(of)) {
-            exchange.step = Step::Idle;
+        if matches!(&exchange.state, PullState::Asked(of, until) if now >= *until || !is_linked(of))
+        {
+            exchange.state = PullState::Idle;
         }
         self.offer_archive();
         self.pull_archive();
     }
 
     /// Offers the archive to all peers at the start of a drain, which waits until a peer that stays has pulled it.
-    pub(crate) fn hand_archive_on(&mut self) {
+    pub(crate) fn offer_archive_for_drain(&mut self) {
         self.send_retired();
-        self.retired.exchange.offered.clear();
+        self.retired.exchange.offered_at.clear();
         self.offer_archive();
     }
 
     fn offer_archive(&mut self) {
         let is_empty = self.retired.archives.read().replicated.is_empty();
         let (now, exchange) = (self.now.at, &self.retired.exchange);
-        let every =
-            if self.owes_archive() { self.config.timing.convergence() } else { OFFER_EVERY };
+        let every = if self.must_pass_archive_on() {
+            self.config.timing.convergence()
+        } else {
+            OFFER_INTERVAL
+        };
         let due = self.members.iter().filter(|(session, peer)| {
-            let is_due = exchange.offered.get(*session).is_none_or(|at| now.since(*at) >= every);
+            let is_due = exchange.offered_at.get(*session).is_none_or(|at| now.since(*at) >= every);
             is_due && peer.linked && peer.gone.is_none() && peer.supports(Feature::Retirement)
         });
         for to in due.map(|(session, _)| session.clone()).collect::<Vec<_>>() {
             // An empty archive is offered when it gets its first tombstone.
             if !is_empty {
-                self.retired.exchange.offered.insert(to.clone(), now);
+                self.retired.exchange.offered_at.insert(to.clone(), now);
                 self.send(&to, Message::ArchiveOffer);
             }
         }
     }
 
     /// Whether this node drains, and no peer that stays is known to have its archive.
-    pub(crate) fn owes_archive(&self) -> bool {
+    pub(crate) fn must_pass_archive_on(&self) -> bool {
         let takers = || {
             let peers = self.members.iter();
             peers.filter(|(_, peer)| {
-                self.may_keep(peer) && peer.linked && peer.supports(Feature::Retirement)
+                self.may_hold_copies(peer) && peer.linked && peer.supports(Feature::Retirement)
             })
         };
-        self.said.state == NodeState::Draining
+        self.status.state == NodeState::Draining
             && takers().next().is_some()
             && !takers().any(|(session, _)| self.retired.exchange.complete.contains(session))
             && !self.retired.archives.read().replicated.is_empty()
@@ -126,13 +130,14 @@ impl Env {
 
     /// Asks for the next page, unless one is under way. A peer that drains comes first.
     pub(crate) fn pull_archive(&mut self) {
-        let (exchange, (_, stored)) = (&mut self.retired.exchange, self.retired.written);
-        match exchange.step {
-            Step::Asked(..) => return,
-            Step::Storing(number) if stored < number => return,
-            _ => exchange.step = Step::Idle,
+        let (exchange, (_, stored)) = (&mut self.retired.exchange, self.retired.write_numbers);
+        match exchange.state {
+            PullState::Asked(..) => return,
+            PullState::Storing(number) if stored < number => return,
+            _ => exchange.state = PullState::Idle,
         }
-        let stays = |of: &SessionId| self.members.get(of).is_some_and(|it| it.drains.is_none());
+        let stays =
+            |of: &SessionId| self.members.get(of).is_some_and(|it| it.draining_since.is_none());
         let next = exchange.cursors.iter().min_by_key(|(of, from)| (stays(of), BUCKETS - **from));
         let Some((of, from)) = next.map(|(of, from)| (of.clone(), *from)) else { return };
         let pull = {
@@ -146,7 +151,8 @@ impl Env {
             exchange.cursors.remove(&of);
             exchange.has_pulled = true;
         } else {
-            exchange.step = Step::Asked(of.clone(), self.now.at + self.config.timing.silence_floor);
+            exchange.state =
+                PullState::Asked(of.clone(), self.now.at + self.config.timing.silence_floor);
         }
         self.send(&of, pull);
         if from == BUCKETS {
@@ -162,7 +168,7 @@ impl Env {
         up_to: Option<Duration>,
     ) {
         let exchange = &mut self.retired.exchange;
-        let Some(offered) = exchange.offered.get_mut(by) else { return };
+        let Some(offered) = exchange.offered_at.get_mut(by) else { return };
         *offered = self.now.at;
         if from == 0 && self.drain.is_some() {
             exchange.pulling.insert(by.clone());
@@ -198,14 +204,14 @@ impl Machine {
     ) {
         self.on_tombstones(tombstones);
         let retired = &mut self.env.retired;
-        if !matches!(&retired.exchange.step, Step::Asked(asked, _) if asked == of) {
+        if !matches!(&retired.exchange.state, PullState::Asked(asked, _) if asked == of) {
             return;
         }
         // Advance the cursor, unless a new offer has reset it.
         if let Some(cursor) = retired.exchange.cursors.get_mut(of).filter(|at| **at == from) {
             *cursor = next.max(from + 1).min(BUCKETS);
         }
-        retired.exchange.step = Step::Storing(retired.written.0);
+        retired.exchange.state = PullState::Storing(retired.write_numbers.0);
         self.env.pull_archive();
     }
 }

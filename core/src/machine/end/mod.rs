@@ -1,7 +1,7 @@
 //! A task's loop stops, or its run ends (Rules 12 and 15).
 //!
-//! A run's *end* is its terminal claim with its output. It is stored and replicated in `Doing::Ending`, and only then
-//! published and reported, in `Doing::Over`. Start at `Task::stop_for` and `Task::end`.
+//! A run's *end* is its terminal claim with its output. It is stored and replicated in `Activity::Ending`, and only then
+//! published and reported, in `Activity::Closed`. Start at `Task::stop_for` and `Task::end`.
 //!
 //! `outputs.rs` maintains the end's copies, `retry.rs` continues a failed run, and `cleanup.rs` removes expired
 //! records. `retire.rs` replaces the end with a tombstone, which `archiving.rs` keeps, `exchange.rs` sends to new
@@ -14,9 +14,9 @@ pub(crate) mod exchange;
 pub(crate) mod outputs;
 mod records;
 pub(crate) mod reminders;
+pub(crate) mod restore;
 pub(crate) mod retire;
 pub(crate) mod retry;
-pub(crate) mod thaw;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,16 +25,16 @@ use bytes::Bytes;
 
 use self::outputs::End;
 use crate::branch::Header;
-use crate::claim::{Claim, Phase, Spec, Want};
+use crate::claim::{Claim, Phase, RunCommand, Spec};
 use crate::ids::{RunId, SessionId};
 use crate::io::{Action, CallError, Cause, Notice, Outcome, Stop, Stuck};
 use crate::lease::Epoch;
 use crate::limits;
 use crate::machine::Env;
-use crate::machine::copies::{Copies, END};
-use crate::machine::doing::{Doing, Why};
+use crate::machine::activity::{Activity, StopReason};
+use crate::machine::copies::{Copies, END_POSITION};
 use crate::machine::local::Local;
-use crate::machine::phases::{Last, Still, Subset};
+use crate::machine::phases::{FinalPhase, StoppedPhase, Subset};
 use crate::machine::task::Task;
 use crate::message::Message;
 use crate::planted::{Bug, planted};
@@ -43,39 +43,39 @@ use crate::timeline::FlowRecord;
 
 impl Task {
     /// Tells the task's loop to stop. If no loop runs, acts on `why` at once.
-    pub(crate) fn stop_for(&mut self, env: &mut Env, why: Why, grace: Duration) {
+    pub(crate) fn stop_for(&mut self, env: &mut Env, why: StopReason, grace: Duration) {
         let Some(local) = &mut self.local else { return };
-        match &mut local.doing {
-            Doing::Running => {
-                local.doing = Doing::Stopping(why);
+        match &mut local.activity {
+            Activity::Running => {
+                local.activity = Activity::Stopping(why);
                 env.push(Action::Stop { name: self.name.clone(), how: Stop::Boundary { grace } });
             }
-            Doing::Stopping(standing) => {
+            Activity::Stopping(current) => {
                 // Any reason replaces a transfer or a reconciliation. Otherwise the more serious one wins.
-                let hurry = matches!(standing, Why::Transfer | Why::Reconcile);
-                if hurry || matches!(why, Why::Lost | Why::Cancel) {
-                    *standing = why;
-                } else if why != Why::Release {
+                let hurry = matches!(current, StopReason::Transfer | StopReason::Reconcile);
+                if hurry || matches!(why, StopReason::Lost | StopReason::Cancel) {
+                    *current = why;
+                } else if why != StopReason::Release {
                     return;
                 }
                 // The loop keeps the earlier of its two deadlines.
                 env.push(Action::Stop { name: self.name.clone(), how: Stop::Boundary { grace } });
             }
-            Doing::Settling(_)
-            | Doing::Finding(_)
-            | Doing::Fetching { .. }
-            | Doing::Voting(_)
-            | Doing::Reconciling(_)
-            | Doing::Kept(_) => {
-                self.stopped(env, why);
+            Activity::Settling(_)
+            | Activity::Finding(_)
+            | Activity::Fetching { .. }
+            | Activity::Voting(_)
+            | Activity::Reconciling(_)
+            | Activity::Kept(_) => {
+                self.finish_stop(env, why);
             }
-            Doing::Incoming { transferred: false, .. } => self.stopped(env, why),
-            Doing::Incoming { .. }
-            | Doing::Sealing { .. }
-            | Doing::Parting { .. }
-            | Doing::Moving { .. }
-            | Doing::Ending { .. }
-            | Doing::Over { .. } => {}
+            Activity::Incoming { transferred: false, .. } => self.finish_stop(env, why),
+            Activity::Incoming { .. }
+            | Activity::SendingCheckpoint { .. }
+            | Activity::Releasing { .. }
+            | Activity::Transferring { .. }
+            | Activity::Ending { .. }
+            | Activity::Closed { .. } => {}
         }
     }
 
@@ -83,62 +83,65 @@ impl Task {
         &mut self,
         env: &mut Env,
         epoch: Epoch,
-        sealed: Option<(Header, Bytes)>,
+        final_checkpoint: Option<(Header, Bytes)>,
         lost: Option<Duration>,
     ) {
         let Some(local) = &self.local else { return };
-        if !local.is_of_loop(epoch) {
+        if !local.is_loop_epoch(epoch) {
             return;
         }
-        let why = match &local.doing {
-            Doing::Stopping(why) => why.clone(),
+        let why = match &local.activity {
+            Activity::Stopping(why) => why.clone(),
             // The target of the open offer may still take the task.
-            _ if local.hand.is_some() => Why::Transfer,
-            _ => Why::Release,
+            _ if local.handover.is_some() => StopReason::Transfer,
+            _ => StopReason::Release,
         };
         // An unstoppable step was already counted in `on_unstoppable`.
-        let lost = lost.filter(|_| !local.steps.unstoppable);
-        self.keep_sealed(env, sealed);
-        if let (Some(lost), Why::Release | Why::Transfer) = (lost, &why) {
-            self.cut_off(env, lost);
+        let lost = lost.filter(|_| !local.loop_state.unstoppable);
+        self.keep_final_checkpoint(env, final_checkpoint);
+        if let (Some(lost), StopReason::Release | StopReason::Transfer) = (lost, &why) {
+            self.record_interrupted_step(env, lost);
         }
-        self.stopped(env, why);
+        self.finish_stop(env, why);
     }
 
     /// Acts on the reason for a stop, once none of the task's code runs here.
-    fn stopped(&mut self, env: &mut Env, why: Why) {
+    fn finish_stop(&mut self, env: &mut Env, why: StopReason) {
         match why {
-            Why::Transfer => self.seal(env),
-            Why::Release => self.part(env),
-            Why::Yield { to } => self.yielded(env, &to),
-            Why::Lost => self.lost(env),
-            Why::Reconcile => self.gather_branches(env),
-            Why::Pause => {
+            StopReason::Transfer => self.send_final_checkpoint(env),
+            StopReason::Release => self.replicate_and_release(env),
+            StopReason::Yield { to } => self.release_to_winner(env, &to),
+            StopReason::Lost => self.close_as_superseded(env),
+            StopReason::Reconcile => self.load_branches(env),
+            StopReason::Pause => {
                 let Some(local) = &mut self.local else { return };
-                local.doing = Doing::Kept(Still::PAUSED);
+                local.activity = Activity::Kept(StoppedPhase::PAUSED);
                 // Store the stop, or the next process would blame the task for a crash of this one (Rule 28).
-                self.keep_run(env);
+                self.store_run_record(env);
                 self.publish(env);
-                self.publish_desired(env);
-                self.replicate_sealed(env);
+                self.publish_command(env);
+                self.replicate_final_checkpoint(env);
             }
-            Why::Cancel => self.end_or_undo(env),
+            StopReason::Cancel => self.end_or_undo(env),
         }
     }
 
     pub(crate) fn on_unstoppable(&mut self, env: &mut Env, epoch: Epoch) {
         let Some(local) = &mut self.local else { return };
         // This event comes twice: when a drain gives up on the task, and from the task's loop.
-        if local.is_of_loop(epoch) && !local.steps.unstoppable {
-            local.steps.unstoppable = true;
-            env.tell(Notice::Unstoppable { name: self.name.clone() });
+        if local.is_loop_epoch(epoch) && !local.loop_state.unstoppable {
+            local.loop_state.unstoppable = true;
+            env.notify(Notice::Unstoppable { name: self.name.clone() });
             // Publish this node's status at once, because the process may exit next and peers should know why.
-            env.said.due = true;
+            env.status.must_announce = true;
             if env.drain.is_some()
-                && matches!(local.doing, Doing::Stopping(Why::Release | Why::Transfer))
+                && matches!(
+                    local.activity,
+                    Activity::Stopping(StopReason::Release | StopReason::Transfer)
+                )
             {
-                let lost = env.now.at.since(local.steps.went_on);
-                self.cut_off(env, lost);
+                let lost = env.now.at.since(local.loop_state.progressed_at);
+                self.record_interrupted_step(env, lost);
                 self.publish(env);
             }
         }
@@ -152,15 +155,17 @@ impl Task {
         last: Option<Bytes>,
     ) {
         let Some(local) = &self.local else { return };
-        if !local.is_of_loop(epoch) {
+        if !local.is_loop_epoch(epoch) {
             return;
         }
-        match &local.doing {
-            Doing::Stopping(Why::Lost) => return self.lost(env),
+        match &local.activity {
+            Activity::Stopping(StopReason::Lost) => return self.close_as_superseded(env),
             // Ignore the failure of a yielding copy, because the winner may be past the failed step (Rule 9).
-            Doing::Stopping(why @ Why::Yield { .. }) if matches!(outcome, Outcome::Failed(_)) => {
+            Activity::Stopping(why @ StopReason::Yield { .. })
+                if matches!(outcome, Outcome::Failed(_)) =>
+            {
                 let why = why.clone();
-                return self.stopped(env, why);
+                return self.finish_stop(env, why);
             }
             _ => {}
         }
@@ -173,7 +178,7 @@ impl Task {
             Outcome::Cancelled => (Phase::Cancelled, None, String::new()),
         };
         // Each build is to try the args again after a retry.
-        self.edit(|local| drop(local.draft.unread.take_if(|unread| unread.only_args)));
+        self.edit_local(|local| drop(local.draft.unreadable_by.take_if(|unread| unread.only_args)));
         self.end(env, phase, output, note);
     }
 
@@ -181,25 +186,27 @@ impl Task {
         &mut self,
         env: &mut Env,
         epoch: Epoch,
-        sealed: Option<(Header, Bytes)>,
+        final_checkpoint: Option<(Header, Bytes)>,
         why: Stuck,
     ) {
-        if !self.local.as_deref().is_some_and(|local| local.is_of_loop(epoch)) {
+        if !self.local.as_deref().is_some_and(|local| local.is_loop_epoch(epoch)) {
             return;
         }
-        self.keep_sealed(env, sealed);
+        self.keep_final_checkpoint(env, final_checkpoint);
         let Some(local) = &self.local else { return };
         // These reasons only need the loop to stop, so there is nothing to park.
-        if let Doing::Stopping(told @ (Why::Lost | Why::Yield { .. } | Why::Cancel)) = &local.doing
+        if let Activity::Stopping(
+            reason @ (StopReason::Lost | StopReason::Yield { .. } | StopReason::Cancel),
+        ) = &local.activity
         {
-            let told = told.clone();
-            return self.stopped(env, told);
+            let reason = reason.clone();
+            return self.finish_stop(env, reason);
         }
         let (until_resumed, why) = match why {
             // Another build may read the run, which then continues there without a `resume`.
-            Stuck::Unreadable(why) => (false, self.note_unread(env, why, false)),
-            Stuck::UnreadableArgs(why) => (false, self.note_unread(env, why, true)),
-            Stuck::Unkeepable(why) => (true, why),
+            Stuck::Unreadable(why) => (false, self.record_unreadable(env, why, false)),
+            Stuck::UnreadableArgs(why) => (false, self.record_unreadable(env, why, true)),
+            Stuck::Unsavable(why) => (true, why),
             Stuck::Quarantined(why) => {
                 self.withdraw_offer(env);
                 return self.quarantine_for_store(env, why);
@@ -207,31 +214,32 @@ impl Task {
         };
         self.withdraw_offer(env);
         self.park(env, until_resumed, &why);
-        self.replicate_sealed(env);
+        self.replicate_final_checkpoint(env);
     }
 
     /// Replicates the final checkpoint of a paused or parked task, because no further commit will carry that work.
-    fn replicate_sealed(&mut self, env: &mut Env) {
+    fn replicate_final_checkpoint(&mut self, env: &mut Env) {
         let targets = self.replica_targets(env);
-        let local = self.local.as_deref().filter(|local| matches!(local.doing, Doing::Kept(_)));
-        let sealed =
-            local.and_then(|local| local.latest.as_deref().cloned().zip(local.bytes.clone()));
-        if let Some((header, state)) = sealed {
+        let local =
+            self.local.as_deref().filter(|local| matches!(local.activity, Activity::Kept(_)));
+        let final_checkpoint = local
+            .and_then(|local| local.latest.as_deref().cloned().zip(local.latest_bytes.clone()));
+        if let Some((header, state)) = final_checkpoint {
             self.replicate_now(env, targets, &header, &state);
         }
     }
 
     /// Stores the final checkpoint of a stopped loop as the task's newest state.
-    fn keep_sealed(&mut self, env: &mut Env, sealed: Option<(Header, Bytes)>) {
-        if let Some((header, state)) = sealed.filter(|_| !planted(Bug::Unsealed))
+    fn keep_final_checkpoint(&mut self, env: &mut Env, final_checkpoint: Option<(Header, Bytes)>) {
+        if let Some((header, state)) = final_checkpoint.filter(|_| !planted(Bug::Unsealed))
             && let Some(local) = &mut self.local
         {
             let spec = local.spec.clone();
             // Build the record now, because a paused flow can be cancelled when its state is no longer in memory.
-            local.record = FlowRecord::at(&header, Some(&state)).map(Box::new);
+            local.flow_record = FlowRecord::at(&header, Some(&state)).map(Box::new);
             local.latest = Some(header.clone().into());
-            local.bytes = Some(state.clone());
-            self.keep(env, &spec, header, state, None);
+            local.latest_bytes = Some(state.clone());
+            self.keep_checkpoint(env, &spec, header, state, None);
         }
     }
 
@@ -243,7 +251,7 @@ impl Task {
         self.withdraw_offer(env);
         // Outrank a duplicate run, which would repeat the work. A failure does not, as the other may succeed (Rule 9).
         if phase != Phase::Failed {
-            self.outlive(env, true);
+            self.renumber_run(env, true);
         }
         let (targets, record) = (self.replica_targets(env), self.take_record(env, &phase));
         let Some(local) = &mut self.local else { return };
@@ -252,40 +260,41 @@ impl Task {
         if waiting.is_empty() {
             waiting.extend(targets);
         }
-        local.draft.failed.take_if(|failed| failed.backoff.is_some());
+        local.draft.failed_attempts.take_if(|failed| failed.delay.is_some());
         let mut claim = local.draft.clone().with_phase(phase);
-        let Some(phase) = local.doing.same_phase() else { return };
+        let Some(phase) = local.activity.same_phase() else { return };
         claim.note = limits::clipped(note, Claim::MAX_NOTE);
-        let copies = Copies::new(waiting.iter().cloned(), END, env.now.at);
-        local.doing = Doing::Ending { phase, output, copies, widened: false };
+        let copies = Copies::new(waiting.iter().cloned(), END_POSITION, env.now.at);
+        local.activity = Activity::Ending { phase, output, copies, asked_non_replicas: false };
         local.draft.note.clone_from(&claim.note);
         let run = claim.run;
         self.set_end(env, End { record, ..End::new(claim, env.now.at, false) });
         self.forget_runs(env, run);
         self.store_own_end(env);
-        self.ask_to_keep_end(env, waiting);
+        self.send_end_to_replicas(env, waiting);
     }
 
     /// Whether the run has ended here, and the end is not published yet.
     pub(crate) fn is_ending(&self) -> bool {
-        self.local.as_deref().is_some_and(|local| matches!(local.doing, Doing::Ending { .. }))
+        self.local.as_deref().is_some_and(|local| matches!(local.activity, Activity::Ending { .. }))
     }
 
     /// Publishes the end once it is stored and replicated, or once the wait has timed out with at least one copy.
-    pub(crate) fn look_ending(&mut self, env: &mut Env) {
+    pub(crate) fn evaluate_ending(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
-        let Doing::Ending { copies, widened, .. } = &local.doing else { return };
-        let stored = self.end.as_deref().is_some_and(|end| end.stored);
-        let until = copies.sent + env.config.timing.convergence();
+        let Activity::Ending { copies, asked_non_replicas, .. } = &local.activity else { return };
+        let stored = self.end.as_deref().is_some_and(|end| end.is_stored);
+        let until = copies.sent_at + env.config.timing.convergence();
         let is_dispensable = |to: &SessionId| {
-            env.unresponsive.contains(to) && self.spread(env).covers(copies.holders(END), to)
+            env.unresponsive.contains(to)
+                && self.spread(env).covers(copies.holders(END_POSITION), to)
         };
-        if !(stored && copies.silent().all(is_dispensable)) && env.now.at < until {
-            return env.alarm(&self.name, until);
+        if !(stored && copies.awaited_peers().all(is_dispensable)) && env.now.at < until {
+            return env.set_alarm(&self.name, until);
         }
-        let (copies, widened) = (copies.clone(), *widened);
-        if copies.holders(END).next().is_none() {
-            if !widened && self.widen_end(env) {
+        let (copies, asked_non_replicas) = (copies.clone(), *asked_non_replicas);
+        if copies.holders(END_POSITION).next().is_none() {
+            if !asked_non_replicas && self.send_end_to_other_peers(env) {
                 return;
             }
             // Without any copy, a crash would lose an end that was already reported (Rule 12).
@@ -295,17 +304,18 @@ impl Task {
         }
         let Some(local) = &mut self.local else { return };
         let Some(End { claim: end, .. }) = self.end.as_deref() else { return };
-        let Some(last) = Last::of(&end.phase) else { return };
+        let Some(last) = FinalPhase::of(&end.phase) else { return };
         local.draft.note.clone_from(&end.note);
-        local.draft.replicas = copies.holders(END).map(|session| session.node.clone()).collect();
-        local.doing = Doing::over(last);
+        local.draft.replicas =
+            copies.holders(END_POSITION).map(|session| session.node.clone()).collect();
+        local.activity = Activity::closed(last);
         let (phase, run) = (end.phase.clone(), local.draft.run);
         self.publish(env);
-        self.answer_for_end(env, copies);
+        self.take_on_end_replication(env, copies);
         self.answer_callers(env, Ok(run));
-        env.tell(Notice::Ended { name: self.name.clone(), phase });
+        env.notify(Notice::Ended { name: self.name.clone(), phase });
         let retention = self.retention(env);
-        env.alarm_in(&self.name, retention);
+        env.set_alarm_in(&self.name, retention);
     }
 
     /// Writes the task's end and its time to the checkpoint store.
@@ -317,7 +327,7 @@ impl Task {
         from: Option<SessionId>,
     ) {
         let Some(end) = self.end.as_deref_mut() else { return };
-        end.stored = false;
+        end.is_stored = false;
         let at = env.now.unix().saturating_sub(env.now.at.since(end.at).as_secs());
         let end = StoredEnd { claim: end.claim.clone(), at, record: end.record.clone() };
         env.push(Action::StoreEnd { end, spec, output, from });
@@ -326,48 +336,50 @@ impl Task {
     /// Writes the end of this node's own run to the checkpoint store.
     fn store_own_end(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
-        if let Doing::Ending { output, .. } = &local.doing {
+        if let Activity::Ending { output, .. } = &local.activity {
             self.store_end(env, local.spec.clone(), output.clone(), None);
         }
     }
 
     /// Sends the end of this node's own run to the peers that should keep it.
-    fn ask_to_keep_end(&mut self, env: &mut Env, ask: impl IntoIterator<Item = SessionId>) {
+    fn send_end_to_replicas(&mut self, env: &mut Env, ask: impl IntoIterator<Item = SessionId>) {
         let (Some(local), Some(end)) = (self.local.as_deref_mut(), self.end.as_deref()) else {
             return;
         };
-        let Doing::Ending { output, copies, .. } = &mut local.doing else { return };
-        copies.expect(END, env.now.at);
+        let Activity::Ending { output, copies, .. } = &mut local.activity else { return };
+        copies.expect(END_POSITION, env.now.at);
         for to in ask {
             env.send_end(&to, end, &local.spec, output.as_ref(), Duration::ZERO);
         }
-        env.alarm_in(&self.name, env.config.timing.convergence());
+        env.set_alarm_in(&self.name, env.config.timing.convergence());
     }
 
     /// Retries an end that neither the checkpoint store nor any peer has taken.
     fn store_end_again(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
-        let Doing::Ending { copies, .. } = &mut local.doing else { return };
+        let Activity::Ending { copies, .. } = &mut local.activity else { return };
         // Include the peers that have joined since the last attempt.
         let ask: BTreeSet<SessionId> =
             copies.to.iter().chain(env.members.live()).cloned().collect();
         copies.to = ask.iter().cloned().collect();
         self.store_own_end(env);
-        self.ask_to_keep_end(env, ask);
+        self.send_end_to_replicas(env, ask);
     }
 
     /// Sends the end to all other live peers, because no replica has taken it. Returns false if there are none.
-    fn widen_end(&mut self, env: &mut Env) -> bool {
+    fn send_end_to_other_peers(&mut self, env: &mut Env) -> bool {
         let Some(local) = &mut self.local else { return false };
-        let Doing::Ending { copies, widened, .. } = &mut local.doing else { return false };
-        *widened = true;
+        let Activity::Ending { copies, asked_non_replicas, .. } = &mut local.activity else {
+            return false;
+        };
+        *asked_non_replicas = true;
         let others: Vec<_> =
             env.members.live().filter(|s| !copies.to.contains(s)).cloned().collect();
         if others.is_empty() {
             return false;
         }
         copies.to = env.members.live().cloned().collect();
-        self.ask_to_keep_end(env, others);
+        self.send_end_to_replicas(env, others);
         true
     }
 
@@ -380,9 +392,9 @@ impl Task {
     ) {
         if let Some(why) = &error {
             let text = format!("the result of {} could not be stored: {why}", self.name);
-            env.tell(Notice::Unstored { text, elsewhere: false });
+            env.notify(Notice::WriteFailed { text, elsewhere: false });
         } else if let Some(end) = self.end.as_deref_mut().filter(|end| end.claim.run == run) {
-            end.stored = true;
+            end.is_stored = true;
         }
         if self.is_ending() {
             env.agenda.dirty.insert(self.name.clone());
@@ -394,17 +406,17 @@ impl Task {
 
     pub(crate) fn on_ended_reply(&mut self, env: &mut Env, from: &SessionId, run: RunId) {
         let ending = |local: &&mut Local| {
-            matches!(local.doing, Doing::Ending { .. }) && local.draft.run == run
+            matches!(local.activity, Activity::Ending { .. }) && local.draft.run == run
         };
         let Some(local) = self.local.as_deref_mut().filter(ending) else {
-            return self.copied(env, from, run);
+            return self.record_end_holder(env, from, run);
         };
-        if let Doing::Ending { copies, widened, .. } = &mut local.doing
-            && copies.silent().any(|silent| silent == from)
+        if let Activity::Ending { copies, asked_non_replicas, .. } = &mut local.activity
+            && copies.awaited_peers().any(|silent| silent == from)
         {
-            copies.acknowledge(from, END);
+            copies.acknowledge(from, END_POSITION);
             // Once peers other than the replicas were asked, one acknowledgement is enough.
-            if *widened {
+            if *asked_non_replicas {
                 copies.to.clear();
             }
             env.agenda.dirty.insert(self.name.clone());
@@ -425,50 +437,51 @@ impl Task {
             return;
         }
         let name = claim.name.clone();
-        if self.tombstone_over(env, &claim).is_some() {
+        if self.covering_tombstone(env, &claim).is_some() {
             return env.send(from, Message::EndedReply { name, run: claim.run });
         }
         // Do not answer a failure that a live claim overrides. Its sender learns of that claim by gossip.
-        if !self.admits(env) || self.is_revoked(env, &claim) || self.is_contested(env, &claim) {
+        if !self.admit_name(env) || self.is_revoked(env, &claim) || self.is_contested(env, &claim) {
             return;
         }
-        self.claims.raise(claim.epoch);
-        self.learn(env, spec.clone());
-        let known = self.kept_end(env, &claim).is_some_and(|end| !claim.beats(end));
-        let is_bare = self.end.as_deref().is_some_and(|end| end.bare);
+        self.claims.raise_epoch(claim.epoch);
+        self.learn_spec(env, spec.clone());
+        let known = self.end_covering(env, &claim).is_some_and(|end| !claim.beats(end));
+        let lacks_output = self.end.as_deref().is_some_and(|end| end.lacks_output);
         let lacks = |end: &End| end.record.is_none() && !end.claim.expired;
         let lacks_record = self.end.as_deref().is_some_and(|end| {
             lacks(end) && end.claim.run == claim.run && end.claim.phase == claim.phase
         });
         let record = record.filter(|_| !claim.expired);
-        let held = known && !(output.is_some() && is_bare) && !(record.is_some() && lacks_record);
+        let has_all =
+            known && !(output.is_some() && lacks_output) && !(record.is_some() && lacks_record);
         if output.is_some() || claim.phase != Phase::Finished {
             // The sender has a complete copy.
-            self.copied(env, from, claim.run);
+            self.record_end_holder(env, from, claim.run);
         }
-        if held && self.end.as_deref().is_some_and(|end| !end.stored) {
+        if has_all && self.end.as_deref().is_some_and(|end| !end.is_stored) {
             // The acknowledgement follows the write.
             return self.store_end(env, spec, output, Some(from.clone()));
         }
-        if held {
+        if has_all {
             return env.send(from, Message::EndedReply { name, run: claim.run });
         }
         // This node may already have the output, from another publisher of the same end.
         let of = |end: &Claim| (end.run, end.epoch, end.phase.clone());
-        let here = |end: &End| !end.bare && of(&end.claim) == of(&claim);
+        let here = |end: &End| !end.lacks_output && of(&end.claim) == of(&claim);
         let here = self.end.as_deref().is_some_and(here);
         let bare = output.is_none() && claim.phase == Phase::Finished && !here;
         let run = claim.run;
         match self.end.as_deref_mut().filter(|_| known) {
             // The end was known, and only its output or its flow record was missing.
-            Some(end) => (end.bare, end.record) = (bare, end.record.take().or(record)),
+            Some(end) => (end.lacks_output, end.record) = (bare, end.record.take().or(record)),
             None => {
                 self.set_end(env, End { record, ..End::new(claim, env.now.at.back(age), bare) });
             }
         }
         self.forget_runs(env, run);
         let retention = self.retention(env);
-        env.alarm_in(&name, retention);
+        env.set_alarm_in(&name, retention);
         self.store_end(env, spec, output, Some(from.clone()));
         env.agenda.dirty.insert(name);
     }
@@ -486,25 +499,25 @@ impl Task {
     }
 
     /// Gives up this node's run, because another run of the name has won, or this run has ended elsewhere.
-    pub(crate) fn lost(&mut self, env: &mut Env) {
+    pub(crate) fn close_as_superseded(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let (run, reborn) = (local.draft.run, local.arrival.cause == Cause::Boot);
-        self.close(env, Last::SUPERSEDED);
+        self.close(env, FinalPhase::SUPERSEDED);
         self.answer_callers(env, Err(CallError::Superseded));
         let ended = self.claims.iter().any(|c| c.run == run && c.phase.is_terminal());
         if ended && reborn {
-            env.tell(Notice::Reborn { name: self.name.clone() });
+            env.notify(Notice::EndedRunRestarted { name: self.name.clone() });
         } else {
-            env.tell(Notice::Ended { name: self.name.clone(), phase: Phase::Superseded });
+            env.notify(Notice::Ended { name: self.name.clone(), phase: Phase::Superseded });
         }
     }
 
-    /// The command for this node's run, or the newest command if this node has no run. Defaults to `Want::Run`.
-    pub(crate) fn wanted(&self) -> Want {
+    /// The command for this node's run, or the newest command if this node has no run. Defaults to `RunCommand::Run`.
+    pub(crate) fn current_command(&self) -> RunCommand {
         let run = self.local.as_deref().map(|local| local.draft.run);
-        self.desired
+        self.command
             .as_deref()
             .filter(|desired| run.is_none_or(|run| run == desired.run))
-            .map_or(Want::Run, |desired| desired.want)
+            .map_or(RunCommand::Run, |desired| desired.command)
     }
 }

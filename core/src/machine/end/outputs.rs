@@ -9,7 +9,7 @@ use crate::claim::{Claim, Spec};
 use crate::ids::{Name, NodeId, RunId, SessionId};
 use crate::io::Action;
 use crate::limits;
-use crate::machine::copies::{Copies, END};
+use crate::machine::copies::{Copies, END_POSITION};
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::message::Message;
@@ -23,29 +23,37 @@ pub(crate) struct End {
     /// When the run ended, or when this node learned of it.
     pub at: Time,
     /// The checkpoint store has the end. Until then it must not be acknowledged (invariant C5).
-    pub stored: bool,
+    pub is_stored: bool,
     /// The output is missing: it has expired, or never arrived.
-    pub bare: bool,
+    pub lacks_output: bool,
     /// The peers that have a copy too. Set only if this node is responsible for the copies.
     pub copies: Option<Copies>,
     /// The publisher, if it knows of this node's copy.
-    pub told: Option<SessionId>,
+    pub informed_publisher: Option<SessionId>,
     /// The encoded record of a flow.
     pub record: Option<Bytes>,
 }
 
 impl End {
     pub(crate) const fn new(claim: Claim, at: Time, bare: bool) -> Self {
-        Self { claim, at, stored: false, bare, copies: None, told: None, record: None }
+        Self {
+            claim,
+            at,
+            is_stored: false,
+            lacks_output: bare,
+            copies: None,
+            informed_publisher: None,
+            record: None,
+        }
     }
 }
 
 /// The most ends checked in one tick. Their copies are not urgent, and there may be very many.
-const AT_ONCE: usize = 64;
+const ENDS_PER_TICK: usize = 64;
 
 impl Task {
     /// Makes this node responsible for replicating the end. `copies` lists the peers that have it already.
-    pub(crate) fn answer_for_end(&mut self, env: &mut Env, copies: Copies) {
+    pub(crate) fn take_on_end_replication(&mut self, env: &mut Env, copies: Copies) {
         if let Some(end) = self.end.as_deref_mut() {
             end.copies = Some(copies);
             env.agenda.copies_due.insert(self.name.clone());
@@ -59,89 +67,92 @@ impl Task {
 
     /// Reads the output of an end that too few peers hold.
     fn copy_end(&mut self, env: &mut Env) {
-        let Some(run) = self.copied_run(env) else {
+        let Some(run) = self.run_with_output(env) else {
             // A node that has the output sends it to the publisher, which is responsible for the copies from then on.
-            if let Some(end) = self.end.as_deref_mut().filter(|end| !end.bare) {
-                (end.copies, end.told) = (None, None);
+            if let Some(end) = self.end.as_deref_mut().filter(|end| !end.lacks_output) {
+                (end.copies, end.informed_publisher) = (None, None);
             }
             return;
         };
-        if self.lacking(env).is_empty() {
+        if self.peers_lacking_end(env).is_empty() {
             return;
         }
         env.push(Action::LoadEnd { name: self.name.clone(), run });
         // Check again later, because the message may be lost.
-        env.alarm_in(&self.name, env.config.timing.convergence());
+        env.set_alarm_in(&self.name, env.config.timing.convergence());
     }
 
     /// Schedules the replication of the end if a peer still needs a copy.
-    pub(crate) fn look_copies(&mut self, env: &mut Env) {
-        if self.copied_run(env).is_some() && !self.lacking(env).is_empty() {
+    pub(crate) fn evaluate_copies(&mut self, env: &mut Env) {
+        if self.run_with_output(env).is_some() && !self.peers_lacking_end(env).is_empty() {
             env.agenda.copies_due.insert(self.name.clone());
         }
     }
 
     /// The run whose end this node has with its output, while the retention lasts.
-    pub(crate) fn copied_run(&self, env: &Env) -> Option<RunId> {
+    pub(crate) fn run_with_output(&self, env: &Env) -> Option<RunId> {
         let end = self.end.as_deref()?;
-        let young = env.now.at.since(end.at) < self.retention(env);
+        let is_retained = env.now.at.since(end.at) < self.retention(env);
         let mine = self.local.as_deref();
-        let over = mine.is_none_or(|local| local.is_over());
-        (young && over && !end.bare).then_some(end.claim.run)
+        let over = mine.is_none_or(|local| local.is_closed());
+        (is_retained && over && !end.lacks_output).then_some(end.claim.run)
     }
 
     /// The peers that still need a copy of the end.
-    fn lacking(&self, env: &Env) -> Vec<SessionId> {
-        self.unaware(env).into_iter().chain(self.new_end_holders(env)).collect()
+    fn peers_lacking_end(&self, env: &Env) -> Vec<SessionId> {
+        self.uninformed_publisher(env).into_iter().chain(self.new_end_holders(env)).collect()
     }
 
     /// The further peers that should have an end that this node publishes. A draining node wants one more, and counts
     /// only peers that it knows to be alive, because it cannot replace a dead one later.
     fn new_end_holders(&self, env: &Env) -> Vec<SessionId> {
         let Some(copies) = self.end_copies() else { return Vec::new() };
-        let staying = copies.holders(END).filter(|peer| env.stays(peer) && !env.is_doubted(peer));
+        let staying = copies
+            .holders(END_POSITION)
+            .filter(|peer| env.is_staying(peer) && !env.may_be_dead(peer));
         let staying: Vec<&SessionId> = staying.collect();
-        let wanted = env.config.replicas + usize::from(env.said.state == NodeState::Draining);
+        let wanted = env.config.replicas + usize::from(env.status.state == NodeState::Draining);
         self.spread(env).choose(&staying, wanted.saturating_sub(staying.len()), |session, peer| {
-            (peer.keeps() && !copies.has(session, END)).then(|| env.doubts(session))
+            (peer.can_be_replica() && !copies.has(session, END_POSITION))
+                .then(|| env.doubts(session))
         })
     }
 
     /// The end's publisher, if it does not know of this node's copy. Callers ask the publisher for the output, but it
     /// may know the end only from gossip.
-    pub(crate) fn unaware(&self, env: &Env) -> Option<SessionId> {
-        let (run, end, me) = (self.copied_run(env)?, self.end.as_deref()?, &env.config.me);
+    pub(crate) fn uninformed_publisher(&self, env: &Env) -> Option<SessionId> {
+        let (run, end, me) = (self.run_with_output(env)?, self.end.as_deref()?, &env.config.me);
         let ends = self.claims.iter().filter(|claim| claim.run == run && !env.is_void(claim));
         let publisher = ends.filter(|c| c.phase.is_terminal()).max_by(|a, b| a.order(b))?;
         let knows = publisher.session == *me
             || publisher.replicas.contains(&me.node)
-            || end.told.as_ref() == Some(&publisher.session);
+            || end.informed_publisher.as_ref() == Some(&publisher.session);
         (!knows).then(|| publisher.session.clone())
     }
 
     /// Sends the end to the peers that need it, once its output is loaded. `output` is `None` if the run had none.
     pub(crate) fn on_loaded_end(&mut self, env: &mut Env, run: RunId, output: Option<Bytes>) {
-        if self.copied_run(env) != Some(run) {
+        if self.run_with_output(env) != Some(run) {
             return;
         }
         let (Some(spec), Some(end)) = (self.spec_of(run), self.end.as_deref()) else { return };
         let age = env.now.at.since(end.at);
-        for to in self.lacking(env) {
+        for to in self.peers_lacking_end(env) {
             env.send_end(&to, end, spec, output.as_ref(), age);
         }
     }
 
     /// Records that a peer has a copy of the end, and lists that peer in the claim so that callers find the output.
-    pub(crate) fn copied(&mut self, env: &mut Env, from: &SessionId, run: RunId) {
-        let is_unaware = self.unaware(env).as_ref() == Some(from);
+    pub(crate) fn record_end_holder(&mut self, env: &mut Env, from: &SessionId, run: RunId) {
+        let is_unaware = self.uninformed_publisher(env).as_ref() == Some(from);
         let Some(end) = self.end.as_deref_mut().filter(|end| end.claim.run == run) else { return };
         if is_unaware {
-            end.told = Some(from.clone());
+            end.informed_publisher = Some(from.clone());
             env.agenda.dirty.insert(self.name.clone());
         }
         let Some(copies) = &mut end.copies else { return };
-        copies.acknowledge(from, END);
-        let nodes = copies.holders(END).map(|session| session.node.clone());
+        copies.acknowledge(from, END_POSITION);
+        let nodes = copies.holders(END_POSITION).map(|session| session.node.clone());
         let nodes: Vec<NodeId> = nodes.take(limits::OF_ONE).collect();
         if let Some(local) = &mut self.local
             && local.draft.replicas != nodes
@@ -154,21 +165,24 @@ impl Task {
 
 impl Machine {
     /// Schedules the ends with too few copies, because the set of possible replicas has changed.
-    pub(crate) fn review_copies(&mut self) {
-        let few = self.tasks.iter().filter(|task| !task.new_end_holders(&self.env).is_empty());
-        let few: Vec<Name> = few.map(|task| task.name.clone()).collect();
-        self.env.agenda.copies_due.extend(few);
+    pub(crate) fn schedule_end_copies(&mut self) {
+        let underreplicated =
+            self.tasks.iter().filter(|task| !task.new_end_holders(&self.env).is_empty());
+        let underreplicated: Vec<Name> = underreplicated.map(|task| task.name.clone()).collect();
+        self.env.agenda.copies_due.extend(underreplicated);
     }
 
     /// Replicates the scheduled ends, a batch in each tick.
     pub(crate) fn tick_copies(&mut self) {
-        if !matches!(self.env.said.state, NodeState::Up | NodeState::Cordoned | NodeState::Draining)
-        {
+        if !matches!(
+            self.env.status.state,
+            NodeState::Up | NodeState::Cordoned | NodeState::Draining
+        ) {
             return;
         }
-        for _ in 0..AT_ONCE {
+        for _ in 0..ENDS_PER_TICK {
             let Some(name) = self.env.agenda.copies_due.pop_first() else { return };
-            self.on(&name, |task, env| task.copy_end(env));
+            self.update(&name, |task, env| task.copy_end(env));
         }
     }
 }
@@ -181,13 +195,13 @@ impl Env {
         to: &SessionId,
         end: &End,
         spec: &Spec,
-        brought: Option<&Bytes>,
+        payload: Option<&Bytes>,
         age: Duration,
     ) {
-        let is_long = brought.is_some_and(|brought| brought.len() > limits::OUTPUT);
-        let (output, last) = if is_long { (None, brought) } else { (brought, None) };
+        let is_long = payload.is_some_and(|payload| payload.len() > limits::OUTPUT);
+        let (output, last) = if is_long { (None, payload) } else { (payload, None) };
         let (output, last) = (output.cloned(), last.cloned());
         let (claim, spec, record) = (end.claim.clone(), spec.clone(), end.record.clone());
-        self.send(to, Message::Ended { claim, spec, output, last, age, record });
+        self.send(to, Message::Ended { claim, spec, output, last_state: last, age, record });
     }
 }

@@ -11,16 +11,16 @@ use crate::timeline::{CommandLog, FlowRecord};
 
 impl Task {
     pub(crate) fn on_recorded(&mut self, epoch: Epoch, record: Box<FlowRecord>) {
-        if let Some(local) = self.local.as_deref_mut().filter(|local| local.is_of_loop(epoch)) {
-            local.record = Some(record);
+        if let Some(local) = self.local.as_deref_mut().filter(|local| local.is_loop_epoch(epoch)) {
+            local.flow_record = Some(record);
         }
     }
 
     /// Returns the encoded flow record of the run that is ending here. `None` if a ledger keeps the record.
     pub(super) fn take_record(&mut self, env: &Env, phase: &Phase) -> Option<Bytes> {
         let local = self.local.as_deref_mut()?;
-        let last = || FlowRecord::at(local.latest.as_deref()?, local.bytes.as_ref());
-        let mut record = local.record.take().map(|record| *record).or_else(last)?;
+        let last = || FlowRecord::at(local.latest.as_deref()?, local.latest_bytes.as_ref());
+        let mut record = local.flow_record.take().map(|record| *record).or_else(last)?;
         let run = local.draft.run;
         if self.is_in_ledger(env) {
             return None;
@@ -35,7 +35,7 @@ impl Task {
 
     /// The commands of a run so far. A failed run that was retired has them in its tombstone.
     pub(crate) fn commands(&self, env: &Env, run: RunId) -> CommandLog {
-        let logged = self.desired_of(run).map(|desired| desired.log.clone());
+        let logged = self.command_of(run).map(|desired| desired.log.clone());
         let retired = env.retired_record(&self.name, run).map(|record| record.commands);
         let count = |log: &CommandLog| log.left_out.saturating_add(log.last.len() as u64);
         logged.into_iter().chain(retired).max_by_key(count).unwrap_or_default()

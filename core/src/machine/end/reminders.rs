@@ -14,7 +14,7 @@ use crate::compat::Feature;
 use crate::ids::{Name, SessionId};
 use crate::limits;
 use crate::machine::task::Task;
-use crate::machine::{Env, TICK};
+use crate::machine::{Env, TICK_INTERVAL};
 use crate::members::Peer;
 use crate::message::Message;
 use crate::time::Time;
@@ -66,13 +66,13 @@ impl Task {
     pub(crate) fn awaits_tombstone(&self, env: &Env, claim: &Claim) -> Option<Time> {
         let was_met = env.members.get(&claim.session).is_some_and(Peer::was_met);
         let may_sleep = self.is_in_ledger(env) && env.is_void(claim) && !was_met;
-        env.boot.up_since().filter(|_| may_sleep).map(|up| up + TICK * AWAITED_TICKS)
+        env.boot.up_since().filter(|_| may_sleep).map(|up| up + TICK_INTERVAL * AWAITED_TICKS)
     }
 }
 
 impl Env {
     /// Notes that a tombstone has replaced a claim, which its session may never retract.
-    pub(crate) fn remind_of(&mut self, tombstone: &Tombstone, claim: &Claim) {
+    pub(crate) fn add_reminder(&mut self, tombstone: &Tombstone, claim: &Claim) {
         let is_retracted = claim.session == tombstone.session || claim.session == self.config.me;
         if !tombstone.in_ledger || is_retracted || claim.phase == Phase::Superseded {
             return;

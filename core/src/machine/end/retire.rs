@@ -19,14 +19,14 @@ use crate::time::Time;
 
 /// The tombstone of a ledger's run keeps an output of up to this many bytes, so that the nodes can
 /// store it again after a database failover.
-pub(crate) const CACHED_OUTPUT: usize = 1024;
+pub(crate) const MAX_CACHED_OUTPUT: usize = 1024;
 /// A child's tombstone keeps args of up to this many bytes, by which a fan-out finds the child.
-const CHILD_ARGS: usize = 512;
+const MAX_CHILD_ARGS: usize = 512;
 
 /// The most ends that a publisher keeps before it retires the oldest. A drain has to pass each of them on.
-const KEPT_WHOLE: usize = 256;
+const MAX_UNRETIRED_ENDS: usize = 256;
 /// The most ends that begin to retire in one tick. Each costs every node a write.
-const PORTION: usize = 512;
+const RETIREMENTS_PER_TICK: usize = 512;
 
 /// The publisher's progress in retiring an end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,14 +36,14 @@ pub(crate) enum Retiring {
     /// The output was requested from the checkpoint store at this time.
     Loading(Time),
     /// The last state is too large for a tombstone, so the end is not retired until it expires.
-    Large,
+    TooLarge,
 }
 
 /// A task's entries in [`Env`], which [`Task::count_end`] keeps current.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Counted {
+pub(crate) struct EndAccounting {
     is_ended: bool,
-    whole_since: Option<Time>,
+    unretired_since: Option<Time>,
 }
 
 impl Task {
@@ -62,62 +62,65 @@ impl Task {
     /// Updates the count of ended tasks, and the list of ends that this node has yet to retire.
     pub(crate) fn count_end(&mut self, env: &mut Env) {
         let has_end = self.claims.ended().is_some() || self.claims.is_empty() && self.end.is_some();
-        let is_whole = self.end_copies().is_some()
+        let is_unretired = self.end_copies().is_some()
             && self.rare.retiring.is_none()
             && !self.is_in_ledger(env)
             && !self.is_failed_with_undos();
-        let counted = Counted {
-            is_ended: has_end && self.mine().is_none(),
-            whole_since: self.published_end().filter(|_| is_whole),
+        let counted = EndAccounting {
+            is_ended: has_end && self.active_local().is_none(),
+            unretired_since: self.published_end().filter(|_| is_unretired),
         };
         let before = std::mem::replace(&mut self.counted, counted);
         env.known.ended =
             env.known.ended + usize::from(counted.is_ended) - usize::from(before.is_ended);
-        if before.whole_since != counted.whole_since {
-            if let Some(at) = before.whole_since {
-                env.retired.whole.remove(&(at, self.name.clone()));
+        if before.unretired_since != counted.unretired_since {
+            if let Some(at) = before.unretired_since {
+                env.retired.unretired.remove(&(at, self.name.clone()));
             }
-            env.retired.whole.extend(counted.whole_since.map(|at| (at, self.name.clone())));
+            env.retired.unretired.extend(counted.unretired_since.map(|at| (at, self.name.clone())));
         }
     }
 
     /// The time of the end that this node publishes.
     pub(crate) fn published_end(&self) -> Option<Time> {
         let (local, end) = (self.local.as_deref()?, self.end.as_deref()?);
-        let publishes = local.is_over() && local.phase().is_terminal();
+        let publishes = local.is_closed() && local.phase().is_terminal();
         (publishes && local.draft.run == end.claim.run).then_some(end.at)
     }
 
     /// Retires the end that this node publishes, when its time has come.
-    pub(crate) fn look_retire(&mut self, env: &mut Env) {
+    pub(crate) fn evaluate_retire(&mut self, env: &mut Env) {
         let Some(at) = self.published_end() else { return self.rare.retiring = None };
         let in_ledger = self.is_in_ledger(env);
         if !(in_ledger || self.rare.retiring.is_some()) || !env.may_retire() {
             return;
         }
-        let (now, patience) = (env.now.at, env.config.timing.convergence());
+        let (now, timeout) = (env.now.at, env.config.timing.convergence());
         if !self.is_ready_to_retire(env) {
-            return env.alarm_in(&self.name, env.config.timing.silence_floor);
+            return env.set_alarm_in(&self.name, env.config.timing.silence_floor);
         }
         let Some(end) = self.end.as_deref() else { return };
         let is_expired = now.since(at) >= self.retention(env) || end.claim.expired;
         let due = match self.rare.retiring {
-            None if in_ledger => at + env.linger(),
+            None if in_ledger => at + env.retire_delay(),
             _ if is_expired => now,
             // A replica may still send the output.
-            Some(Retiring::Due(since)) if end.bare => since + patience * 2,
-            Some(Retiring::Loading(since)) => since + patience,
-            Some(Retiring::Large) => return,
+            Some(Retiring::Due(since)) if end.lacks_output => since + timeout * 2,
+            Some(Retiring::Loading(since)) => since + timeout,
+            Some(Retiring::TooLarge) => return,
             _ => now,
         };
         if now < due {
-            env.alarm(&self.name, due);
-        } else if is_expired || end.bare || (in_ledger && end.claim.phase != Phase::Finished) {
+            env.set_alarm(&self.name, due);
+        } else if is_expired
+            || end.lacks_output
+            || (in_ledger && end.claim.phase != Phase::Finished)
+        {
             self.retire_end(env, None);
         } else {
             env.push(Action::LoadEnd { name: self.name.clone(), run: end.claim.run });
             self.rare.retiring = Some(Retiring::Loading(now));
-            env.alarm_in(&self.name, patience);
+            env.set_alarm_in(&self.name, timeout);
         }
     }
 
@@ -128,7 +131,7 @@ impl Task {
         let Some(mine) = self.claims.get(&env.config.me) else { return false };
         let is_settled = |claim: &Claim| match claim.phase {
             Phase::Superseded => true,
-            _ if claim.session == mine.session || env.is_buried(&claim.session) => true,
+            _ if claim.session == mine.session || env.is_forgotten(&claim.session) => true,
             _ if claim.run > mine.run => false,
             // After a rollback, an older node would see this failure and need its state for a retry.
             Phase::Failed
@@ -139,10 +142,12 @@ impl Task {
             Phase::Finished | Phase::Failed | Phase::Cancelled => {
                 claim.phase == mine.phase && claim.epoch <= mine.epoch || mine.beats(claim)
             }
-            _ if claim.phase.is_held() || env.is_void(claim) => false,
+            _ if claim.phase.holds_name() || env.is_void(claim) => false,
             _ => !claim.beats(mine) || self.is_in_ledger(env),
         };
-        self.calls.is_none() && self.rare.owed.is_none() && self.claims.iter().all(is_settled)
+        self.calls.is_none()
+            && self.rare.pending_branch.is_none()
+            && self.claims.iter().all(is_settled)
     }
 
     /// Continues a retirement with the output that the checkpoint store has read.
@@ -160,10 +165,10 @@ impl Task {
         }
         match output {
             output if self.is_in_ledger(env) => {
-                self.retire_end(env, output.filter(|it| it.len() <= CACHED_OUTPUT));
+                self.retire_end(env, output.filter(|it| it.len() <= MAX_CACHED_OUTPUT));
             }
             Some(state) if state.len() > limits::OUTPUT => {
-                self.rare.retiring = Some(Retiring::Large);
+                self.rare.retiring = Some(Retiring::TooLarge);
             }
             output => self.retire_end(env, output),
         }
@@ -196,7 +201,7 @@ impl Task {
             (body.args, body.nodes) = (local.spec.args.clone(), local.spec.nodes.clone());
         }
         let pinned = !in_ledger && !claim.expired && env.has_living_parent(&self.name);
-        if pinned && local.spec.args.len() <= CHILD_ARGS {
+        if pinned && local.spec.args.len() <= MAX_CHILD_ARGS {
             body.args = local.spec.args.clone();
         }
         let highest = self.claims.epoch().filter(|_| !can_be_retried);
@@ -219,7 +224,7 @@ impl Task {
 
     /// Makes all nodes forget a run, and leaves a tombstone. This node's claim must be over.
     pub(crate) fn retire(&mut self, env: &mut Env, tombstone: Tombstone) {
-        debug_assert!(self.mine().is_none() && tombstone.is_valid());
+        debug_assert!(self.active_local().is_none() && tombstone.is_valid());
         env.archive(&tombstone);
         env.store_archive();
         self.purge(env, &tombstone);
@@ -229,7 +234,7 @@ impl Task {
     /// Applies the tombstone that a peer has sent.
     fn on_retired(&mut self, env: &mut Env, tombstone: &Tombstone) {
         let is_stale = |session| self.claims.get(session).is_some_and(|it| tombstone.covers(it));
-        if self.mine().is_none() || !is_stale(&env.config.me) {
+        if self.active_local().is_none() || !is_stale(&env.config.me) {
             return self.purge(env, tombstone);
         }
         if self.is_hidden_by_sleep(env) {
@@ -237,14 +242,14 @@ impl Task {
         }
         // With a ledger, the store itself stops a stale copy.
         if !tombstone.in_ledger {
-            self.thaw(env, tombstone);
+            self.restore_end(env, tombstone);
             self.purge_when_stopped = true;
         }
     }
 
     /// Completes [`Task::on_retired`] once this node's stale copy has stopped.
-    pub(crate) fn look_stale_copy(&mut self, env: &mut Env) {
-        if self.mine().is_none()
+    pub(crate) fn evaluate_stale_copy(&mut self, env: &mut Env) {
+        if self.active_local().is_none()
             && std::mem::take(&mut self.purge_when_stopped)
             && let Some(tombstone) = env.tombstone(&self.name)
         {
@@ -253,7 +258,7 @@ impl Task {
     }
 
     /// Whether the name has continued past a tombstone, by a later run or a retry.
-    pub(crate) fn has_outlived(&self, tombstone: &Tombstone) -> bool {
+    pub(crate) fn has_continued_past_tombstone(&self, tombstone: &Tombstone) -> bool {
         self.claims.iter().any(|claim| claim.has_won() && !tombstone.covers(claim))
     }
 
@@ -262,18 +267,19 @@ impl Task {
         let covered = self.claims.iter().filter(|claim| tombstone.covers(claim));
         for session in covered.map(|claim| claim.session.clone()).collect::<Vec<_>>() {
             if let Some(claim) = env.known.claims.remove(&mut self.claims, &session) {
-                env.remind_of(tombstone, &claim);
-                env.trials.forget_claim(&claim);
+                env.add_reminder(tombstone, &claim);
+                env.isolated_retries.forget_claim(&claim);
             }
             if let Some(local) = self.local.take_if(|_| session == env.config.me) {
-                env.numbers.holding.remove(local.draft.number);
+                env.own_claims.held.remove(local.draft.number);
                 // A run that sleeps needs the retraction even if it was quiet, because the retraction frees its slot.
                 if !(local.is_quiet() && local.phase().is_terminal()) {
                     env.retract_later(&self.name);
                 }
             }
         }
-        let runs = self.held.keys().copied().chain(self.end.as_deref().map(|end| end.claim.run));
+        let runs =
+            self.branches.keys().copied().chain(self.end.as_deref().map(|end| end.claim.run));
         let mut runs: Vec<RunId> = runs.chain(self.found_run()).collect();
         runs.retain(|run| self.is_retired(tombstone, *run));
         runs.dedup();
@@ -281,23 +287,27 @@ impl Task {
             self.report_late_state(env);
         }
         for run in runs {
-            self.held.remove(&run);
+            self.branches.remove(&run);
             self.rare.outdated.remove(&run);
             if self.end.as_deref().is_some_and(|end| end.claim.run == run) {
                 self.drop_end(env);
             }
             if self.found_run() == Some(run) {
                 self.drop_found(env);
-                env.push(Action::Owner { name: self.name.clone(), claim: None });
-                self.shown = None;
+                env.push(Action::OwnerChanged { name: self.name.clone(), claim: None });
+                self.reported_owner = None;
             }
-            self.discard(env, run);
+            self.discard_run(env, run);
         }
         if !self.is_in_use() {
-            (self.rare.owed, self.rare.relief, self.rare.forked, self.rare.reconciled) =
-                (None, None, None, None);
+            (
+                self.rare.pending_branch,
+                self.rare.drain_copy,
+                self.rare.reconcile_at,
+                self.rare.reconciled_writers,
+            ) = (None, None, None, None);
             env.cancel_alarm(&self.name);
-            env.agenda.passed_over.remove(&self.name);
+            env.agenda.waiting_for_slot.remove(&self.name);
             env.ballots.forget(&self.name);
             self.forget_if_retired(env, tombstone);
         }
@@ -321,7 +331,7 @@ impl Task {
     /// Forgets the spec, the command and the epoch of a name that is not in use, unless they are
     /// of a later run than the tombstone's. Returns whether they were forgotten.
     pub(crate) fn forget_if_retired(&mut self, env: &mut Env, tombstone: &Tombstone) -> bool {
-        let runs = [self.spec.as_ref().map(|it| it.run), self.desired.as_deref().map(|it| it.run)];
+        let runs = [self.spec.as_ref().map(|it| it.run), self.command.as_deref().map(|it| it.run)];
         let is_retired = runs
             .iter()
             .flatten()
@@ -339,7 +349,7 @@ impl MachineConfig {
     /// The number of ended names that a node keeps beyond `max_names`, until they are retired.
     pub(crate) fn ended_allowance(&self) -> usize {
         if self.record.supports(Feature::Retirement) {
-            self.max_names.max(KEPT_WHOLE * 16)
+            self.max_names.max(MAX_UNRETIRED_ENDS * 16)
         } else {
             0
         }
@@ -350,14 +360,14 @@ impl Env {
     /// Whether runs may leave gossip now. An older release would resume a run that has left.
     pub(crate) fn may_retire(&self) -> bool {
         let is_member =
-            matches!(self.said.state, NodeState::Up | NodeState::Cordoned | NodeState::Draining);
+            matches!(self.status.state, NodeState::Up | NodeState::Cordoned | NodeState::Draining);
         self.config.record.supports(Feature::Retirement)
             && is_member
             && self.members.all_support(Feature::Retirement)
     }
 
     /// How long the end of a ledger's run waits before it is retired, so that callers get its output from memory.
-    pub(crate) fn linger(&self) -> Duration {
+    pub(crate) fn retire_delay(&self) -> Duration {
         let is_crowded = self.known.names >= self.config.max_names / 2;
         if is_crowded || self.drain.is_some() {
             Duration::ZERO
@@ -367,7 +377,7 @@ impl Env {
     }
 
     /// Whether one more name fits beside `count` names. Ended names, soon to be retired, have their own allowance.
-    pub(crate) fn has_room_beside(&self, count: usize) -> bool {
+    pub(crate) fn has_name_capacity(&self, count: usize) -> bool {
         let limit = self.config.max_names;
         count < limit || count < limit.saturating_add(self.uncounted_names())
     }
@@ -392,7 +402,7 @@ impl Machine {
         let mut known = Vec::new();
         for tombstone in tombstones.into_iter().filter(Tombstone::is_valid) {
             let task = self.tasks.get(&tombstone.name);
-            let is_new = !task.is_some_and(|task| task.has_outlived(&tombstone))
+            let is_new = !task.is_some_and(|task| task.has_continued_past_tombstone(&tombstone))
                 && self.env.archive(&tombstone);
             let is_repeated = || {
                 self.env
@@ -411,7 +421,7 @@ impl Machine {
         // The disk gets the tombstones before it loses the rows that they replace.
         self.env.store_archive();
         for tombstone in known {
-            self.on(&tombstone.name, |task, env| task.on_retired(env, &tombstone));
+            self.update(&tombstone.name, |task, env| task.on_retired(env, &tombstone));
         }
     }
 
@@ -433,13 +443,14 @@ impl Machine {
         }
         if has_resumed {
             let own = self.env.known.claims.names_of(&self.env.config.me);
-            self.env.agenda.later.extend(own);
+            self.env.agenda.deferred.extend(own);
         }
-        let kept = KEPT_WHOLE.min(self.env.config.max_names / 20);
-        let surplus = self.env.retired.whole.len().saturating_sub(kept).min(PORTION);
-        let oldest = self.env.retired.whole.iter().take(surplus);
+        let kept = MAX_UNRETIRED_ENDS.min(self.env.config.max_names / 20);
+        let surplus =
+            self.env.retired.unretired.len().saturating_sub(kept).min(RETIREMENTS_PER_TICK);
+        let oldest = self.env.retired.unretired.iter().take(surplus);
         for name in oldest.map(|(_, name)| name.clone()).collect::<Vec<_>>() {
-            self.on(&name, |task, _| task.rare.retiring = Some(Retiring::Due(now)));
+            self.update(&name, |task, _| task.rare.retiring = Some(Retiring::Due(now)));
             self.env.agenda.dirty.insert(name);
         }
     }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::branch::Header;
-use crate::claim::{Phase, Want};
+use crate::claim::{Phase, RunCommand};
 use crate::ids::RunId;
 use crate::io::{CallError, Cause};
 use crate::machine::Env;
@@ -14,39 +14,39 @@ use crate::record::NodeState;
 
 impl Task {
     /// Claims the run above its failure, which revokes the failure (Rule 9), and keeps its last state. The run
-    /// continues here, or is offered if this node cannot take it. If `want` is a cancel, the run only ends again.
+    /// continues here, or is offered if this node cannot take it. If `run_command` is a cancel, the run only ends again.
     pub(crate) fn on_retry(
         &mut self,
         env: &mut Env,
         call: u64,
         run: RunId,
         last: Option<(Header, Bytes)>,
-        want: Want,
+        run_command: RunCommand,
     ) {
         let caller = Caller::Here(call);
-        if !matches!(env.said.state, NodeState::Up | NodeState::Cordoned) {
+        if !matches!(env.status.state, NodeState::Up | NodeState::Cordoned) {
             return env.reply_to(caller, Err(CallError::NotReady));
         }
         if self.delays_commands(env) {
-            return env.reply_to(caller, Err(env.awaits_nodes()));
+            return env.reply_to(caller, Err(env.awaits_nodes_error()));
         }
-        self.thaw_run(env, run);
+        self.restore_end_of_run(env, run);
         let refused = match self.claims.owner() {
             None => CallError::Unknown,
             Some(owner) if run.is_replaced_by(owner.run) => CallError::Superseded,
             Some(owner) => match owner.phase {
-                Phase::Failed if want.is_cancel() => {
+                Phase::Failed if run_command.is_cancel() => {
                     let run = owner.run;
-                    self.write_command(env, run, want);
+                    self.write_command(env, run, run_command);
                     // Send the cancel before the claim, or a node that takes the run over would see a retry.
                     for peer in Vec::from_iter(env.members.live().cloned()) {
-                        self.tell_next_owner(env, &peer, run);
+                        self.send_command_to_next_owner(env, &peer, run);
                     }
-                    return self.go_on(env, caller, run, last);
+                    return self.continue_failed_run(env, caller, run, last);
                 }
                 // The run was cancelled during the step that failed.
                 Phase::Failed if self.is_cancelled(owner.run) => CallError::Cancelled,
-                Phase::Failed => return self.go_on(env, caller, owner.run, last),
+                Phase::Failed => return self.continue_failed_run(env, caller, owner.run, last),
                 Phase::Finished => CallError::Ended,
                 Phase::Cancelled => CallError::Cancelled,
                 // Another caller has already retried the run.
@@ -56,7 +56,7 @@ impl Task {
         env.reply_to(caller, Err(refused));
     }
 
-    pub(crate) fn go_on(
+    pub(crate) fn continue_failed_run(
         &mut self,
         env: &mut Env,
         caller: Caller,
@@ -67,12 +67,12 @@ impl Task {
             return env.reply_to(caller, Err(CallError::Unknown));
         };
         // The state comes from a peer, so refuse it unless it matches its header (invariant H4).
-        let is_sound = |(header, state): &(Header, Bytes)| {
+        let is_valid = |(header, state): &(Header, Bytes)| {
             header.name == self.name && header.run == run && header.describes(state)
         };
         // A run that had a state must not restart without it.
-        let had_one = self.claims.top_of(run).is_some_and(|failed| failed.checkpointed);
-        if !last.as_ref().map_or(!had_one, is_sound) {
+        let had_state = self.claims.top_of(run).is_some_and(|failed| failed.checkpointed);
+        if !last.as_ref().map_or(!had_state, is_valid) {
             return env.reply_to(caller, Err(CallError::Unknown));
         }
         let version = last.as_ref().map(|(header, _)| header.state_version);
@@ -90,25 +90,26 @@ impl Task {
             && !self.is_cancelled(run);
         if (was_retired && !self.is_cancelled(run)) || is_logged {
             let lowest = if was_retired { env.now.unix() } else { 1 };
-            self.write_command_from(env, run, (Want::Run, "retry"), lowest);
-        } else if self.desired_of(run).is_some_and(|desired| desired.want == Want::Pause) {
-            self.write_command(env, run, Want::Run);
+            self.write_command_from(env, run, (RunCommand::Run, "retry"), lowest);
+        } else if self.command_of(run).is_some_and(|desired| desired.command == RunCommand::Pause) {
+            self.write_command(env, run, RunCommand::Run);
         }
         let failed = self.claims.ended().map(|failed| failed.epoch);
         self.claim(env, spec.clone(), Cause::Unparked, purpose);
         if let Some(local) = &mut self.local {
-            (local.draft.strikes, local.draft.retried, local.draft.failed) = (0, failed, None);
+            (local.draft.strikes, local.draft.retried_epoch, local.draft.failed_attempts) =
+                (0, failed, None);
             local.callers.push(caller);
         }
         if was_retired || is_logged {
             // That command must not count as the consent to continue without a state.
-            self.heed();
+            self.record_command_version();
         }
         self.publish(env);
         // Drop the failure first, because the checkpoint store accepts no checkpoint of an ended run.
         self.revoke_failure(env);
         if let Some((header, state)) = last {
-            self.keep(env, &spec, header.clone(), state.clone(), None);
+            self.keep_checkpoint(env, &spec, header.clone(), state.clone(), None);
             // Peers drop the state with the failure, so this is the only copy until a replica has it again.
             let targets = self.replica_targets(env);
             if let Some(local) = self.local.as_deref_mut().filter(|_| !targets.is_empty()) {
@@ -123,9 +124,9 @@ impl Env {
     /// Whether a retried run still waits for a replica to have its state, since its first step may crash this process.
     pub(crate) fn awaits_copy(&self, local: &Local) -> bool {
         local.latest.as_deref().is_some_and(|last| {
-            let waited = self.now.at.since(local.replicas.copies.sent);
-            self.holders(local) == 0
-                && local.replicas.willing() > 0
+            let waited = self.now.at.since(local.replicas.copies.sent_at);
+            self.holder_count(local) == 0
+                && local.replicas.accepting_count() > 0
                 && waited < transfer_time(last.len)
         })
     }

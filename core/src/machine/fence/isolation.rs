@@ -13,7 +13,7 @@ use crate::time::Time;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Isolation {
     /// Missing echoes count only from this time. Until then this node had no peers, was not up, or was stalled.
-    excused: Time,
+    counts_from: Time,
     /// The peers that do not answer. The set is empty unless this node is isolated.
     missed: BTreeSet<SessionId>,
 }
@@ -26,12 +26,12 @@ impl Isolation {
 }
 
 impl Env {
-    /// Reports `CutOff` after F without an echo, and `CutOffEnded` afterwards. `last` is the time of the previous tick.
+    /// Reports `Isolated` after F without an echo, and `IsolationEnded` afterwards. `last` is the time of the previous tick.
     pub(crate) fn tick_isolation(&mut self, last: Time) {
         let timing = &self.config.timing;
         // Echoes arrive with gossip, so allow at least four gossip intervals.
         let (now, window) = (self.now.at, timing.fence_after.max(timing.gossip_interval * 4));
-        let heard = self.members.evidence();
+        let echoed_at = self.members.last_echoed();
         if !self.evidence.isolation.missed.is_empty() {
             let members = &self.members;
             // A forgotten peer may still be alive.
@@ -39,24 +39,24 @@ impl Env {
                 members.get(session).is_none_or(|peer| !peer.is_surely_gone())
             };
             self.evidence.isolation.missed.retain(may_live);
-            if now.since(heard) < window / 2 || self.evidence.isolation.missed.is_empty() {
-                self.evidence.isolation = Isolation { excused: now, missed: BTreeSet::new() };
-                self.tell(Notice::CutOffEnded);
+            if now.since(echoed_at) < window / 2 || self.evidence.isolation.missed.is_empty() {
+                self.evidence.isolation = Isolation { counts_from: now, missed: BTreeSet::new() };
+                self.notify(Notice::IsolationEnded);
             }
             return;
         }
-        let could_hear = |peer: &Peer| peer.may_echo() && !peer.is_known_dead();
-        let mut could = self.members.iter().filter(|(_, peer)| could_hear(peer)).peekable();
-        let idle = matches!(self.said.state, NodeState::Joining | NodeState::Leaving);
-        let stood_still = now.since(last) >= window / 2;
-        if idle || stood_still || could.peek().is_none() {
-            self.evidence.isolation.excused = now;
-        } else if now.since(heard.max(self.evidence.isolation.excused))
+        let could_echo = |peer: &Peer| peer.may_echo() && !peer.is_known_dead();
+        let mut peers = self.members.iter().filter(|(_, peer)| could_echo(peer)).peekable();
+        let idle = matches!(self.status.state, NodeState::Joining | NodeState::Leaving);
+        let has_stalled = now.since(last) >= window / 2;
+        if idle || has_stalled || peers.peek().is_none() {
+            self.evidence.isolation.counts_from = now;
+        } else if now.since(echoed_at.max(self.evidence.isolation.counts_from))
             >= window + self.members.lag() * 2
         {
-            self.evidence.isolation.missed = could.map(|(session, _)| session.clone()).collect();
+            self.evidence.isolation.missed = peers.map(|(session, _)| session.clone()).collect();
             let missed = self.evidence.isolation.missed.iter().map(|session| session.node.clone());
-            self.tell(Notice::CutOff { missed: missed.collect() });
+            self.notify(Notice::Isolated { missed: missed.collect() });
         }
     }
 }

@@ -12,14 +12,14 @@
 //! `Machine::tick_fence`. `isolation.rs` and `stall.rs` only report to the operator, in every mode.
 
 pub(crate) mod isolation;
-pub(crate) mod standstill;
+pub(crate) mod stall;
 
 use std::collections::BTreeSet;
 
 use crate::claim::Claim;
 use crate::ids::SessionId;
 use crate::io::{Action, Notice};
-use crate::machine::doing::{Doing, Why};
+use crate::machine::activity::{Activity, StopReason};
 use crate::machine::local::Local;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
@@ -37,24 +37,24 @@ pub(crate) struct Fencing {
     /// The modes that are fenced, and whose tasks were therefore stopped.
     fenced: BTreeSet<Mode>,
     /// The state to which the node returns when it is no longer fenced.
-    before: NodeState,
+    state_before: NodeState,
     /// A newer process has proved that it replaces this one. This fence is permanent (Rule 6).
-    replaced: bool,
+    is_superseded: bool,
     /// When the peers were last probed for an echo.
-    asked: Time,
-    turn: usize,
+    probed_at: Time,
+    next_peer: usize,
     /// After a fence, takeovers wait until this time, so that gossip can bring the claims that peers made meanwhile.
-    informed: Time,
+    takeovers_from: Time,
     /// A warning was logged that two nodes are too few for `lonely`.
-    warned: bool,
+    warned_of_two_nodes: bool,
     /// Task loops may begin a step until this time (Rule 17).
-    pub permit: Time,
+    pub permit_until: Time,
 }
 
 /// How many rounds of probes are sent within F.
-const ASKS: u32 = 10;
+const PROBES_PER_TIMEOUT: u32 = 10;
 /// How many peers are probed in turn in each round, in `lonely`.
-const WITNESSES: usize = 3;
+const PEERS_PER_PROBE: usize = 3;
 
 impl Fencing {
     pub(crate) fn new(modes: BTreeSet<Mode>) -> Self {
@@ -72,56 +72,56 @@ impl Fencing {
 
     /// Sets whether the node is cordoned once it is no longer fenced.
     pub(crate) fn cordon(&mut self, on: bool) {
-        self.before = if on { NodeState::Cordoned } else { NodeState::Up };
+        self.state_before = if on { NodeState::Cordoned } else { NodeState::Up };
     }
 
     /// The earliest time for a takeover after a fence.
-    pub(crate) fn informed(&self) -> Time {
-        self.informed
+    pub(crate) fn takeovers_from(&self) -> Time {
+        self.takeovers_from
     }
 
     /// Whether this node may run while isolated, because at least one of its modes does not self-fence.
-    pub(crate) fn goes_on_alone(&self) -> bool {
+    pub(crate) fn may_run_alone(&self) -> bool {
         self.modes.iter().any(|mode| !mode.fences())
     }
 }
 
 impl Task {
     /// Stops the task by s* + F + S, and releases it. The parameter is s*.
-    fn fence_task(&mut self, env: &mut Env, heard: Time) {
+    fn fence_task(&mut self, env: &mut Env, echoed_at: Time) {
         // A task that waits for `resume` runs no code. If released, it would run elsewhere without that command.
         if self.local.as_deref().is_some_and(Local::waits_for_resume) {
             return;
         }
         let timing = &env.config.timing;
-        let by = heard + timing.fence_after + timing.stop_grace;
+        let by = echoed_at + timing.fence_after + timing.stop_grace;
         if let Some(local) = self.local.as_deref_mut().filter(|local| runs_in_quorum(local)) {
             // After a stall the deadline may have passed, although the task had no chance to stop and ran no code.
-            local.steps.stop_by = Some(by.max(env.now.at));
+            local.loop_state.stop_by = Some(by.max(env.now.at));
         }
         let grace = by.since(env.now.at).min(timing.stop_grace);
         // A task that has stopped for a handover, but has not reached its target, is released instead.
-        let between = self.local.as_deref().is_some_and(|local| match local.doing {
-            Doing::Sealing { .. } => true,
-            Doing::Moving { .. } => !env.is_given(local),
+        let is_between_owners = self.local.as_deref().is_some_and(|local| match local.activity {
+            Activity::SendingCheckpoint { .. } => true,
+            Activity::Transferring { .. } => !env.has_live_target(local),
             _ => false,
         });
         self.withdraw_offer(env);
-        if between {
-            return self.part(env);
+        if is_between_owners {
+            return self.replicate_and_release(env);
         }
-        self.stop_for(env, Why::Release, grace);
+        self.stop_for(env, StopReason::Release, grace);
     }
 
     /// Stops a task that was claimed, started or parked after the fence began. A fenced node holds no tasks (F4).
-    pub(crate) fn look_fenced(&mut self, env: &mut Env) {
+    pub(crate) fn evaluate_fenced(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
-        let heard = env.claim_evidence(local);
-        self.fence_task(env, heard);
+        let echoed_at = env.claim_confirmed_at(local);
+        self.fence_task(env, echoed_at);
     }
 
     /// Whether this node can keep the guarantee of the owner's mode, and so may take the task over (Rule 11).
-    pub(crate) fn keeps_promise(&self, env: &Env, owner: &Claim) -> bool {
+    pub(crate) fn supports_mode_of(&self, env: &Env, owner: &Claim) -> bool {
         let own = || self.spec_of(owner.run).map(|spec| env.config.mode_of(&spec.kind));
         // A node that does not run the kind can only take custody, which is safe in any mode (Rule 24).
         let runs = || {
@@ -140,35 +140,35 @@ impl Task {
 
 impl Machine {
     /// Whether any kind of task may run here while this node is isolated.
-    pub fn goes_on_alone(&self) -> bool {
-        self.env.fencing.goes_on_alone()
+    pub fn may_run_alone(&self) -> bool {
+        self.env.fencing.may_run_alone()
     }
 
     /// Fences or unfences each mode, by the age of its echoes. After a stall, this must be the first decision (F5).
     pub(crate) fn tick_fence(&mut self, last: Time) {
-        if self.env.fencing.replaced {
-            return self.end_process();
+        if self.env.fencing.is_superseded {
+            return self.end_process_if_overdue();
         }
-        let idle = matches!(self.env.said.state, NodeState::Joining | NodeState::Leaving);
+        let idle = matches!(self.env.status.state, NodeState::Joining | NodeState::Leaving);
         if idle || !self.env.fencing.may_fence() {
             return;
         }
         let (now, window) = (self.env.now.at, self.env.config.timing.fence_after);
         for mode in self.env.fencing.modes.clone().into_iter().filter(|mode| mode.fences()) {
-            let heard = self.env.heard_at(mode);
-            let age = now.since(heard);
+            let echoed_at = self.env.reachable_at(mode);
+            let age = now.since(echoed_at);
             if !self.env.fencing.fenced.contains(&mode) {
                 if age >= window {
-                    self.fence_mode(mode, heard);
+                    self.fence_mode(mode, echoed_at);
                 }
             } else if age < window / 2 {
                 self.unfence(mode);
             }
         }
         self.fence_claims(last);
-        self.end_process();
+        self.end_process_if_overdue();
         self.env.ask_for_echoes();
-        self.env.warn_of_two();
+        self.env.warn_of_two_nodes();
     }
 
     /// The time from which no task code may run in `mode`, unless further echoes arrive (Rule 17).
@@ -178,40 +178,40 @@ impl Machine {
             return never;
         }
         let locals = self.tasks.locals();
-        let claims = locals.filter(|local| mode == Mode::Quorum && is_defended(local));
-        let claims = claims.map(|local| self.env.claim_evidence(local));
-        let heard = std::iter::once(self.env.heard_at(mode)).chain(claims).min();
-        heard.map_or(never, |at| at + self.env.config.timing.fence_after)
+        let claims = locals.filter(|local| mode == Mode::Quorum && needs_votes_renewed(local));
+        let claims = claims.map(|local| self.env.claim_confirmed_at(local));
+        let echoed_at = std::iter::once(self.env.reachable_at(mode)).chain(claims).min();
+        echoed_at.map_or(never, |at| at + self.env.config.timing.fence_after)
     }
 
     /// Stops all tasks permanently, because a newer process has superseded this session (Rule 6).
-    pub(crate) fn fence(&mut self, why: &str) {
-        if std::mem::replace(&mut self.env.fencing.replaced, true) {
+    pub(crate) fn fence_session(&mut self, why: &str) {
+        if std::mem::replace(&mut self.env.fencing.is_superseded, true) {
             return;
         }
-        self.env.tell(Notice::Warning(format!("{why}: this session stops all its tasks")));
+        self.env.notify(Notice::Warning(format!("{why}: this session stops all its tasks")));
         self.set_state(NodeState::Fencing);
         let grace = self.env.config.timing.stop_grace;
-        self.each(|task, env| {
+        self.update_all(|task, env| {
             if let Some(local) = task.local.as_deref_mut().filter(|local| runs_in_quorum(local)) {
-                local.steps.stop_by.get_or_insert(env.now.at + grace);
+                local.loop_state.stop_by.get_or_insert(env.now.at + grace);
             }
-            task.stop_for(env, Why::Release, grace);
+            task.stop_for(env, StopReason::Release, grace);
         });
     }
 
     /// Stops all tasks in `mode`, because too few peers echo this node. The node announces the fence and stops its
     /// heartbeat only if all its modes are fenced: while some tasks continue, it must not look dead.
-    fn fence_mode(&mut self, mode: Mode, heard: Time) {
+    fn fence_mode(&mut self, mode: Mode, echoed_at: Time) {
         self.env.fencing.fenced.insert(mode);
-        self.env.tell(Notice::Fenced(mode));
+        self.env.notify(Notice::Fenced(mode));
         if self.env.fencing.fenced == self.env.fencing.modes {
-            self.env.fencing.before = self.env.said.state;
+            self.env.fencing.state_before = self.env.status.state;
             self.set_state(NodeState::Fencing);
         }
-        self.each(|task, env| {
+        self.update_all(|task, env| {
             if task.local.as_deref().is_some_and(|local| local.draft.terms.mode == mode) {
-                task.fence_task(env, heard);
+                task.fence_task(env, echoed_at);
             }
         });
     }
@@ -224,18 +224,18 @@ impl Machine {
         let (now, window) = (self.env.now.at, self.env.config.timing.fence_after);
         // A vote can lapse abruptly. It was still valid at the last tick, so the time to stop counts from there.
         let fresh = last.back(window);
-        let defends = |task: &Task| task.local.as_deref().is_some_and(is_defended);
-        self.tasks.each_of(&mut self.env, defends, |task, env| {
-            let heard = task.local.as_deref().map(|local| env.claim_evidence(local));
-            if let Some(heard) = heard.filter(|heard| now.since(*heard) >= window) {
-                task.fence_task(env, heard.max(fresh));
+        let needs_votes = |task: &Task| task.local.as_deref().is_some_and(needs_votes_renewed);
+        self.tasks.update_matching(&mut self.env, needs_votes, |task, env| {
+            let echoed_at = task.local.as_deref().map(|local| env.claim_confirmed_at(local));
+            if let Some(echoed_at) = echoed_at.filter(|echoed_at| now.since(*echoed_at) >= window) {
+                task.fence_task(env, echoed_at.max(fresh));
             }
         });
     }
 
     /// Terminates the process if a task in `quorum` has missed its deadline to stop. Peers start the task after that
     /// deadline, and nothing else can stop its code (Rule 15).
-    fn end_process(&mut self) {
+    fn end_process_if_overdue(&mut self) {
         if !self.env.fencing.modes.contains(&Mode::Quorum) {
             return;
         }
@@ -243,12 +243,12 @@ impl Machine {
         let is_late = |by: Time| self.env.now.at >= by + Timing::LAG / 2;
         let mut running = Vec::new();
         for local in self.tasks.locals().filter(|local| local.runs()) {
-            let Some(by) = local.steps.stop_by else { continue };
-            self.env.pulse.punctual_until = self.env.now.at + Timing::LAG;
+            let Some(by) = local.loop_state.stop_by else { continue };
+            self.env.health.punctual_until = self.env.now.at + Timing::LAG;
             running.extend(is_late(by).then(|| local.draft.name.clone()));
         }
         if !running.is_empty() {
-            self.each(|task, _| task.edit(|local| local.steps.stop_by = None));
+            self.update_all(|task, _| task.edit_local(|local| local.loop_state.stop_by = None));
             self.env.push(Action::EndProcess { running });
         }
     }
@@ -257,49 +257,53 @@ impl Machine {
     /// lease is never resumed (A7).
     fn unfence(&mut self, mode: Mode) {
         self.env.fencing.fenced.remove(&mode);
-        self.env.fencing.informed = self.env.now.at + self.env.config.timing.convergence();
-        self.env.tell(Notice::Unfenced(mode));
-        if self.env.said.state.is_fenced() {
+        self.env.fencing.takeovers_from = self.env.now.at + self.env.config.timing.convergence();
+        self.env.notify(Notice::Unfenced(mode));
+        if self.env.status.state.is_fenced() {
             let drains = self.env.drain.is_some();
-            self.set_state(if drains { NodeState::Draining } else { self.env.fencing.before });
+            self.set_state(if drains {
+                NodeState::Draining
+            } else {
+                self.env.fencing.state_before
+            });
         }
-        self.env.agenda.later.extend(self.tasks.claimed().cloned());
+        self.env.agenda.deferred.extend(self.tasks.claimed().cloned());
     }
 }
 
 impl Env {
     /// Returns s*: the send time of the newest datagram that enough peers for `mode` have echoed (F3).
-    fn heard_at(&self, mode: Mode) -> Time {
+    fn reachable_at(&self, mode: Mode) -> Time {
         let now = self.now.at;
         match mode {
-            Mode::Lonely => self.members.heard_at(now),
+            Mode::Lonely => self.members.reachable_at(now),
             Mode::Quorum => {
                 let voters = &self.config.voters;
                 let mine = usize::from(voters.contains(&self.config.me.node));
                 let digest = voters.digest();
-                let heard = self.members.heard_by(voters.quorum() - mine, |session, peer| {
+                let echoed_at = self.members.echoed_by(voters.quorum() - mine, |session, peer| {
                     // Count a voter without a record, which may not arrive while this node is fenced.
                     let same = peer.record.as_ref().is_none_or(|record| record.voters == digest);
                     same && session.node != self.config.me.node && voters.contains(&session.node)
                 });
                 // The node ran no tasks before it was up, so the timeout counts from then at the earliest.
                 let up = self.boot.up_since().unwrap_or(now);
-                heard.map_or(now, |heard| heard.max(up))
+                echoed_at.map_or(now, |echoed_at| echoed_at.max(up))
             }
             _ => now,
         }
     }
 
     /// Returns s* for one claim. In `quorum` only the claim's own voters count, so it can be older than the node's.
-    fn claim_evidence(&self, local: &Local) -> Time {
+    fn claim_confirmed_at(&self, local: &Local) -> Time {
         match local.draft.terms.mode {
-            Mode::Quorum => self.heard_by_voters(local).unwrap_or_default(),
-            mode => self.heard_at(mode),
+            Mode::Quorum => self.majority_echoed_at(local).unwrap_or_default(),
+            mode => self.reachable_at(mode),
         }
     }
 
     /// Whether the task's mode is fenced, so that the task must stop or must not start.
-    pub(crate) fn is_fenced_off(&self, local: &Local) -> bool {
+    pub(crate) fn is_mode_fenced(&self, local: &Local) -> bool {
         self.fencing.is_fenced(local.draft.terms.mode)
     }
 
@@ -307,38 +311,38 @@ impl Env {
     /// `lonely` probes the peer that echoed last, and others in turn.
     fn ask_for_echoes(&mut self) {
         let now = self.now.at;
-        if now.since(self.fencing.asked) < self.config.timing.fence_after / ASKS {
+        if now.since(self.fencing.probed_at) < self.config.timing.fence_after / PROBES_PER_TIMEOUT {
             return;
         }
-        self.fencing.asked = now;
+        self.fencing.probed_at = now;
         let mut ask: BTreeSet<SessionId> = BTreeSet::new();
-        let there = || self.members.iter().filter(|(_, peer)| peer.may_echo());
+        let peers = || self.members.iter().filter(|(_, peer)| peer.may_echo());
         if self.fencing.modes.contains(&Mode::Quorum) {
-            let voters = there().filter(|(session, _)| self.config.voters.contains(&session.node));
+            let voters = peers().filter(|(session, _)| self.config.voters.contains(&session.node));
             ask.extend(voters.map(|(session, _)| session.clone()));
         }
         if self.fencing.modes.contains(&Mode::Lonely) {
-            let last = there().max_by_key(|(_, peer)| peer.echoed);
-            let turns = there().cycle().skip(self.fencing.turn % there().count().max(1));
-            let asked = last.into_iter().chain(turns.take(WITNESSES));
+            let last = peers().max_by_key(|(_, peer)| peer.echoed);
+            let turns = peers().cycle().skip(self.fencing.next_peer % peers().count().max(1));
+            let asked = last.into_iter().chain(turns.take(PEERS_PER_PROBE));
             ask.extend(asked.map(|(session, _)| session.clone()));
-            self.fencing.turn = self.fencing.turn.wrapping_add(WITNESSES);
+            self.fencing.next_peer = self.fencing.next_peer.wrapping_add(PEERS_PER_PROBE);
         }
         ask.into_iter().for_each(|session| self.push(Action::Probe(session)));
     }
 
     /// Warns once about `lonely` with two nodes: neither can tell the other's death from its own isolation.
-    fn warn_of_two(&mut self) {
+    fn warn_of_two_nodes(&mut self) {
         let up = self
             .boot
             .up_since()
             .is_some_and(|up| self.now.at.since(up) >= self.config.timing.silence_floor);
-        if self.fencing.warned || !up || !self.fencing.modes.contains(&Mode::Lonely) {
+        if self.fencing.warned_of_two_nodes || !up || !self.fencing.modes.contains(&Mode::Lonely) {
             return;
         }
-        self.fencing.warned = true;
+        self.fencing.warned_of_two_nodes = true;
         if self.members.iter().filter(|(_, peer)| peer.may_echo()).count() == 1 {
-            self.tell(Notice::Warning(
+            self.notify(Notice::Warning(
                 "in the mode `lonely`, each of two nodes stops all its tasks when the other is \
                  lost: start a third node, or choose `available`"
                     .to_owned(),
@@ -348,9 +352,9 @@ impl Env {
 
     /// In `lonely`, the time by which a live peer that announced self-fencing has stopped this claim's task, so that it
     /// may be taken over (Rule 16). In `quorum` the voters decide instead.
-    pub(crate) fn fence_ends(&self, claim: &Claim) -> Option<Time> {
+    pub(crate) fn fenced_stop_deadline(&self, claim: &Claim) -> Option<Time> {
         let terms = &claim.terms;
-        let since = self.members.get(&claim.session)?.fenced?;
+        let since = self.members.get(&claim.session)?.fenced_since?;
         let over = since + terms.fence_after + terms.stop_grace + Timing::LAG;
         (terms.mode == Mode::Lonely).then_some(over)
     }
@@ -361,6 +365,6 @@ fn runs_in_quorum(local: &Local) -> bool {
 }
 
 /// Whether a task runs here in `quorum` and is to continue, so that it must keep a majority of the votes.
-pub(crate) fn is_defended(local: &Local) -> bool {
-    runs_in_quorum(local) && local.goes_on()
+pub(crate) fn needs_votes_renewed(local: &Local) -> bool {
+    runs_in_quorum(local) && local.continues()
 }

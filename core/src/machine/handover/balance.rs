@@ -7,34 +7,34 @@ use std::time::Duration;
 use crate::claim::Spec;
 use crate::ids::{Name, NodeId, RunId, SessionId};
 use crate::io::CallError;
-use crate::machine::doing::Doing;
+use crate::machine::activity::Activity;
 use crate::machine::local::{Caller, Local};
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::members::Peer;
 use crate::message::{Message, Refusal};
-use crate::placement::{Candidate, Placed, Rebalancing};
+use crate::placement::{Candidate, Rebalancing, RecentPlacements};
 use crate::record::{Load, NodeState};
 use crate::time::Time;
 
 /// Loads travel by gossip, so comparing them more often would show nothing new.
-const EVERY: Duration = Duration::from_secs(1);
+const BALANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// The most tasks that one round tries to move.
-const AT_ONCE: usize = 256;
+const TASKS_PER_ROUND: usize = 256;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Balance {
-    looked: Time,
+    checked_at: Time,
     /// A one-time rebalance. It lasts until this node's load is even with the others, or no peer takes a task.
-    once: Option<Rebalancing>,
+    one_time: Option<Rebalancing>,
     /// The earliest end of the one-time rebalance: by then its tasks have stayed long enough, and gossip has the loads.
-    until: Time,
+    earliest_end: Time,
     /// The number of tasks checked since the last move.
-    in_vain: usize,
+    checked_since_move: usize,
     /// The next round continues after this task.
-    last: Option<Name>,
+    cursor: Option<Name>,
     /// The tasks that this node has placed on itself.
-    pub placed: Placed,
+    pub placed: RecentPlacements,
 }
 
 impl Task {
@@ -51,56 +51,58 @@ impl Task {
         node: &NodeId,
     ) -> Result<RunId, CallError> {
         let owner = self.claims.holder().ok_or(CallError::Unknown)?;
-        let (holder, now) = (owner.session.clone(), owner.run);
-        if run.is_some_and(|run| run.is_replaced_by(now)) {
+        let (holder, current_run) = (owner.session.clone(), owner.run);
+        if run.is_some_and(|run| run.is_replaced_by(current_run)) {
             return Err(CallError::Superseded);
         }
         if owner.phase.is_terminal() {
             return Err(CallError::Ended);
         }
         if holder.node == *node {
-            return Ok(now);
+            return Ok(current_run);
         }
-        if owner.phase.is_kept() {
+        if owner.phase.is_suspended() {
             return Err(CallError::NotRunning);
         }
         let here = env.config.me.node == *node;
-        let there = env.members.live().find(|session| session.node == *node);
-        let target = there.or(here.then_some(&env.config.me)).cloned();
+        let peer_session = env.members.live().find(|session| session.node == *node);
+        let target = peer_session.or(here.then_some(&env.config.me)).cloned();
         let target = target.ok_or(CallError::NoNode(Refusal::NotUp))?;
         // Check here, because the owner does not report why a move failed.
-        let refusal = self.spec_of(now).and_then(|spec| self.refuses(env, &target, spec, None));
+        let refusal = self
+            .spec_of(current_run)
+            .and_then(|spec| self.expected_refusal(env, &target, spec, None));
         if let Some(refusal) = refusal {
             return Err(CallError::NoNode(refusal));
         }
         if holder == env.config.me {
-            return self.give(env, target).map(|()| now);
+            return self.offer_only_to(env, target).map(|()| current_run);
         }
-        env.send(&holder, Message::Move { name: self.name.clone(), run: now, to: target });
-        Ok(now)
+        env.send(&holder, Message::Move { name: self.name.clone(), run: current_run, to: target });
+        Ok(current_run)
     }
 
     /// Handles a move that was requested on a peer. There is no reply: the caller watches where the task runs.
     pub(crate) fn on_move_asked(&mut self, env: &mut Env, run: RunId, to: SessionId) {
         if self.local.as_deref().is_some_and(|local| local.draft.run == run) {
-            let _ = self.give(env, to);
+            let _ = self.offer_only_to(env, to);
         }
     }
 
     /// Offers the running task to one node, with no fallback to others.
-    fn give(&mut self, env: &mut Env, to: SessionId) -> Result<(), CallError> {
+    fn offer_only_to(&mut self, env: &mut Env, to: SessionId) -> Result<(), CallError> {
         let Some(local) =
-            self.local.as_deref().filter(|local| matches!(local.doing, Doing::Running))
+            self.local.as_deref().filter(|local| matches!(local.activity, Activity::Running))
         else {
             return Err(CallError::NotRunning);
         };
-        if local.hand.is_some() || env.drain.is_some() {
+        if local.handover.is_some() || env.drain.is_some() {
             // The task is already moving, though perhaps to another node.
             return Ok(());
         }
         let spec = local.spec.clone();
         let version = self.state_version(local);
-        if let Some(refusal) = self.refuses(env, &to, &spec, version) {
+        if let Some(refusal) = self.expected_refusal(env, &to, &spec, version) {
             return Err(CallError::NoNode(refusal));
         }
         let others: BTreeSet<SessionId> = env.members.live().cloned().collect();
@@ -109,7 +111,7 @@ impl Task {
     }
 
     /// Why a node would refuse the task, as far as this node knows.
-    pub(crate) fn refuses(
+    pub(crate) fn expected_refusal(
         &self,
         env: &Env,
         session: &SessionId,
@@ -118,7 +120,7 @@ impl Task {
     ) -> Option<Refusal> {
         let peer = env.members.get(session).filter(|peer| peer.is_up());
         let candidate = match peer {
-            _ if *session == env.config.me && env.said.state == NodeState::Up => {
+            _ if *session == env.config.me && env.status.state == NodeState::Up => {
                 env.as_candidate(env.load_now())
             }
             Some(peer) => Candidate { session, record: peer.record.as_ref()?, load: peer.load },
@@ -126,17 +128,17 @@ impl Task {
         };
         let has_kind = candidate.record.kinds.contains_key(&spec.kind);
         match self.can_run_on(&candidate, spec, version) {
-            true if !self.is_allowed_by(env, candidate.load.check, spec, version) => {
+            true if !self.is_allowed_by_check(env, candidate.load.check, spec, version) => {
                 Some(Refusal::NotUp)
             }
             true => (candidate.load.full && self.needs_slot(spec)).then_some(Refusal::Full),
-            false if has_kind && !candidate.suits(spec) => Some(Refusal::Excluded),
+            false if has_kind && !candidate.is_eligible(spec) => Some(Refusal::Excluded),
             false => Some(Refusal::Incompatible),
         }
     }
 
     /// Offers the task to a node with clearly less load, not counting `moving` tasks here. False if there is none.
-    fn relieve(&mut self, env: &mut Env, moving: usize) -> bool {
+    fn offer_to_less_loaded(&mut self, env: &mut Env, moving: usize) -> bool {
         let Some(local) = &self.local else { return false };
         let (spec, version) = (local.spec.clone(), self.state_version(local));
         let load = env.load_now();
@@ -147,7 +149,7 @@ impl Task {
         let busy = busy.iter().filter(|candidate| !mine.has_clearly_more_than(candidate));
         let busy: BTreeSet<SessionId> = busy.map(|candidate| candidate.session.clone()).collect();
         let tried = tried.into_iter().chain(busy).collect();
-        let Some(to) = self.choose(env, &spec, version, &tried) else { return false };
+        let Some(to) = self.choose_node(env, &spec, version, &tried) else { return false };
         let others = env.members.live().cloned().collect();
         self.offer_to(env, to, others)
     }
@@ -156,33 +158,37 @@ impl Task {
 impl Machine {
     pub(crate) fn tick_balance(&mut self) {
         let now = self.env.now.at;
-        let Some(how) = self.env.balance.once.or(self.env.config.rebalancing) else { return };
-        if now.since(self.env.balance.looked) < EVERY {
+        let Some(settings) = self.env.balance.one_time.or(self.env.config.rebalancing) else {
+            return;
+        };
+        if now.since(self.env.balance.checked_at) < BALANCE_INTERVAL {
             return;
         }
-        self.env.balance.looked = now;
-        if self.env.said.state != NodeState::Up || self.env.drain.is_some() {
+        self.env.balance.checked_at = now;
+        if self.env.status.state != NodeState::Up || self.env.drain.is_some() {
             return;
         }
-        let mut moving = self.tasks.locals().filter(|task| task.hand.is_some()).count();
-        let names = self.movable(how.min_stay);
+        let mut moving = self.tasks.locals().filter(|task| task.handover.is_some()).count();
+        let names = self.movable_tasks(settings.min_stay);
         for name in &names {
-            if moving >= how.at_once {
+            if moving >= settings.at_once {
                 return;
             }
-            moving += usize::from(self.on(name, |task, env| task.relieve(env, moving)));
-            self.env.balance.last = Some(name.clone());
+            moving +=
+                usize::from(self.update(name, |task, env| task.offer_to_less_loaded(env, moving)));
+            self.env.balance.cursor = Some(name.clone());
         }
-        self.env.balance.in_vain =
-            if moving > 0 { 0 } else { self.env.balance.in_vain + names.len() };
-        let all = names.len() < AT_ONCE || self.env.balance.in_vain >= self.tasks.locals().count();
-        if moving == 0 && all && now >= self.env.balance.until {
-            self.env.balance.once = None;
+        self.env.balance.checked_since_move =
+            if moving > 0 { 0 } else { self.env.balance.checked_since_move + names.len() };
+        let has_checked_all = names.len() < TASKS_PER_ROUND
+            || self.env.balance.checked_since_move >= self.tasks.locals().count();
+        if moving == 0 && has_checked_all && now >= self.env.balance.earliest_end {
+            self.env.balance.one_time = None;
         }
     }
 
     /// Returns the next batch of tasks that have run here for `min_stay`, if a peer has clearly less load.
-    fn movable(&self, min_stay: Duration) -> Vec<Name> {
+    fn movable_tasks(&self, min_stay: Duration) -> Vec<Name> {
         let (now, mine) = (self.env.now.at, self.env.as_candidate(self.env.load_now()));
         let has_less = |(session, peer): (&SessionId, &Peer)| {
             let record = peer.record.as_ref().filter(|_| peer.is_up());
@@ -192,21 +198,24 @@ impl Machine {
         if !self.env.members.iter().any(has_less) {
             return Vec::new();
         }
-        let last = self.env.balance.last.as_ref();
-        let runs = |local: &Local| matches!(local.doing, Doing::Running) && local.hand.is_none();
-        let mut movable =
-            self.tasks.local_names(|local| runs(local) && now.since(local.steps.since) >= min_stay);
+        let last = self.env.balance.cursor.as_ref();
+        let runs =
+            |local: &Local| matches!(local.activity, Activity::Running) && local.handover.is_none();
+        let mut movable = self
+            .tasks
+            .local_names(|local| runs(local) && now.since(local.loop_state.started_at) >= min_stay);
         let seen = movable.partition_point(|name| Some(name) <= last);
         movable.rotate_left(seen);
-        movable.truncate(AT_ONCE);
+        movable.truncate(TASKS_PER_ROUND);
         movable
     }
 }
 
 impl Env {
     /// Begins a one-time rebalance, which moves this node's surplus of tasks to its peers.
-    pub(crate) fn on_rebalance(&mut self, how: Rebalancing) {
-        let until = self.now.at + how.min_stay + self.config.timing.convergence();
-        self.balance = Balance { once: Some(how), until, ..Balance::default() };
+    pub(crate) fn on_rebalance(&mut self, settings: Rebalancing) {
+        let until = self.now.at + settings.min_stay + self.config.timing.convergence();
+        self.balance =
+            Balance { one_time: Some(settings), earliest_end: until, ..Balance::default() };
     }
 }

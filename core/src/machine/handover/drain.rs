@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::pacing::Pacing;
-use super::relief::Relief;
+use super::replace_copies::CopyReplacement;
 use crate::branch::Position;
 use crate::claim::Phase;
-use crate::deaths::STOPPED;
+use crate::deaths::MIN_KILL_DELAY;
 use crate::ids::{Name, SessionId};
 use crate::io::{Action, Gone, Notice};
-use crate::machine::doing::{Doing, Why};
+use crate::machine::activity::{Activity, StopReason};
 use crate::machine::local::Local;
-use crate::machine::phases::Last;
+use crate::machine::phases::FinalPhase;
 use crate::machine::task::Task;
-use crate::machine::{Env, Machine, TICK};
+use crate::machine::{Env, Machine, TICK_INTERVAL};
 use crate::members::Peer;
 use crate::message::{Message, Refusal};
 use crate::mode::Mode;
@@ -28,20 +28,20 @@ pub(crate) struct Drain {
     /// Until then, tasks of kinds that are to be finished here may end by themselves.
     finish_until: Time,
     /// When the drain stopped waiting for steps to end.
-    hurried: Option<Time>,
-    told: bool,
+    hurried_at: Option<Time>,
+    is_reported: bool,
     /// The disk has recorded that the drain is long, so a kill of this process counts against no task.
-    spares: bool,
+    has_recorded_long_drain: bool,
     /// The unfinished task that the last search found. The next search starts there.
-    left: Option<Name>,
+    unfinished_task: Option<Name>,
     /// The task that the last search found to still need this node's copy.
-    relied_on: Option<Name>,
+    needed_copy: Option<Name>,
     /// The earliest time of the next search for unfinished tasks.
     next_search: Time,
     /// When a node of another revision last took a task from this node.
-    pub(crate) tried_by_others: Option<Time>,
+    pub(crate) moved_to_other_revision_at: Option<Time>,
     /// The peers that have answered a checkpoint since the drain began, and the time of their last answer.
-    pub(crate) answered: BTreeMap<SessionId, Time>,
+    pub(crate) answered_at: BTreeMap<SessionId, Time>,
     /// The released tasks whose last state no other node has received, with the position of that state.
     pub(crate) unsaved: BTreeMap<Name, Position>,
     /// The peers that have not answered in time, and may be dead.
@@ -50,29 +50,29 @@ pub(crate) struct Drain {
     pub(super) serving: BTreeSet<Name>,
     /// The log says that the drain waits for a successor.
     pub(super) has_reported_wait: bool,
-    pub(crate) relief: Relief,
+    pub(crate) copy_replacement: CopyReplacement,
     pub(crate) pacing: Pacing,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Goodbye {
-    told: usize,
-    waiting: BTreeSet<SessionId>,
-    until: Time,
-    done: bool,
+    peer_count: usize,
+    awaited: BTreeSet<SessionId>,
+    deadline: Time,
+    is_done: bool,
 }
 
 /// Once the budget is spent, a target gets only this long to answer, which leaves time to ask
 /// another.
-const LAST_WAIT: Duration = Duration::from_millis(400);
+const HURRIED_ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
 /// The last node of a revision stays this long after it has given its tasks to the next revision.
-const WATCH: Duration = Duration::from_secs(1);
+const ROLLOUT_WATCH_TIME: Duration = Duration::from_secs(1);
 /// A step may continue this long after the drain budget is spent.
-pub const LAST_GRACE: Duration = Duration::from_millis(100);
+pub const LAST_STEP_GRACE: Duration = Duration::from_millis(100);
 /// Above this many tasks, a search of all of them is too slow to repeat after each event.
 const MANY_NAMES: usize = 500;
 /// A node that leaves waits this long for its peers to acknowledge its goodbye.
-pub const GOODBYE: Duration = Duration::from_secs(1);
+pub const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Drain {
     /// Whether a step that is told to stop later would still have time to end.
@@ -86,16 +86,16 @@ impl Drain {
 
     /// Whether the end of the drain has been reported.
     pub(crate) const fn is_over(&self) -> bool {
-        self.told
+        self.is_reported
     }
 
-    pub(crate) fn lasts(&self, now: Time) -> Duration {
+    pub(crate) fn elapsed(&self, now: Time) -> Duration {
         now.since(self.began)
     }
 
     /// Whether the drain has stopped waiting for steps, on request or because its budget is spent.
     pub(crate) fn is_hurried(&self) -> bool {
-        self.hurried.is_some()
+        self.hurried_at.is_some()
     }
 }
 
@@ -107,61 +107,61 @@ impl Task {
         }
         let grace = env.last_grace();
         let Some(local) = &self.local else { return };
-        match &local.doing {
-            Doing::Running | Doing::Kept(_)
+        match &local.activity {
+            Activity::Running | Activity::Kept(_)
                 if env.drain.as_ref().is_some_and(Drain::is_hurried) =>
             {
-                self.stop_for(env, Why::Release, LAST_GRACE);
+                self.stop_for(env, StopReason::Release, LAST_STEP_GRACE);
             }
-            Doing::Running if env.finishes_here(local) => {
+            Activity::Running if env.finishes_here(local) => {
                 if let Some(until) = env.drain.as_ref().map(|drain| drain.finish_until) {
-                    env.alarm(&self.name, until);
+                    env.set_alarm(&self.name, until);
                 }
             }
-            Doing::Running | Doing::Kept(_) => {
-                let is_due = local.hand.is_none() && !self.defer_offer(env);
+            Activity::Running | Activity::Kept(_) => {
+                let is_due = local.handover.is_none() && !self.defer_offer(env);
                 if is_due
-                    && !self.offer(env)
-                    && !self.expects_taker(env)
+                    && !self.offer_to_best(env)
+                    && !self.expects_target(env)
                     && !self.serves_last_steps(env)
                 {
-                    self.stop_for(env, Why::Release, grace);
+                    self.stop_for(env, StopReason::Release, grace);
                 }
             }
-            _ if local.is_claiming() => self.part(env),
-            Doing::Incoming { transferred: false, .. } => self.let_go(env),
+            _ if local.is_claiming() => self.replicate_and_release(env),
+            Activity::Incoming { transferred: false, .. } => self.withdraw_acceptance(env),
             _ => {}
         }
     }
 
     /// Withdraws this node's acceptance of an offer that the source has not decided yet (Rule 18).
-    fn let_go(&mut self, env: &mut Env) {
+    fn withdraw_acceptance(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let (source, epoch) = (local.arrival.from.clone(), local.draft.epoch);
         // Not `release`, which would report the task as released. The source still has the task.
-        self.close(env, Last::RELEASED);
+        self.close(env, FinalPhase::RELEASED);
         if let Some(source) = source {
             self.answer_offer(env, &source, epoch, Err(Refusal::NotUp));
         }
     }
 
     /// Stops waiting for the end of the task's step, or for a node that could take the task.
-    fn hurry(&mut self, env: &mut Env) {
+    fn hurry_drain(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
-        match &local.doing {
-            Doing::Running | Doing::Stopping(_) => {
+        match &local.activity {
+            Activity::Running | Activity::Stopping(_) => {
                 self.withdraw_offer(env);
                 self.stop_now(env);
             }
-            _ if local.is_claiming() => self.part(env),
+            _ if local.is_claiming() => self.replicate_and_release(env),
             // The target has the task already.
-            Doing::Moving { .. } if env.is_given(local) => {}
-            Doing::Kept(_)
-            | Doing::Reconciling(_)
-            | Doing::Sealing { .. }
-            | Doing::Moving { .. } => {
+            Activity::Transferring { .. } if env.has_live_target(local) => {}
+            Activity::Kept(_)
+            | Activity::Reconciling(_)
+            | Activity::SendingCheckpoint { .. }
+            | Activity::Transferring { .. } => {
                 self.withdraw_offer(env);
-                self.part(env);
+                self.replicate_and_release(env);
             }
             _ => {}
         }
@@ -169,25 +169,29 @@ impl Task {
 
     fn stop_now(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
-        if let Doing::Stopping(why) = &mut local.doing {
-            if matches!(why, Why::Transfer | Why::Reconcile) {
-                *why = Why::Release;
+        if let Activity::Stopping(why) = &mut local.activity {
+            if matches!(why, StopReason::Transfer | StopReason::Reconcile) {
+                *why = StopReason::Release;
             }
-            let how = crate::io::Stop::Boundary { grace: LAST_GRACE };
+            let how = crate::io::Stop::Boundary { grace: LAST_STEP_GRACE };
             env.push(Action::Stop { name: self.name.clone(), how });
         } else {
-            self.stop_for(env, Why::Release, LAST_GRACE);
+            self.stop_for(env, StopReason::Release, LAST_STEP_GRACE);
         }
     }
 
     /// Whether the drain must still wait for this task. With `late`, it no longer waits for peers or the disk.
-    fn is_left(&self, env: &Env, late: bool) -> bool {
+    fn delays_drain(&self, env: &Env, late: bool) -> bool {
         let Some(local) = &self.local else { return false };
-        match &local.doing {
-            Doing::Moving { .. } | Doing::Ending { .. } | Doing::Parting { .. } => !late,
-            Doing::Stopping(_) => !local.steps.unstoppable,
+        match &local.activity {
+            Activity::Transferring { .. }
+            | Activity::Ending { .. }
+            | Activity::Releasing { .. } => !late,
+            Activity::Stopping(_) => !local.loop_state.unstoppable,
             // A state that only this node's disk will have must be written before the drain reports it as saved.
-            Doing::Over { .. } => !late && (self.is_being_stored(env, local) || self.owes(env)),
+            Activity::Closed { .. } => {
+                !late && (self.is_being_stored(env, local) || self.has_undelivered_branch(env))
+            }
             _ => true,
         }
     }
@@ -195,18 +199,18 @@ impl Task {
 
 impl Machine {
     pub(crate) fn on_cordon(&mut self, on: bool) {
-        match (self.env.said.state, on) {
+        match (self.env.status.state, on) {
             (NodeState::Up, true) => {
                 self.set_state(NodeState::Cordoned);
-                self.each(|task, env| {
-                    let doing = task.local.as_deref().map(|local| &local.doing);
-                    if matches!(doing, Some(Doing::Incoming { transferred: false, .. })) {
-                        task.let_go(env);
+                self.update_all(|task, env| {
+                    let activity = task.local.as_deref().map(|local| &local.activity);
+                    if matches!(activity, Some(Activity::Incoming { transferred: false, .. })) {
+                        task.withdraw_acceptance(env);
                     }
                 });
             }
             (NodeState::Cordoned, false) => {
-                self.env.known.unclaimed = false;
+                self.env.known.warned_of_cordons = false;
                 self.set_state(NodeState::Up);
             }
             (NodeState::Joining, on) => self.env.boot.cordon(on),
@@ -226,41 +230,43 @@ impl Machine {
             began: self.env.now.at,
             deadline,
             finish_until,
-            hurried: None,
-            told: false,
-            spares: false,
-            left: None,
-            relied_on: None,
+            hurried_at: None,
+            is_reported: false,
+            has_recorded_long_drain: false,
+            unfinished_task: None,
+            needed_copy: None,
             next_search: self.env.now.at,
-            tried_by_others: None,
-            answered: BTreeMap::new(),
+            moved_to_other_revision_at: None,
+            answered_at: BTreeMap::new(),
             unsaved: BTreeMap::new(),
             silent: BTreeSet::new(),
             serving: BTreeSet::new(),
             has_reported_wait: false,
-            relief: Relief::default(),
+            copy_replacement: CopyReplacement::default(),
             pacing: Pacing::default(),
         });
         // A fenced node is already stopping all tasks, and peers accept no offers from it.
-        if self.env.said.state.is_fenced() {
-            return self.each(|task, env| {
+        if self.env.status.state.is_fenced() {
+            return self.update_all(|task, env| {
                 if task.local.as_deref().is_some_and(Local::waits_for_resume) {
                     task.release(env);
                 }
             });
         }
-        self.env.boot.cut_short(self.env.now.at);
+        self.env.boot.skip_joining(self.env.now.at);
         // Refuse new tasks first, because a task that arrived now would have to move again.
         self.set_state(NodeState::Draining);
-        self.review_copies();
-        self.env.hand_archive_on();
-        self.each(|task, env| {
-            if task.rare.owed.is_some() {
+        self.schedule_end_copies();
+        self.env.offer_archive_for_drain();
+        self.update_all(|task, env| {
+            if task.rare.pending_branch.is_some() {
                 env.agenda.dirty.insert(task.name.clone());
             }
             // A requested move allows only one target. In a drain, any node may take the task.
-            if let Some(hand) = task.local.as_deref_mut().and_then(|local| local.hand.as_mut()) {
-                hand.tried = BTreeSet::from([hand.to.clone()]);
+            if let Some(handover) =
+                task.local.as_deref_mut().and_then(|local| local.handover.as_mut())
+            {
+                handover.tried = BTreeSet::from([handover.to.clone()]);
             }
             task.drain_one(env);
         });
@@ -275,96 +281,110 @@ impl Machine {
         if drain.is_hurried() {
             return;
         }
-        drain.hurried = Some(now);
-        self.each(|task, env| task.hurry(env));
+        drain.hurried_at = Some(now);
+        self.update_all(|task, env| task.hurry_drain(env));
     }
 
     pub(crate) fn tick_drain(&mut self) {
         let now = self.env.now.at;
-        if let Some(drain) = self.env.drain.as_mut().filter(|drain| drain.lasts(now) >= STOPPED)
-            && !std::mem::replace(&mut drain.spares, true)
+        if let Some(drain) =
+            self.env.drain.as_mut().filter(|drain| drain.elapsed(now) >= MIN_KILL_DELAY)
+            && !std::mem::replace(&mut drain.has_recorded_long_drain, true)
         {
             // Rewrite the run records, so that the next process does not blame these tasks if this one is killed.
             let runs = |task: &Task| task.local.as_deref().is_some_and(Local::runs);
-            self.tasks.each_of(&mut self.env, runs, Task::keep_run);
+            self.tasks.update_matching(&mut self.env, runs, Task::store_run_record);
         }
         if self
             .env
             .drain
             .as_ref()
-            .is_some_and(|drain| drain.hurried.is_none() && now >= drain.deadline)
+            .is_some_and(|drain| drain.hurried_at.is_none() && now >= drain.deadline)
         {
             self.on_drain_now();
         }
-        if let Some(goodbye) = &self.env.leave
-            && !goodbye.done
-            && now >= goodbye.until
+        if let Some(goodbye) = &self.env.goodbye
+            && !goodbye.is_done
+            && now >= goodbye.deadline
         {
-            self.env.left();
+            self.env.finish_goodbye();
         }
     }
 
     /// Reports the end of the drain once no task and no copy needs this node.
-    pub(crate) fn drain_progress(&mut self) {
+    pub(crate) fn finish_drain_if_done(&mut self) {
         let Some(drain) = &self.env.drain else { return };
-        if drain.told || self.env.now.at < drain.next_search {
+        if drain.is_reported || self.env.now.at < drain.next_search {
             return;
         }
         // An unacknowledged transfer to a live target is safe, because the target has the state. Replicas that still
         // acknowledge last states get more time, which the node bounds.
-        let active = drain.hurried.map(|at| drain.answered.values().copied().fold(at, Time::max));
+        let active =
+            drain.hurried_at.map(|at| drain.answered_at.values().copied().fold(at, Time::max));
         let members = &self.env.members;
         let is_slow = || members.live().any(|peer| members.is_slow(peer));
-        let late = active
-            .is_some_and(|at| self.env.now.at.since(at) >= GOODBYE * if is_slow() { 3 } else { 1 });
-        let is_left = |task: &Task| task.is_left(&self.env, late);
-        if !late && (self.has_finds() || self.env.expects_leavings() || self.env.owes_archive()) {
+        let late = active.is_some_and(|at| {
+            self.env.now.at.since(at) >= GOODBYE_TIMEOUT * if is_slow() { 3 } else { 1 }
+        });
+        let delays_drain = |task: &Task| task.delays_drain(&self.env, late);
+        if !late
+            && (self.has_unclaimed_runs()
+                || self.env.expects_final_states()
+                || self.env.must_pass_archive_on())
+        {
             return;
         }
-        let left = self.tasks.find_from(drain.left.as_ref(), is_left);
-        if left.is_some() {
-            return self.env.drain.iter_mut().for_each(|drain| drain.left.clone_from(&left));
+        let unfinished = self.tasks.find_from(drain.unfinished_task.as_ref(), delays_drain);
+        if unfinished.is_some() {
+            return self
+                .env
+                .drain
+                .iter_mut()
+                .for_each(|drain| drain.unfinished_task.clone_from(&unfinished));
         }
         let orphans = if late { Vec::new() } else { self.orphans() };
         if !orphans.is_empty() {
-            orphans.iter().for_each(|name| self.on(name, |task, env| task.take_up(env)));
+            orphans
+                .iter()
+                .for_each(|name| self.update(name, |task, env| task.claim_for_drain(env)));
             return;
         }
         let is_hurried = drain.is_hurried();
         // A search that finds nothing visits all tasks, and each replaced copy would trigger another one.
         if self.env.known.names > MANY_NAMES {
-            self.env.search_again_in(TICK);
+            self.env.search_again_in(TICK_INTERVAL);
         }
         if self.env.finish_own_tasks() && !is_hurried {
             return;
         }
         if self.awaits_successor_for_failures() {
-            return self.env.search_again_in(TICK);
+            return self.env.search_again_in(TICK_INTERVAL);
         }
         let Some(drain) = &self.env.drain else { return };
         // Peers accept no copies from a fenced node.
-        let gives = !self.env.said.state.is_fenced();
-        let is_relied_on = |task: &Task| gives && task.is_relied_on(&self.env);
-        let relied_on = self.tasks.find_from(drain.relied_on.as_ref(), is_relied_on);
-        let told = late || relied_on.is_none() && !self.env.watches_release();
-        if told && let Some(name) = &relied_on {
-            self.env.tell(Notice::Warning(format!(
+        let can_send_copies = !self.env.status.state.is_fenced();
+        let is_relied_on = |task: &Task| can_send_copies && task.is_copy_needed(&self.env);
+        let relied_on = self.tasks.find_from(drain.needed_copy.as_ref(), is_relied_on);
+        let is_done = late || relied_on.is_none() && !self.env.waits_for_new_revision();
+        if is_done && let Some(name) = &relied_on {
+            self.env.notify(Notice::Warning(format!(
                 "too few other nodes hold a copy of this node's checkpoint of {name}, and \
                  possibly of other tasks: if their owner dies, restart this node on its data \
                  directory, if it has one"
             )));
         }
         if let Some(drain) = &mut self.env.drain {
-            if drain.relied_on.is_some() && drain.relied_on != relied_on {
-                drain.postpone_relief(self.env.now.at);
+            if drain.needed_copy.is_some() && drain.needed_copy != relied_on {
+                drain.postpone_copy_replacement(self.env.now.at);
             }
-            (drain.told, drain.left, drain.relied_on) = (told, None, relied_on.clone());
+            (drain.is_reported, drain.unfinished_task, drain.needed_copy) =
+                (is_done, None, relied_on.clone());
         }
         match relied_on {
-            _ if told => self.env.push(Action::Drained),
-            Some(name) => self.on(&name, |task, env| {
-                task.take_up_released(env);
-                if task.mine().is_some() {
+            _ if is_done => self.env.push(Action::Drained),
+            Some(name) => self.update(&name, |task, env| {
+                task.claim_for_drain_if_released(env);
+                if task.active_local().is_some() {
                     env.search_again_in(Duration::ZERO);
                 }
             }),
@@ -381,13 +401,13 @@ impl Machine {
         let needed = claims.filter(|claim| match &claim.phase {
             Phase::Transferred { to, .. } => to != peer,
             Phase::Released
-                if !claim.unkept
+                if !claim.release_reported
                     && claim.terms.mode != Mode::External
                     && claim.replicas.contains(&peer.node) =>
             {
                 true
             }
-            phase => phase.is_free() && claim.cut.is_some(),
+            phase => phase.is_free() && claim.interrupted_step.is_some(),
         });
         self.env.send_claims(peer, needed);
     }
@@ -399,18 +419,18 @@ impl Machine {
 
     /// Sends the goodbye and waits for its acknowledgements, so that a deploy never relies on failure detection.
     pub(crate) fn on_leave(&mut self) {
-        if self.env.leave.is_some() {
+        if self.env.goodbye.is_some() {
             return;
         }
         self.on_drain(self.env.now.at);
         // A goodbye tells peers that all tasks have stopped, so do not send it while one cannot be stopped.
         let running = self.tasks.local_names(Local::runs);
         if !running.is_empty() {
-            return self.env.push(Action::Stays { running });
+            return self.env.push(Action::CannotLeave { running });
         }
         // The peers of a fenced node already treat it as gone.
-        if self.env.said.state.is_fenced() {
-            return self.env.push(Action::Left { heard: 0, told: 0 });
+        if self.env.status.state.is_fenced() {
+            return self.env.push(Action::Left { acknowledged: 0, notified: 0 });
         }
         let peers: BTreeSet<SessionId> = self
             .env
@@ -424,13 +444,14 @@ impl Machine {
             self.send_last_claims(peer);
             self.env.send(peer, Message::Leave);
         }
-        let until = self.env.now.at + GOODBYE;
-        let told = peers.len();
+        let until = self.env.now.at + GOODBYE_TIMEOUT;
+        let peer_count = peers.len();
         // Do not wait for peers whose port refuses connections.
         let waiting =
             peers.into_iter().filter(|peer| !self.env.evidence.refused.contains(peer)).collect();
-        self.env.leave = Some(Goodbye { told, waiting, until, done: false });
-        self.env.check_left();
+        self.env.goodbye =
+            Some(Goodbye { peer_count, awaited: waiting, deadline: until, is_done: false });
+        self.env.finish_goodbye_if_acknowledged();
     }
 }
 
@@ -447,7 +468,7 @@ impl Env {
 
     /// Whether a running task should finish on this node rather than move, while the drain has time.
     pub(crate) fn finishes_here(&self, local: &Local) -> bool {
-        matches!(local.doing, Doing::Running)
+        matches!(local.activity, Activity::Running)
             && self.config.finish_here.contains(&local.spec.kind)
             && self.has_time_to_drain()
     }
@@ -459,16 +480,16 @@ impl Env {
 
     /// Whether to stay a moment because only diskless nodes of other revisions remain, and have just taken tasks. If
     /// their build crashes, this node has the only states.
-    fn watches_release(&self) -> bool {
+    fn waits_for_new_revision(&self) -> bool {
         let revision = &self.config.record.revision;
         let outlasts = |peer: &Peer| {
             let record = peer.record.as_ref();
             let is_safe =
                 |record: &NodeRecord| record.revision == *revision || record.durable == Some(true);
-            peer.keeps() && record.is_some_and(is_safe)
+            peer.can_be_replica() && record.is_some_and(is_safe)
         };
-        let since = self.drain.as_ref().and_then(|drain| drain.tried_by_others);
-        since.is_some_and(|at| self.now.at.since(at) < WATCH)
+        let since = self.drain.as_ref().and_then(|drain| drain.moved_to_other_revision_at);
+        since.is_some_and(|at| self.now.at.since(at) < ROLLOUT_WATCH_TIME)
             && !self.config.durable
             && self.has_time_to_drain()
             && !self.members.iter().any(|(_, peer)| outlasts(peer))
@@ -476,74 +497,77 @@ impl Env {
 
     /// Whether a node may soon appear: the replacement of another draining node, or a lost peer that returns.
     pub(crate) fn expects_joiners(&self) -> bool {
-        let patience = self.config.timing.convergence();
+        let timeout = self.config.timing.convergence();
         self.drain.as_ref().is_some_and(|drain| {
             let drains = |peer: &Peer| match peer.gone {
                 None => peer.state == NodeState::Draining,
                 Some((gone, at)) => gone == Gone::Left && at >= drain.began,
             };
-            let begun = self.now.at.since(drain.began) < patience;
+            let begun = self.now.at.since(drain.began) < timeout;
             let replaced = begun && self.members.iter().any(|(_, peer)| drains(peer));
-            drain.has_time(self.now.at) && (replaced || self.may_be_back())
+            drain.has_time(self.now.at) && (replaced || self.peers_may_return())
         })
     }
 
     /// Whether no peer is left, and one fell silent or died recently. This node may be the one behind a partition,
     /// which can heal, and a dead process is usually restarted.
-    fn may_be_back(&self) -> bool {
+    fn peers_may_return(&self) -> bool {
         let lately = self.config.timing.alone_after;
-        let may = |peer: &Peer| match peer.gone {
+        let may_return = |peer: &Peer| match peer.gone {
             Some((Gone::Silent, at)) => self.now.at.since(at) < lately,
             // A node with a disk need not wait, because the disk keeps its tasks until its next start.
             Some((Gone::Dead, at)) => !self.config.durable && self.now.at.since(at) < lately,
             _ => false,
         };
-        let heard = self.said.state.is_fenced() || self.members.live().next().is_some();
-        !heard && self.members.iter().any(|(_, peer)| may(peer))
+        let is_not_alone = self.status.state.is_fenced() || self.members.live().next().is_some();
+        !is_not_alone && self.members.iter().any(|(_, peer)| may_return(peer))
     }
 
     /// The timeout for an answer: `wait`, or less once the drain has stopped waiting for steps.
-    pub(crate) fn patience(&self, wait: Duration) -> Duration {
+    pub(crate) fn answer_timeout(&self, wait: Duration) -> Duration {
         let hurried = self.drain.as_ref().is_some_and(Drain::is_hurried);
-        if hurried { wait.min(LAST_WAIT) } else { wait }
+        if hurried { wait.min(HURRIED_ANSWER_TIMEOUT) } else { wait }
     }
 
     /// The extra time for a slow peer's answer. A drain keeps the time to ask another peer.
     pub(crate) fn slack_in_drain(&self, peer: &SessionId) -> Duration {
         let most = self.drain.as_ref().map(|drain| drain.deadline.since(drain.began) / 5 * 2);
-        self.members.slack(peer).min(most.unwrap_or(Duration::MAX))
+        self.members.extra_timeout(peer).min(most.unwrap_or(Duration::MAX))
     }
 
-    pub(crate) fn drain_answered(&mut self, from: &SessionId) {
+    pub(crate) fn record_drain_answer(&mut self, from: &SessionId) {
         if let Some(drain) = &mut self.drain {
             drain.silent.remove(from);
-            drain.answered.insert(from.clone(), self.now.at);
+            drain.answered_at.insert(from.clone(), self.now.at);
         }
     }
 
     /// Whether a peer may be given copies. A draining node also accepts a joining peer, because there may be no other.
-    pub(crate) fn may_keep(&self, peer: &Peer) -> bool {
-        peer.keeps() || (self.drain.is_some() && peer.joins() && peer.linked)
+    pub(crate) fn may_hold_copies(&self, peer: &Peer) -> bool {
+        peer.can_be_replica() || (self.drain.is_some() && peer.is_joining() && peer.linked)
     }
 
     /// Whether a live peer has a disk, and this draining node has none. If all nodes drain, that disk keeps the states.
-    fn may_store(&self, peer: &Peer) -> bool {
+    fn is_fallback_disk(&self, peer: &Peer) -> bool {
         let has_disk = || peer.record.as_ref().is_some_and(|record| record.durable == Some(true));
         self.drain.is_some() && !self.config.durable && peer.linked && peer.is_live() && has_disk()
     }
 
     /// Returns a test for the peers that may hold copies beyond this process's life. If there are too few, joining
     /// peers count too: a platform may stop this node as soon as they are ready.
-    pub(crate) fn outlasting(&self) -> impl Fn(&Peer) -> bool {
-        let keepers = self.members.iter().filter(|(_, peer)| self.may_keep(peer)).count();
-        let few = keepers < self.config.replicas;
-        let keeps = move |peer: &Peer| self.may_keep(peer) || (few && peer.linked && peer.joins());
+    pub(crate) fn replica_filter(&self) -> impl Fn(&Peer) -> bool {
+        let holder_count =
+            self.members.iter().filter(|(_, peer)| self.may_hold_copies(peer)).count();
+        let few = holder_count < self.config.replicas;
+        let keeps = move |peer: &Peer| {
+            self.may_hold_copies(peer) || (few && peer.linked && peer.is_joining())
+        };
         let stays = self.members.iter().any(|(_, peer)| keeps(peer));
-        move |peer| if stays { keeps(peer) } else { self.may_store(peer) }
+        move |peer| if stays { keeps(peer) } else { self.is_fallback_disk(peer) }
     }
 
     /// Whether a diskless peer is draining too, and may need this node's disk for the last states of its tasks.
-    fn expects_leavings(&self) -> bool {
+    fn expects_final_states(&self) -> bool {
         let leaves = |peer: &Peer| {
             let has_none = || peer.record.as_ref().is_some_and(|r| r.durable == Some(false));
             peer.state == NodeState::Draining
@@ -553,56 +577,57 @@ impl Env {
                 && has_none()
         };
         self.config.durable
-            && self.keepers() == 0
+            && self.possible_replica_count() == 0
             && self.members.iter().any(|(_, peer)| leaves(peer))
     }
 
     /// Whether a peer has shown that it is alive since this node began to drain. An earlier acknowledgement may come
     /// from a peer that has died since. Always true outside a drain.
-    pub(crate) fn is_answered_by(&self, peer: &SessionId) -> bool {
+    pub(crate) fn is_confirmed_alive(&self, peer: &SessionId) -> bool {
         self.drain.as_ref().is_none_or(|drain| {
-            drain.answered.contains_key(peer) || self.members.has_echoed_since(peer, drain.began)
+            drain.answered_at.contains_key(peer) || self.members.has_echoed_since(peer, drain.began)
         })
     }
 
     /// Whether this node drains, and the peer has timed out or is unreachable.
-    pub(crate) fn is_doubted(&self, peer: &SessionId) -> bool {
+    pub(crate) fn may_be_dead(&self, peer: &SessionId) -> bool {
         self.drain.as_ref().is_some_and(|drain| {
-            drain.silent.contains(peer) || !self.members.is_heard(self.now.at, peer)
+            drain.silent.contains(peer) || !self.members.is_reachable(self.now.at, peer)
         })
     }
 
     /// Whether a target has accepted the task, and is not gone.
-    pub(crate) fn is_given(&self, local: &Local) -> bool {
+    pub(crate) fn has_live_target(&self, local: &Local) -> bool {
         local.target().is_some_and(|to| !self.members.is_gone(to))
     }
 
     /// Repeats the goodbye to a peer that has not acknowledged it. A second-hand report of the goodbye is not enough.
-    pub(crate) fn leave_again(&mut self, peer: &SessionId) {
-        let waits = |goodbye: &Goodbye| !goodbye.done && goodbye.waiting.contains(peer);
-        if self.leave.as_ref().is_some_and(waits) {
+    pub(crate) fn resend_goodbye(&mut self, peer: &SessionId) {
+        let waits = |goodbye: &Goodbye| !goodbye.is_done && goodbye.awaited.contains(peer);
+        if self.goodbye.as_ref().is_some_and(waits) {
             self.send(peer, Message::Leave);
         }
     }
 
-    pub(crate) fn on_leave_heard(&mut self, from: &SessionId) {
-        if let Some(goodbye) = &mut self.leave {
-            goodbye.waiting.remove(from);
+    pub(crate) fn on_goodbye_acknowledged(&mut self, from: &SessionId) {
+        if let Some(goodbye) = &mut self.goodbye {
+            goodbye.awaited.remove(from);
         }
-        self.check_left();
+        self.finish_goodbye_if_acknowledged();
     }
 
-    fn check_left(&mut self) {
-        if self.leave.as_ref().is_some_and(|g| !g.done && g.waiting.is_empty()) {
-            self.left();
+    fn finish_goodbye_if_acknowledged(&mut self) {
+        if self.goodbye.as_ref().is_some_and(|g| !g.is_done && g.awaited.is_empty()) {
+            self.finish_goodbye();
         }
     }
 
-    fn left(&mut self) {
-        if let Some(goodbye) = &mut self.leave {
-            goodbye.done = true;
-            let (heard, told) = (goodbye.told - goodbye.waiting.len(), goodbye.told);
-            self.push(Action::Left { heard, told });
+    fn finish_goodbye(&mut self) {
+        if let Some(goodbye) = &mut self.goodbye {
+            goodbye.is_done = true;
+            let (acknowledged, peer_count) =
+                (goodbye.peer_count - goodbye.awaited.len(), goodbye.peer_count);
+            self.push(Action::Left { acknowledged, notified: peer_count });
         }
     }
 }

@@ -13,14 +13,15 @@ impl Machine {
     /// The failed runs that are not dismissed, and that no remaining node, disk or store keeps.
     pub fn failures_only_in_memory(&self) -> BTreeSet<Name> {
         let env = &self.env;
-        if env.config.durable || env.members.iter().any(|(_, peer)| env.may_keep(peer)) {
+        if env.config.durable || env.members.iter().any(|(_, peer)| env.may_hold_copies(peer)) {
             return BTreeSet::new();
         }
         let without_disk = env.time_without_disk();
         let is_only_here = |kind: &Kind, age| age < without_disk && !env.config.is_in_store(kind);
         let in_gossip = self.tasks.iter().filter_map(|task| {
             let claim = task.claims.owner().filter(|claim| claim.phase == Phase::Failed)?;
-            let end = task.end.as_deref().filter(|_| task.copied_run(env) == Some(claim.run))?;
+            let end =
+                task.end.as_deref().filter(|_| task.run_with_output(env) == Some(claim.run))?;
             is_only_here(&task.spec_of(claim.run)?.kind, env.now.at.since(end.at))
                 .then(|| (task.name.clone(), claim.run, claim.epoch))
         });

@@ -1,16 +1,16 @@
 //! The target's side of a handover (Rule 18). The target refuses or accepts an offer. An accepted task becomes the
 //! target's when the source sends `Transferred`, or is gone.
 
-use super::transfer::RESEND;
+use super::transfer::RESEND_INTERVAL;
 use crate::branch::Header;
-use crate::claim::{Claim, Desired, Phase, Spec};
+use crate::claim::{Claim, DesiredState, Phase, Spec};
 use crate::ids::{RunId, SessionId};
 use crate::io::{self, Cause, Notice};
 use crate::lease::Epoch;
 use crate::machine::Env;
-use crate::machine::doing::Doing;
-use crate::machine::local::{Arrival, Local, Prior, Purpose};
-use crate::machine::phases::{Accepted, Last, Still};
+use crate::machine::activity::Activity;
+use crate::machine::local::{Arrival, Local, PriorState, Purpose};
+use crate::machine::phases::{FinalPhase, IncomingPhase, StoppedPhase};
 use crate::machine::task::Task;
 use crate::message::{Message, Refusal};
 use crate::mode::Mode;
@@ -19,7 +19,7 @@ use crate::record::NodeState;
 
 /// The fields of an offer, apart from the claim and the spec.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct OfferTerms {
+pub(crate) struct OfferDetails {
     /// The epoch the target would have.
     pub epoch: Epoch,
     /// The task is not running at the source.
@@ -36,8 +36,8 @@ impl Task {
         from: &SessionId,
         claim: Claim,
         spec: Spec,
-        desired: Option<Desired>,
-        terms: OfferTerms,
+        command: Option<DesiredState>,
+        terms: OfferDetails,
     ) {
         let epoch = terms.epoch;
         let name = spec.name.clone();
@@ -45,14 +45,14 @@ impl Task {
             return;
         }
         self.learn_claim(env, claim.clone());
-        if let Some(desired) = desired.filter(|desired| desired.name == name) {
-            self.learn_desired(env, desired);
+        if let Some(command) = command.filter(|command| command.name == name) {
+            self.merge_command(env, command);
         }
         let mut result = Ok(());
-        if self.accepted(from, epoch).is_none() {
-            match self.refuses_offer(env, from, &claim, &spec, &terms) {
+        if self.is_transfer_decided(from, epoch).is_none() {
+            match self.offer_refusal(env, from, &claim, &spec, &terms) {
                 Some(refusal) => result = Err(refusal),
-                None => self.accept(env, from, &claim, spec, &terms),
+                None => self.accept_offer(env, from, &claim, spec, &terms),
             }
         }
         self.answer_offer(env, from, epoch, result);
@@ -69,22 +69,22 @@ impl Task {
     }
 
     /// Whether the source has decided the transfer. `None` unless this node has accepted that offer and still waits.
-    fn accepted(&self, source: &SessionId, epoch: Epoch) -> Option<bool> {
+    fn is_transfer_decided(&self, source: &SessionId, epoch: Epoch) -> Option<bool> {
         let local = self.local.as_ref().filter(|local| local.draft.epoch == epoch)?;
-        let Doing::Incoming { transferred, .. } = local.doing else { return None };
+        let Activity::Incoming { transferred, .. } = local.activity else { return None };
         (local.arrival.from.as_ref() == Some(source)).then_some(transferred)
     }
 
     /// Returns why this node refuses an offer. The source chose it from gossip, which may be outdated.
-    fn refuses_offer(
+    fn offer_refusal(
         &mut self,
         env: &mut Env,
         from: &SessionId,
         claim: &Claim,
         spec: &Spec,
-        &OfferTerms { epoch, version, .. }: &OfferTerms,
+        &OfferDetails { epoch, version, .. }: &OfferDetails,
     ) -> Option<Refusal> {
-        if env.said.state != NodeState::Up {
+        if env.status.state != NodeState::Up {
             return Some(Refusal::NotUp);
         }
         // Only the outline of the claim may be known here, without the floor of its state.
@@ -94,11 +94,11 @@ impl Task {
         if claim.epoch >= epoch {
             return Some(Refusal::Held(claim.epoch));
         }
-        if !self.admits(env) {
+        if !self.admit_name(env) {
             return Some(Refusal::TooManyNames);
         }
         if !self.may_take(env, spec, version) {
-            return Some(self.why_not_here(env, spec, version));
+            return Some(self.refusal_here(env, spec, version));
         }
         // Refuse if another session holds or has ended the task at this epoch or above, or has a later run.
         let above = self
@@ -106,65 +106,75 @@ impl Task {
             .iter()
             .filter(|other| other.session != *from && !env.is_void(other))
             .filter(|other| other.run > claim.run || other.epoch >= epoch)
-            .find(|other| other.phase.is_held() || other.phase.is_terminal());
+            .find(|other| other.phase.holds_name() || other.phase.is_terminal());
         if let Some(above) = above {
             return Some(Refusal::Held(above.epoch));
         }
-        let busy = self.mine();
+        let busy = self.active_local();
         if let Some(local) = busy {
             return Some(Refusal::Held(local.draft.epoch));
         }
         self.claims.epoch().filter(|seen| *seen > epoch).map(Refusal::Held)
     }
 
-    fn accept(
+    fn accept_offer(
         &mut self,
         env: &mut Env,
         from: &SessionId,
         source: &Claim,
         spec: Spec,
-        terms: &OfferTerms,
+        terms: &OfferDetails,
     ) {
-        let &OfferTerms { epoch, idle, cause, .. } = terms;
+        let &OfferDetails { epoch, idle, cause, .. } = terms;
         // A count without a backoff names no step, so it may be outdated.
         let failed =
-            source.failed.clone().filter(|it| it.backoff.is_some() || cause == Cause::Moved);
-        let keep = Still::until_resumed(&source.phase);
+            source.failed_attempts.clone().filter(|it| it.delay.is_some() || cause == Cause::Moved);
+        let keep = StoppedPhase::until_resumed(&source.phase);
         let draft = Claim {
             session: env.config.me.clone(),
-            number: env.take_number(),
+            number: env.next_claim_number(),
             version: 0,
             epoch,
             terms: env.config.terms_of(&spec.kind),
-            deaths: source.deaths.clone().tried(false),
+            deaths: source.deaths.clone().with_isolated_retry(false),
             note: source.failed_undo(),
-            unkept: false,
+            release_reported: false,
             resting: false,
-            waits: self.waits(spec.run),
-            failed,
+            mostly_waits: self.mostly_waits(spec.run),
+            failed_attempts: failed,
             ..source.clone().with_phase(())
         };
-        let prior = Prior {
+        let prior = PriorState {
             replicas: source.replicas.clone(),
             floor: source.floor.clone(),
             checkpointed: source.checkpointed,
             session: Some(from.clone()),
-            ..Prior::default()
+            ..PriorState::default()
         };
         // A task that waits for `resume` is not taken out of parking by an offer.
         let cause = if keep.is_some() { Cause::Drain } else { cause };
-        let arrival =
-            Arrival { keep, from: Some(from.clone()), ..Arrival::new(cause, Purpose::Run) };
-        let phase = Accepted::new(from.clone());
-        let doing =
-            Doing::Incoming { phase, transferred: false, from_runner: !idle, said: env.now.at };
-        self.replace_local(env, Local { prior, ..Local::new(draft, spec.clone(), doing, arrival) });
-        self.learn(env, spec);
+        let arrival = Arrival {
+            keep_as: keep,
+            from: Some(from.clone()),
+            ..Arrival::new(cause, Purpose::Run)
+        };
+        let phase = IncomingPhase::new(from.clone());
+        let activity = Activity::Incoming {
+            phase,
+            transferred: false,
+            from_runner: !idle,
+            confirmed_at: env.now.at,
+        };
+        self.replace_local(
+            env,
+            Local { prior, ..Local::new(draft, spec.clone(), activity, arrival) },
+        );
+        self.learn_spec(env, spec);
     }
 
     pub(crate) fn on_withdraw(&mut self, env: &mut Env, from: &SessionId, epoch: Epoch) {
-        if self.accepted(from, epoch) == Some(false) {
-            self.close(env, Last::RELEASED);
+        if self.is_transfer_decided(from, epoch) == Some(false) {
+            self.close(env, FinalPhase::RELEASED);
         }
     }
 
@@ -174,38 +184,41 @@ impl Task {
         from: &SessionId,
         run: RunId,
         epoch: Epoch,
-        sealed: Option<Header>,
+        final_checkpoint: Option<Header>,
         holders: &[SessionId],
     ) {
         // Refuse if this node has released the run under any epoch, or has forgotten it.
-        let let_go = |local: &Local| local.draft.run == run && *local.phase() == Phase::Released;
-        let Some(local) = self.local.as_deref_mut().filter(|local| !let_go(local)) else {
+        let has_released =
+            |local: &Local| local.draft.run == run && *local.phase() == Phase::Released;
+        let Some(local) = self.local.as_deref_mut().filter(|local| !has_released(local)) else {
             return self.answer_offer(env, from, epoch, Err(Refusal::NotUp));
         };
         let offer = (local.draft.run, local.draft.epoch, local.arrival.from.as_ref());
         if offer != (run, epoch, Some(from)) {
             return;
         }
-        match &mut local.doing {
-            Doing::Incoming { transferred: transferred @ false, from_runner: true, .. } => {
+        match &mut local.activity {
+            Activity::Incoming { transferred: transferred @ false, from_runner: true, .. } => {
                 *transferred = true;
-                for (holder, sealed) in holders.iter().zip(sealed.iter().cycle()) {
-                    if env.stays(holder) {
-                        local.replicas.copies.acknowledge(holder, sealed.position);
+                for (holder, final_checkpoint) in
+                    holders.iter().zip(final_checkpoint.iter().cycle())
+                {
+                    if env.is_staying(holder) {
+                        local.replicas.copies.acknowledge(holder, final_checkpoint.position);
                     }
                 }
-                self.take(env, sealed);
+                self.take_ownership(env, final_checkpoint);
             }
-            Doing::Incoming { transferred: false, .. } => {
+            Activity::Incoming { transferred: false, .. } => {
                 let cause = local.arrival.cause;
                 self.claim_again(env, cause, Purpose::Run);
             }
-            Doing::Incoming { .. }
-            | Doing::Fetching { .. }
-            | Doing::Voting(_)
-            | Doing::Finding(_)
-            | Doing::Parting { .. } => {}
-            _ if planted(Bug::StartedTwice) => self.take(env, sealed),
+            Activity::Incoming { .. }
+            | Activity::Fetching { .. }
+            | Activity::Voting(_)
+            | Activity::Finding(_)
+            | Activity::Releasing { .. } => {}
+            _ if planted(Bug::StartedTwice) => self.take_ownership(env, final_checkpoint),
             // Gossip has not shown this node's claim to the source yet.
             _ => {
                 env.send(from, Message::Taken { name: self.name.clone(), epoch });
@@ -216,55 +229,59 @@ impl Task {
     }
 
     /// Takes ownership after the source's decision, and starts the task from the final checkpoint.
-    fn take(&mut self, env: &mut Env, sealed: Option<Header>) {
+    fn take_ownership(&mut self, env: &mut Env, final_checkpoint: Option<Header>) {
         if let Some(local) = &mut self.local {
-            if sealed.is_some() {
+            if final_checkpoint.is_some() {
                 // The claim's replicas had earlier commits. Only the source is known to have the final checkpoint.
                 let source = local.arrival.from.iter().map(|source| source.node.clone());
                 local.draft.replicas = source.collect();
             }
-            local.latest = sealed.clone().map(Into::into);
+            local.latest = final_checkpoint.clone().map(Into::into);
         }
         if self.cancel_or_keep(env) {
             return;
         }
-        match sealed {
+        match final_checkpoint {
             None => match self.local.as_deref().is_some_and(|local| local.prior.checkpointed) {
-                true => self.recover(env),
-                false => self.start(env, io::Origin::Initial),
+                true => self.recover_state(env),
+                false => self.start_loop(env, io::Origin::Initial),
             },
             Some(header) => {
                 if let Some(local) = &mut self.local {
                     local.prior.checkpointed = true;
                     local.draft.checkpointed = true;
                 }
-                self.fetch(env, header);
+                self.fetch_checkpoint(env, header);
             }
         }
     }
 
     /// Checks an accepted offer: the source may have released the task, or may be gone.
-    pub(crate) fn look_incoming(&mut self, env: &mut Env) {
+    pub(crate) fn evaluate_incoming(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
-        let Doing::Incoming { transferred: transferred @ false, said, .. } = &mut local.doing
+        let Activity::Incoming { transferred: transferred @ false, confirmed_at, .. } =
+            &mut local.activity
         else {
             return;
         };
         let Some(source) = local.arrival.from.clone() else { return };
-        let (run, epoch, due) =
-            (local.draft.run, local.draft.epoch, *said + RESEND * 4 + env.members.slack(&source));
+        let (run, epoch, due) = (
+            local.draft.run,
+            local.draft.epoch,
+            *confirmed_at + RESEND_INTERVAL * 4 + env.members.extra_timeout(&source),
+        );
         let theirs = self.claims.get(&source);
         // The source has released the task instead, and its `Withdraw` was lost.
         if theirs.is_some_and(|claim| claim.phase.is_free() && claim.run == run) {
-            return self.close(env, Last::RELEASED);
+            return self.close(env, FinalPhase::RELEASED);
         }
         if !env.members.is_gone(&source) {
             if env.now.at < due {
-                return env.alarm(&self.name, due);
+                return env.set_alarm(&self.name, due);
             }
             // Repeat the acceptance. The source answers with `Withdraw` if it has given up the offer.
-            *said = env.now.at;
-            env.alarm_in(&self.name, RESEND * 4);
+            *confirmed_at = env.now.at;
+            env.set_alarm_in(&self.name, RESEND_INTERVAL * 4);
             return self.answer_offer(env, &source, epoch, Ok(()));
         }
         *transferred = theirs.is_some_and(
@@ -279,8 +296,8 @@ impl Task {
         if self.checkpoints(run).next().is_none() {
             let what = "the previous owner is gone: continued from the best available checkpoint"
                 .to_owned();
-            env.tell(Notice::StateLost { name: self.name.clone(), what });
+            env.notify(Notice::StateLost { name: self.name.clone(), what });
         }
-        self.recover(env);
+        self.recover_state(env);
     }
 }

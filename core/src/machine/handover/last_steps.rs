@@ -3,19 +3,20 @@
 use std::time::Duration;
 
 use crate::machine::Env;
-use crate::machine::doing::Doing;
+use crate::machine::activity::Activity;
 use crate::machine::local::Local;
 use crate::machine::task::Task;
 use crate::record::NodeState;
 
 /// The library's own tasks stop and are saved in this last part of the drain budget.
-const RESERVE: Duration = Duration::from_secs(2);
+const BUDGET_RESERVE: Duration = Duration::from_secs(2);
 
 impl Task {
-    /// Whether this is an internal task that keeps running until [`Env::end_serving`].
+    /// Whether this is an internal task that keeps running until [`Env::resume_drain_of_internal_tasks`].
     pub(super) fn serves_last_steps(&self, env: &mut Env) -> bool {
-        let can_serve =
-            |local: &Local| local.spec.kind.is_internal() && matches!(local.doing, Doing::Running);
+        let can_serve = |local: &Local| {
+            local.spec.kind.is_internal() && matches!(local.activity, Activity::Running)
+        };
         let serves = self.local.as_deref().is_some_and(can_serve) && env.waits_for_last_steps();
         if let Some(drain) = env.drain.as_mut().filter(|_| serves) {
             drain.serving.insert(self.name.clone());
@@ -30,18 +31,18 @@ impl Env {
         let now = self.now.at;
         self.drain
             .as_ref()
-            .is_some_and(|drain| !drain.is_hurried() && drain.time_left(now) > RESERVE)
-            && (self.numbers.holding.running() > 0
+            .is_some_and(|drain| !drain.is_hurried() && drain.time_left(now) > BUDGET_RESERVE)
+            && (self.own_claims.held.running() > 0
                 || self.members.iter().any(|(session, peer)| {
                     peer.state == NodeState::Draining
                         && peer.load.running > 0
                         && peer.is_live()
-                        && self.members.is_heard(now, session)
+                        && self.members.is_reachable(now, session)
                 }))
     }
 
     /// Lets the drain stop the internal tasks once the users' last steps are over. Returns whether there were any.
-    pub(crate) fn end_serving(&mut self) -> bool {
+    pub(crate) fn resume_drain_of_internal_tasks(&mut self) -> bool {
         let is_due = self.drain.as_ref().is_some_and(|drain| !drain.serving.is_empty())
             && !self.waits_for_last_steps();
         if let Some(drain) = self.drain.as_mut().filter(|_| is_due) {

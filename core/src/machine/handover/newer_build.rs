@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{Name, SessionId};
-use crate::machine::doing::Doing;
+use crate::machine::activity::Activity;
 use crate::machine::{Env, Machine};
 use crate::placement::Candidate;
 
@@ -61,7 +61,10 @@ impl Machine {
         if !is_newer(&record.revision) {
             return NewerBuild::None;
         }
-        if local.hand.is_some() || env.drain.is_some() || !matches!(local.doing, Doing::Running) {
+        if local.handover.is_some()
+            || env.drain.is_some()
+            || !matches!(local.activity, Activity::Running)
+        {
             return NewerBuild::Leaving;
         }
         let version = task.state_version(local);
@@ -72,7 +75,7 @@ impl Machine {
         if able.iter().any(has_senders_build) {
             able.retain(has_senders_build);
         }
-        let staying = env.members.iter().filter(|(_, it)| it.is_up() || it.joins());
+        let staying = env.members.iter().filter(|(_, it)| it.is_up() || it.is_joining());
         let has_host = staying
             .filter_map(|(session, it)| {
                 Some(Candidate { session, record: it.record.as_ref()?, load: it.load })
@@ -81,7 +84,7 @@ impl Machine {
         match env.config.strategy.choose(spec, &able) {
             Some(node) => NewerBuild::On(node.clone()),
             None if has_host => NewerBuild::Busy,
-            None if peer.joins() => NewerBuild::Unknown,
+            None if peer.is_joining() => NewerBuild::Unknown,
             None => NewerBuild::None,
         }
     }

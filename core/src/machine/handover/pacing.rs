@@ -9,7 +9,7 @@ use super::drain::Drain;
 use crate::ids::{Name, SessionId};
 use crate::io::{Action, Congestion};
 use crate::machine::Env;
-use crate::machine::doing::Doing;
+use crate::machine::activity::Activity;
 use crate::machine::local::Local;
 use crate::machine::task::Task;
 use crate::time::Time;
@@ -17,35 +17,35 @@ use crate::window::SLOTS;
 
 /// A working task is offered only while fewer answers than this are pending. Each pending answer lengthens the downtime
 /// of the tasks that have stopped.
-pub(crate) const WORKING_IN_FLIGHT: usize = 32;
+pub(crate) const MAX_WORKING_IN_FLIGHT: usize = 32;
 /// The limit of pending answers for a task that mostly waits, and for all tasks of a congested drain.
-pub(crate) const IN_FLIGHT: usize = 256;
+pub(crate) const MAX_IN_FLIGHT: usize = 256;
 /// A drain is congested once offers have been unanswered for this long without a break.
-const CONGESTED_AFTER: Duration = Duration::from_secs(1);
+const CONGESTION_THRESHOLD: Duration = Duration::from_secs(1);
 /// A shorter time without unanswered offers, as between two batches, does not count as a break.
-const BREAK: Duration = Duration::from_millis(250);
+const MIN_BREAK: Duration = Duration::from_millis(250);
 
 /// The offers of a draining node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pacing {
     /// The tasks that wait for their target's answer.
     in_flight: BTreeSet<Name>,
-    deferred: BTreeSet<Deferred>,
+    deferred: BTreeSet<DeferredOffer>,
     /// The greatest length that `deferred` has had.
     most_deferred: usize,
     /// The time of each target's last answer.
-    answered: BTreeMap<SessionId, Time>,
+    answered_at: BTreeMap<SessionId, Time>,
     /// The targets that have let an offer time out, and have not answered since.
     pub timed_out: BTreeSet<SessionId>,
     /// The first and the last tick of the present period with pending answers.
-    busy: Option<(Time, Time)>,
+    busy_period: Option<(Time, Time)>,
     congestion: Congestion,
     has_committed: bool,
 }
 
 /// A task that is not offered yet. Working tasks go first, and then those that were active last.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Deferred {
+struct DeferredOffer {
     waits: bool,
     active: Reverse<Time>,
     name: Name,
@@ -54,7 +54,7 @@ struct Deferred {
 impl Pacing {
     /// Whether offers are queueing at their targets. If only a few are stuck, stopping other tasks would not help.
     fn has_queue(&self, since: Time) -> bool {
-        self.in_flight.len() >= SLOTS || self.answered.values().any(|at| *at > since)
+        self.in_flight.len() >= SLOTS || self.answered_at.values().any(|at| *at > since)
     }
 }
 
@@ -62,7 +62,7 @@ impl Drain {
     /// Whether half of the budget is spent. Half of a short budget may not suffice to save all
     /// states, so in the last `stop_grace` a drain is also late if its offers are behind schedule.
     fn is_late(&self, now: Time, stop_grace: Duration) -> bool {
-        let (spent, left) = (self.lasts(now), self.time_left(now));
+        let (spent, left) = (self.elapsed(now), self.time_left(now));
         let waiting = self.pacing.deferred.len() as u128;
         let offered = (self.pacing.most_deferred as u128).saturating_sub(waiting);
         let is_behind = waiting * spent.as_millis() > offered * left.as_millis();
@@ -73,8 +73,8 @@ impl Drain {
 impl Local {
     /// Whether the target's answer is pending. False while the step ends, so that long steps do not delay other tasks.
     fn awaits_target(&self) -> bool {
-        let is_sealing = matches!(self.doing, Doing::Sealing { .. });
-        self.hand.as_deref().is_some_and(|hand| !hand.accepted || is_sealing)
+        let is_sending = matches!(self.activity, Activity::SendingCheckpoint { .. });
+        self.handover.as_deref().is_some_and(|handover| !handover.accepted || is_sending)
     }
 }
 
@@ -82,11 +82,12 @@ impl Task {
     /// Defers the task's offer if too many are in flight. Returns whether it did.
     pub(crate) fn defer_offer(&self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return false };
-        let (waits, active) = (local.draft.waits || !local.runs(), Reverse(local.steps.went_on));
+        let (waits, active) =
+            (local.draft.mostly_waits || !local.runs(), Reverse(local.loop_state.progressed_at));
         let defers = !env.may_offer(waits);
         if let Some(drain) = env.drain.as_mut().filter(|_| defers) {
             let Pacing { deferred, most_deferred, .. } = &mut drain.pacing;
-            deferred.insert(Deferred { waits, active, name: self.name.clone() });
+            deferred.insert(DeferredOffer { waits, active, name: self.name.clone() });
             *most_deferred = deferred.len().max(*most_deferred);
         }
         defers
@@ -116,7 +117,7 @@ impl Env {
             return false;
         };
         let responds =
-            |peer| drain.answered.contains_key(peer) && !self.unresponsive.contains(peer);
+            |peer| drain.answered_at.contains_key(peer) && !self.unresponsive.contains(peer);
         self.backpressure.peers_with_backlog().any(responds)
     }
 
@@ -126,7 +127,7 @@ impl Env {
             return false;
         }
         let is_wide = waits || pacing.congestion != Congestion::None;
-        pacing.in_flight.len() < if is_wide { IN_FLIGHT } else { WORKING_IN_FLIGHT }
+        pacing.in_flight.len() < if is_wide { MAX_IN_FLIGHT } else { MAX_WORKING_IN_FLIGHT }
             // No time is left to let one batch after the other time out.
             || (!pacing.timed_out.is_empty() && !self.has_time_to_drain())
     }
@@ -143,15 +144,15 @@ impl Env {
     /// A target has answered an offer, or has acknowledged a final checkpoint.
     pub(crate) fn note_target_answer(&mut self, target: &SessionId) {
         if let Some(drain) = &mut self.drain {
-            drain.pacing.answered.insert(target.clone(), self.now.at);
+            drain.pacing.answered_at.insert(target.clone(), self.now.at);
             drain.pacing.timed_out.remove(target);
         }
     }
 
     /// When the timeout starts for a request that was `sent` to a target. Each answer restarts it, because a target
     /// that answers earlier requests is only busy.
-    pub(crate) fn awaited_since(&self, target: &SessionId, sent: Time) -> Time {
-        let answered = self.drain.as_ref().and_then(|drain| drain.pacing.answered.get(target));
+    pub(crate) fn timeout_start(&self, target: &SessionId, sent: Time) -> Time {
+        let answered = self.drain.as_ref().and_then(|drain| drain.pacing.answered_at.get(target));
         answered.map_or(sent, |at| sent.max(*at)) + self.slack_in_drain(target)
     }
 
@@ -159,9 +160,9 @@ impl Env {
     /// tasks leave within a moment, and their commits would only delay them.
     pub(crate) fn commit_for_drain(&mut self) {
         let Some(drain) = &mut self.drain else { return };
-        let lasts = drain.lasts(self.now.at);
-        let is_due =
-            (lasts.is_zero() && drain.pacing.deferred.is_empty()) || lasts >= CONGESTED_AFTER;
+        let elapsed = drain.elapsed(self.now.at);
+        let is_due = (elapsed.is_zero() && drain.pacing.deferred.is_empty())
+            || elapsed >= CONGESTION_THRESHOLD;
         if is_due && !std::mem::replace(&mut drain.pacing.has_committed, true) {
             self.push(Action::CommitAll);
         }
@@ -175,21 +176,25 @@ impl Env {
         let is_late = was_short || drain.is_late(now, self.config.timing.stop_grace);
         let is_slow = || self.members.live().any(|peer| self.members.is_slow(peer));
         if drain.pacing.in_flight.len() >= SLOTS || is_slow() {
-            drain.postpone_relief(now);
+            drain.postpone_copy_replacement(now);
         }
         let pacing = &mut drain.pacing;
-        pacing.busy = match pacing.in_flight.is_empty() && !is_saving {
-            true => pacing.busy.filter(|(_, last)| now.since(*last) < BREAK + self.members.lag()),
-            false => Some((pacing.busy.map_or(now, |(first, _)| first), now)),
+        pacing.busy_period = match pacing.in_flight.is_empty() && !is_saving {
+            true => pacing
+                .busy_period
+                .filter(|(_, last)| now.since(*last) < MIN_BREAK + self.members.lag()),
+            false => Some((pacing.busy_period.map_or(now, |(first, _)| first), now)),
         };
-        let congestion =
-            match pacing.busy.filter(|(first, last)| last.since(*first) >= CONGESTED_AFTER) {
-                None => Congestion::None,
-                Some((first, _)) if is_saving || (is_late && pacing.has_queue(first)) => {
-                    Congestion::ShortOfTime
-                }
-                Some(_) => Congestion::Queued,
-            };
+        let congestion = match pacing
+            .busy_period
+            .filter(|(first, last)| last.since(*first) >= CONGESTION_THRESHOLD)
+        {
+            None => Congestion::None,
+            Some((first, _)) if is_saving || (is_late && pacing.has_queue(first)) => {
+                Congestion::ShortOfTime
+            }
+            Some(_) => Congestion::Queued,
+        };
         if std::mem::replace(&mut pacing.congestion, congestion) != congestion {
             self.push(Action::Congestion(congestion));
             if congestion == Congestion::ShortOfTime {

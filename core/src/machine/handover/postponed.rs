@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::pacing::IN_FLIGHT;
+use super::pacing::MAX_IN_FLIGHT;
 use crate::ids::{Name, SessionId};
 use crate::machine::Env;
 use crate::machine::task::Task;
@@ -12,11 +12,11 @@ use crate::members::Peer;
 use crate::time::Time;
 
 /// A drain that has moved no task for this long waits for steps, which leaves time for the copies.
-const STALLED: Duration = Duration::from_secs(2);
+const STALL_THRESHOLD: Duration = Duration::from_secs(2);
 
 /// The changes of replicas that wait for a drain's handovers.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Postponed {
+pub(crate) struct PostponedCopies {
     /// The tasks that need other replicas.
     pub names: BTreeSet<Name>,
     /// When the load of a draining node last fell.
@@ -26,7 +26,7 @@ pub(crate) struct Postponed {
 impl Task {
     /// Postpones the copies for new replicas, if that is safe. Returns whether it did.
     pub(crate) fn postpone_copies(&self, env: &mut Env, targets: &[SessionId]) -> bool {
-        let postpones = env.has_queued_handovers() && self.is_kept_as_well_as_by(env, targets);
+        let postpones = env.has_queued_handovers() && self.has_equivalent_holders(env, targets);
         if postpones {
             env.agenda.postponed.names.insert(self.name.clone());
         }
@@ -34,7 +34,7 @@ impl Task {
     }
 
     /// Whether the newest commit has as many holders as `targets`, and the holders that stay cover each target.
-    fn is_kept_as_well_as_by(&self, env: &Env, targets: &[SessionId]) -> bool {
+    fn has_equivalent_holders(&self, env: &Env, targets: &[SessionId]) -> bool {
         let Some(local) = self.local.as_deref().filter(|it| it.replicas.forced.is_none()) else {
             return false;
         };
@@ -44,9 +44,10 @@ impl Task {
                 .replicas
                 .copies
                 .holders(latest.position)
-                .filter(|it| env.members.is_heard(env.now.at, it))
+                .filter(|it| env.members.is_reachable(env.now.at, it))
         };
-        let is_covered = |to| self.spread(env).covers(holders().filter(|it| env.stays(it)), to);
+        let is_covered =
+            |to| self.spread(env).covers(holders().filter(|it| env.is_staying(it)), to);
         holders().count() >= targets.len() && targets.iter().all(is_covered)
     }
 }
@@ -54,20 +55,21 @@ impl Task {
 impl Env {
     /// Whether this node or a peer drains, and has more tasks left than it offers at once.
     fn has_queued_handovers(&self) -> bool {
-        let is_moving =
-            |began: Time| self.now.at.since(began.max(self.agenda.postponed.moved_at)) < STALLED;
+        let is_moving = |began: Time| {
+            self.now.at.since(began.max(self.agenda.postponed.moved_at)) < STALL_THRESHOLD
+        };
         let has_queue = |peer: &Peer| {
             peer.is_live()
-                && peer.load.running as usize > IN_FLIGHT
-                && peer.drains.is_some_and(is_moving)
+                && peer.load.running as usize > MAX_IN_FLIGHT
+                && peer.draining_since.is_some_and(is_moving)
         };
-        (self.drain.is_some() && self.numbers.holding.running() > IN_FLIGHT)
+        (self.drain.is_some() && self.own_claims.held.running() > MAX_IN_FLIGHT)
             || self.members.iter().any(|(_, peer)| has_queue(peer))
     }
 
     pub(crate) fn tick_postponed(&mut self) {
         if !self.agenda.postponed.names.is_empty() && !self.has_queued_handovers() {
-            self.agenda.later.append(&mut self.agenda.postponed.names);
+            self.agenda.deferred.append(&mut self.agenda.postponed.names);
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::compat::Feature;
 use crate::ids::SessionId;
 use crate::io::Cause;
-use crate::machine::doing::Doing;
+use crate::machine::activity::Activity;
 use crate::machine::local::Local;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
@@ -18,9 +18,9 @@ use crate::record::{Load, NodeState};
 use crate::time::Time;
 
 /// A node that returns within this time gets its share.
-const WINDOW: Duration = Duration::from_secs(600);
+const SPREADING_WINDOW: Duration = Duration::from_secs(600);
 /// The most moves that are under way at a time.
-const AT_ONCE: usize = 64;
+const MAX_CONCURRENT_MOVES: usize = 64;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Spreading {
@@ -33,25 +33,25 @@ pub(crate) struct Spreading {
 }
 
 /// The number of unfinished tasks of each node.
-type Counts = BTreeMap<SessionId, u32>;
+type TaskCounts = BTreeMap<SessionId, u32>;
 
 impl Env {
     /// Opens the window for spreading, because this node resumes a run from a disk.
     pub(crate) fn begin_spreading(&mut self) {
-        if self.config.record.supports(Feature::Restarts) && self.spreads_for().is_zero() {
-            self.join_spreading(WINDOW);
-            self.restart.told.clear();
+        if self.config.record.supports(Feature::Restarts) && self.spreading_time_left().is_zero() {
+            self.join_spreading(SPREADING_WINDOW);
+            self.restart.sent_to.clear();
         }
         self.spread_to_newcomer();
     }
 
     pub(crate) fn join_spreading(&mut self, rest: Duration) {
-        if self.spreads_for().is_zero() {
-            self.spreading.window_ends = self.now.at + rest.min(WINDOW);
+        if self.spreading_time_left().is_zero() {
+            self.spreading.window_ends = self.now.at + rest.min(SPREADING_WINDOW);
         }
     }
 
-    pub(crate) fn spreads_for(&self) -> Duration {
+    pub(crate) fn spreading_time_left(&self) -> Duration {
         self.spreading.window_ends.since(self.now.at)
     }
 
@@ -71,10 +71,10 @@ impl Machine {
             return;
         }
         env.spreading.next_pass = now + env.config.timing.gossip_interval + env.members.lag();
-        if env.said.state != NodeState::Up {
+        if env.status.state != NodeState::Up {
             return;
         }
-        let mut counts = Counts::new();
+        let mut counts = TaskCounts::new();
         for owner in self.tasks.iter().filter_map(Task::next_owner) {
             *counts.entry(owner.clone()).or_default() += 1;
         }
@@ -82,33 +82,37 @@ impl Machine {
         if env.spreading.last_count < last_count {
             env.spreading.active_until = now + env.config.timing.silence_floor;
         }
-        let mut moving = self.tasks.locals().filter(|local| local.hand.is_some()).count();
+        let mut moving = self.tasks.locals().filter(|local| local.handover.is_some()).count();
         for name in self.tasks.local_names(may_spread) {
-            if moving >= AT_ONCE {
+            if moving >= MAX_CONCURRENT_MOVES {
                 break;
             }
-            moving += usize::from(self.on(&name, |task, env| task.share(env, &mut counts)));
+            moving += usize::from(
+                self.update(&name, |task, env| task.offer_to_emptier_node(env, &mut counts)),
+            );
         }
     }
 }
 
 /// A task that has moved once may have to move again when a third node returns.
 fn may_spread(local: &Local) -> bool {
-    matches!(local.doing, Doing::Running)
+    matches!(local.activity, Activity::Running)
         && matches!(local.arrival.cause, Cause::Boot | Cause::Moved)
-        && local.hand.is_none()
+        && local.handover.is_none()
         && local.draft.terms.mode != Mode::External
         && !local.draft.is_blamed()
 }
 
 impl Task {
     fn next_owner(&self) -> Option<&SessionId> {
-        let target = self.mine().and_then(|local| Some(&local.hand.as_deref()?.to));
-        target.or_else(|| self.claims.owner().filter(|it| it.phase.is_held()).map(|it| &it.session))
+        let target = self.active_local().and_then(|local| Some(&local.handover.as_deref()?.to));
+        target.or_else(|| {
+            self.claims.owner().filter(|it| it.phase.holds_name()).map(|it| &it.session)
+        })
     }
 
     /// Offers the task to a node that has clearly fewer tasks. Returns false if there is none.
-    fn share(&mut self, env: &mut Env, counts: &mut Counts) -> bool {
+    fn offer_to_emptier_node(&mut self, env: &mut Env, counts: &mut TaskCounts) -> bool {
         let Some(local) = &self.local else { return false };
         let (spec, version) = (local.spec.clone(), self.state_version(local));
         let load =

@@ -3,7 +3,7 @@
 
 use crate::claim::Phase;
 use crate::io::{Cause, Notice};
-use crate::machine::doing::Doing;
+use crate::machine::activity::Activity;
 use crate::machine::local::{Local, Purpose};
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
@@ -13,16 +13,22 @@ impl Task {
     /// Resumes a task that has stopped for a peer which then began to drain too. Returns whether it did.
     pub(super) fn resume_for_lack_of_successor(&mut self, env: &mut Env) -> bool {
         let Some(local) = self.local.as_deref() else { return false };
-        let has_stopped_in_vain = local.hand.is_none()
-            && match (&local.doing, local.phase()) {
-                (Doing::Kept(_), phase) => !phase.is_kept(),
+        let has_stopped_in_vain = local.handover.is_none()
+            && match (&local.activity, local.phase()) {
+                (Activity::Kept(_), phase) => !phase.is_suspended(),
                 // A target that is gone may have started the task.
-                (Doing::Moving { .. }, Phase::Transferred { to, .. }) => !env.members.is_gone(to),
+                (Activity::Transferring { .. }, Phase::Transferred { to, .. }) => {
+                    !env.members.is_gone(to)
+                }
                 _ => false,
             };
         let resumes = has_stopped_in_vain
-            && !env.is_fenced_off(local)
-            && self.can_run_on(&env.as_candidate(env.said.load), &local.spec, local.version())
+            && !env.is_mode_fenced(local)
+            && self.can_run_on(
+                &env.as_candidate(env.status.load),
+                &local.spec,
+                local.state_version(),
+            )
             && env.awaits_successor_for(local);
         if resumes {
             self.claim_again(env, Cause::Unparked, Purpose::Run);
@@ -37,7 +43,7 @@ impl Env {
         self.config.rollout.waits_for_successor
             && !self.config.durable
             && self.drain.as_ref().is_some_and(|drain| !drain.is_hurried())
-            && !self.members.iter().map(|(_, peer)| peer).any(self.outlasting())
+            && !self.members.iter().map(|(_, peer)| peer).any(self.replica_filter())
     }
 
     /// Whether the drain waits because this task would be lost.
@@ -57,7 +63,7 @@ impl Env {
         let Some(drain) = &mut self.drain else { return };
         if !std::mem::replace(&mut drain.has_reported_wait, true) {
             let left = drain.time_left(self.now.at).as_secs_f64();
-            self.tell(Notice::Warning(format!(
+            self.notify(Notice::Warning(format!(
                 "no other node can take this node's tasks, so it keeps them for up to {left:.0} s \
                  and waits for a successor; a second stop signal ends the wait, and loses them"
             )));

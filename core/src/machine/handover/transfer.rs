@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use super::drain::Drain;
 use crate::branch::Position;
-use crate::claim::{Claim, Phase, Want};
-use crate::deaths::Standing;
+use crate::claim::{Claim, Phase, RunCommand};
+use crate::deaths::CrashStatus;
 use crate::ids::SessionId;
 use crate::io::{Action, Cause, Notice, Stop};
 use crate::lease::Epoch;
 use crate::limits;
 use crate::machine::Env;
+use crate::machine::activity::{Activity, StopReason};
 use crate::machine::begin::recover::transfer_time;
-use crate::machine::doing::{Doing, Why};
-use crate::machine::local::{Hand, Local, Purpose};
-use crate::machine::phases::{Decided, Holds, Last, Subset};
+use crate::machine::local::{Handover, Local, Purpose};
+use crate::machine::phases::{FinalPhase, HeldPhase, Subset, TransferredPhase};
 use crate::machine::task::Task;
 use crate::members::Peer;
 use crate::message::{Message, Refusal};
@@ -28,19 +28,20 @@ use crate::planted::{Bug, planted};
 
 /// A decision is resent at this interval. An offer that is unanswered for twice as long goes to the
 /// next node, or is repeated if there is none.
-pub(crate) const RESEND: Duration = Duration::from_millis(500);
+pub(crate) const RESEND_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Task {
     /// Offers the task to the best node that was not tried yet. Returns false if there is none.
-    pub(crate) fn offer(&mut self, env: &mut Env) -> bool {
+    pub(crate) fn offer_to_best(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return false };
-        let mut tried = local.hand.as_deref().map(|hand| hand.tried.clone()).unwrap_or_default();
+        let mut tried =
+            local.handover.as_deref().map(|handover| handover.tried.clone()).unwrap_or_default();
         tried.insert(env.config.me.clone());
-        let version = local.version();
+        let version = local.state_version();
         let spec = local.spec.clone();
         let timed_out = env.drain.iter().flat_map(|drain| &drain.pacing.timed_out);
         let avoided = timed_out.chain(&tried).cloned().collect();
-        let mut choose = |other_than| self.choose(env, &spec, version, other_than);
+        let mut choose = |other_than| self.choose_node(env, &spec, version, other_than);
         let Some(to) = choose(&avoided).or_else(|| choose(&tried)) else { return false };
         tried.insert(to.clone());
         self.offer_to(env, to, tried)
@@ -59,41 +60,44 @@ impl Task {
             // The target needs a higher epoch, and there is none. A drain releases the task instead.
             return false;
         }
-        self.claims.raise(epoch);
+        self.claims.raise_epoch(epoch);
         let since = env.now.at;
         let Some(local) = &mut self.local else { return false };
-        local.hand = Some(Box::new(Hand { to, epoch, accepted: false, since, tried }));
+        local.handover = Some(Box::new(Handover { to, epoch, accepted: false, since, tried }));
         self.send_offer(env);
-        env.alarm_in(&self.name, RESEND);
+        env.set_alarm_in(&self.name, RESEND_INTERVAL);
         true
     }
 
     fn send_offer(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
-        let Some(hand) = &local.hand else { return };
-        let (to, epoch) = (hand.to.clone(), hand.epoch);
+        let Some(handover) = &local.handover else { return };
+        let (to, epoch) = (handover.to.clone(), handover.epoch);
         let record = env.members.get(&to).and_then(|peer| peer.record.as_ref());
         let parked = local.is_parked();
-        let cause = match record.is_some_and(|record| env.is_older(&record.revision)) {
+        let cause = match record.is_some_and(|record| env.is_older_revision(&record.revision)) {
             _ if parked => Cause::Unparked,
             _ if env.drain.is_none() => Cause::Moved,
             true => Cause::Rollback,
             false => Cause::Drain,
         };
         let (claim, spec, idle) = (local.claim(), local.spec.clone(), !local.runs());
-        let version = local.version();
-        let desired = self.desired_of(spec.run).cloned();
-        env.send(&to, Message::Offer { claim, epoch, spec, desired, idle, version, cause });
+        let version = local.state_version();
+        let command = self.command_of(spec.run).cloned();
+        env.send(
+            &to,
+            Message::Offer { claim, epoch, spec, desired: command, idle, version, cause },
+        );
     }
 
     /// Whether to repeat an unanswered offer rather than give it up: the target is reachable, there is no other, and
     /// the step still has time to end. A task that has already stopped does not wait.
-    fn is_worth_waiting(&self, env: &Env, local: &Local, hand: &Hand) -> bool {
-        let version = local.version();
+    fn is_worth_waiting(&self, env: &Env, local: &Local, handover: &Handover) -> bool {
+        let version = local.state_version();
         local.runs()
-            && env.members.is_heard(env.now.at, &hand.to)
+            && env.members.is_reachable(env.now.at, &handover.to)
             && env.drain.as_ref().is_none_or(|drain| drain.has_time(env.now.at))
-            && self.candidates(env, &local.spec, version, &hand.tried).is_empty()
+            && self.candidates(env, &local.spec, version, &handover.tried).is_empty()
     }
 
     /// Raises the epoch above this node's offers: the open one, and those whose targets have released their claims. A
@@ -102,7 +106,7 @@ impl Task {
         let Some(local) = &mut self.local else { return };
         let is_release = |it: &&Claim| it.run == local.draft.run && it.phase == Phase::Released;
         let released = self.claims.iter().filter(is_release).map(|it| it.epoch);
-        let highest = released.chain(local.hand.as_ref().map(|hand| hand.epoch)).max();
+        let highest = released.chain(local.handover.as_ref().map(|handover| handover.epoch)).max();
         if let Some(highest) = highest.filter(|it| *it > local.draft.epoch) {
             local.draft.epoch = highest.next();
             self.publish(env);
@@ -112,15 +116,18 @@ impl Task {
     /// Withdraws an open offer, unless the transfer is decided.
     pub(crate) fn withdraw_offer(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
-        let decided = matches!(local.doing, Doing::Moving { .. });
-        if decided && local.hand.as_deref().is_some_and(|hand| hand.accepted) {
+        let decided = matches!(local.activity, Activity::Transferring { .. });
+        if decided && local.handover.as_deref().is_some_and(|handover| handover.accepted) {
             return;
         }
-        let hand = local.hand.take();
+        let handover = local.handover.take();
         // Free the transfer slot even without an offer, which may have failed while the step ended.
         env.push(Action::FreeSlot(self.name.clone()));
-        if let Some(hand) = hand {
-            env.send(&hand.to, Message::Withdraw { name: self.name.clone(), epoch: hand.epoch });
+        if let Some(handover) = handover {
+            env.send(
+                &handover.to,
+                Message::Withdraw { name: self.name.clone(), epoch: handover.epoch },
+            );
         }
     }
 
@@ -131,8 +138,8 @@ impl Task {
         epoch: Epoch,
         result: Result<(), Refusal>,
     ) {
-        let is_open = |hand: &Hand| hand.to == *from && hand.epoch == epoch;
-        let offered = |local: &&mut Local| local.hand.as_deref().is_some_and(is_open);
+        let is_open = |handover: &Handover| handover.to == *from && handover.epoch == epoch;
+        let offered = |local: &&mut Local| local.handover.as_deref().is_some_and(is_open);
         let Some(local) = self.local.as_deref_mut().filter(offered) else {
             // The offer was withdrawn, and the `Withdraw` was lost. Repeat it, or the peer would wait for ever.
             if result.is_ok() {
@@ -140,81 +147,82 @@ impl Task {
             }
             return;
         };
-        let Some(hand) = &mut local.hand else { return };
-        if !hand.accepted {
+        let Some(handover) = &mut local.handover else { return };
+        if !handover.accepted {
             env.note_target_answer(from);
         }
         match result {
-            Ok(()) if hand.accepted => {}
+            Ok(()) if handover.accepted => {}
             Ok(()) => {
-                hand.accepted = true;
-                let doing = local.doing.clone();
-                self.load_pins(env);
+                handover.accepted = true;
+                let activity = local.activity.clone();
+                self.send_extra_checkpoints(env);
                 let Some(local) = &mut self.local else { return };
-                match doing {
-                    Doing::Running => {
-                        local.doing = Doing::Stopping(Why::Transfer);
+                match activity {
+                    Activity::Running => {
+                        local.activity = Activity::Stopping(StopReason::Transfer);
                         let how = Stop::WithSlot;
                         env.push(Action::Stop { name: self.name.clone(), how });
                         if planted(Bug::MovedBeforeStopped) {
-                            self.seal(env);
+                            self.send_final_checkpoint(env);
                         }
                     }
-                    Doing::Kept(_) => self.seal(env),
+                    Activity::Kept(_) => self.send_final_checkpoint(env),
                     // The target of a decided transfer is gone, and the next target has accepted.
-                    Doing::Moving { .. } => self.seal(env),
+                    Activity::Transferring { .. } => self.send_final_checkpoint(env),
                     _ => {}
                 }
             }
             Err(refusal) => {
                 if let Refusal::Held(held) = refusal {
-                    self.claims.raise(held);
+                    self.claims.raise_epoch(held);
                 }
-                self.offer_failed(env);
+                self.try_next_target(env);
             }
         }
     }
 
     /// Gives up on the present target, and offers the task to the next one, if there is one.
-    pub(crate) fn offer_failed(&mut self, env: &mut Env) {
+    pub(crate) fn try_next_target(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
-        match &local.doing {
-            Doing::Sealing { phase, .. } => {
-                if let Some(phase) = Decided::of(phase) {
-                    local.doing = Doing::Moving { phase, sent: env.now.at };
-                } else if let Some(phase) = local.doing.same_phase() {
-                    local.doing = Doing::Kept(phase);
+        match &local.activity {
+            Activity::SendingCheckpoint { phase, .. } => {
+                if let Some(phase) = TransferredPhase::of(phase) {
+                    local.activity = Activity::Transferring { phase, sent_at: env.now.at };
+                } else if let Some(phase) = local.activity.same_phase() {
+                    local.activity = Activity::Kept(phase);
                 }
             }
-            Doing::Moving { .. } => {}
-            _ if local.hand.is_none() => return,
+            Activity::Transferring { .. } => {}
+            _ if local.handover.is_none() => return,
             _ => {}
         }
         let hurried = env.drain.as_ref().is_some_and(Drain::is_hurried);
-        if hurried || !self.offer(env) {
-            self.unplaced(env);
+        if hurried || !self.offer_to_best(env) {
+            self.on_no_target(env);
         }
     }
 
     /// Handles a task that no node takes. A draining node releases it when its step ends. Any other node keeps it.
-    pub(crate) fn unplaced(&mut self, env: &mut Env) {
+    pub(crate) fn on_no_target(&mut self, env: &mut Env) {
         let draining = env.drain.is_some();
-        let stays = self.expects_taker(env) || self.serves_last_steps(env);
+        let stays = self.expects_target(env) || self.serves_last_steps(env);
         let Some(local) = &mut self.local else { return };
-        local.hand = None;
+        local.handover = None;
         env.out.actions.push_back(Action::FreeSlot(self.name.clone()));
-        match local.doing {
-            Doing::Moving { .. } => {
+        match local.activity {
+            Activity::Transferring { .. } => {
                 // The transfer was decided, and its target is gone. Release the task for any node to take (Rule 18).
-                self.part(env);
+                self.replicate_and_release(env);
             }
-            Doing::Running | Doing::Kept(_) | Doing::Stopping(Why::Transfer) if stays => {}
+            Activity::Running | Activity::Kept(_) | Activity::Stopping(StopReason::Transfer)
+                if stays => {}
             _ if draining => {
                 let grace = env.last_grace();
-                self.stop_for(env, Why::Release, grace);
+                self.stop_for(env, StopReason::Release, grace);
             }
             // The task stopped for a failed move, so restart it. One that is still stopping gets here later.
-            Doing::Kept(_) if !local.phase().is_kept() => {
+            Activity::Kept(_) if !local.phase().is_suspended() => {
                 self.claim_again(env, Cause::Unparked, Purpose::Run);
             }
             _ => {}
@@ -223,9 +231,9 @@ impl Task {
 
     /// Whether the drain should wait for a node that is joining, unchecked or expected soon. When a whole service is
     /// replaced at once, there is no other. If so, sets an alarm to check again.
-    pub(crate) fn expects_taker(&mut self, env: &mut Env) -> bool {
+    pub(crate) fn expects_target(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return false };
-        let version = local.version();
+        let version = local.state_version();
         let joins = |(session, peer): (&SessionId, &Peer)| {
             let able = |record| {
                 self.can_run_on(
@@ -235,60 +243,66 @@ impl Task {
                 )
             };
             let is_unchecked = peer.is_up() && !peer.is_checked();
-            (peer.joins() || is_unchecked) && peer.record.as_ref().is_none_or(able)
+            (peer.is_joining() || is_unchecked) && peer.record.as_ref().is_none_or(able)
         };
         let is_near =
             env.has_time_to_drain() && (env.members.iter().any(joins) || env.expects_joiners());
         let expects = is_near || env.awaits_successor_for(local);
         if expects {
-            env.alarm_in(&self.name, RESEND.min(env.config.timing.gossip_interval));
+            env.set_alarm_in(&self.name, RESEND_INTERVAL.min(env.config.timing.gossip_interval));
         }
         expects
     }
 
     /// Sends the final checkpoint of the stopped task to the target, unless the target has it already.
-    pub(crate) fn seal(&mut self, env: &mut Env) {
+    pub(crate) fn send_final_checkpoint(&mut self, env: &mut Env) {
         let now = env.now.at;
         let Some(local) = &mut self.local else { return };
-        let Some(hand) = local.hand.as_deref().filter(|hand| hand.accepted) else {
+        let Some(handover) = local.handover.as_deref().filter(|handover| handover.accepted) else {
             // The offer failed while the step ended.
-            let Some(phase) = local.doing.same_phase() else { return };
-            local.doing = Doing::Kept(phase);
-            let open = local.hand.is_some();
+            let Some(phase) = local.activity.same_phase() else { return };
+            local.activity = Activity::Kept(phase);
+            let open = local.handover.is_some();
             env.push(Action::FreeSlot(self.name.clone()));
             // Outside a drain, the task stays on this node after a failed move.
-            if !open && (env.drain.is_none() || !self.offer(env)) {
-                self.unplaced(env);
+            if !open && (env.drain.is_none() || !self.offer_to_best(env)) {
+                self.on_no_target(env);
             }
             return;
         };
-        let Some(phase) = local.doing.same_phase() else { return };
-        local.doing = Doing::Sealing { phase, since: now };
+        let Some(phase) = local.activity.same_phase() else { return };
+        local.activity = Activity::SendingCheckpoint { phase, since: now };
         let lacked = local
             .latest
             .as_deref()
             .cloned()
-            .filter(|it| !local.replicas.copies.has(&hand.to, it.position));
-        let Some(latest) = lacked else { return self.decide(env) };
-        env.alarm_in(&self.name, transfer_time(latest.len));
+            .filter(|it| !local.replicas.copies.has(&handover.to, it.position));
+        let Some(latest) = lacked else { return self.decide_transfer(env) };
+        env.set_alarm_in(&self.name, transfer_time(latest.len));
         self.deliver(env, latest);
     }
 
     /// Decides the transfer if the acknowledgement is the target's, and is for the final checkpoint.
-    pub(crate) fn sealed_at(&mut self, env: &mut Env, from: &SessionId, position: Position) {
+    pub(crate) fn on_final_checkpoint_stored(
+        &mut self,
+        env: &mut Env,
+        from: &SessionId,
+        position: Position,
+    ) {
         let Some(local) = &self.local else { return };
-        let Doing::Sealing { .. } = local.doing else { return };
-        let sealed = local.latest.as_deref().is_some_and(|latest| latest.position == position);
-        if sealed && local.is_offered_to(from) {
+        let Activity::SendingCheckpoint { .. } = local.activity else { return };
+        let is_final = local.latest.as_deref().is_some_and(|latest| latest.position == position);
+        if is_final && local.is_offered_to(from) {
             env.note_target_answer(from);
-            self.decide(env);
+            self.decide_transfer(env);
         }
     }
 
     /// Drops a target that could not store the final checkpoint, because it would wait for that state in vain.
-    pub(crate) fn seal_refused(&mut self, env: &mut Env, from: &SessionId) {
-        let is_sealing = |local: &Local| matches!(local.doing, Doing::Sealing { .. });
-        if self.local.as_deref().is_some_and(|local| is_sealing(local) && local.is_offered_to(from))
+    pub(crate) fn on_final_checkpoint_refused(&mut self, env: &mut Env, from: &SessionId) {
+        let is_sending =
+            |local: &Local| matches!(local.activity, Activity::SendingCheckpoint { .. });
+        if self.local.as_deref().is_some_and(|local| is_sending(local) && local.is_offered_to(from))
         {
             self.drop_target(env);
         }
@@ -296,19 +310,22 @@ impl Task {
 
     /// Tells the target that the offer is over, and looks for the next one.
     fn drop_target(&mut self, env: &mut Env) {
-        if let Some(hand) = self.local.as_ref().and_then(|local| local.hand.as_deref()) {
-            env.send(&hand.to, Message::Withdraw { name: self.name.clone(), epoch: hand.epoch });
+        if let Some(handover) = self.local.as_ref().and_then(|local| local.handover.as_deref()) {
+            env.send(
+                &handover.to,
+                Message::Withdraw { name: self.name.clone(), epoch: handover.epoch },
+            );
         }
-        self.offer_failed(env);
+        self.try_next_target(env);
     }
 
     /// Writes `Transferred`, the single decision: this node never runs this epoch again, and the next is the target's.
-    fn decide(&mut self, env: &mut Env) {
+    fn decide_transfer(&mut self, env: &mut Env) {
         let now = env.now.at;
         let Some(local) = &mut self.local else { return };
-        let Some(hand) = &local.hand else { return };
-        let to = hand.to.clone();
-        let phase = Decided::new(to.clone(), hand.epoch);
+        let Some(handover) = &local.handover else { return };
+        let to = handover.to.clone();
+        let phase = TransferredPhase::new(to.clone(), handover.epoch);
         if local.latest.is_some() {
             local.draft.checkpointed = true;
             if !local.draft.replicas.contains(&to.node) {
@@ -316,133 +333,135 @@ impl Task {
                 local.draft.replicas.truncate(limits::OF_ONE);
             }
         }
-        local.bytes = None;
-        local.doing = Doing::Moving { phase, sent: now };
+        local.latest_bytes = None;
+        local.activity = Activity::Transferring { phase, sent_at: now };
         self.publish(env);
         env.push(Action::FreeSlot(self.name.clone()));
-        self.tell_target(env);
+        self.send_transferred(env);
     }
 
     /// Resends `Transferred` over a new link, because the message may have been lost with the old one.
-    pub(crate) fn tell_target_again(&mut self, env: &mut Env, session: &SessionId) {
+    pub(crate) fn resend_transferred(&mut self, env: &mut Env, session: &SessionId) {
         if self.local.as_deref().and_then(Local::target) == Some(session) {
-            self.tell_target(env);
+            self.send_transferred(env);
         }
     }
 
-    fn tell_target(&mut self, env: &mut Env) {
+    fn send_transferred(&mut self, env: &mut Env) {
         let now = env.now.at;
         let Some(local) = &mut self.local else { return };
-        let Doing::Moving { sent, .. } = &mut local.doing else { return };
+        let Activity::Transferring { sent_at: sent, .. } = &mut local.activity else { return };
         *sent = now;
-        let Some(hand) = &local.hand else { return };
+        let Some(handover) = &local.handover else { return };
         let copies = &local.replicas.copies;
         let holders = local.latest.iter().flat_map(|latest| copies.holders(latest.position));
-        let holders = holders.filter(|it| **it != hand.to && copies.to.contains(it));
+        let holders = holders.filter(|it| **it != handover.to && copies.to.contains(it));
         let message = Message::Transferred {
             holders: holders.take(limits::OF_ONE).cloned().collect(),
             name: self.name.clone(),
             run: local.draft.run,
-            epoch: hand.epoch,
-            sealed: local.latest.as_deref().cloned(),
+            epoch: handover.epoch,
+            final_checkpoint: local.latest.as_deref().cloned(),
         };
-        let (to, run) = (hand.to.clone(), local.draft.run);
+        let (to, run) = (handover.to.clone(), local.draft.run);
         // Send the claim too, because attempts may have failed since the offer.
         let has_backoff =
-            |claim: &&Claim| claim.failed.as_ref().is_some_and(|it| it.backoff.is_some());
+            |claim: &&Claim| claim.failed_attempts.as_ref().is_some_and(|it| it.delay.is_some());
         env.send_claims(&to, self.claims.get(&env.config.me).filter(has_backoff));
-        self.tell_next_owner(env, &to, run);
+        self.send_command_to_next_owner(env, &to, run);
         env.send(&to, message);
-        env.alarm_in(&self.name, RESEND);
+        env.set_alarm_in(&self.name, RESEND_INTERVAL);
     }
 
     pub(crate) fn on_taken(&mut self, env: &mut Env, from: &SessionId, epoch: Epoch) {
         let Some(local) = &mut self.local else { return };
-        let mine = local.hand.as_deref().is_some_and(|h| h.to == *from && h.epoch == epoch);
-        if mine && matches!(local.doing, Doing::Moving { .. }) {
+        let mine = local.handover.as_deref().is_some_and(|h| h.to == *from && h.epoch == epoch);
+        if mine && matches!(local.activity, Activity::Transferring { .. }) {
             if let Some(latest) =
                 local.latest.as_deref().cloned().filter(|_| planted(Bug::TransferredIgnored))
             {
                 // The planted bug restarts the task as if the source had forgotten its decision.
                 let (phase, header, until) =
-                    (Holds::RECOVERING, Box::new(latest.clone()), env.now.at);
+                    (HeldPhase::RECOVERING, Box::new(latest.clone()), env.now.at);
                 let failed = BTreeSet::new();
-                local.doing = Doing::Fetching { phase, header, from: None, until, failed };
-                local.hand = None;
-                return self.fetch(env, latest);
+                local.activity = Activity::Fetching { phase, header, from: None, until, failed };
+                local.handover = None;
+                return self.fetch_checkpoint(env, latest);
             }
-            self.over(env);
+            self.finish_handover(env);
             let theirs = env.record_of(from).map(|record| &record.revision);
             let is_other = theirs.is_some_and(|theirs| *theirs != env.config.record.revision);
             if let Some(drain) = env.drain.as_mut().filter(|_| is_other) {
-                drain.tried_by_others = Some(env.now.at);
+                drain.moved_to_other_revision_at = Some(env.now.at);
             }
-            env.tell(Notice::Moved { name: self.name.clone(), to: from.clone(), epoch });
+            env.notify(Notice::Moved { name: self.name.clone(), to: from.clone(), epoch });
         }
     }
 
     /// Checks a handover in progress for a timeout, or for a target that is gone.
-    pub(crate) fn look_hand(&mut self, env: &mut Env) {
+    pub(crate) fn evaluate_handover(&mut self, env: &mut Env) {
         let now = env.now.at;
         let Some(local) = &self.local else { return };
-        let Some(hand) = &local.hand else { return };
-        let (to, epoch, accepted) = (hand.to.clone(), hand.epoch, hand.accepted);
-        let since = env.awaited_since(&to, hand.since);
+        let Some(handover) = &local.handover else { return };
+        let (to, epoch, accepted) = (handover.to.clone(), handover.epoch, handover.accepted);
+        let since = env.timeout_start(&to, handover.since);
         let gone = env.members.is_gone(&to);
-        match &local.doing {
-            Doing::Moving { sent, .. } => {
-                let sent = env.awaited_since(&to, *sent);
+        match &local.activity {
+            Activity::Transferring { sent_at: sent, .. } => {
+                let sent = env.timeout_start(&to, *sent);
                 let theirs = self.claims.get(&to).filter(|c| c.epoch >= epoch);
                 // If the target released the task before it got the decision, try the next node. A gossip header cannot
                 // tell such a release from a later claim, so if only a header shows it, ask the target.
-                let has_let_go = |c: &Claim| c.phase.is_free();
-                if let Some(theirs) = theirs.filter(|theirs| has_let_go(theirs)) {
+                let has_released = |c: &Claim| c.phase.is_free();
+                if let Some(theirs) = theirs.filter(|theirs| has_released(theirs)) {
                     if !env.known.claims.is_covered(theirs) {
-                        return self.offer_failed(env);
+                        return self.try_next_target(env);
                     }
-                } else if theirs.is_some_and(|c| !is_about_to(&c.phase)) {
+                } else if theirs.is_some_and(|c| !is_about_to_start(&c.phase)) {
                     return self.on_taken(env, &to, epoch);
                 }
                 if gone {
                     if self.claims.owner().is_some_and(|owner| {
                         owner.session != to && owner.epoch > epoch && !env.is_void(owner)
                     }) {
-                        return self.over(env);
+                        return self.finish_handover(env);
                     }
                     if accepted {
-                        self.target_died(env, &to, epoch);
+                        self.count_target_death(env, &to, epoch);
                     }
-                    self.offer_failed(env);
-                } else if !accepted && now.since(since) >= RESEND {
-                    self.offer_failed(env);
-                } else if accepted && now.since(sent) >= RESEND {
-                    self.tell_target(env);
+                    self.try_next_target(env);
+                } else if !accepted && now.since(since) >= RESEND_INTERVAL {
+                    self.try_next_target(env);
+                } else if accepted && now.since(sent) >= RESEND_INTERVAL {
+                    self.send_transferred(env);
                 } else {
-                    env.alarm_in(&self.name, RESEND);
+                    env.set_alarm_in(&self.name, RESEND_INTERVAL);
                 }
             }
-            Doing::Sealing { since, .. } => {
+            Activity::SendingCheckpoint { since, .. } => {
                 let len = local.latest.as_deref().map_or(0, |latest| latest.len);
-                let until = env.awaited_since(&to, *since) + transfer_time(len);
+                let until = env.timeout_start(&to, *since) + transfer_time(len);
                 if gone || now >= until {
                     self.drop_target(env);
                 } else {
-                    env.alarm(&self.name, until);
+                    env.set_alarm(&self.name, until);
                 }
             }
-            Doing::Running | Doing::Kept(_) | Doing::Stopping(Why::Transfer) => {
-                let late = !accepted && now.since(since) >= RESEND * 2;
-                if gone || (late && !self.is_worth_waiting(env, local, hand)) {
+            Activity::Running | Activity::Kept(_) | Activity::Stopping(StopReason::Transfer) => {
+                let late = !accepted && now.since(since) >= RESEND_INTERVAL * 2;
+                if gone || (late && !self.is_worth_waiting(env, local, handover)) {
                     if let Some(drain) = env.drain.as_mut().filter(|_| !gone) {
                         drain.pacing.timed_out.insert(to);
                     }
                     self.drop_target(env);
                 } else if late {
-                    self.edit(|local| local.hand.iter_mut().for_each(|hand| hand.since = now));
+                    self.edit_local(|local| {
+                        local.handover.iter_mut().for_each(|handover| handover.since = now)
+                    });
                     self.send_offer(env);
-                    env.alarm_in(&self.name, RESEND * 2);
+                    env.set_alarm_in(&self.name, RESEND_INTERVAL * 2);
                 } else if !accepted {
-                    env.alarm_in(&self.name, RESEND);
+                    env.set_alarm_in(&self.name, RESEND_INTERVAL);
                 }
             }
             _ => {}
@@ -451,13 +470,13 @@ impl Task {
 
     /// Counts the death of a target that never confirmed a decided transfer. The task may have started there and
     /// crashed the process (Rule 28).
-    fn target_died(&mut self, env: &mut Env, to: &SessionId, epoch: Epoch) {
+    fn count_target_death(&mut self, env: &mut Env, to: &SessionId, epoch: Epoch) {
         let Some(local) = &self.local else { return };
         // The target would not have run a paused, parked or suspect task, so that task did not crash it.
         let revision = env.record_of(to).map_or("", |record| record.revision.as_str());
-        let is_kept = local.arrival.keep.as_ref().is_some_and(|keep| keep.waits_for_resume())
-            || self.wanted() == Want::Pause
-            || local.draft.standing(revision) != Standing::Free;
+        let is_kept = local.arrival.keep_as.as_ref().is_some_and(|keep| keep.waits_for_resume())
+            || self.current_command() == RunCommand::Pause
+            || local.draft.crash_standing(revision) != CrashStatus::Normal;
         if is_kept || !env.has_died(to) {
             return;
         }
@@ -468,20 +487,20 @@ impl Task {
         let strikes = later.map(|claim| claim.strikes).max().unwrap_or(local.draft.strikes);
         let theirs = Claim { session: to.clone(), epoch, phase, strikes, ..local.claim() };
         let (strikes, deaths) = self.deaths_after(env, &theirs, Cause::Crash);
-        self.edit(|local| (local.draft.strikes, local.draft.deaths) = (strikes, deaths));
+        self.edit_local(|local| (local.draft.strikes, local.draft.deaths) = (strikes, deaths));
         self.publish(env);
     }
 
     /// Ends this node's part in the task, once another node knows that it is the owner.
-    fn over(&mut self, env: &mut Env) {
+    fn finish_handover(&mut self, env: &mut Env) {
         if let Some(local) = &mut self.local
-            && let Some(phase) = local.doing.same_phase()
+            && let Some(phase) = local.activity.same_phase()
         {
-            local.hand = None;
-            local.doing = Doing::over(phase);
+            local.handover = None;
+            local.activity = Activity::closed(phase);
             let (number, run) = (local.draft.number, local.draft.run);
             // In a drain, the header would overtake gossip, and peers would think that the task has no owner.
-            if env.drain.is_none() && env.numbers.holding.remove(number) {
+            if env.drain.is_none() && env.own_claims.held.remove(number) {
                 env.note_released(number);
             }
             // Callers of `run` can return, because a peer has the spec.
@@ -496,36 +515,35 @@ impl Task {
         if env.drain.is_some()
             && let Some(local) = &mut self.local
             && local.phase().waits_for_resume()
-            && let Some(phase) = local.doing.same_phase()
+            && let Some(phase) = local.activity.same_phase()
         {
             // Keep the phase, so that the next owner knows that the task waits for `resume`.
-            local.doing = Doing::over(phase);
+            local.activity = Activity::closed(phase);
             return;
         }
-        let replicas = self.local.as_deref().map_or(0, |local| env.holders(local));
-        let unkept = env.drain.is_some() && replicas == 0 && env.keepers() == 0;
+        let replicas = self.local.as_deref().map_or(0, |local| env.holder_count(local));
+        let unkept = env.drain.is_some() && replicas == 0 && env.possible_replica_count() == 0;
         // A run without a checkpoint consists only of its spec, which peers have only in memory. Store it.
-        let is_bare = |local: &Local| {
+        let has_only_spec = |local: &Local| {
             !local.draft.checkpointed && !local.prior.checkpointed && local.callers.is_empty()
         };
         if unkept
-            && self
-                .local
-                .as_deref()
-                .is_some_and(|local| is_bare(local) && !self.held.contains_key(&local.draft.run))
+            && self.local.as_deref().is_some_and(|local| {
+                has_only_spec(local) && !self.branches.contains_key(&local.draft.run)
+            })
         {
-            self.keep_run(env);
+            self.store_run_record(env);
         }
         self.note_last_state(env);
         let Some(local) = &mut self.local else { return };
-        local.draft.unkept = unkept;
+        local.draft.release_reported = unkept;
         let callers = std::mem::take(&mut local.callers);
         let fresh = local.is_settling() && !local.prior.checkpointed;
         let spec = local.spec.clone();
-        local.bytes = None;
-        local.hand = None;
-        self.close(env, Last::RELEASED);
-        env.tell(Notice::Released { name: self.name.clone(), replicas });
+        local.latest_bytes = None;
+        local.handover = None;
+        self.close(env, FinalPhase::RELEASED);
+        env.notify(Notice::Released { name: self.name.clone(), replicas });
         if fresh && !callers.is_empty() {
             self.place(env, spec, callers);
         } else {
@@ -535,6 +553,6 @@ impl Task {
 }
 
 /// Whether a target has accepted the task, but has not started it. After a second offer it first settles its claim.
-const fn is_about_to(phase: &Phase) -> bool {
+const fn is_about_to_start(phase: &Phase) -> bool {
     matches!(phase, Phase::Incoming { .. } | Phase::Claimed)
 }

@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
-use super::trials::is_in_hand;
+use super::isolated_retries::may_be_running;
 use crate::branch::{Branches, Header};
-use crate::claim::{Claim, Cut, Failed, Phase, Spec};
-use crate::deaths::{Death, Deaths, STOPPED, SUSPECTS, process, revision};
+use crate::claim::{Claim, FailedAttempts, InterruptedStep, Phase, Spec};
+use crate::deaths::{
+    Death, Deaths, MIN_KILL_DELAY, SUSPECT_THRESHOLD, process_hash, revision_hash,
+};
 use crate::ids::{Name, RunId, SessionId};
 use crate::io::{Cause, Gone};
 use crate::lease::Epoch;
 use crate::machine::Env;
+use crate::machine::activity::Activity;
 use crate::machine::begin::recover::transfer_time;
-use crate::machine::doing::Doing;
 use crate::machine::local::Local;
 use crate::machine::task::Task;
 use crate::members::Peer;
@@ -24,15 +26,15 @@ use crate::time::Time;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Blame {
     /// When the owner on another node started the task or last committed, as far as this node knows.
-    pub(super) heard: Option<Time>,
+    pub(super) step_began_at: Option<Time>,
     /// The time by which the isolated retry of a suspect that is parked here must have ended.
-    pub(super) deadline: Option<Time>,
+    pub(super) retry_deadline: Option<Time>,
     /// The run's crashes, as read from the data directory at startup.
-    stored: Option<Box<(RunId, Deaths)>>,
+    stored_deaths: Option<Box<(RunId, Deaths)>>,
     /// The step that a drain of this node's previous process interrupted.
-    pub(crate) cut: Option<Box<(RunId, Cut)>>,
+    pub(crate) interrupted_step: Option<Box<(RunId, InterruptedStep)>>,
     /// The run's failed attempts in this node's previous process.
-    pub(crate) failed: Option<Box<(RunId, Failed)>>,
+    pub(crate) failed_attempts: Option<Box<(RunId, FailedAttempts)>>,
 }
 
 impl Task {
@@ -49,10 +51,10 @@ impl Task {
             deaths.add(Death {
                 epoch: Epoch(self.next_epoch(env).0.saturating_sub(1)),
                 node: dead.node.clone(),
-                lived: 0,
+                lifetime_ms: 0,
                 revision: env.revision_of(dead),
-                process: process(dead.nonce),
-                tried: false,
+                process: process_hash(dead.nonce),
+                in_isolated_retry: false,
             });
         }
         (deaths.strikes(), deaths)
@@ -69,27 +71,28 @@ impl Task {
         let mut deaths = Deaths::default();
         // Join all claims, because an older release drops the list of crashes from its own.
         let same = self.claims.iter().filter(|claim| claim.run == top.run);
-        same.for_each(|claim| deaths.join(&claim.deaths));
+        same.for_each(|claim| deaths.merge(&claim.deaths));
         if top.strikes == 0 && deaths.count() > 0 {
-            deaths.pass(top.epoch, Some(env.revision_of(&top.session)));
+            deaths.forgive_before(top.epoch, Some(env.revision_of(&top.session)));
         }
-        let mut deaths = deaths.tried(false);
+        let mut deaths = deaths.with_isolated_retry(false);
         // A draining node also claims a dead owner's task, but with the cause `Drain`.
         let has_died = cause == Cause::Crash || cause == Cause::Drain && env.has_died(&top.session);
         let mut strikes = top.strikes;
         if has_died && env.blames(top) {
-            deaths.add(self.death(env, top, deaths.longest()));
+            deaths.add(self.death_record(env, top, deaths.longest_lifetime_ms()));
             strikes = strikes.saturating_add(1);
         }
         // A handover and a takeover can put the task on two nodes. If both die, no single claim lists both crashes.
         let others = self.claims.iter().filter(|claim| claim.run == top.run);
         for claim in others.filter(|claim| claim.session != top.session) {
-            let is_new = !deaths.lists(process(claim.session.nonce));
+            let is_new = !deaths.lists_process(process_hash(claim.session.nonce));
             if is_new && env.has_died(&claim.session) && env.blames(claim) {
                 // For a session known only from gossip, the claim may show an isolated retry that had already ended.
                 let was_met = env.members.get(&claim.session).is_some_and(Peer::was_met);
-                let death = self.death(env, claim, deaths.longest());
-                deaths.add(Death { tried: death.tried && was_met, ..death });
+                let death = self.death_record(env, claim, deaths.longest_lifetime_ms());
+                deaths
+                    .add(Death { in_isolated_retry: death.in_isolated_retry && was_met, ..death });
             }
         }
         (strikes.max(deaths.count()), deaths)
@@ -99,84 +102,87 @@ impl Task {
     /// show how long a step ran, and misses the last moments of a process.
     /// Without the report, a task that only one node can run would always seem to have crashed at once, and would pass
     /// every isolated retry.
-    pub(crate) fn testimony(&self, env: &Env, asker: &Claim) -> Option<Testimony> {
+    pub(crate) fn crash_report(&self, env: &Env, asker: &Claim) -> Option<Testimony> {
         let top = self.claims.top_of(asker.run)?;
         let gone = env.members.get(&top.session)?.gone;
         let has_left = matches!(gone, Some((Gone::Left, _)));
-        let is_witness = env.is_void(top) && !has_left && self.has_witnessed(env);
+        let is_witness = env.is_void(top) && !has_left && self.has_witnessed_step(env);
         let (strikes, deaths) = is_witness.then(|| self.deaths_after(env, top, Cause::Crash))?;
         Some(Testimony { strikes, deaths })
     }
 
     /// Whether the task has completed no step under the revision of its last crash: a deploy may have broken it.
-    pub(super) fn is_untried(&self, local: &Local) -> bool {
+    pub(super) fn crashed_on_untried_revision(&self, local: &Local) -> bool {
         let died = local.draft.deaths.last_revision().filter(|_| local.draft.strikes > 0);
-        let held = self.held.get(&local.draft.run).into_iter().flat_map(Branches::iter);
-        let mut writers =
-            held.chain(local.latest.as_deref()).map(|header| revision(&header.revision)).peekable();
+        let held = self.branches.get(&local.draft.run).into_iter().flat_map(Branches::iter);
+        let mut writers = held
+            .chain(local.latest.as_deref())
+            .map(|header| revision_hash(&header.revision))
+            .peekable();
         writers.peek().is_some() && died.is_some_and(|died| writers.all(|writer| writer != died))
     }
 
     /// Returns the crashes that the disk lists for a run, unless a node has started the run since.
     pub(crate) fn deaths_on_disk(&self, run: RunId) -> Deaths {
         let begun = |claim: &Claim| claim.run == run && claim.phase.has_begun();
-        let stored = self.blame.stored.as_deref().filter(|(of, _)| *of == run);
+        let stored = self.blame.stored_deaths.as_deref().filter(|(of, _)| *of == run);
         let stored = stored.filter(|_| !self.claims.iter().any(begun));
         stored.map(|(_, deaths)| deaths.clone()).unwrap_or_default()
     }
 
     /// Loads a run's crash record from the disk, and adds the crash of this node's previous process if it ran the task.
-    pub(crate) fn load_deaths(&mut self, env: &Env, run: &StoredRun, on_trial: Option<&Name>) {
-        if let Some(cut) = run.deaths.cut.filter(|_| run.end.is_none()) {
-            self.blame.cut = Some(Box::new((run.spec.run, cut)));
+    pub(crate) fn load_deaths(&mut self, env: &Env, run: &StoredRun, isolated_task: Option<&Name>) {
+        if let Some(interrupted) = run.deaths.interrupted_step.filter(|_| run.end.is_none()) {
+            self.blame.interrupted_step = Some(Box::new((run.spec.run, interrupted)));
         }
-        if let Some(failed) = run.deaths.failed.as_deref().filter(|_| run.end.is_none()) {
-            self.blame.failed = Some(Box::new((run.spec.run, failed.clone())));
+        if let Some(failed) = run.deaths.failed_attempts.as_deref().filter(|_| run.end.is_none()) {
+            self.blame.failed_attempts = Some(Box::new((run.spec.run, failed.clone())));
         }
-        let mut deaths = run.deaths.known.clone().tried(false);
-        if let Some(running) = env.died_with(run) {
+        let mut deaths = run.deaths.known.clone().with_isolated_retry(false);
+        if let Some(running) = env.previous_process_of(run) {
             deaths.add(Death {
                 epoch: running.epoch,
                 node: env.config.me.node.clone(),
-                lived: running.lived(env.config.alive_ms, env.now.wall_ms),
+                lifetime_ms: running.ran_for_ms(env.config.alive_ms, env.now.wall_ms),
                 revision: running.revision,
-                process: process(running.nonce),
-                tried: on_trial == Some(&self.name),
+                process: process_hash(running.nonce),
+                in_isolated_retry: isolated_task == Some(&self.name),
             });
         }
         if !deaths.is_empty() {
-            self.blame.stored = Some(Box::new((run.spec.run, deaths)));
+            self.blame.stored_deaths = Some(Box::new((run.spec.run, deaths)));
         }
     }
 
     /// Builds the record for the crash of a claim's session. `longest` is the longest earlier lifetime, in ms.
-    fn death(&self, env: &Env, Claim { session, epoch, .. }: &Claim, longest: u64) -> Death {
+    fn death_record(&self, env: &Env, Claim { session, epoch, .. }: &Claim, longest: u64) -> Death {
         let now = env.now.at;
-        let lived = env.died_at(session).unwrap_or(now).since(self.blame.heard.unwrap_or(now));
+        let lived =
+            env.died_at(session).unwrap_or(now).since(self.blame.step_began_at.unwrap_or(now));
         let lived = u64::try_from(lived.as_millis()).unwrap_or(u64::MAX);
-        let on_trial = env.trials.others.get(session);
+        let isolated_task = env.isolated_retries.on_peers.get(session);
         Death {
             epoch: *epoch,
             node: session.node.clone(),
             // A node that joined during the step cannot measure the lifetime, and assumes the longest earlier one.
-            lived: if self.has_witnessed(env) { lived } else { lived.max(longest) },
+            lifetime_ms: if self.has_witnessed_step(env) { lived } else { lived.max(longest) },
             revision: env.revision_of(session),
-            process: process(session.nonce),
-            tried: on_trial
+            process: process_hash(session.nonce),
+            in_isolated_retry: isolated_task
                 .is_some_and(|(_, tried)| *tried == self.name || planted(Bug::AllBlamed)),
         }
     }
 
     /// Whether this node was already up when the owner started the task or last committed.
-    pub(crate) fn has_witnessed(&self, env: &Env) -> bool {
-        self.blame.heard.zip(env.boot.up_since()).is_some_and(|(heard, up)| heard > up)
+    pub(crate) fn has_witnessed_step(&self, env: &Env) -> bool {
+        self.blame.step_began_at.zip(env.boot.up_since()).is_some_and(|(heard, up)| heard > up)
     }
 
     /// Lets a task start or wake once the write of its run record has succeeded or failed.
-    pub(crate) fn noted(&mut self, env: &mut Env) {
-        let waits = |local: &&mut Local| matches!(local.doing, Doing::Voting(_));
+    pub(crate) fn on_run_recorded(&mut self, env: &mut Env) {
+        let waits = |local: &&mut Local| matches!(local.activity, Activity::Voting(_));
         if let Some(local) = self.local.as_deref_mut().filter(waits) {
-            local.steps.noted = true;
+            local.loop_state.is_recorded = true;
             env.agenda.dirty.insert(self.name.clone());
         }
         self.wake_if_alone(env);
@@ -190,15 +196,15 @@ impl Task {
         let is_handed_over =
             matches!(local.arrival.cause, Cause::Drain | Cause::Moved | Cause::Rollback)
                 && local.arrival.from.as_ref() == Some(&state.writer);
-        if is_handed_over && local.draft.deaths.precede(state.position.epoch) {
-            local.draft.forgive(Some(revision(&state.revision)));
+        if is_handed_over && local.draft.deaths.are_all_before(state.position.epoch) {
+            local.draft.clear_strikes(Some(revision_hash(&state.revision)));
         }
     }
 }
 
 impl Env {
     /// Returns the record of this node's previous process, if that process died while it ran this run.
-    fn died_with<'a>(&self, run: &'a StoredRun) -> Option<&'a Running> {
+    fn previous_process_of<'a>(&self, run: &'a StoredRun) -> Option<&'a Running> {
         let before = self.config.record.succeeds;
         let running = run.deaths.running.as_ref().filter(|ran| Some(ran.nonce) == before)?;
         let later = |header: &Header| header.position.epoch > running.epoch;
@@ -206,76 +212,91 @@ impl Env {
     }
 
     /// Returns the task that was in an isolated retry when this node's previous process died.
-    pub(crate) fn died_on_trial(&self, runs: &[StoredRun]) -> Option<Name> {
-        let tried =
-            |run: &&StoredRun| run.deaths.known.is_on_trial() && self.died_with(run).is_some();
+    pub(crate) fn died_in_isolated_retry(&self, runs: &[StoredRun]) -> Option<Name> {
+        let tried = |run: &&StoredRun| {
+            run.deaths.known.is_in_isolated_retry() && self.previous_process_of(run).is_some()
+        };
         runs.iter().find(tried).map(|run| run.spec.name.clone())
     }
 
     /// Returns the crash record to write to the disk, for this node's next process.
     pub(crate) fn deaths_to_store(&self, local: &Local) -> StoredDeaths {
         let is_stopped =
-            self.drain.as_ref().is_some_and(|drain| drain.lasts(self.now.at) >= STOPPED);
-        let runs = local.runs() || matches!(local.doing, Doing::Voting(_));
+            self.drain.as_ref().is_some_and(|drain| drain.elapsed(self.now.at) >= MIN_KILL_DELAY);
+        let runs = local.runs() || matches!(local.activity, Activity::Voting(_));
         let running = (runs && !is_stopped && !local.draft.resting).then(|| {
-            let age =
-                if local.runs() { self.now.at.since(local.steps.woke).as_millis() } else { 0 };
+            let age = if local.runs() {
+                self.now.at.since(local.loop_state.woke_at).as_millis()
+            } else {
+                0
+            };
             let since = self.now.wall_ms.saturating_sub(u64::try_from(age).unwrap_or(u64::MAX));
             Running {
                 nonce: self.config.me.nonce,
                 epoch: local.draft.epoch,
-                revision: revision(&self.config.record.revision),
+                revision: revision_hash(&self.config.record.revision),
                 since: since / 1000,
                 millis: Some((since % 1000) as u16),
             }
         });
-        let failed = local.draft.failed.clone().filter(|failed| failed.backoff.is_some());
-        StoredDeaths { known: local.draft.deaths.clone(), running, cut: local.draft.cut, failed }
+        let failed = local.draft.failed_attempts.clone().filter(|failed| failed.delay.is_some());
+        StoredDeaths {
+            known: local.draft.deaths.clone(),
+            running,
+            interrupted_step: local.draft.interrupted_step,
+            failed_attempts: failed,
+        }
     }
 
     /// How long the task must have run before a commit of `len` bytes shows that it no longer crashes its process.
-    pub(crate) fn proof(&self, local: &Local, len: u64) -> Duration {
-        local.draft.deaths.proof(transfer_time(len), revision(&self.config.record.revision))
+    pub(crate) fn survival_time(&self, local: &Local, len: u64) -> Duration {
+        local
+            .draft
+            .deaths
+            .survival_time(transfer_time(len), revision_hash(&self.config.record.revision))
     }
 
     /// Whether an immediate crash would be counted against the task. Until then, a node with a disk does not start it.
-    pub(crate) fn is_noted(&self, local: &Local) -> bool {
-        let known_elsewhere = local.draft.strikes == 0 && self.others_there() > 0;
-        !self.config.durable || local.steps.noted || known_elsewhere
+    pub(crate) fn would_count_crash(&self, local: &Local) -> bool {
+        let known_elsewhere = local.draft.strikes == 0 && self.staying_peer_count() > 0;
+        !self.config.durable || local.loop_state.is_recorded || known_elsewhere
     }
 
     /// Whether the death of a session counts against a task that it claimed.
     fn blames(&self, claim: &Claim) -> bool {
         let Claim { session, name, .. } = claim;
-        let on_trial = self.trials.others.get(session).is_some_and(|(_, tried)| tried != name);
+        let retries_other_task =
+            self.isolated_retries.on_peers.get(session).is_some_and(|(_, tried)| tried != name);
         let blocking = self.members.get(session).map(|peer| &peer.blocking);
         let others_block = blocking.is_some_and(|by| !by.is_empty() && !by.contains(name));
         // A waiting suspect does not run. Any other task runs beside the retry, and may be a second poison task.
-        let waits = on_trial && claim.strikes >= SUSPECTS && claim.phase != Phase::Running;
+        let waits = retries_other_task
+            && claim.strikes >= SUSPECT_THRESHOLD
+            && claim.phase != Phase::Running;
         let is_innocent = (waits || others_block) && !planted(Bug::AllBlamed);
-        is_in_hand(&claim.phase)
+        may_be_running(&claim.phase)
             && *session != self.config.me
-            && !(claim.resting || is_innocent || self.was_stopped(session))
+            && !(claim.resting || is_innocent || self.was_killed_in_drain(session))
             && !planted(Bug::DeathsUncounted)
     }
 
     /// Whether the process was killed because its drain took too long, which is not the fault of its tasks.
-    fn was_stopped(&self, session: &SessionId) -> bool {
+    fn was_killed_in_drain(&self, session: &SessionId) -> bool {
         let died = self.died_at(session).unwrap_or(self.now.at);
-        let told = self.members.get(session).and_then(|peer| peer.drains);
-        told.is_some_and(|told| died.since(told) >= STOPPED)
+        let drain_began = self.members.get(session).and_then(|peer| peer.draining_since);
+        drain_began.is_some_and(|drain_began| died.since(drain_began) >= MIN_KILL_DELAY)
     }
 
     /// The last time at which a session that is gone was known to be alive.
     pub(super) fn died_at(&self, session: &SessionId) -> Option<Time> {
         let peer = self.members.get(session)?;
         match peer.gone? {
-            (Gone::Silent, _) => Some(peer.news),
+            (Gone::Silent, _) => Some(peer.last_seen),
             (_, at) => Some(at),
         }
     }
 
     fn revision_of(&self, session: &SessionId) -> u64 {
-        self.record_of(session).map_or(0, |record| revision(&record.revision))
+        self.record_of(session).map_or(0, |record| revision_hash(&record.revision))
     }
 }

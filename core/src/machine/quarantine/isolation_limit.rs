@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::deaths::SUSPECTS;
+use crate::deaths::SUSPECT_THRESHOLD;
 use crate::machine::Env;
 use crate::machine::task::Task;
 use crate::mode::Mode;
@@ -10,39 +10,40 @@ use crate::planted::{Bug, planted};
 
 /// Isolated retries end this long after a crash. The remaining suspects have one more second to
 /// start.
-const ISOLATION: Duration = Duration::from_secs(29);
+const MAX_ISOLATION_TIME: Duration = Duration::from_secs(29);
 
 impl Task {
     /// Whether a suspect resumes without an isolated retry, because the retry would not end in time. Otherwise sets an
     /// alarm for the last moment at which the retry can start.
-    pub(super) fn is_out_of_time(&mut self, env: &mut Env) -> bool {
+    pub(super) fn is_too_late_for_retry(&mut self, env: &mut Env) -> bool {
         let Some(local) = self.local.as_deref() else { return false };
         let deaths = &local.draft.deaths;
         // Losing the only copy of every task's state is worse than a wait, which the operator can see.
-        let is_too_risky = env.is_last_copy() && deaths.look_alike();
+        let is_too_risky = env.is_last_copy() && deaths.have_similar_lifetimes();
         if is_too_risky || local.draft.is_likely_poison() || planted(Bug::BystandersWait) {
-            self.blame.deadline = None;
+            self.blame.retry_deadline = None;
             return false;
         }
         let now = env.now.at;
         let crashed = local.arrival.from.as_ref().and_then(|from| env.died_at(from));
-        let past = crashed.map_or(Duration::ZERO, |crashed| now.since(crashed));
+        let elapsed = crashed.map_or(Duration::ZERO, |crashed| now.since(crashed));
         // A takeover after silence comes late, so leave some time to find a task that crashes at once.
-        let left = ISOLATION.saturating_sub(past).max(ISOLATION / 3);
+        let left = MAX_ISOLATION_TIME.saturating_sub(elapsed).max(MAX_ISOLATION_TIME / 3);
         let last_start =
-            self.blame.deadline.get_or_insert(now + left).back(deaths.shortest_trial());
+            self.blame.retry_deadline.get_or_insert(now + left).back(deaths.min_retry_duration());
         if now < last_start {
-            env.alarm(&self.name, last_start);
+            env.set_alarm(&self.name, last_start);
         }
         now >= last_start
     }
 
     /// Whether a task that wakes from a wait needs an isolated retry, as it would after a start.
-    pub(super) fn needs_trial_when_awake(&self) -> bool {
+    pub(super) fn needs_retry_when_awake(&self) -> bool {
         self.local.as_deref().is_some_and(|local| {
             let claim = &local.draft;
             claim.is_likely_poison()
-                || claim.strikes >= SUSPECTS && claim.deaths.trial() < ISOLATION
+                || claim.strikes >= SUSPECT_THRESHOLD
+                    && claim.deaths.retry_duration() < MAX_ISOLATION_TIME
         })
     }
 }
@@ -50,11 +51,13 @@ impl Task {
 impl Env {
     /// Whether this is the last of three or more nodes, and neither a disk nor a store would outlive its process.
     pub(super) fn is_last_copy(&self) -> bool {
-        self.others_there() == 0 && !self.outlives_crash() && self.lost_nodes().len() > 1
+        self.staying_peer_count() == 0
+            && !self.states_survive_crash()
+            && self.lost_nodes().len() > 1
     }
 
     /// Whether the states on this node survive a crash of its process.
-    pub(super) fn outlives_crash(&self) -> bool {
+    pub(super) fn states_survive_crash(&self) -> bool {
         self.config.durable || self.config.mode == Mode::External
     }
 }

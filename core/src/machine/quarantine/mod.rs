@@ -2,25 +2,25 @@
 //!
 //! A crash counts against each task that was in a step (`blame.rs`, `waits.rs`). A task with repeated crashes is a
 //! suspect, and gets an isolated retry (`isolated_retries.rs`, `overlap.rs`, `isolation_limit.rs`). If the process
-//! crashes during that retry, the task is quarantined, and the other suspects resume (`clear_suspects.rs`). `Standing`
+//! crashes during that retry, the task is quarantined, and the other suspects resume (`clear_suspects.rs`). `CrashStatus`
 //! lists these states, and `Deaths` is the crash record that travels in a claim.
 //!
-//! Start at `Task::isolate_instead`. The rule's state is private to this folder: other rules use the methods below,
+//! Start at `Task::isolate_if_needed`. The rule's state is private to this folder: other rules use the methods below,
 //! count crashes through `blame.rs`, and report waits to `waits.rs`.
 
-mod acquittal;
 mod blame;
+mod clear_suspects;
 pub mod deaths;
+mod isolated_retries;
 mod isolation_limit;
 mod overlap;
-mod trials;
 mod waits;
 
 pub(super) use self::blame::Blame;
-use self::deaths::{Death, SUSPECTS, Standing, revision};
-pub(super) use self::trials::Trials;
+use self::deaths::{CrashStatus, Death, SUSPECT_THRESHOLD, revision_hash};
+pub(super) use self::isolated_retries::IsolatedRetries;
 use super::local::Purpose;
-use super::phases::Still;
+use super::phases::StoppedPhase;
 use super::task::Task;
 use super::{Env, Machine};
 use crate::ids::Name;
@@ -30,93 +30,96 @@ use crate::time::Time;
 impl Task {
     /// Decides whether a task that is ready to start may run. Returns true if the task was
     /// quarantined instead, or was parked until its isolated retry.
-    pub(super) fn isolate_instead(&mut self, env: &mut Env) -> bool {
+    pub(super) fn isolate_if_needed(&mut self, env: &mut Env) -> bool {
         self.forgive_after_handover();
-        let untried = self.local.as_deref().is_some_and(|local| self.is_untried(local));
-        self.edit(|local| local.steps.untried = untried);
-        let has_run = self.local.as_deref().is_some_and(|local| local.steps.began.is_some());
-        match self.standing(env) {
-            Standing::HeldBack => {
-                self.heed();
-                self.keep_as(env, Still::QUARANTINED, String::new());
+        let untried =
+            self.local.as_deref().is_some_and(|local| self.crashed_on_untried_revision(local));
+        self.edit_local(|local| local.loop_state.is_untried = untried);
+        let has_run =
+            self.local.as_deref().is_some_and(|local| local.loop_state.start_epoch.is_some());
+        match self.crash_status(env) {
+            CrashStatus::Quarantined => {
+                self.record_command_version();
+                self.keep_as(env, StoppedPhase::QUARANTINED, String::new());
                 return true;
             }
             // A suspect that stopped only to be reconciled has already run here without crashing this process.
-            Standing::Suspect if !has_run && self.waits_for_trial(env) => return true,
+            CrashStatus::Suspect if !has_run && self.park_until_retry(env) => return true,
             _ => {}
         }
-        self.note_deaths(env);
+        self.check_total_deaths(env);
         false
     }
 
     /// Quarantines a task that the store has found to be a poison task. The task counts as having
     /// crashed this revision in an isolated retry, so `resume` or another revision tries it again.
     pub(super) fn quarantine_for_store(&mut self, env: &mut Env, why: String) {
-        let (node, revision) = (env.config.me.node.clone(), revision(&env.config.record.revision));
-        self.edit(|local| {
+        let (node, revision) =
+            (env.config.me.node.clone(), revision_hash(&env.config.record.revision));
+        self.edit_local(|local| {
             let epoch = local.draft.epoch;
             local.draft.deaths.add(Death {
                 epoch,
                 node,
-                lived: 0,
+                lifetime_ms: 0,
                 revision,
                 process: 0,
-                tried: true,
+                in_isolated_retry: true,
             });
-            local.draft.strikes = local.draft.strikes.max(SUSPECTS);
+            local.draft.strikes = local.draft.strikes.max(SUSPECT_THRESHOLD);
         });
-        self.heed();
-        self.set_kept(env, Still::QUARANTINED, why.clone());
-        env.trials.on_quarantined(&self.name, env.now.at);
-        env.tell(Notice::Quarantined { name: self.name.clone(), why });
+        self.record_command_version();
+        self.set_kept(env, StoppedPhase::QUARANTINED, why.clone());
+        env.isolated_retries.on_quarantined(&self.name, env.now.at);
+        env.notify(Notice::Quarantined { name: self.name.clone(), why });
     }
 
     /// Restarts the task's running time, because the wait for the store's grant does not show that it is harmless.
     pub(super) fn on_granted(&mut self, env: &Env) {
-        self.edit(|local| local.steps.since = env.now.at);
+        self.edit_local(|local| local.loop_state.started_at = env.now.at);
     }
 
     /// Ends an isolated retry that has passed, and retries a quarantined task on a new revision.
-    pub(super) fn look_quarantine(&mut self, env: &mut Env) {
-        self.look_trial(env);
-        self.look_held_back(env);
+    pub(super) fn evaluate_quarantine(&mut self, env: &mut Env) {
+        self.evaluate_isolated_retry(env);
+        self.evaluate_quarantined(env);
     }
 
     /// Returns whether a parked task has to wait for its isolated retry, and queues the task if so.
     pub(super) fn waits_for_retry(&mut self, env: &mut Env) -> bool {
-        let waits = self.is_suspect(env) && !self.is_out_of_time(env);
+        let waits = self.is_suspect(env) && !self.is_too_late_for_retry(env);
         if waits {
-            env.await_trial(&self.name);
+            env.queue_for_retry(&self.name);
         }
         waits
     }
 
     /// Takes a resuming task off the queue of suspects. A suspect that skips its retry needs none until its next crash.
     pub(super) fn stop_waiting_for_retry(&mut self, env: &mut Env, purpose: Purpose) {
-        env.trials.waiting.remove(&self.name);
+        env.isolated_retries.queued.remove(&self.name);
         if purpose == Purpose::Run && self.is_suspect(env) {
-            self.edit(|local| local.draft.deaths.clear(local.draft.epoch.next()));
+            self.edit_local(|local| local.draft.deaths.waive_retry(local.draft.epoch.next()));
             self.publish(env);
         }
     }
 
     /// Whether a suspect waits without a deadline, until another node joins.
     pub(super) fn needs_node_for_retry(&self, env: &Env) -> bool {
-        env.is_last_copy() && self.blame.deadline.is_none()
+        env.is_last_copy() && self.blame.retry_deadline.is_none()
     }
 }
 
 impl Machine {
     pub(super) fn tick_quarantine(&mut self) {
-        self.next_trial();
-        self.tell_often();
+        self.start_next_retry();
+        self.warn_of_frequent_deaths();
     }
 
     /// Starts the next isolated retry if the last one has ended. Returns whether one had ended.
     pub(super) fn start_due_retry(&mut self) -> bool {
-        let is_due = std::mem::take(&mut self.env.trials.due);
+        let is_due = std::mem::take(&mut self.env.isolated_retries.is_next_due);
         if is_due {
-            self.next_trial();
+            self.start_next_retry();
         }
         is_due
     }
@@ -125,17 +128,17 @@ impl Machine {
 impl Blame {
     /// Records when the present step began, on a commit from the owner on another node.
     pub(super) const fn on_commit(&mut self, step_began: Time) {
-        self.heard = Some(step_began);
+        self.step_began_at = Some(step_began);
     }
 }
 
-impl Trials {
+impl IsolatedRetries {
     /// Lets the next suspect start, because the task in the isolated retry on this node has committed.
     pub(super) const fn on_passed(&mut self) {
-        self.due = true;
+        self.is_next_due = true;
     }
 
     pub(super) fn on_quarantined(&mut self, name: &Name, now: Time) {
-        self.held_back.entry(name.clone()).or_insert(now);
+        self.quarantined.entry(name.clone()).or_insert(now);
     }
 }

@@ -7,76 +7,80 @@
 use std::time::Duration;
 
 use crate::ids::Name;
-use crate::machine::doing::Doing;
+use crate::machine::activity::Activity;
 use crate::machine::local::Purpose;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::time::Time;
 
 /// Peers cannot tell two crashes apart that are closer than this.
-const MIN_SPACING: Duration = Duration::from_millis(300);
+const MIN_CRASH_SPACING: Duration = Duration::from_millis(300);
 
 impl Machine {
     /// Starts the next suspect during the present isolated retry, if the waiting suspects would run out of time.
-    pub(super) fn overlap_trial(&mut self) {
-        let Some(previous) = self.env.trials.expected else { return };
+    pub(super) fn overlap_retries(&mut self) {
+        let Some(previous) = self.env.isolated_retries.expected_crash_at else { return };
         let Some(name) = self.next_suspect() else { return };
         let Some(task) = self.tasks.get(&name) else { return };
-        let (Some(local), Some(deadline)) = (task.local.as_deref(), task.blame.deadline) else {
+        let (Some(local), Some(deadline)) = (task.local.as_deref(), task.blame.retry_deadline)
+        else {
             return;
         };
         let (now, deaths) = (self.env.now.at, &local.draft.deaths);
-        let (lifetime, last_start) = (deaths.lifetime(), deadline.back(deaths.shortest_trial()));
-        let waiting = u32::try_from(self.env.trials.waiting.len()).unwrap_or(u32::MAX);
+        let (lifetime, last_start) =
+            (deaths.expected_lifetime(), deadline.back(deaths.min_retry_duration()));
+        let waiting = u32::try_from(self.env.isolated_retries.queued.len()).unwrap_or(u32::MAX);
         let share = last_start.since(previous.back(lifetime)) / waiting.saturating_add(1);
-        let spacing = share.max(lifetime / 3).max(MIN_SPACING);
+        let spacing = share.max(lifetime / 3).max(MIN_CRASH_SPACING);
         let expected = now + lifetime;
-        if spacing >= deaths.trial() || expected < previous + spacing {
+        if spacing >= deaths.retry_duration() || expected < previous + spacing {
             return;
         }
         let turn = previous + expected.since(previous) / 2;
         if turn <= now {
-            return self.end_own_trial();
+            return self.end_current_retry();
         }
-        self.env.trials.waiting.remove(&name);
-        if self.on(&name, |task, env| task.try_it(env, Purpose::Run)) {
-            self.env.trials.expected = Some(expected);
-            self.env.trials.early.push_back((name, turn));
+        self.env.isolated_retries.queued.remove(&name);
+        if self.update(&name, |task, env| task.start_suspect(env, Purpose::Run)) {
+            self.env.isolated_retries.expected_crash_at = Some(expected);
+            self.env.isolated_retries.started_early.push_back((name, turn));
         }
     }
 
     /// Passes the isolated retry to the suspect that started early, when its turn has come.
-    pub(super) fn pass_trial_on(&mut self) {
-        while let Some((name, turn)) = self.env.trials.early.front().cloned() {
+    pub(super) fn pass_isolated_retry_on(&mut self) {
+        while let Some((name, turn)) = self.env.isolated_retries.started_early.front().cloned() {
             if self.env.now.at < turn {
-                return self.env.alarm(&name, turn);
+                return self.env.set_alarm(&name, turn);
             }
-            self.env.trials.early.pop_front();
-            self.end_own_trial();
-            self.on(&name, Task::take_trial);
+            self.env.isolated_retries.started_early.pop_front();
+            self.end_current_retry();
+            self.update(&name, Task::take_over_isolated_retry);
         }
     }
 }
 
 impl Task {
-    fn take_trial(&mut self, env: &mut Env) {
+    fn take_over_isolated_retry(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref_mut() else { return };
-        if matches!(local.doing, Doing::Running) && local.draft.is_blamed() && !local.draft.resting
+        if matches!(local.activity, Activity::Running)
+            && local.draft.is_blamed()
+            && !local.draft.resting
         {
-            local.set_on_trial(true);
-            env.trials.begin(&self.name, env.trials.expected);
-            self.announce(env);
+            local.set_isolated_retry(true);
+            env.isolated_retries.begin(&self.name, env.isolated_retries.expected_crash_at);
+            self.announce_to_replicas(env);
         }
     }
 }
 
 impl Env {
-    /// Schedules [`Machine::pass_trial_on`] if this task is the next to take over the isolated retry.
-    pub(super) fn note_turn(&mut self, name: &Name) {
-        let next: Option<&(Name, Time)> = self.trials.early.front();
+    /// Schedules [`Machine::pass_isolated_retry_on`] if this task is the next to take over the isolated retry.
+    pub(super) fn schedule_retry_turn(&mut self, name: &Name) {
+        let next: Option<&(Name, Time)> = self.isolated_retries.started_early.front();
         match next.filter(|(next, _)| next == name) {
-            Some((_, turn)) if self.now.at < *turn => self.alarm(name, *turn),
-            Some(_) => self.trials.due = true,
+            Some((_, turn)) if self.now.at < *turn => self.set_alarm(name, *turn),
+            Some(_) => self.isolated_retries.is_next_due = true,
             None => {}
         }
     }

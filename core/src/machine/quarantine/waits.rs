@@ -13,7 +13,7 @@ use crate::planted::{Bug, planted};
 impl Task {
     /// Handles a task that begins to wait (`resting`), or asks to leave its wait.
     pub(crate) fn on_resting(&mut self, env: &mut Env, epoch: Epoch, resting: bool) {
-        let Some(local) = self.local.as_deref_mut().filter(|it| it.is_of_loop(epoch)) else {
+        let Some(local) = self.local.as_deref_mut().filter(|it| it.is_loop_epoch(epoch)) else {
             return;
         };
         if !resting {
@@ -23,37 +23,39 @@ impl Task {
             return;
         }
         local.draft.resting = true;
-        if local.draft.deaths.is_on_trial() {
+        if local.draft.deaths.is_in_isolated_retry() {
             // Let another suspect have its turn. The isolated retry can start again when the task wakes.
-            return self.end_trial(env);
+            return self.end_isolated_retry(env);
         }
         self.publish(env);
-        self.keep_run(env);
+        self.store_run_record(env);
     }
 
     fn leave_wait(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref_mut() else { return };
-        local.steps.waking = true;
+        local.loop_state.is_waking = true;
         if !std::mem::take(&mut local.draft.resting) {
             return self.wake(env);
         }
-        (local.steps.woke, local.steps.went_on) = (env.now.at, env.now.at);
-        self.blame.deadline = None;
+        (local.loop_state.woke_at, local.loop_state.progressed_at) = (env.now.at, env.now.at);
+        self.blame.retry_deadline = None;
         // An isolated retry at the task's start cannot find a crash that a message causes.
-        let is_tried = self.needs_trial_when_awake() && env.trials.mine.is_none() && env.may_try();
-        if is_tried {
-            self.edit(|local| local.set_on_trial(true));
-            env.trials.begin(&self.name, None);
+        let begins_retry = self.needs_retry_when_awake()
+            && env.isolated_retries.current.is_none()
+            && env.may_begin_isolated_retry();
+        if begins_retry {
+            self.edit_local(|local| local.set_isolated_retry(true));
+            env.isolated_retries.begin(&self.name, None);
         }
-        if !self.announce(env) && !env.config.durable {
+        if !self.announce_to_replicas(env) && !env.config.durable {
             self.wake(env);
         }
     }
 
     /// Publishes the claim, stores it, and sends it to the replicas at once. Returns whether a peer will answer.
-    pub(super) fn announce(&mut self, env: &mut Env) -> bool {
+    pub(super) fn announce_to_replicas(&mut self, env: &mut Env) -> bool {
         self.publish(env);
-        self.keep_run(env);
+        self.store_run_record(env);
         let replicas = self.replica_targets(env);
         let Some(local) = self.local.as_deref() else { return false };
         replicas.iter().for_each(|to| env.out.ask(to.clone(), local));
@@ -62,7 +64,7 @@ impl Task {
 
     /// Without replicas, wakes the task once the disk records the wake for this node's next process.
     pub(super) fn wake_if_alone(&mut self, env: &mut Env) {
-        let is_waking = self.local.as_deref().is_some_and(|local| local.steps.waking);
+        let is_waking = self.local.as_deref().is_some_and(|local| local.loop_state.is_waking);
         if is_waking && self.replica_targets(env).is_empty() {
             self.wake(env);
         }
@@ -71,7 +73,7 @@ impl Task {
     /// Lets the task leave its wait, if it has asked to.
     pub(crate) fn wake(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref_mut() else { return };
-        if std::mem::take(&mut local.steps.waking) {
+        if std::mem::take(&mut local.loop_state.is_waking) {
             env.push(Action::Wake { name: self.name.clone(), is_blamed: local.draft.is_blamed() });
         }
     }

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 use crate::branch::Header;
-use crate::claim::{Claim, Phase, Want};
+use crate::claim::{Claim, Phase, RunCommand};
 use crate::lease::Epoch;
 use crate::machine::Env;
-use crate::machine::doing::{Doing, Why};
-use crate::machine::phases::Last;
+use crate::machine::activity::{Activity, StopReason};
+use crate::machine::phases::FinalPhase;
 use crate::machine::task::Task;
 
 impl Task {
@@ -15,24 +15,25 @@ impl Task {
     /// claims of nodes that are gone do not matter, because the tombstone covers them.
     pub(crate) fn has_sole_claim(&self, env: &Env) -> bool {
         let run = self.local.as_deref().map(|local| local.draft.run);
-        let is_silent = |claim: &Claim| {
+        let is_harmless = |claim: &Claim| {
             claim.session == env.config.me
                 || claim.phase == Phase::Superseded
-                || env.is_buried(&claim.session)
+                || env.is_forgotten(&claim.session)
                 || (env.is_void(claim) && Some(claim.run) <= run)
         };
-        self.claims.iter().all(is_silent)
+        self.claims.iter().all(is_harmless)
     }
 
     /// Whether the tombstone of an earlier sleep covers the claim of the loop that runs here, as can happen after a
     /// stall. The store grants the row to such a loop, but the peers drop its claim as late gossip.
     pub(crate) fn is_hidden_by_sleep(&self, env: &Env) -> bool {
-        let running = self.local.as_deref().filter(|local| matches!(local.doing, Doing::Running));
+        let running =
+            self.local.as_deref().filter(|local| matches!(local.activity, Activity::Running));
         let Some(local) = running.filter(|_| self.is_in_ledger(env)) else { return false };
         env.tombstone(&self.name).is_some_and(|sleep| {
             sleep.phase == Phase::Released
                 && sleep.run.uuid == local.draft.run.uuid
-                && sleep.age > env.now.at.since(local.steps.since)
+                && sleep.age > env.now.at.since(local.loop_state.started_at)
                 && sleep.covers(&local.claim())
         })
     }
@@ -43,23 +44,26 @@ impl Task {
         &mut self,
         env: &mut Env,
         epoch: Epoch,
-        sealed: Option<(Header, Bytes)>,
+        final_checkpoint: Option<(Header, Bytes)>,
     ) {
-        let Some(local) = self.local.as_deref().filter(|local| local.is_of_loop(epoch)) else {
+        let Some(local) = self.local.as_deref().filter(|local| local.is_loop_epoch(epoch)) else {
             return;
         };
-        let (run, progress) =
-            (local.draft.run, sealed.as_ref().and_then(|(header, _)| header.progress.clone()));
-        let is_undisturbed = matches!(local.doing, Doing::Running | Doing::Stopping(Why::Release))
-            && local.hand.is_none()
-            && self.wanted() == Want::Run
-            && self.rare.owed.is_none();
+        let (run, progress) = (
+            local.draft.run,
+            final_checkpoint.as_ref().and_then(|(header, _)| header.progress.clone()),
+        );
+        let is_undisturbed =
+            matches!(local.activity, Activity::Running | Activity::Stopping(StopReason::Release))
+                && local.handover.is_none()
+                && self.current_command() == RunCommand::Run
+                && self.rare.pending_branch.is_none();
         if !(is_undisturbed && self.has_sole_claim(env) && env.may_retire()) {
-            return self.on_stopped(env, epoch, sealed, None);
+            return self.on_stopped(env, epoch, final_checkpoint, None);
         }
         self.answer_callers(env, Ok(run));
         // Do not publish the release, because a peer would take the task over.
-        self.edit(|local| local.doing = Doing::over(Last::RELEASED));
+        self.edit_local(|local| local.activity = Activity::closed(FinalPhase::RELEASED));
         let Some(mut tombstone) = self.tombstone(env) else { return };
         tombstone.body.iter_mut().for_each(|body| body.progress.clone_from(&progress));
         self.retire(env, tombstone);

@@ -1,47 +1,57 @@
 //! A task's failed attempts and its backoff travel in its claim, so that no move, pause or takeover resets them.
 
-use crate::claim::{Backoff, Failed};
+use crate::claim::{FailedAttempts, RetryDelay};
 use crate::ids::RunId;
 use crate::lease::Epoch;
 use crate::machine::Env;
 use crate::machine::task::Task;
 
 impl Task {
-    pub(crate) fn on_backoff(&mut self, env: &mut Env, epoch: Epoch, times: u32, backoff: Backoff) {
-        let Some(local) = self.local.as_deref_mut().filter(|it| it.is_of_loop(epoch)) else {
+    pub(crate) fn on_backoff(
+        &mut self,
+        env: &mut Env,
+        epoch: Epoch,
+        times: u32,
+        backoff: RetryDelay,
+    ) {
+        let Some(local) = self.local.as_deref_mut().filter(|it| it.is_loop_epoch(epoch)) else {
             return;
         };
-        let earlier = local.draft.failed.take().filter(|failed| !failed.is_before(backoff.seq));
+        let earlier =
+            local.draft.failed_attempts.take().filter(|failed| !failed.is_before(backoff.seq));
         let nodes = earlier.map(|failed| failed.nodes).unwrap_or_default();
-        local.draft.failed = Some(Box::new(Failed { times, nodes, backoff: Some(backoff) }));
+        local.draft.failed_attempts =
+            Some(Box::new(FailedAttempts { times, nodes, delay: Some(backoff) }));
         self.publish(env);
-        self.keep_run(env);
+        self.store_run_record(env);
     }
 
     /// The last backoff of a run since its last retry, according to all known claims and the disk.
-    pub(crate) fn last_backoff(&self, run: RunId) -> Option<Box<Failed>> {
-        let retried = self.claims.retried(run);
-        let stored = self.blame.failed.as_deref().filter(|(of, _)| *of == run && retried.is_none());
+    pub(crate) fn last_backoff(&self, run: RunId) -> Option<Box<FailedAttempts>> {
+        let retried = self.claims.retried_epoch(run);
+        let stored =
+            self.blame.failed_attempts.as_deref().filter(|(of, _)| *of == run && retried.is_none());
         let claims = self.claims.iter().filter(|it| it.run == run && Some(it.epoch) > retried);
-        let all = claims.filter_map(|it| it.failed.as_deref()).chain(stored.map(|(_, it)| it));
-        let order = |failed: &Failed| {
-            let Backoff { seq, began_ms, .. } = failed.backoff.as_ref()?;
+        let all =
+            claims.filter_map(|it| it.failed_attempts.as_deref()).chain(stored.map(|(_, it)| it));
+        let order = |failed: &FailedAttempts| {
+            let RetryDelay { seq, began_ms, .. } = failed.delay.as_ref()?;
             Some((*seq, failed.times, *began_ms, failed.nodes.len()))
         };
-        all.filter(|it| it.backoff.is_some()).max_by_key(|it| order(it)).cloned().map(Box::new)
+        all.filter(|it| it.delay.is_some()).max_by_key(|it| order(it)).cloned().map(Box::new)
     }
 
     /// Adopts a backoff that has become known since this node's claim. Called before a start from step `seq`.
     pub(crate) fn inherit_backoff(&mut self, seq: u64) {
         let last = self.local.as_deref().and_then(|local| self.last_backoff(local.draft.run));
-        self.edit(|local| {
-            let known = local.draft.failed.take();
-            local.draft.failed = match last.filter(|failed| !failed.is_before(seq)) {
+        self.edit_local(|local| {
+            let known = local.draft.failed_attempts.take();
+            local.draft.failed_attempts = match last.filter(|failed| !failed.is_before(seq)) {
                 // An older release has passed its count on, without a backoff.
                 Some(last)
                     if known
                         .as_ref()
-                        .is_some_and(|it| it.backoff.is_none() && it.times > last.times) =>
+                        .is_some_and(|it| it.delay.is_none() && it.times > last.times) =>
                 {
                     known
                 }
@@ -51,9 +61,9 @@ impl Task {
     }
 }
 
-impl Failed {
+impl FailedAttempts {
     /// Whether the failing step is known to have succeeded once `seq` steps are done.
     pub(crate) fn is_before(&self, seq: u64) -> bool {
-        self.backoff.as_ref().is_some_and(|backoff| backoff.seq < seq)
+        self.delay.as_ref().is_some_and(|backoff| backoff.seq < seq)
     }
 }

@@ -16,30 +16,30 @@ use crate::machine::{Env, Machine};
 use crate::time::Time;
 
 /// The most unacknowledged checkpoints in one queue, by number and by bytes.
-pub(crate) const WINDOW: usize = 128;
-const WINDOW_BYTES: u64 = 8 << 20;
+pub(crate) const MAX_WINDOW: usize = 128;
+const MAX_WINDOW_BYTES: u64 = 8 << 20;
 /// Each answer that takes longer than this narrows the window by one, and each other answer widens it.
-const SLOW: Duration = Duration::from_millis(500);
+const SLOW_ANSWER_THRESHOLD: Duration = Duration::from_millis(500);
 const MIN_WINDOW: usize = 16;
 /// States above this many bytes have their own queue, so that they do not delay the small ones.
-const SMALL: u64 = 16 << 10;
+const SMALL_STATE_BYTES: u64 = 16 << 10;
 
 /// Two queues, for small and for large states, for each peer with unacknowledged checkpoints.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Backpressure(BTreeMap<SessionId, [Lane; 2]>);
+pub(crate) struct Backpressure(BTreeMap<SessionId, [SendQueue; 2]>);
 
 #[derive(Clone, Debug, Default)]
-struct Lane {
-    sent: VecDeque<Sent>,
+struct SendQueue {
+    sent: VecDeque<SentCheckpoint>,
     sent_bytes: u64,
     narrowed_by: usize,
     /// The unsent checkpoints: at most one for each task.
-    waiting: BTreeMap<Name, (Header, Bytes)>,
+    unsent: BTreeMap<Name, (Header, Bytes)>,
     order: VecDeque<Name>,
 }
 
 #[derive(Clone, Debug)]
-struct Sent {
+struct SentCheckpoint {
     name: Name,
     position: Position,
     len: u64,
@@ -48,23 +48,23 @@ struct Sent {
     expires: Time,
 }
 
-impl Lane {
-    fn is_open(&self) -> bool {
-        self.sent.len() + self.narrowed_by < WINDOW && self.sent_bytes < WINDOW_BYTES
+impl SendQueue {
+    fn has_capacity(&self) -> bool {
+        self.sent.len() + self.narrowed_by < MAX_WINDOW && self.sent_bytes < MAX_WINDOW_BYTES
     }
 
     fn next(&mut self) -> Option<(Header, Bytes)> {
-        let name = self.is_open().then(|| self.order.pop_front())??;
-        self.waiting.remove(&name)
+        let name = self.has_capacity().then(|| self.order.pop_front())??;
+        self.unsent.remove(&name)
     }
 
     /// Takes the first checkpoint that matches out of the window. Returns whether there was one.
-    fn release(&mut self, now: Time, matches: impl Fn(&Sent) -> bool) -> bool {
+    fn release(&mut self, now: Time, matches: impl Fn(&SentCheckpoint) -> bool) -> bool {
         let sent = self.sent.iter().position(matches).and_then(|at| self.sent.remove(at));
         let Some(sent) = sent else { return false };
         self.sent_bytes -= sent.len;
-        self.narrowed_by = match now.since(sent.at) > SLOW {
-            true => (self.narrowed_by + 1).min(WINDOW - MIN_WINDOW),
+        self.narrowed_by = match now.since(sent.at) > SLOW_ANSWER_THRESHOLD {
+            true => (self.narrowed_by + 1).min(MAX_WINDOW - MIN_WINDOW),
             false => self.narrowed_by.saturating_sub(1),
         };
         true
@@ -80,49 +80,52 @@ impl Backpressure {
         header: &Header,
         state: &Bytes,
     ) -> bool {
-        let lane = &mut self.0.entry(to.clone()).or_default()[usize::from(header.len > SMALL)];
-        let (name, is_open) = (header.name.clone(), lane.is_open());
+        let queue =
+            &mut self.0.entry(to.clone()).or_default()[usize::from(header.len > SMALL_STATE_BYTES)];
+        let (name, is_open) = (header.name.clone(), queue.has_capacity());
         if is_open {
-            lane.sent_bytes += header.len;
-            let expires = now + transfer_time(lane.sent_bytes) * 2;
-            lane.sent.push_back(Sent {
+            queue.sent_bytes += header.len;
+            let expires = now + transfer_time(queue.sent_bytes) * 2;
+            queue.sent.push_back(SentCheckpoint {
                 name,
                 position: header.position,
                 len: header.len,
                 at: now,
                 expires,
             });
-        } else if lane.waiting.insert(name.clone(), (header.clone(), state.clone())).is_none() {
-            lane.order.push_back(name);
+        } else if queue.unsent.insert(name.clone(), (header.clone(), state.clone())).is_none() {
+            queue.order.push_back(name);
         }
-        debug_assert_eq!(lane.order.len(), lane.waiting.len());
+        debug_assert_eq!(queue.order.len(), queue.unsent.len());
         is_open
     }
 
     /// Frees a checkpoint's space in the window, because the peer has answered it.
-    pub(crate) fn answered(&mut self, now: Time, by: &SessionId, name: &Name, position: Position) {
-        let mut lanes = self.0.get_mut(by).into_iter().flatten();
-        _ = lanes
-            .any(|lane| lane.release(now, |sent| sent.position == position && sent.name == *name));
+    pub(crate) fn on_answer(&mut self, now: Time, by: &SessionId, name: &Name, position: Position) {
+        let mut queues = self.0.get_mut(by).into_iter().flatten();
+        _ = queues.any(|queue| {
+            queue.release(now, |sent| sent.position == position && sent.name == *name)
+        });
     }
 
     /// Whether a checkpoint of the task waits for the peer, or is on its way there.
-    pub(crate) fn has(&self, to: &SessionId, name: &Name) -> bool {
-        self.0.get(to).into_iter().flatten().any(|lane| {
-            lane.waiting.contains_key(name) || lane.sent.iter().any(|sent| sent.name == *name)
+    pub(crate) fn has_pending(&self, to: &SessionId, name: &Name) -> bool {
+        self.0.get(to).into_iter().flatten().any(|queue| {
+            queue.unsent.contains_key(name) || queue.sent.iter().any(|sent| sent.name == *name)
         })
     }
 
     /// Whether this checkpoint is on its way to the peer.
     fn is_sent(&self, to: &SessionId, header: &Header) -> bool {
-        let mut sent = self.0.get(to).into_iter().flatten().flat_map(|lane| &lane.sent);
+        let mut sent = self.0.get(to).into_iter().flatten().flat_map(|queue| &queue.sent);
         sent.any(|sent| sent.position == header.position && sent.name == header.name)
     }
 
     /// The peers for which checkpoints wait.
     pub(crate) fn peers_with_backlog(&self) -> impl Iterator<Item = &SessionId> {
-        let has_backlog = |lanes: &[Lane; 2]| lanes.iter().any(|lane| !lane.waiting.is_empty());
-        self.0.iter().filter(move |(_, lanes)| has_backlog(lanes)).map(|(peer, _)| peer)
+        let has_backlog =
+            |queues: &[SendQueue; 2]| queues.iter().any(|queue| !queue.unsent.is_empty());
+        self.0.iter().filter(move |(_, queues)| has_backlog(queues)).map(|(peer, _)| peer)
     }
 
     /// Drops the queues of a peer that is gone or has a new link. A new link resends all that the peer lacks.
@@ -131,7 +134,7 @@ impl Backpressure {
     }
 
     fn next(&mut self, to: &SessionId) -> Option<(Header, Bytes)> {
-        self.0.get_mut(to)?.iter_mut().find_map(Lane::next)
+        self.0.get_mut(to)?.iter_mut().find_map(SendQueue::next)
     }
 }
 
@@ -152,7 +155,7 @@ impl Machine {
     /// Sends as many of the waiting checkpoints as the peer's window allows.
     pub(crate) fn send_waiting_checkpoints(&mut self, to: &SessionId) {
         while let Some((header, state)) = self.env.backpressure.next(to) {
-            self.on(&header.name, |task, env| {
+            self.update(&header.name, |task, env| {
                 // One copy of every state is worth more than two copies of half of them.
                 if !(env.is_short_of_time() && task.has_other_copy(env, &header, to)) {
                     task.deliver_to(env, &header, &state, |it| it == to);
@@ -163,16 +166,16 @@ impl Machine {
 
     pub(crate) fn tick_backpressure(&mut self) {
         let is_short_of_time = self.env.is_short_of_time();
-        self.env.backpressure.0.retain(|peer, lanes| {
-            let now = self.env.now.at.back(self.env.members.slack(peer));
-            for lane in lanes.iter_mut() {
-                while lane.release(now, |sent| sent.expires <= now) {}
+        self.env.backpressure.0.retain(|peer, queues| {
+            let now = self.env.now.at.back(self.env.members.extra_timeout(peer));
+            for queue in queues.iter_mut() {
+                while queue.release(now, |sent| sent.expires <= now) {}
                 // The window is narrowed to favour offers, but a drain that is short of time puts checkpoints first.
                 if is_short_of_time {
-                    lane.narrowed_by = 0;
+                    queue.narrowed_by = 0;
                 }
             }
-            lanes.iter().any(|lane| !lane.sent.is_empty() || !lane.waiting.is_empty())
+            queues.iter().any(|queue| !queue.sent.is_empty() || !queue.unsent.is_empty())
         });
         for peer in self.env.backpressure.0.keys().cloned().collect::<Vec<_>>() {
             self.send_waiting_checkpoints(&peer);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::aside;
-use crate::claim::{Phase, Want};
+use crate::claim::{Phase, RunCommand};
 use crate::family::{self, Parent};
 use crate::ids::Name;
 use crate::machine::Env;
@@ -16,7 +16,7 @@ pub(crate) struct Families(BTreeMap<Parent, Family>);
 
 #[derive(Clone, Debug)]
 struct Family {
-    fate: Fate,
+    parent_state: ParentState,
     /// The parent was cancelled. It may still be running, to undo its work.
     is_cancelled: bool,
     /// The parent's children, and the further descendants that its cancel reaches.
@@ -27,13 +27,13 @@ struct Family {
 
 /// The state of a parent's run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum ParentState {
     /// The parent has been unknown here since this time. Gossip or a disk may still bring it.
     Unknown(Time),
-    Lives,
+    Alive,
     /// The parent has failed, and can be retried or undone.
     Failed,
-    Over,
+    Ended,
 }
 
 impl Families {
@@ -56,9 +56,9 @@ impl Env {
         for parent in families_of(name) {
             let family = self.families.0.entry(parent.clone()).or_insert_with(|| {
                 self.agenda.dirty.extend([aside::name(&parent.name, parent.run), parent.name]);
-                let fate = Fate::Unknown(self.now.at);
+                let state = ParentState::Unknown(self.now.at);
                 Family {
-                    fate,
+                    parent_state: state,
                     is_cancelled: false,
                     descendants: BTreeSet::new(),
                     is_set_aside: false,
@@ -96,14 +96,17 @@ impl Env {
     /// Whether a task is the child of a run that may still ask for its result.
     pub(crate) fn has_living_parent(&self, name: &Name) -> bool {
         family::parent_of(name).is_some_and(|(parent, _)| {
-            self.families.0.get(&parent).is_none_or(|family| family.fate != Fate::Over)
+            self.families
+                .0
+                .get(&parent)
+                .is_none_or(|family| family.parent_state != ParentState::Ended)
         })
     }
 }
 
 impl Task {
     /// Updates the families of this task's runs, and has the descendants evaluated if their parent's state has changed.
-    pub(crate) fn look_children(&mut self, env: &mut Env) {
+    pub(crate) fn evaluate_children(&mut self, env: &mut Env) {
         if env.families.0.is_empty() {
             return;
         }
@@ -112,78 +115,82 @@ impl Task {
         let parents =
             families.map(|(parent, _)| parent.clone()).chain(aside::as_parent(&self.name));
         for parent in Vec::from_iter(parents) {
-            let Some(before) = self.answer_for_family(env, &parent) else { continue };
-            let (fate, is_cancelled) = self.fate(env, parent.run, before);
+            let Some(before) = self.recorded_parent_state(env, &parent) else { continue };
+            let (state, is_cancelled) = self.state_as_parent(env, parent.run, before);
             if let Some(family) = env.families.0.get_mut(&parent)
-                && (fate != before || (is_cancelled && !family.is_cancelled))
+                && (state != before || (is_cancelled && !family.is_cancelled))
             {
-                family.fate = fate;
+                family.parent_state = state;
                 family.is_cancelled |= is_cancelled;
-                env.agenda.later.extend(family.descendants.iter().cloned());
+                env.agenda.deferred.extend(family.descendants.iter().cloned());
             }
         }
     }
 
     /// Returns the parent's recorded state, or `None` if the parent's other name (Rule 33) decides the next state.
-    fn answer_for_family(&self, env: &mut Env, parent: &Parent) -> Option<Fate> {
+    fn recorded_parent_state(&self, env: &mut Env, parent: &Parent) -> Option<ParentState> {
         let run = self.claims.owner().map(|claim| claim.run);
         let run = run.or_else(|| Some(env.tombstone(&self.name)?.run));
         let has_run = run.is_some_and(|run| family::tag(run) == parent.run);
         let (family, is_second) = (env.families.0.get_mut(parent)?, parent.name != self.name);
         family.is_set_aside |= is_second && has_run;
-        (has_run || family.is_set_aside == is_second).then_some(family.fate)
+        (has_run || family.is_set_aside == is_second).then_some(family.parent_state)
     }
 
     /// Returns the present state of the parent's run, and whether that run is cancelled.
-    fn fate(&self, env: &mut Env, run: u32, before: Fate) -> (Fate, bool) {
+    fn state_as_parent(&self, env: &mut Env, run: u32, before: ParentState) -> (ParentState, bool) {
         let retired = self.last_tombstone(env);
         if let Some(it) =
             retired.as_ref().filter(|it| it.phase == Phase::Failed && !it.is_expired())
         {
             let left = it.retention.saturating_sub(it.age);
-            env.alarm_in(&self.name, left.max(env.config.timing.silence_floor));
+            env.set_alarm_in(&self.name, left.max(env.config.timing.silence_floor));
         }
         let retired = retired.map(|tombstone| tombstone.claim());
         let claim = retired.as_ref().or(self.claims.owner());
         let claim = claim.filter(|claim| family::tag(claim.run) == run);
         let is_expired = retired.as_ref().map_or(!self.is_retained(env), |end| end.expired);
         let is_cancelled = self
-            .desired
+            .command
             .as_deref()
-            .is_some_and(|order| family::tag(order.run) == run && order.want.is_cancel());
-        let fate = match (claim.map(|claim| &claim.phase), before) {
-            (Some(Phase::Cancelled), _) => return (Fate::Over, true),
-            (Some(Phase::Finished), _) => return (Fate::Over, false),
-            (Some(Phase::Failed), _) if is_expired => return (Fate::Over, false),
-            (Some(Phase::Failed), _) => Fate::Failed,
-            (Some(_), _) => Fate::Lives,
+            .is_some_and(|command| family::tag(command.run) == run && command.command.is_cancel());
+        let state = match (claim.map(|claim| &claim.phase), before) {
+            (Some(Phase::Cancelled), _) => return (ParentState::Ended, true),
+            (Some(Phase::Finished), _) => return (ParentState::Ended, false),
+            (Some(Phase::Failed), _) if is_expired => return (ParentState::Ended, false),
+            (Some(Phase::Failed), _) => ParentState::Failed,
+            (Some(_), _) => ParentState::Alive,
             (None, _) if self.found_run().is_some_and(|found| family::tag(found) == run) => {
-                Fate::Lives
+                ParentState::Alive
             }
-            (None, Fate::Over) => Fate::Over,
-            (None, Fate::Lives | Fate::Failed | Fate::Unknown(_)) => {
-                let since = if let Fate::Unknown(since) = before { since } else { env.now.at };
+            (None, ParentState::Ended) => ParentState::Ended,
+            (None, ParentState::Alive | ParentState::Failed | ParentState::Unknown(_)) => {
+                let since =
+                    if let ParentState::Unknown(since) = before { since } else { env.now.at };
                 let until = since + env.config.timing.dead_node_grace;
                 if env.now.at >= until {
-                    return (Fate::Over, is_cancelled);
+                    return (ParentState::Ended, is_cancelled);
                 }
-                env.alarm(&self.name, until);
-                Fate::Unknown(since)
+                env.set_alarm(&self.name, until);
+                ParentState::Unknown(since)
             }
         };
-        (fate, is_cancelled)
+        (state, is_cancelled)
     }
 
     /// Cancels this child task once its parent is cancelled. If the parent has ended, the next ancestor counts.
-    pub(crate) fn look_parent(&mut self, env: &mut Env) {
-        let own = self.mine().map(|local| local.draft.run);
+    pub(crate) fn evaluate_parent(&mut self, env: &mut Env) {
+        let own = self.active_local().map(|local| local.draft.run);
         let Some(run) = own.or_else(|| self.own_failure_with_undos(env)) else { return };
         let follows = family::attached_ancestors(&self.name)
             .filter_map(|ancestor| env.families.0.get(&ancestor))
-            .find(|it| it.is_cancelled || !matches!(it.fate, Fate::Failed | Fate::Over))
+            .find(|it| {
+                it.is_cancelled
+                    || !matches!(it.parent_state, ParentState::Failed | ParentState::Ended)
+            })
             .is_some_and(|it| it.is_cancelled);
-        if follows && !self.wanted().is_cancel() {
-            self.write_command(env, run, Want::Cancel);
+        if follows && !self.current_command().is_cancel() {
+            self.write_command(env, run, RunCommand::Cancel);
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::desire::Addressee;
-use crate::claim::{Desired, Phase, Want};
+use super::command::CommandTarget;
+use crate::claim::{DesiredState, Phase, RunCommand};
 use crate::ids::SessionId;
 use crate::io::CallError;
 use crate::machine::local::Caller;
@@ -18,16 +18,16 @@ const OWN_CALL: u64 = 0;
 
 /// The last command that was given on this node, while callers wait for its confirmation.
 #[derive(Clone, Debug)]
-pub(crate) struct Unconfirmed {
-    desired: Desired,
+pub(crate) struct UnconfirmedCommand {
+    command: DesiredState,
     /// Each call with its deadline. The callers of an earlier command wait for the one that replaced it.
     callers: Vec<(u64, Time)>,
     /// The nodes that were sent the command in this round.
-    told: BTreeSet<SessionId>,
+    sent_to: BTreeSet<SessionId>,
     /// The nodes that have acknowledged the command.
     holders: BTreeSet<SessionId>,
     /// An owner has acknowledged the command.
-    is_obeyed: bool,
+    has_reached_owner: bool,
     /// This node's disk has the command.
     is_stored: bool,
     /// The number of rounds that have ended without a confirmation.
@@ -35,14 +35,14 @@ pub(crate) struct Unconfirmed {
     next_round: Time,
 }
 
-impl Unconfirmed {
-    fn new(env: &Env, desired: Desired) -> Self {
+impl UnconfirmedCommand {
+    fn new(env: &Env, desired: DesiredState) -> Self {
         Self {
-            desired,
+            command: desired,
             callers: Vec::new(),
-            told: BTreeSet::new(),
+            sent_to: BTreeSet::new(),
             holders: BTreeSet::new(),
-            is_obeyed: false,
+            has_reached_owner: false,
             is_stored: false,
             rounds: 0,
             next_round: env.now.at + env.config.timing.gossip_interval,
@@ -52,17 +52,17 @@ impl Unconfirmed {
     /// Sends the command to the owner and to one more node, or to all nodes after the first round.
     fn send(&mut self, env: &mut Env, owner: Option<&SessionId>) {
         let has_second = self.holders.iter().any(|it| Some(it) != owner && env.is_live_peer(it));
-        let seconds = match (has_second, self.rounds) {
+        let extra_peers = match (has_second, self.rounds) {
             (true, _) => 0,
             (false, 0) => 1,
             (false, _) => usize::MAX,
         };
-        let peers = placement::rendezvous(&self.desired.name, env.members.live());
-        let peers = peers.into_iter().filter(|it| Some(*it) != owner).take(seconds);
+        let peers = placement::rendezvous(&self.command.name, env.members.live());
+        let peers = peers.into_iter().filter(|it| Some(*it) != owner).take(extra_peers);
         let owner = owner.filter(|it| **it != env.config.me && !env.members.is_gone(it));
         let to = owner.into_iter().chain(peers).filter(|it| !self.holders.contains(it));
-        let to: Vec<_> = to.filter(|it| self.told.insert((*it).clone())).cloned().collect();
-        env.send_all(&to, &Message::Desire { desired: self.desired.clone() });
+        let to: Vec<_> = to.filter(|it| self.sent_to.insert((*it).clone())).cloned().collect();
+        env.send_all(&to, &Message::Command { desired: self.command.clone() });
     }
 
     /// Whether the command survives the crash of any one node.
@@ -81,7 +81,7 @@ impl Unconfirmed {
 
     fn answer(self, env: &mut Env, result: &Result<(), CallError>) {
         for (call, _) in self.callers {
-            env.reply_to(Caller::Here(call), result.clone().map(|()| self.desired.run));
+            env.reply_to(Caller::Here(call), result.clone().map(|()| self.command.run));
         }
     }
 }
@@ -94,17 +94,17 @@ impl Env {
 
 impl Task {
     /// Sends a command that this node has just written, and lets its caller wait for the confirmation.
-    pub(super) fn spread_command(&mut self, env: &mut Env, call: u64, desired: Desired) {
-        let mut command = Unconfirmed::new(env, desired);
+    pub(super) fn spread_command(&mut self, env: &mut Env, call: u64, desired: DesiredState) {
+        let mut command = UnconfirmedCommand::new(env, desired);
         if call == OWN_CALL {
-            let owner = self.owner_for(env, &command.desired);
+            let owner = self.owner_for(env, &command.command);
             return command.send(env, owner.as_ref());
         }
-        if !command.desired.want.is_cancel() {
-            self.announce_command(env, &command.desired);
+        if !command.command.command.is_cancel() {
+            self.announce_command(env, &command.command);
         }
         match self.take_unconfirmed() {
-            Some(last) if last.desired.run.uuid == command.desired.run.uuid => {
+            Some(last) if last.command.run.uuid == command.command.run.uuid => {
                 command.callers = last.callers;
             }
             Some(last) => last.answer(env, &Err(CallError::Superseded)),
@@ -112,65 +112,70 @@ impl Task {
         }
         // Long enough for the takeover from an owner that has just fallen silent.
         command.callers.push((call, env.now.at + env.config.timing.silence_floor * 5 / 2));
-        self.advance(env, command);
+        self.advance_confirmation(env, command);
     }
 
     /// Sends the command to all nodes but the owner, without asking for an answer. The caller's next command may select
     /// tasks by a filter on any node, and gossip would come too late for that.
-    fn announce_command(&self, env: &mut Env, desired: &Desired) {
+    fn announce_command(&self, env: &mut Env, desired: &DesiredState) {
         let owner = self.owner_for(env, desired);
         let others = env.members.live().filter(|it| Some(*it) != owner.as_ref());
         let others: Vec<_> = others.cloned().collect();
-        env.send_all(&others, &Message::Desired { desired: desired.clone() });
+        env.send_all(&others, &Message::CommandReply { desired: desired.clone() });
     }
 
     /// Handles a peer's report of the newest command that it knows, which may acknowledge this node's command.
-    pub(crate) fn on_desired(&mut self, env: &mut Env, from: &SessionId, known: Desired) {
-        self.learn_desired(env, known.clone());
+    pub(crate) fn on_command_report(
+        &mut self,
+        env: &mut Env,
+        from: &SessionId,
+        known: DesiredState,
+    ) {
+        self.merge_command(env, known.clone());
         let Some(mut command) = self.take_unconfirmed() else { return };
-        let own = &command.desired;
-        let is_same = known.want.fulfils(own.want);
+        let own = &command.command;
+        let is_same = known.command.fulfils(own.command);
         // A different command counts only if the owner has put it after this one.
         if known.run.uuid == own.run.uuid
             && (known.version >= own.version
-                || known.want.rank() > own.want.rank()
-                || known.want == Want::Cancel)
-            && (is_same || command.is_obeyed)
+                || known.command.rank() > own.command.rank()
+                || known.command == RunCommand::Cancel)
+            && (is_same || command.has_reached_owner)
         {
             if is_same && self.owner_for(env, own).as_ref() == Some(from) {
                 // The owner has raised the version above a command that the other nodes may know.
                 if known != *own {
-                    command.told.clear();
+                    command.sent_to.clear();
                 }
-                (command.desired, command.is_obeyed) = (known, true);
+                (command.command, command.has_reached_owner) = (known, true);
             }
             command.holders.insert(from.clone());
         }
-        self.advance(env, command);
+        self.advance_confirmation(env, command);
     }
 
     /// Notes that the run's record, which includes the command, is on disk.
     pub(crate) fn on_command_stored(&mut self, env: &mut Env) {
         if let Some(command) = self.take_unconfirmed() {
-            self.advance(env, Unconfirmed { is_stored: true, ..command });
+            self.advance_confirmation(env, UnconfirmedCommand { is_stored: true, ..command });
         }
     }
 
-    fn owner_for(&self, env: &Env, desired: &Desired) -> Option<SessionId> {
-        match self.addressee_of(env, Some(desired.run), desired.want) {
-            Addressee::Live(_, owner) => owner,
+    fn owner_for(&self, env: &Env, desired: &DesiredState) -> Option<SessionId> {
+        match self.command_target(env, Some(desired.run), desired.command) {
+            CommandTarget::Live(_, owner) => owner,
             _ => None,
         }
     }
 
-    fn take_unconfirmed(&mut self) -> Option<Unconfirmed> {
+    fn take_unconfirmed(&mut self) -> Option<UnconfirmedCommand> {
         self.calls.as_mut()?.command.take()
     }
 
     /// Answers the callers whose result is known or whose deadline has passed, and keeps the others waiting.
-    fn advance(&mut self, env: &mut Env, mut command: Unconfirmed) {
-        env.agenda.orders.remove(&self.name);
-        if let Some(result) = self.pursue(env, &mut command) {
+    fn advance_confirmation(&mut self, env: &mut Env, mut command: UnconfirmedCommand) {
+        env.agenda.unconfirmed_commands.remove(&self.name);
+        if let Some(result) = self.confirm_or_resend(env, &mut command) {
             return command.answer(env, &result);
         }
         let now = env.now.at;
@@ -179,48 +184,48 @@ impl Task {
         }
         if !command.callers.is_empty() {
             self.calls.get_or_insert_default().command = Some(command);
-            env.agenda.orders.insert(self.name.clone());
+            env.agenda.unconfirmed_commands.insert(self.name.clone());
         }
     }
 
     /// Returns the command's result, or else sends the command to the nodes that still need it.
-    fn pursue(
+    fn confirm_or_resend(
         &mut self,
         env: &mut Env,
-        command: &mut Unconfirmed,
+        command: &mut UnconfirmedCommand,
     ) -> Option<Result<(), CallError>> {
-        let want = command.desired.want;
-        let refusal = match self.addressee_of(env, Some(command.desired.run), want) {
-            Addressee::Live(run, _) if !want.is_cancel() && self.is_cancelled(run) => {
+        let run_command = command.command.command;
+        let refusal = match self.command_target(env, Some(command.command.run), run_command) {
+            CommandTarget::Live(run, _) if !run_command.is_cancel() && self.is_cancelled(run) => {
                 CallError::Cancelled
             }
-            Addressee::Live(run, owner) => {
+            CommandTarget::Live(run, owner) => {
                 let is_here = owner.as_ref() == Some(&env.config.me);
                 let is_round_over = env.now.at >= command.next_round;
                 let is_overruled =
-                    self.desired_of(run).is_none_or(|known| !known.want.fulfils(want));
-                if is_overruled && !command.is_obeyed && (is_here || is_round_over) {
+                    self.command_of(run).is_none_or(|known| !known.command.fulfils(run_command));
+                if is_overruled && !command.has_reached_owner && (is_here || is_round_over) {
                     // In the first round, the overruling command is an earlier one that this node had missed. Later it
                     // may be a newer one, which must not be overwritten.
                     if command.rounds > 0 && !is_here {
                         return Some(Err(CallError::Unconfirmed));
                     }
-                    (command.desired, command.is_stored) =
-                        (self.write_command(env, run, want), false);
+                    (command.command, command.is_stored) =
+                        (self.write_command(env, run, run_command), false);
                     command.holders.clear();
-                    command.told.clear();
+                    command.sent_to.clear();
                 }
                 if is_here {
                     command.holders.insert(env.config.me.clone());
-                    command.is_obeyed = true;
+                    command.has_reached_owner = true;
                 }
                 if is_round_over {
                     command.rounds += 1;
                     let interval = env.config.timing.gossip_interval;
                     command.next_round = env.now.at + interval * command.rounds.min(4);
-                    command.told.clear();
+                    command.sent_to.clear();
                 }
-                let needs_disk = env.config.durable && self.mine().is_some();
+                let needs_disk = env.config.durable && self.active_local().is_some();
                 if owner.as_ref().is_some_and(|owner| command.is_safe(env, owner, needs_disk)) {
                     return Some(Ok(()));
                 }
@@ -228,25 +233,27 @@ impl Task {
                 return None;
             }
             // The cancellation keeps a failed run from being retried.
-            Addressee::Ended(_, Phase::Cancelled | Phase::Failed) if want.is_cancel() => {
+            CommandTarget::Ended(_, Phase::Cancelled | Phase::Failed)
+                if run_command.is_cancel() =>
+            {
                 return Some(Ok(()));
             }
-            Addressee::Ended(_, Phase::Cancelled) => CallError::Cancelled,
-            Addressee::Ended(..) => CallError::Ended,
-            Addressee::Superseded => CallError::Superseded,
-            Addressee::Unknown => CallError::Unknown,
+            CommandTarget::Ended(_, Phase::Cancelled) => CallError::Cancelled,
+            CommandTarget::Ended(..) => CallError::Ended,
+            CommandTarget::Superseded => CallError::Superseded,
+            CommandTarget::Unknown => CallError::Unknown,
         };
         // The run is over, so a command that its owner had in time needs no second copy.
-        Some(if command.is_obeyed { Ok(()) } else { Err(refusal) })
+        Some(if command.has_reached_owner { Ok(()) } else { Err(refusal) })
     }
 }
 
 impl Machine {
     pub(crate) fn tick_commands(&mut self) {
-        for name in std::mem::take(&mut self.env.agenda.orders) {
-            self.on(&name, |task, env| {
+        for name in std::mem::take(&mut self.env.agenda.unconfirmed_commands) {
+            self.update(&name, |task, env| {
                 if let Some(command) = task.take_unconfirmed() {
-                    task.advance(env, command);
+                    task.advance_confirmation(env, command);
                 }
             });
         }

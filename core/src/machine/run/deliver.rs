@@ -10,8 +10,8 @@ use crate::claim::Claim;
 use crate::ids::SessionId;
 use crate::io::Action;
 use crate::machine::Env;
+use crate::machine::activity::Activity;
 use crate::machine::copies::Copies;
-use crate::machine::doing::Doing;
 use crate::machine::task::Task;
 use crate::message::Message;
 use crate::time::Time;
@@ -19,12 +19,12 @@ use crate::time::Time;
 /// A checkpoint that this node forwards although it does not own the task: a loser's branch for the winner (Rule 21),
 /// or a copy that others rely on while this node drains (Rule 18).
 #[derive(Clone, Debug)]
-pub(crate) struct Gift {
+pub(crate) struct ForwardedCheckpoint {
     pub header: Header,
     pub copies: Copies,
 }
 
-impl Gift {
+impl ForwardedCheckpoint {
     pub(crate) fn new(header: Header, to: impl IntoIterator<Item = SessionId>, now: Time) -> Self {
         Self { copies: Copies::new(to, header.position, now), header }
     }
@@ -32,24 +32,31 @@ impl Gift {
 
 impl Task {
     /// Each checkpoint to forward, with the claim that is sent along.
-    fn gifts(&self) -> impl Iterator<Item = (&Gift, &Claim)> {
-        let relief = self.rare.relief.as_deref().and_then(|gift| {
-            Some((gift, self.claims.owner().filter(|owner| owner.run == gift.header.run)?))
+    fn forwarded_checkpoints(&self) -> impl Iterator<Item = (&ForwardedCheckpoint, &Claim)> {
+        let drain_copy = self.rare.drain_copy.as_deref().and_then(|forwarded| {
+            Some((
+                forwarded,
+                self.claims.owner().filter(|owner| owner.run == forwarded.header.run)?,
+            ))
         });
-        relief.into_iter().chain(self.rare.owed.iter().map(|owed| (&owed.gift, &owed.claim)))
+        drain_copy.into_iter().chain(
+            self.rare.pending_branch.iter().map(|pending| (&pending.delivery, &pending.claim)),
+        )
     }
 
-    pub(crate) fn gifts_mut(&mut self) -> impl Iterator<Item = &mut Gift> {
+    pub(crate) fn forwarded_checkpoints_mut(
+        &mut self,
+    ) -> impl Iterator<Item = &mut ForwardedCheckpoint> {
         let rare = &mut *self.rare;
-        let owed = rare.owed.iter_mut().map(|owed| &mut owed.gift);
-        rare.relief.as_deref_mut().into_iter().chain(owed)
+        let pending = rare.pending_branch.iter_mut().map(|pending| &mut pending.delivery);
+        rare.drain_copy.as_deref_mut().into_iter().chain(pending)
     }
 
     /// Sends a checkpoint to all its receivers, as soon as its bytes are in memory. A successful [`Action::Load`] ends
     /// in [`Task::on_loaded`], which calls [`Task::deliver_loaded`].
     pub(crate) fn deliver(&mut self, env: &mut Env, header: Header) {
         let local = self.local.as_deref().filter(|local| local.latest.as_deref() == Some(&header));
-        match local.and_then(|local| local.bytes.clone()) {
+        match local.and_then(|local| local.latest_bytes.clone()) {
             Some(state) => self.deliver_loaded(env, &header, &state),
             None => env.push(Action::Load { header }),
         }
@@ -70,11 +77,15 @@ impl Task {
     ) {
         let Some(spec) = self.spec_of(header.run).cloned() else { return };
         let runs = self.local.as_deref().filter(|local| local.runs());
-        let in_step = runs.map_or(Duration::ZERO, |local| env.now.at.since(local.steps.went_on));
+        let in_step =
+            runs.map_or(Duration::ZERO, |local| env.now.at.since(local.loop_state.progressed_at));
         // Handovers and forwarded checkpoints skip the backpressure, because they have their own limits.
         let may_wait = self.local.as_deref().is_some_and(|local| {
             local.latest.as_deref() == Some(header)
-                && !matches!(local.doing, Doing::Sealing { .. } | Doing::Over { .. })
+                && !matches!(
+                    local.activity,
+                    Activity::SendingCheckpoint { .. } | Activity::Closed { .. }
+                )
         });
         for (to, claim) in self.receivers_of(header).into_iter().filter(|(to, _)| test(to)) {
             if may_wait && !env.backpressure.admit(env.now.at, &to, header, state) {
@@ -88,27 +99,32 @@ impl Task {
     /// The sessions that should get a checkpoint, each with the claim to send along.
     fn receivers_of(&self, header: &Header) -> BTreeMap<SessionId, Claim> {
         let mut receivers = BTreeMap::new();
-        for (gift, claim) in self.gifts().filter(|(gift, _)| gift.header == *header) {
-            receivers.extend(gift.copies.silent().map(|to| (to.clone(), claim.clone())));
+        for (forwarded, claim) in
+            self.forwarded_checkpoints().filter(|(forwarded, _)| forwarded.header == *header)
+        {
+            receivers
+                .extend(forwarded.copies.awaited_peers().map(|to| (to.clone(), claim.clone())));
         }
         let Some(local) = &self.local else { return receivers };
         let is_newest = local.latest.as_deref() == Some(header);
         let mut add = |to: &SessionId| drop(receivers.insert(to.clone(), local.claim()));
-        match &local.doing {
-            Doing::Over { .. } => {}
-            Doing::Sealing { .. } if is_newest => local.hand.iter().for_each(|hand| add(&hand.to)),
-            Doing::Settling(_)
-            | Doing::Voting(_)
-            | Doing::Running
-            | Doing::Kept(_)
-            | Doing::Stopping(_)
-            | Doing::Parting { .. }
+        match &local.activity {
+            Activity::Closed { .. } => {}
+            Activity::SendingCheckpoint { .. } if is_newest => {
+                local.handover.iter().for_each(|handover| add(&handover.to))
+            }
+            Activity::Settling(_)
+            | Activity::Voting(_)
+            | Activity::Running
+            | Activity::Kept(_)
+            | Activity::Stopping(_)
+            | Activity::Releasing { .. }
                 if is_newest =>
             {
                 local.replicas.copies.lacking(header.position).for_each(add);
             }
             // Checkpoints that a rollback may need, and other branches, go along with the newest (Rules 19 and 22).
-            _ if self.goes_along(header) => {
+            _ if self.is_extra_checkpoint(header) => {
                 local.replicas.copies.to.iter().chain(local.target()).for_each(add);
             }
             _ => {}
@@ -121,8 +137,10 @@ impl Task {
         let local = self.local.as_deref();
         let newest =
             local.and_then(|local| Some((local.latest.as_deref()?, &local.replicas.copies)));
-        let gifts = self.gifts().map(|(gift, _)| (&gift.header, &gift.copies));
-        for (header, copies) in newest.into_iter().chain(gifts) {
+        let all_forwarded = self
+            .forwarded_checkpoints()
+            .map(|(forwarded, _)| (&forwarded.header, &forwarded.copies));
+        for (header, copies) in newest.into_iter().chain(all_forwarded) {
             if copies.lacking(header.position).any(|to| to == session) {
                 env.push(Action::Load { header: header.clone() });
             }

@@ -12,7 +12,7 @@ use crate::ids::{RunId, SessionId};
 use crate::io::{Action, Notice};
 use crate::limits;
 use crate::machine::Env;
-use crate::machine::doing::{Doing, Why};
+use crate::machine::activity::{Activity, StopReason};
 use crate::machine::task::Task;
 use crate::message::{Message, Rejection};
 
@@ -35,7 +35,7 @@ impl Task {
         if spec.name != name || claim.name != name || spec.run != run || header.kind != spec.kind {
             return;
         }
-        if self.is_echo(env, &claim) {
+        if self.is_late_gossip(env, &claim) {
             return;
         }
         // This message may be very late, so leave released claims to gossip, which also forgets them in time.
@@ -46,14 +46,14 @@ impl Task {
         }
         self.revoke_failure(env);
         let reply = |result| Message::CheckpointReply { name: name.clone(), run, position, result };
-        if !self.admits(env) {
+        if !self.admit_name(env) {
             let why = "the node has reached its limit of task names".to_owned();
             return env.send(from, reply(Err(Rejection::Unavailable(why))));
         }
-        if let Some(over) = self.over_run(env, &claim) {
+        if let Some(over) = self.ending_claim(env, &claim) {
             return env.send(from, reply(Err(Rejection::Superseded(Box::new(over)))));
         }
-        self.learn(env, spec.clone());
+        self.learn_spec(env, spec.clone());
         // A superseded writer (a zombie) is told of the new owner. Its checkpoint is still kept, as a branch.
         let zombie = self
             .claims
@@ -62,22 +62,22 @@ impl Task {
                 owner.run == run
                     && owner.epoch > position.epoch
                     && owner.session != *from
-                    && owner.phase.is_held()
+                    && owner.phase.holds_name()
                     // The source of a handover is no zombie.
                     && !matches!(&owner.phase, Phase::Incoming { from: source } if source == from)
                     && !env.is_void(owner)
             })
             .cloned();
-        let written = writing(&header);
-        let is_first = !self.held.contains_key(&run);
-        let kept = self.keep(env, &spec, header, state, Some(from.clone()));
+        let id = checkpoint_id(&header);
+        let is_first = !self.branches.contains_key(&run);
+        let kept = self.keep_checkpoint(env, &spec, header, state, Some(from.clone()));
         if is_first {
             // Store the run's spec and command with its first checkpoint.
-            self.keep_run(env);
+            self.store_run_record(env);
         }
         match kept {
             // A checkpoint that is still being written is acknowledged when the write ends.
-            Admission::Known if self.rare.writing.contains_key(&written) => {}
+            Admission::Known if self.rare.writing.contains_key(&id) => {}
             Admission::Known => env.send(from, reply(Ok(()))),
             Admission::Full => {
                 let why = "the node keeps too many unreconciled branches of this run".to_owned();
@@ -91,8 +91,8 @@ impl Task {
     }
 
     /// The claim that shows that a run is over: its end, or a newer run that has won.
-    fn over_run(&self, env: &Env, writer: &Claim) -> Option<Claim> {
-        if let Some(end) = self.kept_end(env, writer) {
+    fn ending_claim(&self, env: &Env, writer: &Claim) -> Option<Claim> {
+        if let Some(end) = self.end_covering(env, writer) {
             return Some(end.clone());
         }
         self.claims
@@ -102,7 +102,7 @@ impl Task {
     }
 
     /// Admits a checkpoint to its run's branches and stores it.
-    pub(crate) fn keep(
+    pub(crate) fn keep_checkpoint(
         &mut self,
         env: &mut Env,
         spec: &Spec,
@@ -119,50 +119,52 @@ impl Task {
         if self.end.as_deref().is_some_and(|end| over(&end.claim)) {
             return Admission::Known;
         }
-        if !self.has_room_for_run(env, header.run) {
+        if !self.make_space_for_run(env, header.run) {
             return Admission::Full;
         }
-        self.claims.raise(header.position.epoch);
-        if self.held.is_empty() {
+        self.claims.raise_epoch(header.position.epoch);
+        if self.branches.is_empty() {
             // Nearly every task has one run, and the map would allocate for four.
-            self.held = LiteMap::with_capacity(1);
+            self.branches = LiteMap::with_capacity(1);
         }
-        let branches = self.held.entry(header.run).or_default();
+        let branches = self.branches.entry(header.run).or_default();
         let admission = branches.admit(Arc::clone(&header));
         let header_writer = header.writer.clone();
         if let Admission::Kept { superseded } = &admission {
             let run = header.run;
-            self.rare.writing.insert(writing(&header), superseded.clone());
+            self.rare.writing.insert(checkpoint_id(&header), superseded.clone());
             // The checkpoint store drops the checkpoint's ancestors in the same write.
             env.push(Action::Store { spec: spec.clone(), header, state, from });
             self.note_pins(env, run);
             if header_writer != env.config.me {
-                self.note_branches(env);
+                self.schedule_reconcile(env);
             }
         }
         admission
     }
 
     /// Whether checkpoints of `run` can be kept. At the limit, evicts the lowest run other than the current one.
-    fn has_room_for_run(&mut self, env: &mut Env, run: RunId) -> bool {
-        let runs = &self.held;
+    fn make_space_for_run(&mut self, env: &mut Env, run: RunId) -> bool {
+        let runs = &self.branches;
         if runs.contains_key(&run) || runs.len() < MAX_RUNS {
             return true;
         }
         // Without a current run, evict nothing: these checkpoints may be all that is left of the task.
-        let Some(stands) = self.standing_run() else { return false };
-        let least = runs.keys().copied().find(|held| *held != stands);
-        let Some(least) = least.filter(|least| *least < run || run == stands) else { return false };
-        self.held.remove(&least);
-        self.rare.outdated.remove(&least);
-        self.discard(env, least);
+        let Some(current) = self.current_run() else { return false };
+        let lowest = runs.keys().copied().find(|held| *held != current);
+        let Some(lowest) = lowest.filter(|lowest| *lowest < run || run == current) else {
+            return false;
+        };
+        self.branches.remove(&lowest);
+        self.rare.outdated.remove(&lowest);
+        self.discard_run(env, lowest);
         true
     }
 
     /// Whether this node's checkpoint store has finished writing a checkpoint.
     pub(crate) fn is_stored(&self, header: &Header) -> bool {
-        // A failed write has removed the checkpoint from `Task::held`.
-        self.holds(header) && !self.rare.writing.contains_key(&writing(header))
+        // A failed write has removed the checkpoint from `Task::branches`.
+        self.has_checkpoint(header) && !self.rare.writing.contains_key(&checkpoint_id(header))
     }
 
     pub(crate) fn on_stored(
@@ -173,7 +175,7 @@ impl Task {
         error: Option<String>,
     ) {
         let (name, run, position) = (header.name.clone(), header.run, header.position);
-        let superseded = self.rare.writing.remove(&writing(&header)).unwrap_or_default();
+        let superseded = self.rare.writing.remove(&checkpoint_id(&header)).unwrap_or_default();
         if error.is_none() {
             // The store has dropped the checkpoint's ancestors, but not the merged branches that its ancestry omits.
             let is_left = |old: &Header| !header.descends_from(old);
@@ -183,21 +185,24 @@ impl Task {
             }
         }
         if error.is_none() && from.is_none() {
-            self.stored_alone(env, &header);
-            self.nobody_keeps(env);
+            self.on_stored_without_replicas(env, &header);
+            self.accept_local_copy_if_refused(env);
         }
         if let Some(why) = &error {
-            self.not_stored(&header, superseded);
+            self.on_write_failed(&header, superseded);
             let text = format!("a checkpoint of {name} could not be stored: {why}");
-            env.tell(Notice::Unstored { text, elsewhere: false });
+            env.notify(Notice::WriteFailed { text, elsewhere: false });
         }
-        if from.is_some() && self.rare.forked.is_some() {
+        if from.is_some() && self.rare.reconcile_at.is_some() {
             env.agenda.dirty.insert(name.clone());
             // Replicate the branch, because its writer and this node may both die before it is reconciled. A yielding
             // node does not reconcile.
-            let doing = self.local.as_deref().map(|local| &local.doing);
-            if !matches!(doing, None | Some(Doing::Stopping(Why::Yield { .. } | Why::Lost))) {
-                self.load_pins(env);
+            let doing = self.local.as_deref().map(|local| &local.activity);
+            if !matches!(
+                doing,
+                None | Some(Activity::Stopping(StopReason::Yield { .. } | StopReason::Lost))
+            ) {
+                self.send_extra_checkpoints(env);
             }
         }
         // A checkpoint that was dropped as obsolete meanwhile is not acknowledged.
@@ -210,13 +215,13 @@ impl Task {
     }
 
     /// Forgets a checkpoint whose write has failed, and restores the checkpoints that it would have replaced.
-    fn not_stored(&mut self, header: &Header, superseded: Vec<Header>) {
+    fn on_write_failed(&mut self, header: &Header, superseded: Vec<Header>) {
         let mut later = self.rare.writing.iter_mut().filter(|((of, ..), _)| *of == header.run);
         if let Some((_, before)) = later.find(|(_, before)| before.contains(header)) {
             before.retain(|old| old != header);
             return before.extend(superseded);
         }
-        if let Some(branches) = self.held.get_mut(&header.run) {
+        if let Some(branches) = self.branches.get_mut(&header.run) {
             branches.drop_exact(header);
             superseded.into_iter().for_each(|old| drop(branches.admit(old)));
         }
@@ -224,26 +229,26 @@ impl Task {
 
     /// Replaces a branch's damaged checkpoint with the one before it.
     pub(crate) fn on_fell_back(&mut self, damaged: &Header, to: Header) {
-        self.claims.raise(to.position.epoch);
-        if self.held.is_empty() {
+        self.claims.raise_epoch(to.position.epoch);
+        if self.branches.is_empty() {
             // Nearly every task has one run, and the map would allocate for four.
-            self.held = LiteMap::with_capacity(1);
+            self.branches = LiteMap::with_capacity(1);
         }
-        let branches = self.held.entry(to.run).or_default();
+        let branches = self.branches.entry(to.run).or_default();
         branches.drop_exact(damaged);
         branches.admit(to);
     }
 
     /// Drops the checkpoints that `header` contains, because other replicas have taken this node's place.
     pub(crate) fn on_obsolete(&mut self, env: &mut Env, header: &Header) {
-        if self.needs_what_it_holds(header) || env.takes_last_disk_away() {
+        if self.needs_own_checkpoints(header) || env.is_draining_last_disk() {
             return;
         }
-        let Some(branches) = self.held.get_mut(&header.run) else { return };
+        let Some(branches) = self.branches.get_mut(&header.run) else { return };
         let mut headers = branches.drop_replaced(header);
         let replaced = !headers.is_empty();
         if branches.is_empty() {
-            self.held.remove(&header.run);
+            self.branches.remove(&header.run);
             // An empty list discards the whole run, so use it only if no end of the run is stored.
             if self.end.as_deref().is_none_or(|end| end.claim.run != header.run) {
                 headers.clear();
@@ -257,9 +262,9 @@ impl Task {
 
     /// Whether this node has the task at the checkpoint's epoch or above. The loser of a conflict may not know that
     /// yet, and may tell the winner to drop the loser's branch as if it were a former replica.
-    fn needs_what_it_holds(&self, header: &Header) -> bool {
+    fn needs_own_checkpoints(&self, header: &Header) -> bool {
         self.local.as_deref().is_some_and(|local| {
-            let is_live = !local.is_over();
+            let is_live = !local.is_closed();
             is_live && local.draft.run == header.run && local.draft.epoch >= header.position.epoch
         })
     }
@@ -268,15 +273,15 @@ impl Task {
 impl Env {
     /// Whether this node drains, and no node with a disk stays. Its copies are then the only ones
     /// that survive a stop of all nodes (Rule 35).
-    fn takes_last_disk_away(&self) -> bool {
-        let is_staying_disk = |peer| self.stays(peer) && self.has_disk(peer) == Some(true);
+    fn is_draining_last_disk(&self) -> bool {
+        let is_staying_disk = |peer| self.is_staying(peer) && self.has_disk(peer) == Some(true);
         self.config.durable && self.drain.is_some() && !self.members.live().any(is_staying_disk)
     }
 }
 
-pub(crate) fn writing(header: &Header) -> Written {
+pub(crate) fn checkpoint_id(header: &Header) -> CheckpointId {
     (header.run, header.position, header.writer.clone())
 }
 
 /// Identifies a checkpoint of a task: its run, position and writer.
-pub(crate) type Written = (RunId, Position, SessionId);
+pub(crate) type CheckpointId = (RunId, Position, SessionId);

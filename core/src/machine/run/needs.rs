@@ -6,7 +6,7 @@ use std::fmt;
 use crate::claim::{Phase, Spec};
 use crate::ids::Kind;
 use crate::machine::Env;
-use crate::machine::doing::Doing;
+use crate::machine::activity::Activity;
 use crate::machine::local::Local;
 use crate::machine::task::Task;
 use crate::message::Refusal;
@@ -24,7 +24,7 @@ pub enum Needs {
     /// `resume` or another revision, because the process died during the task's isolated retry (Rule 28).
     Quarantine,
     /// The task's turn for an isolated retry (Rule 28).
-    Trial,
+    IsolatedRetry,
 }
 
 impl Needs {
@@ -35,7 +35,7 @@ impl Needs {
             Self::Build(_) => "unread",
             Self::State => "state",
             Self::Quarantine => "quarantine",
-            Self::Trial => "trial",
+            Self::IsolatedRetry => "trial",
         }
     }
 }
@@ -46,7 +46,7 @@ impl fmt::Display for Needs {
             Self::Node(kind, Some(version)) => write!(f, "{kind}@{version}"),
             Self::Node(kind, None) | Self::Build(kind) => write!(f, "{kind}"),
             Self::State | Self::Quarantine => f.write_str("resume"),
-            Self::Trial => f.write_str("trial"),
+            Self::IsolatedRetry => f.write_str("trial"),
         }
     }
 }
@@ -63,7 +63,7 @@ impl Task {
                 "another node runs {what}: the task moves there if that node has capacity"
             );
         }
-        match env.why_nobody(spec, version) {
+        match env.why_no_candidate(spec, version) {
             Refusal::Incompatible => format!("no live node runs {what}: start one that does"),
             Refusal::Excluded => format!(
                 "no live node that runs {what} is allowed to run the task: start a node with the \
@@ -93,12 +93,13 @@ impl Task {
 
     /// What a task that is parked here waits for. `None` if it is not parked, or is only paused.
     pub(crate) fn needs(&self, env: &Env) -> Option<Needs> {
-        let local = self.local.as_deref().filter(|local| matches!(local.doing, Doing::Kept(_)))?;
+        let local =
+            self.local.as_deref().filter(|local| matches!(local.activity, Activity::Kept(_)))?;
         // A suspect that cannot run here waits for a node, not for its isolated retry.
         let may_run = || self.may_take(env, &local.spec, self.state_version(local));
         match *local.phase() {
-            _ if self.is_suspect(env) && may_run() => Some(Needs::Trial),
-            Phase::Parked { until_resumed: false } if local.draft.unread.is_some() => {
+            _ if self.is_suspect(env) && may_run() => Some(Needs::IsolatedRetry),
+            Phase::Parked { until_resumed: false } if local.draft.unreadable_by.is_some() => {
                 Some(Needs::Build(local.spec.kind.clone()))
             }
             Phase::Parked { until_resumed: false } => {
@@ -112,6 +113,6 @@ impl Task {
 
     /// The version of the task's newest state on this node, if there is one.
     pub(crate) fn state_version(&self, local: &Local) -> Option<u32> {
-        local.version().or_else(|| self.held_version(local.draft.run))
+        local.state_version().or_else(|| self.best_state_version(local.draft.run))
     }
 }

@@ -1,14 +1,14 @@
 //! Tasks that this node owns but does not run (Rule 24). Each starts, or is offered, as soon as a node can run it.
 
 use crate::branch::{Branches, Header};
-use crate::claim::{Claim, Phase, Spec, Want};
+use crate::claim::{Claim, Phase, RunCommand, Spec};
 use crate::ids::{Name, SessionId};
 use crate::io::{Cause, Notice};
 use crate::limits;
-use crate::machine::begin::recover::ASK_AGAIN;
-use crate::machine::doing::Doing;
+use crate::machine::activity::Activity;
+use crate::machine::begin::recover::FETCH_RETRY_INTERVAL;
 use crate::machine::local::Purpose;
-use crate::machine::phases::Still;
+use crate::machine::phases::StoppedPhase;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::message::Message;
@@ -22,17 +22,18 @@ impl Task {
             return true;
         }
         let Some(local) = &self.local else { return true };
-        let held = self.held.get(&local.draft.run);
+        let held = self.branches.get(&local.draft.run);
         let is_here = held.is_some_and(|held| held.best_from(local.prior.floor.as_ref()).is_some());
         // Only its newest state tells whether a cancelled run has undos.
-        let is_known = (is_here || !local.prior.checkpointed) && self.wanted() != Want::Cancel;
-        is_known && self.keep_instead(env)
+        let is_known =
+            (is_here || !local.prior.checkpointed) && self.current_command() != RunCommand::Cancel;
+        is_known && self.keep_if_not_to_run(env)
     }
 
     /// Pauses or parks a task that is not to run, once the search for its state is over. Returns whether it did.
-    pub(crate) fn keep_instead(&mut self, env: &mut Env) -> bool {
+    pub(crate) fn keep_if_not_to_run(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return true };
-        let (phase, note) = match (self.wanted(), &local.arrival.keep) {
+        let (phase, note) = match (self.current_command(), &local.arrival.keep_as) {
             (_, Some(keep)) if keep.waits_for_resume() => {
                 let note = Some(local.draft.failed_undo()).filter(|note| !note.is_empty());
                 (
@@ -40,7 +41,7 @@ impl Task {
                     note.unwrap_or_else(|| "it is parked until `resume` is called".to_owned()),
                 )
             }
-            (Want::Pause, _) => (Still::PAUSED, String::new()),
+            (RunCommand::Pause, _) => (StoppedPhase::PAUSED, String::new()),
             (_, Some(keep)) => (keep.clone(), self.why_kept(env, local)),
             (_, None) => return false,
         };
@@ -49,44 +50,46 @@ impl Task {
     }
 
     /// Keeps the task in `phase` without running it, and reports a parking or quarantine.
-    pub(crate) fn keep_as(&mut self, env: &mut Env, phase: Still, note: String) {
+    pub(crate) fn keep_as(&mut self, env: &mut Env, phase: StoppedPhase, note: String) {
         let note = match self.local.as_deref() {
-            Some(local) if *phase == Phase::Quarantined => self.why_held_back(local),
+            Some(local) if *phase == Phase::Quarantined => self.why_quarantined(local),
             _ => note,
         };
         self.set_kept(env, phase.clone(), note.clone());
         match *phase {
             Phase::Quarantined => {
-                env.trials.on_quarantined(&self.name, env.now.at);
-                env.tell(Notice::Quarantined { name: self.name.clone(), why: note });
+                env.isolated_retries.on_quarantined(&self.name, env.now.at);
+                env.notify(Notice::Quarantined { name: self.name.clone(), why: note });
             }
-            Phase::Parked { .. } => env.tell(Notice::Parked { name: self.name.clone(), why: note }),
+            Phase::Parked { .. } => {
+                env.notify(Notice::Parked { name: self.name.clone(), why: note })
+            }
             _ => {}
         }
     }
 
     /// Keeps the task in `phase` without running it, and publishes the claim.
-    pub(crate) fn set_kept(&mut self, env: &mut Env, phase: Still, note: String) {
+    pub(crate) fn set_kept(&mut self, env: &mut Env, phase: StoppedPhase, note: String) {
         let Some(local) = &mut self.local else { return };
         local.draft.note = limits::clipped(note, Claim::MAX_NOTE);
-        local.doing = Doing::Kept(phase);
+        local.activity = Activity::Kept(phase);
         local.parking.get_or_insert_default().since = Some(env.now.at);
         // A parked task is replicated like a running one, because this may be the last copy.
         if local.latest.is_none() {
-            let branches = self.held.get(&local.draft.run);
+            let branches = self.branches.get(&local.draft.run);
             local.latest = branches
                 .and_then(|b| b.best_from(local.draft.floor.as_ref()))
                 .cloned()
                 .map(Into::into);
         }
-        self.keep_run(env);
+        self.store_run_record(env);
         self.publish(env);
     }
 
     /// Parks the task until a node can run it, or with `until_resumed` until a later `resume`.
     pub(crate) fn park(&mut self, env: &mut Env, until_resumed: bool, why: &str) {
-        self.heed();
-        self.keep_as(env, Still::parked(until_resumed), why.to_owned());
+        self.record_command_version();
+        self.keep_as(env, StoppedPhase::parked(until_resumed), why.to_owned());
     }
 
     /// Starts a paused or parked task here. If this node cannot take it, parks it for a node that can.
@@ -95,16 +98,20 @@ impl Task {
         let (spec, version) = (local.spec.clone(), self.state_version(local));
         if self.may_take(env, &spec, version) {
             // The claim's question tells peers of the isolated retry, because a crash can be faster than gossip.
-            let purpose = if local.owes_trial() { Purpose::Trial } else { Purpose::Run };
+            let purpose =
+                if local.needs_isolated_retry() { Purpose::IsolatedRetry } else { Purpose::Run };
             // Claim a new epoch, because a task never starts twice under one.
             return self.claim_kept(env, spec, purpose);
         }
         let why = self.why_kept(env, local);
         // The task was resumed after builds could not read it, so a peer with such a build may try again.
-        if local.draft.unread.is_some() && local.hand.is_none() && self.offer(env) {
-            return self.heed();
+        if local.draft.unreadable_by.is_some()
+            && local.handover.is_none()
+            && self.offer_to_best(env)
+        {
+            return self.record_command_version();
         }
-        self.edit(|local| local.draft.lost = false);
+        self.edit_local(|local| local.draft.state_lost = false);
         self.park(env, false, &why);
     }
 
@@ -119,51 +126,51 @@ impl Task {
     fn claim_kept(&mut self, env: &mut Env, spec: Spec, purpose: Purpose) {
         let handed_over = self.local.as_deref().filter(|local| {
             env.config.is_in_store(&spec.kind)
-                && local.steps.began.is_none()
+                && local.loop_state.start_epoch.is_none()
                 && local.arrival.cause != Cause::Crash
         });
         let source = handed_over.and_then(|local| local.arrival.from.clone());
         self.claim(env, spec, Cause::Unparked, purpose);
-        self.edit(|local| local.arrival.from = local.arrival.from.take().or(source));
+        self.edit_local(|local| local.arrival.from = local.arrival.from.take().or(source));
     }
 
     /// Whether the task is parked because its state is lost, and no other node owns it.
-    fn is_lost(&self, env: &Env) -> bool {
+    fn is_state_lost(&self, env: &Env) -> bool {
         let mut others = self.claims.iter().filter(|claim| claim.session != env.config.me);
-        let is_held = others.any(|claim| claim.phase.is_held() && !env.is_void(claim));
+        let is_held = others.any(|claim| claim.phase.holds_name() && !env.is_void(claim));
         !is_held
             && self.local.as_deref().is_some_and(|local| {
                 *local.phase() == (Phase::Parked { until_resumed: true })
-                    && matches!(local.doing, Doing::Kept(_))
-                    && (local.draft.lost || local.latest.is_none())
-                    && local.hand.is_none()
+                    && matches!(local.activity, Activity::Kept(_))
+                    && (local.draft.state_lost || local.latest.is_none())
+                    && local.handover.is_none()
             })
     }
 
     /// Asks all peers again for a lost state, because its holder may only have been unreachable or fenced. Also called
     /// when a node returns.
-    fn look_lost(&mut self, env: &mut Env) {
+    fn evaluate_lost(&mut self, env: &mut Env) {
         let (now, every) = (env.now.at, env.config.timing.silence_floor);
         let Some(local) = &mut self.local else { return };
         let (run, floor) = (local.draft.run, local.draft.floor.as_ref());
         // This node may have a checkpoint that the previous owner lacked.
-        let held = self.held.get(&run);
+        let held = self.branches.get(&run);
         if held.is_some_and(|held| held.best_from(floor).is_some()) {
             return self.unpark(env);
         }
         let parking = local.parking.get_or_insert_default();
-        if parking.asked.is_some_and(|asked| now.since(asked) < ASK_AGAIN) {
-            return env.alarm_in(&self.name, ASK_AGAIN);
+        if parking.asked_at.is_some_and(|asked| now.since(asked) < FETCH_RETRY_INTERVAL) {
+            return env.set_alarm_in(&self.name, FETCH_RETRY_INTERVAL);
         }
-        parking.asked = Some(now);
+        parking.asked_at = Some(now);
         let live: Vec<SessionId> = env.members.live().cloned().collect();
         env.send_all(&live, &Message::FindState { name: self.name.clone(), run });
-        env.alarm_in(&self.name, every);
+        env.set_alarm_in(&self.name, every);
     }
 
     /// Unparks a task whose state was lost, if a peer reports a checkpoint at or above the floor.
-    pub(crate) fn found_after_all(&mut self, env: &mut Env, headers: &[Header]) {
-        if !self.is_lost(env) {
+    pub(crate) fn on_lost_state_found(&mut self, env: &mut Env, headers: &[Header]) {
+        if !self.is_state_lost(env) {
             return;
         }
         let floor = self.local.as_deref().and_then(|local| local.draft.floor.clone());
@@ -175,21 +182,21 @@ impl Task {
     }
 
     /// Starts a parked task here, or offers it to a node that can run it.
-    pub(crate) fn look_parked(&mut self, env: &mut Env) {
-        if self.is_lost(env) {
-            return self.look_lost(env);
+    pub(crate) fn evaluate_parked(&mut self, env: &mut Env) {
+        if self.is_state_lost(env) {
+            return self.evaluate_lost(env);
         }
         let Some(local) = &self.local else { return };
-        if local.lies_here() && !local.phase().is_kept() {
+        if local.is_kept_unoffered() && !local.phase().is_suspended() {
             // The task had stopped for a move, and the offer was withdrawn.
-            return self.unplaced(env);
+            return self.on_no_target(env);
         }
-        if !(local.lies_here() && local.is_parked()) {
+        if !(local.is_kept_unoffered() && local.is_parked()) {
             return;
         }
         let version = self.state_version(local);
         let spec = local.spec.clone();
-        self.look_unread_args(env);
+        self.evaluate_unread_args(env);
         if self.may_take(env, &spec, version) {
             if self.waits_for_retry(env) {
                 return;
@@ -197,17 +204,17 @@ impl Task {
             return self.unpark_for(env, spec, Purpose::Run);
         }
         if self.is_full_here(env, &spec) {
-            env.agenda.passed_over.insert(self.name.clone());
+            env.agenda.waiting_for_slot.insert(self.name.clone());
         }
-        if !self.offer(env) {
-            self.look_older(env);
+        if !self.offer_to_best(env) {
+            self.evaluate_older(env);
         }
     }
 
     /// Falls back to the best checkpoint of an older version at or above the floor, once no live node has read the
     /// newest version for a failure timeout. The newest state stays as a branch.
-    fn look_older(&mut self, env: &mut Env) {
-        let patience = env.config.timing.silence_floor;
+    fn evaluate_older(&mut self, env: &mut Env) {
+        let timeout = env.config.timing.silence_floor;
         let Some(local) = &self.local else { return };
         let Some(newest) = self.state_version(local) else { return };
         if UndoStage::of_version(newest).is_some() {
@@ -215,48 +222,49 @@ impl Task {
         }
         let parking = local.parking.as_deref();
         let since = parking.and_then(|parking| parking.since);
-        let due = since.unwrap_or(env.now.at) + patience;
+        let due = since.unwrap_or(env.now.at) + timeout;
         if env.now.at < due {
-            return env.alarm(&self.name, due);
+            return env.set_alarm(&self.name, due);
         }
-        if env.is_read(&local.spec.kind, newest) {
-            return env.alarm_in(&self.name, patience);
+        if env.has_reader(&local.spec.kind, newest) {
+            return env.set_alarm_in(&self.name, timeout);
         }
         let (spec, floor) = (local.spec.clone(), local.draft.floor.clone());
         let mut known = parking.map(|parking| parking.found.clone()).unwrap_or_default();
         self.checkpoints(spec.run).for_each(|h| drop(known.admit(h.clone())));
-        let read = |version: u32| version != newest && env.is_read(&spec.kind, version);
-        let Some(older) = known.best_of(floor.as_ref(), read).cloned() else { return };
+        let read = |version: u32| version != newest && env.has_reader(&spec.kind, version);
+        let Some(older) = known.best_readable(floor.as_ref(), read).cloned() else { return };
         if self.may_take(env, &spec, Some(older.state_version)) {
-            return self.claim(env, spec, Cause::Unparked, Purpose::Older);
+            return self.claim(env, spec, Cause::Unparked, Purpose::RunOlderVersion);
         }
-        let here = self.holds(&older);
-        env.tell_older(&self.name, newest, &older);
+        let here = self.has_checkpoint(&older);
+        env.report_older_version(&self.name, newest, &older);
         if let Some(local) = &mut self.local {
             local.latest = here.then(|| older.into());
-            local.bytes = None;
+            local.latest_bytes = None;
         }
-        if !self.offer(env) {
-            env.alarm_in(&self.name, patience);
+        if !self.offer_to_best(env) {
+            env.set_alarm_in(&self.name, timeout);
         }
     }
 }
 
 impl Machine {
     /// Schedules an evaluation of all paused, parked and running tasks of this node.
-    pub(crate) fn touch_kept(&mut self) {
-        let kept =
-            self.tasks.local_names(|local| matches!(local.doing, Doing::Kept(_) | Doing::Running));
-        self.env.agenda.later.extend(kept);
+    pub(crate) fn schedule_kept_and_running(&mut self) {
+        let kept = self
+            .tasks
+            .local_names(|local| matches!(local.activity, Activity::Kept(_) | Activity::Running));
+        self.env.agenda.deferred.extend(kept);
     }
 }
 
 impl Env {
-    pub(crate) fn tell_older(&mut self, name: &Name, newest: u32, older: &Header) {
+    pub(crate) fn report_older_version(&mut self, name: &Name, newest: u32, older: &Header) {
         let what = format!(
             "continued from its last checkpoint of version {}: no live node reads version {newest}",
             older.state_version
         );
-        self.tell(Notice::StateLost { name: name.clone(), what });
+        self.notify(Notice::StateLost { name: name.clone(), what });
     }
 }

@@ -5,18 +5,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::deliver::Gift;
-use super::keep::writing;
-use crate::branch::{Ancestor, Header, Position, Wait, higher};
+use super::deliver::ForwardedCheckpoint;
+use super::keep::checkpoint_id;
+use crate::branch::{Ancestor, Header, Position, Wait, higher_floor};
 use crate::claim::{Claim, Phase};
 use crate::deaths;
 use crate::ids::{RunId, SessionId};
 use crate::io::{Action, Notice};
 use crate::limits;
 use crate::machine::Env;
+use crate::machine::activity::{Activity, StopReason};
 use crate::machine::begin::recover::transfer_time;
 use crate::machine::copies::Copies;
-use crate::machine::doing::{Doing, Why};
 use crate::machine::local::Local;
 use crate::machine::spread::Doubts;
 use crate::machine::task::Task;
@@ -26,7 +26,7 @@ use crate::time::Time;
 use crate::undo::UndoStage;
 
 /// The number of failure timeouts after which a failed replica is tried again, if no other covers it.
-const RETRY_AFTER: u32 = 6;
+const RETRY_AFTER_TIMEOUTS: u32 = 6;
 
 /// The replicas of a task that this node owns.
 #[derive(Clone, Debug, Default)]
@@ -43,17 +43,17 @@ pub(crate) struct Replicas {
     /// it, or a later owner runs the task.
     withheld: Option<Position>,
     /// The replicas that were asked to store the run before its first commit.
-    recorded: Vec<SessionId>,
+    asked_to_record: Vec<SessionId>,
     /// A forced commit that waits for its acknowledgement.
     pub forced: Option<Position>,
     /// The task has just started from another node's state. Its replication is deferred, because after a crash the
     /// start of other tasks is more urgent.
-    pub fresh: bool,
+    pub is_just_started: bool,
 }
 
 impl Replicas {
     /// The number of replicas that have not refused a commit. Only those are waited for.
-    pub(crate) fn willing(&self) -> usize {
+    pub(crate) fn accepting_count(&self) -> usize {
         self.copies.to.iter().filter(|to| !self.refused.contains(*to)).count()
     }
 
@@ -79,14 +79,14 @@ impl Replicas {
     }
 
     /// Restores a replica that was dropped as slow and has stored a commit after all, in place of one that has not.
-    fn stand_in(&mut self, late: &SessionId, position: Position) {
+    fn restore_late_replica(&mut self, late: &SessionId, position: Position) {
         if self.copies.to.contains(late) || !self.slow.contains(late) {
             return;
         }
         let silent = self.copies.lacking(position).next().cloned();
-        if let Some(place) = self.copies.to.iter_mut().find(|to| Some(&**to) == silent.as_ref()) {
+        if let Some(entry) = self.copies.to.iter_mut().find(|to| Some(&**to) == silent.as_ref()) {
             self.slow.remove(late);
-            self.slow.insert(std::mem::replace(place, late.clone()));
+            self.slow.insert(std::mem::replace(entry, late.clone()));
         }
     }
 
@@ -113,27 +113,32 @@ impl Task {
         }
         let header = Arc::new(header);
         local.latest = Some(Arc::clone(&header));
-        local.steps.went_on = env.now.at;
-        local.draft.failed.take_if(|it| it.backoff.is_none() || it.is_before(header.position.seq));
+        local.loop_state.progressed_at = env.now.at;
+        local
+            .draft
+            .failed_attempts
+            .take_if(|it| it.delay.is_none() || it.is_before(header.position.seq));
         if header.undo() == Some(UndoStage::Begun) {
             env.agenda.dirty.insert(self.name.clone());
         }
         // The claim is published anyway when its first checkpoint is acknowledged.
-        local.draft.waits |= !local.draft.checkpointed && header.wait.is_some_and(Wait::is_long);
+        local.draft.mostly_waits |=
+            !local.draft.checkpointed && header.wait.is_some_and(Wait::is_long);
         // Measure the running time now, because the acknowledgement may come much later.
-        let ran = env.now.at.since(local.steps.since);
-        if local.steps.past.is_none() && ran >= env.proof(local, header.len) {
-            local.steps.past = Some(header.position);
+        let ran = env.now.at.since(local.loop_state.started_at);
+        if local.loop_state.survival_commit.is_none() && ran >= env.survival_time(local, header.len)
+        {
+            local.loop_state.survival_commit = Some(header.position);
         }
         if forced {
             local.replicas.forced = Some(header.position);
         }
         let spec = local.spec.clone();
-        let others = local.replicas.copies.to != targets;
-        self.keep(env, &spec, Arc::clone(&header), state.clone(), None);
+        let have_targets_changed = local.replicas.copies.to != targets;
+        self.keep_checkpoint(env, &spec, Arc::clone(&header), state.clone(), None);
         self.replicate_now(env, targets, &header, &state);
-        if others {
-            self.load_pins(env);
+        if have_targets_changed {
+            self.send_extra_checkpoints(env);
         }
     }
 
@@ -153,24 +158,24 @@ impl Task {
         // Keep the bytes for a retry if the disk is the only copy, or if the task waits for this commit.
         let alone = targets.is_empty() && env.config.durable;
         let waited_for = local.replicas.forced == Some(header.position);
-        local.bytes = (alone || waited_for).then(|| state.clone());
+        local.latest_bytes = (alone || waited_for).then(|| state.clone());
         if local.replicas.copies.to != targets {
             // A clone has no spare capacity.
             local.replicas.copies.to = targets.clone();
         }
         self.deliver_loaded(env, header, state);
         if targets.is_empty() && !alone {
-            self.replicated(env, header.position);
+            self.on_replicated(env, header.position);
         }
-        env.alarm_in(&self.name, env.config.timing.silence_floor);
+        env.set_alarm_in(&self.name, env.config.timing.silence_floor);
     }
 
     /// The peers that should hold the task's commits (Rule 35).
     pub(crate) fn replica_targets(&self, env: &Env) -> Vec<SessionId> {
-        let outlasts = env.outlasting();
+        let survives = env.replica_filter();
         let replicas = self.local.as_deref().map(|local| &local.replicas);
         let mut targets = self.spread(env).choose(&[], env.config.replicas, |session, peer| {
-            let doubts = outlasts(peer).then(|| env.doubts(session))?;
+            let doubts = survives(peer).then(|| env.doubts(session))?;
             Some(replicas.map_or(doubts, |replicas| replicas.doubts(session, doubts)))
         });
         targets.extend(self.draining_replicas(env));
@@ -186,15 +191,19 @@ impl Task {
         position: Position,
         result: Result<(), Rejection>,
     ) {
-        env.drain_answered(from);
+        env.record_drain_answer(from);
         if result.is_ok() {
             env.note_saved(from, &self.name, position);
         }
-        let is_of = |gift: &&mut Gift| (gift.header.run, gift.header.position) == (run, position);
-        for gift in self.gifts_mut().filter(is_of).filter(|_| result.is_ok()) {
-            gift.copies.acknowledge(from, position);
+        let is_same_checkpoint = |forwarded: &&mut ForwardedCheckpoint| {
+            (forwarded.header.run, forwarded.header.position) == (run, position)
+        };
+        for forwarded in
+            self.forwarded_checkpoints_mut().filter(is_same_checkpoint).filter(|_| result.is_ok())
+        {
+            forwarded.copies.acknowledge(from, position);
         }
-        self.relief_answered(env, from, run, position, &result);
+        self.on_replacement_reply(env, from, run, position, &result);
         let Some(local) = &mut self.local else { return };
         if local.draft.run != run {
             return;
@@ -205,13 +214,13 @@ impl Task {
             Ok(()) => {
                 // Count only replicas and the target. Any other peer may have been told to drop its copy.
                 let target = local.is_offered_to(from);
-                local.replicas.stand_in(from, position);
+                local.replicas.restore_late_replica(from, position);
                 if target || local.replicas.copies.to.contains(from) {
                     local.replicas.copies.acknowledge(from, position);
                 }
-                self.replicated(env, position);
-                self.sealed_at(env, from, position);
-                self.parted(env);
+                self.on_replicated(env, position);
+                self.on_final_checkpoint_stored(env, from, position);
+                self.release_if_replicated(env);
             }
             Err(Rejection::Superseded(claim)) => {
                 if claim.name == self.name {
@@ -222,24 +231,24 @@ impl Task {
                 local.replicas.refused.insert(from.clone());
                 local.replicas.failed_at = env.now.at;
                 let text = format!("{from} keeps no checkpoint of {}: {why}", self.name);
-                env.tell(Notice::Unstored { text, elsewhere: true });
-                self.seal_refused(env, from);
-                self.parted(env);
-                self.nobody_keeps(env);
+                env.notify(Notice::WriteFailed { text, elsewhere: true });
+                self.on_final_checkpoint_refused(env, from);
+                self.release_if_replicated(env);
+                self.accept_local_copy_if_refused(env);
                 env.agenda.dirty.insert(self.name.clone());
             }
         }
     }
 
     /// Lets a forced commit succeed with only this node's copy if all replicas have refused it, as on a single node.
-    pub(crate) fn nobody_keeps(&mut self, env: &mut Env) {
+    pub(crate) fn accept_local_copy_if_refused(&mut self, env: &mut Env) {
         let targets = self.replica_targets(env);
         let Some(local) = &self.local else { return };
         let Some(latest) = &local.latest else { return };
         let refused = targets.iter().all(|target| local.replicas.refused.contains(target));
         if refused && self.is_stored(latest) && local.replicas.forced.is_some() {
             let position = latest.position;
-            self.replicated(env, position);
+            self.on_replicated(env, position);
         }
     }
 
@@ -249,23 +258,23 @@ impl Task {
         let Some(local) = self.local.as_deref().filter(|_| env.config.durable) else {
             return false;
         };
-        let recorded = || !local.draft.checkpointed && self.held.contains_key(&local.draft.run);
+        let recorded = || !local.draft.checkpointed && self.branches.contains_key(&local.draft.run);
         self.newest_here(local).map_or_else(recorded, |newest| self.is_stored(newest))
     }
 
     /// Whether the task's newest state is still being written to the disk, and no peer has it.
     pub(crate) fn is_being_stored(&self, env: &Env, local: &Local) -> bool {
-        let mine = local.phase().is_held() || *local.phase() == Phase::Released;
+        let mine = local.phase().holds_name() || *local.phase() == Phase::Released;
         let newest = self.newest_here(local);
         env.config.durable
             && mine
-            && newest.is_some_and(|newest| self.rare.writing.contains_key(&writing(newest)))
-            && env.holders(local) == 0
+            && newest.is_some_and(|newest| self.rare.writing.contains_key(&checkpoint_id(newest)))
+            && env.holder_count(local) == 0
     }
 
     /// The task's last commit on this node, or else the best checkpoint that this node has.
     pub(crate) fn newest_here<'a>(&'a self, local: &'a Local) -> Option<&'a Header> {
-        let held = || self.held.get(&local.draft.run)?.best_from(local.prior.floor.as_ref());
+        let held = || self.branches.get(&local.draft.run)?.best_from(local.prior.floor.as_ref());
         local.latest.as_deref().or_else(held)
     }
 
@@ -288,15 +297,15 @@ impl Task {
                 && other.phase == Phase::Running
                 && !env.is_void(other)
         };
-        match local.doing {
-            Doing::Stopping(Why::Yield { .. } | Why::Lost) => true,
-            Doing::Running | Doing::Stopping(_) => self.claims.iter().any(is_later),
+        match local.activity {
+            Activity::Stopping(StopReason::Yield { .. } | StopReason::Lost) => true,
+            Activity::Running | Activity::Stopping(_) => self.claims.iter().any(is_later),
             _ => false,
         }
     }
 
     /// Handles a commit that has reached a replica, or has none to reach. Updates the claim before it tells the task.
-    fn replicated(&mut self, env: &mut Env, position: Position) {
+    fn on_replicated(&mut self, env: &mut Env, position: Position) {
         let durable = env.config.durable;
         let awaited = self.awaited_replica(env, position).cloned();
         let is_outranked = self.is_outranked(env);
@@ -318,22 +327,27 @@ impl Task {
         let copies = &local.replicas.copies;
         let holders = copies.to.iter().filter(|to| copies.has(to, position));
         let holders: Vec<SessionId> = holders.cloned().collect();
-        let wanted = local.replicas.willing();
+        let wanted = local.replicas.accepting_count();
         let (replicas, mut changed) = (holders.len(), false);
         let mut obsolete: Vec<SessionId> = Vec::new();
         let latest = local.latest.as_deref().cloned();
-        let outlasts = replicas > 0 || (wanted == 0 && durable);
-        let done_here = outlasts && local.steps.began.is_some_and(|began| position.epoch >= began);
-        if outlasts {
+        let survives = replicas > 0 || (wanted == 0 && durable);
+        let done_here =
+            survives && local.loop_state.start_epoch.is_some_and(|began| position.epoch >= began);
+        if survives {
             changed |= !std::mem::replace(&mut local.draft.checkpointed, true);
         }
-        let tried = local.draft.deaths.is_on_trial();
-        let revision = deaths::revision(&env.config.record.revision);
-        let blamed = local.draft.is_blamed() || local.draft.deaths.mark(revision).is_some();
+        let was_isolated_retry = local.draft.deaths.is_in_isolated_retry();
+        let revision = deaths::revision_hash(&env.config.record.revision);
+        let blamed =
+            local.draft.is_blamed() || local.draft.deaths.crashes_under(revision).is_some();
         let mut forgiven = false;
-        if done_here && blamed && local.steps.past.is_some_and(|past| position >= past) {
+        if done_here
+            && blamed
+            && local.loop_state.survival_commit.is_some_and(|past| position >= past)
+        {
             // Reset the crash count in the claim, because later owners may never see this commit (Rule 28).
-            local.draft.forgive(Some(revision));
+            local.draft.clear_strikes(Some(revision));
             changed = true;
             forgiven = true;
         }
@@ -342,7 +356,7 @@ impl Task {
         if done_here && local.draft.floor.as_ref().is_some_and(lost) {
             let writer = env.config.me.clone();
             let point = Ancestor { epoch: position.epoch, writer, seq: position.seq };
-            local.draft.floor = higher(local.draft.floor.take(), Some(point));
+            local.draft.floor = higher_floor(local.draft.floor.take(), Some(point));
             changed = true;
         }
         let newest = latest.as_ref().is_some_and(|latest| latest.position == position);
@@ -367,41 +381,41 @@ impl Task {
         {
             local.replicas.forced = None;
             let is_latest = latest.as_ref().is_some_and(|latest| latest.position == position);
-            let held_for_it = is_latest && matches!(local.doing, Doing::Running);
-            local.bytes.take_if(|_| held_for_it);
+            let held_for_it = is_latest && matches!(local.activity, Activity::Running);
+            local.latest_bytes.take_if(|_| held_for_it);
             if replicas > 0 || durable {
                 let point = Ancestor {
                     epoch: forced.epoch,
                     writer: env.config.me.clone(),
                     seq: forced.seq,
                 };
-                local.draft.floor = higher(local.draft.floor.take(), Some(point));
+                local.draft.floor = higher_floor(local.draft.floor.take(), Some(point));
                 changed = true;
             }
         }
-        if changed && local.phase().is_held() {
+        if changed && local.phase().holds_name() {
             self.publish(env);
         }
         env.push(Action::Replicated { name: self.name.clone(), position, replicas, wanted });
         if let Some(header) = latest.filter(|latest| latest.position == position) {
             obsolete.retain(|old| !holders.contains(old));
-            self.tell_obsolete(env, obsolete, &header);
+            self.send_obsolete(env, obsolete, &header);
             if replicas > 0 || wanted == 0 {
-                self.tell_reconciled(env, &header);
+                self.notify_losers(env, &header);
             }
         }
         if forgiven {
-            self.keep_run(env);
+            self.store_run_record(env);
         }
-        if tried {
-            env.trials.on_passed();
+        if was_isolated_retry {
+            env.isolated_retries.on_passed();
         }
     }
 
     /// Tells former replicas to drop this checkpoint and all that it contains, and stops counting them as holders.
-    pub(crate) fn tell_obsolete(&mut self, env: &mut Env, old: Vec<SessionId>, header: &Header) {
+    pub(crate) fn send_obsolete(&mut self, env: &mut Env, old: Vec<SessionId>, header: &Header) {
         for old in old {
-            self.edit(|local| _ = local.replicas.copies.forget(&old));
+            self.edit_local(|local| _ = local.replicas.copies.forget(&old));
             env.send(
                 &old,
                 Message::Obsolete { header: Header { attachment: None, ..header.clone() } },
@@ -410,7 +424,7 @@ impl Task {
     }
 
     /// Adjusts the replicas after changes of the members, and after failures of replicas.
-    pub(crate) fn look_replicas(&mut self, env: &mut Env) {
+    pub(crate) fn evaluate_replicas(&mut self, env: &mut Env) {
         self.retry_failed_replicas(env);
         self.renew_replicas(env);
         self.release_withheld(env);
@@ -419,7 +433,7 @@ impl Task {
     /// Checks a withheld commit again, because the awaited replica or the later owner may have failed or gone.
     pub(crate) fn release_withheld(&mut self, env: &mut Env) {
         if let Some(position) = self.local.as_deref().and_then(|local| local.replicas.withheld) {
-            self.replicated(env, position);
+            self.on_replicated(env, position);
         }
     }
 
@@ -430,19 +444,19 @@ impl Task {
         let working = || replicas.copies.to.iter().filter(|to| !replicas.has_failed(to));
         let failed = replicas.slow.union(&replicas.refused);
         let missed: Vec<_> = failed.filter(|it| !spread.covers(working(), it)).cloned().collect();
-        // Without a working replica, `look_unacknowledged` tries all peers in turn.
+        // Without a working replica, `evaluate_unacknowledged` tries all peers in turn.
         if missed.is_empty() || working().next().is_none() {
             return;
         }
-        let due = replicas.failed_at + env.config.timing.silence_floor * RETRY_AFTER;
+        let due = replicas.failed_at + env.config.timing.silence_floor * RETRY_AFTER_TIMEOUTS;
         if env.now.at < due {
-            return env.alarm(&self.name, due);
+            return env.set_alarm(&self.name, due);
         }
-        self.edit(|local| {
+        self.edit_local(|local| {
             local.replicas.slow.retain(|peer| !missed.contains(peer));
             local.replicas.refused.retain(|peer| !missed.contains(peer));
         });
-        env.alarm_in(&self.name, env.config.timing.silence_floor);
+        env.set_alarm_in(&self.name, env.config.timing.silence_floor);
     }
 
     /// Has the replicas with disks store a diskless node's run before its first commit. A replica does that when it is
@@ -453,34 +467,35 @@ impl Task {
             return;
         }
         targets.retain(|to| env.has_disk(to) == Some(true));
-        for to in targets.iter().filter(|to| !local.replicas.recorded.contains(to)) {
+        for to in targets.iter().filter(|to| !local.replicas.asked_to_record.contains(to)) {
             env.out.ask(to.clone(), local);
         }
-        local.replicas.recorded = targets;
+        local.replicas.asked_to_record = targets;
     }
 
     /// Chooses the replicas again, and sends the newest commit to the new ones.
     fn renew_replicas(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
-        if !matches!(local.doing, Doing::Running | Doing::Kept(_) | Doing::Stopping(_)) {
+        if !matches!(local.activity, Activity::Running | Activity::Kept(_) | Activity::Stopping(_))
+        {
             return;
         }
         // A task that is stopping or moving needs no new replicas, as long as one peer that stays has its state.
-        let leaving = local.hand.is_some() || matches!(local.doing, Doing::Stopping(_));
-        if leaving && env.holders(local) > 0 {
+        let leaving = local.handover.is_some() || matches!(local.activity, Activity::Stopping(_));
+        if leaving && env.holder_count(local) > 0 {
             return;
         }
         let targets = self.replica_targets(env);
         let Some(local) = &mut self.local else { return };
         if local.replicas.copies.to == targets && local.latest.is_some() {
-            return self.look_unacknowledged(env);
+            return self.evaluate_unacknowledged(env);
         }
         let Some(latest) = local.latest.as_deref().cloned() else {
             return self.record_on_disks(env, targets);
         };
         let missing = targets.iter().any(|new| !local.replicas.copies.has(new, latest.position));
-        if std::mem::take(&mut local.replicas.fresh) && missing {
-            env.agenda.later.insert(self.name.clone());
+        if std::mem::take(&mut local.replicas.is_just_started) && missing {
+            env.agenda.deferred.insert(self.name.clone());
             return;
         }
         if missing && self.postpone_copies(env, &targets) {
@@ -492,33 +507,34 @@ impl Task {
         let waits = local.replicas.copies.to.is_empty() && local.replicas.forced.is_some();
         if missing {
             env.push(Action::Load { header: latest.clone() });
-            self.load_pins(env);
+            self.send_extra_checkpoints(env);
         } else if waits {
-            self.nobody_keeps(env);
+            self.accept_local_copy_if_refused(env);
         } else {
-            self.replicated(env, latest.position);
+            self.on_replicated(env, latest.position);
         }
     }
 
     /// Resends a commit that has timed out, to another node if there is one. It may have been lost or refused, or the
     /// replica's disk may hang.
-    fn look_unacknowledged(&mut self, env: &mut Env) {
+    fn evaluate_unacknowledged(&mut self, env: &mut Env) {
         let now = env.now.at;
         let Some(local) = &mut self.local else { return };
         let Some(latest) = local.latest.as_deref().cloned() else { return };
-        if local.replicas.copies.lacking(latest.position).next().is_none() && local.bytes.is_none()
+        if local.replicas.copies.lacking(latest.position).next().is_none()
+            && local.latest_bytes.is_none()
         {
             return;
         }
-        let patience = env.config.timing.silence_floor.max(transfer_time(latest.len));
-        let since = local.replicas.copies.sent;
-        if now < since + patience {
-            return env.alarm(&self.name, since + patience);
+        let timeout = env.config.timing.silence_floor.max(transfer_time(latest.len));
+        let since = local.replicas.copies.sent_at;
+        if now < since + timeout {
+            return env.set_alarm(&self.name, since + timeout);
         }
-        let silent: BTreeSet<SessionId> = local.replicas.copies.silent().cloned().collect();
+        let silent: BTreeSet<SessionId> = local.replicas.copies.awaited_peers().cloned().collect();
         local.replicas.copies.expect(latest.position, now);
-        if silent.is_empty() && local.bytes.is_none() {
-            return env.alarm_in(&self.name, patience);
+        if silent.is_empty() && local.latest_bytes.is_none() {
+            return env.set_alarm_in(&self.name, timeout);
         }
         local.replicas.failed_at = now;
         local.replicas.slow.append(&mut local.replicas.refused);
@@ -531,31 +547,31 @@ impl Task {
             targets = self.replica_targets(env);
         }
         let Some(local) = &mut self.local else { return };
-        let others = local.replicas.copies.to != targets;
+        let have_targets_changed = local.replicas.copies.to != targets;
         local.replicas.copies.to = targets;
-        let (bytes, spec) = (local.bytes.clone(), local.spec.clone());
-        if others {
-            self.load_pins(env);
+        let (bytes, spec) = (local.latest_bytes.clone(), local.spec.clone());
+        if have_targets_changed {
+            self.send_extra_checkpoints(env);
         }
         match bytes {
             Some(state) => {
-                self.keep(env, &spec, latest.clone(), state.clone(), None);
+                self.keep_checkpoint(env, &spec, latest.clone(), state.clone(), None);
                 self.deliver_loaded(env, &latest, &state);
             }
             None => env.push(Action::Load { header: latest }),
         }
-        env.alarm_in(&self.name, patience);
+        env.set_alarm_in(&self.name, timeout);
     }
 
     /// Reports the newest commit as saved once it is on disk, if there is no replica to wait for.
-    pub(crate) fn stored_alone(&mut self, env: &mut Env, header: &Header) {
+    pub(crate) fn on_stored_without_replicas(&mut self, env: &mut Env, header: &Header) {
         let Some(local) = &mut self.local else { return };
         if local.latest.as_deref() == Some(header)
             && local.replicas.copies.to.is_empty()
-            && matches!(local.doing, Doing::Running | Doing::Kept(_))
-            && local.bytes.take().is_some()
+            && matches!(local.activity, Activity::Running | Activity::Kept(_))
+            && local.latest_bytes.take().is_some()
         {
-            self.replicated(env, header.position);
+            self.on_replicated(env, header.position);
         }
     }
 }

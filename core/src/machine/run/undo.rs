@@ -4,15 +4,15 @@
 
 use bytes::Bytes;
 
-use super::desire::Addressee;
+use super::command::CommandTarget;
 use crate::branch::Header;
-use crate::claim::{Claim, Phase, Want};
+use crate::claim::{Claim, Phase, RunCommand};
 use crate::ids::{Kind, RunId};
 use crate::io::{Action, Origin};
 use crate::machine::Env;
-use crate::machine::doing::{Doing, Why};
+use crate::machine::activity::{Activity, StopReason};
 use crate::machine::local::{Caller, Local};
-use crate::machine::phases::Still;
+use crate::machine::phases::StoppedPhase;
 use crate::machine::task::Task;
 use crate::mode::Mode;
 use crate::record::{NodeRecord, NodeState, Versions};
@@ -30,7 +30,7 @@ impl Env {
 impl Task {
     /// The states of a run that are known here, this node's own first.
     fn known_states(&self, run: RunId) -> impl Iterator<Item = &Header> {
-        let own = self.mine().filter(|local| local.draft.run == run);
+        let own = self.active_local().filter(|local| local.draft.run == run);
         let latest = own.and_then(|local| local.latest.as_deref());
         latest.into_iter().chain(self.checkpoints(run))
     }
@@ -41,7 +41,7 @@ impl Task {
 
     /// The error after which this or another copy of the run has begun to undo its work.
     pub(crate) fn final_failure(&self, run: RunId) -> Option<FinalFailure> {
-        let commanded = self.desired_of(run).and_then(|it| it.failure.clone());
+        let commanded = self.command_of(run).and_then(|it| it.failure.clone());
         commanded.or_else(|| self.known_states(run).find_map(|it| it.failure.clone()))
     }
 
@@ -49,12 +49,12 @@ impl Task {
     /// be elsewhere.
     fn ends_at_once(&self, env: &Env, is_state_known: impl FnOnce(&Local) -> bool) -> bool {
         let Some(local) = self.local.as_deref() else { return false };
-        match self.wanted() {
-            Want::Cancel => {
+        match self.current_command() {
+            RunCommand::Cancel => {
                 self.undo_stage(local.draft.run).is_none()
                     && (is_state_known(local) || !env.may_undo(&local.spec.kind))
             }
-            want => want == Want::CancelWithoutUndo,
+            run_command => run_command == RunCommand::CancelWithoutUndo,
         }
     }
 
@@ -66,8 +66,10 @@ impl Task {
         }
         // Any node may take a cancelled run over, so park it if this node cannot run its undos.
         let cannot_run = |local: &Local| !self.may_run_here(env, &local.spec, None);
-        if self.wanted().is_cancel() && self.mine().is_some_and(cannot_run) {
-            self.edit(|local| _ = local.arrival.keep.get_or_insert(Still::parked(false)));
+        if self.current_command().is_cancel() && self.active_local().is_some_and(cannot_run) {
+            self.edit_local(|local| {
+                _ = local.arrival.keep_as.get_or_insert(StoppedPhase::parked(false))
+            });
         }
         false
     }
@@ -83,46 +85,48 @@ impl Task {
 
     /// Ends a cancelled run whose loop has stopped, or starts a new loop that undoes its work.
     pub(crate) fn end_or_undo(&mut self, env: &mut Env) {
-        if self.ends_at_once(env, has_state) || !self.wanted().is_cancel() {
+        if self.ends_at_once(env, has_state) || !self.current_command().is_cancel() {
             return self.end(env, Phase::Cancelled, None, String::new());
         }
-        self.take_on_undo(env);
+        self.convert_cancel_to_undo(env);
         if env.drain.is_some() {
-            return self.part(env);
+            return self.replicate_and_release(env);
         }
-        self.remint(env);
+        self.raise_epoch(env);
         let Some(local) = self.local.as_deref() else { return };
-        match (local.latest.as_deref().cloned(), local.bytes.clone()) {
-            (Some(header), Some(state)) => self.start(env, Origin::Checkpoint { header, state }),
-            (Some(header), None) => self.fetch(env, header),
-            (None, _) => self.start(env, Origin::Initial),
+        match (local.latest.as_deref().cloned(), local.latest_bytes.clone()) {
+            (Some(header), Some(state)) => {
+                self.start_loop(env, Origin::Checkpoint { header, state })
+            }
+            (Some(header), None) => self.fetch_checkpoint(env, header),
+            (None, _) => self.start_loop(env, Origin::Initial),
         }
     }
 
     /// Turns the cancel of a run with undos into the command to undo, because an older node would obey a cancel by
     /// ending the run. A run that has begun to undo by itself gets that command too.
-    pub(super) fn take_on_undo(&mut self, env: &mut Env) {
-        let own = self.mine().map(|local| (local.draft.run, local.draft.heeded));
-        let Some((run, heeded)) = own.or(self.desired.as_deref().map(|it| (it.run, 0))) else {
+    pub(super) fn convert_cancel_to_undo(&mut self, env: &mut Env) {
+        let own = self.active_local().map(|local| (local.draft.run, local.draft.parked_at_version));
+        let Some((run, heeded)) = own.or(self.command.as_deref().map(|it| (it.run, 0))) else {
             return;
         };
-        let want = self.desired_of(run).map_or(Want::Run, |it| it.want);
+        let run_command = self.command_of(run).map_or(RunCommand::Run, |it| it.command);
         let is_due = match self.undo_stage(run) {
-            Some(UndoStage::Pending) => want == Want::Cancel,
+            Some(UndoStage::Pending) => run_command == RunCommand::Cancel,
             Some(UndoStage::Begun | UndoStage::Done) if own.is_some() => {
-                self.edit(|local| local.steps.undoes = true);
-                !want.fulfils(Want::Undo)
+                self.edit_local(|local| local.loop_state.is_undoing = true);
+                !run_command.fulfils(RunCommand::Undo)
             }
             _ => false,
         };
-        if is_due && self.desired.as_deref().is_none_or(|known| known.run <= run) {
-            self.write_command_from(env, run, (Want::Undo, ""), heeded.saturating_add(1));
+        if is_due && self.command.as_deref().is_none_or(|known| known.run <= run) {
+            self.write_command_from(env, run, (RunCommand::Undo, ""), heeded.saturating_add(1));
         }
     }
 
     /// The version of the last command for this node's run, or 0.
     pub(crate) fn command_version(&self) -> u64 {
-        let command = self.local.as_deref().and_then(|local| self.desired_of(local.draft.run));
+        let command = self.local.as_deref().and_then(|local| self.command_of(local.draft.run));
         command.map_or(0, |it| it.version)
     }
 
@@ -130,41 +134,44 @@ impl Task {
     /// if the run is kept here, and has to run again for its undos.
     pub(super) fn obey_cancel(&mut self, env: &mut Env) -> bool {
         let Some(local) = self.local.as_deref() else { return false };
-        let is_restarted = self.wanted() == Want::RetryUndo
-            && self.command_version() > local.steps.command_version;
-        let stops = match local.doing {
-            Doing::Stopping(Why::Cancel) => false,
+        let is_restarted = self.current_command() == RunCommand::RetryUndo
+            && self.command_version() > local.loop_state.command_version;
+        let stops = match local.activity {
+            Activity::Stopping(StopReason::Cancel) => false,
             // Another copy has the state to undo.
-            Doing::Stopping(Why::Lost | Why::Yield { .. }) => self.ends_at_once(env, has_state),
-            Doing::Running if is_restarted => true,
-            Doing::Running | Doing::Stopping(_) => {
-                !local.steps.undoes || self.wanted() == Want::CancelWithoutUndo
+            Activity::Stopping(StopReason::Lost | StopReason::Yield { .. }) => {
+                self.ends_at_once(env, has_state)
             }
-            Doing::Kept(_) if !self.ends_at_once(env, has_state) => return true,
-            Doing::Kept(_) => true,
-            Doing::Finding(_) | Doing::Fetching { .. } | Doing::Voting(_) => {
+            Activity::Running if is_restarted => true,
+            Activity::Running | Activity::Stopping(_) => {
+                !local.loop_state.is_undoing
+                    || self.current_command() == RunCommand::CancelWithoutUndo
+            }
+            Activity::Kept(_) if !self.ends_at_once(env, has_state) => return true,
+            Activity::Kept(_) => true,
+            Activity::Finding(_) | Activity::Fetching { .. } | Activity::Voting(_) => {
                 self.ends_at_once(env, |_| false)
             }
             _ => false,
         };
         if stops {
             self.withdraw_offer(env);
-            self.stop_for(env, Why::Cancel, env.config.timing.stop_grace);
+            self.stop_for(env, StopReason::Cancel, env.config.timing.stop_grace);
         }
         false
     }
 
-    /// The command to write for a caller's `want`. `None` if the run has that command already, so that a repeated
+    /// The command to write for a caller's `run_command`. `None` if the run has that command already, so that a repeated
     /// cancel does not retry an undo.
-    pub(super) fn command_for(&self, run: RunId, want: Want) -> Option<Want> {
-        let known = self.desired_of(run).map_or(Want::Run, |it| it.want);
-        match want {
-            Want::Run if known.is_undo() => Some(Want::RetryUndo),
-            Want::Cancel if known.rank() > want.rank() => None,
-            Want::Cancel if self.undo_stage(run).is_some() || self.is_failed_with_undos() => {
-                Some(Want::Undo)
+    pub(super) fn command_for(&self, run: RunId, run_command: RunCommand) -> Option<RunCommand> {
+        let known = self.command_of(run).map_or(RunCommand::Run, |it| it.command);
+        match run_command {
+            RunCommand::Run if known.is_undo() => Some(RunCommand::RetryUndo),
+            RunCommand::Cancel if known.rank() > run_command.rank() => None,
+            RunCommand::Cancel if self.undo_stage(run).is_some() || self.is_failed_with_undos() => {
+                Some(RunCommand::Undo)
             }
-            want => Some(want),
+            run_command => Some(run_command),
         }
     }
 
@@ -174,13 +181,18 @@ impl Task {
         self.claims.ended().or(self.end.as_deref().map(|end| &end.claim)).is_some_and(has_undos)
     }
 
-    /// Like [`Task::addressee`], but a failed run with pending undos accepts a cancel as if it had not ended.
-    pub(super) fn addressee_of(&self, env: &Env, run: Option<RunId>, want: Want) -> Addressee {
-        match (self.addressee(env, run, want), self.claims.holder()) {
-            (Addressee::Ended(run, _), Some(end))
-                if want.is_cancel() && has_undos(end) && !self.is_in_ledger(env) =>
+    /// Like [`Task::find_command_target`], but a failed run with pending undos accepts a cancel as if it had not ended.
+    pub(super) fn command_target(
+        &self,
+        env: &Env,
+        run: Option<RunId>,
+        run_command: RunCommand,
+    ) -> CommandTarget {
+        match (self.find_command_target(env, run, run_command), self.claims.holder()) {
+            (CommandTarget::Ended(run, _), Some(end))
+                if run_command.is_cancel() && has_undos(end) && !self.is_in_ledger(env) =>
             {
-                Addressee::Live(run, Some(end.session.clone()))
+                CommandTarget::Live(run, Some(end.session.clone()))
             }
             (addressee, _) => addressee,
         }
@@ -194,15 +206,15 @@ impl Task {
     }
 
     fn failure_to_undo(&self, env: &Env) -> Option<RunId> {
-        let is_up = matches!(env.said.state, NodeState::Up | NodeState::Cordoned);
+        let is_up = matches!(env.status.state, NodeState::Up | NodeState::Cordoned);
         self.own_failure_with_undos(env).filter(|run| is_up && self.is_cancelled(*run))
     }
 
     /// Loads the last state of a failed run that was cancelled, so that its publisher can run the undos.
-    pub(crate) fn look_cancelled_failure(&mut self, env: &mut Env) {
+    pub(crate) fn evaluate_cancelled_failure(&mut self, env: &mut Env) {
         if let Some(run) = self.failure_to_undo(env) {
             env.push(Action::LoadLastState { name: self.name.clone(), run });
-            env.alarm_in(&self.name, env.config.timing.convergence());
+            env.set_alarm_in(&self.name, env.config.timing.convergence());
         }
     }
 
@@ -210,7 +222,7 @@ impl Task {
     pub(crate) fn undo_failure(&mut self, env: &mut Env, header: &Header, state: &Bytes) -> bool {
         let Some(run) = self.failure_to_undo(env) else { return false };
         // The call number 0 marks a call that needs no answer.
-        self.go_on(env, Caller::Here(0), run, Some((header.clone(), state.clone())));
+        self.continue_failed_run(env, Caller::Here(0), run, Some((header.clone(), state.clone())));
         true
     }
 
@@ -220,15 +232,18 @@ impl Task {
         let Some(last) = self.claims.holder().filter(|_| !self.is_in_ledger(env)) else {
             return false;
         };
-        let (run, want) = (last.run, self.desired_of(last.run).map_or(Want::Run, |it| it.want));
+        let (run, run_command) =
+            (last.run, self.command_of(last.run).map_or(RunCommand::Run, |it| it.command));
         if has_undos(last) {
-            if !want.is_cancel() {
-                self.on_want(env, 0, Some(run), Want::Cancel);
+            if !run_command.is_cancel() {
+                self.on_local_command(env, 0, Some(run), RunCommand::Cancel);
             }
             return true;
         }
         let may_undo = || self.spec_of(run).is_some_and(|spec| env.may_undo(&spec.kind));
-        !last.phase.is_terminal() && want.is_cancel() && (want != Want::Cancel || may_undo())
+        !last.phase.is_terminal()
+            && run_command.is_cancel()
+            && (run_command != RunCommand::Cancel || may_undo())
     }
 }
 

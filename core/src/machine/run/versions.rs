@@ -16,7 +16,7 @@ use crate::record::Versions;
 use crate::time::Time;
 
 /// The versions that the present nodes can read are checked at this interval.
-const LOOK: Duration = Duration::from_secs(1);
+const READER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The most kinds whose readers are tracked, including kinds that only peers run.
 const MAX_KINDS: usize = 1_000;
 /// The most version ranges that are tracked for one kind.
@@ -35,14 +35,14 @@ pub(crate) struct Revisions {
 pub(crate) struct Readers {
     seen: BTreeMap<Kind, BTreeMap<(u32, u32), Time>>,
     /// The version that each kind was last told to write.
-    written: BTreeMap<Kind, u32>,
+    written_versions: BTreeMap<Kind, u32>,
     /// Names with a pinned checkpoint here.
     pinned: BTreeSet<Name>,
-    looked: Option<Time>,
+    checked_at: Option<Time>,
 }
 
 impl Readers {
-    pub(crate) fn see(&mut self, now: Time, kind: &Kind, versions: Versions) {
+    pub(crate) fn observe(&mut self, now: Time, kind: &Kind, versions: Versions) {
         if !self.seen.contains_key(kind) && self.seen.len() >= MAX_KINDS {
             return;
         }
@@ -55,38 +55,38 @@ impl Readers {
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.seen.len() + self.written.len() + self.pinned.len()
+        self.seen.len() + self.written_versions.len() + self.pinned.len()
     }
 
     /// The version ranges of a kind that present or recent peers read.
-    fn of(&self, kind: &Kind) -> impl Iterator<Item = Versions> {
+    fn ranges_of(&self, kind: &Kind) -> impl Iterator<Item = Versions> {
         let ranges = self.seen.get(kind).into_iter().flat_map(BTreeMap::keys);
         ranges.map(|(oldest, newest)| Versions { oldest: *oldest, newest: *newest })
     }
 
     /// The version to write: the newest that all peers read, within this build's own range.
-    fn common(&self, kind: &Kind, own: Versions) -> u32 {
-        let newest = self.of(kind).map(|versions| versions.newest).min();
+    fn common_version(&self, kind: &Kind, own: Versions) -> u32 {
+        let newest = self.ranges_of(kind).map(|versions| versions.newest).min();
         newest.map_or(own.newest, |newest| newest.clamp(own.oldest, own.newest))
     }
 
     fn all_read(&self, kind: &Kind, version: u32) -> bool {
-        self.of(kind).all(|versions| versions.reads(version))
+        self.ranges_of(kind).all(|versions| versions.reads(version))
     }
 }
 
 impl Task {
     /// Lists the task for later unpinning, if the run has a pinned checkpoint.
     pub(crate) fn note_pins(&mut self, env: &mut Env, run: RunId) {
-        let branches = self.held.get(&run);
+        let branches = self.branches.get(&run);
         if branches.is_some_and(|branches| branches.pinned().next().is_some()) {
             env.versions.readers.pinned.insert(self.name.clone());
         }
     }
 
     /// Whether a present or recent peer cannot read the newest state, so that a rollback would lose progress.
-    pub(crate) fn is_one_way(&self, env: &Env) -> bool {
-        let Some(local) = self.local.as_deref().filter(|local| local.phase().is_held()) else {
+    pub(crate) fn is_rollback_lossy(&self, env: &Env) -> bool {
+        let Some(local) = self.local.as_deref().filter(|local| local.phase().holds_name()) else {
             return false;
         };
         let version = self.state_version(local);
@@ -94,18 +94,18 @@ impl Task {
     }
 
     /// Loads the task's pinned checkpoints and other branches, to send them to its replicas and its target.
-    pub(crate) fn load_pins(&mut self, env: &mut Env) {
-        for header in self.pins_of() {
+    pub(crate) fn send_extra_checkpoints(&mut self, env: &mut Env) {
+        for header in self.extra_checkpoints() {
             env.push(Action::Load { header });
         }
     }
 
-    fn pins_of(&self) -> Vec<Header> {
+    fn extra_checkpoints(&self) -> Vec<Header> {
         let local = self.local.as_deref();
-        let branches = local.and_then(|local| self.held.get(&local.draft.run));
+        let branches = local.and_then(|local| self.branches.get(&local.draft.run));
         let pinned = branches.into_iter().flat_map(|branches| branches.pinned());
         // Other branches travel too, because only the node that runs the task can reconcile them (Rule 22).
-        pinned.cloned().chain(self.strays()).collect()
+        pinned.cloned().chain(self.foreign_branches()).collect()
     }
 
     /// Discards the pinned checkpoints whose descendants all peers can read.
@@ -114,7 +114,7 @@ impl Task {
         let is_read = |h: &Header| readers.all_read(&h.kind, h.state_version);
         let mut obsolete: Vec<(RunId, Vec<Header>)> = Vec::new();
         let mut is_pinned = false;
-        for (run, branches) in self.held.iter_mut() {
+        for (run, branches) in self.branches.iter_mut() {
             let is_needed = |pinned: &Header| {
                 branches.iter().any(|h| h != pinned && h.descends_from(pinned) && !is_read(h))
             };
@@ -133,30 +133,37 @@ impl Task {
     }
 
     /// Whether a checkpoint is pinned or of another branch, and so is sent along with the newest one.
-    pub(crate) fn goes_along(&self, header: &Header) -> bool {
-        self.pins_of().contains(header)
+    pub(crate) fn is_extra_checkpoint(&self, header: &Header) -> bool {
+        self.extra_checkpoints().contains(header)
     }
 }
 
 impl Machine {
     pub(crate) fn tick_versions(&mut self) {
         let now = self.env.now.at;
-        if self.env.versions.readers.looked.is_some_and(|at| now.since(at) < LOOK) {
+        if self
+            .env
+            .versions
+            .readers
+            .checked_at
+            .is_some_and(|at| now.since(at) < READER_CHECK_INTERVAL)
+        {
             return;
         }
-        self.env.versions.readers.looked = Some(now);
-        self.env.look_readers();
+        self.env.versions.readers.checked_at = Some(now);
+        self.env.evaluate_readers();
         self.unpin();
     }
 
     /// Discards the pinned checkpoints that no rollback can need.
     fn unpin(&mut self) {
         // A node that has just started does not know which builds were present before.
-        if self.env.now.at.since(self.env.pulse.started) < self.env.config.timing.finalize_after {
+        if self.env.now.at.since(self.env.health.started_at) < self.env.config.timing.finalize_after
+        {
             return;
         }
         for name in self.env.versions.readers.pinned.clone() {
-            self.on(&name, Task::unpin);
+            self.update(&name, Task::unpin);
         }
     }
 
@@ -164,18 +171,22 @@ impl Machine {
     pub fn kinds(&self) -> impl Iterator<Item = (&Kind, Versions, u32)> {
         self.env.config.record.kinds.iter().map(|(kind, own)| {
             let own = own.without_undo();
-            (kind, own, self.env.versions.readers.written.get(kind).copied().unwrap_or(own.newest))
+            (
+                kind,
+                own,
+                self.env.versions.readers.written_versions.get(kind).copied().unwrap_or(own.newest),
+            )
         })
     }
 }
 
 impl Env {
     /// Updates which versions the peers read, and emits an action for each kind whose written version changes.
-    pub(crate) fn look_readers(&mut self) {
+    pub(crate) fn evaluate_readers(&mut self) {
         let now = self.now.at;
         for (_, peer) in self.members.iter().filter(|(_, peer)| peer.gone.is_none()) {
             for (kind, versions) in peer.record.iter().flat_map(|record| &record.kinds) {
-                self.versions.readers.see(now, kind, *versions);
+                self.versions.readers.observe(now, kind, *versions);
             }
         }
         let finalize_after = self.config.timing.finalize_after;
@@ -185,8 +196,8 @@ impl Env {
         });
         for (kind, own) in &self.config.record.kinds {
             let own = own.without_undo();
-            let version = self.versions.readers.common(kind, own);
-            let before = self.versions.readers.written.insert(kind.clone(), version);
+            let version = self.versions.readers.common_version(kind, own);
+            let before = self.versions.readers.written_versions.insert(kind.clone(), version);
             if before.unwrap_or(own.newest) != version {
                 self.out.actions.push_back(Action::WriteVersion { kind: kind.clone(), version });
             }
@@ -194,7 +205,7 @@ impl Env {
     }
 
     /// Whether this node or any live peer reads this version of a kind's state, even if it takes no tasks right now.
-    pub(crate) fn is_read(&self, kind: &Kind, version: u32) -> bool {
+    pub(crate) fn has_reader(&self, kind: &Kind, version: u32) -> bool {
         let reads = |kinds: &BTreeMap<Kind, Versions>| {
             kinds.get(kind).is_some_and(|versions| versions.reads(version))
         };

@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::hearsay::Inquiry;
+use super::relayed_headers::HeaderRequests;
 use crate::claim::Claim;
 use crate::ids::{Name, SessionId};
 use crate::io::{Gone, Notice};
-use crate::machine::conflict::Rivalry;
-use crate::machine::doing::Doing;
+use crate::machine::activity::Activity;
+use crate::machine::conflict::PeerConflicts;
 use crate::machine::fence::isolation::Isolation;
 use crate::machine::task::Task;
 use crate::machine::{Env, MAX_REVISIONS, Machine};
@@ -24,51 +24,52 @@ pub(crate) struct Evidence {
     /// The sessions whose ports have refused this node since their last sign of life. The peers were told of each.
     pub refused: BTreeSet<SessionId>,
     /// A live process with this node's own id, about which a warning was logged.
-    pub namesake: Option<SessionId>,
-    pub inquiry: Inquiry,
+    pub duplicate_node: Option<SessionId>,
+    pub header_requests: HeaderRequests,
     pub isolation: Isolation,
     /// Since when this node has reached the same peers without a fault.
     pub stable_since: Time,
     /// The sessions with which a task here is in conflict.
-    pub rivalries: BTreeMap<SessionId, Rivalry>,
+    pub conflicts: BTreeMap<SessionId, PeerConflicts>,
 }
 
 impl Machine {
     /// Handles a peer's datagram. `echoed` is when this node sent the datagram that the peer acknowledges.
-    pub(crate) fn on_heard(
+    pub(crate) fn on_datagram(
         &mut self,
         from: &SessionId,
-        said: (NodeState, u64),
+        reported: (NodeState, u64),
         watermark: u64,
         released: &[u64],
         echoed: Option<Time>,
     ) {
-        if self.env.graves.buried.remove(from).is_some() {
-            self.env.touch_all_of(from);
+        if self.env.forgotten.sessions.remove(from).is_some() {
+            self.env.mark_claims_dirty(from);
         }
         self.env.evidence.refused.remove(from);
-        let before = self.env.members.get(from).filter(|peer| peer.met).map(|peer| peer.state);
-        let back = self.env.members.heard(self.env.now.at, from, said, echoed);
+        let before =
+            self.env.members.get(from).filter(|peer| peer.has_sent_datagram).map(|peer| peer.state);
+        let back = self.env.members.on_datagram(self.env.now.at, from, reported, echoed);
         if back {
-            self.on_back(from);
+            self.on_peer_back(from);
         }
-        self.unbury(from);
-        self.env.announce(from);
+        self.restore_record(from);
+        self.env.report_peer_up(from);
         if echoed.is_some() && from.node == self.env.config.me.node {
-            self.env.meet_namesake(from);
+            self.env.warn_of_duplicate_node(from);
         }
-        self.released(from, watermark, released);
+        self.on_releases(from, watermark, released);
         if self.env.members.get(from).map(|peer| peer.state) != before {
-            self.env.on_state(from);
+            self.env.on_peer_state(from);
         }
-        self.conflict_evidence(from);
+        self.recheck_conflicts(from);
     }
 
     /// Marks a session's claims as released: all up to `watermark`, and those in `listed` (Rule 2).
-    pub(crate) fn released(&mut self, session: &SessionId, watermark: u64, listed: &[u64]) {
+    pub(crate) fn on_releases(&mut self, session: &SessionId, watermark: u64, listed: &[u64]) {
         for name in self.env.known.claims.release(session, watermark, listed) {
-            self.on(&name, |task, env| {
-                if task.claims.told_released(session) {
+            self.update(&name, |task, env| {
+                if task.claims.mark_released(session) {
                     env.agenda.dirty.insert(task.name.clone());
                 }
             });
@@ -76,13 +77,13 @@ impl Machine {
     }
 
     /// Restores the saved record of a forgotten session that has returned.
-    fn unbury(&mut self, session: &SessionId) {
-        if !self.env.is_buried(session)
-            && let Some(record) = self.env.graves.epitaphs.remove(session)
+    fn restore_record(&mut self, session: &SessionId) {
+        if !self.env.is_forgotten(session)
+            && let Some(record) = self.env.forgotten.records.remove(session)
         {
             self.on_record(session, record);
             // The failure detector's reports were ignored meanwhile. Assume suspicion, until it reports otherwise.
-            self.env.members.suspicion(self.env.now.at, session, true);
+            self.env.members.set_suspected(self.env.now.at, session, true);
         }
     }
 
@@ -91,23 +92,23 @@ impl Machine {
         if let Some(old) = record.succeeds {
             let old = SessionId::new(of.node.clone(), old);
             if old == self.env.config.me {
-                self.fence("a newer process of this node holds its data directory");
+                self.fence_session("a newer process of this node holds its data directory");
                 return;
             }
             // Mark even an unknown predecessor as gone, because its claims may arrive later by another path.
-            if !self.env.is_buried(&old) {
-                self.gone(&old, Gone::Superseded);
+            if !self.env.is_forgotten(&old) {
+                self.declare_gone(&old, Gone::Superseded);
             }
         }
-        let record = self.env.dated(of, record);
-        if let Some(peer) = self.env.members.gossiped(of, self.env.now.at) {
+        let record = self.env.date_revision(of, record);
+        if let Some(peer) = self.env.members.entry_from_gossip(of, self.env.now.at) {
             peer.record = Some(record);
         }
         if of.node == self.env.config.me.node {
-            self.env.date_own();
+            self.env.date_own_revision();
         }
-        self.env.look_readers();
-        self.env.review_later();
+        self.env.evaluate_readers();
+        self.env.schedule_review();
     }
 
     pub(crate) fn on_claims(&mut self, of: &SessionId, changes: Vec<(Name, Option<Claim>)>) {
@@ -115,15 +116,15 @@ impl Machine {
             return;
         }
         // A forgotten session gets no entry in `members`.
-        if !self.env.is_buried(of) {
-            self.env.members.gossiped(of, self.env.now.at);
+        if !self.env.is_forgotten(of) {
+            self.env.members.entry_from_gossip(of, self.env.now.at);
         }
         for (name, claim) in changes {
             match claim {
                 Some(claim) => {
-                    self.on(&claim.name.clone(), |task, env| task.learn_claim(env, claim));
+                    self.update(&claim.name.clone(), |task, env| task.learn_claim(env, claim));
                 }
-                None => self.on(&name, |task, env| task.drop_claim(env, of)),
+                None => self.update(&name, |task, env| task.drop_claim(env, of)),
             }
         }
     }
@@ -131,37 +132,37 @@ impl Machine {
     pub(crate) fn on_overruled(&mut self, claim: &Claim) {
         let Claim { session, name, .. } = claim;
         if *session != self.env.config.me && self.claim_of(session, name) == Some(claim) {
-            self.on(name, |task, env| task.drop_claim(env, session));
+            self.update(name, |task, env| task.drop_claim(env, session));
         }
     }
 
     pub(crate) fn on_link_up(&mut self, with: &SessionId) {
         self.env.note_instability();
         // A handshake proves life as well as an echo does, so it removes the session's tombstone.
-        if self.env.graves.buried.remove(with).is_some() {
-            self.env.touch_all_of(with);
+        if self.env.forgotten.sessions.remove(with).is_some() {
+            self.env.mark_claims_dirty(with);
         }
         self.env.evidence.refused.remove(with);
         if self.env.members.link_up(self.env.now.at, with) {
-            self.on_back(with);
+            self.on_peer_back(with);
         }
-        self.unbury(with);
-        if self.env.said.state != NodeState::Joining {
-            self.tell_state_to(with.clone());
+        self.restore_record(with);
+        if self.env.status.state != NodeState::Joining {
+            self.announce_state_to(with.clone());
         }
-        self.env.tell_gone(with);
-        self.found_to(with);
-        self.env.restart.told.remove(with);
+        self.env.send_departures(with);
+        self.send_found_runs(with);
+        self.env.restart.sent_to.remove(with);
         self.env.tick_restart();
-        self.env.leave_again(with);
+        self.env.resend_goodbye(with);
         self.env.retired.exchange.offer_again(with);
         self.env.expect_archive_of(with);
         self.env.retired.reminders.send_again(with);
         self.ask_again(with);
         self.env.backpressure.forget(with);
-        self.each(|task, env| {
+        self.update_all(|task, env| {
             task.deliver_again(env, with);
-            task.tell_target_again(env, with);
+            task.resend_transferred(env, with);
         });
     }
 
@@ -175,24 +176,31 @@ impl Machine {
         }
         // A leaving peer has stopped all its tasks, so the refusal means that its goodbye was lost.
         if self.env.members.get(with).is_some_and(|peer| peer.state == NodeState::Leaving) {
-            return self.gone(with, Gone::Left);
+            return self.declare_gone(with, Gone::Left);
         }
-        dead |= self.env.members.observed_dead(self.env.now.at, with, &self.env.config.me.clone());
+        dead |=
+            self.env.members.on_death_observed(self.env.now.at, with, &self.env.config.me.clone());
         // Report only the first refusal, because every redial is refused again.
-        if self.env.members.can_tell_death(with) && self.env.evidence.refused.insert(with.clone()) {
+        if self.env.members.has_broken_link(with) && self.env.evidence.refused.insert(with.clone())
+        {
             // Include joining peers: they too need two observers, and would get no later report.
-            let others: Vec<SessionId> =
-                self.env.members.asked().filter(|session| *session != with).cloned().collect();
+            let others: Vec<SessionId> = self
+                .env
+                .members
+                .peers_to_ask()
+                .filter(|session| *session != with)
+                .cloned()
+                .collect();
             self.env.send_all(&others, &Message::Dead { session: with.clone() });
         }
         if dead {
             self.on_gone(with, Gone::Dead);
         }
-        self.starts_lost(with);
+        self.retry_starts_sent_to(with);
     }
 
     /// Marks a session as gone, and calls [`Self::on_gone`] if that is news.
-    pub(crate) fn gone(&mut self, session: &SessionId, why: Gone) {
+    pub(crate) fn declare_gone(&mut self, session: &SessionId, why: Gone) {
         if self.env.members.mark_gone(self.env.now.at, session, why) {
             self.on_gone(session, why);
         }
@@ -201,16 +209,16 @@ impl Machine {
     /// Schedules the takeover of a gone session's tasks, and stops waiting for its answers.
     pub(crate) fn on_gone(&mut self, session: &SessionId, why: Gone) {
         let announced = self.env.members.get(session).is_some_and(|peer| peer.announced);
-        self.env.tell(Notice::PeerGone { session: session.clone(), why, announced });
-        self.env.evidence.rivalries.remove(session);
+        self.env.notify(Notice::PeerGone { session: session.clone(), why, announced });
+        self.env.evidence.conflicts.remove(session);
         self.env.note_instability();
         self.env.backpressure.forget(session);
-        self.touch_vacant(session);
-        self.tasks.each_of(&mut self.env, Task::depends_on_peers, |task, env| {
-            task.peer_gone(env, session);
+        self.schedule_vacant(session);
+        self.tasks.update_matching(&mut self.env, Task::depends_on_peers, |task, env| {
+            task.on_peer_gone(env, session);
         });
-        self.starts_lost(session);
-        self.env.review_later();
+        self.retry_starts_sent_to(session);
+        self.env.schedule_review();
         if why == Gone::Dead
             && let Some(next) = self.env.members.next_dead(self.env.now.at)
         {
@@ -218,26 +226,26 @@ impl Machine {
         }
     }
 
-    pub(crate) fn on_back(&mut self, session: &SessionId) {
+    pub(crate) fn on_peer_back(&mut self, session: &SessionId) {
         self.env.expect_archive_of(session);
         self.ask_again(session);
         if let Some(peer) = self.env.members.entry(session, self.env.now.at) {
             peer.announced = false;
         }
-        self.env.announce(session);
-        self.env.touch_all_of(session);
-        self.env.review_later();
+        self.env.report_peer_up(session);
+        self.env.mark_claims_dirty(session);
+        self.env.schedule_review();
     }
 }
 
 impl Task {
-    /// Whether [`Task::peer_gone`] can change anything.
+    /// Whether [`Task::on_peer_gone`] can change anything.
     fn depends_on_peers(&self) -> bool {
         self.local.is_some() || self.end.is_some() || !self.rare.askers.is_empty()
     }
 
     /// Stops waiting for a gone session's answers, and stops counting its copies.
-    pub(crate) fn peer_gone(&mut self, env: &mut Env, session: &SessionId) {
+    pub(crate) fn on_peer_gone(&mut self, env: &mut Env, session: &SessionId) {
         self.ask_beyond_witnesses(env);
         let mut is_awaited = self.rare.askers.remove(session);
         if self
@@ -249,14 +257,15 @@ impl Task {
             env.agenda.copies_due.insert(self.name.clone());
         }
         if let Some(local) = &mut self.local {
-            is_awaited |= local.waiting().is_some_and(|waiting| waiting.remove(session));
-            if let Doing::Ending { copies, .. } = &mut local.doing {
-                is_awaited |= copies.silent().any(|silent| silent == session);
+            is_awaited |= local.awaited_peers().is_some_and(|waiting| waiting.remove(session));
+            if let Activity::Ending { copies, .. } = &mut local.activity {
+                is_awaited |= copies.awaited_peers().any(|silent| silent == session);
                 copies.to.retain(|to| to != session);
             }
             local.replicas.forget(session);
             // A task that is leaving this node needs another replica, or another target.
-            let leaves = local.hand.is_some() || matches!(local.doing, Doing::Parting { .. });
+            let leaves =
+                local.handover.is_some() || matches!(local.activity, Activity::Releasing { .. });
             is_awaited |= leaves && local.replicas.copies.to.contains(session);
             is_awaited |= local.is_offered_to(session);
         }
@@ -268,10 +277,11 @@ impl Task {
 
 impl Env {
     /// Warns once about a live process with this node's id. Operators and replica lists cannot tell the two apart.
-    fn meet_namesake(&mut self, session: &SessionId) {
-        if self.evidence.namesake.as_ref() != Some(session) && !self.members.is_gone(session) {
-            self.evidence.namesake = Some(session.clone());
-            self.tell(Notice::Warning(format!(
+    fn warn_of_duplicate_node(&mut self, session: &SessionId) {
+        if self.evidence.duplicate_node.as_ref() != Some(session) && !self.members.is_gone(session)
+        {
+            self.evidence.duplicate_node = Some(session.clone());
+            self.notify(Notice::Warning(format!(
                 "another live process, {session}, is also node {}: give every node a unique id, \
                  or stop one of the two processes",
                 session.node
@@ -280,17 +290,18 @@ impl Env {
     }
 
     /// Backdates this node's `since_ms` to that of its previous process, if both have the same revision.
-    fn date_own(&mut self) {
+    fn date_own_revision(&mut self) {
         let me = &self.config.me;
         let before = self.members.iter().filter(|(s, _)| s.node == me.node && *s < me);
         let last = before.filter_map(|(_, peer)| peer.record.as_ref()).last();
         let same = last.filter(|last| last.revision == self.config.record.revision);
-        let since = same.map_or(self.said.since_ms, |last| last.since_ms.min(self.said.since_ms));
+        let since =
+            same.map_or(self.status.since_ms, |last| last.since_ms.min(self.status.since_ms));
         self.config.record.since_ms = since;
     }
 
     /// Backdates `record` to when its node first had that revision, so that a mere restart is not a newer build.
-    pub(crate) fn dated(&mut self, of: &SessionId, mut record: NodeRecord) -> NodeRecord {
+    pub(crate) fn date_revision(&mut self, of: &SessionId, mut record: NodeRecord) -> NodeRecord {
         // Sessions sort by start time. Only the last one counts, so a rollback to an earlier revision counts as new.
         let before = self
             .members
@@ -309,7 +320,7 @@ impl Env {
     }
 
     /// Whether `revision` appeared before this node's revision. Moving a task to such a node would undo a deploy.
-    pub(crate) fn is_older(&self, revision: &str) -> bool {
+    pub(crate) fn is_older_revision(&self, revision: &str) -> bool {
         let own = &self.config.record;
         let first = |revision: &str| self.versions.revisions.get(revision).copied();
         let mine = first(&own.revision).map_or(own.since_ms, |first| first.min(own.since_ms));
@@ -317,12 +328,12 @@ impl Env {
     }
 
     /// Reports once that a peer is up. A gone session is not reported, because its datagrams may be late or replayed.
-    pub(crate) fn announce(&mut self, session: &SessionId) {
+    pub(crate) fn report_peer_up(&mut self, session: &SessionId) {
         if let Some(peer) = self.members.entry(session, self.now.at)
             && peer.gone.is_none()
             && !std::mem::replace(&mut peer.announced, true)
         {
-            self.tell(Notice::PeerUp(session.clone()));
+            self.notify(Notice::PeerUp(session.clone()));
         }
     }
 }

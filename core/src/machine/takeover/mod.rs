@@ -5,7 +5,7 @@
 //! 1. **Gone.** `Members` declares the owner gone: it was silent for the failure timeout T, its port refuses
 //!    connections (to two observers, if there are two), a new process has replaced it, or it has left. Its claims are
 //!    then void, and `Machine::on_gone` in `evidence.rs` schedules their names for evaluation.
-//! 2. **Vacant.** `Task::vacant` confirms that the run has not ended, and that no live session holds it.
+//! 2. **Vacant.** `Task::vacant_claim` confirms that the run has not ended, and that no live session holds it.
 //! 3. **Waiting for its turn.** `Task::takeover_rank` orders the eligible nodes: the task's replicas first, then the
 //!    others in rendezvous order. Rank 0 claims at once, and each further rank waits one more `takeover_delay`, so
 //!    normally one node claims. A node that may itself be isolated holds off.
@@ -20,12 +20,12 @@
 //! A silent owner may be alive behind a partition. In `quorum`, and in `lonely` if it is isolated, it stops its own
 //! tasks first (`fence/`). Otherwise two copies can run until the nodes reconnect (`conflict/`).
 //!
-//! Start reading at `Task::look_takeover`.
+//! Start reading at `Task::evaluate_takeover`.
 
+pub(crate) mod departures;
 pub(crate) mod evidence;
-pub(crate) mod goodbyes;
-pub(crate) mod hearsay;
 pub(crate) mod reason;
+pub(crate) mod relayed_headers;
 pub(crate) mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +36,7 @@ use crate::ids::SessionId;
 use crate::io::{Cause, Gone, Notice};
 use crate::machine::local::Purpose;
 use crate::machine::task::Task;
-use crate::machine::{Env, MAX_BURIED, Machine, TICK};
+use crate::machine::{Env, MAX_FORGOTTEN, Machine, TICK_INTERVAL};
 use crate::mode::Mode;
 use crate::placement;
 use crate::record::{Check, NodeRecord, NodeState};
@@ -44,37 +44,37 @@ use crate::time::Time;
 
 /// The tombstones of forgotten sessions, whose claims are void on this node (Rule 24).
 #[derive(Clone, Debug)]
-pub(crate) struct Graves {
+pub(crate) struct ForgottenSessions {
     /// When each session was forgotten.
-    pub buried: BTreeMap<SessionId, Time>,
+    pub sessions: BTreeMap<SessionId, Time>,
     /// The last records of those sessions. Gossip delivers a record only once, and a partitioned session may return.
-    pub epitaphs: BTreeMap<SessionId, NodeRecord>,
-    /// When `Machine::tick_burials` last ran.
-    pub looked: Time,
+    pub records: BTreeMap<SessionId, NodeRecord>,
+    /// When `Machine::tick_forgetting` last ran.
+    pub checked_at: Time,
 }
 
-impl Graves {
-    pub(crate) const fn new(looked: Time) -> Self {
-        Self { buried: BTreeMap::new(), epitaphs: BTreeMap::new(), looked }
+impl ForgottenSessions {
+    pub(crate) const fn new(checked_at: Time) -> Self {
+        Self { sessions: BTreeMap::new(), records: BTreeMap::new(), checked_at }
     }
 }
 
 impl Task {
     /// Claims the task if it is vacant, and this node's turn has come. Otherwise sets an alarm for that turn.
-    pub(crate) fn look_takeover(&mut self, env: &mut Env) {
-        if env.said.state == NodeState::Cordoned {
-            return self.tell_unclaimed(env);
+    pub(crate) fn evaluate_takeover(&mut self, env: &mut Env) {
+        if env.status.state == NodeState::Cordoned {
+            return self.warn_if_all_cordoned(env);
         }
-        if env.said.state != NodeState::Up || env.boot.check == Check::Pending {
+        if env.status.state != NodeState::Up || env.boot.check == Check::Pending {
             return;
         }
-        if self.mine().is_some() {
+        if self.active_local().is_some() {
             return;
         }
-        let Some((top, free_since, cause)) = self.vacant(env) else {
+        let Some((top, free_since, cause)) = self.vacant_claim(env) else {
             // Poll, because the target has no claim here, so its death would not trigger an evaluation.
             if self.awaits_target(env) {
-                env.alarm_in(&self.name, env.config.timing.convergence());
+                env.set_alarm_in(&self.name, env.config.timing.convergence());
             }
             return;
         };
@@ -83,11 +83,11 @@ impl Task {
             // A fenced node would release the task at once. All names are evaluated again when the fence ends.
             return;
         }
-        if top.phase.is_held() && !self.keeps_promise(env, &top) {
+        if top.phase.holds_name() && !self.supports_mode_of(env, &top) {
             // A node that does not support the owner's mode cannot keep that mode's guarantee (Rule 11).
-            if !std::mem::replace(&mut self.left_alone, true) {
+            if !std::mem::replace(&mut self.has_unsupported_mode, true) {
                 let session = &top.session;
-                env.tell(Notice::Warning(format!(
+                env.notify(Notice::Warning(format!(
                     "{} was held by {session} in a mode that this build does not support: a node \
                      with a newer build must take it over",
                     self.name
@@ -95,32 +95,32 @@ impl Task {
             }
             return;
         }
-        self.left_alone = false;
+        self.has_unsupported_mode = false;
         // After self-fencing, wait until gossip has brought the claims that peers made meanwhile.
-        if env.now.at < env.fencing.informed() {
-            return env.alarm(&self.name, env.fencing.informed());
+        if env.now.at < env.fencing.takeovers_from() {
+            return env.set_alarm(&self.name, env.fencing.takeovers_from());
         }
         if let Some(until) = self.awaits_tombstone(env, &top).filter(|until| env.now.at < *until) {
-            return env.alarm(&self.name, until);
+            return env.set_alarm(&self.name, until);
         }
-        if let Some(until) = env.members.brake().filter(|until| env.now.at < *until)
+        if let Some(until) = env.members.brake_until().filter(|until| env.now.at < *until)
             && cause == Cause::Crash
         {
-            return env.alarm(&self.name, until);
+            return env.set_alarm(&self.name, until);
         }
-        if let Some(until) = self.rare.left_to_others.as_ref().filter(|until| env.now.at < **until)
+        if let Some(until) = self.rare.claim_again_at.as_ref().filter(|until| env.now.at < **until)
         {
             let until = *until;
-            return env.alarm(&self.name, until);
+            return env.set_alarm(&self.name, until);
         }
         // If no peer echoes this node, then this node may be the isolated one, and the owner alive (S2).
-        if !env.members.may_take_over(env.now.at, self.mode_for(env, &top)) {
-            return env.alarm_in(&self.name, TICK * 5);
+        if !env.members.may_take_over(env.now.at, self.takeover_mode(env, &top)) {
+            return env.set_alarm_in(&self.name, TICK_INTERVAL * 5);
         }
         if env.load_now().full
             || self.spec.as_ref().is_some_and(|spec| self.is_full_here(env, spec))
         {
-            env.agenda.passed_over.insert(self.name.clone());
+            env.agenda.waiting_for_slot.insert(self.name.clone());
         }
         let Some((rank, purpose)) = self.takeover_rank(env, &top) else { return };
         let timing = &env.config.timing;
@@ -129,25 +129,27 @@ impl Task {
             due = due + timing.silence_floor + timing.takeover_delay;
         }
         if env.now.at < due {
-            return env.alarm(&self.name, due);
+            return env.set_alarm(&self.name, due);
         }
         let Some(spec) = self.spec_of(top.run).cloned() else { return };
         self.claim(env, spec, cause, purpose);
-        self.edit(|local| local.arrival.freed = (cause == Cause::Released).then_some(free_since));
+        self.edit_local(|local| {
+            local.arrival.free_since = (cause == Cause::Released).then_some(free_since)
+        });
     }
 
     /// Warns that a task stays vacant because all live nodes are cordoned. One warning covers all tasks.
-    fn tell_unclaimed(&mut self, env: &mut Env) {
-        if env.known.unclaimed || env.members.iter().any(|(_, peer)| peer.is_up()) {
+    fn warn_if_all_cordoned(&mut self, env: &mut Env) {
+        if env.known.warned_of_cordons || env.members.iter().any(|(_, peer)| peer.is_up()) {
             return;
         }
-        let Some((_, since, _)) = self.vacant(env) else { return };
+        let Some((_, since, _)) = self.vacant_claim(env) else { return };
         let due = since + env.config.timing.silence_floor;
         if env.now.at < due {
-            return env.alarm(&self.name, due);
+            return env.set_alarm(&self.name, due);
         }
-        env.known.unclaimed = true;
-        env.tell(Notice::Warning(format!(
+        env.known.warned_of_cordons = true;
+        env.notify(Notice::Warning(format!(
             "{} is not running, and other tasks may be affected, because every live node is \
              cordoned: uncordon a node, or start another node",
             self.name
@@ -156,34 +158,37 @@ impl Task {
 
     /// If the run has not ended and no live session holds it, returns the claim to take over, the time from which the
     /// takers' turns count, and the cause (a crash or a release).
-    pub(crate) fn vacant(&self, env: &Env) -> Option<(Claim, Time, Cause)> {
+    pub(crate) fn vacant_claim(&self, env: &Env) -> Option<(Claim, Time, Cause)> {
         let claims = || {
             let claims = self.claims.iter();
-            claims.filter(|c| c.phase != Phase::Superseded && !env.is_buried(&c.session))
+            claims.filter(|c| c.phase != Phase::Superseded && !env.is_forgotten(&c.session))
         };
         let top = claims().max_by(|a, b| a.order(b))?;
         // A run that is only claimed, or is released, ranks below another run that has begun. The exception is an
         // earlier job, whose dead node's claim only looks active.
-        let at_work = |c: &&Claim| c.run != top.run && c.phase.has_begun() && !top.succeeds(c);
-        let at_work = claims().filter(|c| !top.has_won() && at_work(c));
-        let top = at_work.max_by(|a, b| a.order(b)).unwrap_or(top);
-        if self.claims.ended().is_some() || self.kept_end(env, top).is_some() {
+        let has_begun = |c: &&Claim| c.run != top.run && c.phase.has_begun() && !top.succeeds(c);
+        let has_begun = claims().filter(|c| !top.has_won() && has_begun(c));
+        let top = has_begun.max_by(|a, b| a.order(b)).unwrap_or(top);
+        if self.claims.ended().is_some() || self.end_covering(env, top).is_some() {
             return None;
         }
         // Do not claim a run that would lose to a live run or to a run on disk: the claim would repeat forever. Nor
         // claim a run whose duplicate continues elsewhere, and is about to be renumbered above it.
         let other = |c: &Claim| {
-            let goes_on = env.is_outlived_by(top, c) && c.phase.has_begun();
-            c.run != top.run && c.phase.is_held() && !env.is_void(c) && (!top.has_won() || goes_on)
+            let continues = env.is_dead_duplicate(top, c) && c.phase.has_begun();
+            c.run != top.run
+                && c.phase.holds_name()
+                && !env.is_void(c)
+                && (!top.has_won() || continues)
         };
-        let found = self.found_first().is_some_and(|found| found.run != top.run);
+        let found = self.unclaimed_found_run().is_some_and(|found| found.run != top.run);
         if found || claims().any(other) {
             return None;
         }
         let mut since = None;
         let mut cause = Cause::Released;
         for claim in claims().filter(|claim| claim.run == top.run) {
-            if claim.session == env.config.me && claim.phase.is_held() {
+            if claim.session == env.config.me && claim.phase.holds_name() {
                 return None;
             }
             let gone = env.members.get(&claim.session).and_then(|peer| peer.gone);
@@ -196,18 +201,18 @@ impl Task {
                 Phase::Transferred { to, .. } => {
                     let source_lives = gone.is_none() && claim.session != env.config.me;
                     let target_lives = *to != env.config.me && !env.members.is_gone(to);
-                    if source_lives || (target_lives && !self.left_it(to, claim)) {
+                    if source_lives || (target_lives && !self.target_has_released(to, claim)) {
                         return None;
                     }
                     if let Some((_, at)) = gone {
                         since = since.max(Some(at));
                     }
                 }
-                _ if gone.is_none() && env.is_outlasted(claim, top) => {}
-                _ if claim.phase.is_held() => {
+                _ if gone.is_none() && env.was_taken_over(claim, top) => {}
+                _ if claim.phase.holds_name() => {
                     let (why, at) = match gone {
-                        Some((why, at)) => (why, at + env.longer_floor(claim, why)),
-                        None => (Gone::Silent, env.fence_ends(claim)?),
+                        Some((why, at)) => (why, at + env.extra_takeover_delay(claim, why)),
+                        None => (Gone::Silent, env.fenced_stop_deadline(claim)?),
                     };
                     since = since.max(Some(at));
                     // A session that has left guarantees that its tasks have stopped. Any other loss counts as a crash.
@@ -226,7 +231,7 @@ impl Task {
             checkpointed: claims().any(|claim| claim.run == top.run && claim.checkpointed),
             ..top.clone()
         };
-        if self.better_than(env, &mine).is_some() {
+        if self.winning_claim(env, &mine).is_some() {
             return None;
         }
         // Count from the latest release, which may be later than the deaths found above.
@@ -248,20 +253,20 @@ impl Task {
     }
 
     /// The mode that governs a takeover: the owner's mode, or this node's own if the owner has released the task.
-    pub(crate) fn mode_for(&self, env: &Env, top: &Claim) -> Mode {
+    pub(crate) fn takeover_mode(&self, env: &Env, top: &Claim) -> Mode {
         let own = || self.spec_of(top.run).map(|spec| env.config.mode_of(&spec.kind));
-        if top.phase.is_held() { top.terms.mode } else { own().unwrap_or(top.terms.mode) }
+        if top.phase.holds_name() { top.terms.mode } else { own().unwrap_or(top.terms.mode) }
     }
 
     /// Whether the target `to` of the transfer `from` has since released the name.
-    fn left_it(&self, to: &SessionId, from: &Claim) -> bool {
+    fn target_has_released(&self, to: &SessionId, from: &Claim) -> bool {
         self.claims
             .get(to)
             .is_some_and(|theirs| theirs.epoch > from.epoch && theirs.phase.is_free())
     }
 
     /// Records when the task was first seen released. The takers' turns count from that time.
-    pub(crate) fn look_free(&mut self, env: &mut Env) {
+    pub(crate) fn evaluate_free(&mut self, env: &mut Env) {
         let free = self.claims.owner().is_some_and(|owner| owner.phase.is_free());
         if free {
             let now = env.now.at;
@@ -273,13 +278,13 @@ impl Task {
 
     /// Whether the first replica is a peer that can take the task over. This is a cheap estimate of
     /// [`Task::takeover_rank`], and decides only the order of work.
-    pub(crate) fn is_peers_turn(&self, env: &Env) -> bool {
+    pub(crate) fn has_peer_as_first_taker(&self, env: &Env) -> bool {
         let first = || {
             let session = env.members.session_of(self.claims.top()?.replicas.first()?)?;
             let peer = env.members.get(session).filter(|peer| peer.is_up() && !peer.load.full)?;
             let first =
                 placement::Candidate { session, record: peer.record.as_ref()?, load: peer.load };
-            Some(first.suits(self.spec.as_ref()?))
+            Some(first.is_eligible(self.spec.as_ref()?))
         };
         self.local.is_none() && first() == Some(true)
     }
@@ -288,13 +293,14 @@ impl Task {
     /// first, as the claim lists them, and then the other nodes in rendezvous order.
     fn takeover_rank(&self, env: &Env, top: &Claim) -> Option<(u32, Purpose)> {
         let spec = self.spec_of(top.run)?;
-        let (me, version) = (&env.config.me, self.held_version(top.run));
+        let (me, version) = (&env.config.me, self.best_state_version(top.run));
         let able = self.candidates(env, spec, version, &BTreeSet::new());
         let mut eligible: Vec<&SessionId> =
             able.iter().map(|candidate| candidate.session).collect();
         // Any node can end a cancelled task, unless the task has work to undo.
-        let cancelled =
-            self.desired_of(top.run).is_some_and(|it| it.want.is_cancel() && !it.want.is_undo());
+        let cancelled = self
+            .command_of(top.run)
+            .is_some_and(|it| it.command.is_cancel() && !it.command.is_undo());
         if cancelled && !eligible.contains(&me) {
             eligible.push(me);
         }
@@ -317,10 +323,10 @@ impl Task {
     }
 
     /// Whether a gone session's claim can be dropped, because a live claim or an end has replaced it.
-    fn is_settled_without(&self, env: &Env, session: &SessionId, hearsay: bool) -> bool {
+    fn no_longer_needs_claim(&self, env: &Env, session: &SessionId, is_second_hand: bool) -> bool {
         let Some(dead) = self.claims.get(session) else { return false };
         // No node could take over a run without a spec, whose session is known only from second-hand reports.
-        (hearsay && self.spec_of(dead.run).is_none())
+        (is_second_hand && self.spec_of(dead.run).is_none())
             || self.claims.iter().any(|other| {
                 !env.is_void(other)
                     && other.session != *session
@@ -338,65 +344,65 @@ impl Env {
 
     pub(crate) fn record_of(&self, session: &SessionId) -> Option<&NodeRecord> {
         let known = self.members.get(session).and_then(|peer| peer.record.as_ref());
-        known.or_else(|| self.graves.epitaphs.get(session))
+        known.or_else(|| self.forgotten.records.get(session))
     }
 
-    pub(crate) fn is_buried(&self, session: &SessionId) -> bool {
-        self.graves.buried.contains_key(session)
+    pub(crate) fn is_forgotten(&self, session: &SessionId) -> bool {
+        self.forgotten.sessions.contains_key(session)
     }
 
     /// Replaces a dead session's entry in `members` by a tombstone, which voids its claims (Rule 24).
-    pub(crate) fn bury(&mut self, session: &SessionId) {
-        self.graves.buried.insert(session.clone(), self.now.at);
+    pub(crate) fn mark_forgotten(&mut self, session: &SessionId) {
+        self.forgotten.sessions.insert(session.clone(), self.now.at);
         if let Some(record) = self.members.get(session).and_then(|peer| peer.record.clone()) {
-            self.graves.epitaphs.insert(session.clone(), record);
+            self.forgotten.records.insert(session.clone(), record);
         }
         self.evidence.refused.remove(session);
         self.members.forget(session);
-        self.touch_all_of(session);
+        self.mark_claims_dirty(session);
     }
 }
 
 impl Machine {
     /// Drops a session that was known only from second-hand reports. It leaves no tombstone.
-    pub(crate) fn forget_session(&mut self, session: &SessionId) {
+    pub(crate) fn drop_session(&mut self, session: &SessionId) {
         self.env.members.forget(session);
         self.env.evidence.refused.remove(session);
-        self.env.evidence.rivalries.remove(session);
-        self.each(|task, env| task.peer_gone(env, session));
+        self.env.evidence.conflicts.remove(session);
+        self.update_all(|task, env| task.on_peer_gone(env, session));
         self.drop_claims(session);
     }
 
     /// Drops a forgotten session's claims. Gossip has dropped them too, and delivers them again if the session returns.
     fn drop_claims(&mut self, session: &SessionId) {
         for name in self.env.known.claims.names_of(session) {
-            self.on(&name, |task, env| task.drop_claim(env, session));
+            self.update(&name, |task, env| task.drop_claim(env, session));
         }
         self.env.known.claims.forget_session(session);
-        self.env.trials.forget_session(session);
+        self.env.isolated_retries.forget_session(session);
     }
 
     /// Forgets the gone sessions whose claims have all been replaced, and drops expired session tombstones.
-    pub(crate) fn tick_burials(&mut self) {
+    pub(crate) fn tick_forgetting(&mut self) {
         let timing = &self.env.config.timing;
-        let (grace, memory) = (timing.dead_node_grace, timing.tombstone_retention);
+        let (grace, retention) = (timing.dead_node_grace, timing.tombstone_retention);
         let now = self.env.now.at;
         // Scanning all claims of the dead sessions is too expensive for every tick.
-        if now.since(self.env.graves.looked) < timing.silence_floor {
+        if now.since(self.env.forgotten.checked_at) < timing.silence_floor {
             return;
         }
-        self.env.graves.looked = now;
+        self.env.forgotten.checked_at = now;
         let old: Vec<SessionId> = self
             .env
-            .graves
-            .buried
+            .forgotten
+            .sessions
             .iter()
-            .filter(|(_, at)| now.since(**at) >= memory)
+            .filter(|(_, at)| now.since(**at) >= retention)
             .map(|(session, _)| session.clone())
             .collect();
         for session in old {
-            self.env.graves.buried.remove(&session);
-            self.env.graves.epitaphs.remove(&session);
+            self.env.forgotten.sessions.remove(&session);
+            self.env.forgotten.records.remove(&session);
             self.drop_claims(&session);
         }
         let due: Vec<(SessionId, bool)> = self
@@ -404,21 +410,23 @@ impl Machine {
             .members
             .iter()
             .filter(|(_, peer)| peer.gone.is_some_and(|(_, at)| now.since(at) >= grace))
-            .map(|(session, peer)| (session.clone(), peer.is_hearsay()))
-            .filter(|(session, hearsay)| {
+            .map(|(session, peer)| (session.clone(), peer.is_second_hand()))
+            .filter(|(session, is_second_hand)| {
                 self.env.known.claims.names_of(session).iter().all(|name| {
                     let task = self.tasks.get(name);
-                    task.is_some_and(|task| task.is_settled_without(&self.env, session, *hearsay))
+                    task.is_some_and(|task| {
+                        task.no_longer_needs_claim(&self.env, session, *is_second_hand)
+                    })
                 })
             })
             .collect();
-        for (session, hearsay) in due {
-            if hearsay {
+        for (session, is_second_hand) in due {
+            if is_second_hand {
                 // No tombstone is needed, because gossip does not list this session.
-                self.forget_session(&session);
+                self.drop_session(&session);
                 continue;
-            } else if self.env.graves.buried.len() < MAX_BURIED {
-                self.env.bury(&session);
+            } else if self.env.forgotten.sessions.len() < MAX_FORGOTTEN {
+                self.env.mark_forgotten(&session);
             } else {
                 continue;
             }
@@ -430,13 +438,13 @@ impl Machine {
 impl Env {
     /// Whether `top` has already replaced `claim`, whose session shows no sign of life. The node of `top` had proof
     /// that the session was gone, so later takers need not wait for that session (Rule 24).
-    fn is_outlasted(&self, claim: &Claim, top: &Claim) -> bool {
-        let lives = |session| self.members.get(session).is_some_and(|peer| peer.is_asked());
+    fn was_taken_over(&self, claim: &Claim, top: &Claim) -> bool {
+        let lives = |session| self.members.get(session).is_some_and(|peer| peer.must_be_asked());
         top.phase.has_begun() && top.beats(claim) && !lives(&claim.session)
     }
 
     /// How long a taker must wait after declaring the owner gone, to honour the owner's mode and timeout (Rule 11).
-    fn longer_floor(&self, claim: &Claim, why: Gone) -> Duration {
+    fn extra_takeover_delay(&self, claim: &Claim, why: Gone) -> Duration {
         let terms = &claim.terms;
         match why {
             Gone::Silent => terms.silence_floor.saturating_sub(self.config.timing.silence_floor),

@@ -26,7 +26,7 @@ impl Task {
             Some((Gone::Silent, _)) if drained => Some(StartReason::DrainCut),
             Some((Gone::Silent, _)) => Some(StartReason::Silent),
             Some((Gone::Left, _)) => None,
-            None => peer.fenced.map(|_| StartReason::Fenced),
+            None => peer.fenced_since.map(|_| StartReason::Fenced),
         }
     }
 }

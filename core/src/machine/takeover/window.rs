@@ -10,24 +10,24 @@ use crate::machine::task::Task;
 use crate::time::Time;
 
 /// The most claims that may be open until the first task starts. A limit that grew slowly would delay most tasks.
-const FIRST: usize = 8;
+const MAX_OPEN_CLAIMS: usize = 8;
 
 /// Limits the number of open claims at the beginning of a large takeover.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Window {
+pub(crate) struct ClaimWindow {
     /// When the limit expires. Otherwise a silent peer could delay the claims until the second takers step in.
     pub until: Time,
     open: BTreeSet<Name>,
 }
 
-impl Window {
+impl ClaimWindow {
     pub(crate) fn new(until: Time) -> Self {
         Self { until, ..Self::default() }
     }
 
     /// How many further names may be claimed now.
-    pub(crate) fn free(&self, now: Time) -> usize {
-        if now < self.until { FIRST.saturating_sub(self.open.len()) } else { usize::MAX }
+    pub(crate) fn free_capacity(&self, now: Time) -> usize {
+        if now < self.until { MAX_OPEN_CLAIMS.saturating_sub(self.open.len()) } else { usize::MAX }
     }
 }
 
@@ -41,7 +41,7 @@ impl Task {
         if self.local.as_deref().is_some_and(Local::is_claiming) {
             window.open.insert(self.name.clone());
         } else if window.open.contains(&self.name) {
-            *window = Window::default();
+            *window = ClaimWindow::default();
         }
     }
 }

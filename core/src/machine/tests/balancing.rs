@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::world::{Disk, Fate, Fault, Setup, World, name};
-use crate::claim::{Claim, Phase, Want};
+use crate::claim::{Claim, Phase, RunCommand};
 use crate::ids::{NodeId, SessionId};
 use crate::io::{CallError, Event, Notice};
 use crate::lease::Epoch;
@@ -16,7 +16,7 @@ const S: Duration = Duration::from_secs(1);
 const HOW: Rebalancing = Rebalancing { at_once: 2, min_stay: Duration::from_secs(20) };
 
 #[test]
-fn a_task_moves_to_the_node_that_is_asked_for_with_its_state_and_from_any_node() {
+fn any_node_can_move_a_task_with_its_state_to_a_requested_node() {
     for seed in 0..5 {
         let (mut world, owner, others) = World::owned(seed, 4, &Setup::default());
         world.goal = 100_000;
@@ -35,10 +35,10 @@ fn a_task_moves_to_the_node_that_is_asked_for_with_its_state_and_from_any_node()
 
 /// The owner does not report how a move went, so without this error the caller would wait forever.
 #[test]
-fn a_task_that_does_not_run_is_not_moved_and_any_node_says_so() {
+fn moving_a_paused_task_fails_on_any_node() {
     let (mut world, owner, others) = World::owned(7, 3, &Setup::default());
     world.goal = 100_000;
-    world.want(&owner, "a", Want::Pause);
+    world.command(&owner, "a", RunCommand::Pause);
     world.run_for(S);
     for at in [&owner, &others[0]] {
         let call = world.move_to(at, "a", &others[1].node);
@@ -47,7 +47,7 @@ fn a_task_that_does_not_run_is_not_moved_and_any_node_says_so() {
 }
 
 #[test]
-fn a_task_stays_where_it_is_if_the_node_that_is_asked_for_will_not_have_it() {
+fn a_task_stays_where_it_is_if_the_requested_node_refuses_it() {
     let (mut world, owner, others) = World::owned(7, 3, &Setup::default());
     world.goal = 100_000;
     world.give(&others[0], Event::Cordon(true));
@@ -76,7 +76,7 @@ fn loads(world: &World, tasks: usize) -> BTreeMap<SessionId, usize> {
 
 #[test]
 #[ignore = "slow"]
-fn a_node_that_joins_gets_its_part_a_few_at_a_time_and_then_nothing_moves() {
+fn rebalancing_gives_a_new_node_its_share_a_few_tasks_at_a_time_and_then_stops() {
     let setup = Setup { rebalancing: Some(HOW), ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(3, 2, &setup);
     world.goal = 1_000_000;
@@ -108,7 +108,7 @@ fn a_node_that_joins_gets_its_part_a_few_at_a_time_and_then_nothing_moves() {
 
 #[test]
 #[ignore = "slow"]
-fn tasks_stay_unless_somebody_wants_otherwise_and_then_they_move_once() {
+fn tasks_move_only_once_rebalancing_is_requested_and_then_only_once() {
     let (mut world, nodes) = World::cluster_of(4, 2, &Setup::default());
     world.goal = 1_000_000;
     for task in 0..20 {
@@ -132,7 +132,7 @@ fn tasks_stay_unless_somebody_wants_otherwise_and_then_they_move_once() {
 
 /// A one-time rebalancing does not end just because all tasks are too young to move, or no node can take them.
 #[test]
-fn tasks_that_have_just_started_move_once_they_have_stayed() {
+fn rebalancing_moves_young_tasks_after_their_minimum_stay() {
     let (mut world, nodes) = World::cluster_of(4, 2, &Setup::default());
     world.goal = 1_000_000;
     for task in 0..20 {
@@ -152,7 +152,7 @@ fn tasks_that_have_just_started_move_once_they_have_stayed() {
 
 #[test]
 #[ignore = "slow"]
-fn a_node_that_may_give_away_everything_at_once_keeps_its_part() {
+fn a_node_with_a_high_move_limit_still_keeps_its_share() {
     let (mut world, nodes) = World::cluster_of(3, 1, &Setup::default());
     world.goal = 1_000_000;
     for task in 0..40 {
@@ -183,7 +183,7 @@ fn a_move_that_fails_after_the_stop_leaves_the_task_where_it_was() {
 
 /// A task that has stopped for a failed move does not delay later moves.
 #[test]
-fn moves_that_fail_leave_room_for_the_next_ones() {
+fn failed_moves_free_their_slots_for_later_moves() {
     let (mut world, nodes) = World::cluster(3, 3);
     (world.goal, world.step) = (1_000_000, S * 2);
     for i in 0..45 {
@@ -225,7 +225,7 @@ fn a_cordoned_node_keeps_a_task_whose_move_fails() {
 
 /// Some nodes hold a checkpoint of the task, and an older run of the name was cancelled.
 #[test]
-fn a_cancelled_run_lets_nobody_have_the_next_one_who_may_not() {
+fn the_run_after_a_cancelled_one_is_taken_over_only_by_eligible_nodes() {
     for seed in 0..8 {
         let task = &format!("a{seed}");
         let mut world = World::new(seed);
@@ -237,7 +237,7 @@ fn a_cancelled_run_lets_nobody_have_the_next_one_who_may_not() {
         let gpu = || Some(Nodes::all().labelled(["gpu"]).unwrap());
         world.start_on(&plain, task, "count", false, gpu());
         world.run_for(S * 2);
-        world.want(&plain, task, Want::Cancel);
+        world.command(&plain, task, RunCommand::Cancel);
         world.run_for(S * 2);
         world.start_on(&plain, task, "count", true, gpu());
         world.run_for(S * 2);
@@ -266,7 +266,7 @@ fn a_late_checkpoint_does_not_bring_its_writers_claim_back() {
         }
         let (_, replica, third) = world.roles("a");
         world.faults.push(Fault {
-            hits: |message| matches!(message, Message::Checkpoint { claim, .. } if claim.name == name("a")),
+            matches: |message| matches!(message, Message::Checkpoint { claim, .. } if claim.name == name("a")),
             fate: Fate::Late(S * 5),
             times: 1,
         });
@@ -282,7 +282,7 @@ fn a_late_checkpoint_does_not_bring_its_writers_claim_back() {
 
 /// A claim that arrives while the task restarts after a failed move must not leave the task stopped.
 #[test]
-fn a_task_that_has_stopped_for_a_move_runs_again_whatever_takes_its_offer_back() {
+fn a_task_stopped_for_a_move_runs_again_after_its_offer_is_withdrawn() {
     let (mut world, owner, _) = World::owned(3, 3, &Setup::default());
     world.steps.insert(name("a"), S * 2);
     world.run_for(S * 3);
@@ -321,7 +321,7 @@ fn a_late_question_does_not_bring_its_writers_claim_back() {
         let spec = world.nodes[source].machine.spec(&name("a")).unwrap().clone();
         world.move_to(source, "a", &third.node);
         world.run_for(S * 6);
-        let asks = vec![Question { claim, spec, from: None, unseen: false }];
+        let asks = vec![Question { claim, spec, from: None, needs_testimony: false }];
         let message = Message::Ask { asks };
         world.give(&replica, Event::Message { from: source.clone(), message });
         world.give(source, Event::Cordon(true));
@@ -332,7 +332,7 @@ fn a_late_question_does_not_bring_its_writers_claim_back() {
 }
 
 #[test]
-fn a_move_that_a_drain_comes_upon_may_end_anywhere() {
+fn a_move_that_a_drain_interrupts_may_end_on_any_node() {
     let (mut world, owner, others) = World::owned(3, 3, &Setup::default());
     world.steps.insert(name("a"), S * 3);
     world.run_for(S / 10);
@@ -341,11 +341,11 @@ fn a_move_that_a_drain_comes_upon_may_end_anywhere() {
     world.drain(&owner, S * 25);
     world.crash(&others[0]);
     world.run_until(S * 10, "drained", |w| w.nodes[&owner].drained.is_some());
-    assert_eq!(world.told(&owner, |notice| matches!(notice, Notice::Moved { .. })), 1);
+    assert_eq!(world.count_notices(&owner, |notice| matches!(notice, Notice::Moved { .. })), 1);
 }
 
 #[test]
-fn a_task_that_has_moved_leaves_no_copy_behind_that_nobody_needs() {
+fn a_moved_task_leaves_no_surplus_copy_behind() {
     let (mut world, ..) = World::owned(0, 4, &Setup::default());
     let (owner, _, third) = world.roles("a");
     world.move_to(&owner, "a", &third.node);
@@ -359,7 +359,7 @@ fn a_task_that_has_moved_leaves_no_copy_behind_that_nobody_needs() {
 
 /// Rule 18: the target dies while the last step still runs.
 #[test]
-fn a_move_whose_target_dies_ends_where_it_began() {
+fn a_task_stays_on_its_source_if_the_target_of_its_move_dies() {
     for seed in 0..4 {
         let (mut world, owner, others) = World::owned(seed, 4, &Setup::default());
         world.steps.insert(name("a"), S * 3);

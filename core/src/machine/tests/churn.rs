@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use super::rules_claims::short;
 use super::world::{Disk, MS, Setup, World, name};
-use crate::claim::{Phase, Want};
+use crate::claim::{Phase, RunCommand};
 use crate::ids::SessionId;
 use crate::io::{Event, Notice};
 use crate::machine::agenda::Agenda;
 use crate::machine::env::Outbox;
-use crate::machine::fence::standstill::Pulse;
-use crate::machine::holding::Numbers;
+use crate::machine::fence::stall::ProcessHealth;
 use crate::machine::knowledge::Known;
+use crate::machine::own_claims::OwnClaims;
 use crate::machine::run::versions::Revisions;
-use crate::machine::takeover::Graves;
+use crate::machine::takeover::ForgottenSessions;
 use crate::machine::takeover::evidence::Evidence;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
@@ -28,45 +28,67 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
     let Env {
         import: _,
         members,
-        graves: Graves { buried, epitaphs, looked: _ },
+        forgotten: ForgottenSessions { sessions: buried, records: epitaphs, checked_at: _ },
         evidence:
-            Evidence { refused, rivalries, isolation, inquiry: _, namesake: _, stable_since: _ },
-        known: Known { claims, names: _, ended: _, remembered: _, crowded: _, unclaimed: _ },
-        numbers: Numbers { holding, released: recently_released, next: _ },
+            Evidence {
+                refused,
+                conflicts: rivalries,
+                isolation,
+                header_requests: _,
+                duplicate_node: _,
+                stable_since: _,
+            },
+        known:
+            Known {
+                claims,
+                names: _,
+                ended: _,
+                remembered: _,
+                warned_of_limit: _,
+                warned_of_cordons: _,
+            },
+        own_claims: OwnClaims { held: holding, released: recently_released, next_number: _ },
         versions: Revisions { readers, revisions },
         boot,
         restart,
         spreading: _,
         families,
-        trials,
+        isolated_retries: trials,
         ballots,
         fencing: _,
-        pulse: Pulse { standstill, started: _, ticked: _, punctual_until: _, blocked_by: _ },
+        health:
+            ProcessHealth {
+                stall: standstill,
+                started_at: _,
+                ticked_at: _,
+                punctual_until: _,
+                blocked_by: _,
+            },
         agenda:
             Agenda {
                 dirty,
                 vacant,
-                later,
+                deferred: later,
                 alarms,
                 alarm_of,
-                passed_over,
+                waiting_for_slot: passed_over,
                 copies_due,
                 found,
                 starts,
-                orders,
-                next_start: _,
+                unconfirmed_commands: orders,
+                next_start_id: _,
                 review: _,
                 takeover_until: _,
                 window: _,
                 postponed: _,
             },
-        out: Outbox { actions, replies, asks },
-        said: _,
+        out: Outbox { actions, replies, questions: asks },
+        status: _,
         config: _,
         now: _,
         balance: _,
         drain: _,
-        leave: _,
+        goodbye: _,
         backpressure: _,
         // `rules_retiring.rs` checks this field.
         retired: _,
@@ -87,7 +109,7 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
         ("readers", readers.len()),
         ("revisions", revisions.len()),
         ("boot", boot.len()),
-        ("restart", restart.peers.len() + restart.told.len()),
+        ("restart", restart.peers.len() + restart.sent_to.len()),
         ("families", families.len()),
         ("trials", trials.len()),
         ("refused", refused.len()),
@@ -125,9 +147,9 @@ fn churn(setup: &Setup, rounds: usize, every: Duration) -> (World, Vec<SessionId
         world.run_for(every / 2);
         match round % 8 {
             1 => drop(world.start_kind(&at, &task, "count", true)),
-            2 => drop(world.want(&at, &task, Want::Cancel)),
-            3 => drop(world.want(&at, &task, Want::Pause)),
-            4 => drop(world.want(&at, &format!("t{}", round - 1), Want::Cancel)),
+            2 => drop(world.command(&at, &task, RunCommand::Cancel)),
+            3 => drop(world.command(&at, &task, RunCommand::Pause)),
+            4 => drop(world.command(&at, &format!("t{}", round - 1), RunCommand::Cancel)),
             5 => world.failing.extend(nodes.iter().map(|node| (name(&task), node.clone()))),
             _ => {}
         }
@@ -155,7 +177,7 @@ fn churn(setup: &Setup, rounds: usize, every: Duration) -> (World, Vec<SessionId
 /// months of normal operation.
 #[test]
 #[ignore = "slow"]
-fn of_names_and_nodes_that_come_and_go_nothing_is_left_in_the_end() {
+fn churn_of_names_and_nodes_leaves_nothing_in_memory() {
     let timing = short();
     let setup = Setup { timing: timing.clone(), ..Setup::default() };
     let every = S * 2;

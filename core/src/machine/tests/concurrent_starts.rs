@@ -49,7 +49,7 @@ fn assert_swept(answered: &[usize]) {
 }
 
 #[test]
-fn a_home_that_dies_at_any_moment_of_the_starts_makes_no_second_run() {
+fn a_home_node_that_dies_during_concurrent_starts_causes_no_second_run() {
     let die = |world: &mut World, home: &SessionId| world.crash(home);
     let answered: Vec<usize> = (0..MOMENTS).map(|moment| starts_while(moment, die)).collect();
     assert_swept(&answered);
@@ -57,7 +57,7 @@ fn a_home_that_dies_at_any_moment_of_the_starts_makes_no_second_run() {
 
 #[test]
 #[ignore = "slow"]
-fn a_home_that_leaves_at_any_moment_of_the_starts_makes_no_second_run() {
+fn a_home_node_that_drains_during_concurrent_starts_causes_no_second_run() {
     for budget in [Duration::ZERO, S * 5] {
         let drain = |world: &mut World, home: &SessionId| world.drain(home, budget);
         let answered: Vec<usize> = (0..MOMENTS).map(|moment| starts_while(moment, drain)).collect();

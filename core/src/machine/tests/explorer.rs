@@ -19,7 +19,7 @@ use crate::io::{Action, CallError, Cause, Event, Now};
 use crate::machine::local::Purpose;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine, MachineConfig, OnLostState};
-use crate::message::{Answer, Message, Past, Verdict};
+use crate::message::{Answer, Message, NameHistory, Verdict};
 use crate::mode::{Mode, Voters};
 use crate::placement::Strategy;
 use crate::record::{NodeRecord, NodeState, Versions};
@@ -104,7 +104,7 @@ struct State {
     machines: Vec<Machine>,
     to_rise: BTreeSet<usize>,
     to_begin: BTreeSet<usize>,
-    flying: Vec<(usize, usize, Message, u128)>,
+    in_flight: Vec<(usize, usize, Message, u128)>,
     /// Each node's published claim with its version. `read` has the version that each other node has read.
     published: Vec<(u64, Option<Claim>)>,
     read: Vec<Vec<u64>>,
@@ -199,8 +199,8 @@ pub(super) fn machine(me: usize, knows: &[Knows], timing: Timing, mode: Mode) ->
             Knows::Linked | Knows::Nothing => None,
         };
         if let Some(state) = state {
-            machine.handle(start, Event::Record { of: of.clone(), record: record.clone() });
-            let heard = Event::Heard {
+            machine.handle(start, Event::PeerRecord { of: of.clone(), record: record.clone() });
+            let heard = Event::Datagram {
                 from: of.clone(),
                 state,
                 version: 1,
@@ -266,7 +266,7 @@ impl State {
             machines: machines.collect(),
             to_rise: case.rising.iter().copied().collect(),
             to_begin: case.claimants.iter().copied().collect(),
-            flying: Vec::new(),
+            in_flight: Vec::new(),
             published: vec![(0, None); nodes],
             read: vec![vec![0; nodes]; nodes],
             started: BTreeSet::new(),
@@ -291,7 +291,7 @@ impl State {
         match begin {
             Begin::Run => {
                 let spec = spec(own, 0);
-                machine.handle(now(), Event::Run { call: own as u64, spec, again: false });
+                machine.handle(now(), Event::Run { call: own as u64, spec, is_rerun: false });
             }
             // A node that has learned of a claim meanwhile joins that run.
             _ if machine.view().owner(&name("a")).is_some() => {}
@@ -300,23 +300,23 @@ impl State {
                 let start = |task: &mut Task, env: &mut Env| {
                     task.claim(env, spec, Cause::Start, Purpose::Run);
                 };
-                machine.on(&name("a"), start);
-                machine.finish();
+                machine.update(&name("a"), start);
+                machine.evaluate_and_flush();
             }
         }
         self.collect(at);
     }
 
     fn deliver(&mut self, which: usize, settling: bool) {
-        let (from, to, message, _) = self.flying.remove(which);
+        let (from, to, message, _) = self.in_flight.remove(which);
         self.note(format!("n{from} -> n{to}: {message:?}"));
         if let (false, Message::Ask { asks }) = (settling, &message) {
             let ok = |claim: &Claim| Answer {
                 deaths: Default::default(),
-                held: None,
-                only: None,
+                newest_copy: None,
+                only_copy_hash: None,
                 testimony: None,
-                past: Past::Known,
+                history: NameHistory::Known,
                 name: claim.name.clone(),
                 epoch: claim.epoch,
                 verdict: Verdict::Ok,
@@ -324,7 +324,7 @@ impl State {
                 known: Vec::new(),
             };
             let answers = asks.iter().map(|ask| ok(&ask.claim)).collect();
-            return self.fly(to, from, Message::Answers { answers });
+            return self.send(to, from, Message::Answers { answers });
         }
         self.machines[to].handle(now(), Event::Message { from: session(from), message });
         self.collect(to);
@@ -350,7 +350,7 @@ impl State {
     fn collect(&mut self, at: usize) {
         while let Some(action) = self.machines[at].poll() {
             match action {
-                Action::Send { to, message } => self.fly(at, index(&to), message),
+                Action::Send { to, message } => self.send(at, index(&to), message),
                 Action::Start { spec, .. } => {
                     self.started.insert((at, spec.run));
                 }
@@ -371,23 +371,23 @@ impl State {
         }
         let machine = &self.machines[at];
         self.digests[at] =
-            digest(&(&machine.tasks, &machine.env.known.claims, machine.env.agenda.next_start));
+            digest(&(&machine.tasks, &machine.env.known.claims, machine.env.agenda.next_start_id));
     }
 
-    fn fly(&mut self, from: usize, to: usize, message: Message) {
+    fn send(&mut self, from: usize, to: usize, message: Message) {
         // Drop announcements of node states: the views alone decide which nodes know them.
         if matches!(message, Message::State { .. }) {
             return;
         }
         let digest = digest(&(from, to, &message));
-        self.flying.push((from, to, message, digest));
+        self.in_flight.push((from, to, message, digest));
     }
 
     fn note(&mut self, what: String) {
         self.path = Some(Rc::new(Step { what, before: self.path.take() }));
     }
 
-    fn story(&self) -> String {
+    fn trace(&self) -> String {
         let mut steps = Vec::new();
         let mut step = self.path.as_ref();
         while let Some(this) = step {
@@ -399,7 +399,7 @@ impl State {
     }
 
     fn digest(&self) -> u128 {
-        let mut flying: Vec<u128> = self.flying.iter().map(|message| message.3).collect();
+        let mut flying: Vec<u128> = self.in_flight.iter().map(|message| message.3).collect();
         flying.sort_unstable();
         let parts = (
             &self.digests,
@@ -425,10 +425,11 @@ impl State {
         for at in self.to_begin.difference(&self.to_rise) {
             step(&|state| state.begin(*at, case.begin));
         }
-        for which in 0..self.flying.len() {
+        for which in 0..self.in_flight.len() {
             step(&|state| state.deliver(which, case.settling));
         }
-        let quiet = self.to_rise.is_empty() && self.to_begin.is_empty() && self.flying.is_empty();
+        let quiet =
+            self.to_rise.is_empty() && self.to_begin.is_empty() && self.in_flight.is_empty();
         let gossips = match case.gossip {
             Gossip::Never => false,
             Gossip::Last => quiet,
@@ -443,7 +444,7 @@ impl State {
 
 /// The result of exploring a case.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct Exploration {
     pub states: usize,
     pub ends: usize,
     /// The most copies of the task in any state.
@@ -453,19 +454,19 @@ pub(super) struct Found {
     /// Final states in which a caller got no run, or another run than the one that started.
     pub misled: usize,
     /// The steps that led to the first state with two copies, or to the first misled caller.
-    pub story: String,
+    pub trace: String,
 }
 
-pub(super) fn explore(case: &Case) -> Found {
+pub(super) fn explore(case: &Case) -> Exploration {
     let initial = State::new(case);
-    let mut found = Found::default();
+    let mut found = Exploration::default();
     let mut seen = HashSet::from([initial.digest()]);
     let mut open = vec![initial];
     while let Some(state) = open.pop() {
         found.states += 1;
-        assert!(found.states < MAX_STATES, "no end: {}", state.story());
+        assert!(found.states < MAX_STATES, "no end: {}", state.trace());
         if state.started.len() > 1 && found.most <= 1 {
-            found.story = state.story();
+            found.trace = state.trace();
         }
         found.most = found.most.max(state.started.len());
         let next = state.next(case);
@@ -478,8 +479,8 @@ pub(super) fn explore(case: &Case) -> Found {
                 |i: &usize| told(i).is_some_and(|r| state.started.iter().all(|s| s.1 == *r));
             if case.begin == Begin::Run && !case.claimants.iter().all(right) {
                 found.misled += 1;
-                if found.story.is_empty() {
-                    found.story = format!("{}\n{:?}", state.story(), state.replies);
+                if found.trace.is_empty() {
+                    found.trace = format!("{}\n{:?}", state.trace(), state.replies);
                 }
             }
         }

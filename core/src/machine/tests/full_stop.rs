@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::world::{Disk, MS, Setup, World, name};
-use crate::claim::{Phase, Want};
+use crate::claim::{Phase, RunCommand};
 use crate::ids::SessionId;
 use crate::io::{CallError, Event, Notice};
-use crate::machine::{Holdup, OnLostState};
+use crate::machine::{Blocker, OnLostState};
 use crate::mode::Mode;
 use crate::record::NodeState;
 use crate::time::Time;
@@ -75,9 +75,9 @@ impl Cluster {
         self.world.run_for(S * 15);
     }
 
-    fn command(&mut self, at: usize, want: Want) -> Result<(), CallError> {
+    fn command(&mut self, at: usize, want: RunCommand) -> Result<(), CallError> {
         let node = &self.nodes[at];
-        let call = self.world.want(node, "a", want);
+        let call = self.world.command(node, "a", want);
         self.world.run_until(S * 40, "answered", |w| w.nodes[node].replies.contains_key(&call));
         self.world.nodes[node].replies[&call].clone().map(drop)
     }
@@ -87,8 +87,8 @@ impl Cluster {
         machine.awaited_nodes().iter().map(ToString::to_string).collect()
     }
 
-    fn told(&self, test: fn(&Notice) -> bool) -> usize {
-        self.nodes.iter().map(|node| self.world.told(node, test)).sum()
+    fn count_notices(&self, test: fn(&Notice) -> bool) -> usize {
+        self.nodes.iter().map(|node| self.world.count_notices(node, test)).sum()
     }
 
     #[track_caller]
@@ -116,7 +116,7 @@ fn task_waits_for_the_last_node_in_every_order_of_return() {
             assert_eq!(it.awaited(node).is_empty(), order[..=turn].contains(&2), "{order:?}");
         }
         it.assert_no_step_repeats("a");
-        assert_eq!(it.told(|it| matches!(it, Notice::Reconciled { .. })), 0);
+        assert_eq!(it.count_notices(|it| matches!(it, Notice::Reconciled { .. })), 0);
     }
 }
 
@@ -124,8 +124,8 @@ fn task_waits_for_the_last_node_in_every_order_of_return() {
 fn wait_survives_another_stop_and_a_crash() {
     let mut it = Cluster::stopped_in_turn(durable());
     it.start(&[0, 1]);
-    let holdup = it.world.nodes[&it.nodes[1]].machine.holdup(&name("a"));
-    assert_eq!(holdup, Some(Holdup::LastNodes(vec![it.nodes[2].node.clone()])));
+    let holdup = it.world.nodes[&it.nodes[1]].machine.blocker(&name("a"));
+    assert_eq!(holdup, Some(Blocker::LastNodes(vec![it.nodes[2].node.clone()])));
     it.stop(&[1]);
     it.world.crash(&it.nodes[0]);
     it.start(&[0, 1]);
@@ -147,7 +147,9 @@ fn empty_nodes_neither_end_the_wait_nor_start_a_saved_name_afresh() {
         it.world.run_for(S * 80);
         it.start(&[0, 1]);
         for node in [&empty, &it.nodes[0]] {
-            for call in [it.world.start(node, "late"), it.world.want(node, "a", Want::Pause)] {
+            for call in
+                [it.world.start(node, "late"), it.world.command(node, "a", RunCommand::Pause)]
+            {
                 let reply = &it.world.nodes[node].replies[&call];
                 assert!(matches!(reply, Err(CallError::AwaitsNodes { .. })), "{reply:?}");
             }
@@ -160,10 +162,12 @@ fn empty_nodes_neither_end_the_wait_nor_start_a_saved_name_afresh() {
 
 #[test]
 fn commands_that_only_the_last_node_has_apply() {
-    for (want, phase) in [(Want::Pause, Phase::Paused), (Want::Cancel, Phase::Cancelled)] {
+    for (want, phase) in
+        [(RunCommand::Pause, Phase::Paused), (RunCommand::Cancel, Phase::Cancelled)]
+    {
         let mut it = Cluster::new(3, 2, durable());
         it.stop(&[0]);
-        it.world.want(&it.nodes[1], "a", want);
+        it.world.command(&it.nodes[1], "a", want);
         it.world.run_for(S);
         it.stop(&[1]);
         it.start(&[0]);
@@ -195,7 +199,7 @@ fn new_names_wait_while_all_copies_of_a_task_may_be_absent() {
 }
 
 #[test]
-fn node_that_returns_to_a_running_cluster_waits_for_nobody() {
+fn a_node_that_returns_to_a_running_cluster_waits_for_no_peer() {
     let mut it = Cluster::new(5, 2, durable());
     it.stop(&[0]);
     it.nodes.push(it.world.boot("new", durable(), Disk::default()));
@@ -211,7 +215,7 @@ fn node_that_returns_to_a_running_cluster_waits_for_nobody() {
 }
 
 #[test]
-fn successor_that_crashed_does_not_speak_for_the_last_node() {
+fn a_successor_that_crashed_does_not_end_the_wait_for_the_last_node() {
     let mut it = Cluster::new(6, 3, durable());
     it.stop(&[0]);
     it.world.crash(&it.nodes[1]);
@@ -237,9 +241,9 @@ fn continuing_without_the_last_node_is_reported_and_reconciled_later() {
             it.world.run_for(S * 5);
         }
         assert!((1..newest).contains(&it.world.since("a", it.stopped)[0].from_seq));
-        assert_eq!(it.told(|it| matches!(it, Notice::StateLost { .. })), 1);
+        assert_eq!(it.count_notices(|it| matches!(it, Notice::StateLost { .. })), 1);
         it.start(&[2]);
-        assert_eq!(it.told(|it| matches!(it, Notice::Reconciled { .. })), 1);
+        assert_eq!(it.count_notices(|it| matches!(it, Notice::Reconciled { .. })), 1);
         assert!(it.world.since("a", it.stopped).last().unwrap().from_seq >= newest);
     }
 }
@@ -257,7 +261,9 @@ fn late_state_of_a_name_that_started_afresh_is_reported() {
     it.world.run_for(S * 2);
     it.start(&[1]);
     assert_eq!(
-        it.told(|it| matches!(it, Notice::StateLost { name, .. } if name.as_str() == "late")),
+        it.count_notices(
+            |it| matches!(it, Notice::StateLost { name, .. } if name.as_str() == "late")
+        ),
         1
     );
 }
@@ -314,7 +320,7 @@ fn files_of_an_earlier_run_do_not_displace_the_run_on_the_last_node() {
         let mut it = Cluster::new(10, 3, setup);
         for node in [0, 1] {
             it.stop(&[node]);
-            it.world.want(&it.nodes[2], "a", Want::Cancel);
+            it.world.command(&it.nodes[2], "a", RunCommand::Cancel);
             it.world.run_for(S * 2);
             it.world.start_kind(&it.nodes[2], "a", "count", true);
             it.world.run_for(S * 2);
@@ -332,7 +338,7 @@ fn files_of_an_earlier_run_do_not_displace_the_run_on_the_last_node() {
 }
 
 #[test]
-fn start_that_steps_back_for_a_found_run_is_never_shown_as_its_end() {
+fn a_start_that_yields_to_a_run_found_on_disk_is_never_shown_as_its_end() {
     let mut it = Cluster::new(11, 3, durable());
     it.stop(&[0, 1, 2]);
     // The third node stays away, so these wait before they claim their files.
@@ -355,18 +361,19 @@ fn pause_applies_to_a_run_that_the_store_hands_out_while_a_disk_has_it() {
     let mut it = Cluster::new(12, 2, setup.clone());
     let owner = it.world.runner("a");
     let machine = &mut it.world.nodes.get_mut(&owner).unwrap().machine;
-    let spec = machine.on(&name("a"), |task, _| task.spec.clone().unwrap());
-    it.world.want(&owner, "a", Want::Pause);
+    let spec = machine.update(&name("a"), |task, _| task.spec.clone().unwrap());
+    it.world.command(&owner, "a", RunCommand::Pause);
     it.world.run_for(S);
     it.stop(&[0, 1]);
     it.boot(0);
     let empty = it.world.boot("new", setup, Disk::default());
     it.world.run_for(S * 3);
     let run = spec.run.uuid;
-    it.world.give(&empty, Event::Run { call: 1000, spec, again: true });
+    it.world.give(&empty, Event::Run { call: 1000, spec, is_rerun: true });
     // Each poll repeats the row's command.
     for _ in 0..4000 {
-        let pause = Event::Commanded { name: name("a"), run, want: Want::Pause, version: 1 };
+        let pause =
+            Event::StoreCommand { name: name("a"), run, command: RunCommand::Pause, version: 1 };
         it.world.give(&empty, pause);
         it.world.run_for(MS / 10);
     }
@@ -384,9 +391,9 @@ fn resume_wins_over_the_pause_before_it_while_the_run_is_only_on_disks() {
         (0..3).for_each(|node| it.boot(node));
         it.world.run_for(S * 3);
         it.world.isolate(&it.nodes[second]);
-        it.command(first, Want::Pause).unwrap();
+        it.command(first, RunCommand::Pause).unwrap();
         it.world.heal();
-        it.command(second, Want::Run).unwrap();
+        it.command(second, RunCommand::Run).unwrap();
         it.world.run_for(S * 30);
         assert_eq!(it.world.running("a").len(), 1, "n{second} resumed");
     }
@@ -397,11 +404,11 @@ fn resume_on_a_node_that_is_still_joining_wins_over_commands_that_it_has_missed(
     let mut it = Cluster::new(14, 2, durable());
     it.world.crash(&it.nodes[0]);
     it.world.run_for(S * 20);
-    for want in [Want::Pause, Want::Run, Want::Pause] {
+    for want in [RunCommand::Pause, RunCommand::Run, RunCommand::Pause] {
         it.command(1, want).unwrap();
     }
     it.boot(0);
-    it.command(0, Want::Run).unwrap();
+    it.command(0, RunCommand::Run).unwrap();
     it.world.run_for(S * 30);
     assert_eq!(it.world.running("a").len(), 1);
 }
@@ -422,7 +429,7 @@ fn last_node_without_its_directory_ends_no_wait() {
         it.world.give(&it.nodes[usize::from(starts_first)], Event::StopWaiting);
         it.world.run_for(S * 15);
         assert_eq!(it.world.running("a").len(), 1);
-        assert_eq!(it.told(|it| matches!(it, Notice::StateLost { .. })), 1);
+        assert_eq!(it.count_notices(|it| matches!(it, Notice::StateLost { .. })), 1);
         assert!((0..3).all(|node| it.awaited(node).is_empty()));
     }
 }
@@ -433,7 +440,7 @@ fn late_state_of_a_run_that_has_ended_meanwhile_is_reported() {
     it.start(&[0, 1]);
     it.world.give(&it.nodes[0], Event::StopWaiting);
     it.world.run_for(S * 5);
-    it.command(0, Want::Cancel).unwrap();
+    it.command(0, RunCommand::Cancel).unwrap();
     it.start(&[2]);
     let unmerged = it.world.nodes[&it.nodes[2]].machine.unmerged_states().unwrap();
     assert_eq!((unmerged.count, &unmerged.names[..]), (1, &[name("a")][..]));

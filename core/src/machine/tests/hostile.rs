@@ -8,14 +8,16 @@ use proptest::strategy::Union;
 
 use super::world::World;
 use crate::branch::{Ancestor, Header, Position};
-use crate::claim::{Claim, Phase, Spec, Want};
+use crate::claim::{Claim, Phase, RunCommand, Spec};
 use crate::ids::{Kind, Name, RunId, SessionId};
 use crate::io::{Action, CallError, Cause, Event, Gone, Now, Stop};
 use crate::laws::{claim, desired, name, phase, run, session};
 use crate::lease::Epoch;
 use crate::machine::Machine;
 use crate::machine::task::Task;
-use crate::message::{Answer, Message, Past, Question, Refusal, Rejection, Said, Verdict};
+use crate::message::{
+    Answer, Message, NameHistory, Question, Refusal, Rejection, RelayedHeader, Verdict,
+};
 use crate::record::NodeState;
 
 fn epoch() -> impl Strategy<Value = Epoch> {
@@ -82,7 +84,7 @@ fn header() -> impl Strategy<Value = Header> {
 
 fn question() -> impl Strategy<Value = Question> {
     (wild_claim(), spec(), prop::option::of(session())).prop_map(|(claim, spec, from)| Question {
-        unseen: claim.number % 2 == 0,
+        needs_testimony: claim.number % 2 == 0,
         claim,
         spec,
         from,
@@ -107,7 +109,7 @@ fn verdict() -> impl Strategy<Value = Verdict> {
         Just(Verdict::Ok),
         Just(Verdict::Yields),
         wild_claim().prop_map(|claim| Verdict::Held(Box::new(claim))),
-        Just(Verdict::Buried),
+        Just(Verdict::Forgotten),
     ]
 }
 
@@ -127,7 +129,7 @@ fn plain() -> impl Strategy<Value = Message> {
     let sessions = prop::collection::vec(session(), 0..4);
     let gone = prop::sample::select(vec![Gone::Left, Gone::Superseded, Gone::Dead, Gone::Silent]);
     let said = (session(), node_state.clone(), any::<u64>(), any::<u64>(), any::<bool>()).prop_map(
-        |(session, state, version, watermark, linked)| Said {
+        |(session, state, version, watermark, linked)| RelayedHeader {
             session,
             version,
             state,
@@ -140,10 +142,10 @@ fn plain() -> impl Strategy<Value = Message> {
         .prop_flat_map(|(name, epoch, verdict, askers)| {
             prop::collection::vec(wild_claim(), 0..3).prop_map(move |known| Answer {
                 deaths: Default::default(),
-                held: None,
-                only: None,
+                newest_copy: None,
+                only_copy_hash: None,
                 testimony: None,
-                past: Past::Known,
+                history: NameHistory::Known,
                 name: name.clone(),
                 epoch,
                 verdict: verdict.clone(),
@@ -162,16 +164,18 @@ fn plain() -> impl Strategy<Value = Message> {
             })
             .boxed(),
         prop::collection::vec(session(), 0..4)
-            .prop_map(|sessions| Message::Unheard { sessions })
+            .prop_map(|sessions| Message::AskHeaders { sessions })
             .boxed(),
-        prop::collection::vec(said, 0..3).prop_map(|said| Message::Hearsay { said }).boxed(),
+        prop::collection::vec(said, 0..3)
+            .prop_map(|said| Message::RelayedHeaders { headers: said })
+            .boxed(),
         Just(Message::Leave).boxed(),
-        Just(Message::LeaveHeard).boxed(),
+        Just(Message::LeaveAck).boxed(),
         session().prop_map(|session| Message::Dead { session }).boxed(),
         prop::collection::vec((session(), gone), 0..4)
             .prop_map(|sessions| Message::Gone { sessions })
             .boxed(),
-        sessions.prop_map(|sessions| Message::Buried { sessions }).boxed(),
+        sessions.prop_map(|sessions| Message::Forgotten { sessions }).boxed(),
         header().prop_map(|header| Message::Obsolete { header }).boxed(),
         (0..3u64, spec()).prop_map(|(call, spec)| Message::Start { call, spec }).boxed(),
         (0..3u64, ran).prop_map(|(call, result)| Message::StartReply { call, result }).boxed(),
@@ -217,7 +221,7 @@ fn plain() -> impl Strategy<Value = Message> {
                 name,
                 run,
                 epoch,
-                sealed,
+                final_checkpoint: sealed,
             })
             .boxed(),
         (name(), epoch()).prop_map(|(name, epoch)| Message::Taken { name, epoch }).boxed(),
@@ -242,15 +246,15 @@ fn plain() -> impl Strategy<Value = Message> {
                 spec,
                 output: output.clone(),
                 record: output.clone(),
-                last: output,
+                last_state: output,
                 age: Duration::MAX,
             })
             .boxed(),
         (name(), run()).prop_map(|(name, run)| Message::EndedReply { name, run }).boxed(),
-        desired().prop_map(|desired| Message::Desire { desired }).boxed(),
-        desired().prop_map(|desired| Message::Desired { desired }).boxed(),
+        desired().prop_map(|desired| Message::Command { desired }).boxed(),
+        desired().prop_map(|desired| Message::CommandReply { desired }).boxed(),
         prop::collection::vec((name(), run(), prop::option::of(position())), 0..4)
-            .prop_map(|offers| Message::Found { offers })
+            .prop_map(|offers| Message::FoundOnDisk { offers })
             .boxed(),
     ];
     Union::new(all)
@@ -300,13 +304,13 @@ fn machine() -> (Machine, Now, Vec<SessionId>) {
 
 /// The replies to `run` and `pause`, and whether the paused task is asked to stop, while all peers answer correctly.
 #[derive(Debug, Default)]
-struct Told {
+struct Replies {
     run: Option<Result<RunId, CallError>>,
     pause: Option<Result<RunId, CallError>>,
     stops: bool,
 }
 
-fn use_it(machine: &mut Machine, mut now: Now, nodes: &[SessionId]) -> Told {
+fn run_and_pause(machine: &mut Machine, mut now: Now, nodes: &[SessionId]) -> Replies {
     let (steady, me) = (super::world::name(STEADY), machine.env.config.me.clone());
     let spec = Spec {
         name: super::world::name("fresh"),
@@ -316,32 +320,34 @@ fn use_it(machine: &mut Machine, mut now: Now, nodes: &[SessionId]) -> Told {
         nodes: None,
         context: None,
     };
-    let mut told = Told::default();
-    machine.handle(now, Event::Run { call: 1, spec, again: false });
-    machine
-        .handle(now, Event::Want { call: 2, name: steady.clone(), run: None, want: Want::Pause });
+    let mut replies = Replies::default();
+    machine.handle(now, Event::Run { call: 1, spec, is_rerun: false });
+    machine.handle(
+        now,
+        Event::Command { call: 2, name: steady.clone(), run: None, command: RunCommand::Pause },
+    );
     for _ in 0..300 {
         let mut answers = Vec::new();
         while let Some(action) = machine.poll() {
             match action {
-                Action::Reply { call: 1, result } => told.run = Some(result),
-                Action::Reply { call: 2, result } => told.pause = Some(result),
+                Action::Reply { call: 1, result } => replies.run = Some(result),
+                Action::Reply { call: 2, result } => replies.pause = Some(result),
                 Action::Stop { name, how: Stop::Boundary { .. } } if name == steady => {
-                    told.stops = true;
+                    replies.stops = true;
                 }
                 Action::Send { to, message: Message::Start { call, spec } } => {
                     answers.push((to, Message::StartReply { call, result: Ok(spec.run) }));
                 }
-                Action::Send { to, message: Message::Desire { desired } } => {
-                    answers.push((to, Message::Desired { desired }));
+                Action::Send { to, message: Message::Command { desired } } => {
+                    answers.push((to, Message::CommandReply { desired }));
                 }
                 Action::Send { to, message: Message::Ask { asks } } => {
                     let ok = |ask: &Question| Answer {
                         deaths: Default::default(),
-                        held: None,
-                        only: None,
+                        newest_copy: None,
+                        only_copy_hash: None,
                         testimony: None,
-                        past: Past::Known,
+                        history: NameHistory::Known,
                         name: ask.claim.name.clone(),
                         epoch: ask.claim.epoch,
                         verdict: Verdict::Ok,
@@ -358,7 +364,7 @@ fn use_it(machine: &mut Machine, mut now: Now, nodes: &[SessionId]) -> Told {
             machine.handle(now, Event::Message { from, message });
         }
         for peer in nodes.iter().filter(|peer| **peer != me) {
-            let heard = Event::Heard {
+            let heard = Event::Datagram {
                 from: peer.clone(),
                 state: NodeState::Up,
                 version: u64::MAX,
@@ -371,7 +377,7 @@ fn use_it(machine: &mut Machine, mut now: Now, nodes: &[SessionId]) -> Told {
         now.at = now.at + Duration::from_millis(100);
         machine.handle(now, Event::Tick);
     }
-    told
+    replies
 }
 
 proptest! {
@@ -403,13 +409,13 @@ proptest! {
         let owner = machine.view().owner(&steady).unwrap();
         prop_assert_eq!((&owner.session, &owner.phase), (&machine.env.config.me, &Phase::Running));
         let run = owner.run;
-        let told = use_it(&mut machine, now, &nodes);
-        prop_assert_eq!(told.pause, Some(Ok(run)));
-        prop_assert!(told.stops, "it is to be paused");
+        let replies = run_and_pause(&mut machine, now, &nodes);
+        prop_assert_eq!(replies.pause, Some(Ok(run)));
+        prop_assert!(replies.stops, "it is to be paused");
         // An invented peer never answers, and if all other peers have said goodbye, the node has no evidence against it
         // (S2). The caller's own timeout ends that wait.
         let live = |node: &SessionId| *node != machine.env.config.me && !machine.env.members.is_gone(node);
-        match told.run {
+        match replies.run {
             None => prop_assert!(!nodes.iter().any(live), "somebody could have answered"),
             Some(result) => prop_assert!(result.is_ok(), "{result:?}"),
         }
@@ -417,7 +423,7 @@ proptest! {
 }
 
 #[test]
-fn names_sessions_and_askers_without_number_fill_no_memory() {
+fn a_flood_of_names_sessions_and_askers_does_not_fill_memory() {
     let (mut machine, now, nodes) = machine();
     machine.env.config.max_names = 50;
     for i in 0..11_000u64 {
@@ -440,15 +446,15 @@ fn names_sessions_and_askers_without_number_fill_no_memory() {
                     claim: claim.clone(),
                     spec: spec.clone(),
                     from: None,
-                    unseen: false,
+                    needs_testimony: false,
                 }],
             },
-            Message::Found { offers: vec![(name.clone(), run, None)] },
+            Message::FoundOnDisk { offers: vec![(name.clone(), run, None)] },
             Message::Ended {
                 claim,
                 spec,
                 output: None,
-                last: None,
+                last_state: None,
                 record: None,
                 age: Duration::ZERO,
             },
@@ -458,7 +464,7 @@ fn names_sessions_and_askers_without_number_fill_no_memory() {
                 to: machine.env.config.me.clone(),
                 message: Box::new(Message::Leave),
             },
-            Message::Buried { sessions: vec![invented] },
+            Message::Forgotten { sessions: vec![invented] },
         ];
         for message in messages {
             machine.handle(now, Event::Message { from: nodes[1].clone(), message });
@@ -474,15 +480,15 @@ fn names_sessions_and_askers_without_number_fill_no_memory() {
     assert!(machine.env.members.iter().count() <= 4_096);
     let ends = count(|task| task.end.is_some());
     assert!(ends <= 60, "{ends} ends");
-    let told = use_it(&mut machine, now, &nodes);
-    assert!(matches!(told.pause, Some(Ok(_))) && told.stops, "{told:?}");
+    let replies = run_and_pause(&mut machine, now, &nodes);
+    assert!(matches!(replies.pause, Some(Ok(_))) && replies.stops, "{replies:?}");
     // Either the node answers that it has too many names, or another node has taken the task.
-    assert!(told.run.is_some(), "{told:?}");
+    assert!(replies.run.is_some(), "{replies:?}");
 }
 
 /// A relayed goodbye is only the relay's claim: a peer that still sends datagrams has not left.
 #[test]
-fn a_goodbye_that_another_relays_does_not_outweigh_what_is_heard_of_its_writer() {
+fn a_relayed_goodbye_does_not_outweigh_the_senders_own_datagrams() {
     let (machine, now, nodes) = machine();
     let me = machine.env.config.me.clone();
     let others: Vec<SessionId> = nodes.into_iter().filter(|node| *node != me).collect();
@@ -494,7 +500,7 @@ fn a_goodbye_that_another_relays_does_not_outweigh_what_is_heard_of_its_writer()
             message: Box::new(Message::Leave),
         },
     };
-    let says = |state, version| Event::Heard {
+    let says = |state, version| Event::Datagram {
         from: others[1].clone(),
         state,
         version,
@@ -504,7 +510,7 @@ fn a_goodbye_that_another_relays_does_not_outweigh_what_is_heard_of_its_writer()
     };
     let heard = |machine: &mut Machine| {
         std::iter::from_fn(|| machine.poll())
-            .any(|action| format!("{action:?}").contains("LeaveHeard"))
+            .any(|action| format!("{action:?}").contains("LeaveAck"))
     };
     let mut lied_to = machine.clone();
     lied_to.handle(now, relayed(&others[1]));
@@ -512,11 +518,11 @@ fn a_goodbye_that_another_relays_does_not_outweigh_what_is_heard_of_its_writer()
     assert!(!heard(&mut lied_to));
 
     // Here the peer's own header says that it is leaving.
-    let mut told = machine;
-    told.handle(now, says(NodeState::Leaving, 1_000));
-    told.handle(now, relayed(&others[1]));
-    assert!(told.env.members.is_gone(&others[1]));
-    assert!(heard(&mut told));
+    let mut replies = machine;
+    replies.handle(now, says(NodeState::Leaving, 1_000));
+    replies.handle(now, relayed(&others[1]));
+    assert!(replies.env.members.is_gone(&others[1]));
+    assert!(heard(&mut replies));
 }
 
 /// Rule 5 requires two observers, so one peer must not count twice by forging a relayed report.
@@ -526,7 +532,7 @@ fn one_peer_cannot_stand_for_two_observers_of_a_death() {
     let me = machine.env.config.me.clone();
     let third = SessionId::new(crate::ids::NodeId::new("n9").unwrap(), uuid::Uuid::max());
     let others: Vec<SessionId> = nodes.into_iter().filter(|node| *node != me).collect();
-    let up = |of: &SessionId| Event::Heard {
+    let up = |of: &SessionId| Event::Datagram {
         from: of.clone(),
         state: NodeState::Up,
         version: 1,
@@ -549,7 +555,7 @@ fn one_peer_cannot_stand_for_two_observers_of_a_death() {
 
 /// Checkpoints and specs of runs that no node runs are bounded, and those of the current run stay.
 #[test]
-fn invented_runs_of_a_name_push_out_nothing_of_the_run_that_stands() {
+fn invented_runs_of_a_name_evict_nothing_of_the_current_run() {
     let (owner, now, nodes) = machine();
     let local = owner.local("a").unwrap();
     let (claim, spec) = (local.claim(), local.spec.clone());
@@ -558,7 +564,7 @@ fn invented_runs_of_a_name_push_out_nothing_of_the_run_that_stands() {
     let replica = CLUSTER.with(|(world, nodes)| {
         let held = |node: &&SessionId| {
             let machine = &world.nodes[*node].machine;
-            machine.env.config.me != claim.session && !machine.at("a").held.is_empty()
+            machine.env.config.me != claim.session && !machine.at("a").branches.is_empty()
         };
         world.nodes[nodes.iter().find(held).unwrap()].machine.clone()
     });
@@ -578,7 +584,7 @@ fn invented_runs_of_a_name_push_out_nothing_of_the_run_that_stands() {
             while machine.poll().is_some() {}
         }
         let task = machine.at("a");
-        let held = &task.held;
+        let held = &task.branches;
         assert!(held.len() <= 4, "{} runs", held.len());
         assert!(held.get(&claim.run).is_some_and(|branches| !branches.is_empty()));
         assert!(task.rare.other_specs.len() <= 4);

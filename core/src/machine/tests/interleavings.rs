@@ -15,7 +15,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::world::{Disk, MS, Noise, Setup, World, name};
-use crate::claim::{Phase, Want};
+use crate::claim::{Phase, RunCommand};
 use crate::ids::{Name, RunId, SessionId};
 use crate::io::Event;
 use crate::machine::OnLostState;
@@ -28,11 +28,11 @@ const TASKS: [&str; 4] = ["a", "b", "c", "d"];
 
 /// What may go wrong in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Weather {
+enum FaultLevel {
     /// Processes start, stop and die; the network works.
-    Calm,
+    ProcessesOnly,
     /// Links and processes fail in every way.
-    Storm,
+    AllFaults,
 }
 
 fn timing() -> Timing {
@@ -55,7 +55,7 @@ fn setup(lost: OnLostState) -> Setup {
 struct Run {
     world: World,
     rng: SmallRng,
-    weather: Weather,
+    fault_level: FaultLevel,
     setup: Setup,
     /// The draining nodes, each with the end of its budget.
     draining: BTreeMap<SessionId, Time>,
@@ -67,7 +67,7 @@ struct Run {
 }
 
 impl Run {
-    fn new(seed: u64, weather: Weather, (world, nodes): (World, Vec<SessionId>)) -> Self {
+    fn new(seed: u64, fault_level: FaultLevel, (world, nodes): (World, Vec<SessionId>)) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed);
         let lost = match rng.random_range(0..3) {
             0 => OnLostState::Park,
@@ -76,7 +76,7 @@ impl Run {
         };
         let mut run = Self {
             world,
-            weather,
+            fault_level,
             setup: setup(lost),
             draining: BTreeMap::new(),
             dead: BTreeSet::new(),
@@ -118,7 +118,7 @@ impl Run {
         let (alive, staying) = (self.alive(), self.staying());
         let task = self.task();
         let at = self.any(&alive);
-        let kinds = if self.weather == Weather::Calm { 11 } else { 19 };
+        let kinds = if self.fault_level == FaultLevel::ProcessesOnly { 11 } else { 19 };
         match self.rng.random_range(0..kinds) {
             0..=3 => {
                 let again = self.rng.random_bool(0.3);
@@ -126,9 +126,9 @@ impl Run {
                 let call = self.world.start_kind(&at, task, "count", again);
                 self.calls.push((at, call, name(task)));
             }
-            4 => self.want(&at, task, Want::Pause),
-            5 => self.want(&at, task, Want::Run),
-            6 if self.rng.random_bool(0.5) => self.want(&at, task, Want::Cancel),
+            4 => self.want(&at, task, RunCommand::Pause),
+            5 => self.want(&at, task, RunCommand::Run),
+            6 if self.rng.random_bool(0.5) => self.want(&at, task, RunCommand::Cancel),
             7 if staying.len() > 2 => {
                 let victim = self.any(&alive);
                 let left = staying.iter().filter(|s| **s != victim).count();
@@ -163,8 +163,8 @@ impl Run {
         let (a, b) = (self.any(alive), self.any(alive));
         self.note(format!("fault {kind} {a} {b}"));
         match kind {
-            11 if a != b => self.world.cut(&a, &b),
-            12 if a != b => self.world.cut_both(&a, &b),
+            11 if a != b => self.world.partition_one_way(&a, &b),
+            12 if a != b => self.world.partition_pair(&a, &b),
             13 => {
                 // A bridge: one node sees both sides.
                 let middle = self.rng.random_range(0..alive.len());
@@ -199,9 +199,9 @@ impl Run {
         }
     }
 
-    fn want(&mut self, at: &SessionId, task: &str, want: Want) {
+    fn want(&mut self, at: &SessionId, task: &str, want: RunCommand) {
         self.note(format!("want {want:?} of {task} at {at}"));
-        self.world.want(at, task, want);
+        self.world.command(at, task, want);
     }
 
     fn crash(&mut self, victim: &SessionId) {
@@ -229,13 +229,14 @@ impl Run {
                 if node.left.is_some() {
                     self.note(format!("exit {who}"));
                     // A node that leaves during a partition may take the only copy of a state with it.
-                    let cut = self.alive().iter().any(|other| self.world.is_cut(&who, other));
+                    let cut =
+                        self.alive().iter().any(|other| self.world.is_partitioned(&who, other));
                     self.losses += usize::from(cut);
                     self.draining.remove(&who);
                     self.world.crash(&who);
                 } else if node.drained.is_some_and(|at| self.world.now.since(at) >= MS * 100) {
                     self.world.give(&who, Event::Leave);
-                } else if self.weather == Weather::Calm && node.drained.is_none() {
+                } else if self.fault_level == FaultLevel::ProcessesOnly && node.drained.is_none() {
                     assert!(late < S * 4, "{who} is not drained {late:?} after its budget (V5)");
                 }
             }
@@ -248,7 +249,7 @@ impl Run {
             let longest = if self.rng.random_bool(0.5) { 60 } else { 2_500 };
             let wait = MS * self.rng.random_range(0..longest);
             self.pass(wait);
-            if self.weather == Weather::Calm {
+            if self.fault_level == FaultLevel::ProcessesOnly {
                 self.world.assert_no_overlap();
             }
         }
@@ -275,7 +276,7 @@ impl Run {
         if let Some(why) = self.unsettled() {
             panic!("settled and then not: {why}");
         }
-        if self.weather == Weather::Calm {
+        if self.fault_level == FaultLevel::ProcessesOnly {
             self.world.assert_no_overlap();
             self.assert_epochs_start_once();
         }
@@ -371,8 +372,9 @@ fn machines_decide_as_recorded() {
     let mut decided = String::new();
     let runs = std::env::var("HANDOVER_RUNS").ok().and_then(|n| n.parse().ok()).unwrap_or(60);
     for seed in one.map_or(20_000..20_000 + runs, |seed| seed..seed + 1) {
-        let weather = if seed % 4 == 0 { Weather::Calm } else { Weather::Storm };
-        let mut run = Run::new(seed, weather, template(&mut templates, seed));
+        let fault_level =
+            if seed % 4 == 0 { FaultLevel::ProcessesOnly } else { FaultLevel::AllFaults };
+        let mut run = Run::new(seed, fault_level, template(&mut templates, seed));
         run.world.decided = Some((0, 0));
         run.world.record_messages = std::env::var_os("HANDOVER_TRACE").is_some();
         run.run();
@@ -387,7 +389,7 @@ fn machines_decide_as_recorded() {
     assert_eq!(differs, None, "seed, actions, digest");
 }
 
-fn explore(test: &str, weather: Weather, seeds: std::ops::Range<u64>) {
+fn explore(test: &str, fault_level: FaultLevel, seeds: std::ops::Range<u64>) {
     let one = std::env::var("HANDOVER_SEED").ok().and_then(|seed| seed.parse::<u64>().ok());
     let many = std::env::var("HANDOVER_RUNS").ok().and_then(|n| n.parse::<u64>().ok());
     let seeds = match (one, many) {
@@ -397,7 +399,7 @@ fn explore(test: &str, weather: Weather, seeds: std::ops::Range<u64>) {
     };
     let mut templates = BTreeMap::new();
     for seed in seeds {
-        let mut run = Run::new(seed, weather, template(&mut templates, seed));
+        let mut run = Run::new(seed, fault_level, template(&mut templates, seed));
         run.world.record_messages = std::env::var_os("HANDOVER_TRACE").is_some();
         let outcome = catch_unwind(AssertUnwindSafe(|| run.run()));
         if let Err(panic) = outcome {
@@ -415,10 +417,14 @@ fn explore(test: &str, weather: Weather, seeds: std::ops::Range<u64>) {
 
 #[test]
 fn while_only_processes_fail_everything_runs_exactly_once() {
-    explore("while_only_processes_fail_everything_runs_exactly_once", Weather::Calm, 0..60);
+    explore(
+        "while_only_processes_fail_everything_runs_exactly_once",
+        FaultLevel::ProcessesOnly,
+        0..60,
+    );
 }
 
 #[test]
 fn after_any_storm_everything_runs_exactly_once() {
-    explore("after_any_storm_everything_runs_exactly_once", Weather::Storm, 10_000..10_060);
+    explore("after_any_storm_everything_runs_exactly_once", FaultLevel::AllFaults, 10_000..10_060);
 }

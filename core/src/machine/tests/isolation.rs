@@ -11,34 +11,38 @@ const S: Duration = Duration::from_secs(1);
 /// The presets'.
 const F: Duration = Duration::from_secs(5);
 
-fn cut_off(world: &World, node: &SessionId) -> usize {
-    world.told(node, |notice| matches!(notice, Notice::CutOff { .. }))
+fn isolation_notices(world: &World, node: &SessionId) -> usize {
+    world.count_notices(node, |notice| matches!(notice, Notice::Isolated { .. }))
 }
 
-fn ended(world: &World, node: &SessionId) -> usize {
-    world.told(node, |notice| *notice == Notice::CutOffEnded)
+fn isolation_end_notices(world: &World, node: &SessionId) -> usize {
+    world.count_notices(node, |notice| *notice == Notice::IsolationEnded)
 }
 
 #[test]
-fn a_node_that_is_cut_off_says_so_after_f_and_once() {
+fn an_isolated_node_reports_it_once_after_the_fence_timeout() {
     for mode in [Mode::Available, Mode::Lonely] {
         let setup = Setup { mode, ..Setup::default() };
         let (mut world, nodes) = World::cluster_of(1, 3, &setup);
         world.isolate(&nodes[0]);
         world.run_for(F - S);
-        assert_eq!(cut_off(&world, &nodes[0]), 0, "{mode}: a hiccup is none");
+        assert_eq!(isolation_notices(&world, &nodes[0]), 0, "{mode}: a hiccup is none");
         world.run_for(S + MS * 200);
         let missed = nodes[1..].iter().map(|node| node.node.clone()).collect();
-        let told = Notice::CutOff { missed };
-        assert_eq!(world.told(&nodes[0], |notice| *notice == told), 1, "{mode}");
+        let told = Notice::Isolated { missed };
+        assert_eq!(world.count_notices(&nodes[0], |notice| *notice == told), 1, "{mode}");
         // No second report follows when the other nodes are forgotten.
         world.run_for(S * 800);
-        assert_eq!((cut_off(&world, &nodes[0]), ended(&world, &nodes[0])), (1, 0), "{mode}");
+        assert_eq!(
+            (isolation_notices(&world, &nodes[0]), isolation_end_notices(&world, &nodes[0])),
+            (1, 0),
+            "{mode}"
+        );
         world.heal();
         world.run_for(S * 5);
-        assert_eq!(ended(&world, &nodes[0]), 1, "{mode}");
+        assert_eq!(isolation_end_notices(&world, &nodes[0]), 1, "{mode}");
         assert!(
-            nodes[1..].iter().all(|node| cut_off(&world, node) == 0),
+            nodes[1..].iter().all(|node| isolation_notices(&world, node) == 0),
             "{mode}: they have each other"
         );
     }
@@ -46,7 +50,7 @@ fn a_node_that_is_cut_off_says_so_after_f_and_once() {
 
 /// Peers that have left or are known dead do not count as missing, also when a new node joins later.
 #[test]
-fn a_node_that_is_the_last_one_is_not_cut_off() {
+fn the_last_node_of_a_cluster_is_not_isolated() {
     for crashes in [true, false] {
         let (mut world, nodes) = World::cluster(2, 2);
         if !crashes {
@@ -59,15 +63,15 @@ fn a_node_that_is_the_last_one_is_not_cut_off() {
         world.run_for(S * 30);
         world.boot("n2", Setup { seeds: true, ..Setup::default() }, Default::default());
         world.run_for(S * 3);
-        assert_eq!(cut_off(&world, &nodes[0]), 0, "crashes: {crashes}");
+        assert_eq!(isolation_notices(&world, &nodes[0]), 0, "crashes: {crashes}");
     }
 }
 
 /// After a stall the last echoes are old, but new ones arrive at once.
 #[test]
-fn a_process_that_stood_still_is_not_cut_off() {
+fn a_stalled_process_is_not_isolated() {
     let (mut world, nodes) = World::cluster(3, 3);
     world.pause(&nodes[0], S * 8);
     world.run_for(S * 12);
-    assert_eq!(cut_off(&world, &nodes[0]), 0);
+    assert_eq!(isolation_notices(&world, &nodes[0]), 0);
 }

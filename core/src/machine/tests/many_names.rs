@@ -75,7 +75,7 @@ fn more_than_four_thousand_names_are_started_taken_over_and_handed_over_at_once(
 
 #[test]
 #[ignore = "slow"]
-fn full_outboxes_cost_time_and_nothing_else() {
+fn full_outboxes_delay_tasks_but_lose_none() {
     const NAMES: usize = 300;
     let (mut world, nodes) = cluster(71);
     world.outbox = 10;

@@ -1,4 +1,4 @@
-//! Tests of the machine, rule by rule, in virtual time. Start with `spine.rs` for the main paths, and with
+//! Tests of the machine, rule by rule, in virtual time. Start with `main_paths.rs` for the main paths, and with
 //! `world/mod.rs` for the simulated cluster that most tests use. Rule numbers, and labels such as L2 or H4, refer to
 //! the protocol in `docs/internals`.
 
@@ -10,61 +10,61 @@ mod concurrent_starts;
 mod explorer;
 mod full_stop;
 mod handover;
-mod hearsay_of_nobody;
 mod hostile;
 mod interleavings;
 mod isolation;
+mod main_paths;
 mod many_names;
 mod model;
 mod model_check;
 mod older_relay;
 mod overload;
 mod regressions;
-mod rules_asked;
+mod reported_causes;
 mod rules_checkpoints;
 mod rules_children;
 mod rules_claims;
-mod rules_custody;
-mod rules_desired;
+mod rules_commands;
+mod rules_conflict;
+mod rules_dead_owners;
+mod rules_departures;
 mod rules_ends;
 mod rules_evidence;
 mod rules_fencing;
 mod rules_floor;
-mod rules_goodbyes;
-mod rules_hearsay;
 mod rules_joining;
 mod rules_kinds;
 mod rules_liveness;
-mod rules_meeting;
+mod rules_max_epoch;
 mod rules_placement;
+mod rules_quarantine;
 mod rules_reconcile;
-mod rules_relief;
+mod rules_relayed_headers;
+mod rules_replace_copies;
 mod rules_restart;
 mod rules_retention;
 mod rules_retiring;
 mod rules_retry;
 mod rules_runs;
-mod rules_saturation;
 mod rules_settling;
-mod rules_trials;
 mod rules_undo;
-mod rules_unread;
+mod rules_unreadable;
+mod rules_unsettled_runs;
 mod rules_versions;
 mod rules_votes;
 mod second_crash;
+mod second_hand_sessions;
 mod settling_exhaustive;
 mod slow;
-mod spine;
 mod spread;
 mod takeover_order;
-mod true_causes;
 mod unresponsive;
 mod witnesses;
 mod world;
 
 use super::local::Local;
 use super::task::Task;
-use super::{Machine, Needs, Own};
+use super::{Machine, Needs, OwnTask};
 use crate::claim::{Claim, Spec};
 use crate::ids::{Name, SessionId};
 use crate::lease::Epoch;
@@ -82,7 +82,7 @@ impl Machine {
     /// Whether this node has a task's end together with its output.
     fn has_end_of(&self, name: &str) -> bool {
         let task = self.tasks.get(&world::name(name));
-        task.is_some_and(|task| task.copied_run(&self.env).is_some())
+        task.is_some_and(|task| task.run_with_output(&self.env).is_some())
     }
 
     fn spec(&self, name: &Name) -> Option<&Spec> {
@@ -94,11 +94,11 @@ impl Machine {
     }
 
     fn is_on_disk(&self, name: &Name) -> bool {
-        self.own(name).is_some_and(Own::is_on_disk)
+        self.own(name).is_some_and(OwnTask::is_on_disk)
     }
 
     fn is_one_way(&self, name: &Name) -> bool {
-        self.own(name).is_some_and(Own::is_one_way)
+        self.own(name).is_some_and(OwnTask::is_rollback_lossy)
     }
 
     fn view(&self) -> Known<'_> {

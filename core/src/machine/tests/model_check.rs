@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use stateright::{Checker, HasDiscoveries, Model};
 
-use super::model::{Bound, Fault, story};
+use super::model::{Bound, Fault, trace};
 use crate::mode::Mode;
 #[cfg(debug_assertions)]
 use crate::planted::Bug;
@@ -20,7 +20,7 @@ fn check(bound: Bound) -> Vec<&'static str> {
     let mut found = Vec::new();
     for (name, path) in checker.discoveries() {
         let what = checker.discovery_classification(name).to_string();
-        assert_eq!(what, "example", "{name} does not hold:\n{}", story(path));
+        assert_eq!(what, "example", "{name} does not hold:\n{}", trace(path));
         found.push(name);
     }
     found.sort_unstable();
@@ -34,8 +34,8 @@ const STEADY: Bound =
 
 #[test]
 fn every_property_holds_with_a_drain_and_a_fault_at_any_moments() {
-    let cut = check(Bound { faults: &[Fault::Cut], ..STEADY });
-    assert!(cut.contains(&"a duplicate"), "{cut:?}");
+    let partition = check(Bound { faults: &[Fault::Partition], ..STEADY });
+    assert!(partition.contains(&"a duplicate"), "{partition:?}");
     let drained = |faults| check(Bound { faults, drains: 1, ..STEADY });
     assert!(drained(&[Fault::Lost]).contains(&"an ambiguous acknowledgement"));
     drained(&[Fault::Twice]);
@@ -51,8 +51,8 @@ fn every_property_holds_where_one_node_drains_after_another() {
 
 /// Each side of a partition starts the name without knowing of the other.
 #[test]
-fn two_sides_of_a_cut_can_use_one_epoch() {
-    let bound = Bound { faults: &[Fault::Cut], runs: 2, ..STEADY };
+fn two_sides_of_a_partition_can_use_one_epoch() {
+    let bound = Bound { faults: &[Fault::Partition], runs: 2, ..STEADY };
     let tied = HasDiscoveries::AnyOf(BTreeSet::from(["an epoch tie"]));
     let checker = bound.checker().finish_when(tied).spawn_bfs().join();
     assert!(checker.discovery("an epoch tie").is_some());
@@ -67,7 +67,7 @@ fn two_callers_start_one_copy() {
 #[test]
 fn nothing_runs_twice_in_quorum() {
     let quorum = Bound { mode: Mode::Quorum, ..STEADY };
-    check(Bound { faults: &[Fault::Cut, Fault::LongStep], ..quorum });
+    check(Bound { faults: &[Fault::Partition, Fault::LongStep], ..quorum });
     check(Bound { faults: &[Fault::Crash], drains: 1, ..quorum });
     check(Bound { runs: 2, ..quorum });
 }
@@ -76,11 +76,11 @@ fn nothing_runs_twice_in_quorum() {
 #[test]
 #[cfg(debug_assertions)]
 fn bugs_are_noticed() {
-    let cut = Bound { faults: &[Fault::Cut], ..STEADY };
+    let partition = Bound { faults: &[Fault::Partition], ..STEADY };
     let drain = Bound { drains: 1, ..STEADY };
     let quorum = Bound { mode: Mode::Quorum, ..drain };
     for (bug, bound, properties) in [
-        (Bug::LoserNotStopped, cut, &["L1", "S7"][..]),
+        (Bug::LoserNotStopped, partition, &["L1", "S7"][..]),
         (Bug::EpochReused, drain, &["L2"]),
         (Bug::MovedBeforeStopped, drain, &["H1", "H2", "L4"]),
         (Bug::MovedBeforeStopped, quorum, &["F1"]),
@@ -103,5 +103,5 @@ fn every_property_holds_with_two_faults() {
     drained(&[Fault::Lost, Fault::Crash]);
     drained(&[Fault::Lost, Fault::Lost]);
     check(Bound { faults: &[Fault::Crash], drains: 2, ..STEADY });
-    check(Bound { in_order: true, faults: &[Fault::Cut, Fault::Cut], ..STEADY });
+    check(Bound { in_order: true, faults: &[Fault::Partition, Fault::Partition], ..STEADY });
 }

@@ -28,7 +28,7 @@ fn later_messages_take_only_a_relay_that_reads_them() {
         world.record_messages = true;
         let a = world.boot("a", joining.clone(), Disk::default());
         let b = world.boot("b", joining, Disk::default());
-        world.cut_both(&a, &b);
+        world.partition_pair(&a, &b);
         world.run_for(S * 20);
         assert_eq!(world.nodes[&a].machine.relay_to(&b), Some(relay));
 

@@ -5,13 +5,13 @@ use std::time::Duration;
 use super::world::{Fate, Fault, MS, Setup, World, name};
 use crate::ids::SessionId;
 use crate::io::{Event, Notice};
-use crate::machine::run::backpressure::WINDOW;
+use crate::machine::run::backpressure::MAX_WINDOW;
 use crate::message::Message;
 
 const S: Duration = Duration::from_secs(1);
 
 fn delay(world: &mut World, by: Duration, hits: fn(&Message) -> bool) {
-    world.faults.push(Fault { hits, fate: Fate::Late(by), times: usize::MAX });
+    world.faults.push(Fault { matches: hits, fate: Fate::Late(by), times: usize::MAX });
 }
 
 fn is_checkpoint(message: &Message) -> bool {
@@ -19,7 +19,7 @@ fn is_checkpoint(message: &Message) -> bool {
 }
 
 #[test]
-fn released_task_starts_once_although_its_takers_answer_each_other_late() {
+fn a_released_task_starts_once_although_its_claimants_answer_each_other_late() {
     for late in [3, 8, 20] {
         let (mut world, owner, _) = World::owned(1, 3, &Setup::default());
         // Each claimant sees the release, but neither the other's claim nor its answer.
@@ -39,7 +39,9 @@ fn goodbye_that_overtakes_gossip_causes_no_takeover() {
     let (mut world, owner, _) = World::owned(2, 4, &Setup::default());
     (world.claims_take, world.record_messages) = (S * 5, true);
     world.drain(&owner, S * 25);
-    world.run_until(S * 25, "moved", |w| w.told(&owner, |n| matches!(n, Notice::Moved { .. })) > 0);
+    world.run_until(S * 25, "moved", |w| {
+        w.count_notices(&owner, |n| matches!(n, Notice::Moved { .. })) > 0
+    });
     world.run_for(S);
     world.give(&owner, Event::Leave);
     world.run_for(S * 10);
@@ -48,7 +50,7 @@ fn goodbye_that_overtakes_gossip_causes_no_takeover() {
 }
 
 fn released_to_late_replica(late: Duration) -> (World, SessionId) {
-    let (mut world, owner, _) = World::with_a_keeper(3);
+    let (mut world, owner, _) = World::with_storage_peer(3);
     delay(&mut world, late, is_checkpoint);
     world.drain(&owner, S * 10);
     world.run_until(S * 13, "drained", |world| world.nodes[&owner].drained.is_some());
@@ -58,7 +60,10 @@ fn released_to_late_replica(late: Duration) -> (World, SessionId) {
 #[test]
 fn drain_waits_for_a_live_replica_that_acknowledges_late() {
     let (world, owner) = released_to_late_replica(S * 7);
-    assert_eq!(world.told(&owner, |it| matches!(it, Notice::Released { replicas: 1, .. })), 1);
+    assert_eq!(
+        world.count_notices(&owner, |it| matches!(it, Notice::Released { replicas: 1, .. })),
+        1
+    );
     assert_eq!(world.nodes[&owner].machine.unsaved().count(), 0);
 }
 
@@ -82,9 +87,9 @@ fn slow_replica_gets_a_bounded_number_of_checkpoints_and_only_the_newest() {
     world.record_messages = true;
     world.run_for(S * 6);
     let sent = world.sent.iter().filter(|(.., message)| is_checkpoint(message)).count();
-    assert!(sent <= WINDOW * 15, "{sent} checkpoints");
+    assert!(sent <= MAX_WINDOW * 15, "{sent} checkpoints");
     for (task, steps) in steps {
-        let held = &world.nodes[&replica].machine.at(task.as_str()).held;
+        let held = &world.nodes[&replica].machine.at(task.as_str()).branches;
         let newest = held.values().flat_map(|it| it.iter()).map(|it| it.position.seq).max();
         assert!(newest >= Some(steps), "{task}: {newest:?} of {steps}");
     }
@@ -101,7 +106,7 @@ fn overloaded_node_does_not_count_its_own_lag_against_its_peers() {
     let has_given_up =
         |world: &World, at: usize| world.nodes[&nodes[at]].machine.is_gone(&nodes[3]);
     let isolations =
-        |world: &World| world.told(&nodes[3], |it| matches!(it, Notice::CutOff { .. }));
+        |world: &World| world.count_notices(&nodes[3], |it| matches!(it, Notice::Isolated { .. }));
     assert_eq!(
         (has_given_up(&world, 1), has_given_up(&world, 0), isolations(&world)),
         (true, false, 0)

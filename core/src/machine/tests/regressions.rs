@@ -6,7 +6,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::world::{MS, World, name};
-use crate::claim::{Phase, Spec, Want};
+use crate::claim::{Phase, RunCommand, Spec};
 use crate::ids::{Kind, RunId};
 use crate::io::Event;
 use crate::message::Message;
@@ -36,7 +36,7 @@ fn a_late_start_of_an_older_run_joins_the_one_that_runs() {
 }
 
 #[test]
-fn two_sessions_that_both_keep_a_paused_name_end_as_one_after_a_heal() {
+fn two_sessions_that_both_hold_a_paused_name_end_as_one_after_a_partition() {
     let (mut world, nodes) = World::cluster(2, 4);
     world.max_events = 5_000;
     world.goal = 100_000;
@@ -47,15 +47,15 @@ fn two_sessions_that_both_keep_a_paused_name_end_as_one_after_a_heal() {
     let side = [owner.clone(), others[0].clone()];
     world.split(&side, &others[1..]);
     world.run_until(S * 20, "runs on both sides", |w| w.running("a").len() == 2);
-    world.want(&owner, "a", Want::Pause);
-    world.want(&others[1], "a", Want::Pause);
+    world.command(&owner, "a", RunCommand::Pause);
+    world.command(&others[1], "a", RunCommand::Pause);
     world.run_for(S);
     assert!(world.running("a").is_empty());
     world.heal();
     world.run_for(S * 20);
     let keepers = nodes.iter().filter(|node| {
         let claim = world.nodes[*node].machine.view().get(&name("a"), node);
-        claim.is_some_and(|claim| claim.phase.is_held())
+        claim.is_some_and(|claim| claim.phase.holds_name())
     });
     assert_eq!(keepers.count(), 1);
     for node in &nodes {
@@ -70,7 +70,7 @@ fn a_task_that_stops_for_a_pause_when_the_budget_ends_does_not_keep_the_drain_op
     world.start(&nodes[0], "a");
     world.run_for(S * 3);
     let owner = world.running("a")[0].clone();
-    world.want(&owner, "a", Want::Pause);
+    world.command(&owner, "a", RunCommand::Pause);
     world.drain(&owner, Duration::ZERO);
     world.run_until(S * 3, "drained", |w| w.nodes[&owner].drained.is_some());
     world.run_for(S * 3);
@@ -81,10 +81,10 @@ fn a_task_that_stops_for_a_pause_when_the_budget_ends_does_not_keep_the_drain_op
 }
 
 #[test]
-fn two_that_hold_each_other_for_silent_do_not_claim_over_each_other_without_end() {
+fn two_nodes_that_declared_each_other_silent_do_not_outbid_each_other_forever() {
     let (mut world, nodes) = World::cluster(4, 2);
     world.max_events = 5_000;
-    world.cut_both(&nodes[0], &nodes[1]);
+    world.partition_pair(&nodes[0], &nodes[1]);
     world.run_for(S * 70);
     world.start(&nodes[0], "a");
     world.start(&nodes[1], "a");

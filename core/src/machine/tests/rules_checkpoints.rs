@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::rules_claims::{publish, short};
 use super::world::{Disk, Fate, Fault, MS, Setup, World, name};
 use crate::branch::{Header, Position};
-use crate::claim::{Claim, Want};
+use crate::claim::{Claim, RunCommand};
 use crate::ids::SessionId;
 use crate::io::{Action, Event, Notice, Stuck};
 use crate::lease::Epoch;
@@ -38,9 +38,9 @@ fn a_forced_checkpoint_does_not_wait_for_a_peer_that_refuses_it() {
         world.forced = true;
         world.nodes.get_mut(&others[0]).unwrap().disk_full = true;
         world.run_for(S);
-        let before = world.nodes[&owner].goes_on[&name("a")];
+        let before = world.nodes[&owner].durable_seq[&name("a")];
         world.run_for(S);
-        assert!(world.nodes[&owner].goes_on[&name("a")] > before + 10);
+        assert!(world.nodes[&owner].durable_seq[&name("a")] > before + 10);
         assert_eq!(world.claim_of(&owner, "a").unwrap().floor.is_some(), durable);
         // Replication resumes as soon as the peer can store checkpoints again.
         world.nodes.get_mut(&others[0]).unwrap().disk_full = false;
@@ -52,7 +52,7 @@ fn a_forced_checkpoint_does_not_wait_for_a_peer_that_refuses_it() {
 /// C5: the checkpoint returns only once the node's own store has it, and not if that write fails too, in either order
 /// of the answers.
 #[test]
-fn a_forced_checkpoint_that_no_peer_keeps_waits_for_its_own_store() {
+fn a_forced_checkpoint_that_no_peer_stores_waits_for_the_local_store() {
     let setup = Setup { durable: true, ..Setup::default() };
     let (world, owner, others) = World::owned(13, 2, &setup);
     let stored = world.nodes[&owner].disk.runs.values().next().unwrap();
@@ -71,19 +71,19 @@ fn a_forced_checkpoint_that_no_peer_keeps_waits_for_its_own_store() {
             let mut machine = world.nodes[&owner].machine.clone();
             let (header, state) = (header.clone(), state.clone());
             machine.handle(world.clock(), Event::Committed { header, state, forced: true });
-            let goes_on = answers.map(|answer| {
+            let continues = answers.map(|answer| {
                 machine.handle(world.clock(), answer.clone());
                 let mut actions = std::iter::from_fn(|| machine.poll());
                 actions.any(|action| matches!(action, Action::Replicated { .. }))
             });
-            assert_eq!(goes_on, [false, !fails], "{answers:?}");
+            assert_eq!(continues, [false, !fails], "{answers:?}");
         }
     }
 }
 
 /// C5: the checkpoint is retried locally and on the peer, until one of them stores it.
 #[test]
-fn a_forced_checkpoint_that_nobody_could_keep_is_tried_again() {
+fn a_forced_checkpoint_that_no_node_could_store_is_retried() {
     for (leaves, heals) in [(false, 0), (false, 1), (true, 0)] {
         let setup = Setup { durable: true, ..Setup::default() };
         let (mut world, owner, others) = World::owned(14, 2, &setup);
@@ -100,15 +100,15 @@ fn a_forced_checkpoint_that_nobody_could_keep_is_tried_again() {
         }
         world.run_for(S * 3);
         let waits = world.steps_done[&name("a")];
-        assert!(world.nodes[&owner].goes_on[&name("a")] < waits, "it is kept by nobody");
+        assert!(world.nodes[&owner].durable_seq[&name("a")] < waits, "it is kept by nobody");
         assert_eq!(world.claim_of(&owner, "a").unwrap().floor, before);
         world.nodes.get_mut(both[heals]).unwrap().disk_full = false;
         world.run_for(S * 12);
         assert_eq!(world.steps_done[&name("a")], waits);
-        assert_eq!(world.nodes[&owner].goes_on[&name("a")], waits, "{leaves} {heals}");
+        assert_eq!(world.nodes[&owner].durable_seq[&name("a")], waits, "{leaves} {heals}");
         let task = world.nodes[&owner].machine.local("a").unwrap();
         assert!(
-            task.bytes.is_none() && task.replicas.forced.is_none(),
+            task.latest_bytes.is_none() && task.replicas.forced.is_none(),
             "it is in memory no longer"
         );
         let floor = world.claim_of(&owner, "a").unwrap().floor.as_ref();
@@ -118,7 +118,7 @@ fn a_forced_checkpoint_that_nobody_could_keep_is_tried_again() {
 
 /// Rule 20: a replica answers a lower epoch with `Superseded`, and keeps the checkpoint as a branch.
 #[test]
-fn a_zombie_is_told_that_it_is_superseded() {
+fn a_replica_rejects_a_stale_owners_checkpoint_as_superseded() {
     let (mut world, owner, replica, third) = acknowledged(7, &Setup::default());
     let claim = world.claim_of(&owner, "a").unwrap().clone();
     let spec = world.nodes[&owner].machine.spec(&name("a")).unwrap().clone();
@@ -155,14 +155,14 @@ fn a_zombie_is_told_that_it_is_superseded() {
 
 /// Rule 42: the replica stores the commits of an owner that has woken from a stall, but only as a branch.
 #[test]
-fn an_owner_that_knows_of_a_later_one_relies_on_no_acknowledgement() {
+fn an_owner_that_knows_of_a_later_owner_ignores_acknowledgements() {
     let (mut world, owner, _, third) = acknowledged(7, &Setup::default());
     // Without proof that the later owner is alive, this owner does not stop yet.
-    world.cut_both(&owner, &third);
+    world.partition_pair(&owner, &third);
     let claim = world.claim_of(&owner, "a").unwrap().clone();
     let later = Claim { session: third, number: 77, epoch: claim.epoch.next(), ..claim };
     publish(&mut world, std::slice::from_ref(&owner), &later);
-    let acknowledged = |world: &World| world.nodes[&owner].goes_on.get(&name("a")).copied();
+    let acknowledged = |world: &World| world.nodes[&owner].durable_seq.get(&name("a")).copied();
     let before = acknowledged(&world);
     world.run_for(MS * 500);
     assert!(before.is_some() && world.running("a") == [owner.clone()]);
@@ -189,7 +189,7 @@ fn a_dead_replica_is_replaced() {
 /// At the start of a deploy, every old node may be cordoned. Cordoned nodes must still store checkpoints, or a crash or
 /// a drain would lose all work since the cordon.
 #[test]
-fn cordoned_nodes_keep_checkpoints_where_nobody_else_is_there() {
+fn cordoned_nodes_store_checkpoints_if_no_other_node_is_available() {
     for drains in [false, true] {
         for n in [2, 3] {
             let (mut world, owner, others) = World::owned(8, n, &Setup::default());
@@ -219,7 +219,7 @@ fn cordoned_nodes_keep_checkpoints_where_nobody_else_is_there() {
 
 /// A cordoned node is likely to be the next to leave.
 #[test]
-fn a_node_that_takes_tasks_keeps_checkpoints_before_one_that_does_not() {
+fn a_node_that_is_up_is_preferred_as_a_replica_to_a_cordoned_one() {
     let (mut world, ..) = World::owned(8, 3, &Setup::default());
     let (owner, replica, third) = world.roles("a");
     world.give(&replica, Event::Cordon(true));
@@ -242,12 +242,12 @@ fn a_lost_checkpoint_is_sent_again() {
     let owner = world.runner("a");
     let other = nodes.iter().find(|n| **n != owner).unwrap().clone();
     let hits: fn(&Message) -> bool = |m| matches!(m, Message::Checkpoint { .. });
-    world.faults.push(Fault { hits, fate: Fate::Lost, times: 1 });
+    world.faults.push(Fault { matches: hits, fate: Fate::Lost, times: 1 });
     world.run_for(S * 2);
     assert!(world.nodes[&other].disk.runs.is_empty());
-    world.cut_both(&owner, &other);
+    world.partition_pair(&owner, &other);
     world.run_for(MS * 5100);
-    world.mend(&owner, &other);
+    world.heal_pair(&owner, &other);
     world.run_for(S);
     assert!(!world.nodes[&other].disk.runs.is_empty());
 }
@@ -259,12 +259,15 @@ fn a_replica_whose_disk_is_full_is_passed_over() {
     world.nodes.get_mut(&replica).unwrap().disk_full = true;
     world.run_for(S);
     assert_eq!(world.claim_of(&owner, "a").unwrap().replicas, vec![third.node.clone()]);
-    assert!(world.told(&owner, |n| matches!(n, Notice::Unstored { elsewhere: true, .. })) > 0);
+    assert!(
+        world.count_notices(&owner, |n| matches!(n, Notice::WriteFailed { elsewhere: true, .. }))
+            > 0
+    );
 }
 
 /// C5: failed writes do not damage earlier checkpoints, however many writes are in flight.
 #[test]
-fn a_write_that_fails_costs_nothing_that_was_acknowledged_before() {
+fn a_failed_write_loses_no_acknowledged_checkpoint() {
     for (seed, step) in (40..44).flat_map(|seed| [MS / 20, MS * 50].map(|step| (seed, step))) {
         let (mut world, nodes) = World::cluster(seed, 2);
         world.goal = 1_000_000;
@@ -304,9 +307,9 @@ fn newest(world: &World, at: &SessionId) -> Option<Position> {
 #[test]
 fn a_commit_that_is_lost_on_its_way_is_sent_again() {
     let (mut world, owner, replica, third) = acknowledged(21, &Setup::default());
-    world.faults.push(Fault { hits: is_checkpoint, fate: Fate::Lost, times: 1_000 });
+    world.faults.push(Fault { matches: is_checkpoint, fate: Fate::Lost, times: 1_000 });
     world.run_for(MS * 500);
-    world.want(&owner, "a", Want::Pause);
+    world.command(&owner, "a", RunCommand::Pause);
     world.run_for(S);
     assert!(newest(&world, &owner) > newest(&world, &replica), "it was lost");
     world.faults.clear();
@@ -317,7 +320,7 @@ fn a_commit_that_is_lost_on_its_way_is_sent_again() {
 
 /// C5: without a replica, a commit is acknowledged only once it is on disk.
 #[test]
-fn a_commit_that_nobody_has_stored_is_not_acknowledged() {
+fn a_commit_that_no_node_has_stored_is_not_acknowledged() {
     let setup = Setup { durable: true, ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(22, 1, &setup);
     world.goal = 100_000;
@@ -416,7 +419,7 @@ fn a_read_that_fails_once_does_not_make_a_replica_forget() {
 /// A replica that was asked to drop its copy has none, whatever it acknowledged before. When its successor is gone too,
 /// it gets a new copy, and a drain does not assume that it has the final checkpoint.
 #[test]
-fn a_replica_that_was_told_to_forget_counts_as_a_holder_no_more() {
+fn a_replica_that_was_asked_to_drop_its_copy_no_longer_counts_as_having_one() {
     let mut seen = 0;
     for (seed, dies, drains) in (0..40)
         .flat_map(|seed| [(true, true), (true, false), (false, true)].map(|(a, b)| (seed, a, b)))
@@ -428,7 +431,7 @@ fn a_replica_that_was_told_to_forget_counts_as_a_holder_no_more() {
         world.run_for(S * 2);
         let owner = world.runner(&task);
         let old = nodes.iter().find(|node| **node != owner).unwrap();
-        world.want(&owner, &task, Want::Pause);
+        world.command(&owner, &task, RunCommand::Pause);
         world.run_for(S);
         let newcomer = world.boot("x", Setup::default(), Disk::default());
         world.run_for(S * 5);
@@ -453,7 +456,7 @@ fn a_replica_that_was_told_to_forget_counts_as_a_holder_no_more() {
         }
         world.crash(&owner);
         world.run_for(S * 80);
-        world.want(old, &task, Want::Run);
+        world.command(old, &task, RunCommand::Run);
         world.run_for(S * 5);
         assert_eq!(world.runner(&task), *old, "seed {seed}");
         let last = world.stretches.last().unwrap();
@@ -464,7 +467,7 @@ fn a_replica_that_was_told_to_forget_counts_as_a_holder_no_more() {
 
 /// No commit follows, and the owner may die soon.
 #[test]
-fn what_a_stuck_task_leaves_behind_is_replicated_at_once() {
+fn the_last_state_of_a_stuck_task_is_replicated_at_once() {
     let (mut world, owner, _) = World::owned(3, 3, &Setup::default());
     let (_, replica, _) = world.roles("a");
     let newest = |world: &World, at: &SessionId| {
@@ -474,9 +477,12 @@ fn what_a_stuck_task_leaves_behind_is_replicated_at_once() {
     let (mut header, state) = newest(&world, &owner);
     world.end_loop(&owner, "a");
     header.position.seq += 1;
-    let (position, why) = (header.position, Stuck::Unkeepable("it is too large".to_owned()));
+    let (position, why) = (header.position, Stuck::Unsavable("it is too large".to_owned()));
     let sealed = Some((header, state));
-    world.give(&owner, Event::Stuck { name: name("a"), epoch: position.epoch, sealed, why });
+    world.give(
+        &owner,
+        Event::Stuck { name: name("a"), epoch: position.epoch, final_checkpoint: sealed, why },
+    );
     world.run_for(S);
     assert_eq!(newest(&world, &replica).0.position, position);
 }
@@ -497,19 +503,19 @@ fn a_replica_whose_disk_hangs_is_passed_over() {
         world.blocked = Some(hangs[number]);
         world.nodes.get_mut(&third).unwrap().disk_full = full;
         world.run_for(S * 21);
-        let before = world.nodes[&owner].goes_on[&name("a")];
+        let before = world.nodes[&owner].durable_seq[&name("a")];
         world.run_for(S * 30);
-        let goes_on = world.nodes[&owner].goes_on[&name("a")] > before;
-        assert_eq!(goes_on, !full, "{replica} hangs, {third} has room: {}", !full);
+        let continues = world.nodes[&owner].durable_seq[&name("a")] > before;
+        assert_eq!(continues, !full, "{replica} hangs, {third} has room: {}", !full);
         if full {
             continue;
         }
         assert_eq!(world.claim_of(&owner, "a").unwrap().replicas, vec![third.node.clone()]);
         world.crash(&third);
         world.run_for(S * 30);
-        let waits = world.nodes[&owner].goes_on[&name("a")];
+        let waits = world.nodes[&owner].durable_seq[&name("a")];
         world.run_for(S * 30);
-        assert_eq!(world.nodes[&owner].goes_on[&name("a")], waits);
+        assert_eq!(world.nodes[&owner].durable_seq[&name("a")], waits);
     }
 }
 
@@ -526,39 +532,39 @@ fn a_replica_is_found_though_two_disks_hang() {
             continue;
         }
         world.run_for(S * 41);
-        let before = world.nodes[&owner].goes_on[&name("a")];
+        let before = world.nodes[&owner].durable_seq[&name("a")];
         world.run_for(S * 10);
-        assert!(world.nodes[&owner].goes_on[&name("a")] > before, "seed {seed}");
+        assert!(world.nodes[&owner].durable_seq[&name("a")] > before, "seed {seed}");
     }
 }
 
 /// A late acknowledgement counts, even if the node is no longer a replica by then.
 #[test]
-fn a_forced_checkpoint_is_over_when_a_slow_replica_has_it_after_all() {
+fn a_late_acknowledgement_of_a_slow_replica_completes_a_forced_checkpoint() {
     let hangs = [is_stored_at::<0>, is_stored_at::<1>, is_stored_at::<2>];
     let (mut world, owner, replica, _) = acknowledged(11, &Setup::default());
     let number: usize = replica.node.as_str()[1..].parse().unwrap();
     world.blocked = Some(hangs[number]);
     world.run_for(S * 5);
     let hits = |message: &Message| matches!(message, Message::CheckpointReply { .. });
-    world.faults.push(Fault { hits, fate: Fate::Late(S * 12), times: 1_000 });
+    world.faults.push(Fault { matches: hits, fate: Fate::Late(S * 12), times: 1_000 });
     world.run_for(S * 16);
     world.faults.clear();
-    let waits = world.nodes[&owner].goes_on[&name("a")];
+    let waits = world.nodes[&owner].durable_seq[&name("a")];
     world.run_for(S * 8);
-    assert!(world.nodes[&owner].goes_on[&name("a")] > waits + 20);
+    assert!(world.nodes[&owner].durable_seq[&name("a")] > waits + 20);
 }
 
 /// As soon as the new node is ready, a platform may stop the other node, or that node may crash.
 #[test]
-fn a_node_that_has_just_come_up_holds_what_the_only_other_one_runs() {
+fn a_node_that_has_just_come_up_has_copies_of_its_only_peers_tasks() {
     for seed in 0..6 {
         let (mut world, owner, others) = World::owned(seed, 2, &Setup::default());
-        let keeper = others[0].clone();
-        world.crash(&keeper);
+        let replica = others[0].clone();
+        world.crash(&replica);
         world.run_for(S * 2);
         let setup = Setup { seeds: true, ..Setup::default() };
-        let back = world.boot(keeper.node.as_str(), setup, Disk::default());
+        let back = world.boot(replica.node.as_str(), setup, Disk::default());
         while world.nodes[&back].machine.state() != NodeState::Up {
             world.run_for(MS);
         }

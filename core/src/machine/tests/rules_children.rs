@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::rules_claims::short;
 use super::world::{Setup, World, name};
-use crate::claim::{Phase, Want};
+use crate::claim::{Phase, RunCommand};
 use crate::family::{self, Bond};
 use crate::ids::SessionId;
 
@@ -37,9 +37,9 @@ fn has_output(world: &World, task: &str) -> bool {
 }
 
 #[test]
-fn a_childs_result_is_kept_while_its_parent_lives_through_new_nodes_and_no_longer() {
+fn a_childs_result_is_kept_across_node_replacements_until_its_parent_ends() {
     let (mut world, nodes) = with_parent();
-    world.want(&nodes[0], "p", Want::Pause);
+    world.command(&nodes[0], "p", RunCommand::Pause);
     world.run_for(S);
     world.goal = 3;
     let child = start_child(&mut world, &nodes[0], "p", Bond::Attached);
@@ -58,7 +58,7 @@ fn a_childs_result_is_kept_while_its_parent_lives_through_new_nodes_and_no_longe
     world.run_for(S * 2);
     assert!(world.since(&child, since).is_empty(), "a repeated step joins the ended run");
 
-    world.want(&at, "p", Want::Run);
+    world.command(&at, "p", RunCommand::Run);
     world.run_for(S * 3);
     assert!(!has_output(&world, &child));
     world.run_for(S * 90);
@@ -74,8 +74,8 @@ fn cancelling_a_parent_reaches_grandchildren_and_spares_detached_children() {
     let child = start_child(&mut world, &nodes[1], "p", Bond::Attached);
     let grandchild = start_child(&mut world, &nodes[2], &child, Bond::Attached);
     let detached = start_child(&mut world, &nodes[1], "p", Bond::Detached);
-    world.want(&nodes[2], &child, Want::Pause);
-    world.want(&nodes[0], "p", Want::Cancel);
+    world.command(&nodes[2], &child, RunCommand::Pause);
+    world.command(&nodes[0], "p", RunCommand::Cancel);
     world.run_for(S * 4);
     let phase = |task: &str| world.owner(&nodes[0], task).unwrap().phase.clone();
     let phases = [&child, &grandchild, &detached].map(|task| phase(task));
@@ -89,7 +89,7 @@ fn a_child_whose_node_died_or_that_starts_late_is_cancelled_all_the_same() {
     let runner = world.runner(&child);
     world.crash(&runner);
     let at = world.living()[0].clone();
-    world.want(&at, "p", Want::Cancel);
+    world.command(&at, "p", RunCommand::Cancel);
     world.run_for(S * 4);
     let run = world.owner(&at, "p").unwrap().run;
     let late = family::child(&name("p"), run, Bond::Attached, "late").unwrap().unwrap().to_string();

@@ -12,7 +12,7 @@ use crate::ids::{NodeId, RunId, SessionId};
 use crate::io::{Event, Notice};
 use crate::lease::Epoch;
 use crate::message::Message;
-use crate::mode::Terms;
+use crate::mode::TakeoverTerms;
 use crate::timing::Timing;
 
 const S: Duration = Duration::from_secs(1);
@@ -30,23 +30,23 @@ pub(super) fn claim(task: &str, run: RunId, epoch: u64, of: &str, phase: Phase) 
         run,
         epoch: Epoch(epoch),
         phase,
-        terms: Terms::available(S * 10),
+        terms: TakeoverTerms::available(S * 10),
         replicas: Vec::new(),
         floor: None,
         checkpointed: false,
         strikes: 0,
         deaths: Deaths::default(),
         note: String::new(),
-        heeded: 0,
+        parked_at_version: 0,
         expired: false,
-        unkept: false,
+        release_reported: false,
         resting: false,
-        waits: false,
-        lost: false,
-        cut: None,
-        unread: None,
-        failed: None,
-        retried: None,
+        mostly_waits: false,
+        state_lost: false,
+        interrupted_step: None,
+        unreadable_by: None,
+        failed_attempts: None,
+        retried_epoch: None,
     }
 }
 
@@ -83,7 +83,7 @@ pub(super) fn short() -> Timing {
 
 /// Rule 8: a higher claim replaces another only if it holds the name, or held it in the same run.
 #[test]
-fn what_only_asks_or_stepped_back_replaces_no_other_run() {
+fn an_unsettled_or_withdrawn_claim_replaces_no_other_run() {
     let of = |number, phase| claim("a", run(number, 1), 5, "a", phase);
     let above = |number, phase| claim("a", run(number, 1), 9, "b", phase);
     for phase in [Phase::Superseded, Phase::Claimed, Phase::Released] {
@@ -195,7 +195,7 @@ fn a_running_owner_steps_over_claims_that_do_not_run() {
 /// Rules 9 and 21: a higher running claim stops no task without proof that its node is alive. The owner raises its
 /// epoch above that claim once the claim's session is gone.
 #[test]
-fn a_running_owner_steps_over_a_corpse_that_ran() {
+fn a_running_owner_steps_over_the_running_claim_of_a_dead_node() {
     let (mut world, nodes) = World::cluster(6, 3);
     world.goal = 100_000;
     world.start(&nodes[0], "a");
@@ -216,7 +216,7 @@ fn a_running_owner_steps_over_a_corpse_that_ran() {
     world.run_for(S * 20);
     assert_eq!(world.runner("a"), owner);
     assert!(world.claim_of(&owner, "a").unwrap().epoch > corpse.epoch);
-    assert_eq!(world.told(&owner, |n| matches!(n, Notice::Conflict { .. })), 0);
+    assert_eq!(world.count_notices(&owner, |n| matches!(n, Notice::Conflict { .. })), 0);
 }
 
 /// Rule 9: an owner that wins by its run raises its epoch above the loser's epochs.
@@ -257,7 +257,7 @@ fn two_finished_copies_end_as_one_with_an_event() {
     let owners: Vec<_> = nodes.iter().map(|n| world.owner(n, "a").unwrap().epoch).collect();
     assert!(owners.iter().all(|epoch| *epoch == owners[0]), "{owners:?}");
     let conflict = |n: &Notice| matches!(n, Notice::Conflict { .. });
-    assert_eq!(nodes.iter().map(|n| world.told(n, conflict)).sum::<usize>(), 1);
+    assert_eq!(nodes.iter().map(|n| world.count_notices(n, conflict)).sum::<usize>(), 1);
 }
 
 /// Rule 10: the clock is the floor of a first epoch only.
@@ -293,12 +293,13 @@ fn an_epoch_is_above_every_one_seen() {
 
 /// Rule 12: `Done` is reported once the record is kept where the checkpoints are.
 #[test]
-fn an_end_is_replicated_before_it_is_told() {
+fn an_end_is_replicated_before_it_is_reported() {
     let (mut world, nodes) = World::cluster(14, 3);
     world.goal = 20;
     world.start(&nodes[0], "a");
-    let ended =
-        |w: &World| nodes.iter().any(|n| w.told(n, |x| matches!(x, Notice::Ended { .. })) > 0);
+    let ended = |w: &World| {
+        nodes.iter().any(|n| w.count_notices(n, |x| matches!(x, Notice::Ended { .. })) > 0)
+    };
     world.run_until(S * 5, "ended", |w| {
         let kept = nodes
             .iter()
@@ -311,7 +312,7 @@ fn an_end_is_replicated_before_it_is_told() {
 
 /// Rule 12: a replica that does not answer is replaced by another node.
 #[test]
-fn an_end_goes_elsewhere_where_its_replica_is_mute() {
+fn an_end_goes_to_another_node_if_its_replica_does_not_answer() {
     let (mut world, nodes) = World::cluster(15, 4);
     world.goal = 40;
     world.start(&nodes[0], "a");
@@ -321,7 +322,7 @@ fn an_end_goes_elsewhere_where_its_replica_is_mute() {
     let replica = nodes.iter().find(|n| claim.replicas.contains(&n.node)).unwrap().clone();
     world.isolate(&replica);
     world.run_for(S * 6);
-    assert_eq!(world.told(&owner, |n| matches!(n, Notice::Ended { .. })), 1);
+    assert_eq!(world.count_notices(&owner, |n| matches!(n, Notice::Ended { .. })), 1);
     let kept = nodes.iter().filter(|n| world.nodes[*n].disk.runs.values().any(|r| r.end.is_some()));
     assert!(kept.count() >= 2);
     world.crash(&owner);
@@ -335,7 +336,7 @@ fn an_end_goes_elsewhere_where_its_replica_is_mute() {
 
 /// Rule 12: an end that only gossip remembers outlives its writer.
 #[test]
-fn an_end_without_replicas_is_published_on() {
+fn an_end_without_replicas_is_republished_when_its_writer_dies() {
     let setup = Setup { timing: short(), replicas: 0, ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(16, 3, &setup);
     world.goal = 5;
@@ -352,7 +353,7 @@ fn an_end_without_replicas_is_published_on() {
 /// Rule 18: a source matters only until its target runs the task. Afterwards a takeover does not wait for the source,
 /// which may have left before this node joined.
 #[test]
-fn a_transfer_that_has_arrived_keeps_nobody_waiting_for_its_source() {
+fn a_takeover_does_not_wait_for_the_source_of_a_completed_transfer() {
     let (mut world, runner, others) = World::owned(20, 3, &Setup::default());
     world.run_for(S);
     let owner = world.owner(&others[0], "a").unwrap().clone();
@@ -366,7 +367,7 @@ fn a_transfer_that_has_arrived_keeps_nobody_waiting_for_its_source() {
 /// Rule 18: a node knows the decision, but not yet the target's claim. If it takes over from both, it claims above the
 /// epoch that the target may be running (H3).
 #[test]
-fn who_takes_over_from_a_target_it_has_not_heard_claims_above_its_epoch() {
+fn a_takeover_from_a_target_whose_claim_is_unknown_claims_above_its_epoch() {
     let (mut world, owner, others) = World::owned(21, 4, &Setup::default());
     let mine = world.claim_of(&owner, "a").unwrap().clone();
     let (target, rest) = others.split_first().unwrap();
@@ -387,7 +388,7 @@ fn who_takes_over_from_a_target_it_has_not_heard_claims_above_its_epoch() {
 
 /// Rule 9: a failure stops being an end once a live claim is above it. No other claim revokes it.
 #[test]
-fn a_failure_is_revoked_by_a_live_claim_above_it_alone() {
+fn only_a_live_claim_above_it_revokes_a_failure() {
     let (world, nodes) = World::cluster(19, 2);
     let at = &nodes[0];
     let failed = claim("a", run(1, 1), 10, "ghost", Phase::Failed);
@@ -417,7 +418,7 @@ fn a_failure_is_revoked_by_a_live_claim_above_it_alone() {
 
 /// Rule 12: otherwise a node that does not know the new owner yet would treat the name as free.
 #[test]
-fn a_record_stays_until_everybody_has_had_the_time_to_hear_of_the_one_above_it() {
+fn an_old_claim_stays_until_gossip_has_spread_the_one_above_it() {
     let (mut world, owner, _) = World::owned(8, 3, &Setup::default());
     world.drain(&owner, S * 25);
     world.run_until(S * 5, "moved", |w| w.running("a").first().is_some_and(|now| *now != owner));

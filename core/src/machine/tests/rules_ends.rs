@@ -8,11 +8,11 @@ use uuid::Uuid;
 use super::rules_claims::{publish, run, short};
 use super::world::{Disk, MS, Setup, World, name};
 use crate::branch::Wait;
-use crate::claim::{Claim, Phase, Want};
+use crate::claim::{Claim, Phase, RunCommand};
 use crate::ids::{NodeId, SessionId};
 use crate::io::{Event, Notice};
 use crate::lease::Epoch;
-use crate::machine::doing::Doing;
+use crate::machine::activity::Activity;
 use crate::message::Message;
 use crate::record::NodeState;
 use crate::stored::StoredEnd;
@@ -40,7 +40,7 @@ fn durable() -> Setup {
 }
 
 /// Returns a durable cluster and the first owner of "a", which has been isolated long enough for a takeover.
-fn cut_off(seed: u64) -> (World, SessionId) {
+fn with_isolated_owner(seed: u64) -> (World, SessionId) {
     let (mut world, owner, _) = World::owned(seed, 3, &durable());
     world.isolate(&owner);
     world.run_for(S * 4);
@@ -225,7 +225,7 @@ fn an_output_outlives_its_publisher_on_a_node_that_ran_the_task_too() {
 }
 
 #[test]
-fn a_copy_that_was_lost_is_sent_again() {
+fn a_lost_copy_of_an_end_is_sent_again() {
     let (mut world, _) = finished(8, 4, &Setup::default(), 4);
     world.blocked = Some(|_, _, m| matches!(m, Message::Ended { .. }));
     let victim = holders(&world, "t0")[0].clone();
@@ -240,7 +240,7 @@ fn a_copy_that_was_lost_is_sent_again() {
 }
 
 #[test]
-fn a_lonely_end_is_copied_to_the_first_node_that_comes() {
+fn the_end_on_a_single_node_is_copied_to_the_first_node_that_joins() {
     let setup = Setup::default();
     let (mut world, _) = finished(9, 1, &setup, 3);
     assert_eq!(holders(&world, "t1").len(), 1);
@@ -294,7 +294,7 @@ fn the_output_of_a_second_run_is_kept_and_dropped_in_its_turn() {
 /// One side of a partition knows an end only from gossip, and republishes it without its output. After the partition,
 /// the winning publisher receives the output, because callers look for it there.
 #[test]
-fn whoever_publishes_an_end_after_a_cut_has_its_output() {
+fn the_publisher_of_an_end_has_its_output_after_a_partition() {
     let mut passed_on = 0;
     for seed in 0..6 {
         let (mut world, nodes) = finished(seed, 5, &Setup::default(), 10);
@@ -325,7 +325,7 @@ fn whoever_publishes_an_end_after_a_cut_has_its_output() {
 /// Nodes know an end from different publishers, one of which lacks the output. The output reaches that publisher, and
 /// no node wrongly counts itself as a holder.
 #[test]
-fn an_output_comes_to_who_knows_its_end_by_a_later_publisher() {
+fn an_output_reaches_nodes_that_know_its_end_from_a_later_publisher() {
     let mut passed_on = 0;
     for seed in 0..10 {
         let (mut world, mut nodes) = finished(seed, 5, &Setup::default(), 10);
@@ -372,8 +372,14 @@ fn an_output_and_a_higher_record_of_its_end_are_kept_together() {
     let output = world.nodes[&has_it[0]].disk.runs.values().find_map(|run| run.end.clone()?.1);
     let tell = |world: &mut World, to: &SessionId, claim: &Claim, output: Option<Bytes>| {
         let (claim, spec) = (claim.clone(), spec.clone());
-        let message =
-            Message::Ended { claim, spec, output, last: None, record: None, age: Duration::ZERO };
+        let message = Message::Ended {
+            claim,
+            spec,
+            output,
+            last_state: None,
+            record: None,
+            age: Duration::ZERO,
+        };
         world.give(to, Event::Message { from: nodes[0].clone(), message });
         world.run_for(MS * 10);
     };
@@ -392,7 +398,7 @@ fn an_output_and_a_higher_record_of_its_end_are_kept_together() {
 /// Rule 2: a node that receives nothing can still send headers, but these cannot say how a task ended. Peers must not
 /// read that as a release, or the task would run again.
 #[test]
-fn an_end_that_nobody_could_be_told_of_is_no_release() {
+fn an_end_that_could_not_be_announced_is_no_release() {
     let (mut world, nodes) = World::cluster(9, 3);
     world.goal = 400;
     world.start(&nodes[0], "a");
@@ -401,7 +407,7 @@ fn an_end_that_nobody_could_be_told_of_is_no_release() {
     let others: Vec<_> = nodes.into_iter().filter(|node| *node != owner).collect();
     let began = world.now;
     for other in &others {
-        world.cut(other, &owner);
+        world.partition_one_way(other, &owner);
     }
     world.run_for(S * 15);
     assert_eq!(world.runner("a"), owner, "it goes on");
@@ -417,13 +423,15 @@ fn an_end_that_nobody_could_be_told_of_is_no_release() {
     // Once the peers know the end, the watermark may pass its claim.
     let number = world.claim_of(&owner, "a").unwrap().number;
     let machine = &world.nodes[&owner].machine;
-    assert!(machine.env.said.header.as_ref().is_some_and(|(_, watermark, _)| *watermark >= number));
+    assert!(
+        machine.env.status.header.as_ref().is_some_and(|(_, watermark, _)| *watermark >= number)
+    );
 }
 
 /// Rule 12, C5: a resent end is not acknowledged before it is stored, so a run that was reported as finished never
 /// restarts.
 #[test]
-fn an_end_that_nobody_has_stored_is_reported_by_nobody() {
+fn an_end_that_no_node_has_stored_is_not_reported() {
     let setup = Setup { durable: true, ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(31, 2, &setup);
     world.goal = 60;
@@ -435,7 +443,8 @@ fn an_end_that_nobody_has_stored_is_reported_by_nobody() {
     world.run_for(S * 30);
     assert_eq!(world.finished[&name("a")].len(), 1);
     let ended = |n: &Notice| matches!(n, Notice::Ended { phase: Phase::Finished, .. });
-    let told = |world: &World| nodes.iter().map(|node| world.told(node, ended)).sum::<usize>();
+    let told =
+        |world: &World| nodes.iter().map(|node| world.count_notices(node, ended)).sum::<usize>();
     assert_eq!(told(&world), 0);
     for node in world.nodes.values_mut() {
         node.disk_full = false;
@@ -447,7 +456,7 @@ fn an_end_that_nobody_has_stored_is_reported_by_nobody() {
 
 /// Rule 12: the node retries the write, and reports the end afterwards.
 #[test]
-fn an_end_that_nobody_has_stored_is_not_told() {
+fn a_single_node_reports_an_end_only_once_its_disk_has_it() {
     let setup = Setup { durable: true, ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(31, 1, &setup);
     world.goal = 5;
@@ -455,10 +464,10 @@ fn an_end_that_nobody_has_stored_is_not_told() {
     world.start(&nodes[0], "a");
     world.run_for(Duration::from_secs(20));
     let ended = |notice: &Notice| matches!(notice, Notice::Ended { .. });
-    assert_eq!(world.told(&nodes[0], ended), 0);
+    assert_eq!(world.count_notices(&nodes[0], ended), 0);
     world.nodes.get_mut(&nodes[0]).unwrap().disk_full = false;
     world.run_for(Duration::from_secs(5));
-    assert_eq!(world.told(&nodes[0], ended), 1);
+    assert_eq!(world.count_notices(&nodes[0], ended), 1);
 }
 
 /// Rule 12: an end's retention keeps running while its node is down, and does not restart with the node.
@@ -509,7 +518,7 @@ fn an_output_that_is_gone_is_fetched_again_from_a_peer_after_a_restart() {
 /// Rules 12 and 14: a starting node drops no end before `boot_wait` has passed, however old the end is. Another
 /// returning node may bring a checkpoint from before the end.
 #[test]
-fn an_old_end_is_kept_until_those_who_missed_it_are_back() {
+fn an_old_end_is_kept_until_the_nodes_that_missed_it_are_back() {
     for apart in [Duration::ZERO, Duration::from_millis(700)] {
         let setup = durable();
         let (mut world, nodes) = World::cluster_of(11, 2, &setup);
@@ -543,7 +552,7 @@ fn a_revoked_failure_is_no_end_after_a_restart_of_all_nodes() {
     for seed in 0..3 {
         for (cordoned, ago) in [(false, 5), (false, 2), (true, 5), (true, 2)] {
             let case = format!("seed {seed}, cordoned {cordoned}, failed {ago} s before the heal");
-            let (mut world, minority) = cut_off(seed);
+            let (mut world, minority) = with_isolated_owner(seed);
             let nodes = world.living();
             world.failing.insert((name("a"), minority.clone()));
             world.run_for(S * ago);
@@ -599,7 +608,7 @@ fn a_failure_below_a_live_claim_costs_no_checkpoint() {
                 claim,
                 spec,
                 output: None,
-                last: None,
+                last_state: None,
                 record: None,
                 age: Duration::ZERO,
             };
@@ -644,7 +653,7 @@ fn a_failure_on_disk_below_a_checkpoint_is_no_end() {
 /// Returns a durable cluster, the isolated first owner of "a", and the new owner. The first owner fails the task just
 /// as the partition heals, and becomes the new owner's replica while it is still ending its own copy.
 fn failing_at_the_heal(seed: u64) -> (World, SessionId, SessionId) {
-    let (mut world, minority) = cut_off(seed);
+    let (mut world, minority) = with_isolated_owner(seed);
     world.failing.insert((name("a"), minority.clone()));
     world.heal();
     world.run_for(Duration::from_millis(500));
@@ -657,7 +666,7 @@ fn failing_at_the_heal(seed: u64) -> (World, SessionId, SessionId) {
 
 /// Rules 9 and 20: the node keeps the checkpoints that it acknowledged when it drops its failure.
 #[test]
-fn a_revoked_failure_takes_nothing_with_it_that_was_acknowledged() {
+fn dropping_a_revoked_failure_loses_no_acknowledged_checkpoint() {
     let (mut world, minority, owner) = failing_at_the_heal(14);
     // The next commit is far away.
     world.commit_every = 10_000;
@@ -673,7 +682,7 @@ fn a_revoked_failure_takes_nothing_with_it_that_was_acknowledged() {
 
 /// Rules 9 and 14: the failure must not reappear on the disk when the checkpoints move to other replicas.
 #[test]
-fn a_revoked_failure_goes_with_the_last_checkpoint_beside_it() {
+fn a_revoked_failure_is_deleted_with_the_last_checkpoint_beside_it() {
     let (mut world, minority, _) = failing_at_the_heal(14);
     let nodes = world.living();
     world.run_for(S * 2);
@@ -740,7 +749,7 @@ fn an_end_is_published_by_its_writer_alone() {
 /// The header that says that a failed task has stopped may arrive before the claim that says why. The end's replica
 /// must not treat the name as free.
 #[test]
-fn a_failure_whose_claim_is_heard_late_is_taken_up_by_nobody() {
+fn a_failure_whose_claim_arrives_late_causes_no_takeover() {
     for seed in 0..4 {
         let (mut world, owner, others) = World::owned(seed, 3, &Setup::default());
         let claim = world.claim_of(&owner, "a").unwrap().clone();
@@ -750,9 +759,9 @@ fn a_failure_whose_claim_is_heard_late_is_taken_up_by_nobody() {
         while !others.iter().any(|node| keeps(&world, node)) {
             world.run_for(MS / 10);
         }
-        let keeper = others.iter().find(|node| keeps(&world, node)).unwrap();
-        let said = world.nodes[keeper].machine.members().get(&owner).unwrap().version;
-        let heard = Event::Heard {
+        let replica = others.iter().find(|node| keeps(&world, node)).unwrap();
+        let said = world.nodes[replica].machine.members().get(&owner).unwrap().version;
+        let heard = Event::Datagram {
             from: owner.clone(),
             state: NodeState::Up,
             version: said + 1,
@@ -760,7 +769,7 @@ fn a_failure_whose_claim_is_heard_late_is_taken_up_by_nobody() {
             released: Vec::new(),
             echoed: None,
         };
-        world.give(keeper, heard);
+        world.give(replica, heard);
         world.run_for(S * 3);
         assert_eq!(
             world.stretches.iter().filter(|s| s.name == name("a")).count(),
@@ -775,9 +784,9 @@ fn a_failure_whose_claim_is_heard_late_is_taken_up_by_nobody() {
 
 /// Rule 9: the survivor has continued above the failure, and stops later because of a drain.
 #[test]
-fn a_failure_behind_a_cut_does_not_end_what_the_survivor_releases_later() {
+fn a_failure_during_a_partition_does_not_end_the_run_that_the_survivor_releases_later() {
     for seed in 0..8 {
-        let (mut world, minority) = cut_off(seed);
+        let (mut world, minority) = with_isolated_owner(seed);
         let survivor = world.running("a").into_iter().find(|on| *on != minority).unwrap();
         world.failing.insert((name("a"), minority.clone()));
         world.run_for(S * 2);
@@ -802,7 +811,7 @@ fn a_failure_behind_a_cut_does_not_end_what_the_survivor_releases_later() {
 #[test]
 fn a_takeover_without_a_state_continues_from_the_failure_that_it_revokes() {
     let setup = Setup { timing: Timing { retention: S * 600, ..short() }, ..durable() };
-    for (seed, cut_for) in [(0, 0), (1, 1), (2, 3), (3, 20)] {
+    for (seed, isolated_for) in [(0, 0), (1, 1), (2, 3), (3, 20)] {
         let (mut world, owner, others) = World::owned(seed, 3, &setup);
         let replicas = world.owner(&owner, "a").unwrap().replicas.clone();
         let alone = others.iter().find(|it| !replicas.contains(&it.node)).unwrap();
@@ -812,7 +821,7 @@ fn a_takeover_without_a_state_continues_from_the_failure_that_it_revokes() {
         world.failing.clear();
         let (done, failed_at) = (world.stretches.last().unwrap().to_seq, world.now);
         world.run_until(S * 20, "taken over", |world| world.claim_of(alone, "a").is_some());
-        world.run_for(S * cut_for);
+        world.run_for(S * isolated_for);
         assert!(world.running("a").is_empty(), "seed {seed}");
         world.heal();
         world.run_for(S * 15);
@@ -829,7 +838,7 @@ fn a_claim_that_is_released_above_a_failure_costs_no_state() {
     for seed in 0..3 {
         let (mut world, owner, others) = World::owned(seed, 3, &setup);
         world.isolate(&owner);
-        world.want(&others[0], "a", Want::Pause);
+        world.command(&others[0], "a", RunCommand::Pause);
         world.run_for(S * 4);
         let (_, done) = world.acknowledged[&name("a")];
         world.failing.insert((name("a"), owner.clone()));
@@ -844,7 +853,7 @@ fn a_claim_that_is_released_above_a_failure_costs_no_state() {
         for lead in (0..12).map(|halves| MS / 2 * halves) {
             let mut world = world.clone();
             world.run_for(probe.now.since(healed) - lead);
-            world.want(&others[0], "a", Want::Run);
+            world.command(&others[0], "a", RunCommand::Run);
             world.run_for(S * 8);
             let from = world.since("a", healed).first().map(|first| first.from_seq);
             assert!(from >= Some(done), "seed {seed}, {lead:?} before: from {from:?} of {done}");
@@ -870,7 +879,7 @@ fn a_revoked_failure_continues_its_wait() {
 
 /// Rule 9: until the owner has raised its epoch, no node treats a failure above it as an end.
 #[test]
-fn a_failure_above_a_live_claim_is_told_to_nobody() {
+fn a_failure_above_a_live_claim_is_shown_on_no_node() {
     for seed in 0..8 {
         let (mut world, owner, _) = World::owned(seed, 3, &durable());
         let (_, taker, third) = world.roles("a");
@@ -888,7 +897,7 @@ fn a_failure_above_a_live_claim_is_told_to_nobody() {
 
 /// Rule 9: the stalled owner may have the only copy when it wakes, and continues from that copy.
 #[test]
-fn a_failure_while_the_owner_slept_costs_nothing_that_was_acknowledged() {
+fn a_failure_while_the_owner_stalled_loses_no_acknowledged_checkpoint() {
     for seed in 0..8 {
         let (mut world, owner, _) = World::owned(seed, 3, &durable());
         let (_, taker, _) = world.roles("a");
@@ -910,9 +919,9 @@ fn a_failure_while_the_owner_slept_costs_nothing_that_was_acknowledged() {
 
 /// Rule 9: other disks have the checkpoints that followed the failure.
 #[test]
-fn a_failure_that_nobody_had_heard_of_is_no_end_after_a_restart_of_all_nodes() {
+fn a_failure_that_no_peer_knew_of_is_no_end_after_a_restart_of_all_nodes() {
     for seed in 0..8 {
-        let (mut world, minority) = cut_off(seed);
+        let (mut world, minority) = with_isolated_owner(seed);
         let nodes = world.living();
         world.failing.insert((name("a"), minority.clone()));
         world.run_for(S * 5);
@@ -933,7 +942,7 @@ fn a_failure_that_nobody_had_heard_of_is_no_end_after_a_restart_of_all_nodes() {
 }
 
 #[test]
-fn an_end_that_a_full_disk_refuses_is_kept_by_whoever_comes_later() {
+fn an_end_that_a_full_disk_refuses_is_stored_by_a_node_that_joins_later() {
     let setup = Setup { durable: true, ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(31, 1, &setup);
     world.goal = 5;
@@ -943,7 +952,7 @@ fn an_end_that_a_full_disk_refuses_is_kept_by_whoever_comes_later() {
     world.boot("late", setup, Disk::default());
     world.run_for(S * 20);
     let ended = |notice: &Notice| matches!(notice, Notice::Ended { .. });
-    assert_eq!(world.told(&nodes[0], ended), 1);
+    assert_eq!(world.count_notices(&nodes[0], ended), 1);
 }
 
 /// The node that ran the second run still has the first run's end, which must not end the second.
@@ -974,7 +983,7 @@ fn a_second_run_that_is_released_is_taken_up_although_the_first_has_ended() {
 /// An expired end from a peer must not clear the end that this node is still replicating, or the task would never
 /// finish ending.
 #[test]
-fn an_old_end_from_a_peer_leaves_a_task_that_is_ending_its_end() {
+fn an_expired_end_from_a_peer_does_not_keep_a_task_from_ending() {
     let setup = Setup::default();
     let (mut world, ..) = World::owned(0, 3, &setup);
     world.run_for(setup.timing.boot_wait + S);
@@ -982,18 +991,21 @@ fn an_old_end_from_a_peer_leaves_a_task_that_is_ending_its_end() {
     let mine = world.claim_of(&owner, "a").unwrap().clone();
     let spec = world.nodes[&owner].machine.spec(&name("a")).unwrap().clone();
     world.nodes.values_mut().for_each(|node| node.disk_full = true);
-    world.give(&owner, Event::Want { call: 99, name: name("a"), run: None, want: Want::Cancel });
+    world.give(
+        &owner,
+        Event::Command { call: 99, name: name("a"), run: None, command: RunCommand::Cancel },
+    );
     world.run_for(S);
     let is_ending = |world: &World| {
         let local = world.nodes[&owner].machine.local("a");
-        local.is_some_and(|local| matches!(local.doing, Doing::Ending { .. }))
+        local.is_some_and(|local| matches!(local.activity, Activity::Ending { .. }))
     };
     assert!(is_ending(&world), "no store takes the end");
 
     let epoch = mine.epoch.next();
     let claim = Claim { session: third.clone(), epoch, phase: Phase::Cancelled, ..mine };
     let age = setup.timing.retention + setup.timing.tombstone_retention + S;
-    let message = Message::Ended { claim, spec, output: None, last: None, record: None, age };
+    let message = Message::Ended { claim, spec, output: None, last_state: None, record: None, age };
     world.give(&owner, Event::Message { from: third, message });
     world.nodes.values_mut().for_each(|node| node.disk_full = false);
     world.run_for(S * 10);

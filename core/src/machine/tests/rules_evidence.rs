@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::super::doing::Doing;
+use super::super::activity::Activity;
 use super::rules_claims::short;
 use super::world::{Disk, MS, Setup, Stretch, World, name};
 use crate::claim::Phase;
@@ -50,35 +50,35 @@ fn tasks_of(world: &World, node: &SessionId) -> Vec<String> {
 
 /// Rule 4: after an isolation, the failure timeout of each peer starts anew.
 #[test]
-fn a_node_back_from_isolation_gives_those_it_does_not_hear_yet_the_floor() {
+fn a_node_back_from_isolation_gives_unreachable_peers_a_full_failure_timeout() {
     let (mut world, nodes) = busy(1, 3, &Setup::default());
     assert!(!tasks_of(&world, &nodes[2]).is_empty());
-    let cut = world.now;
+    let partitioned_at = world.now;
     world.isolate(&nodes[0]);
     world.run_for(S * 40);
     // The first peer that the node reaches again cannot reach the other peer, and so relays nothing about it.
-    world.cut_both(&nodes[1], &nodes[2]);
-    world.mend(&nodes[0], &nodes[1]);
+    world.partition_pair(&nodes[1], &nodes[2]);
+    world.heal_pair(&nodes[0], &nodes[1]);
     world.run_for(S * 5);
     world.heal();
     world.run_for(S * 5);
-    let taken = world.stretches.iter().filter(|s| s.start > cut);
+    let taken = world.stretches.iter().filter(|s| s.start > partitioned_at);
     assert_eq!(taken.filter(|s| s.session == nodes[0]).count(), 0, "it seized what others run");
     let silent = |n: &Notice| matches!(n, Notice::PeerGone { why: Gone::Silent, .. });
-    assert_eq!(world.told(&nodes[0], silent), 0);
+    assert_eq!(world.count_notices(&nodes[0], silent), 0);
 }
 
 /// Neither of the two nodes has any news of the third, not even second-hand.
 #[test]
-fn nodes_that_meet_again_give_a_third_that_neither_hears_the_floor() {
+fn nodes_that_reconnect_give_an_unreachable_third_node_a_full_failure_timeout() {
     let (mut world, nodes) = busy(1, 3, &Setup::default());
     nodes.iter().for_each(|node| world.isolate(node));
     world.run_for(S * 40);
     let met = world.now;
-    world.mend(&nodes[0], &nodes[1]);
+    world.heal_pair(&nodes[0], &nodes[1]);
     let silent = |w: &World| {
         let silent = |n: &Notice| matches!(n, Notice::PeerGone { session: of, why: Gone::Silent, .. } if *of == nodes[2]);
-        w.told(&nodes[0], silent) + w.told(&nodes[1], silent)
+        w.count_notices(&nodes[0], silent) + w.count_notices(&nodes[1], silent)
     };
     world.run_for(T - S);
     assert_eq!(silent(&world), 0, "they hear nothing of it for as long as they hear anything");
@@ -91,13 +91,13 @@ fn nodes_that_meet_again_give_a_third_that_neither_hears_the_floor() {
 /// S2: a node without echoes may be the isolated one. It leaves released tasks to the other nodes, whose claims it
 /// might not receive.
 #[test]
-fn a_node_that_nobody_hears_takes_nothing_that_is_released() {
+fn a_node_without_echoes_takes_no_released_task() {
     let (mut world, nodes) = busy(2, 3, &Setup::default());
     let moved = tasks_of(&world, &nodes[1]);
     assert!(!moved.is_empty());
-    let cut = world.now;
-    world.cut(&nodes[0], &nodes[1]);
-    world.cut(&nodes[0], &nodes[2]);
+    let partitioned_at = world.now;
+    world.partition_one_way(&nodes[0], &nodes[1]);
+    world.partition_one_way(&nodes[0], &nodes[2]);
     // The node's last echo is outdated, and the others have not declared it silent yet.
     world.run_for(S * 6);
     world.drain(&nodes[1], S);
@@ -107,14 +107,14 @@ fn a_node_that_nobody_hears_takes_nothing_that_is_released() {
         assert_eq!(heard.map(|claim| &claim.phase), Some(&Phase::Released), "its header told");
         assert_eq!(world.runner(task), nodes[2]);
     }
-    assert!(world.stretches.iter().all(|s| s.start < cut || s.session != nodes[0]));
+    assert!(world.stretches.iter().all(|s| s.start < partitioned_at || s.session != nodes[0]));
 }
 
 /// Here the last echo becomes outdated only after the node has claimed the name, and missing answers are no consent.
 /// The node learns that the loser of a conflict has stopped, and cannot learn of the winner.
 #[test]
 #[ignore = "slow"]
-fn a_claim_that_nobody_hears_settles_nothing() {
+fn a_claim_that_reaches_no_peer_does_not_settle() {
     let mut claimed = 0;
     for since_ms in [0, 1_000, 2_000, 3_000] {
         let (mut world, nodes) = busy_with(30, 1, 5, &Setup::default());
@@ -126,12 +126,12 @@ fn a_claim_that_nobody_hears_settles_nothing() {
             world.stretches.iter().filter(lost).map(|s| s.name.to_string()).collect();
         // A stream carries nothing if one direction is blocked.
         world.blocked = Some(|from, to, _| [from, to].iter().any(|of| of.node.as_str() == "n4"));
-        let cut = world.now;
-        world.cut(deaf, loser);
+        let partitioned_at = world.now;
+        world.partition_one_way(deaf, loser);
         world.run_for(MS * since_ms);
         for winner in winners {
-            nodes[3..].iter().for_each(|node| world.mend(winner, node));
-            world.cut(deaf, winner);
+            nodes[3..].iter().for_each(|node| world.heal_pair(winner, node));
+            world.partition_one_way(deaf, winner);
         }
         for _ in 0..80 {
             world.run_for(MS * 50);
@@ -141,8 +141,9 @@ fn a_claim_that_nobody_hears_settles_nothing() {
         world.run_for(S * 15);
         let tasks = &world.nodes[deaf].machine.tasks;
         let mut claims = moved.iter().filter_map(|task| tasks.local(&name(task)));
-        assert!(claims.all(|task| matches!(task.doing, Doing::Settling(_))));
-        let taken = world.stretches.iter().filter(|s| s.start > cut && s.session == *deaf);
+        assert!(claims.all(|task| matches!(task.activity, Activity::Settling(_))));
+        let taken =
+            world.stretches.iter().filter(|s| s.start > partitioned_at && s.session == *deaf);
         let taken: Vec<_> = taken.filter(|s| moved.contains(&s.name.to_string())).collect();
         assert!(taken.is_empty(), "{since_ms}: {taken:?}");
         world.blocked = None;
@@ -157,7 +158,7 @@ fn a_claim_that_nobody_hears_settles_nothing() {
 
 /// An isolated node must not declare a state lost that other nodes may have.
 #[test]
-fn a_taker_that_is_cut_off_goes_on_looking_for_the_state() {
+fn an_isolated_new_owner_keeps_looking_for_the_state() {
     let (mut world, nodes) = World::cluster(5, 1);
     let owner = nodes[0].clone();
     let other = Setup { kinds: vec![("other", 1)], ..Setup::default() };
@@ -181,10 +182,10 @@ fn a_taker_that_is_cut_off_goes_on_looking_for_the_state() {
     world.crash(&owner);
     let looks = |w: &World| {
         let task = w.nodes[&taker].machine.local(&task);
-        task.is_some_and(|task| matches!(task.doing, Doing::Finding(_)))
+        task.is_some_and(|task| matches!(task.activity, Activity::Finding(_)))
     };
     world.run_until(S * 5, "it looks for the state", looks);
-    world.cut_both(&taker, &keeper);
+    world.partition_pair(&taker, &keeper);
     // Longer than a node with reachable peers looks for a state.
     world.run_for(S * 12);
     assert!(looks(&world), "{:?}", world.claim_of(&taker, &task));
@@ -196,13 +197,14 @@ fn a_taker_that_is_cut_off_goes_on_looking_for_the_state() {
 
 /// Rule 7: the brake pauses takeovers after apparent crashes. A released task is free for certain.
 #[test]
-fn the_brake_does_not_hold_what_was_released() {
+fn the_brake_does_not_delay_released_tasks() {
     let setup = Setup { known_dead: false, ..Setup::default() };
     let (mut world, nodes) = busy(3, 5, &setup);
     for node in &nodes[2..] {
         world.crash(node);
     }
-    let braked = |w: &World| w.told(&nodes[1], |n| matches!(n, Notice::Brake { .. })) > 0;
+    let braked =
+        |w: &World| w.count_notices(&nodes[1], |n| matches!(n, Notice::TakeoversPaused { .. })) > 0;
     world.run_until(S * 15, "the brake is pulled", braked);
     let moved = tasks_of(&world, &nodes[0]);
     assert!(!moved.is_empty());
@@ -218,7 +220,7 @@ fn the_brake_does_not_hold_what_was_released() {
 /// Rule 17: after a stall, no step starts before the echo of a datagram that was sent after the stall. Earlier
 /// datagrams prove nothing about the time in between.
 #[test]
-fn an_echo_of_what_was_sent_before_a_gap_does_not_end_it() {
+fn a_late_echo_from_before_a_gap_does_not_end_the_wait() {
     let (mut world, nodes) = busy(4, 3, &Setup::default());
     let mine = tasks_of(&world, &nodes[0]);
     assert!(!mine.is_empty());
@@ -226,8 +228,8 @@ fn an_echo_of_what_was_sent_before_a_gap_does_not_end_it() {
         mine.iter().map(|task| world.steps_done[&name(task)]).collect()
     };
     // When the node wakes, it receives the others' datagrams, but they do not receive its own.
-    world.cut(&nodes[0], &nodes[1]);
-    world.cut(&nodes[0], &nodes[2]);
+    world.partition_one_way(&nodes[0], &nodes[1]);
+    world.partition_one_way(&nodes[0], &nodes[2]);
     world.pause(&nodes[0], S * 6);
     world.run_for(S * 6 + MS * 300);
     let woken = seqs(&world);
@@ -238,7 +240,7 @@ fn an_echo_of_what_was_sent_before_a_gap_does_not_end_it() {
 
 /// Rule 17.
 #[test]
-fn steps_go_on_after_a_gap_with_the_first_echo_sent_after_it() {
+fn steps_continue_after_a_gap_with_the_first_echo_sent_after_it() {
     let (mut world, nodes) = busy(5, 3, &Setup::default());
     let mine = tasks_of(&world, &nodes[0]);
     let before: Vec<u64> = mine.iter().map(|task| world.steps_done[&name(task)]).collect();
@@ -251,7 +253,7 @@ fn steps_go_on_after_a_gap_with_the_first_echo_sent_after_it() {
 
 /// Rule 17: a node without echoes does not wait forever, but continues after `alone_after`.
 #[test]
-fn after_a_gap_an_isolated_node_goes_on_after_alone_after() {
+fn after_a_gap_an_isolated_node_continues_once_its_timeout_has_passed() {
     let setup = |kind| Setup { kinds: vec![(kind, 1)], timing: short(), ..Setup::default() };
     let mut world = World::new(6);
     world.goal = 100_000;
@@ -278,16 +280,16 @@ fn after_a_gap_an_isolated_node_goes_on_after_alone_after() {
 fn an_old_echo_is_no_evidence() {
     let mut members = Members::new(START, session("me"), Timing::default(), true, &[]);
     let b = session("b");
-    members.heard(START, &b, (NodeState::Up, 1), Some(START));
+    members.on_datagram(START, &b, (NodeState::Up, 1), Some(START));
     assert!(members.may_take_over(START + S * 4, Mode::Available));
     let mut now = START;
     for second in 1..30 {
         now = START + S * second;
-        members.heard(now, &b, (NodeState::Up, 1), Some(START));
+        members.on_datagram(now, &b, (NodeState::Up, 1), Some(START));
         members.tick(now);
         assert_eq!(members.may_take_over(now, Mode::Available), second < 5, "after {second} s");
     }
-    members.heard(now, &b, (NodeState::Up, 1), Some(now));
+    members.on_datagram(now, &b, (NodeState::Up, 1), Some(now));
     assert!(members.may_take_over(now, Mode::Available));
 }
 
@@ -298,20 +300,20 @@ fn a_fenced_session_falls_silent_however_much_it_sends() {
     for state in [NodeState::Fencing, NodeState::Fenced] {
         let (fenced, other) = (session("fenced"), session("other"));
         let mut members = Members::new(START, session("me"), Timing::default(), true, &[]);
-        members.heard(START, &fenced, (NodeState::Up, 1), Some(START));
+        members.on_datagram(START, &fenced, (NodeState::Up, 1), Some(START));
         members.link_up(START, &fenced);
-        members.suspicion(START, &fenced, true);
+        members.set_suspected(START, &fenced, true);
         let mut now = START;
         for _ in 0..20 {
             now = now + S / 2;
-            members.heard(now, &other, (NodeState::Up, 1), Some(now));
-            members.heard(now, &fenced, (state, 2), Some(now));
-            assert!(!members.frame(now, &fenced));
+            members.on_datagram(now, &other, (NodeState::Up, 1), Some(now));
+            members.on_datagram(now, &fenced, (state, 2), Some(now));
+            assert!(!members.on_frame(now, &fenced));
             members.tick(now);
         }
         assert_eq!(now, START + T);
         assert!(members.is_gone(&fenced), "{state:?}");
-        assert!(!members.frame(now, &fenced) && members.is_gone(&fenced), "nor is it back");
+        assert!(!members.on_frame(now, &fenced) && members.is_gone(&fenced), "nor is it back");
     }
 }
 
@@ -321,16 +323,16 @@ fn steps_start_a_gossip_interval_after_the_first_echo_sent_after_a_gap() {
     let b = session("b");
     let mut members = Members::new(START, session("me"), Timing::default(), true, &[]);
     let interval = Timing::default().gossip_interval;
-    members.heard(START, &b, (NodeState::Up, 1), Some(START));
+    members.on_datagram(START, &b, (NodeState::Up, 1), Some(START));
     members.tick(START);
     assert!(members.may_step(START));
     let woken = START + S * 6;
     members.tick(woken);
     // The echo of an earlier datagram arrives first.
-    members.heard(woken + MS, &b, (NodeState::Up, 1), Some(START));
+    members.on_datagram(woken + MS, &b, (NodeState::Up, 1), Some(START));
     assert!(!members.may_step(woken + interval * 2));
     let echoed = woken + interval * 3;
-    members.heard(echoed, &b, (NodeState::Up, 1), Some(echoed.back(MS)));
+    members.on_datagram(echoed, &b, (NodeState::Up, 1), Some(echoed.back(MS)));
     for wait in [Duration::ZERO, MS, interval / 2, interval - MS] {
         assert!(!members.may_step(echoed + wait), "after {wait:?}");
     }
@@ -359,7 +361,13 @@ fn a_late_datagram_of_a_former_process_does_not_make_it_a_peer() {
     world.run_for(Duration::from_secs(1));
     let (state, version, watermark) = (NodeState::Up, 9, 0);
     let (from, released, echoed) = (before.clone(), Vec::new(), None);
-    world.give(&after, Event::Heard { from, state, version, watermark, released, echoed });
-    assert_eq!(world.told(&after, |n| matches!(n, Notice::PeerUp(peer) if *peer == before)), 0);
-    assert_eq!(world.told(&after, |n| matches!(n, Notice::PeerUp(peer) if *peer == nodes[1])), 1);
+    world.give(&after, Event::Datagram { from, state, version, watermark, released, echoed });
+    assert_eq!(
+        world.count_notices(&after, |n| matches!(n, Notice::PeerUp(peer) if *peer == before)),
+        0
+    );
+    assert_eq!(
+        world.count_notices(&after, |n| matches!(n, Notice::PeerUp(peer) if *peer == nodes[1])),
+        1
+    );
 }

@@ -32,33 +32,36 @@ fn last(world: &World, on: &SessionId) -> Stretch {
 }
 
 /// Blocks a node's outgoing traffic if `out`, and otherwise its incoming traffic.
-fn cut_one_way(world: &mut World, node: &SessionId, others: &[SessionId], out: bool) {
+fn partition_one_way(world: &mut World, node: &SessionId, others: &[SessionId], out: bool) {
     for other in others {
         let (from, to) = if out { (node, other) } else { (other, node) };
-        world.cut(from, to);
+        world.partition_one_way(from, to);
     }
 }
 
 /// Rules 4, 7 and 16, F4, A7.
 #[test]
-fn a_node_that_is_cut_off_stops_its_tasks_and_is_an_ordinary_member_again_after_the_heal() {
+fn an_isolated_node_stops_its_tasks_and_rejoins_after_the_partition() {
     let (mut world, owner, others) = World::owned(1, 3, &lonely());
-    let cut = world.now;
+    let partitioned_at = world.now;
     world.isolate(&owner);
     world.run_for(F + S);
     assert!(world.running("a").is_empty(), "stopped at a step's end, F after the last echo");
     assert_eq!(state(&world, &owner), NodeState::Fenced);
-    assert_eq!(world.told(&owner, |n| *n == Notice::Fenced(Mode::Lonely)), 1);
+    assert_eq!(world.count_notices(&owner, |n| *n == Notice::Fenced(Mode::Lonely)), 1);
     let refused = world.start(&owner, "b");
     world.run_for(T + S * 2);
     assert_eq!(world.nodes[&owner].replies[&refused], Err(CallError::NotReady));
     assert!(others.contains(&world.runner("a")), "it goes on elsewhere after T");
     world.run_for(S * 120);
-    assert!(world.since("a", cut).iter().all(|s| s.session != owner), "however long it is alone");
+    assert!(
+        world.since("a", partitioned_at).iter().all(|s| s.session != owner),
+        "however long it is alone"
+    );
     world.heal();
     world.run_for(S * 5);
     assert_eq!(state(&world, &owner), NodeState::Up);
-    assert_eq!(world.told(&owner, |n| *n == Notice::Unfenced(Mode::Lonely)), 1);
+    assert_eq!(world.count_notices(&owner, |n| *n == Notice::Unfenced(Mode::Lonely)), 1);
     world.runner("a");
     world.assert_no_overlap();
     let joined = world.start(&owner, "b");
@@ -68,9 +71,9 @@ fn a_node_that_is_cut_off_stops_its_tasks_and_is_an_ordinary_member_again_after_
 
 /// Rules 2 and 16. Otherwise the node would look alive forever, run nothing, and block the takeover of its tasks.
 #[test]
-fn a_node_that_hears_nobody_says_what_it_has_stopped_in_its_datagrams() {
+fn a_node_that_receives_nothing_releases_its_stopped_tasks_in_its_datagrams() {
     let (mut world, owner, others) = World::owned(2, 3, &lonely());
-    cut_one_way(&mut world, &owner, &others, false);
+    partition_one_way(&mut world, &owner, &others, false);
     world.run_for(F + S * 3);
     let taker = world.runner("a");
     assert!(others.contains(&taker), "taken when it was released, not after T");
@@ -80,11 +83,11 @@ fn a_node_that_hears_nobody_says_what_it_has_stopped_in_its_datagrams() {
 
 /// Rule 16, V4: the state `Fencing` does not mean that any task has stopped.
 #[test]
-fn a_fencing_node_keeps_what_has_not_stopped() {
+fn a_fencing_node_keeps_the_tasks_that_have_not_stopped() {
     let (mut world, owner, others) = World::owned(3, 3, &lonely());
     world.steps.insert(name("a"), S * 60);
     world.run_for(MS * 100);
-    cut_one_way(&mut world, &owner, &others, false);
+    partition_one_way(&mut world, &owner, &others, false);
     world.run_for(F + S * 3);
     assert_eq!(state(&world, &owner), NodeState::Fencing);
     assert_eq!(world.runner("a"), owner, "its step has its grace");
@@ -101,7 +104,7 @@ fn a_fencing_node_keeps_what_has_not_stopped() {
 
 /// Rule 16: an unreleased claim may be taken over F + S + ε after its node was first seen fencing.
 #[test]
-fn what_never_stops_is_taken_once_it_should_have() {
+fn an_unstoppable_task_of_a_fencing_node_is_taken_over_after_its_deadline() {
     let timing = Timing { silence_floor: S * 60, stop_grace: S * 3, ..Timing::default() };
     let timing = Timing { boot_wait: S, state_wait: S * 2, ..timing };
     let setup = Setup { timing, known_dead: false, ..lonely() };
@@ -113,23 +116,23 @@ fn what_never_stops_is_taken_once_it_should_have() {
     let others: Vec<_> =
         [vec![owner], others].concat().into_iter().filter(|n| *n != stuck).collect();
     world.stuck.clear();
-    let cut = world.now;
-    cut_one_way(&mut world, &stuck, &others, false);
+    let partitioned_at = world.now;
+    partition_one_way(&mut world, &stuck, &others, false);
     world.run_until(S * 30, "another runs it", |w| w.running("b").len() == 2);
-    let after = world.now.since(cut);
+    let after = world.now.since(partitioned_at);
     assert!(after >= F + F + S * 3 + Timing::LAG - S && after < S * 17, "{after:?}");
 }
 
 /// In `lonely`, the duplicate window of a one-way partition is bounded. In `available`, it lasts as long as the
 /// partition.
 #[test]
-fn a_node_that_nobody_hears_runs_on_no_longer_than_the_bound() {
+fn the_overlap_during_a_one_way_partition_is_bounded_in_lonely() {
     for (mode, bounded) in [(Mode::Lonely, true), (Mode::Available, false)] {
         let setup = Setup { mode, ..Setup::default() };
         let (mut world, owner, others) = World::owned(5, 3, &setup);
         world.steps.insert(name("a"), S * 200);
         world.run_for(MS * 100);
-        cut_one_way(&mut world, &owner, &others, true);
+        partition_one_way(&mut world, &owner, &others, true);
         world.run_for(S * 60);
         let overlap: Duration = world.overlaps().iter().map(|(_, _, overlap)| *overlap).sum();
         let bound = F + Timing::default().stop_grace + Timing::LAG - T;
@@ -140,7 +143,7 @@ fn a_node_that_nobody_hears_runs_on_no_longer_than_the_bound() {
 
 /// Rule 7: peers that have left do not count as missing.
 #[test]
-fn a_node_without_company_does_not_stop() {
+fn a_node_without_peers_does_not_fence_itself() {
     let (mut world, nodes) = World::cluster_of(6, 1, &lonely());
     world.goal = 100_000;
     world.start(&nodes[0], "a");
@@ -155,16 +158,16 @@ fn a_node_without_company_does_not_stop() {
     world.crash(&second);
     world.run_for(S * 60);
     assert_eq!(world.runner("a"), first);
-    assert_eq!(world.told(&first, |n| matches!(n, Notice::Fenced(_))), 0);
+    assert_eq!(world.count_notices(&first, |n| matches!(n, Notice::Fenced(_))), 0);
 }
 
 /// Neither of two nodes can tell which one is isolated. Both stop, and one resumes the task after the partition.
 #[test]
-fn each_of_two_stops_when_the_other_is_lost() {
+fn both_nodes_of_a_pair_stop_during_a_partition() {
     let (mut world, owner, others) = World::owned(7, 2, &lonely());
     world.run_for(T);
     let warned = |n: &Notice| matches!(n, Notice::Warning(text) if text.contains("lonely"));
-    assert_eq!(world.told(&owner, warned), 1, "which they are told of");
+    assert_eq!(world.count_notices(&owner, warned), 1, "which they are told of");
     world.isolate(&owner);
     world.run_for(S * 100);
     assert!(world.running("a").is_empty());
@@ -179,7 +182,7 @@ fn each_of_two_stops_when_the_other_is_lost() {
 
 /// The limit of `lonely`: groups of two or more nodes keep running.
 #[test]
-fn both_halves_of_a_cluster_go_on() {
+fn both_halves_of_a_cluster_continue_in_lonely() {
     let (mut world, owner, others) = World::owned(8, 4, &lonely());
     let (with, without) = others.split_at(1);
     world.split(&[owner, with[0].clone()], without);
@@ -192,7 +195,7 @@ fn both_halves_of_a_cluster_go_on() {
 
 /// F5, A7: after a stall, a node first checks whether it must fence itself.
 #[test]
-fn a_node_that_stood_still_for_longer_than_f_stops_before_it_takes_a_step() {
+fn a_node_that_stalled_beyond_the_fence_timeout_stops_before_its_next_step() {
     let (mut world, owner, _) = World::owned(9, 3, &lonely());
     let before = last(&world, &owner);
     world.pause(&owner, F + S);
@@ -201,7 +204,7 @@ fn a_node_that_stood_still_for_longer_than_f_stops_before_it_takes_a_step() {
     world.run_for(S + MS * 20);
     assert_eq!(world.steps_done[&name("a")], steps);
     world.run_for(S * 5);
-    assert_eq!(world.told(&owner, |n| matches!(n, Notice::Fenced(_))), 1);
+    assert_eq!(world.count_notices(&owner, |n| matches!(n, Notice::Fenced(_))), 1);
     let now = last(&world, &world.runner("a"));
     assert!(now.epoch > before.epoch, "claimed anew, not resumed");
     world.assert_no_overlap();
@@ -225,7 +228,7 @@ fn a_refusal_proves_no_death_in_lonely() {
 }
 
 #[test]
-fn a_node_that_was_cordoned_while_nobody_heard_it_takes_nothing_afterwards() {
+fn a_node_that_was_cordoned_while_isolated_stays_cordoned() {
     let (mut world, owner, _) = World::owned(14, 3, &lonely());
     world.isolate(&owner);
     world.run_for(F + S);
@@ -237,7 +240,7 @@ fn a_node_that_was_cordoned_while_nobody_heard_it_takes_nothing_afterwards() {
 
 /// A node that still runs other kinds must not look dead: only its stopped tasks are taken over.
 #[test]
-fn of_a_kind_that_stops_alone_the_others_tasks_go_on() {
+fn fencing_a_lonely_kind_leaves_the_tasks_of_other_kinds_running() {
     let kinds = vec![("count", 1), ("other", 1)];
     let setup = Setup { kinds, kind_mode: Some(Mode::Lonely), ..Setup::default() };
     let (mut world, owner, others) = World::owned(11, 3, &setup);
@@ -252,7 +255,7 @@ fn of_a_kind_that_stops_alone_the_others_tasks_go_on() {
         }
     }
     let other = here.expect("one of them runs beside it");
-    cut_one_way(&mut world, &owner, &others, false);
+    partition_one_way(&mut world, &owner, &others, false);
     let elsewhere = |w: &World| w.running("a").iter().any(|session| *session != owner);
     // The claimant still asks the old owner, and waits in vain for its answer.
     world.run_until(F + S * 8, "it goes on elsewhere", elsewhere);
@@ -262,7 +265,7 @@ fn of_a_kind_that_stops_alone_the_others_tasks_go_on() {
     assert!(others.contains(&world.runner("a")), "and takes nothing of the kind back");
     world.heal();
     world.run_for(S * 5);
-    assert_eq!(world.told(&owner, |n| *n == Notice::Unfenced(Mode::Lonely)), 1);
+    assert_eq!(world.count_notices(&owner, |n| *n == Notice::Unfenced(Mode::Lonely)), 1);
     world.assert_no_overlap();
 }
 
@@ -273,18 +276,18 @@ fn quorum() -> Setup {
 
 /// F2: a minority of any size stops by s* + F + S + ε, and the majority continues.
 #[test]
-fn a_minority_stops_what_it_runs() {
+fn a_minority_stops_its_tasks() {
     for minority in [true, false] {
         let (mut world, owner, others) = World::owned(12, 5, &quorum());
         world.steps.insert(name("a"), S * 200);
         world.run_for(MS * 100);
         let (with, without) = others.split_at(if minority { 1 } else { 2 });
         let side = [vec![owner.clone()], with.to_vec()].concat();
-        let cut = world.now;
+        let partitioned_at = world.now;
         world.split(&side, without);
         world.run_for(F + quorum().timing.stop_grace + Timing::LAG);
         let stopped = last(&world, &owner).end;
-        assert_eq!(stopped.is_some(), minority, "{cut} {stopped:?}");
+        assert_eq!(stopped.is_some(), minority, "{partitioned_at} {stopped:?}");
         assert_eq!(state(&world, &owner).is_fenced(), minority);
         for node in without {
             assert_eq!(state(&world, node).is_fenced(), !minority, "{node}");
@@ -294,17 +297,17 @@ fn a_minority_stops_what_it_runs() {
 
 /// Rule 15: an unstoppable task ends with its process, before any other node may start it.
 #[test]
-fn in_quorum_a_process_ends_whose_code_does_not() {
+fn in_quorum_an_isolated_process_with_an_unstoppable_task_is_ended() {
     let (mut world, nodes) = World::cluster_of(13, 5, &quorum());
     world.stuck.insert(name("a"));
     world.start(&nodes[0], "a");
     world.run_for(S * 2);
     let owner = world.runner("a");
-    let cut: Time = world.now;
+    let partitioned_at: Time = world.now;
     world.isolate(&owner);
     let within = F + quorum().timing.stop_grace + Timing::LAG;
     world.run_until(within, "the process has ended", |w| !w.living().contains(&owner));
-    assert!(world.now.since(cut) > F + quorum().timing.stop_grace - S);
+    assert!(world.now.since(partitioned_at) > F + quorum().timing.stop_grace - S);
     assert!(within < quorum().timing.silence_floor);
 }
 
@@ -333,7 +336,7 @@ fn a_task_whose_node_is_fenced_in_the_middle_of_a_move_runs_again() {
 
 /// A drain's budget does not extend the time in which an isolated node must stop.
 #[test]
-fn who_drains_while_it_is_cut_off_stops_as_soon_as_any_other() {
+fn a_drain_does_not_delay_the_fencing_of_an_isolated_node() {
     let (mut world, owner, _) = World::owned(15, 3, &lonely());
     world.steps.insert(name("a"), S * 100);
     world.run_for(MS * 100);
@@ -347,31 +350,31 @@ fn who_drains_while_it_is_cut_off_stops_as_soon_as_any_other() {
 
 /// Rules 20 and 24: a partition is no resume.
 #[test]
-fn what_waits_to_be_resumed_is_not_started_by_a_fence() {
+fn fencing_does_not_start_a_task_that_waits_for_a_resume() {
     let (mut world, nodes) = World::cluster_of(44, 3, &lonely());
     world.unreadable.insert(name("a"));
     world.start(&nodes[0], "a");
     world.run_for(S * 5);
-    let keeper = world.owner(&nodes[0], "a").unwrap().session.clone();
-    world.isolate(&keeper);
+    let holder = world.owner(&nodes[0], "a").unwrap().session.clone();
+    world.isolate(&holder);
     world.run_for(S * 7);
-    assert_eq!(state(&world, &keeper), NodeState::Fenced);
+    assert_eq!(state(&world, &holder), NodeState::Fenced);
     world.heal();
     world.run_for(S * 10);
     assert_eq!(world.refused[&name("a")], 1);
 }
 
 #[test]
-fn a_fenced_node_that_only_keeps_a_task_drains_at_once_and_lets_nobody_start_it() {
+fn a_fenced_node_with_a_parked_task_drains_at_once_and_the_task_stays_parked() {
     let (mut world, nodes) = World::cluster_of(44, 3, &lonely());
     world.unreadable.insert(name("a"));
     world.start(&nodes[0], "a");
     world.run_for(S * 5);
-    let keeper = world.owner(&nodes[0], "a").unwrap().session.clone();
-    world.isolate(&keeper);
+    let holder = world.owner(&nodes[0], "a").unwrap().session.clone();
+    world.isolate(&holder);
     world.run_for(S * 7);
-    world.drain(&keeper, S * 25);
-    world.run_until(S * 3, "drained", |w| w.nodes[&keeper].drained.is_some());
+    world.drain(&holder, S * 25);
+    world.run_until(S * 3, "drained", |w| w.nodes[&holder].drained.is_some());
     world.heal();
     world.run_for(S * 10);
     assert_eq!(world.refused[&name("a")], 1);

@@ -10,7 +10,7 @@ use super::rules_checkpoints::{acknowledged, is_checkpoint};
 use super::rules_claims::{publish, short};
 use super::world::{Disk, Fate, Fault, MS, Setup, World, name};
 use crate::branch::{Header, Position};
-use crate::claim::{Claim, Phase, Want};
+use crate::claim::{Claim, Phase, RunCommand};
 use crate::ids::{NodeId, SessionId};
 use crate::io::{Event, Notice};
 use crate::machine::OnLostState;
@@ -46,10 +46,14 @@ fn lost_state_parks_the_task_until_it_is_found_after_all() {
     assert!(world.since("a", died).is_empty());
     let parked = Phase::Parked { until_resumed: true };
     assert_eq!(world.claim_of(&third, "a").unwrap().phase, parked);
-    assert_eq!(world.told(&third, |n| matches!(n, Notice::StateLost { .. })), 1);
+    assert_eq!(world.count_notices(&third, |n| matches!(n, Notice::StateLost { .. })), 1);
     world.run_for(S * 60);
     assert!(world.since("a", died).is_empty());
-    assert_eq!(world.told(&third, |n| matches!(n, Notice::StateLost { .. })), 1, "told once");
+    assert_eq!(
+        world.count_notices(&third, |n| matches!(n, Notice::StateLost { .. })),
+        1,
+        "told once"
+    );
     world.boot(replica.node.as_str(), setup, disk);
     world.run_for(S * 8);
     assert!(world.since("a", died)[0].from_seq > 0);
@@ -58,18 +62,18 @@ fn lost_state_parks_the_task_until_it_is_found_after_all() {
 
 /// The node that parked a task for lack of its state has died. The next owner has that state, and resumes the task.
 #[test]
-fn lost_state_is_found_by_a_next_keeper_that_has_it() {
+fn lost_state_is_found_by_a_next_owner_that_has_it() {
     for lost in [true, false] {
         let (mut world, owner, mut others) = World::owned(1, 4, &Setup::default());
         world.run_for(S * 5);
         let (_, replica, _) = world.roles("a");
         others.retain(|node| *node != replica);
-        let (keeper, last) = (others[0].clone(), others[1].clone());
+        let (holder, last) = (others[0].clone(), others[1].clone());
         let claim = world.claim_of(&owner, "a").unwrap().clone();
         world.crash(&owner);
-        world.crash(&keeper);
+        world.crash(&holder);
         let (epoch, phase) = (claim.epoch.next(), Phase::Parked { until_resumed: true });
-        let kept = Claim { session: keeper, number: 99, epoch, phase, lost, ..claim };
+        let kept = Claim { session: holder, number: 99, epoch, phase, state_lost: lost, ..claim };
         let from = world.now;
         publish(&mut world, &[replica, last], &kept);
         world.run_for(S * 90);
@@ -81,7 +85,7 @@ fn lost_state_is_found_by_a_next_keeper_that_has_it() {
 
 /// Rule 26: the task makes progress between the partitions.
 #[test]
-fn a_task_that_is_cut_off_with_its_state_again_and_again_is_not_quarantined() {
+fn repeated_partitions_do_not_quarantine_a_task() {
     let setup = Setup {
         mode: Mode::Quorum,
         voters: vec!["n0", "n1", "n2", "n3", "n4"],
@@ -105,7 +109,7 @@ fn a_task_that_is_cut_off_with_its_state_again_and_again_is_not_quarantined() {
 
 /// Rules 16 and 20: the nodes with the state are fenced meanwhile, and their reports do not count.
 #[test]
-fn what_was_lost_with_a_minority_goes_on_once_that_is_back() {
+fn a_task_whose_state_is_on_the_minority_resumes_after_the_partition() {
     let setup = Setup {
         mode: Mode::Quorum,
         voters: vec!["n0", "n1", "n2", "n3", "n4"],
@@ -116,13 +120,13 @@ fn what_was_lost_with_a_minority_goes_on_once_that_is_back() {
         world.run_for(S * 2);
         let (_, replica, _) = world.roles("a");
         let rest: Vec<SessionId> = others.into_iter().filter(|node| *node != replica).collect();
-        let cut = world.now;
+        let partitioned_at = world.now;
         world.split(&[owner.clone(), replica], &rest);
         world.run_for(S * 60);
         assert!(world.running("a").is_empty(), "its state is on the smaller side");
         world.heal();
         world.run_for(S * 12);
-        let again = world.since("a", cut);
+        let again = world.since("a", partitioned_at);
         assert!(again.last().unwrap().end.is_none() && again.last().unwrap().from_seq > 0);
         world.assert_no_overlap();
     }
@@ -138,16 +142,16 @@ fn a_task_that_is_resumed_without_its_state_begins_anew() {
     world.crash(&replica);
     world.run_for(S * 15);
     assert!(world.since("a", died).is_empty());
-    world.want(&third, "a", Want::Run);
+    world.command(&third, "a", RunCommand::Run);
     world.run_for(S * 15);
     assert_eq!(world.running("a"), std::slice::from_ref(&third));
     assert_eq!(world.since("a", died)[0].from_seq, 0);
-    assert_eq!(world.told(&third, |n| matches!(n, Notice::StateLost { .. })), 2);
+    assert_eq!(world.count_notices(&third, |n| matches!(n, Notice::StateLost { .. })), 2);
 }
 
 /// Rule 20: `recovering` asks again now and then, not at every answer.
 #[test]
-fn a_recovering_taker_does_not_flood_its_peers() {
+fn a_recovering_owner_does_not_flood_its_peers() {
     let setup = Setup { timing: short(), ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(3, 4, &setup);
     world.goal = 100_000;
@@ -184,7 +188,7 @@ fn a_task_whose_checkpoints_are_all_damaged_is_parked_and_not_begun_anew() {
         let parked = Phase::Parked { until_resumed: true };
         let is_parked = world.claim_of(&again, "a").unwrap().phase == parked;
         assert_eq!((is_parked, world.since("a", died).len()), (damaged, usize::from(!damaged)));
-        let told = world.told(&again, |n| matches!(n, Notice::StateLost { .. }));
+        let told = world.count_notices(&again, |n| matches!(n, Notice::StateLost { .. }));
         assert_eq!(told, usize::from(damaged));
     }
 }
@@ -199,7 +203,7 @@ fn lost_state_restarts_the_task_where_that_is_configured() {
     world.crash(&replica);
     world.run_for(S * 15);
     assert_eq!(world.since("a", died)[0].from_seq, 0);
-    assert_eq!(world.told(&third, |n| matches!(n, Notice::StateLost { .. })), 1);
+    assert_eq!(world.count_notices(&third, |n| matches!(n, Notice::StateLost { .. })), 1);
 }
 
 /// Rule 20: a state below the floor counts as lost, except with `OnLostState::UseOlder`.
@@ -233,7 +237,7 @@ fn a_state_below_the_floor_is_used_only_where_configured() {
 
 /// Rule 20: an acknowledged checkpoint counts even if no claim has mentioned it yet.
 #[test]
-fn a_taker_asks_before_it_starts_afresh() {
+fn a_new_owner_asks_its_peers_before_it_starts_afresh() {
     let (mut world, nodes) = World::cluster(6, 3);
     world.goal = 100_000;
     world.start(&nodes[0], "a");
@@ -288,7 +292,12 @@ fn a_state_that_one_holder_does_not_deliver_comes_from_another() {
 
 /// Gives `nodes` a claim above `below` from a dead session that never ran the task, such as the last claim of an
 /// isolated node. The nodes then suspect that session.
-fn corpse_above(world: &mut World, nodes: &[SessionId], below: &Claim, replicas: Vec<NodeId>) {
+fn publish_dead_claim_above(
+    world: &mut World,
+    nodes: &[SessionId],
+    below: &Claim,
+    replicas: Vec<NodeId>,
+) {
     let corpse = Claim {
         number: 1,
         version: 1,
@@ -332,16 +341,21 @@ fn a_floor_holds_whichever_claim_carries_it() {
     let died = world.now;
     world.crash(&owner);
     world.crash(&replica);
-    corpse_above(&mut world, std::slice::from_ref(&third), &below, vec![third.node.clone()]);
+    publish_dead_claim_above(
+        &mut world,
+        std::slice::from_ref(&third),
+        &below,
+        vec![third.node.clone()],
+    );
     world.run_for(S * 15);
     assert!(world.since("a", died).is_empty(), "it went back behind the floor");
-    assert_eq!(world.told(&third, |n| matches!(n, Notice::StateLost { .. })), 1);
+    assert_eq!(world.count_notices(&third, |n| matches!(n, Notice::StateLost { .. })), 1);
 }
 
 /// Rules 19 and 20: a new owner asks the replicas of all claims of the run, not only those of the highest, because its
 /// own copy may be old.
 #[test]
-fn a_taker_asks_the_replicas_of_every_claim_of_the_run() {
+fn a_new_owner_asks_the_replicas_of_every_claim_of_the_run() {
     let setup = Setup { timing: short(), ..Setup::default() };
     let (mut world, _, left) = World::owned(8, 4, &setup);
     world.run_for(S);
@@ -351,7 +365,7 @@ fn a_taker_asks_the_replicas_of_every_claim_of_the_run() {
     let (_, done) = world.acknowledged[&name("a")];
     let died = world.now;
     world.crash(&owner);
-    corpse_above(&mut world, &left, &below, vec![former.node.clone()]);
+    publish_dead_claim_above(&mut world, &left, &below, vec![former.node.clone()]);
     world.run_for(S * 10);
     assert_eq!(world.runner("a"), former, "the claim named it first");
     let taken = world.since("a", died);
@@ -371,7 +385,7 @@ fn a_floor_is_that_of_the_last_forced_checkpoint_though_its_replica_has_changed(
     let owner = world.runner("a");
     let reply = |message: &Message| matches!(message, Message::CheckpointReply { .. });
     for late in [MS * 1200, S * 2] {
-        world.faults.push(Fault { hits: reply, fate: Fate::Late(late), times: 1 });
+        world.faults.push(Fault { matches: reply, fate: Fate::Late(late), times: 1 });
     }
     let has = |world: &World, at: &SessionId| !world.nodes[at].disk.runs.is_empty();
     let others: Vec<_> = nodes.iter().filter(|node| **node != owner).collect();
@@ -389,7 +403,7 @@ fn a_floor_is_that_of_the_last_forced_checkpoint_though_its_replica_has_changed(
 
 /// Rule 20: a new owner asks for the state even if it has no copy and the claim mentions no checkpoint.
 #[test]
-fn a_taker_that_holds_nothing_asks_before_it_starts_afresh() {
+fn a_new_owner_without_a_copy_asks_its_peers_before_it_starts_afresh() {
     for seed in 23..26 {
         let (mut world, nodes) = World::cluster(seed, 3);
         world.goal = 100_000;
@@ -416,7 +430,7 @@ fn a_taker_that_holds_nothing_asks_before_it_starts_afresh() {
 
 /// Rule 20: a run has a checkpoint if any of its claims says so, even if a higher claim does not.
 #[test]
-fn what_any_claim_says_was_acknowledged_is_not_begun_afresh() {
+fn a_run_is_not_restarted_if_any_claim_says_that_it_has_a_checkpoint() {
     let setup = Setup { timing: short(), ..Setup::default() };
     let (mut world, owner, replica, third) = acknowledged(9, &setup);
     let below = world.claim_of(&owner, "a").unwrap().clone();
@@ -425,10 +439,10 @@ fn what_any_claim_says_was_acknowledged_is_not_begun_afresh() {
     world.crash(&owner);
     world.crash(&replica);
     let unaware = Claim { checkpointed: false, ..below };
-    corpse_above(&mut world, std::slice::from_ref(&third), &unaware, Vec::new());
+    publish_dead_claim_above(&mut world, std::slice::from_ref(&third), &unaware, Vec::new());
     world.run_for(S * 15);
     assert!(world.since("a", died).is_empty(), "all that was done is done again");
-    assert_eq!(world.told(&third, |n| matches!(n, Notice::StateLost { .. })), 1);
+    assert_eq!(world.count_notices(&third, |n| matches!(n, Notice::StateLost { .. })), 1);
 }
 
 /// Crashes the owner, and checks that the next owner resumes from the acknowledged checkpoint.
@@ -438,14 +452,14 @@ fn assert_outlives(world: &mut World, owner: &SessionId, task: &str) {
     world.crash(owner);
     world.run_for(S * 5);
     let after = world.since(task, died);
-    let goes_on = after.first().is_some_and(|s| s.from_seq >= acknowledged);
-    assert!(goes_on, "{acknowledged} steps of {task} were acknowledged: {after:?}");
+    let resumed = after.first().is_some_and(|s| s.from_seq >= acknowledged);
+    assert!(resumed, "{acknowledged} steps of {task} were acknowledged: {after:?}");
 }
 
 /// Rule 20: a new node becomes the replica and acknowledges a commit, and the owner dies before its updated claim
 /// spreads. The next owner must not resume from its own older copy.
 #[test]
-fn a_newer_checkpoint_is_looked_for_with_whoever_says_to_hold_it() {
+fn a_new_owner_fetches_a_newer_checkpoint_from_any_node_that_reports_one() {
     let mut tried = 0;
     for (seed, forced) in (0..20).flat_map(|seed| [false, true].map(|forced| (seed, forced))) {
         let (mut world, _) = World::cluster(seed, 3);
@@ -477,7 +491,7 @@ fn a_newer_checkpoint_is_looked_for_with_whoever_says_to_hold_it() {
 
 /// One of two new replicas is slow, so the claim still names the former replicas.
 #[test]
-fn what_one_of_two_new_replicas_has_acknowledged_is_looked_for() {
+fn a_new_owner_finds_a_checkpoint_that_only_one_of_two_new_replicas_acknowledged() {
     let mut tried = 0;
     for seed in 0..20 {
         let (mut world, _) = World::cluster_of(seed, 4, &Setup { replicas: 2, ..Setup::default() });
@@ -535,7 +549,7 @@ fn a_holder_that_is_slow_to_answer_is_waited_for_before_the_first_step_is_done_a
 
 /// Rule 20: after a restart without the state, the old floor must not park the task again.
 #[test]
-fn a_state_that_was_done_without_is_not_missed_again() {
+fn an_accepted_loss_of_state_does_not_affect_the_next_takeover() {
     for on_lost_state in [OnLostState::Restart, OnLostState::Park] {
         let setup = Setup { timing: short(), on_lost_state, ..Setup::default() };
         let (mut world, owner, replica, third) = acknowledged(4, &setup);
@@ -544,7 +558,7 @@ fn a_state_that_was_done_without_is_not_missed_again() {
         world.crash(&replica);
         world.run_for(S * 15);
         if on_lost_state == OnLostState::Park {
-            world.want(&third, "a", Want::Run);
+            world.command(&third, "a", RunCommand::Run);
             world.run_for(S * 15);
         }
         for node in ["m0", "m1"] {
@@ -562,10 +576,10 @@ fn a_state_that_was_done_without_is_not_missed_again() {
 
 /// Rule 20: a new owner with an old copy waits for the replica's newer one as long as it would wait without any copy.
 #[test]
-fn an_old_copy_is_not_gone_on_from_while_the_replica_is_slow_to_answer() {
+fn a_new_owner_with_an_old_copy_waits_for_a_slow_replica() {
     let mut tried = 0;
     for seed in 0..12 {
-        let (mut world, owner, replica) = World::with_a_keeper(seed);
+        let (mut world, owner, replica) = World::with_storage_peer(seed);
         world.commit_every = 1;
         world.run_for(S);
         // The new node would otherwise become the replica.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::rules_claims::{session, short};
 use super::world::{Disk, MS, Setup, World, name};
-use crate::claim::{Phase, Want};
+use crate::claim::{Phase, RunCommand};
 use crate::ids::SessionId;
 use crate::io::{CallError, Event, Notice};
 use crate::message::{Message, Refusal};
@@ -37,10 +37,10 @@ fn a_joining_node_owns_nothing() {
 
 /// A peer that has not replied may hold a name that this node would treat as free. The wait for such a peer is limited.
 #[test]
-fn a_node_is_up_once_everybody_it_has_heard_of_has_replied() {
+fn a_node_is_up_once_all_known_peers_have_replied() {
     let (mut world, nodes) = World::cluster(5, 3);
     let joining = world.boot("n3", Setup::default(), Disk::default());
-    world.cut(&nodes[1], &joining);
+    world.partition_one_way(&nodes[1], &joining);
     world.run_for(S * 8);
     assert_eq!(world.nodes[&joining].machine.state(), NodeState::Joining);
     world.run_for(S * 4);
@@ -82,7 +82,7 @@ fn a_node_joins_across_a_bridge() {
     let b = world.boot("n1", Setup::default(), Disk::default());
     world.run_for(S * 5);
     let far = SessionId::new(crate::ids::NodeId::new("n2").unwrap(), a.nonce);
-    world.cut_both(&a, &far);
+    world.partition_pair(&a, &far);
     let c = world.boot("n2", Setup::default(), Disk::default());
     world.run_for(S * 15);
     for node in [&a, &b, &c] {
@@ -141,7 +141,7 @@ fn a_whole_cluster_resumes_from_its_directories() {
 /// disks must still resume, also those on nodes that return later.
 #[test]
 #[ignore = "slow"]
-fn a_call_after_a_restart_of_all_nodes_joins_what_is_on_the_disks_of_others() {
+fn a_call_after_a_restart_of_all_nodes_joins_the_run_on_another_nodes_disk() {
     for seed in 0..30 {
         let n = 3 + seed as usize % 3;
         let (mut world, nodes) = World::cluster_of(seed, n, &durable());
@@ -183,7 +183,7 @@ fn a_call_after_a_restart_of_all_nodes_joins_what_is_on_the_disks_of_others() {
 
 /// Rule 14: a run of which no step has ended yet, and one that is paused, are on disk, too.
 #[test]
-fn a_restart_of_all_nodes_forgets_no_run_and_no_order() {
+fn a_restart_of_all_nodes_forgets_no_run_and_no_command() {
     for seed in 0..3 {
         let (mut world, nodes) = World::cluster_of(seed, 3, &durable());
         world.goal = 100_000;
@@ -195,7 +195,7 @@ fn a_restart_of_all_nodes_forgets_no_run_and_no_order() {
         world.step = S * 1_000;
         for i in 0..3 {
             world.start(&nodes[0], &format!("slow{i}"));
-            world.want(&nodes[1], &format!("paused{i}"), Want::Pause);
+            world.command(&nodes[1], &format!("paused{i}"), RunCommand::Pause);
         }
         world.run_for(S);
         let stopped = world.now;
@@ -212,7 +212,7 @@ fn a_restart_of_all_nodes_forgets_no_run_and_no_order() {
             assert!(world.since(&paused, stopped).is_empty(), "seed {seed}");
             let at = world.nodes.values().find(|node| node.alive).unwrap().session.clone();
             assert_eq!(world.owner(&at, &paused).unwrap().phase, Phase::Paused, "seed {seed}");
-            world.want(&at, &paused, Want::Run);
+            world.command(&at, &paused, RunCommand::Run);
         }
         world.run_for(S * 2);
         for i in 0..3 {
@@ -225,7 +225,7 @@ fn a_restart_of_all_nodes_forgets_no_run_and_no_order() {
 /// checkpoint. The resumed task must still be above all of them.
 #[test]
 #[ignore = "slow"]
-fn a_cluster_started_again_goes_on_above_all_epochs_before() {
+fn a_restarted_cluster_resumes_above_all_earlier_epochs() {
     for seed in 0..12 {
         let (mut world, nodes) = World::cluster_of(seed, 3, &durable());
         world.goal = 100_000;
@@ -240,7 +240,7 @@ fn a_cluster_started_again_goes_on_above_all_epochs_before() {
             world.run_for(S * 2);
         }
         let stopped = world.now;
-        world.blocked = Some(|_, _, m| matches!(m, Message::Found { .. }));
+        world.blocked = Some(|_, _, m| matches!(m, Message::FoundOnDisk { .. }));
         let late = world.disk_of(&nodes[2]);
         let first = Disk { nonce: late.nonce, ..stale };
         world.boot("n2", durable(), first);
@@ -262,7 +262,7 @@ fn a_cluster_started_again_goes_on_above_all_epochs_before() {
 
 /// Rule 14: a missing node may have a newer state, but may also never return.
 #[test]
-fn a_node_that_comes_back_alone_waits_for_the_others_until_alone_after() {
+fn a_node_that_restarts_alone_waits_a_limited_time_for_its_former_peers() {
     let setup = Setup { durable: true, timing: short(), ..Setup::default() };
     let (mut world, owner, others) = World::owned(12, 3, &setup);
     world.run_for(S);
@@ -282,7 +282,7 @@ fn a_node_that_comes_back_alone_waits_for_the_others_until_alone_after() {
 /// L3, C4: a node that died before the others returns with its old directory and a clock that is behind. If it resumes
 /// a task, its epoch must be above that of the checkpoint that it receives.
 #[test]
-fn a_stale_directory_goes_on_above_the_checkpoint_it_is_given() {
+fn a_node_with_a_stale_directory_resumes_above_the_checkpoint_that_it_receives() {
     let setup = Setup { replicas: 2, ..durable() };
     let mut given = 0;
     for seed in 0..4 {
@@ -298,7 +298,7 @@ fn a_stale_directory_goes_on_above_the_checkpoint_it_is_given() {
         world.crash(&nodes[1]);
         let stopped = world.now;
         world.unix -= 3_600;
-        world.blocked = Some(|_, _, m| matches!(m, Message::Found { .. }));
+        world.blocked = Some(|_, _, m| matches!(m, Message::FoundOnDisk { .. }));
         // The node with the newer states cannot run this kind, and leaves the tasks to the stale node.
         let other = Setup { kinds: vec![("other", 1)], ..setup.clone() };
         world.boot("n1", other, world.disk_of(&nodes[1]));
@@ -321,7 +321,7 @@ fn a_stale_directory_goes_on_above_the_checkpoint_it_is_given() {
 
 /// Rule 14: a directory that returns after `boot_wait` ends the finished run that was wrongly restarted (Rule 9).
 #[test]
-fn a_late_directory_ends_the_reborn_copy_with_an_event() {
+fn a_late_directory_ends_a_wrongly_restarted_run_with_an_event() {
     let setup = Setup { timing: short(), ..durable() };
     let (mut world, nodes) = World::cluster_of(10, 3, &setup);
     world.goal = 60;
@@ -349,7 +349,7 @@ fn a_late_directory_ends_the_reborn_copy_with_an_event() {
     // Less than the end's retention.
     world.run_for(S * 4);
     assert!(world.running("a").is_empty());
-    assert_eq!(world.told(&reborn, |n| matches!(n, Notice::Reborn { .. })), 1);
+    assert_eq!(world.count_notices(&reborn, |n| matches!(n, Notice::EndedRunRestarted { .. })), 1);
     assert_eq!(world.owner(&early, "a").unwrap().phase, Phase::Finished);
 }
 
@@ -400,7 +400,7 @@ fn files_that_their_node_cannot_run_are_kept_for_one_that_can() {
 
 /// "No node can run this kind", "no node is up" and "all nodes are full" are different errors.
 #[test]
-fn whoever_cannot_start_a_task_is_told_why() {
+fn a_refused_start_reports_why() {
     let unable = Setup { seeds: true, timing: short(), ..Setup::default() };
     let able = Setup { kinds: vec![("special", 1)], max_running: 1, ..unable.clone() };
     let mut world = World::new(41);
@@ -440,7 +440,7 @@ fn whoever_cannot_start_a_task_is_told_why() {
 
 /// A run on disk is shown, and accepts commands, before it is settled.
 #[test]
-fn what_a_booting_node_finds_is_known_and_obeys_before_it_is_settled() {
+fn a_run_found_on_disk_is_shown_and_obeys_commands_before_it_is_settled() {
     let setup = Setup { seeds: false, timing: short(), ..durable() };
     let mut world = World::new(42);
     let node = world.boot("n0", setup.clone(), Disk::default());
@@ -459,13 +459,13 @@ fn what_a_booting_node_finds_is_known_and_obeys_before_it_is_settled() {
     assert_eq!(found.keys().collect::<Vec<_>>(), [&name("a")], "what has ended is no offer");
     assert!(found[&name("a")].as_ref().unwrap().position.seq > 10);
     assert_eq!(world.owner(&node, "a"), None);
-    let (call, paused) = (world.want(&node, "a", Want::Pause), world.now);
+    let (call, paused) = (world.command(&node, "a", RunCommand::Pause), world.now);
     assert!(!world.nodes[&node].replies.contains_key(&call), "a peer may have a later command");
     world.run_for(S * 6);
     assert!(world.nodes[&node].replies[&call].is_ok());
     assert!(world.since("a", paused).is_empty());
     assert_eq!(world.owner(&node, "a").unwrap().phase, Phase::Paused);
-    world.want(&node, "a", Want::Run);
+    world.command(&node, "a", RunCommand::Run);
     world.run_for(S);
     assert_eq!(world.running("a").len(), 1);
 }
@@ -508,11 +508,11 @@ fn a_stale_directory_waits_for_a_better_one_that_joins() {
 /// Rule 14: a node that receives the cluster's datagrams but cannot answer could settle nothing, so it never becomes
 /// up.
 #[test]
-fn a_joiner_that_nobody_echoes_does_not_come_up() {
+fn a_joiner_without_echoes_does_not_come_up() {
     let (mut world, nodes) = World::cluster(9, 3);
     let unheard = session("unheard");
     for node in &nodes {
-        world.cut(&unheard, node);
+        world.partition_one_way(&unheard, node);
     }
     let joiner = world.boot("unheard", Setup::default(), Disk::default());
     world.run_for(S);
@@ -529,7 +529,7 @@ fn a_joiner_that_nobody_echoes_does_not_come_up() {
 
 /// That node's datagrams arrive, so it is not silent, but its gossip is never accepted.
 #[test]
-fn a_node_whose_clock_is_days_ahead_keeps_nobody_out() {
+fn a_node_whose_clock_is_days_ahead_does_not_block_a_joiner() {
     let (mut world, _) = World::cluster(8, 2);
     let ahead = world.boot("ahead", Setup::default(), Disk::default());
     world.implausible.insert(ahead);

@@ -89,7 +89,7 @@ fn a_burst_is_spread_evenly_although_load_reports_predate_most_of_it() {
         if i == 150 {
             for peer in &nodes[1..] {
                 let load = Load { running: 1, full: false, ..Load::default() };
-                world.give(&nodes[0], Event::Load { of: peer.clone(), load });
+                world.give(&nodes[0], Event::PeerLoad { of: peer.clone(), load });
             }
         }
         world.start(&nodes[0], &format!("long{i}"));

@@ -12,7 +12,7 @@ use crate::io::{Event, Gone, Notice};
 use crate::lease::Epoch;
 use crate::members::Members;
 use crate::message::Message;
-use crate::mode::{Mode, Terms};
+use crate::mode::{Mode, TakeoverTerms};
 use crate::record::NodeState;
 use crate::time::Time;
 use crate::timing::Timing;
@@ -31,8 +31,8 @@ fn members(peers: &[&str], known_dead: bool, persisted: &[&str]) -> Members {
     let persisted: Vec<SessionId> = persisted.iter().map(|node| session(node)).collect();
     let mut members = Members::new(START, session("me"), Timing::default(), known_dead, &persisted);
     for peer in peers {
-        members.heard(START, &session(peer), (NodeState::Up, 1), Some(START));
-        members.suspicion(START, &session(peer), true);
+        members.on_datagram(START, &session(peer), (NodeState::Up, 1), Some(START));
+        members.set_suspected(START, &session(peer), true);
         members.link_up(START, &session(peer));
         members.link_broke(START, &session(peer));
     }
@@ -67,21 +67,21 @@ fn takers(world: &World, from: Time) -> Vec<SessionId> {
 fn a_session_outlives_a_short_silence() {
     let (mut world, nodes) = World::cluster(1, 3);
     tasks(&mut world, &nodes, 9);
-    let cut = world.now;
+    let partitioned_at = world.now;
     world.isolate(&nodes[1]);
     world.run_for(S * 4);
     world.heal();
     world.run_for(S * 15);
-    assert!(takers(&world, cut).is_empty());
+    assert!(takers(&world, partitioned_at).is_empty());
 }
 
 /// The member list on disk is built from these notices.
 #[test]
-fn every_peer_that_is_heard_is_told_of() {
+fn every_reachable_peer_is_reported_once() {
     let (world, nodes) = World::cluster(20, 4);
     for node in &nodes {
         for peer in nodes.iter().filter(|peer| *peer != node) {
-            assert_eq!(world.told(node, |n| *n == Notice::PeerUp(peer.clone())), 1);
+            assert_eq!(world.count_notices(node, |n| *n == Notice::PeerUp(peer.clone())), 1);
         }
     }
 }
@@ -97,23 +97,23 @@ fn a_watermark_releases_every_claim_up_to_it() {
         run: RunId { number: 1, uuid: Uuid::from_u128(7) },
         epoch: Epoch(5),
         phase,
-        terms: Terms::available(T),
+        terms: TakeoverTerms::available(T),
         replicas: Vec::new(),
         floor: None,
         checkpointed: false,
         strikes: 0,
         deaths: Deaths::default(),
         note: String::new(),
-        heeded: 0,
+        parked_at_version: 0,
         expired: false,
-        unkept: false,
+        release_reported: false,
         resting: false,
-        waits: false,
-        lost: false,
-        cut: None,
-        unread: None,
-        failed: None,
-        retried: None,
+        mostly_waits: false,
+        state_lost: false,
+        interrupted_step: None,
+        unreadable_by: None,
+        failed_attempts: None,
+        retried_epoch: None,
     };
     let mut view = View::default();
     view.merge(claim("one", 1, Phase::Running));
@@ -150,22 +150,22 @@ fn a_watermark_leaves_ends_alone() {
 
 /// Rule 4: the first echo after an isolation makes no peer look silent.
 #[test]
-fn a_node_back_from_isolation_seizes_nothing() {
+fn a_node_back_from_isolation_takes_over_nothing() {
     let (mut world, nodes) = World::cluster(3, 3);
     tasks(&mut world, &nodes, 12);
-    let cut = world.now;
+    let partitioned_at = world.now;
     world.isolate(&nodes[0]);
     world.run_for(S * 40);
     world.heal();
     world.run_for(S * 5);
-    assert!(!takers(&world, cut).contains(&nodes[0]));
+    assert!(!takers(&world, partitioned_at).contains(&nodes[0]));
     let silent = |notice: &Notice| matches!(notice, Notice::PeerGone { why: Gone::Silent, .. });
-    assert_eq!(world.told(&nodes[0], silent), 0);
+    assert_eq!(world.count_notices(&nodes[0], silent), 0);
 }
 
 /// Rule 4: a gap in the node's own clock restarts the peers' failure timeouts, and does not count as isolation.
 #[test]
-fn a_node_that_slept_for_long_takes_nothing_when_it_wakes() {
+fn a_node_takes_over_nothing_after_a_long_stall() {
     let (mut world, nodes) = World::cluster(4, 3);
     tasks(&mut world, &nodes, 12);
     world.pause(&nodes[0], S * 90);
@@ -180,28 +180,35 @@ fn a_node_that_slept_for_long_takes_nothing_when_it_wakes() {
 
 /// Rule 4, case (b): n0 receives nothing, so all peers look dead to it, and it must not act on that.
 #[test]
-fn a_node_that_hears_nobody_takes_nothing() {
+fn a_node_that_receives_nothing_takes_over_nothing() {
     let (mut world, nodes) = World::cluster(5, 3);
     tasks(&mut world, &nodes, 12);
-    let cut = world.now;
-    world.cut(&nodes[1], &nodes[0]);
-    world.cut(&nodes[2], &nodes[0]);
+    let partitioned_at = world.now;
+    world.partition_one_way(&nodes[1], &nodes[0]);
+    world.partition_one_way(&nodes[2], &nodes[0]);
     world.run_for(S * 40);
-    assert!(takers(&world, cut).is_empty(), "n0 is heard by the others, and hears nobody");
+    assert!(
+        takers(&world, partitioned_at).is_empty(),
+        "n0 is heard by the others, and hears nobody"
+    );
 }
 
 /// Rule 4, case (a): n0 can send nothing. The others take over its tasks after T, and n0 takes over none.
 #[test]
-fn a_node_that_nobody_hears_is_taken_over_after_the_floor() {
+fn a_node_that_cannot_send_is_taken_over_after_the_failure_timeout() {
     let (mut world, nodes) = World::cluster(6, 3);
     tasks(&mut world, &nodes, 12);
-    let cut = world.now;
-    world.cut(&nodes[0], &nodes[1]);
-    world.cut(&nodes[0], &nodes[2]);
+    let partitioned_at = world.now;
+    world.partition_one_way(&nodes[0], &nodes[1]);
+    world.partition_one_way(&nodes[0], &nodes[2]);
     world.run_for(S * 30);
-    let taken: Vec<_> = world.stretches.iter().filter(|s| s.start > cut).collect();
+    let taken: Vec<_> = world.stretches.iter().filter(|s| s.start > partitioned_at).collect();
     assert!(!taken.is_empty());
-    assert!(taken.iter().all(|s| s.session != nodes[0] && s.start.since(cut) >= T - MS * 500));
+    assert!(
+        taken
+            .iter()
+            .all(|s| s.session != nodes[0] && s.start.since(partitioned_at) >= T - MS * 500)
+    );
 }
 
 /// Rule 4: news by any path counts (S3).
@@ -209,23 +216,23 @@ fn a_node_that_nobody_hears_is_taken_over_after_the_floor() {
 fn a_bridge_keeps_both_of_its_ends_alive() {
     let (mut world, nodes) = World::cluster(7, 3);
     tasks(&mut world, &nodes, 9);
-    let cut = world.now;
-    world.cut_both(&nodes[0], &nodes[2]);
+    let partitioned_at = world.now;
+    world.partition_pair(&nodes[0], &nodes[2]);
     world.run_for(S * 40);
-    assert!(takers(&world, cut).is_empty());
+    assert!(takers(&world, partitioned_at).is_empty());
 }
 
 /// Rule 4.
 #[test]
-fn a_session_heard_of_second_hand_is_silent_from_then_on() {
+fn the_silence_of_a_second_hand_session_counts_from_its_first_report() {
     let mut members = members(&["b"], true, &[]);
     let mut now = START;
     for second in 0..30 {
         now = now + S;
-        members.heard(now, &session("b"), (NodeState::Up, 1), Some(now));
+        members.on_datagram(now, &session("b"), (NodeState::Up, 1), Some(now));
         if second == 14 {
             members.entry(&session("c"), now);
-            members.suspicion(now, &session("c"), true);
+            members.set_suspected(now, &session("c"), true);
         }
         let silent = members.tick(now).silent;
         assert_eq!(silent.contains(&session("c")), second == 24, "after {second} s");
@@ -234,35 +241,35 @@ fn a_session_heard_of_second_hand_is_silent_from_then_on() {
 
 /// Rule 5.
 #[test]
-fn known_dead_takes_two_observers_where_two_live() {
+fn a_death_needs_two_observers_if_two_nodes_survive() {
     let mut members = members(&["b", "c"], true, &[]);
-    assert!(!members.observed_dead(START, &session("b"), &session("me")));
-    assert!(!members.observed_dead(START, &session("b"), &session("me")), "the same one twice");
-    assert!(!members.observed_dead(START, &session("b"), &session("x")), "a stranger");
-    assert!(members.observed_dead(START, &session("b"), &session("c")));
+    assert!(!members.on_death_observed(START, &session("b"), &session("me")));
+    assert!(!members.on_death_observed(START, &session("b"), &session("me")), "the same one twice");
+    assert!(!members.on_death_observed(START, &session("b"), &session("x")), "a stranger");
+    assert!(members.on_death_observed(START, &session("b"), &session("c")));
     assert!(members.is_gone(&session("b")));
 }
 
 /// Rule 5.
 #[test]
-fn known_dead_takes_one_observer_where_only_one_lives() {
+fn a_death_needs_one_observer_if_only_one_node_survives() {
     let mut members = members(&["b"], true, &[]);
-    assert!(members.observed_dead(START, &session("b"), &session("me")));
+    assert!(members.on_death_observed(START, &session("b"), &session("me")));
 }
 
 /// Rule 5: reports of two other nodes do not count while this node's own link to the suspect is up.
 #[test]
-fn a_standing_link_outweighs_reports_of_death() {
+fn a_working_link_outweighs_reports_of_death() {
     let mut members = members(&["b", "c", "d"], true, &[]);
     members.entry(&session("b"), START).unwrap().linked = true;
-    assert!(!members.observed_dead(START, &session("b"), &session("c")));
-    assert!(!members.observed_dead(START, &session("b"), &session("d")));
+    assert!(!members.on_death_observed(START, &session("b"), &session("c")));
+    assert!(!members.on_death_observed(START, &session("b"), &session("d")));
     assert!(members.link_broke(START, &session("b")));
 }
 
 /// Rule 5: a dead node is redialled for a long time, and refuses each connection.
 #[test]
-fn a_refusal_is_told_once_until_the_session_is_heard_again() {
+fn a_refused_connection_is_reported_once_until_the_session_is_seen_again() {
     let (mut world, nodes) = World::cluster(7, 3);
     let [suspect, witness, other] = [&nodes[0], &nodes[1], &nodes[2]];
     let refused = Event::LinkDown { with: suspect.clone(), refused: true };
@@ -291,11 +298,11 @@ fn a_refusal_is_told_once_until_the_session_is_heard_again() {
 
 /// Rule 5: a process that shuts down closes its listener before it exits.
 #[test]
-fn known_dead_is_void_for_who_drains_or_leaves() {
+fn a_refused_connection_does_not_prove_the_death_of_a_draining_or_leaving_node() {
     for state in [NodeState::Draining, NodeState::Leaving] {
         let mut members = members(&["b"], true, &[]);
-        members.heard(START, &session("b"), (state, 1), None);
-        assert!(!members.observed_dead(START, &session("b"), &session("me")));
+        members.on_datagram(START, &session("b"), (state, 1), None);
+        assert!(!members.on_death_observed(START, &session("b"), &session("me")));
     }
 }
 
@@ -304,11 +311,11 @@ fn known_dead_is_void_for_who_drains_or_leaves() {
 fn a_later_datagram_voids_known_death() {
     for state in [NodeState::Up, NodeState::Fencing] {
         let mut members = members(&["b", "c"], true, &[]);
-        members.observed_dead(START, &session("b"), &session("me"));
-        members.heard(START, &session("b"), (state, 1), None);
-        assert!(!members.observed_dead(START, &session("b"), &session("c")), "counted anew");
-        assert!(members.observed_dead(START, &session("b"), &session("me")));
-        assert!(members.heard(START, &session("b"), (state, 1), None), "it is back");
+        members.on_death_observed(START, &session("b"), &session("me"));
+        members.on_datagram(START, &session("b"), (state, 1), None);
+        assert!(!members.on_death_observed(START, &session("b"), &session("c")), "counted anew");
+        assert!(members.on_death_observed(START, &session("b"), &session("me")));
+        assert!(members.on_datagram(START, &session("b"), (state, 1), None), "it is back");
         assert!(!members.is_gone(&session("b")));
     }
 }
@@ -319,19 +326,19 @@ fn a_later_datagram_voids_known_death() {
 fn a_refusal_by_something_else_is_no_death() {
     let (b, me) = (session("b"), session("me"));
     let mut members = members(&["b"], true, &[]);
-    assert!(members.observed_dead(START, &b, &me));
+    assert!(members.on_death_observed(START, &b, &me));
     // This datagram was sent before the process ended, and read afterwards.
-    assert!(members.heard(START + MS, &b, (NodeState::Up, 1), Some(START)));
-    assert!(members.observed_dead(START + MS, &b, &me));
-    assert!(members.heard(START + MS * 3, &b, (NodeState::Up, 1), Some(START + MS * 2)));
-    assert!(!members.observed_dead(START + MS * 4, &b, &me), "it has answered since");
+    assert!(members.on_datagram(START + MS, &b, (NodeState::Up, 1), Some(START)));
+    assert!(members.on_death_observed(START + MS, &b, &me));
+    assert!(members.on_datagram(START + MS * 3, &b, (NodeState::Up, 1), Some(START + MS * 2)));
+    assert!(!members.on_death_observed(START + MS * 4, &b, &me), "it has answered since");
     members.link_up(START + S, &b);
     members.link_broke(START + S * 2, &b);
-    assert!(members.observed_dead(START + S * 2, &b, &me));
+    assert!(members.on_death_observed(START + S * 2, &b, &me));
 
     let c = session("c");
-    members.heard(START, &c, (NodeState::Up, 1), Some(START));
-    assert!(!members.observed_dead(START, &c, &me), "no link of it has ever been up");
+    members.on_datagram(START, &c, (NodeState::Up, 1), Some(START));
+    assert!(!members.on_death_observed(START, &c, &me), "no link of it has ever been up");
 }
 
 /// S4, V6: two nodes between which TCP is rejected from some moment on, and datagrams pass.
@@ -348,8 +355,8 @@ fn a_firewall_that_begins_to_reject_streams_costs_one_takeover_at_most() {
         world.run_for(MS * 50);
     }
     for (at, with) in pairs {
-        let died =
-            world.told(at, |n| matches!(n, Notice::PeerGone { session: of, .. } if of == with));
+        let died = world
+            .count_notices(at, |n| matches!(n, Notice::PeerGone { session: of, .. } if of == with));
         assert!(died <= 1, "{with} died {died} times for {at}");
     }
     for i in 0..8 {
@@ -357,15 +364,15 @@ fn a_firewall_that_begins_to_reject_streams_costs_one_takeover_at_most() {
         assert_eq!(world.running(&task).len(), 1);
         assert_eq!(world.since(&task, begun + S).len(), 0, "{task} has settled down");
     }
-    assert_eq!(world.told(&nodes[0], |n| matches!(n, Notice::Quarantined { .. })), 0);
+    assert_eq!(world.count_notices(&nodes[0], |n| matches!(n, Notice::Quarantined { .. })), 0);
 }
 
 /// Rules 5 and 21: gossip relays the heartbeats of the dead.
 #[test]
-fn a_corpses_heartbeat_does_not_revive_it() {
+fn a_relayed_heartbeat_does_not_revive_a_dead_session() {
     let mut members = members(&["b"], true, &[]);
-    assert!(members.observed_dead(START, &session("b"), &session("me")));
-    assert!(!members.heartbeat(START + S, &session("b")));
+    assert!(members.on_death_observed(START, &session("b"), &session("me")));
+    assert!(!members.on_heartbeat(START + S, &session("b")));
     assert!(members.is_gone(&session("b")));
 }
 
@@ -390,11 +397,11 @@ fn a_rejecting_firewall_is_no_death_where_known_dead_is_off() {
         let setup = Setup { known_dead, ..Setup::default() };
         let (mut world, nodes) = World::cluster_of(9, 3, &setup);
         tasks(&mut world, &nodes, 9);
-        let cut = world.now;
+        let partitioned_at = world.now;
         world.reject(&nodes[0], &nodes[1]);
         world.reject(&nodes[0], &nodes[2]);
         world.run_for(S * 5);
-        assert_eq!(!takers(&world, cut).is_empty(), at_once, "known_dead {known_dead}");
+        assert_eq!(!takers(&world, partitioned_at).is_empty(), at_once, "known_dead {known_dead}");
     }
 }
 
@@ -422,7 +429,7 @@ fn a_proven_successor_ends_the_old_session_at_once() {
 
 /// Rule 6: a force-deleted pod may still run: without proof T applies.
 #[test]
-fn without_proof_the_old_session_keeps_its_tasks_for_the_floor() {
+fn without_proof_the_old_session_keeps_its_tasks_for_the_failure_timeout() {
     let (mut world, nodes) = World::cluster(11, 3);
     tasks(&mut world, &nodes, 9);
     let old = world.runner("t0");
@@ -437,21 +444,24 @@ fn without_proof_the_old_session_keeps_its_tasks_for_the_floor() {
 
 /// Rule 7: a node without echoes waits for `alone_after`.
 #[test]
-fn an_isolated_node_takes_over_after_alone_after() {
+fn an_isolated_node_takes_over_only_after_the_longer_timeout() {
     let (mut world, nodes) = World::cluster(12, 3);
     tasks(&mut world, &nodes, 9);
-    let cut = world.now;
+    let partitioned_at = world.now;
     world.isolate(&nodes[0]);
     world.run_for(S * 75);
-    let mine: Vec<_> =
-        world.stretches.iter().filter(|s| s.start > cut && s.session == nodes[0]).collect();
+    let mine: Vec<_> = world
+        .stretches
+        .iter()
+        .filter(|s| s.start > partitioned_at && s.session == nodes[0])
+        .collect();
     assert!(!mine.is_empty());
-    assert!(mine.iter().all(|s| s.start.since(cut) >= S * 58), "{mine:?}");
+    assert!(mine.iter().all(|s| s.start.since(partitioned_at) >= S * 58), "{mine:?}");
 }
 
 /// Rule 7: T suffices where the member list proves that there only ever were two nodes.
 #[test]
-fn a_proven_pair_waits_for_the_floor_only() {
+fn a_proven_pair_waits_only_for_the_failure_timeout() {
     let silent = |persisted: &[&str], third: bool, seconds| {
         let mut members = members(&["b"], true, persisted);
         if third {
@@ -473,14 +483,14 @@ fn a_proven_pair_waits_for_the_floor_only() {
 #[test]
 fn a_stranger_in_the_place_of_the_second_node_is_no_pair() {
     let mut members = Members::new(START, session("me"), Timing::default(), true, &[session("b")]);
-    members.heard(START, &session("c"), (NodeState::Up, 1), Some(START));
+    members.on_datagram(START, &session("c"), (NodeState::Up, 1), Some(START));
     ticks(&mut members, START, 50);
     assert!(!members.is_gone(&session("c")));
 }
 
 /// Rule 7, the brake: more than half of the known nodes, and at least three.
 #[test]
-fn many_silent_at_once_look_like_a_fault_of_ones_own() {
+fn many_peers_that_fall_silent_at_once_engage_the_brake() {
     let braked = |silent: usize, lively: usize, left: usize| {
         let names: Vec<String> = (0..silent + lively + left).map(|i| format!("n{i}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -492,9 +502,9 @@ fn many_silent_at_once_look_like_a_fault_of_ones_own() {
         for _ in 0..12 {
             now = now + S;
             for peer in &names[silent..silent + lively] {
-                members.heard(now, &session(peer), (NodeState::Up, 1), Some(now));
+                members.on_datagram(now, &session(peer), (NodeState::Up, 1), Some(now));
             }
-            brake |= members.tick(now).braked.is_some();
+            brake |= members.tick(now).brake_until.is_some();
         }
         brake
     };
@@ -507,47 +517,47 @@ fn many_silent_at_once_look_like_a_fault_of_ones_own() {
 
 /// X2: replayed datagrams of sessions that no longer exist create no peers.
 #[test]
-fn a_recording_is_nobody_who_is_asked_missed_or_braked_for() {
+fn a_replayed_session_is_not_asked_missed_or_counted_for_the_brake() {
     let mut members = Members::new(START, session("me"), Timing::default(), true, &[]);
     let ghosts = ["b", "c", "d", "e"].map(session);
     let mut now = START;
     for ghost in &ghosts {
-        members.heard(now, ghost, (NodeState::Up, 1), None);
+        members.on_datagram(now, ghost, (NodeState::Up, 1), None);
     }
     for _ in 0..70 {
         now = now + S;
-        assert_eq!((members.live().count(), members.asked().count()), (0, 0));
-        assert_eq!(members.heard_at(now), now, "nobody is missed");
-        assert_eq!(members.tick(now).braked, None);
+        assert_eq!((members.live().count(), members.peers_to_ask().count()), (0, 0));
+        assert_eq!(members.reachable_at(now), now, "nobody is missed");
+        assert_eq!(members.tick(now).brake_until, None);
     }
     assert!(ghosts.iter().all(|ghost| members.is_gone(ghost)));
     // This session turns out to be alive: it sends an echo.
-    members.heard(now, &ghosts[0], (NodeState::Up, 2), Some(now));
+    members.on_datagram(now, &ghosts[0], (NodeState::Up, 2), Some(now));
     assert!(members.live().eq([&ghosts[0]]));
 }
 
 /// Gossip lists dead sessions to a new node. The node never received their datagrams, so they did not fall silent for
 /// it.
 #[test]
-fn the_dead_that_gossip_tells_a_newcomer_of_pull_no_brake() {
+fn dead_sessions_from_gossip_do_not_engage_the_brake_of_a_new_node() {
     let mut members = members(&["a"], true, &[]);
     let dead: Vec<SessionId> = (0..9).map(|i| session(&format!("x{i}"))).collect();
-    for corpse in &dead {
-        members.gossiped(corpse, START);
-        members.suspicion(START, corpse, true);
+    for dead_session in &dead {
+        members.entry_from_gossip(dead_session, START);
+        members.set_suspected(START, dead_session, true);
     }
     let mut now = START;
     for _ in 0..12 {
         now = now + S;
-        members.heard(now, &session("a"), (NodeState::Up, 1), Some(now));
-        assert_eq!(members.tick(now).braked, None);
+        members.on_datagram(now, &session("a"), (NodeState::Up, 1), Some(now));
+        assert_eq!(members.tick(now).brake_until, None);
     }
-    assert!(dead.iter().all(|corpse| members.is_gone(corpse)));
+    assert!(dead.iter().all(|dead_session| members.is_gone(dead_session)));
 }
 
 /// The leaving node would otherwise wait for their acknowledgements.
 #[test]
-fn a_goodbye_is_said_to_nobody_that_was_never_met() {
+fn no_goodbye_is_sent_to_sessions_that_were_never_seen() {
     let (mut world, nodes) = World::cluster(5, 3);
     for i in 0..9 {
         world.give(&nodes[0], Event::Heartbeat { of: session(&format!("x{i}")) });
@@ -559,7 +569,7 @@ fn a_goodbye_is_said_to_nobody_that_was_never_met() {
 
 /// Rule 7: takeovers pause for 3 T.
 #[test]
-fn takeover_goes_on_when_the_brake_lapses() {
+fn takeovers_continue_when_the_brake_lapses() {
     let setup = Setup { known_dead: false, ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(13, 5, &setup);
     tasks(&mut world, &nodes, 10);
@@ -570,7 +580,7 @@ fn takeover_goes_on_when_the_brake_lapses() {
     world.run_for(S * 50);
     let taken: Vec<_> = world.stretches.iter().filter(|s| s.start > died).collect();
     assert!(taken.iter().all(|s| s.start.since(died) >= T * 4 - S), "{taken:?}");
-    assert!(world.told(&nodes[0], |n| matches!(n, Notice::Brake { .. })) > 0);
+    assert!(world.count_notices(&nodes[0], |n| matches!(n, Notice::TakeoversPaused { .. })) > 0);
     for i in 0..10 {
         let task = format!("t{i}");
         let parked =
@@ -590,8 +600,10 @@ fn a_brake_that_ends_between_two_ticks_is_not_waited_for_any_longer() {
     }
     let ends = |world: &World| {
         let told = world.nodes[&nodes[0]].notices.iter();
-        told.filter_map(|(_, n)| if let Notice::Brake { until } = n { Some(*until) } else { None })
-            .next()
+        told.filter_map(
+            |(_, n)| if let Notice::TakeoversPaused { until } = n { Some(*until) } else { None },
+        )
+        .next()
     };
     world.run_until(S * 15, "the brake is pulled", |world| ends(world).is_some());
     let until = ends(&world).unwrap();
@@ -613,7 +625,7 @@ fn a_brake_that_ends_between_two_ticks_is_not_waited_for_any_longer() {
 
 /// S2: a node that may be the isolated one does not take released tasks.
 #[test]
-fn a_node_without_evidence_does_not_take_what_was_released() {
+fn a_node_without_evidence_takes_no_released_task() {
     let mut members = members(&["b", "c"], true, &[]);
     assert!(members.may_take_over(START + S, Mode::Available));
     let now = ticks(&mut members, START, 30);
@@ -624,7 +636,7 @@ fn a_node_without_evidence_does_not_take_what_was_released() {
 
 /// Rule 7: peers that have left cannot be asked, and need not be waited for.
 #[test]
-fn the_last_of_a_cluster_may_take_over_at_once() {
+fn the_last_node_of_a_cluster_may_take_over_at_once() {
     let mut members = members(&["b", "c"], true, &[]);
     members.mark_gone(START, &session("b"), Gone::Left);
     members.mark_gone(START, &session("c"), Gone::Dead);
@@ -634,7 +646,7 @@ fn the_last_of_a_cluster_may_take_over_at_once() {
 
 /// Rule 11: a takeover waits for the owner's T.
 #[test]
-fn a_taker_obeys_a_longer_floor_of_the_owner() {
+fn a_takeover_obeys_the_owners_longer_failure_timeout() {
     let patient = Setup {
         known_dead: false,
         timing: Timing { silence_floor: S * 20, boot_wait: S * 20, ..Timing::default() },
@@ -661,7 +673,7 @@ fn a_taker_obeys_a_longer_floor_of_the_owner() {
 
 /// Rule 11: a node takes over only if it supports the owner's mode.
 #[test]
-fn what_is_held_in_a_mode_of_a_later_build_is_left_to_that_build() {
+fn a_task_in_an_unknown_mode_is_not_taken_over_unless_it_is_released() {
     let (mut world, nodes) = World::cluster(51, 2);
     tasks(&mut world, &nodes, 1);
     let live = world.owner(&nodes[0], "t0").unwrap().clone();
@@ -671,7 +683,7 @@ fn what_is_held_in_a_mode_of_a_later_build_is_left_to_that_build() {
         session: newer.clone(),
         number,
         phase,
-        terms: Terms { mode: Mode::Unknown, ..Terms::available(T) },
+        terms: TakeoverTerms { mode: Mode::Unknown, ..TakeoverTerms::available(T) },
         checkpointed: false,
         replicas: Vec::new(),
         ..live.clone()
@@ -692,31 +704,31 @@ fn what_is_held_in_a_mode_of_a_later_build_is_left_to_that_build() {
     assert!(world.running("held").is_empty());
     assert_eq!(world.running("released").len(), 1, "its owner has let go");
     let warned = |n: &Notice| matches!(n, Notice::Warning(text) if text.contains("newer build"));
-    assert_eq!(world.told(&nodes[0], warned), 1, "once");
+    assert_eq!(world.count_notices(&nodes[0], warned), 1, "once");
     assert_eq!(world.owner(&nodes[0], "held").unwrap().session, newer, "and it is known");
 }
 
 /// Rule 6: nothing shows which of two processes with one id should stop, so an operator must be warned.
 #[test]
-fn a_second_living_process_of_the_same_name_is_warned_about_once_by_both() {
+fn two_live_processes_with_one_node_id_each_warn_once() {
     let (mut world, nodes) = World::cluster(31, 3);
     let twin = world.boot(nodes[0].node.as_str(), Setup::default(), Disk::default());
     world.run_for(S * 20);
     let warned = |n: &Notice| matches!(n, Notice::Warning(text) if text.contains("also node"));
-    assert_eq!(world.told(&nodes[0], warned), 1);
-    assert_eq!(world.told(&twin, warned), 1);
-    assert_eq!(world.told(&nodes[1], warned), 0);
+    assert_eq!(world.count_notices(&nodes[0], warned), 1);
+    assert_eq!(world.count_notices(&twin, warned), 1);
+    assert_eq!(world.count_notices(&nodes[1], warned), 0);
     world.crash(&twin);
     world.run_for(S * 20);
     let back = world.boot(nodes[0].node.as_str(), Setup::default(), Disk::default());
     world.crash(&nodes[0]);
     world.run_for(S * 20);
-    assert_eq!(world.told(&back, warned), 0, "the other one is dead");
+    assert_eq!(world.count_notices(&back, warned), 0, "the other one is dead");
 }
 
 /// Rule 13: candidates are ranked, replicas first, and each waits for those before it, so only one claims.
 #[test]
-fn whoever_is_first_in_line_takes_over_before_the_others_try() {
+fn the_first_candidate_takes_over_before_the_others_try() {
     for seed in 0..5 {
         let (mut world, ..) = World::owned(seed, 5, &Setup::default());
         let (owner, replica, _) = world.roles("a");

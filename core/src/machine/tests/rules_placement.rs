@@ -23,7 +23,7 @@ fn labelled(seed: u64) -> (World, SessionId, [SessionId; 2]) {
 }
 
 #[test]
-fn a_task_for_some_nodes_is_started_and_taken_over_by_those_alone() {
+fn a_task_with_a_placement_filter_is_started_and_taken_over_only_by_matching_nodes() {
     for seed in 0..5 {
         let (mut world, plain, special) = labelled(seed);
         let gpu = Nodes::all().labelled(["gpu"]).unwrap();
@@ -50,7 +50,7 @@ fn a_task_for_some_nodes_is_started_and_taken_over_by_those_alone() {
 }
 
 #[test]
-fn who_asks_for_nodes_that_there_are_not_is_told_so_and_nothing_runs() {
+fn a_start_whose_filter_matches_no_node_is_refused() {
     let (mut world, plain, _) = labelled(9);
     let nowhere = [
         Nodes::all().labelled(["tpu"]).unwrap(),

@@ -5,14 +5,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::rules_meeting::{setup, split};
+use super::rules_conflict::{setup, split};
 use super::world::{Disk, MS, Setup, World, name};
 use crate::branch::Header;
-use crate::claim::{Phase, Spec, Want};
+use crate::claim::{Phase, RunCommand, Spec};
 use crate::ids::{Kind, RunId, SessionId};
 use crate::io::{Event, Notice};
 use crate::machine::OnLostState;
-use crate::machine::doing::{Doing, Why};
+use crate::machine::activity::{Activity, StopReason};
 use crate::message::Message;
 use crate::reconcile::{Choice, Side};
 
@@ -24,7 +24,7 @@ fn reached(world: &World, of: &SessionId) -> u64 {
 }
 
 /// Returns the session that runs "a", and the step that it resumed from.
-fn goes_on(world: &World) -> (SessionId, u64) {
+fn resumed_from(world: &World) -> (SessionId, u64) {
     let last = world.stretches.iter().rfind(|s| s.name == name("a")).unwrap();
     assert!(last.end.is_none(), "{last:?}");
     (last.session.clone(), last.from_seq)
@@ -32,7 +32,7 @@ fn goes_on(world: &World) -> (SessionId, u64) {
 
 fn reconciled(world: &World) -> usize {
     let nodes = world.nodes.keys();
-    nodes.map(|node| world.told(node, |n| matches!(n, Notice::Reconciled { .. }))).sum()
+    nodes.map(|node| world.count_notices(node, |n| matches!(n, Notice::Reconciled { .. }))).sum()
 }
 
 /// How many branches of "a" a node's disk holds.
@@ -47,26 +47,26 @@ fn merge(mine: &Side, theirs: &Side) -> Choice {
 
 /// By default the branch with more progress wins. Here that is the loser's, which had a head start.
 #[test]
-fn the_winner_goes_on_with_the_state_that_is_further() {
+fn the_winner_continues_from_the_state_with_more_progress() {
     for seed in 0..6 {
         let (mut world, _, old, new) = split(seed, 3);
         world.heal();
         world.run_for(S * 3);
         assert_eq!(world.runner("a"), new, "seed {seed}");
-        let (of_old, (by, from)) = (reached(&world, &old), goes_on(&world));
+        let (of_old, (by, from)) = (reached(&world, &old), resumed_from(&world));
         assert_eq!(by, new);
         let last_of_new = world.stretches.iter().filter(|s| s.session == new && s.end.is_some());
         let best = of_old.max(last_of_new.map(|s| s.to_seq).max().unwrap());
         assert_eq!(from, best, "seed {seed}: nothing of the better one is lost");
         assert_eq!(reconciled(&world), 1, "seed {seed}");
-        let moves = world.told(&new, |n| matches!(n, Notice::Started { .. }));
+        let moves = world.count_notices(&new, |n| matches!(n, Notice::Started { .. }));
         assert_eq!(moves, 1, "seed {seed}: it stood still, it has not moved again");
     }
 }
 
 /// The winner raises its epoch before its next step, above every epoch that any copy wrote under.
 #[test]
-fn what_was_reconciled_goes_on_under_an_epoch_above_all_copies() {
+fn a_reconciled_task_continues_under_an_epoch_above_all_copies() {
     let (mut world, _, old, new) = split(7, 3);
     let of = |world: &World, at: &SessionId| {
         world.stretches.iter().rfind(|s| s.session == *at).unwrap().epoch
@@ -75,7 +75,7 @@ fn what_was_reconciled_goes_on_under_an_epoch_above_all_copies() {
     world.heal();
     world.run_until(S * 3, "reconciled", |w| reconciled(w) == 1);
     // Otherwise a replica could mistake the result for a checkpoint that it already has.
-    let held = world.nodes[&new].machine.at("a").held.values().flat_map(|run| run.iter());
+    let held = world.nodes[&new].machine.at("a").branches.values().flat_map(|run| run.iter());
     let written: Vec<_> = held.map(|header| header.position.epoch).collect();
     assert!(written.len() == 1 && written[0] > before, "{written:?}");
     world.run_for(S * 3);
@@ -98,7 +98,7 @@ fn code_may_choose_either_side_or_merge() {
         world.run_for(MS * 100);
         let mine = world.stretches.iter().filter(|s| s.session == new && s.end.is_some());
         let (mine, theirs) = (mine.map(|s| s.to_seq).max().unwrap(), reached(&world, &old));
-        let (by, from) = goes_on(&world);
+        let (by, from) = resumed_from(&world);
         let wanted = [mine, theirs, mine.max(theirs) + 1][seed as usize - 10];
         assert_eq!((by, from), (new, wanted), "mine {mine}, theirs {theirs}");
     }
@@ -118,7 +118,7 @@ fn of_three_copies_all_branches_are_merged() {
         world.run_for(S * 6);
         let survivor = world.runner("a");
         let best = nodes.iter().filter(|n| **n != survivor).map(|n| reached(&world, n)).max();
-        assert!(goes_on(&world).1 > best.unwrap(), "seed {seed}");
+        assert!(resumed_from(&world).1 > best.unwrap(), "seed {seed}");
         for node in &nodes {
             assert!(branches(&world, node) <= 1, "seed {seed}: {node} keeps what was merged");
         }
@@ -127,7 +127,7 @@ fn of_three_copies_all_branches_are_merged() {
 
 /// If the hook does not return within the grace period, progress decides, and its late result is ignored.
 #[test]
-fn code_that_does_not_return_keeps_nothing_standing_still() {
+fn a_reconcile_hook_that_hangs_does_not_stall_the_task() {
     let (mut world, _, _, new) = split(13, 3);
     world.choosing_takes = S * 60;
     world.chooses = merge;
@@ -136,9 +136,9 @@ fn code_that_does_not_return_keeps_nothing_standing_still() {
     world.run_for(grace + S * 3);
     assert_eq!(world.runner("a"), new);
     assert_eq!(reconciled(&world), 1);
-    let (by, from) = goes_on(&world);
+    let (by, from) = resumed_from(&world);
     world.run_for(S * 60);
-    assert_eq!(goes_on(&world), (by, from), "the late word changes nothing");
+    assert_eq!(resumed_from(&world), (by, from), "the late word changes nothing");
 }
 
 /// The loser keeps its branch until another node has the reconciled state.
@@ -176,7 +176,7 @@ fn a_winner_keeps_a_losers_branch_that_another_replica_has_too() {
         world.run_for(S);
         world.heal();
         let branch = |w: &World| {
-            let runs = &w.nodes[&new].machine.at("a").held;
+            let runs = &w.nodes[&new].machine.at("a").branches;
             runs.values().flat_map(|run| run.iter()).find(|header| header.writer == old).cloned()
         };
         world.run_until(S * 3, "the loser has stopped", |w| w.running("a") == [new.clone()]);
@@ -187,7 +187,7 @@ fn a_winner_keeps_a_losers_branch_that_another_replica_has_too() {
         world.give(&new, Event::Message { from: old.clone(), message });
         world.run_for(S * 6);
         assert_eq!(reconciled(&world), 1, "seed {seed}");
-        let (of_old, (by, from)) = (reached(&world, &old), goes_on(&world));
+        let (of_old, (by, from)) = (reached(&world, &old), resumed_from(&world));
         assert!(by == new && from >= of_old, "seed {seed}: {of_old}, and {by} goes on from {from}");
     }
 }
@@ -206,14 +206,14 @@ fn a_winner_that_dies_while_it_reconciles_costs_neither_branch() {
         world.crash(&new);
         world.run_for(S * 12);
         assert_eq!(world.running("a").len(), 1, "seed {seed}");
-        let (_, from) = goes_on(&world);
+        let (_, from) = resumed_from(&world);
         assert!(from + 1 >= best, "seed {seed}: {from} after {best}");
     }
 }
 
 /// The winner drains while its hook runs. Another node resumes the task, and loses nothing of the better branch.
 #[test]
-fn a_winner_that_drains_while_it_reconciles_hands_over_what_comes_of_it() {
+fn a_winner_that_drains_while_it_reconciles_hands_over_the_result() {
     for (seed, budget) in [(20, 25), (21, 25), (22, 1), (23, 0)] {
         let (mut world, _, old, new) = split(seed, 3);
         world.choosing_takes = S * 2;
@@ -226,7 +226,7 @@ fn a_winner_that_drains_while_it_reconciles_hands_over_what_comes_of_it() {
         world.crash(&new);
         world.run_for(S * 10);
         assert_eq!(world.running("a").len(), 1, "seed {seed}");
-        let (_, from) = goes_on(&world);
+        let (_, from) = resumed_from(&world);
         assert!(from >= best, "seed {seed}, {budget} s: {from} after {best}");
     }
 }
@@ -235,18 +235,18 @@ fn a_winner_that_drains_while_it_reconciles_hands_over_what_comes_of_it() {
 #[test]
 fn a_task_that_is_paused_or_cancelled_while_it_is_reconciled_obeys() {
     for (seed, want, phase) in
-        [(24, Want::Pause, Phase::Paused), (25, Want::Cancel, Phase::Cancelled)]
+        [(24, RunCommand::Pause, Phase::Paused), (25, RunCommand::Cancel, Phase::Cancelled)]
     {
         let (mut world, _, _, new) = split(seed, 3);
         world.choosing_takes = S * 2;
         world.heal();
         world.run_until(S * 5, "it has stopped to choose", |w| w.running("a").is_empty());
-        world.want(&new, "a", want);
+        world.command(&new, "a", want);
         world.run_for(S * 5);
         assert!(world.running("a").is_empty());
         assert_eq!(world.owner(&new, "a").unwrap().phase, phase);
-        if want == Want::Pause {
-            world.want(&new, "a", Want::Run);
+        if want == RunCommand::Pause {
+            world.command(&new, "a", RunCommand::Run);
             world.run_for(S * 4);
             assert_eq!(world.running("a").len(), 1);
             assert_eq!(reconciled(&world), 1, "and reconciles when it goes on");
@@ -287,7 +287,11 @@ fn a_branch_that_the_winner_cannot_read_takes_the_task_to_a_node_that_can() {
         let before = world.stretches.iter().filter(|s| s.session == ahead && s.end.is_some());
         let best = before.map(|s| s.to_seq).fold(best, u64::max);
         assert_eq!(reconciled(&world), 1, "seed {seed}");
-        assert!(goes_on(&world).1 > best, "seed {seed}: {:?} after {best}", goes_on(&world));
+        assert!(
+            resumed_from(&world).1 > best,
+            "seed {seed}: {:?} after {best}",
+            resumed_from(&world)
+        );
         let epochs: Vec<_> = world.stretches.iter().filter(|s| s.session == behind).collect();
         assert!(epochs.iter().all(|s| s.end.is_some()));
     }
@@ -295,7 +299,7 @@ fn a_branch_that_the_winner_cannot_read_takes_the_task_to_a_node_that_can() {
 
 /// A task's own earlier checkpoints are no branch, and must not stop it.
 #[test]
-fn where_nothing_ran_apart_nothing_is_reconciled() {
+fn nothing_is_reconciled_without_a_conflict() {
     let (mut world, nodes) = World::cluster_of(30, 4, &setup());
     world.goal = 100_000;
     for i in 0..20 {
@@ -315,7 +319,7 @@ fn where_nothing_ran_apart_nothing_is_reconciled() {
 
 /// The loser replaces its branch with the reconciled state.
 #[test]
-fn a_loser_that_is_the_winners_replica_keeps_what_was_reconciled() {
+fn a_loser_that_is_the_winners_replica_keeps_the_reconciled_state() {
     for seed in 40..44 {
         let (mut world, old, others) = World::owned(seed, 2, &setup());
         world.isolate(&old);
@@ -326,12 +330,12 @@ fn a_loser_that_is_the_winners_replica_keeps_what_was_reconciled() {
         world.steps.insert(name("a"), S);
         world.heal();
         world.run_until(S * 5, "reconciled", |w| reconciled(w) == 1);
-        let (winner, from) = goes_on(&world);
+        let (winner, from) = resumed_from(&world);
         let loser = others.iter().chain([&old]).find(|node| **node != winner).unwrap();
         world.run_for(MS * 500);
         world.crash(&winner);
         world.run_for(S * 15);
-        let last = goes_on(&world);
+        let last = resumed_from(&world);
         assert!(last.0 == *loser && last.1 >= from, "seed {seed}: {last:?} after {from}");
     }
 }
@@ -349,7 +353,7 @@ fn split_without_replicas(seed: u64) -> (World, SessionId, SessionId) {
 
 /// An isolated node that drains cannot hand its tasks over. When the partition heals, the new owners receive its work.
 #[test]
-fn what_a_node_has_done_that_drains_while_it_is_cut_off_reaches_whoever_goes_on() {
+fn the_work_of_a_node_that_drains_while_isolated_reaches_the_new_owner() {
     for seed in 0..12 {
         let (mut world, old, new) = split_without_replicas(seed);
         world.drain(&old, S * 25);
@@ -357,14 +361,14 @@ fn what_a_node_has_done_that_drains_while_it_is_cut_off_reaches_whoever_goes_on(
         world.run_for(Duration::from_millis(100 + seed * 200));
         world.heal();
         world.run_for(S * 5);
-        let (of_old, (by, from)) = (reached(&world, &old), goes_on(&world));
+        let (of_old, (by, from)) = (reached(&world, &old), resumed_from(&world));
         assert!(by == new && from >= of_old, "seed {seed}: {of_old}, and {by} goes on from {from}");
     }
 }
 
 /// The loser also knows the spec of another run of the name, which never started.
 #[test]
-fn a_losers_branch_reaches_the_winner_though_another_run_was_asked_for() {
+fn a_losers_branch_reaches_the_winner_although_another_run_was_requested() {
     for seed in 0..4 {
         let (mut world, old, new) = split_without_replicas(seed);
         let mine = world.claim_of(&old, "a").unwrap().run;
@@ -381,10 +385,10 @@ fn a_losers_branch_reaches_the_winner_though_another_run_was_asked_for() {
             .get_mut(&old)
             .unwrap()
             .machine
-            .on(&name("a"), |task, env| task.learn(env, spec));
+            .update(&name("a"), |task, env| task.learn_spec(env, spec));
         world.heal();
         world.run_for(S * 3);
-        let (of_old, (by, from)) = (reached(&world, &old), goes_on(&world));
+        let (of_old, (by, from)) = (reached(&world, &old), resumed_from(&world));
         assert!(by == new && from >= of_old, "seed {seed}: {of_old}, and {by} goes on from {from}");
     }
 }
@@ -392,7 +396,7 @@ fn a_losers_branch_reaches_the_winner_though_another_run_was_asked_for() {
 /// A task returns to a node that still has a state older than the task's whole lineage. If that counted as a branch,
 /// the task would stop for it again and again.
 #[test]
-fn a_copy_older_than_all_that_a_line_remembers_is_no_branch() {
+fn a_copy_older_than_the_whole_lineage_is_no_branch() {
     let setup = Setup { replicas: 0, ..setup() };
     let (mut world, first, others) = World::owned(60, 3, &setup);
     for turn in 0..Header::MAX_LINEAGE + 2 {
@@ -411,7 +415,7 @@ fn a_copy_older_than_all_that_a_line_remembers_is_no_branch() {
 /// During a long partition, the task has more owners than a lineage records. The isolated node's work is still a
 /// branch.
 #[test]
-fn a_branch_is_taken_in_though_the_winners_line_has_forgotten_where_it_began() {
+fn a_branch_is_reconciled_although_the_winners_lineage_no_longer_has_its_origin() {
     let (mut world, first, others) = World::owned(61, 4, &setup());
     world.isolate(&first);
     world.run_until(S * 20, "both run it", |w| w.running("a").len() == 2);
@@ -424,7 +428,7 @@ fn a_branch_is_taken_in_though_the_winners_line_has_forgotten_where_it_began() {
     }
     world.heal();
     world.run_for(S * 4);
-    let (of_old, (by, from)) = (reached(&world, &first), goes_on(&world));
+    let (of_old, (by, from)) = (reached(&world, &first), resumed_from(&world));
     assert!(by != first && from >= of_old, "{of_old}, and {by} goes on from {from}");
     assert_eq!(reconciled(&world), 1, "once");
 }
@@ -441,7 +445,7 @@ fn a_losers_branch_that_was_lost_on_its_way_is_sent_again() {
         world.run_for(S * 3);
         world.blocked = None;
         world.run_for(setup().timing.silence_floor + S * 2);
-        let (of_old, (by, from)) = (reached(&world, &old), goes_on(&world));
+        let (of_old, (by, from)) = (reached(&world, &old), resumed_from(&world));
         assert!(by == new && from >= of_old, "seed {seed}: {of_old}, and {by} goes on from {from}");
     }
 }
@@ -470,7 +474,7 @@ fn a_losers_branch_outlives_the_loser_and_the_winner() {
         world.crash(&old);
         world.crash(&new);
         world.run_for(S * 12);
-        let (of_old, (_, from)) = (reached(&world, &old), goes_on(&world));
+        let (of_old, (_, from)) = (reached(&world, &old), resumed_from(&world));
         assert!(from >= of_old, "seed {seed}: {of_old}, and it goes on from {from}");
     }
 }
@@ -482,7 +486,7 @@ fn heal_during_a_long_step(world: &mut World, winner: &SessionId) {
     world.heal();
     let stops = |w: &World| {
         let task = w.nodes[winner].machine.local("a");
-        task.is_some_and(|task| matches!(task.doing, Doing::Stopping(Why::Reconcile)))
+        task.is_some_and(|task| matches!(task.activity, Activity::Stopping(StopReason::Reconcile)))
     };
     world.run_until(S * 9, "it is to stop for that", stops);
 }
@@ -512,9 +516,12 @@ fn a_winner_whose_disk_has_lost_its_own_state_reconciles_that_of_a_replica() {
     let epoch = mine.position.epoch;
     // The first replica that the winner asks does not deliver.
     world.lose.push(|message| matches!(message, Message::GetState { .. }));
-    world.give(&new, Event::Stopped { name: name("a"), epoch, sealed: None, lost: None });
+    world.give(
+        &new,
+        Event::Stopped { name: name("a"), epoch, final_checkpoint: None, lost_work: None },
+    );
     world.run_until(S * 5, "it goes on", |w| !w.running("a").is_empty());
-    assert_eq!(goes_on(&world), (new.clone(), mine.position.seq));
+    assert_eq!(resumed_from(&world), (new.clone(), mine.position.seq));
     assert!(world.stretches.last().unwrap().epoch > epoch, "one epoch never starts twice");
     world.run_for(S * 10);
     assert_eq!((reconciled(&world), world.runner("a")), (1, new));

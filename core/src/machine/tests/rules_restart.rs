@@ -73,7 +73,7 @@ impl Stopped {
 
 /// The state is on the disk of a node that no longer runs the kind. The claimant fetches it from there.
 #[test]
-fn a_call_waits_for_the_state_that_a_node_has_which_cannot_run_it() {
+fn a_call_waits_for_the_state_on_a_node_that_cannot_run_the_task() {
     for seed in 0..4 {
         let mut it = Stopped::new(seed, 3);
         let (owner, other) = (it.owner.clone(), it.others[0].clone());
@@ -88,7 +88,7 @@ fn a_call_waits_for_the_state_that_a_node_has_which_cannot_run_it() {
 
 /// H1: a run that a node found on its disk is not lost if the node drains before the run is settled.
 #[test]
-fn a_drain_gives_away_what_is_on_the_disk_and_not_settled() {
+fn a_drain_passes_on_unsettled_runs_from_the_disk() {
     for (seed, called) in [(0, false), (1, false), (2, true), (3, true)] {
         let mut it = Stopped::new(seed, 3);
         let (owner, other) = (it.owner.clone(), it.others[0].clone());
@@ -109,7 +109,7 @@ fn a_drain_gives_away_what_is_on_the_disk_and_not_settled() {
 
 /// A new node does not know the name, which proves nothing about the nodes that are still away.
 #[test]
-fn a_new_node_does_not_vouch_for_the_past() {
+fn a_new_nodes_answer_does_not_prove_that_a_name_is_new() {
     for seed in 0..6 {
         let mut it = Stopped::new(seed, 3);
         let (owner, replica) = (it.owner.clone(), it.replica.clone());
@@ -163,7 +163,7 @@ fn a_start_that_is_placed_where_the_state_is_joins_it() {
 
 /// A claim waits for the disks of absent nodes, and the node that takes it over waits for them too.
 #[test]
-fn who_takes_over_a_waiting_claim_waits_as_well() {
+fn a_takeover_of_a_waiting_claim_waits_as_well() {
     for seed in 0..8 {
         let mut it = Stopped::new(seed, 4);
         let (owner, replica) = (it.owner.clone(), it.replica.clone());
@@ -216,7 +216,7 @@ fn a_call_joins_the_run_whose_state_is_still_being_read() {
 
 /// One directory was away while its run ended and another run began.
 #[test]
-fn of_two_runs_on_different_directories_the_later_one_goes_on() {
+fn of_two_runs_in_different_directories_the_later_one_resumes() {
     for seed in 0..8 {
         let (mut world, nodes) = World::cluster_of(seed, 3, &durable());
         world.goal = 60;
@@ -259,7 +259,7 @@ fn of_two_runs_on_different_directories_the_later_one_goes_on() {
 
 /// No node is missing and no disk has the name, so there is nothing to wait for.
 #[test]
-fn a_new_name_starts_at_once_when_everybody_is_back() {
+fn a_new_name_starts_at_once_when_all_nodes_are_back() {
     for n in [2, 3] {
         let (mut world, nodes) = World::cluster_of(n as u64, n, &durable());
         world.run_for(S * 3);
@@ -280,7 +280,7 @@ fn a_new_name_starts_at_once_when_everybody_is_back() {
 
 #[test]
 #[ignore = "slow"]
-fn each_task_goes_on_once_whatever_happens_while_the_nodes_come_back() {
+fn each_task_resumes_once_whatever_happens_while_the_nodes_come_back() {
     const TASKS: [&str; 5] = ["a", "b", "c", "d", "e"];
     for seed in 0..6 {
         let mut rng = SmallRng::seed_from_u64(seed);
@@ -353,7 +353,7 @@ fn each_task_goes_on_once_whatever_happens_while_the_nodes_come_back() {
 
 /// Rule 20: a node has reported a checkpoint, so the task must not start from its initial state.
 #[test]
-fn a_call_waits_for_a_state_whose_finder_dies_again() {
+fn a_call_waits_for_a_state_whose_node_dies_again() {
     for seed in 0..8 {
         let mut it = Stopped::new(seed, 4);
         let (owner, others) = (it.owner.clone(), it.others.clone());
@@ -373,7 +373,7 @@ fn a_call_waits_for_a_state_whose_finder_dies_again() {
 
 /// Another run of the name started elsewhere meanwhile, and has moved to this node.
 #[test]
-fn what_is_found_on_a_disk_is_not_claimed_over_what_runs_here() {
+fn a_run_found_on_disk_is_not_claimed_over_the_run_on_the_same_node() {
     for seed in 0..16 {
         let (mut world, nodes) = World::cluster_of(seed, 3, &durable());
         world.goal = 100_000;
@@ -399,7 +399,7 @@ fn what_is_found_on_a_disk_is_not_claimed_over_what_runs_here() {
 
 /// Rule 14: this holds whether or not the run is settled and the node is up.
 #[test]
-fn what_is_on_the_disk_of_a_node_that_is_not_to_stay_goes_to_another() {
+fn a_run_on_the_disk_of_a_draining_or_cordoned_node_goes_to_another_node() {
     for (seed, joins) in [(0, true), (1, true), (2, false), (3, false)] {
         let mut it = Stopped::new(seed, 3);
         let (owner, other) = (it.owner.clone(), it.others[0].clone());

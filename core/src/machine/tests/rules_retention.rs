@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::rules_claims::{claim, publish, run, short};
 use super::world::{MS, Setup, World, name};
-use crate::claim::{Phase, Want};
+use crate::claim::{Phase, RunCommand};
 use crate::ids::SessionId;
 use crate::io::{CallError, Event, Notice};
 use crate::message::Refusal;
@@ -16,7 +16,7 @@ const S: Duration = Duration::from_secs(1);
 
 /// Rule 12: an old `Released` claim revives no finished task, however high its epoch.
 #[test]
-fn a_finished_task_is_not_born_anew_by_an_old_release() {
+fn an_old_release_does_not_restart_a_finished_task() {
     let setup = Setup { timing: short(), ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(11, 3, &setup);
     world.goal = 5;
@@ -61,7 +61,7 @@ fn an_end_is_forgotten_in_two_stages() {
 
 /// Rule 12.
 #[test]
-fn a_tombstones_end_leaves_the_next_run_alone() {
+fn the_expiry_of_a_tombstone_does_not_affect_the_next_run() {
     let setup = Setup { timing: short(), ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(13, 3, &setup);
     world.goal = 5;
@@ -81,7 +81,7 @@ fn a_tombstones_end_leaves_the_next_run_alone() {
 
 /// Rule 12: a node removes its own claim once another has outranked it for R_eta.
 #[test]
-fn a_dominated_record_is_removed() {
+fn an_outranked_claim_is_removed() {
     let (mut world, nodes) = World::cluster(17, 3);
     world.goal = 100_000;
     for i in 0..9 {
@@ -98,7 +98,7 @@ fn a_dominated_record_is_removed() {
 
 /// Memory is bounded: the claims of a peer that is gone leave nothing behind.
 #[test]
-fn what_is_known_of_a_name_is_forgotten_with_it() {
+fn the_epoch_of_a_name_is_forgotten_with_the_name() {
     let setup = Setup { timing: short(), ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(18, 2, &setup);
     for i in 0..50u64 {
@@ -115,7 +115,7 @@ fn what_is_known_of_a_name_is_forgotten_with_it() {
 
 /// Rules 8 and 12: once the retention is over a name is free, wherever it is asked for.
 #[test]
-fn an_end_that_is_retained_no_longer_is_known_to_be_so_everywhere() {
+fn all_nodes_know_when_the_retention_of_an_end_is_over() {
     let setup = Setup { timing: short(), ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(31, 5, &setup);
     world.goal = 5;
@@ -144,7 +144,7 @@ fn an_end_that_is_retained_no_longer_is_known_to_be_so_everywhere() {
 
 /// Rule 26: the number of names is bounded. The caller gets the reason, and each node warns once.
 #[test]
-fn a_name_too_many_is_refused_with_the_reason() {
+fn a_name_beyond_the_limit_is_refused_with_the_reason() {
     let setup = Setup { max_names: 10, ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(61, 2, &setup);
     world.goal = 100_000;
@@ -162,7 +162,7 @@ fn a_name_too_many_is_refused_with_the_reason() {
     for node in &nodes {
         let full =
             |notice: &Notice| matches!(notice, Notice::Warning(why) if why.contains("max_names"));
-        assert_eq!(world.told(node, full), 1, "{node}");
+        assert_eq!(world.count_notices(node, full), 1, "{node}");
     }
     // A known name is not refused.
     let call = world.start(&nodes[1], "t0");
@@ -170,14 +170,14 @@ fn a_name_too_many_is_refused_with_the_reason() {
 }
 
 #[test]
-fn a_run_whose_end_is_buried_is_joined_by_nobody() {
+fn a_run_whose_end_is_forgotten_is_not_joined() {
     let setup = Setup { timing: short(), ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(31, 5, &setup);
     world.goal = 5;
     world.start(&nodes[0], "a");
     world.run_for(S * 3);
-    let buried = |w: &World| nodes.iter().all(|node| w.owner(node, "a").is_none());
-    world.run_until(S * 60, "buried", buried);
+    let forgotten = |w: &World| nodes.iter().all(|node| w.owner(node, "a").is_none());
+    world.run_until(S * 60, "buried", forgotten);
     for (node, again) in nodes.iter().flat_map(|node| [(node, false), (node, true)]) {
         let mut world = world.clone();
         world.start_kind(node, "a", "count", again);
@@ -187,27 +187,27 @@ fn a_run_whose_end_is_buried_is_joined_by_nobody() {
 }
 
 #[test]
-fn an_order_for_a_buried_run_outranks_none_for_the_next() {
+fn a_command_for_a_forgotten_run_outranks_no_command_for_the_next_run() {
     let setup = Setup { timing: short(), ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(31, 5, &setup);
     world.goal = 100_000;
     world.start(&nodes[0], "a");
     world.run_for(S);
-    world.want(&nodes[0], "a", Want::Cancel);
+    world.command(&nodes[0], "a", RunCommand::Cancel);
     world.run_for(S * 2);
     let keeps =
         |node: &&SessionId| world.nodes[*node].disk.runs.keys().any(|(of, _)| *of == name("a"));
-    let keepers: Vec<SessionId> = nodes.iter().filter(keeps).cloned().collect();
-    let buried = |w: &World| nodes.iter().all(|node| w.owner(node, "a").is_none());
-    world.run_until(S * 60, "buried", buried);
-    for node in &keepers {
+    let holders: Vec<SessionId> = nodes.iter().filter(keeps).cloned().collect();
+    let forgotten = |w: &World| nodes.iter().all(|node| w.owner(node, "a").is_none());
+    world.run_until(S * 60, "buried", forgotten);
+    for node in &holders {
         world.give(node, Event::Cordon(true));
     }
     world.run_for(S);
-    world.start(&keepers[0], "a");
+    world.start(&holders[0], "a");
     world.run_for(S * 2);
     assert_eq!(world.running("a").len(), 1);
-    world.want(&keepers[0], "a", Want::Cancel);
+    world.command(&holders[0], "a", RunCommand::Cancel);
     world.run_for(S * 5);
     assert!(world.running("a").is_empty());
 }
@@ -223,11 +223,11 @@ fn a_restart_makes_no_end_younger() {
     world.run_for(S * 9);
     let keeps =
         |node: &SessionId| world.nodes[node].disk.runs.keys().any(|(of, _)| *of == name("a"));
-    let (keepers, others): (Vec<_>, Vec<_>) = nodes.iter().cloned().partition(keeps);
-    for keeper in &keepers {
-        world.crash(keeper);
-        let disk = world.disk_of(keeper);
-        world.boot(keeper.node.as_str(), setup.clone(), disk);
+    let (holders, others): (Vec<_>, Vec<_>) = nodes.iter().cloned().partition(keeps);
+    for holder in &holders {
+        world.crash(holder);
+        let disk = world.disk_of(holder);
+        world.boot(holder.node.as_str(), setup.clone(), disk);
         world.run_for(S * 6);
     }
     world.start(&others[0], "a");
@@ -255,7 +255,7 @@ fn a_machine_that_was_off_at_night_begins_its_daily_job_anew() {
 
 /// All other nodes have forgotten the old run, and number the runs from the start again.
 #[test]
-fn a_node_that_is_back_after_a_long_time_ends_nothing_that_has_begun_since() {
+fn a_node_that_returns_after_a_long_time_ends_no_newer_run() {
     for seed in 0..8 {
         let setup = Setup { timing: short(), durable: true, ..Setup::default() };
         let (mut world, nodes) = World::cluster_of(seed, 3, &setup);
@@ -281,7 +281,7 @@ fn a_node_that_is_back_after_a_long_time_ends_nothing_that_has_begun_since() {
 
 /// The replica was away when the run ended.
 #[test]
-fn an_end_that_was_heard_of_late_is_forgotten_with_the_others() {
+fn an_end_that_a_node_learned_late_expires_there_as_on_the_other_nodes() {
     let setup = Setup { timing: short(), durable: true, ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(7, 4, &setup);
     world.goal = 100;
@@ -314,13 +314,13 @@ fn a_retained_run_is_joined_also_where_the_end_of_an_earlier_one_is_kept() {
     world.run_for(S * 3);
     let keeps =
         |node: &&SessionId| world.nodes[*node].disk.runs.keys().any(|(of, _)| *of == name("a"));
-    let keepers: Vec<SessionId> = nodes.iter().filter(keeps).cloned().collect();
-    keepers.iter().for_each(|node| world.give(node, Event::Cordon(true)));
+    let holders: Vec<SessionId> = nodes.iter().filter(keeps).cloned().collect();
+    holders.iter().for_each(|node| world.give(node, Event::Cordon(true)));
     world.run_for(S * 4);
     // By the last call, the first run has expired and the second has not.
-    world.start(&keepers[0], "a");
+    world.start(&holders[0], "a");
     world.run_for(S * 2);
-    world.start(&keepers[0], "a");
+    world.start(&holders[0], "a");
     world.run_for(S * 2);
     assert_eq!(world.finished[&name("a")].len(), 2);
 }
@@ -352,7 +352,7 @@ fn long_away(goal: u64) -> (World, SessionId, Vec<SessionId>) {
 }
 
 #[test]
-fn who_forgets_an_old_end_does_not_forget_the_run_that_goes_on() {
+fn forgetting_an_old_end_does_not_forget_the_current_run() {
     let (mut world, back, _) = long_away(100_000);
     world.run_for(S * 15);
     assert!(world.owner(&back, "a").is_some());
@@ -367,7 +367,7 @@ fn an_old_end_does_not_hide_a_younger_one() {
 }
 
 #[test]
-fn an_old_end_keeps_nobody_from_taking_up_the_run_that_goes_on() {
+fn an_old_end_does_not_block_the_takeover_of_the_current_run() {
     let (mut world, _, _) = long_away(100_000);
     let runner = world.runner("a");
     world.crash(&runner);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::world::{Disk, MS, Setup, World, name};
 use crate::archive::Tombstone;
-use crate::claim::{Desired, Phase, Want};
+use crate::claim::{DesiredState, Phase, RunCommand};
 use crate::compat::Feature;
 use crate::ids::SessionId;
 use crate::io::{CallError, Event, Notice};
@@ -59,7 +59,7 @@ fn assert_only_tombstones(world: &World) {
         let (at, env) = (&node.session, &node.machine.env);
         let left = node.machine.tasks.iter().next();
         assert!(left.is_none(), "{at}: {left:#?}");
-        let (alarms, whole) = (env.agenda.alarms.len(), env.retired.whole.len());
+        let (alarms, whole) = (env.agenda.alarms.len(), env.retired.unretired.len());
         assert_eq!((alarms, whole, env.known.ended, env.families.len()), (0, 0, 0, 0), "{at}");
         assert_eq!((node.disk.runs.len(), node.owners.len()), (0, 0), "{at}");
         assert!(world.publishes_nothing(at), "{at}");
@@ -89,25 +89,25 @@ fn pause_from_before_the_retirement_does_not_stop_a_retried_run() {
     let Tombstone { run, body, .. } = tombstone(&world, &nodes[0], "a").unwrap();
     let last = Some(rmp_serde::from_slice(&body.unwrap().output.unwrap()).unwrap());
     world.failing.clear();
-    world.give(&nodes[0], Event::Retry { call: 99, name: name("a"), run, last });
+    world.give(&nodes[0], Event::Retry { call: 99, name: name("a"), run, last_state: last });
     world.run_for(S);
     let writer = nodes[2].clone();
-    let pause = Desired {
+    let pause = DesiredState {
         name: name("a"),
         run,
         version: 3,
         writer,
-        want: Want::Pause,
+        command: RunCommand::Pause,
         log: Default::default(),
         pauses: Default::default(),
         failure: None,
     };
     for at in &nodes {
-        world.give(at, Event::Desires { desires: vec![pause.clone()] });
+        world.give(at, Event::DesiredStates { desires: vec![pause.clone()] });
     }
     world.run_for(S);
     assert_eq!(world.running("a").len(), 1);
-    world.want(&nodes[1], "a", Want::Pause);
+    world.command(&nodes[1], "a", RunCommand::Pause);
     world.run_for(S);
     assert!(world.running("a").is_empty());
 }
@@ -123,7 +123,7 @@ fn run_joins_a_retired_run_until_it_expires_and_rerun_starts_the_next() {
     let calls = [
         world.start(&nodes[1], "t0"),
         world.start_kind(&nodes[1], "t0", "other", false),
-        world.want(&nodes[1], "t0", Want::Cancel),
+        world.command(&nodes[1], "t0", RunCommand::Cancel),
         world.start_kind(&nodes[1], "t1", "count", true),
     ];
     world.run_for(S * 30);
@@ -142,7 +142,7 @@ fn run_of_the_ledger_starts_again_under_the_same_uuid() {
     let (mut world, nodes) = cluster(3, &with_ledger());
     churn(&mut world, &nodes[0], 0..1);
     let first = tombstone(&world, &nodes[1], "t0").unwrap();
-    world.give(&nodes[1], Event::Run { call: 99, spec: first.spec(), again: false });
+    world.give(&nodes[1], Event::Run { call: 99, spec: first.spec(), is_rerun: false });
     world.run_for(S * 4);
     let second = tombstone(&world, &nodes[2], "t0").unwrap();
     assert_eq!((second.run.uuid, second.run.number), (first.run.uuid, 2));
@@ -180,7 +180,7 @@ fn stale_copy_from_a_partition_is_stopped_by_the_tombstone() {
         }
         world.isolate(&owner);
         world.run_until(S * 30, "a takeover", |world| world.running("a").len() == 2);
-        world.want(&others[0], "a", Want::Cancel);
+        world.command(&others[0], "a", RunCommand::Cancel);
         world.run_for(world.nodes[&owner].setup.timing.dead_node_grace + S * 30);
         assert_eq!(tombstone(&world, &others[0], "a").unwrap().phase, Phase::Cancelled);
         assert_eq!(world.runner("a"), owner);
@@ -198,7 +198,7 @@ fn old_disk_revives_no_retired_run() {
     let (mut world, owner, others) = World::owned(6, 3, &setup);
     world.crash(&owner);
     world.run_for(S * 2);
-    world.want(&others[0], "a", Want::Cancel);
+    world.command(&others[0], "a", RunCommand::Cancel);
     world.run_for(S * 60);
     assert_eq!(tombstone(&world, &others[0], "a"), None, "gossip still shows the dead claim");
     world.run_for(setup.timing.dead_node_grace);
@@ -285,7 +285,10 @@ fn nothing_is_retired_beside_an_older_node_and_its_ends_are_retired_after_it() {
         world.nodes[&nodes[0]].machine.older_node(Feature::Retirement),
         Some(old.node.clone())
     );
-    assert_eq!((archived(&world, &nodes[0]), world.nodes[&nodes[0]].machine.names()), (0, 400));
+    assert_eq!(
+        (archived(&world, &nodes[0]), world.nodes[&nodes[0]].machine.name_count()),
+        (0, 400)
+    );
     world.crash(&old);
     world.run_for(S);
     churn(&mut world, &nodes[0], 400..500);
@@ -315,7 +318,7 @@ fn full_archive_warns_once_and_refuses_no_work() {
     let warns =
         |it: &Notice| matches!(it, Notice::Warning(text) if text.contains("max_ended_bytes"));
     for at in &nodes {
-        assert_eq!(world.told(at, warns), 1);
+        assert_eq!(world.count_notices(at, warns), 1);
         assert!(tombstone(&world, at, "t0").is_none() && tombstone(&world, at, "t299").is_some());
     }
 }
@@ -329,7 +332,7 @@ fn replica_that_misses_a_tombstone_of_the_ledger_forgets_the_run() {
         world.run_for(S * 2);
         world.isolate(&others[0]);
         world.run_for(S * 15);
-        world.want(&owner, "a", Want::Cancel);
+        world.command(&owner, "a", RunCommand::Cancel);
         world.run_until(S * 5, "the end", |world| {
             world.claim_of(&owner, "a").is_some_and(|claim| claim.phase == Phase::Cancelled)
         });
@@ -353,7 +356,7 @@ fn replica_that_sees_only_the_retraction_drops_its_checkpoint() {
     let (mut world, owner, others) = World::owned(8, 3, &with_ledger());
     world.run_for(S * 2);
     world.isolate(&others[0]);
-    world.want(&owner, "a", Want::Cancel);
+    world.command(&owner, "a", RunCommand::Cancel);
     world.run_for(S * 30);
     world.give(&others[0], Event::Claims { of: owner, changes: vec![(name("a"), None)] });
     world.heal();
@@ -368,7 +371,7 @@ fn retracted_end_of_the_ledger_is_dropped_beside_a_released_claim() {
     (released.session, released.phase) = (others[1].clone(), Phase::Released);
     world.blocked = Some(|_, _, message| matches!(message, Message::Retired { .. }));
     world.run_for(S * 2);
-    world.want(&owner, "a", Want::Cancel);
+    world.command(&owner, "a", RunCommand::Cancel);
     let has_end = |world: &World| {
         world.nodes[&others[0]].machine.tasks.get(&name("a")).is_some_and(|it| it.end.is_some())
     };
@@ -387,7 +390,7 @@ fn row_overrules_only_a_peers_claim_that_has_not_changed() {
         let known = |world: &World| world.nodes[at].machine.claim_of(&owner, &name("a")).cloned();
         let mut claim = known(&world).unwrap();
         claim.phase = phase;
-        world.give(at, Event::Overruled(Box::new(claim)));
+        world.give(at, Event::ClaimOverruled(Box::new(claim)));
         known(&world).is_some()
     };
     assert!(survives(&owner, Phase::Running));
@@ -402,7 +405,7 @@ fn loop_that_began_after_a_missed_sleep_steps_over_its_tombstone() {
         let (mut world, owner, others) = World::owned(7, 3, &with_ledger());
         world.run_for(S * 2);
         let machine = &mut world.nodes.get_mut(&owner).unwrap().machine;
-        let own = machine.on(&name("a"), |task, env| task.tombstone(env).unwrap());
+        let own = machine.update(&name("a"), |task, env| task.tombstone(env).unwrap());
         let (from, epoch) = (&others[0], own.epoch.next());
         let sleep = Tombstone { session: from.clone(), epoch, phase: Phase::Released, age, ..own };
         for at in [&others[1], &owner] {

@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::rules_claims::short;
-use super::world::{Disk, MS, Setup, Trip, World, name};
+use super::world::{CrashTrigger, Disk, MS, Setup, World, name};
 use crate::branch::{Header, Wait};
-use crate::claim::{Desired, Phase, Want};
+use crate::claim::{DesiredState, Phase, RunCommand};
 use crate::ids::SessionId;
 use crate::io::{Action, CallError, Event};
 use crate::message::Message;
@@ -30,7 +30,7 @@ fn failed(seed: u64, setup: &Setup) -> (World, SessionId, Vec<SessionId>, u64) {
     (world, owner, others, done)
 }
 
-fn assert_goes_on(world: &mut World, at: &SessionId, done: u64, what: &str) {
+fn assert_retry_resumes(world: &mut World, at: &SessionId, done: u64, what: &str) {
     let (run, before) = (world.owner(at, "a").unwrap().run, world.now);
     let calls = world.retry(&[at], "a");
     world.run_for(S * 2);
@@ -46,17 +46,17 @@ fn assert_goes_on(world: &mut World, at: &SessionId, done: u64, what: &str) {
 }
 
 #[test]
-fn a_run_whose_retries_ran_out_goes_on_from_its_last_state_when_somebody_retries_it() {
+fn retrying_a_failed_run_resumes_from_its_last_state() {
     for seed in 0..6 {
         for setup in [Setup::default(), durable()] {
             let (mut world, owner, others, done) = failed(seed, &setup);
             let at = if seed % 2 == 0 { &owner } else { &others[0] };
-            assert_goes_on(&mut world, at, done, &format!("seed {seed}"));
+            assert_retry_resumes(&mut world, at, done, &format!("seed {seed}"));
             // The retried run's checkpoints are replicated as before.
-            let (runner, goes_on) = (world.runner("a"), world.steps_done[&name("a")]);
+            let (runner, progress) = (world.runner("a"), world.steps_done[&name("a")]);
             world.crash(&runner);
             world.run_for(S * 5);
-            assert!(world.stretches.last().unwrap().from_seq + 3 >= goes_on, "seed {seed}");
+            assert!(world.stretches.last().unwrap().from_seq + 3 >= progress, "seed {seed}");
         }
     }
 }
@@ -83,7 +83,7 @@ fn a_run_that_fails_in_its_last_step_before_a_handover_stays_failed() {
         let [only] = &world.stretches[..] else { panic!("seed {seed}: {:?}", world.stretches) };
         let done = only.to_seq;
         assert_eq!(world.owner(&others[1], "a").unwrap().phase, Phase::Failed, "seed {seed}");
-        assert_goes_on(&mut world, &others[1], done, &format!("seed {seed}"));
+        assert_retry_resumes(&mut world, &others[1], done, &format!("seed {seed}"));
     }
 }
 
@@ -95,7 +95,7 @@ fn a_retried_run_continues_no_wait_from_before_its_failure() {
     let (header, state): (Header, Bytes) = rmp_serde::from_slice(&ends.last().unwrap()).unwrap();
     let (run, wait) = (header.run, Some(Wait::new(Wait::ENDLESS, false)));
     let last = Some((Header { wait, ..header }, state));
-    world.give(&others[0], Event::Retry { call: 0, name: name("a"), run, last });
+    world.give(&others[0], Event::Retry { call: 0, name: name("a"), run, last_state: last });
     world.run_until(S, "runs", |world| !world.running("a").is_empty());
     let machine = &world.nodes[&others[0]].machine;
     let resumed = machine.at("a").local.as_ref().unwrap().latest.as_ref().unwrap();
@@ -107,23 +107,24 @@ fn pause_that_came_too_late_for_the_last_attempt_does_not_stop_the_retry() {
     for seed in 0..4 {
         let (mut world, owner, others, done) = failed(seed, &Setup::default());
         let (run, writer) = (world.owner(&owner, "a").unwrap().run, others[1].clone());
-        let desired = Desired {
+        let desired = DesiredState {
             name: name("a"),
             run,
             version: 1,
             writer,
-            want: Want::Pause,
+            command: RunCommand::Pause,
             log: Default::default(),
             pauses: Default::default(),
             failure: None,
         };
         for to in [&owner, &others[0]] {
-            let (from, message) = (others[1].clone(), Message::Desire { desired: desired.clone() });
+            let (from, message) =
+                (others[1].clone(), Message::Command { desired: desired.clone() });
             world.give(to, Event::Message { from, message });
         }
         world.run_for(S);
         let at = if seed % 2 == 0 { &owner } else { &others[0] };
-        assert_goes_on(&mut world, at, done, &format!("seed {seed}"));
+        assert_retry_resumes(&mut world, at, done, &format!("seed {seed}"));
     }
 }
 
@@ -141,16 +142,16 @@ fn the_last_state_of_a_failed_run_outlives_a_deploy_of_all_nodes() {
         world.crash(old);
     }
     let at = world.living()[0].clone();
-    assert_goes_on(&mut world, &at, done, "after a deploy");
+    assert_retry_resumes(&mut world, &at, done, "after a deploy");
 }
 
 #[test]
-fn a_node_that_cannot_run_a_failed_task_has_another_one_go_on_with_it() {
+fn a_retry_on_a_node_without_the_kind_resumes_the_task_on_another_node() {
     let (mut world, _, _, done) = failed(4, &Setup::default());
     let other = Setup { kinds: vec![("other", 1)], ..Setup::default() };
     let node = world.boot("n9", other, Disk::default());
     world.run_for(S * 4);
-    assert_goes_on(&mut world, &node, done, "by a node without the kind");
+    assert_retry_resumes(&mut world, &node, done, "by a node without the kind");
     assert_ne!(world.runner("a"), node);
 }
 
@@ -168,9 +169,9 @@ fn only_a_failure_is_retried_and_only_once() {
     world.assert_no_overlap();
 
     let run = world.owner(&owner, "a").unwrap().run;
-    world.want(&owner, "a", Want::Cancel);
+    world.command(&owner, "a", RunCommand::Cancel);
     world.run_for(S * 2);
-    world.give(&owner, Event::Retry { call: 999, name: name("a"), run, last: None });
+    world.give(&owner, Event::Retry { call: 999, name: name("a"), run, last_state: None });
     world.run_for(S);
     assert_eq!(world.nodes[&owner].replies[&999], Err(CallError::Cancelled));
 }
@@ -213,7 +214,7 @@ fn a_retry_that_ends_its_process_at_once_keeps_its_state() {
             failed(seed, &Setup { replicas: 2, ..Setup::default() });
         let (at, before) = (if seed % 2 == 0 { &owner } else { &others[0] }, world.now);
         let begins = |_: &SessionId, _, action: &Action| matches!(action, Action::Publish(claim) if claim.phase == Phase::Running);
-        world.trip = Some(Trip { task: "a", at: begins, victim: None });
+        world.crash_trigger = Some(CrashTrigger { task: "a", at: begins, victim: None });
         world.retry(&[at], "a");
         world.run_for(S * 20);
         assert!(!world.nodes[at].alive, "seed {seed}");

@@ -6,11 +6,11 @@ use bytes::Bytes;
 
 use super::rules_claims::{claim, publish, run, session, short};
 use super::world::{Disk, MS, Setup, World, name};
-use crate::claim::{Claim, Desired, Phase, Spec, Want};
+use crate::claim::{Claim, DesiredState, Phase, RunCommand, Spec};
 use crate::ids::SessionId;
 use crate::io::{CallError, Event, Notice, Outcome};
-use crate::machine::doing::{Doing, Why};
-use crate::message::{Answer, Message, Past, Verdict};
+use crate::machine::activity::{Activity, StopReason};
+use crate::message::{Answer, Message, NameHistory, Verdict};
 use crate::record::NodeState;
 use crate::view::View;
 
@@ -19,7 +19,7 @@ const S: Duration = Duration::from_secs(1);
 /// A released run, such as one that began during a partition, does not hide a live run from lookups, even if no node is
 /// left to retract it.
 #[test]
-fn a_released_run_hides_no_run_that_goes_on() {
+fn a_released_run_hides_no_live_run() {
     let owner = |phase| {
         let mut view = View::default();
         view.merge(claim("a", run(1, 2), 4, "b", phase));
@@ -38,12 +38,12 @@ fn a_released_run_hides_no_run_that_goes_on() {
 /// Two nodes that cannot reach each other start the same job. Once one run has ended, it hides the other run, unless
 /// that one has a checkpoint or another number.
 #[test]
-fn an_end_hides_a_run_of_its_number_that_was_let_go_of_before_it_began() {
+fn an_end_hides_a_run_of_its_number_that_was_released_before_it_began() {
     let owner = |number, checkpointed| {
         let mut view = View::default();
         view.merge(claim("a", run(1, 2), 4, "b", Phase::Finished));
-        let let_go = claim("a", run(number, 1), 9, "a", Phase::Released);
-        view.merge(Claim { checkpointed, ..let_go });
+        let released = claim("a", run(number, 1), 9, "a", Phase::Released);
+        view.merge(Claim { checkpointed, ..released });
         view.owner(&name("a")).unwrap().session.clone()
     };
     assert_eq!(owner(1, false), session("b"));
@@ -53,7 +53,7 @@ fn an_end_hides_a_run_of_its_number_that_was_let_go_of_before_it_began() {
 
 /// This holds whether the claimant knows the end, or only learns of it from an answer.
 #[test]
-fn a_job_that_has_ended_is_not_begun_again_for_a_run_of_its_number_that_never_did() {
+fn an_ended_job_is_not_repeated_for_a_released_run_of_the_same_number() {
     for known in [true, false] {
         let (mut world, nodes) = World::cluster(8, 4);
         world.goal = 5;
@@ -63,8 +63,8 @@ fn a_job_that_has_ended_is_not_begun_again_for_a_run_of_its_number_that_never_di
         assert_eq!(end.phase, Phase::Finished);
         let of = run(end.run.number, 0);
         let (number, epoch) = (1_000, end.epoch.next());
-        let let_go = Claim { number, epoch, ..claim("a", of, 0, "gone", Phase::Released) };
-        assert!(let_go.beats(&end));
+        let released = Claim { number, epoch, ..claim("a", of, 0, "gone", Phase::Released) };
+        assert!(released.beats(&end));
         let spec = world.nodes[&end.session].machine.spec(&name("a")).unwrap().clone();
         let taker = nodes.iter().find(|node| **node != end.session).unwrap();
         if !known {
@@ -73,7 +73,7 @@ fn a_job_that_has_ended_is_not_begun_again_for_a_run_of_its_number_that_never_di
             world.give(taker, Event::Claims { of: end.session.clone(), changes });
         }
         world.give(taker, Event::Specs { specs: vec![Spec { run: of, ..spec }] });
-        publish(&mut world, std::slice::from_ref(taker), &let_go);
+        publish(&mut world, std::slice::from_ref(taker), &released);
         world.run_for(S * 20);
         assert_eq!(world.finished[&name("a")].len(), 1, "known: {known}");
         assert_eq!(world.stretches.iter().filter(|s| s.run == of).count(), 0);
@@ -83,7 +83,7 @@ fn a_job_that_has_ended_is_not_begun_again_for_a_run_of_its_number_that_never_di
 
 /// Rule 8: numbers ascend over tombstones; `run` returns what is retained, `rerun` starts another.
 #[test]
-fn a_rerun_is_numbered_above_what_has_ended() {
+fn a_rerun_is_numbered_above_the_ended_run() {
     let (mut world, nodes) = World::cluster(1, 3);
     world.goal = 5;
     let first = world.start(&nodes[0], "a");
@@ -102,7 +102,7 @@ fn a_rerun_is_numbered_above_what_has_ended() {
 /// Rule 8: a superseded run implies that another run won, whose claim gossip may bring later. A call in between joins
 /// the winner, and starts no new run.
 #[test]
-fn a_call_that_knows_only_the_run_that_stepped_back_waits_for_the_one_that_goes_on() {
+fn a_call_that_knows_only_a_superseded_run_waits_for_the_winning_run() {
     let (mut world, nodes) = World::cluster(41, 3);
     world.goal = 100_000;
     let (at, loser, winner) = (&nodes[0], &nodes[1], &nodes[2]);
@@ -126,7 +126,7 @@ fn a_call_that_knows_only_the_run_that_stepped_back_waits_for_the_one_that_goes_
 
 /// A dead node's claim of an old run is irrelevant once the name has a newer run, even an unsettled one.
 #[test]
-fn a_call_joins_no_run_of_the_dead_that_others_came_after() {
+fn a_call_does_not_join_a_dead_nodes_run_that_newer_runs_followed() {
     let (mut world, nodes) = World::cluster(43, 4);
     world.goal = 100_000;
     let (at, dead, alive) = (&nodes[0], &nodes[1], &nodes[2]);
@@ -151,7 +151,7 @@ fn a_call_joins_no_run_of_the_dead_that_others_came_after() {
 
 /// If the winning run's claim never arrives, the call starts another run.
 #[test]
-fn a_call_waits_no_longer_than_gossip_takes_for_the_run_that_goes_on() {
+fn a_call_waits_for_the_winning_run_no_longer_than_gossip_takes() {
     let (mut world, nodes) = World::cluster(42, 3);
     world.goal = 100_000;
     let ghost = Claim {
@@ -190,7 +190,7 @@ fn of_two_runs_of_one_name_one_ends_superseded() {
     world.run_for(S * 3);
     assert!(left.contains(&world.runner("a")));
     let superseded = |n: &Notice| matches!(n, Notice::Ended { phase: Phase::Superseded, .. });
-    assert_eq!(world.told(&loser, superseded), 1);
+    assert_eq!(world.count_notices(&loser, superseded), 1);
     let of_loser = |world: &World| {
         world.nodes[&loser].disk.runs.keys().filter(|(_, run)| *run != kept).count()
     };
@@ -216,12 +216,14 @@ fn a_run_that_has_lost_and_returns_done_ends_nothing() {
     let kept = world.nodes[&nodes[0]].replies[&older].clone().unwrap();
     let loser = world.running("a").into_iter().find(|s| right.contains(s)).unwrap();
     world.heal();
-    let doing = |w: &World| w.nodes[&loser].machine.local("a").map(|t| t.doing.clone());
-    world.run_until(S * 5, "it has lost", |w| matches!(doing(w), Some(Doing::Stopping(Why::Lost))));
+    let doing = |w: &World| w.nodes[&loser].machine.local("a").map(|t| t.activity.clone());
+    world.run_until(S * 5, "it has lost", |w| {
+        matches!(doing(w), Some(Activity::Stopping(StopReason::Lost)))
+    });
     let epoch = world.claim_of(&loser, "a").unwrap().epoch;
     let outcome = Outcome::Done(Bytes::from_static(b"of the loser"));
     world.end_loop(&loser, "a");
-    world.give(&loser, Event::Ended { name: name("a"), epoch, outcome, last: None });
+    world.give(&loser, Event::Ended { name: name("a"), epoch, outcome, last_state: None });
     world.run_for(S * 4);
     assert!(left.contains(&world.runner("a")));
     for node in &nodes {
@@ -230,7 +232,7 @@ fn a_run_that_has_lost_and_returns_done_ends_nothing() {
         assert!(world.nodes[node].machine.at("a").end.is_none());
     }
     let superseded = |n: &Notice| matches!(n, Notice::Ended { phase: Phase::Superseded, .. });
-    assert_eq!(world.told(&loser, superseded), 1);
+    assert_eq!(world.count_notices(&loser, superseded), 1);
 }
 
 /// Rule 8: a later call does not join a run that no node accepted.
@@ -283,7 +285,7 @@ fn a_rerun_on_a_node_that_has_just_come_back_begins_at_the_beginning() {
 
 /// Rule 8: a stale copy of a run that has ended elsewhere does not block the next run.
 #[test]
-fn a_zombie_of_an_older_run_ends_no_newer_one() {
+fn a_stale_copy_of_an_older_run_ends_no_newer_one() {
     let (mut world, nodes) = World::cluster(32, 3);
     world.goal = 5;
     world.start(&nodes[0], "a");
@@ -313,10 +315,10 @@ fn a_zombie_of_an_older_run_ends_no_newer_one() {
     };
     let answer = Answer {
         deaths: Default::default(),
-        held: None,
-        only: None,
+        newest_copy: None,
+        only_copy_hash: None,
         testimony: None,
-        past: Past::Known,
+        history: NameHistory::Known,
         name: name("a"),
         epoch: claim.epoch,
         verdict: Verdict::Held(Box::new(held)),
@@ -333,27 +335,27 @@ fn a_zombie_of_an_older_run_ends_no_newer_one() {
 
 /// A peer sends `number` as the version of a pause of "a", and as the number of an ended run of "b". Then the first
 /// node resumes "a" and reruns "b". Returns that node, and the ids of those two calls.
-fn after_a_peer_said(number: u64) -> (World, SessionId, [u64; 2]) {
+fn after_peer_sent_number(number: u64) -> (World, SessionId, [u64; 2]) {
     let (mut world, nodes) = World::cluster(41, 2);
     world.goal = 100_000;
     world.start(&nodes[0], "a");
     world.run_for(S * 2);
     let of = world.owner(&nodes[0], "a").unwrap().run;
     let writer = nodes[1].clone();
-    let want = Want::Pause;
-    let desired = Desired {
+    let want = RunCommand::Pause;
+    let desired = DesiredState {
         name: name("a"),
         run: of,
         version: number,
         writer: writer.clone(),
-        want,
+        command: want,
         log: Default::default(),
         pauses: Default::default(),
         failure: None,
     };
-    let message = Message::Desire { desired };
+    let message = Message::Command { desired };
     world.give(&nodes[0], Event::Message { from: nodes[1].clone(), message });
-    let resume = world.want(&nodes[0], "a", Want::Run);
+    let resume = world.command(&nodes[0], "a", RunCommand::Run);
     let last = run(number, 1);
     let ended = Claim { session: writer.clone(), ..claim("b", last, 5, "n1", Phase::Finished) };
     let changes = vec![(name("b"), Some(ended))];
@@ -365,7 +367,7 @@ fn after_a_peer_said(number: u64) -> (World, SessionId, [u64; 2]) {
 
 #[test]
 fn the_highest_number_is_still_given_after_the_one_before_it() {
-    let (world, at, [resume, rerun]) = after_a_peer_said(u64::MAX - 1);
+    let (world, at, [resume, rerun]) = after_peer_sent_number(u64::MAX - 1);
     let replies = &world.nodes[&at].replies;
     assert!(replies[&resume].is_ok());
     assert_eq!(replies[&rerun].as_ref().map(|run| run.number), Ok(u64::MAX));
@@ -375,7 +377,7 @@ fn the_highest_number_is_still_given_after_the_one_before_it() {
 /// No command or run can follow the highest number, but the node must survive a peer that sends it.
 #[test]
 fn the_highest_numbers_of_a_peer_overflow_nothing() {
-    let (mut world, at, _) = after_a_peer_said(u64::MAX);
+    let (mut world, at, _) = after_peer_sent_number(u64::MAX);
     assert_eq!(world.owner(&at, "b").unwrap().run.number, u64::MAX);
     world.start(&at, "c");
     world.run_for(S * 2);
@@ -408,7 +410,7 @@ fn a_run_that_stepped_back_hides_no_run_that_is_to_be_taken_over() {
 /// A start waits on a stalled node while the name starts elsewhere, and the stalled node drains when it wakes. The run
 /// that it releases must neither hide nor block the live run.
 #[test]
-fn a_run_that_is_let_go_of_before_it_ran_costs_the_one_that_runs_nothing() {
+fn a_run_that_is_released_before_it_started_does_not_affect_the_live_run() {
     for seed in 0..4 {
         let (mut world, nodes) = World::cluster(seed, 3);
         world.goal = 1_000_000;
@@ -444,13 +446,13 @@ fn a_run_that_is_let_go_of_before_it_ran_costs_the_one_that_runs_nothing() {
 
 /// The claim of a higher, released run outlives its node. The run that had started is still the one that is taken over.
 #[test]
-fn a_released_run_is_not_taken_before_one_that_was_at_work() {
+fn a_takeover_prefers_a_started_run_to_a_higher_released_one() {
     for seed in 0..3 {
         let (mut world, owner, others) = World::owned(seed, 3, &Setup::default());
         let mine = world.claim_of(&owner, "a").unwrap().clone();
-        let let_go = claim("a", run(mine.run.number, 0), mine.epoch.0 + 5, "x", Phase::Released);
-        assert!(let_go.run > mine.run);
-        publish(&mut world, &others, &let_go);
+        let released = claim("a", run(mine.run.number, 0), mine.epoch.0 + 5, "x", Phase::Released);
+        assert!(released.run > mine.run);
+        publish(&mut world, &others, &released);
         world.run_for(S);
         let (_, acknowledged) = world.acknowledged[&name("a")];
         world.crash(&owner);
@@ -458,21 +460,21 @@ fn a_released_run_is_not_taken_before_one_that_was_at_work() {
         world.run_for(S * 15);
         let after = world.since("a", crashed);
         assert_eq!(after.len(), 1, "seed {seed}: {after:?}");
-        let goes_on = after[0].run == mine.run && after[0].from_seq >= acknowledged;
-        assert!(goes_on, "seed {seed}: {after:?}");
+        let resumed = after[0].run == mine.run && after[0].from_seq >= acknowledged;
+        assert!(resumed, "seed {seed}: {after:?}");
     }
 }
 
 /// Two runs of one name start on both sides of a partition, and the higher run's node dies as it heals. The other copy
 /// keeps its state, and continues with a higher run number.
 #[test]
-fn the_copy_that_lives_outlives_a_dead_nodes_higher_run() {
+fn a_live_copy_outlives_a_dead_nodes_higher_run() {
     let setup = Setup { known_dead: false, ..Setup::default() };
-    for (seed, cut_before) in (0..6).flat_map(|seed| [(seed, S), (seed, S * 12)]) {
+    for (seed, partition_length) in (0..6).flat_map(|seed| [(seed, S), (seed, S * 12)]) {
         let (mut world, nodes) = World::cluster_of(seed, 4, &setup);
         world.goal = 100_000;
         world.split(&nodes[..2], &nodes[2..]);
-        world.run_for(cut_before);
+        world.run_for(partition_length);
         world.start(&nodes[0], "a");
         world.start(&nodes[2], "a");
         world.run_for(S * 8);
@@ -490,11 +492,11 @@ fn the_copy_that_lives_outlives_a_dead_nodes_higher_run() {
             idle += if world.running("a").is_empty() { MS * 100 } else { Duration::ZERO };
         }
         assert_eq!(world.running("a"), std::slice::from_ref(lower), "seed {seed}");
-        let goes_on = run(&world, lower);
-        assert!(goes_on.number == 2 && goes_on.uuid == began.uuid, "seed {seed}: {goes_on}");
+        let resumed = run(&world, lower);
+        assert!(resumed.number == 2 && resumed.uuid == began.uuid, "seed {seed}: {resumed}");
         let last = world.stretches.last().unwrap();
         assert!(last.from_seq > 0, "seed {seed}: {last:?}");
-        assert!(idle < S, "seed {seed}, a cut of {cut_before:?}: nobody ran it for {idle:?}");
+        assert!(idle < S, "seed {seed}, a cut of {partition_length:?}: nobody ran it for {idle:?}");
     }
 }
 
@@ -574,7 +576,7 @@ fn a_paused_copy_whose_disk_has_lost_its_state_stays_paused() {
 fn outlive_while_paused(harm: fn(&mut World, &SessionId)) {
     let setup = Setup { timing: short(), known_dead: false, ..Setup::default() };
     let (mut world, owner, others) = World::owned(44, 3, &Setup { replicas: 2, ..setup });
-    world.want(&owner, "a", Want::Pause);
+    world.command(&owner, "a", RunCommand::Pause);
     world.run_for(S * 2);
     let mine = world.claim_of(&owner, "a").unwrap().clone();
     assert_eq!(mine.phase, Phase::Paused);
@@ -591,14 +593,14 @@ fn outlive_while_paused(harm: fn(&mut World, &SessionId)) {
     world.run_for(S * 20);
     let now = world.claim_of(&owner, "a").unwrap();
     assert_eq!((now.phase.clone(), now.run.number), (Phase::Paused, mine.run.number + 1));
-    world.want(&owner, "a", Want::Run);
+    world.command(&owner, "a", RunCommand::Run);
     world.run_for(S * 2);
     assert_eq!(world.running("a"), [owner]);
     assert_eq!(world.stretches.last().unwrap().from_seq, world.stretches[0].to_seq);
 }
 
 #[test]
-fn a_call_whose_answer_is_lost_is_told_of_the_run_that_has_started() {
+fn a_call_whose_answer_is_lost_still_gets_the_run_that_has_started() {
     let mut world = World::new(0);
     let worker = world.boot("n0", Setup::default(), Disk::default());
     let other = Setup { kinds: vec![("other", 1)], ..Setup::default() };
@@ -620,7 +622,7 @@ fn a_released_run_is_taken_over_although_a_node_died_in_the_run_before() {
         world.crash(&owner);
         world.run_for(S * 15);
         let taker = world.runner("a");
-        world.want(&taker, "a", Want::Cancel);
+        world.command(&taker, "a", RunCommand::Cancel);
         world.run_for(S * 5);
         world.start_kind(&taker, "a", "count", true);
         world.run_for(S * 5);

@@ -11,7 +11,7 @@ use crate::claim::{Claim, Phase, Spec};
 use crate::ids::{Kind, NodeId, RunId, SessionId};
 use crate::io::{Action, Cause, Event};
 use crate::lease::Epoch;
-use crate::message::{Answer, Message, Past, Question, Refusal, Verdict};
+use crate::message::{Answer, Message, NameHistory, Question, Refusal, Verdict};
 use crate::nodes::Nodes;
 use crate::record::NodeState;
 
@@ -34,10 +34,10 @@ fn assert_one_run(world: &World, calls: &[(SessionId, u64)], seed: u64) {
 
 /// Questions are relayed over one hop where two nodes cannot reach each other.
 #[test]
-fn a_cut_link_does_not_hide_a_claimant() {
+fn a_partial_partition_does_not_hide_a_claimant() {
     for seed in 0..15 {
         let (mut world, nodes) = World::cluster(seed, 3);
-        world.cut_both(&nodes[0], &nodes[2]);
+        world.partition_pair(&nodes[0], &nodes[2]);
         world.run_for(S * 6);
         let calls = race(&mut world, &nodes[0], &nodes[2], seed as u32);
         world.run_for(S * 5);
@@ -53,7 +53,7 @@ fn a_third_node_names_the_other_asker() {
         let a = world.boot("n0", Setup::default(), Disk::default());
         world.boot("n1", Setup::default(), Disk::default());
         world.run_for(S * 4);
-        world.cut_both(&a, &SessionId::new(NodeId::new("n2").unwrap(), a.nonce));
+        world.partition_pair(&a, &SessionId::new(NodeId::new("n2").unwrap(), a.nonce));
         let c = world.boot("n2", Setup::default(), Disk::default());
         world.run_for(S * 15);
         let calls = race(&mut world, &a, &c, seed as u32);
@@ -99,7 +99,7 @@ fn lost_answers_delay_a_start_and_a_double_start_ends() {
 
 /// A node that answered OK refuses offers at or below that claim.
 #[test]
-fn who_said_ok_refuses_lower_offers() {
+fn a_node_that_answered_ok_refuses_lower_offers() {
     let (mut world, nodes) = World::cluster(2, 3);
     world.goal = 100_000;
     world.start(&nodes[0], "a");
@@ -118,7 +118,12 @@ fn who_said_ok_refuses_lower_offers() {
         ..mine.clone()
     };
     let ask = Message::Ask {
-        asks: vec![Question { claim: asked, spec: spec.clone(), from: None, unseen: false }],
+        asks: vec![Question {
+            claim: asked,
+            spec: spec.clone(),
+            from: None,
+            needs_testimony: false,
+        }],
     };
     world.record_messages = true;
     world.give(&others[1], Event::Message { from: others[0].clone(), message: ask });
@@ -240,7 +245,7 @@ fn nodes_that_are_up_at_the_same_time_start_a_name_once() {
 /// Rules 2 and 13: a header can release a claim before gossip says that its run has ended. A caller that follows the
 /// claim starts no other run meanwhile.
 #[test]
-fn a_claim_whose_end_is_overtaken_by_a_header_is_not_taken_for_nothing() {
+fn a_header_that_overtakes_an_end_causes_no_second_run() {
     let (mut world, nodes) = World::cluster(6, 3);
     let (at, claimant) = (&nodes[0], nodes[1].clone());
     let run = RunId { number: 1, uuid: Uuid::from_u128(7) };
@@ -254,13 +259,13 @@ fn a_claim_whose_end_is_overtaken_by_a_header_is_not_taken_for_nothing() {
     };
     let claimed = Claim { session: claimant.clone(), ..claim("a", run, 5, "n1", Phase::Claimed) };
     let ask = Message::Ask {
-        asks: vec![Question { claim: claimed.clone(), spec, from: None, unseen: false }],
+        asks: vec![Question { claim: claimed.clone(), spec, from: None, needs_testimony: false }],
     };
     world.give(at, Event::Message { from: claimant.clone(), message: ask });
     let call = world.start(at, "a");
     world.run_for(MS * 100);
     assert_eq!(world.nodes[at].replies.get(&call), None, "it is not settled");
-    let heard = Event::Heard {
+    let heard = Event::Datagram {
         from: claimant.clone(),
         state: NodeState::Up,
         version: 1_000,
@@ -321,7 +326,7 @@ fn a_run_that_stepped_back_never_starts() {
             nodes: None,
             context: None,
         };
-        world.give(&nodes[1], Event::Run { call: 1_000, spec, again: false });
+        world.give(&nodes[1], Event::Run { call: 1_000, spec, is_rerun: false });
         world.run_for(S * 20);
         assert_eq!(world.finished[&name("a")].len(), 1, "{apart}");
         assert!(world.running("a").is_empty());
@@ -350,10 +355,10 @@ fn an_answer_to_an_earlier_claim_does_not_settle_a_later_one() {
     assert!(world.claim_of(&claimant, "a").unwrap().epoch > above.epoch, "it asks anew");
     let late = Answer {
         deaths: Default::default(),
-        held: None,
-        only: None,
+        newest_copy: None,
+        only_copy_hash: None,
         testimony: None,
-        past: Past::Known,
+        history: NameHistory::Known,
         name: name("a"),
         epoch: first.epoch,
         verdict: Verdict::Ok,
@@ -370,7 +375,7 @@ fn an_answer_to_an_earlier_claim_does_not_settle_a_later_one() {
 /// Rule 13: a claimant asks every node that has asked it, even one that is not listed as live. Gossip from before that
 /// question does not change this.
 #[test]
-fn a_claimant_asks_whoever_has_asked_it() {
+fn a_claimant_asks_every_node_that_has_asked_it() {
     let (world, nodes) = World::cluster(7, 2);
     let (me, peer, now) = (&nodes[0], &nodes[1], world.clock());
     let mut machine = world.nodes[me].machine.clone();
@@ -393,13 +398,17 @@ fn a_claimant_asks_whoever_has_asked_it() {
         number: 2,
         ..claim("a", spec(7).run, 5, "stranger", Phase::Claimed)
     };
-    let question = Question { claim: theirs.clone(), spec: spec(7), from: None, unseen: false };
+    let question =
+        Question { claim: theirs.clone(), spec: spec(7), from: None, needs_testimony: false };
     let message = relayed(Message::Ask { asks: vec![question] });
     machine.handle(now, Event::Message { from: peer.clone(), message });
     // The stranger had retracted an earlier claim of the name.
     let changes = vec![(name("a"), None)];
     machine.handle(now, Event::Claims { of: stranger.clone(), changes });
-    assert!(machine.members().asked().all(|session| *session != stranger), "it is not listed");
+    assert!(
+        machine.members().peers_to_ask().all(|session| *session != stranger),
+        "it is not listed"
+    );
     let start = Message::Start { call: 1, spec: spec(8) };
     machine.handle(now, Event::Message { from: peer.clone(), message: start });
     let mine = machine.view().get(&name("a"), me).unwrap().clone();
@@ -407,10 +416,10 @@ fn a_claimant_asks_whoever_has_asked_it() {
     let answer = |verdict| Message::Answers {
         answers: vec![Answer {
             deaths: Default::default(),
-            held: None,
-            only: None,
+            newest_copy: None,
+            only_copy_hash: None,
             testimony: None,
-            past: Past::Known,
+            history: NameHistory::Known,
             name: name("a"),
             epoch: mine.epoch,
             verdict,
@@ -474,10 +483,10 @@ fn answered(claim: &Claim, verdict: Verdict, askers: Vec<SessionId>) -> Message 
     Message::Answers {
         answers: vec![Answer {
             deaths: Default::default(),
-            held: None,
-            only: None,
+            newest_copy: None,
+            only_copy_hash: None,
             testimony: None,
-            past: Past::Known,
+            history: NameHistory::Known,
             name,
             epoch,
             verdict,
@@ -489,7 +498,7 @@ fn answered(claim: &Claim, verdict: Verdict, askers: Vec<SessionId>) -> Message 
 
 /// Rule 13.
 #[test]
-fn whoever_an_answer_names_is_waited_for_too() {
+fn a_claimant_also_waits_for_the_askers_that_an_answer_names() {
     for named in [true, false] {
         let (mut world, claimant, peer, claim) = unanswered(10, 2);
         let stranger = SessionId::new(NodeId::new("stranger").unwrap(), Uuid::from_u128(9));
@@ -531,7 +540,7 @@ fn a_claim_that_steps_back_for_another_run_is_superseded() {
 
 /// When the claimant wakes, its timeout is over, and the answers are still unread.
 #[test]
-fn who_stood_still_while_it_asked_starts_no_second_copy() {
+fn a_claimant_that_stalled_while_it_settled_starts_no_second_copy() {
     for asleep in 0..2 {
         let (mut world, nodes) = World::cluster(1, 3);
         world.goal = 100_000;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::rules_claims::short;
 use super::world::{Setup, World, name};
-use crate::claim::{Phase, Want};
+use crate::claim::{Phase, RunCommand};
 use crate::ids::SessionId;
 use crate::undo::UndoStage;
 
@@ -25,7 +25,7 @@ fn with_undos(seed: u64, nodes: usize) -> World {
     world
 }
 
-fn seen(world: &World, at: &SessionId) -> (Phase, Option<Want>) {
+fn seen(world: &World, at: &SessionId) -> (Phase, Option<RunCommand>) {
     let claim = world.owner(at, "t").unwrap();
     let command = world.nodes[at].machine.command_of(&name("t"), claim.run.uuid);
     (claim.phase.clone(), command.map(|(want, _)| want))
@@ -36,14 +36,20 @@ fn a_cancel_starts_one_new_loop_which_a_resume_restarts_and_a_cancel_without_und
     let mut world = with_undos(38, 3);
     let (_, replica, other) = world.roles("t");
     let since = world.now;
-    let wants = [Want::Cancel, Want::Cancel, Want::Pause, Want::Run, Want::Cancel];
+    let wants = [
+        RunCommand::Cancel,
+        RunCommand::Cancel,
+        RunCommand::Pause,
+        RunCommand::Run,
+        RunCommand::Cancel,
+    ];
     for (want, loops) in wants.into_iter().zip([1, 1, 1, 2, 2]) {
-        world.want(&other, "t", want);
+        world.command(&other, "t", want);
         world.run_for(S * 2);
         assert_eq!(world.since("t", since).len(), loops, "after {want:?}");
         assert_eq!(world.running("t").len(), 1, "after {want:?}");
     }
-    world.want(&other, "t", Want::CancelWithoutUndo);
+    world.command(&other, "t", RunCommand::CancelWithoutUndo);
     world.run_for(S * 2);
     assert_eq!(seen(&world, &replica).0, Phase::Cancelled);
     world.assert_no_overlap();
@@ -54,14 +60,14 @@ fn a_paused_run_is_undone_also_if_its_node_has_just_died() {
     for (seed, dies) in (0..8).zip([false, true].into_iter().cycle()) {
         let mut world = with_undos(seed, 3);
         let (owner, _, other) = world.roles("t");
-        world.want(&other, "t", Want::Pause);
+        world.command(&other, "t", RunCommand::Pause);
         world.run_for(S * 2);
         if dies {
             world.crash(&owner);
         }
-        world.want(&other, "t", Want::Cancel);
+        world.command(&other, "t", RunCommand::Cancel);
         world.run_for(S * 20);
-        assert_eq!(seen(&world, &other), (Phase::Running, Some(Want::Undo)), "seed {seed}");
+        assert_eq!(seen(&world, &other), (Phase::Running, Some(RunCommand::Undo)), "seed {seed}");
     }
 }
 
@@ -72,7 +78,7 @@ fn a_node_that_cannot_undo_a_run_keeps_it_for_one_that_can() {
     let other = world.boot("other", setup(1), Default::default());
     world.run_for(S * 5);
     world.crash(&first);
-    world.want(&other, "t", Want::Cancel);
+    world.command(&other, "t", RunCommand::Cancel);
     world.run_for(S * 30);
     assert_eq!(seen(&world, &other).0, Phase::Parked { until_resumed: false });
     let able = world.boot("able", setup(UndoStage::Pending.version()), Default::default());
@@ -88,7 +94,7 @@ fn every_node_learns_the_failure_after_which_a_run_undoes_its_work() {
     world.run_for(S * 4);
     let (_, _, other) = world.roles("t");
     let command =
-        world.nodes[&other].machine.tasks.get(&name("t")).unwrap().desired.clone().unwrap();
-    assert_eq!(command.want, Want::Undo);
+        world.nodes[&other].machine.tasks.get(&name("t")).unwrap().command.clone().unwrap();
+    assert_eq!(command.command, RunCommand::Undo);
     assert_eq!(command.failure.map(String::from).unwrap(), "declined");
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::rules_claims::short;
 use super::world::{Disk, MS, Setup, World, name};
-use crate::claim::{Phase, Want};
+use crate::claim::{Phase, RunCommand};
 use crate::ids::{Kind, SessionId};
 use crate::io::{Cause, Event, Notice};
 use crate::timing::Timing;
@@ -78,11 +78,11 @@ fn state_lost(notice: &Notice) -> bool {
 fn deployed(seed: u64, setup: Setup) -> (World, SessionId, SessionId) {
     let mut world = world(seed);
     let before = boot(&mut world, "n0", old());
-    let keeper = boot(&mut world, "n1", old());
+    let replica = boot(&mut world, "n1", old());
     world.start(&before, "a");
     world.run_for(S * 2);
     let (home, other) =
-        if world.runner("a") == before { (before, keeper) } else { (keeper, before) };
+        if world.runner("a") == before { (before, replica) } else { (replica, before) };
     let after = boot(&mut world, "n2", setup);
     drain_and_leave(&mut world, &home);
     world.run_for(S * 2);
@@ -91,7 +91,7 @@ fn deployed(seed: u64, setup: Setup) -> (World, SessionId, SessionId) {
 }
 
 #[test]
-fn a_newer_build_writes_what_the_older_reads_until_none_has_been_seen_for_long() {
+fn a_newer_build_writes_the_older_version_until_no_older_node_has_been_seen_for_long() {
     let (mut world, old, new) = deployed(1, new());
     let count = Kind::new("count").unwrap();
     assert_eq!(world.nodes[&new].writes.get(&count), Some(&1));
@@ -109,9 +109,9 @@ fn a_newer_build_writes_what_the_older_reads_until_none_has_been_seen_for_long()
 }
 
 #[test]
-fn a_node_of_the_older_build_that_comes_back_is_written_for_again() {
-    let (mut world, keeper, new) = deployed(2, new());
-    drain_and_leave(&mut world, &keeper);
+fn the_older_version_is_written_again_when_a_node_of_the_older_build_returns() {
+    let (mut world, replica, new) = deployed(2, new());
+    drain_and_leave(&mut world, &replica);
     world.run_for(FINALIZE + S * 5);
     assert_eq!(stored(&world, &new), [2]);
     let undone = boot(&mut world, "n3", Setup { since_ms: 3, ..old() });
@@ -121,22 +121,22 @@ fn a_node_of_the_older_build_that_comes_back_is_written_for_again() {
     world.run_for(S * 2);
     let last = world.stretches.last().unwrap().clone();
     assert_eq!((world.runner("a"), last.session), (undone.clone(), undone.clone()));
-    assert_eq!(world.told(&undone, state_lost), 0);
+    assert_eq!(world.count_notices(&undone, state_lost), 0);
     let rollback = |n: &Notice| matches!(n, Notice::Started { cause: Cause::Rollback, .. });
-    assert_eq!(world.told(&undone, rollback), 1, "it undoes a deploy");
+    assert_eq!(world.count_notices(&undone, rollback), 1, "it undoes a deploy");
     world.assert_no_overlap();
 }
 
 #[test]
-fn a_rollback_goes_on_from_the_last_state_that_the_older_build_reads() {
+fn a_rollback_resumes_from_the_last_state_that_the_older_build_reads() {
     for crash in [false, true] {
-        let (mut world, keeper, new) = deployed(3, one_way());
+        let (mut world, replica, new) = deployed(3, one_way());
         world.run_for(S * 5);
         assert!(world.nodes[&new].machine.is_one_way(&name("a")));
         assert_eq!(stored(&world, &new), [1, 2], "pinned");
-        assert_eq!(stored(&world, &keeper), [1, 2], "as replicated as the newest");
-        let pinned = last_seq(&world, &keeper, 1);
-        assert!(pinned > 10 && last_seq(&world, &keeper, 2) > pinned);
+        assert_eq!(stored(&world, &replica), [1, 2], "as replicated as the newest");
+        let pinned = last_seq(&world, &replica, 1);
+        assert!(pinned > 10 && last_seq(&world, &replica, 2) > pinned);
 
         if crash {
             world.crash(&new);
@@ -146,10 +146,10 @@ fn a_rollback_goes_on_from_the_last_state_that_the_older_build_reads() {
         world.run_for(S * 3);
         assert!(world.running("a").is_empty(), "somebody may come who reads the newest");
         world.run_for(S * 10);
-        assert_eq!(world.runner("a"), keeper);
+        assert_eq!(world.runner("a"), replica);
         let from = world.stretches.last().unwrap().from_seq;
         assert_eq!(from, pinned, "what was done since is lost, and nothing else");
-        assert_eq!(world.told(&keeper, state_lost), 1);
+        assert_eq!(world.count_notices(&replica, state_lost), 1);
         world.assert_no_overlap();
     }
 }
@@ -157,42 +157,45 @@ fn a_rollback_goes_on_from_the_last_state_that_the_older_build_reads() {
 /// The newer state is kept as a branch for as long as the run lasts.
 #[test]
 fn after_a_rollback_the_newest_state_is_still_there() {
-    let (mut world, keeper, new) = deployed(4, one_way());
+    let (mut world, replica, new) = deployed(4, one_way());
     world.run_for(S * 20);
-    let newest = last_seq(&world, &keeper, 2);
+    let newest = last_seq(&world, &replica, 2);
     world.crash(&new);
     world.run_for(S * 13);
-    assert_eq!(world.runner("a"), keeper);
+    assert_eq!(world.runner("a"), replica);
     world.run_for(FINALIZE * 2);
-    assert_eq!(stored(&world, &keeper), [2, 1], "two branches");
-    assert_eq!(last_seq(&world, &keeper, 2), newest);
+    assert_eq!(stored(&world, &replica), [2, 1], "two branches");
+    assert_eq!(last_seq(&world, &replica, 2), newest);
 }
 
 #[test]
-fn as_long_as_one_lives_that_reads_the_newest_nobody_goes_back() {
-    let (mut world, keeper, new) = deployed(5, one_way());
+fn no_task_falls_back_to_an_older_state_while_a_node_that_reads_the_newest_lives() {
+    let (mut world, replica, new) = deployed(5, one_way());
     let idle = boot(&mut world, "n3", one_way());
     world.give(&idle, Event::Cordon(true));
     world.run_for(S * 2);
     world.crash(&new);
     world.run_for(S * 20);
     assert!(world.running("a").is_empty(), "cordoned, not gone");
-    assert!(matches!(world.owner(&keeper, "a").unwrap().phase, Phase::Parked { .. }));
+    assert!(matches!(world.owner(&replica, "a").unwrap().phase, Phase::Parked { .. }));
     world.give(&idle, Event::Cordon(false));
     world.run_for(S * 3);
     assert_eq!(world.runner("a"), idle);
-    assert_eq!(world.told(&idle, state_lost) + world.told(&keeper, state_lost), 0);
+    assert_eq!(
+        world.count_notices(&idle, state_lost) + world.count_notices(&replica, state_lost),
+        0
+    );
 }
 
 #[test]
-fn nothing_below_a_forced_checkpoint_is_gone_back_to() {
-    let (mut world, keeper, new) = deployed(6, one_way());
+fn a_rollback_does_not_fall_back_below_a_forced_checkpoint() {
+    let (mut world, replica, new) = deployed(6, one_way());
     world.forced = true;
     world.run_for(S * 2);
     world.crash(&new);
     world.run_for(S * 30);
     assert!(world.running("a").is_empty());
-    let owner = world.owner(&keeper, "a").unwrap();
+    let owner = world.owner(&replica, "a").unwrap();
     assert_eq!(owner.phase, Phase::Parked { until_resumed: false });
     assert!(owner.note.contains("version 2"), "{owner:?}");
     let again = boot(&mut world, "n3", one_way());
@@ -202,7 +205,7 @@ fn nothing_below_a_forced_checkpoint_is_gone_back_to() {
 
 /// No remaining node can read the state, so the task waits for a build that can.
 #[test]
-fn a_state_that_nobody_reads_is_parked_and_never_destroyed() {
+fn a_state_that_no_node_can_read_is_parked_and_never_destroyed() {
     for seed in 0..5 {
         let mut world = world(70 + seed);
         let others = [0, 1].map(|i| boot(&mut world, &format!("n{i}"), old()));
@@ -227,7 +230,10 @@ fn a_state_that_nobody_reads_is_parked_and_never_destroyed() {
         assert_eq!(owner.phase, Phase::Parked { until_resumed: false }, "seed {seed}");
         let needs = world.nodes[&owner.session].machine.needs(&name("a")).unwrap();
         assert_eq!((needs.to_string().as_str(), needs.reason()), ("count@2", "no_node"));
-        assert_eq!(world.told(&owner.session.clone(), |n| matches!(n, Notice::Parked { .. })), 1);
+        assert_eq!(
+            world.count_notices(&owner.session.clone(), |n| matches!(n, Notice::Parked { .. })),
+            1
+        );
 
         let again = boot(&mut world, "n3", breaking());
         world.run_for(S * 3);
@@ -250,7 +256,7 @@ fn a_task_that_its_own_build_cannot_open_waits_for_resume_instead_of_being_tried
     let owner = world.owner(&other, "a").unwrap();
     assert_eq!(owner.phase, Phase::Parked { until_resumed: false });
     world.unreadable.clear();
-    world.want(&other, "a", Want::Run);
+    world.command(&other, "a", RunCommand::Run);
     world.run_for(S * 2);
     assert_eq!(world.running("a").len(), 1);
 }
@@ -274,10 +280,10 @@ fn a_pinned_kind_is_finished_where_it_is_unless_time_runs_out() {
         world.run_for(budget / 4);
         assert_eq!(world.runner("a"), home, "not at once");
         world.run_until(budget, "drained", |w| w.nodes[&home].drained.is_some());
-        let ended =
-            world.told(&home, |n| matches!(n, Notice::Ended { phase: Phase::Finished, .. }));
+        let ended = world
+            .count_notices(&home, |n| matches!(n, Notice::Ended { phase: Phase::Finished, .. }));
         assert_eq!(ended, 1 - moves);
-        assert_eq!(world.told(&home, |n| matches!(n, Notice::Moved { .. })), moves);
+        assert_eq!(world.count_notices(&home, |n| matches!(n, Notice::Moved { .. })), moves);
         if moves == 1 {
             assert_eq!(world.runner("a"), other);
             assert!(world.now.since(begun) < budget, "in time");
@@ -302,7 +308,7 @@ fn a_process_that_was_only_restarted_is_no_newer_than_before() {
 }
 
 #[test]
-fn the_number_of_a_deploy_goes_before_the_clocks() {
+fn the_number_of_a_deploy_takes_precedence_over_the_clocks() {
     let mut world = world(11);
     let one = boot(&mut world, "n0", Setup { rollout: Some(7), ..old() });
     boot(&mut world, "n1", Setup { rollout: Some(6), since_ms: 99, ..new() });
@@ -382,7 +388,7 @@ fn a_node_that_goes_back_to_an_earlier_revision_is_among_the_newest() {
 
 /// All nodes were replaced at once, and the older build may be back.
 #[test]
-fn a_state_is_written_as_the_build_before_reads_it_which_nobody_has_seen() {
+fn a_state_is_written_in_the_previous_builds_version_although_no_such_node_was_seen() {
     let on_disk = |setup: Setup| Setup { durable: true, seeds: false, ..setup };
     let mut world = world(13);
     let before = boot(&mut world, "n0", on_disk(old()));
@@ -398,12 +404,12 @@ fn a_state_is_written_as_the_build_before_reads_it_which_nobody_has_seen() {
 
 /// The next commit may come before the owner has checked where copies belong.
 #[test]
-fn a_new_replica_gets_what_is_pinned_as_well() {
+fn a_new_replica_also_gets_the_pinned_checkpoint() {
     for seed in 0..4 {
-        let (mut world, keeper, _) = deployed(seed, one_way());
+        let (mut world, replica, _) = deployed(seed, one_way());
         let next = boot(&mut world, "n3", old());
         world.run_for(S);
-        drain_and_leave(&mut world, &keeper);
+        drain_and_leave(&mut world, &replica);
         world.run_for(S);
         assert_eq!(stored(&world, &next), [1, 2], "seed {seed}");
     }

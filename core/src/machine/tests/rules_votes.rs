@@ -47,16 +47,16 @@ fn a_new_cluster_starts_its_tasks_once_its_voters_vote() {
 
 /// F1, F2, V4.
 #[test]
-fn a_minority_stops_before_the_majority_goes_on() {
+fn a_minority_stops_before_the_majority_continues() {
     let (mut world, owner, others) = World::owned(2, 5, &quorum(&FIVE));
-    let cut = world.now;
+    let partitioned_at = world.now;
     let (near, far) = others.split_at(1);
     world.split(&[vec![owner.clone()], near.to_vec()].concat(), far);
     world.run_for(F + S);
     assert!(world.running("a").is_empty(), "by F + ε, at the end of its step");
     world.run_until(F + GRACE + T, "the majority has it", |w| !w.running("a").is_empty());
     assert!(far.contains(&world.runner("a")));
-    assert!(world.now.since(cut) < T + S * 3, "{:?}", world.now.since(cut));
+    assert!(world.now.since(partitioned_at) < T + S * 3, "{:?}", world.now.since(partitioned_at));
     world.run_for(S * 30);
     world.heal();
     world.run_for(S * 30);
@@ -66,27 +66,29 @@ fn a_minority_stops_before_the_majority_goes_on() {
 
 /// A step that never awaits is dropped by F + S + ε (A4).
 #[test]
-fn a_long_step_of_a_minority_is_dropped_before_the_majority_goes_on() {
+fn a_long_step_of_a_minority_is_dropped_before_the_majority_continues() {
     let (mut world, owner, others) = World::owned(3, 3, &quorum(&FIVE[..3]));
     world.steps.insert(name("a"), S * 100);
     world.run_for(MS * 100);
-    let cut = world.now;
+    let partitioned_at = world.now;
     world.isolate(&owner);
     world.run_for(T + S * 3);
     assert!(others.contains(&world.runner("a")));
     let stopped = world.stretches.iter().rfind(|s| s.session == owner).unwrap().end.unwrap();
-    assert!(stopped.since(cut) > F + S && stopped.since(cut) <= F + GRACE + S);
+    assert!(
+        stopped.since(partitioned_at) > F + S && stopped.since(partitioned_at) <= F + GRACE + S
+    );
     world.assert_no_overlap();
 }
 
 /// A stalled process ran nothing and had no chance to stop its tasks, so it gets that time when it wakes.
 #[test]
-fn a_node_that_stood_still_for_longer_than_the_silence_floor_lives_on() {
+fn a_process_that_stalled_beyond_the_failure_timeout_is_not_ended() {
     let (mut world, owner, _) = World::owned(19, 3, &quorum(&FIVE[..3]));
     world.pause(&owner, T * 2);
     world.run_for(T * 2 + S * 5);
     assert_eq!(world.living().len(), 3, "the process that woke up was ended");
-    assert_eq!(world.told(&owner, |n| matches!(n, Notice::Unfenced(_))), 1);
+    assert_eq!(world.count_notices(&owner, |n| matches!(n, Notice::Unfenced(_))), 1);
     world.runner("a");
 }
 
@@ -185,9 +187,9 @@ fn no_task_runs_twice_whatever_the_network_does() {
             let mut pick = || living[world.rng.random_range(0..living.len())].clone();
             let (one, other) = (pick(), pick());
             match world.rng.random_range(0..8) {
-                0 if one != runner => world.cut(&runner, &one),
-                1 if one != runner => world.cut(&one, &runner),
-                2 if one != other => world.cut_both(&one, &other),
+                0 if one != runner => world.partition_one_way(&runner, &one),
+                1 if one != runner => world.partition_one_way(&one, &runner),
+                2 if one != other => world.partition_pair(&one, &other),
                 3 | 4 => world.isolate(&runner),
                 5 if round % 4 == 0 => {
                     world.crash(&one);
@@ -213,7 +215,7 @@ fn no_task_runs_twice_whatever_the_network_does() {
 
 /// Rule 25: the message that the old owner has stopped was lost, and that owner is still alive.
 #[test]
-fn a_voter_that_did_not_hear_of_a_stop_votes_for_the_next_owner_all_the_same() {
+fn a_voter_that_missed_a_stop_still_votes_for_the_next_owner() {
     for seed in 0..8 {
         let (mut world, owner, others) = World::owned(seed, 5, &quorum(&FIVE[..3]));
         let is = |node: &'static str| move |session: &&SessionId| session.node.as_str() == node;
@@ -240,7 +242,7 @@ fn a_voter_that_did_not_hear_of_a_stop_votes_for_the_next_owner_all_the_same() {
 
 /// S7: the old owner has lost the name, and only waits for its code to end.
 #[test]
-fn who_wakes_up_and_cannot_stop_does_not_outbid_whoever_has_the_task_by_then() {
+fn a_stalled_owner_that_cannot_stop_does_not_outbid_the_new_owner() {
     for seed in 0..8 {
         let (mut world, nodes) = World::cluster_of(seed, 3, &quorum(&FIVE[..3]));
         world.goal = 100_000;
@@ -254,13 +256,13 @@ fn who_wakes_up_and_cannot_stop_does_not_outbid_whoever_has_the_task_by_then() {
         let taker = world.running("a").into_iter().find(|on| *on != owner);
         let taker = taker.expect("somebody has it");
         let yields = |notice: &Notice| matches!(notice, Notice::Conflict { .. });
-        assert_eq!(world.told(&taker, yields), 0, "seed {seed}");
+        assert_eq!(world.count_notices(&taker, yields), 0, "seed {seed}");
     }
 }
 
 /// F2: a drain's budget does not extend the time in which an isolated node must stop.
 #[test]
-fn a_long_step_of_a_draining_node_is_dropped_when_that_is_cut_off() {
+fn a_long_step_of_a_draining_node_is_dropped_when_the_node_is_isolated() {
     let (mut world, owner, others) = World::owned(3, 3, &quorum(&FIVE[..3]));
     others.iter().for_each(|node| world.give(node, Event::Cordon(true)));
     world.steps.insert(name("a"), S * 100);
@@ -313,12 +315,12 @@ fn a_node_without_its_quorum_does_not_claim_and_release_without_end() {
     world.split(&[owner.clone(), others[0].clone()], &others[1..]);
     world.run_for(T * 4);
     let released = |notice: &Notice| matches!(notice, Notice::Released { .. });
-    assert!(world.told(&owner, released) + world.told(&others[0], released) <= 2);
+    assert!(world.count_notices(&owner, released) + world.count_notices(&others[0], released) <= 2);
 }
 
 /// Rule 24: a node without the kind can park the task for nodes that have it.
 #[test]
-fn a_task_in_quorum_is_kept_by_nodes_that_do_not_run_its_kind() {
+fn a_task_in_quorum_is_parked_by_nodes_that_do_not_run_its_kind() {
     let keeper = Setup { mode: Mode::Available, kinds: vec![("other", 1)], ..quorum(&FIVE[..3]) };
     let kinds = vec![("count", 1)];
     let worker = Setup { kinds, kind_mode: Some(Mode::Quorum), ..keeper.clone() };
@@ -359,13 +361,13 @@ fn a_process_is_not_ended_before_its_code_has_had_its_time() {
         world.run_for(T * 2);
         // As if a blocking closure took two seconds.
         world.ends_late = S * 2;
-        world.cut_both(&owner, &others[1]);
+        world.partition_pair(&owner, &others[1]);
         let peer = world.nodes[&owner].machine.members().get(&others[1]).unwrap();
         let (last, version) = (peer.echoed.unwrap(), peer.version);
         world.run_for((last + F + MS).since(world.now));
         let (from, echoed) = (others[1].clone(), Some(world.now));
         let (state, watermark, released) = (NodeState::Up, 0, Vec::new());
-        world.give(&owner, Event::Heard { from, state, version, watermark, released, echoed });
+        world.give(&owner, Event::Datagram { from, state, version, watermark, released, echoed });
         world.heal();
         world.run_for(S * 4);
         assert!(world.living().contains(&owner), "seed {seed}");

@@ -22,7 +22,7 @@ fn restarted(seed: u64, n: usize) -> (World, Vec<SessionId>) {
 }
 
 /// Like `restarted`, but the nodes send no reports of dead sessions.
-fn untold(n: usize) -> (World, Vec<SessionId>) {
+fn restarted_without_reports(n: usize) -> (World, Vec<SessionId>) {
     let (mut world, nodes) = World::cluster(6, n);
     world.blocked = Some(|_, _, message| matches!(message, Message::Gone { .. }));
     restarted_in((world, nodes))
@@ -49,7 +49,7 @@ fn restarted_in((mut world, mut nodes): (World, Vec<SessionId>)) -> (World, Vec<
 }
 
 /// Runs until all tasks run again, and returns how long that took.
-fn longest_stand(world: &mut World) -> Duration {
+fn time_until_all_run(world: &mut World) -> Duration {
     let began = world.now;
     let all_run = |w: &World| tasks().all(|task| w.running(&task).len() == 1);
     world.run_until(S * 80, "all run again", all_run);
@@ -63,7 +63,7 @@ fn a_second_crash_after_a_restart_costs_no_more_than_the_first() {
         let (mut world, nodes) = restarted(seed, n);
         world.run_for(age);
         world.crash(&nodes[0]);
-        let stood = longest_stand(&mut world);
+        let stood = time_until_all_run(&mut world);
         assert!(stood < S / 2, "{n} nodes, {age:?} after the restart: {stood:?}");
         world.run_for(S);
         world.assert_no_overlap();
@@ -72,26 +72,26 @@ fn a_second_crash_after_a_restart_costs_no_more_than_the_first() {
 
 /// The observer of the first death sends no report. A takeover waits only for the owner that followed the dead session.
 #[test]
-fn a_claim_that_a_later_owner_has_replaced_holds_nobody_up() {
-    let (mut world, nodes) = untold(2);
+fn a_claim_that_a_later_owner_has_replaced_delays_no_takeover() {
+    let (mut world, nodes) = restarted_without_reports(2);
     let joiner = nodes.last().unwrap();
     let dead = world.nodes.keys().find(|node| node.node == joiner.node).unwrap().clone();
     assert!(!world.nodes[joiner].machine.members().is_gone(&dead), "it was not told");
     // The restarted node has copies by then.
     world.run_for(S);
     world.crash(&nodes[0]);
-    let stood = longest_stand(&mut world);
+    let stood = time_until_all_run(&mut world);
     assert!(stood < S / 2, "{stood:?}");
 }
 
 /// Only the restarted node runs the kind, so no node has replaced the dead session's claims.
 #[test]
-fn a_restarted_node_goes_on_at_once_with_what_nobody_else_can_run() {
+fn a_restarted_node_at_once_resumes_tasks_that_no_other_node_can_run() {
     let mut world = World::new(5);
     world.goal = 100_000;
-    let keeper = Setup { kinds: vec![("other", 1)], seeds: true, ..Setup::default() };
+    let storage_node = Setup { kinds: vec![("other", 1)], seeds: true, ..Setup::default() };
     let worker = Setup { seeds: true, ..Setup::default() };
-    world.boot("n0", keeper, Disk::default());
+    world.boot("n0", storage_node, Disk::default());
     let dead = world.boot("n1", worker.clone(), Disk::default());
     world.run_for(S * 2);
     world.start(&dead, "a");
@@ -113,7 +113,7 @@ fn two_processes_that_are_killed_at_once_cost_no_more_than_one() {
         world.run_for(S * 3);
         world.crash(&nodes[1]);
         world.crash(&nodes[2]);
-        let stood = longest_stand(&mut world);
+        let stood = time_until_all_run(&mut world);
         assert!(stood <= MS * 600, "{n} nodes: {stood:?}");
     }
 }

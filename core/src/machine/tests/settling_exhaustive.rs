@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use super::explorer::{Begin, Case, Found, Gossip, Knows, Views, explore, parts};
+use super::explorer::{Begin, Case, Exploration, Gossip, Knows, Views, explore, parts};
 
 fn all(nodes: usize, knows: Knows) -> Views {
     vec![vec![knows; nodes]; nodes]
@@ -83,7 +83,7 @@ fn rising(begin: Begin, gossip: Gossip) -> Vec<Case> {
 }
 
 /// Checks that exactly one copy starts in each connected component that has a claimant.
-fn assert_exactly_one(case: &Case) -> Found {
+fn assert_exactly_one(case: &Case) -> Exploration {
     let found = explore(case);
     println!(
         "{} nodes, {} {:?} rising {:?} {:?}: {} states, {} ends, {} to {} copies, {} misled",
@@ -102,9 +102,9 @@ fn assert_exactly_one(case: &Case) -> Found {
     let of = case.claimants.iter().map(|claimant| parts[*claimant]);
     let copies = of.collect::<BTreeSet<usize>>().len();
     assert!(found.ends > 0 && found.states > 2);
-    assert!(found.most <= copies, "two copies: {case:?}\n{}", found.story);
+    assert!(found.most <= copies, "two copies: {case:?}\n{}", found.trace);
     assert_eq!(found.fewest, Some(copies), "none: {case:?} {found:?}");
-    assert_eq!(found.misled, 0, "{case:?}\n{}", found.story);
+    assert_eq!(found.misled, 0, "{case:?}\n{}", found.trace);
     found
 }
 
@@ -202,7 +202,7 @@ fn run_returns_the_run_that_starts_in_every_interleaving() {
 
 #[test]
 #[ignore = "slow"]
-fn run_returns_the_run_that_starts_whatever_gossip_brings_when() {
+fn run_returns_the_run_that_starts_whenever_gossip_arrives() {
     let mut cases = cases(3, 2, Begin::Run, Gossip::Whenever);
     // If all nodes know each other, calls go to one node, and little can go wrong.
     cases.retain(|case| case.claimants == [0, 2] && case.what == "just up");

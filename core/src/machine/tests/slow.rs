@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::rules_claims::short;
 use super::world::{Disk, Fate, Fault, MS, Setup, World, name};
-use crate::claim::{Claim, Phase, Want};
+use crate::claim::{Claim, Phase, RunCommand};
 use crate::ids::{NodeId, SessionId};
 use crate::io::{Event, Notice};
 use crate::lease::Epoch;
@@ -31,7 +31,7 @@ fn released_above(world: &World, owner: &SessionId, other: &SessionId) -> Event 
 
 /// A loop reports its end under the epoch that it knows. The end counts even if the epoch was raised meanwhile.
 #[test]
-fn an_end_that_a_remint_overtakes_still_counts() {
+fn an_end_counts_although_the_epoch_was_raised_meanwhile() {
     for seed in 0..3 {
         let (mut world, nodes) = World::cluster(seed, 3);
         world.goal = 50;
@@ -54,7 +54,7 @@ fn an_end_that_a_remint_overtakes_still_counts() {
 }
 
 #[test]
-fn a_stop_that_a_remint_overtakes_still_moves_the_task() {
+fn a_stop_moves_the_task_although_the_epoch_was_raised_meanwhile() {
     for seed in 0..3 {
         let (mut world, owner, others) = World::owned(seed, 3, &Setup::default());
         world.ends_late = MS * 20;
@@ -94,7 +94,7 @@ fn a_slow_disk_loses_no_checkpoint() {
             assert!(again[0].from_seq > 0, "seed {seed}: from its checkpoint");
         }
         for node in &nodes[1..] {
-            assert_eq!(world.told(node, |n| matches!(n, Notice::StateLost { .. })), 0);
+            assert_eq!(world.count_notices(node, |n| matches!(n, Notice::StateLost { .. })), 0);
         }
     }
 }
@@ -102,7 +102,7 @@ fn a_slow_disk_loses_no_checkpoint() {
 /// Rule 24: a node parks the tasks that exceed every node's limit, so that they are not forgotten with their dead
 /// owner.
 #[test]
-fn orphans_beyond_every_limit_are_kept_until_there_is_room() {
+fn orphans_beyond_every_limit_are_parked_until_there_is_capacity() {
     let setup = Setup { kind_limit: Some(2), timing: short(), ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(5, 3, &setup);
     world.goal = 1_000_000;
@@ -136,24 +136,24 @@ fn orphans_beyond_every_limit_are_kept_until_there_is_room() {
 
 /// Rule 18: if no node can run a task, its last state still goes to a node that stores it.
 #[test]
-fn what_is_released_is_sealed_to_a_replica_first() {
-    let (mut world, owner, keeper) = World::with_a_keeper(6);
+fn a_released_tasks_final_checkpoint_goes_to_a_replica_first() {
+    let (mut world, owner, holder) = World::with_storage_peer(6);
     world.drain(&owner, S * 5);
     world.run_until(S * 8, "drained", |w| w.nodes[&owner].drained.is_some());
     let stopped = world.stretches.last().unwrap();
     assert!(stopped.end.is_some() && stopped.to_seq % 1_000 != 0);
-    let disk = world.disk_of(&keeper);
+    let disk = world.disk_of(&holder);
     let kept = disk.runs.values().flat_map(|run| &run.checkpoints);
     let newest = kept.map(|(header, _)| header.position.seq).max();
     assert_eq!(newest, Some(stopped.to_seq));
     let released = |n: &Notice| matches!(n, Notice::Released { replicas: 1, .. });
-    assert_eq!(world.told(&owner, released), 1);
+    assert_eq!(world.count_notices(&owner, released), 1);
 }
 
 /// Rule 18: gossip can keep the running claim of a node that left before this one joined.
 #[test]
 fn the_last_replica_reports_a_released_task_despite_an_outdated_claim() {
-    let (mut world, owner, keeper) = World::with_a_keeper(6);
+    let (mut world, owner, holder) = World::with_storage_peer(6);
     let running = world.claim_of(&owner, "a").unwrap().clone();
     world.drain(&owner, S * 5);
     world.run_until(S * 8, "drained", |w| w.nodes[&owner].drained.is_some());
@@ -163,10 +163,13 @@ fn the_last_replica_reports_a_released_task_despite_an_outdated_claim() {
 
     let of = SessionId::new(NodeId::new("earlier").unwrap(), uuid::Uuid::from_u128(1));
     let outdated = Claim { session: of.clone(), epoch: Epoch(running.epoch.0 - 1), ..running };
-    world.give(&keeper, Event::Claims { of, changes: vec![(name("a"), Some(outdated))] });
-    world.drain(&keeper, S * 5);
-    world.run_until(S * 8, "drained", |w| w.nodes[&keeper].drained.is_some());
-    assert_eq!(world.told(&keeper, |n| matches!(n, Notice::Released { replicas: 0, .. })), 1);
+    world.give(&holder, Event::Claims { of, changes: vec![(name("a"), Some(outdated))] });
+    world.drain(&holder, S * 5);
+    world.run_until(S * 8, "drained", |w| w.nodes[&holder].drained.is_some());
+    assert_eq!(
+        world.count_notices(&holder, |n| matches!(n, Notice::Released { replicas: 0, .. })),
+        1
+    );
 }
 
 /// Returns a cluster in which a drain has decided the handover of "a", and the `Transferred` message meets `fate`, with
@@ -174,7 +177,7 @@ fn the_last_replica_reports_a_released_task_despite_an_outdated_claim() {
 fn decided(seed: u64, fate: Fate) -> (World, SessionId, SessionId, SessionId) {
     let (mut world, owner, others) = World::owned(seed, 3, &Setup::default());
     let hits: fn(&Message) -> bool = |m| matches!(m, Message::Transferred { .. });
-    world.faults.push(Fault { hits, fate, times: 1 });
+    world.faults.push(Fault { matches: hits, fate, times: 1 });
     world.drain(&owner, S * 10);
     let target = |w: &World| match &w.claim_of(&owner, "a")?.phase {
         Phase::Transferred { to, .. } => Some(to.clone()),
@@ -188,7 +191,7 @@ fn decided(seed: u64, fate: Fate) -> (World, SessionId, SessionId, SessionId) {
 
 /// Rule 18: the source then gives the task to the next node.
 #[test]
-fn a_target_that_lets_go_before_it_hears_of_the_decision_has_not_taken_it() {
+fn a_target_that_withdraws_before_it_learns_of_the_decision_has_not_taken_the_task() {
     let mut late = 0;
     for seed in 0..4 {
         let (mut world, owner, to, _) = decided(seed, Fate::Late(MS * 900));
@@ -210,7 +213,7 @@ fn a_target_that_lets_go_before_it_hears_of_the_decision_has_not_taken_it() {
 /// Rule 18: a takeover waits neither for a source that died after its decision, nor for a live target that has
 /// withdrawn.
 #[test]
-fn a_task_whose_source_died_and_whose_target_let_go_is_taken_by_a_third() {
+fn a_task_whose_source_died_and_whose_target_withdrew_is_taken_by_a_third_node() {
     let mut lost = 0;
     for seed in 0..4 {
         let (mut world, owner, to, third) = decided(seed, Fate::Lost);
@@ -232,10 +235,10 @@ fn a_task_whose_source_died_and_whose_target_let_go_is_taken_by_a_third() {
 /// Rule 23: the owner of a paused task passes the command to new nodes, even when the caller and the home node are
 /// gone.
 #[test]
-fn a_paused_task_stays_paused_when_only_its_keeper_is_left_of_those_who_knew() {
+fn a_paused_task_stays_paused_when_only_its_owner_still_knows_the_command() {
     let setup = Setup { timing: short(), ..Setup::default() };
     let (mut world, _, others) = World::owned(7, 3, &setup);
-    world.want(&others[0], "a", Want::Pause);
+    world.command(&others[0], "a", RunCommand::Pause);
     world.run_for(S * 2);
     let paused = world.now;
     for (i, old) in others.iter().enumerate() {
@@ -246,8 +249,8 @@ fn a_paused_task_stays_paused_when_only_its_keeper_is_left_of_those_who_knew() {
     }
     let last = world.boot("last", setup, Disk::default());
     world.run_for(S * 3);
-    let keeper = world.owner(&last, "a").unwrap().session.clone();
-    world.crash(&keeper);
+    let holder = world.owner(&last, "a").unwrap().session.clone();
+    world.crash(&holder);
     world.run_for(S * 15);
     assert!(world.since("a", paused).is_empty(), "nobody said that it may run");
     assert_eq!(world.owner(&last, "a").unwrap().phase, Phase::Paused);
@@ -288,10 +291,10 @@ const LARGE: usize = 8 << 20;
 
 /// Rule 20: a target gets as much time as its large state needs.
 #[test]
-fn a_large_state_is_sealed_for_as_long_as_it_takes() {
+fn a_handover_waits_as_long_as_a_large_final_checkpoint_takes() {
     let (mut world, owner, replica, third) = long_steps(11, LARGE);
     let state = |message: &Message| matches!(message, Message::Checkpoint { .. });
-    world.faults.push(Fault { hits: state, fate: Fate::Late(S * 5), times: usize::MAX });
+    world.faults.push(Fault { matches: state, fate: Fate::Late(S * 5), times: usize::MAX });
     world.record_messages = true;
     // The replica already has the state, so it must not be the target.
     world.give(&replica, Event::Cordon(true));
@@ -303,7 +306,7 @@ fn a_large_state_is_sealed_for_as_long_as_it_takes() {
     assert!(moved.session == third && moved.from_seq >= seq, "{moved:?}");
     let withdrawn = |m: &Message| matches!(m, Message::Withdraw { .. });
     assert!(!world.sent.iter().any(|(.., m)| withdrawn(m)), "no offer was taken back");
-    assert_eq!(world.told(&owner, |n| matches!(n, Notice::Moved { .. })), 1);
+    assert_eq!(world.count_notices(&owner, |n| matches!(n, Notice::Moved { .. })), 1);
 }
 
 /// Rule 20: a new owner does not give up on a state that is on its way.
@@ -311,7 +314,7 @@ fn a_large_state_is_sealed_for_as_long_as_it_takes() {
 fn a_large_state_is_fetched_for_as_long_as_it_takes() {
     let (mut world, owner, replica, third) = long_steps(12, LARGE);
     let state = |message: &Message| matches!(message, Message::StateData { .. });
-    world.faults.push(Fault { hits: state, fate: Fate::Late(S * 5), times: usize::MAX });
+    world.faults.push(Fault { matches: state, fate: Fate::Late(S * 5), times: usize::MAX });
     world.record_messages = true;
     // The replica must not take the task over itself.
     world.give(&replica, Event::Cordon(true));

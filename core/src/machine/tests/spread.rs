@@ -211,7 +211,7 @@ fn the_last_node_with_a_disk_keeps_its_copies_when_it_drains() {
 #[test]
 fn another_zone_knows_a_spec_before_gossip_carries_it() {
     let (mut world, nodes) = cluster(&[(8, zone("a")), (1, zone("b"))]);
-    world.pushed = MS * 100;
+    world.push_delay = MS * 100;
     world.run_for(MS * 20);
     tasks().for_each(|task| start_at(&mut world, &nodes[0], &task));
     world.run_for(MS * 2);

@@ -93,7 +93,7 @@ fn a_start_that_a_woken_node_reads_late_repeats_no_finished_task() {
         let (mut world, nodes) = cluster(&[(1, web(setup.clone())), (3, setup)]);
         (world.goal, world.record_messages) = (2, true);
         let hits = |message: &Message| matches!(message, Message::Start { .. });
-        world.faults.push(Fault { hits, fate: Fate::Late(delay), times: 1 });
+        world.faults.push(Fault { matches: hits, fate: Fate::Late(delay), times: 1 });
         world.start(&nodes[0], "a");
         let target = world.sent.iter().find(|(.., message)| hits(message)).unwrap().2.clone();
         world.pause(&target, S * 4);
@@ -119,7 +119,7 @@ fn a_short_partition_starts_no_name_on_both_sides() {
 #[test]
 fn a_start_waits_for_a_suspended_rival() {
     let (mut world, nodes) = cluster(&[(3, worker())]);
-    world.cut_both(&nodes[0], &nodes[2]);
+    world.partition_pair(&nodes[0], &nodes[2]);
     world.implausible.insert(nodes[2].clone());
     start_at(&mut world, &nodes[2], "a");
     world.run_for(S * 3);
@@ -137,7 +137,7 @@ fn late_messages_of_live_nodes_start_no_second_copy() {
         world.implausible.extend(nodes.iter().cloned());
         let hits =
             |message: &Message| matches!(message, Message::Ask { .. } | Message::Answers { .. });
-        world.faults.push(Fault { hits, fate: Fate::Late(delay), times: usize::MAX });
+        world.faults.push(Fault { matches: hits, fate: Fate::Late(delay), times: usize::MAX });
         nodes[..2].iter().for_each(|node| start_at(&mut world, node, "a"));
         world.run_for(S * 30);
         assert_eq!(world.stretches.len(), 1, "{delay:?}");

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{GATHERED, Registrant, Registrar, delta, have};
+use super::{BATCH_DELAY, Peer, Registrar, delta_message, position_message};
 use crate::ids::SessionId;
 use crate::names::io::Action;
 use crate::names::message::Message;
@@ -10,127 +10,141 @@ use crate::names::message::Message;
 /// The most unacknowledged deltas per peer. Together they must fit into a link's buffer.
 const WINDOW: u32 = 32;
 /// A peer that lacks this many changes gets them at once, without the delay for batching.
-const FEW: u64 = 256;
+const BATCH_LIMIT: u64 = 256;
 /// The number of peers to which each round reports this node's position in their tables.
-const ASKED: usize = 3;
+const PEERS_PER_ROUND: usize = 3;
 
 impl Registrar {
     /// Sends each peer the entries of this node's table that it lacks, as far as its window allows.
     pub(super) fn push(&mut self) {
-        let head = self.mine.head;
+        let head = self.own_table.head;
         // Skip the delay for batching while a caller waits for peers to receive the table.
-        let gathers = self.now.since(self.pushed) < GATHERED && self.reaches.is_empty();
-        let waits =
-            |peer: &Registrant| gathers && !peer.asks && head.saturating_sub(peer.sent.0) < FEW;
-        self.gathers = false;
+        let is_batching =
+            self.now.since(self.last_push) < BATCH_DELAY && self.awaiting_peers.is_empty();
+        let is_delayed = |peer: &Peer| {
+            is_batching && !peer.wants_reply && head.saturating_sub(peer.sent.0) < BATCH_LIMIT
+        };
+        self.is_batching = false;
         loop {
             // Group the peers by position. Nearly always they share one, so one message serves them all.
             let mut behind: BTreeMap<(u64, u64), Vec<SessionId>> = BTreeMap::new();
             for (session, peer) in &self.peers {
-                let ready = peer.linked && peer.has.is_some() && peer.flying < WINDOW;
-                if !ready || (peer.sent.0 >= head && !peer.asks) {
+                let ready = peer.is_linked && peer.acked.is_some() && peer.in_flight < WINDOW;
+                if !ready || (peer.sent.0 >= head && !peer.wants_reply) {
                     continue;
                 }
-                if waits(peer) {
-                    self.gathers = true;
+                if is_delayed(peer) {
+                    self.is_batching = true;
                 } else {
                     behind.entry(peer.sent).or_default().push(session.clone());
                 }
             }
-            let Some(((point, begun), to)) = behind.pop_first() else {
+            let Some(((position, start_head), to)) = behind.pop_first() else {
                 return;
             };
-            if !gathers {
-                self.pushed = self.now;
+            if !is_batching {
+                self.last_push = self.now;
             }
-            let next = self.mine.after(point, begun);
-            let ack = next.upto < head || !self.reaches.is_empty();
+            let next = self.own_table.delta_after(position, start_head);
+            let ack = next.upto < head || !self.awaiting_peers.is_empty();
             for session in &to {
                 if let Some(peer) = self.peers.get_mut(session) {
-                    peer.sent = (next.upto, next.begun);
-                    peer.asks &= next.upto < head;
-                    peer.flying += u32::from(ack);
+                    peer.sent = (next.upto, next.start_head);
+                    peer.wants_reply &= next.upto < head;
+                    peer.in_flight += u32::from(ack);
                 }
             }
-            let message = delta(&self.me.session, next, head, ack);
+            let message = delta_message(&self.me.session, next, head, ack);
             self.send_all(to, message);
         }
     }
 
     /// Requests an acknowledgement from each peer that was sent the whole table and has not confirmed it.
-    pub(super) fn ask_how_far(&mut self) {
-        let head = self.mine.head;
-        let open = |peer: &&mut Registrant| {
-            peer.linked && peer.sent.0 == head && peer.has.is_some_and(|has| has < head)
+    pub(super) fn request_acks(&mut self) {
+        let head = self.own_table.head;
+        let open = |peer: &&mut Peer| {
+            peer.is_linked && peer.sent.0 == head && peer.acked.is_some_and(|has| has < head)
         };
         let open = self.peers.iter_mut().filter(|(_, peer)| open(peer));
         let to: Vec<SessionId> = open
             .map(|(session, peer)| {
-                peer.flying += 1;
+                peer.in_flight += 1;
                 session.clone()
             })
             .collect();
         if !to.is_empty() {
-            let message = delta(&self.me.session, self.mine.after(head, head), head, true);
+            let message =
+                delta_message(&self.me.session, self.own_table.delta_after(head, head), head, true);
             self.send_all(to, message);
         }
     }
 
-    /// Drops the calls of `Event::Reach` and `Event::Know` whose callers no longer wait.
-    pub fn retain_reaches(&mut self, waits: impl Fn(u64) -> bool) {
-        self.reaches.retain(|(call, ..)| waits(*call));
-        self.knowing.retain(|call| waits(*call));
+    /// Drops the calls of `Event::AwaitPeers` and `Event::AwaitAllNames` whose callers no longer wait.
+    pub fn retain_waiting(&mut self, waits: impl Fn(u64) -> bool) {
+        self.awaiting_peers.retain(|(call, ..)| waits(*call));
+        self.awaiting_names.retain(|call| waits(*call));
     }
 
     /// Runs one anti-entropy round: reports this node's position to the next few linked peers, and asks a relay for the
     /// tables of the unlinked ones.
-    pub(super) fn say_how_far(&mut self) {
-        let linked = self.peers.iter().filter(|(_, peer)| peer.linked);
+    pub(super) fn report_positions(&mut self) {
+        let linked = self.peers.iter().filter(|(_, peer)| peer.is_linked);
         let linked: Vec<SessionId> = linked.map(|(session, _)| session.clone()).collect();
         let after = |last: &Option<SessionId>| {
             linked.partition_point(|session| last.as_ref().is_some_and(|last| session <= last))
         };
         let first = after(&self.last_asked);
-        let turn: Vec<SessionId> =
-            linked.iter().cycle().skip(first).take(ASKED.min(linked.len())).cloned().collect();
+        let turn: Vec<SessionId> = linked
+            .iter()
+            .cycle()
+            .skip(first)
+            .take(PEERS_PER_ROUND.min(linked.len()))
+            .cloned()
+            .collect();
         for to in &turn {
             if let Some(peer) = self.peers.get(to) {
-                let have = have(to, peer);
+                let have = position_message(to, peer);
                 self.send(to, have);
             }
         }
-        let cut = self.peers.iter().filter(|(_, peer)| !peer.linked);
-        let cut: Vec<Message> = cut.map(|(session, peer)| have(session, peer)).collect();
+        let unlinked = self.peers.iter().filter(|(_, peer)| !peer.is_linked);
+        let unlinked: Vec<Message> =
+            unlinked.map(|(session, peer)| position_message(session, peer)).collect();
         // Rotate the relay, because any one peer may also lack a link to those sessions.
         self.relay = linked.get(after(&self.relay)).or(linked.first()).cloned();
         if let Some(relay) = self.relay.clone() {
-            for have in cut {
+            for have in unlinked {
                 self.send(&relay, have);
             }
         }
         self.last_asked = turn.last().cloned();
     }
 
-    pub(super) fn look_reached(&mut self) {
-        let has = |point: u64| {
-            let far = self.peers.values().filter(|peer| peer.has.is_some_and(|has| has >= point));
+    pub(super) fn end_waits(&mut self) {
+        let peers_at = |position: u64| {
+            let far = self
+                .peers
+                .values()
+                .filter(|peer| peer.acked.is_some_and(|peers_at| peers_at >= position));
             far.count()
         };
-        let (done, open): (Vec<_>, Vec<_>) =
-            self.reaches.iter().partition(|(_, point, peers)| has(*point) >= *peers);
-        self.reaches = open;
+        let (done, open): (Vec<_>, Vec<_>) = self
+            .awaiting_peers
+            .iter()
+            .partition(|(_, position, peers)| peers_at(*position) >= *peers);
+        self.awaiting_peers = open;
         for (call, ..) in done {
-            self.act(Action::Reached { call });
+            self.act(Action::WaitEnded { call });
         }
-        let (now, patience) = (self.now, self.rounds.patience);
+        let (now, timeout) = (self.now, self.timing.timeout);
         // The table of an unlinked peer is awaited only until the timeout.
-        let known = |peer: &Registrant| {
+        let is_up_to_date = |peer: &Peer| {
             let behind = peer.holder.behind_since();
-            behind.is_none_or(|since| !peer.linked && now.since(since) >= patience)
+            behind.is_none_or(|since| !peer.is_linked && now.since(since) >= timeout)
         };
-        if !self.knowing.is_empty() && self.peers.values().all(known) {
-            for call in std::mem::take(&mut self.knowing) {
-                self.act(Action::Reached { call });
+        if !self.awaiting_names.is_empty() && self.peers.values().all(is_up_to_date) {
+            for call in std::mem::take(&mut self.awaiting_names) {
+                self.act(Action::WaitEnded { call });
             }
         }
     }

@@ -22,8 +22,8 @@ use crate::time::Time;
 mod orders;
 
 const MS: Duration = Duration::from_millis(1);
-const ROUNDS: Rounds =
-    Rounds { every: Duration::from_millis(500), patience: Duration::from_secs(2) };
+const TIMING: RegistrarTiming =
+    RegistrarTiming { interval: Duration::from_millis(500), timeout: Duration::from_secs(2) };
 
 /// The most names that one session may hold.
 const LIMIT: usize = 100_000;
@@ -34,7 +34,7 @@ struct World {
     nodes: BTreeMap<SessionId, Node>,
     /// The messages in flight from one node to another, in order.
     links: BTreeMap<(SessionId, SessionId), VecDeque<(Time, Message)>>,
-    cuts: BTreeSet<(SessionId, SessionId)>,
+    broken_links: BTreeSet<(SessionId, SessionId)>,
     calls: u64,
     /// The number of messages sent so far.
     sent: usize,
@@ -42,9 +42,9 @@ struct World {
 
 struct Node {
     registrar: Registrar,
-    book: Arc<Book>,
+    index: Arc<NameIndex>,
     replies: BTreeMap<u64, (u64, Vec<(Name, Refusal)>)>,
-    reached: BTreeSet<u64>,
+    ended_waits: BTreeSet<u64>,
     changes: Vec<Change>,
     /// The number of peers' names that were ignored because of the limit.
     left_out: usize,
@@ -61,7 +61,7 @@ impl World {
             rng: SmallRng::seed_from_u64(seed),
             nodes: BTreeMap::new(),
             links: BTreeMap::new(),
-            cuts: BTreeSet::new(),
+            broken_links: BTreeSet::new(),
             calls: 0,
             sent: 0,
         };
@@ -78,20 +78,20 @@ impl World {
     fn join_as(&mut self, number: usize, clock: u64, apart: Option<&SessionId>) -> SessionId {
         let node = NodeId::new(format!("n{number}")).unwrap();
         let me = SessionId::new(node, Uuid::from_u128(self.rng.random()));
-        let book = Arc::new(Book::default());
-        let registrar = Registrar::new(me.clone(), (self.now, clock), ROUNDS, LIMIT, book.clone());
+        let index = Arc::new(NameIndex::default());
+        let registrar = Registrar::new(me.clone(), (self.now, clock), TIMING, LIMIT, index.clone());
         let (replies, reached, changes) = Default::default();
         let others: Vec<SessionId> = self.nodes.keys().cloned().collect();
-        let node = Node { registrar, book, replies, reached, changes, left_out: 0 };
+        let node = Node { registrar, index, replies, ended_waits: reached, changes, left_out: 0 };
         self.nodes.insert(me.clone(), node);
         for other in others {
             if apart == Some(&other) {
                 for (one, other) in [(&me, &other), (&other, &me)] {
-                    self.cuts.insert((one.clone(), other.clone()));
-                    self.give(one, Event::Up(other.clone()));
+                    self.broken_links.insert((one.clone(), other.clone()));
+                    self.handle(one, Event::PeerUp(other.clone()));
                 }
             } else {
-                self.meet(&me, &other);
+                self.link(&me, &other);
             }
         }
         me
@@ -100,31 +100,32 @@ impl World {
     /// Adds a node that is partitioned from `others`.
     fn join_apart(&mut self, number: usize, others: &[&SessionId]) -> SessionId {
         let me = self.join_as(number, 0, others.first().copied());
-        others.iter().for_each(|other| self.cut(&me, other));
+        others.iter().for_each(|other| self.break_link(&me, other));
         me
     }
 
     /// Replaces a session's registrar with an empty one, as when the session leaves a scope and joins it again.
-    fn begin_anew(&mut self, me: &SessionId) {
+    fn rejoin_scope(&mut self, me: &SessionId) {
         let others: Vec<SessionId> =
             self.nodes.keys().filter(|other| *other != me).cloned().collect();
         let node = self.nodes.get_mut(me).unwrap();
-        let (clock, book) = (node.registrar.end(), Arc::new(Book::default()));
-        node.registrar = Registrar::new(me.clone(), (self.now, clock), ROUNDS, LIMIT, book.clone());
-        node.book = book;
+        let (clock, index) = (node.registrar.successor_clock(), Arc::new(NameIndex::default()));
+        node.registrar =
+            Registrar::new(me.clone(), (self.now, clock), TIMING, LIMIT, index.clone());
+        node.index = index;
         for other in others {
-            self.give(me, Event::Up(other));
+            self.handle(me, Event::PeerUp(other));
         }
     }
 
-    fn meet(&mut self, a: &SessionId, b: &SessionId) {
+    fn link(&mut self, a: &SessionId, b: &SessionId) {
         for (one, other) in [(a, b), (b, a)] {
-            self.give(one, Event::Up(other.clone()));
-            self.give(one, Event::Linked(other.clone()));
+            self.handle(one, Event::PeerUp(other.clone()));
+            self.handle(one, Event::Linked(other.clone()));
         }
     }
 
-    fn give(&mut self, to: &SessionId, event: Event) {
+    fn handle(&mut self, to: &SessionId, event: Event) {
         let now = self.now;
         if let Some(node) = self.nodes.get_mut(to) {
             node.registrar.handle(now, event);
@@ -132,33 +133,33 @@ impl World {
     }
 
     /// Breaks the link between two nodes, and informs both.
-    fn cut(&mut self, a: &SessionId, b: &SessionId) {
+    fn break_link(&mut self, a: &SessionId, b: &SessionId) {
         for (one, other) in [(a, b), (b, a)] {
-            self.cuts.insert((one.clone(), other.clone()));
+            self.broken_links.insert((one.clone(), other.clone()));
             self.links.remove(&(one.clone(), other.clone()));
-            self.give(one, Event::Cut(other.clone()));
+            self.handle(one, Event::Unlinked(other.clone()));
         }
     }
 
     fn split(&mut self, one: &[SessionId], other: &[SessionId]) {
         for a in one {
             for b in other {
-                self.cut(a, b);
+                self.break_link(a, b);
             }
         }
     }
 
     /// Makes each node declare its unlinked peers dead.
-    fn give_up(&mut self) {
-        for (one, other) in self.cuts.clone() {
-            self.give(&one, Event::Gone(other, Gone::Silent));
+    fn declare_unlinked_dead(&mut self) {
+        for (one, other) in self.broken_links.clone() {
+            self.handle(&one, Event::Gone(other, Gone::Silent));
         }
     }
 
     fn heal(&mut self) {
-        for (one, other) in std::mem::take(&mut self.cuts) {
+        for (one, other) in std::mem::take(&mut self.broken_links) {
             if one < other {
-                self.meet(&one, &other);
+                self.link(&one, &other);
             }
         }
     }
@@ -167,8 +168,8 @@ impl World {
         self.nodes.remove(node);
         self.links.retain(|(from, to), _| from != node && to != node);
         for other in self.nodes.keys().cloned().collect::<Vec<_>>() {
-            self.give(&other, Event::Cut(node.clone()));
-            self.give(&other, Event::Gone(node.clone(), Gone::Dead));
+            self.handle(&other, Event::Unlinked(node.clone()));
+            self.handle(&other, Event::Gone(node.clone(), Gone::Dead));
         }
     }
 
@@ -181,21 +182,21 @@ impl World {
         self.calls += 1;
         let call = self.calls;
         let names = names.into_iter().map(|text| (name(text), Meta::copied(b"m"))).collect();
-        self.give(at, Event::Register { call, names, consent });
+        self.handle(at, Event::Register { call, names, consent });
         call
     }
 
     fn release_all(&mut self, node: &SessionId) {
-        let held = self.nodes[node].book.collect(|record| record.holder.session == *node);
-        let names = held.iter().map(|record| (record.name.clone(), record.born)).collect();
-        self.give(node, Event::Release { names });
+        let held = self.nodes[node].index.collect(|record| record.holder.session == *node);
+        let names = held.iter().map(|record| (record.name.clone(), record.registered_at)).collect();
+        self.handle(node, Event::Release { names });
     }
 
     fn run(&mut self, millis: u64) {
-        self.pass(millis, MS);
+        self.run_steps(millis, MS);
     }
 
-    fn pass(&mut self, steps: u64, step: Duration) {
+    fn run_steps(&mut self, steps: u64, step: Duration) {
         for _ in 0..steps {
             self.now = self.now + step;
             let now = self.now;
@@ -207,7 +208,7 @@ impl World {
                 }
             }
             for (from, to, message) in arrived {
-                self.give(&to, Event::Message { from, message });
+                self.handle(&to, Event::Message { from, message });
             }
             for me in self.nodes.keys().cloned().collect::<Vec<_>>() {
                 self.act(&me);
@@ -216,7 +217,7 @@ impl World {
     }
 
     /// Stalls a node. Its messages queue up, and afterwards it takes a turn before it reads them.
-    fn stand_still(&mut self, node: &SessionId, millis: u64) {
+    fn stall(&mut self, node: &SessionId, millis: u64) {
         let asleep = self.nodes.remove(node).unwrap();
         let mut unread: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
         for _ in 0..millis {
@@ -244,7 +245,7 @@ impl World {
                 Action::Send { to, message } => {
                     for to in to {
                         self.sent += 1;
-                        if self.cuts.contains(&(me.clone(), to.clone())) {
+                        if self.broken_links.contains(&(me.clone(), to.clone())) {
                             continue;
                         }
                         let link = self.links.entry((me.clone(), to)).or_default();
@@ -253,32 +254,32 @@ impl World {
                         link.push_back((at, (*message).clone()));
                     }
                 }
-                Action::Registered { call, born, refused } => {
+                Action::Registered { call, registered_at: born, refused } => {
                     node.replies.insert(call, (born, refused));
                 }
-                Action::Reached { call } => drop(node.reached.insert(call)),
-                Action::Tell(change) => node.changes.push(change),
-                Action::LeftOut { names, .. } => node.left_out += names,
-                Action::LetGo(_) => {}
+                Action::WaitEnded { call } => drop(node.ended_waits.insert(call)),
+                Action::Notify(change) => node.changes.push(change),
+                Action::OverLimit { names, .. } => node.left_out += names,
+                Action::Released(_) => {}
             }
         }
     }
 
     /// Runs one turn of a node, and returns its messages without delivering them.
-    fn says(&mut self, me: &SessionId) -> Vec<Message> {
+    fn take_messages(&mut self, me: &SessionId) -> Vec<Message> {
         let node = self.nodes.get_mut(me).unwrap();
         node.registrar.turn(self.now);
         let actions = std::iter::from_fn(|| node.registrar.poll());
-        let said = actions.filter_map(|action| match action {
+        let sent_messages = actions.filter_map(|action| match action {
             Action::Send { message, .. } => Some(*message),
             _ => None,
         });
-        said.collect()
+        sent_messages.collect()
     }
 
     /// The holder of a name, as the node `at` sees it.
     fn holder(&self, at: &SessionId, text: &str) -> Option<SessionId> {
-        self.nodes[at].book.get(text).map(|record| record.holder.session.clone())
+        self.nodes[at].index.get(text).map(|record| record.holder.session.clone())
     }
 
     /// The sessions that believe that they hold a name.
@@ -290,36 +291,40 @@ impl World {
     }
 
     /// Asserts that replaying each node's changes for watchers gives the names that it has.
-    fn assert_told(&self, context: &str) {
+    fn assert_watchers_agree(&self, context: &str) {
         for (session, node) in &self.nodes {
-            let mut told = BTreeMap::new();
+            let mut reported = BTreeMap::new();
             for Change { before, after, .. } in &node.changes {
                 match (before, after) {
-                    (_, Some(after)) => drop(told.insert(&after.name, &after.holder.session)),
-                    (Some(before), None) => drop(told.remove(&before.name)),
+                    (_, Some(after)) => drop(reported.insert(&after.name, &after.holder.session)),
+                    (Some(before), None) => drop(reported.remove(&before.name)),
                     (None, None) => panic!("{context}: a change of nothing"),
                 }
             }
-            let held = node.book.collect(|_| true);
+            let held = node.index.collect(|_| true);
             let held: BTreeMap<_, _> = held.iter().map(|r| (&r.name, &r.holder.session)).collect();
-            assert_eq!(told, held, "{context}: {session}");
+            assert_eq!(reported, held, "{context}: {session}");
         }
     }
 
     /// Asserts that all nodes see the same holders, and that each name has exactly that holder.
     fn assert_agreed(&self, context: &str) {
         let seen = |node: &Node| -> BTreeMap<Name, (SessionId, Epoch)> {
-            let all = node.book.collect(|_| true);
+            let all = node.index.collect(|_| true);
             let seen = all.iter().map(|r| (r.name.clone(), (r.holder.session.clone(), r.epoch)));
             seen.collect()
         };
         let first = seen(self.nodes.values().next().unwrap());
         for (session, node) in &self.nodes {
             assert_eq!(seen(node), first, "{context}: {session}");
-            assert_eq!(node.book.held(), first.len(), "{context}: {session}");
+            assert_eq!(node.index.held_count(), first.len(), "{context}: {session}");
             let Registrar { rivals, contested, .. } = &node.registrar;
             assert!(rivals.is_empty() && contested.is_empty(), "{context}: {session}: {rivals:#?}");
-            assert_eq!(node.registrar.known(), first.len(), "{context}: nothing else is kept");
+            assert_eq!(
+                node.registrar.record_count(),
+                first.len(),
+                "{context}: nothing else is kept"
+            );
         }
         for (name, (holder, _)) in &first {
             assert_eq!(self.holding(name.as_str()), std::slice::from_ref(holder), "{context}");
@@ -328,7 +333,7 @@ impl World {
 }
 
 #[test]
-fn what_is_registered_updated_and_released_is_seen_by_all_in_order() {
+fn all_nodes_see_registrations_updates_and_releases_in_order() {
     let (mut world, nodes) = World::new(1, 4);
     let call = world.register(&nodes[0], ["a", "b"], Consent::Arbitrated);
     world.run(50);
@@ -338,16 +343,16 @@ fn what_is_registered_updated_and_released_is_seen_by_all_in_order() {
         assert_eq!(world.holder(node, "a").as_ref(), Some(&nodes[0]));
     }
     let meta = Meta::copied(b"new");
-    world.give(&nodes[0], Event::Update { name: name("a"), born, meta });
-    world.give(&nodes[0], Event::Release { names: vec![(name("b"), born)] });
+    world.handle(&nodes[0], Event::Update { name: name("a"), registered_at: born, meta });
+    world.handle(&nodes[0], Event::Release { names: vec![(name("b"), born)] });
     // A release with another registration time has no effect.
-    world.give(&nodes[0], Event::Release { names: vec![(name("a"), born + 1)] });
+    world.handle(&nodes[0], Event::Release { names: vec![(name("a"), born + 1)] });
     world.run(50);
     world.assert_agreed("after all");
     for node in &nodes {
-        assert_eq!(world.nodes[node].book.get("a").unwrap().meta.as_ref(), b"new");
+        assert_eq!(world.nodes[node].index.get("a").unwrap().meta.as_ref(), b"new");
         assert_eq!(world.holder(node, "b"), None);
-        let told: Vec<(String, bool, bool)> = world.nodes[node]
+        let reported: Vec<(String, bool, bool)> = world.nodes[node]
             .changes
             .iter()
             .map(|change| {
@@ -363,12 +368,12 @@ fn what_is_registered_updated_and_released_is_seen_by_all_in_order() {
             row("a", true, true),
             row("b", true, false),
         ];
-        assert_eq!(told, expected, "{node}");
+        assert_eq!(reported, expected, "{node}");
     }
 }
 
 #[test]
-fn of_all_that_ask_for_a_name_at_once_exactly_one_has_it() {
+fn exactly_one_of_concurrent_requests_gets_the_name() {
     for seed in 0..200 {
         let (mut world, nodes) = World::new(seed, 4);
         let mut calls = Vec::new();
@@ -394,14 +399,14 @@ fn of_all_that_ask_for_a_name_at_once_exactly_one_has_it() {
 }
 
 #[test]
-fn who_stood_still_while_it_asked_takes_no_name_that_was_refused_meanwhile() {
+fn a_node_that_stalls_during_its_request_takes_no_refused_name() {
     for asleep in 0..2 {
         let (mut world, nodes) = World::new(1, 2);
         for node in &nodes {
             world.register(node, ["x"], Consent::Arbitrated);
         }
         world.run(1);
-        world.stand_still(&nodes[asleep], 3_000);
+        world.stall(&nodes[asleep], 3_000);
         for _ in 0..3_000 {
             assert!(world.holding("x").len() <= 1, "{asleep}: never two");
             world.run(1);
@@ -412,31 +417,31 @@ fn who_stood_still_while_it_asked_takes_no_name_that_was_refused_meanwhile() {
 
 /// A node stalls like this on a machine that is always overloaded.
 #[test]
-fn who_is_late_all_the_time_is_answered_in_the_end() {
+fn a_node_that_stalls_constantly_still_finishes_its_request() {
     let (mut world, nodes) = World::new(1, 3);
     let call = world.register(&nodes[0], ["x"], Consent::Arbitrated);
     for _ in 0..12 {
-        world.stand_still(&nodes[0], 1_500);
+        world.stall(&nodes[0], 1_500);
     }
     assert!(world.nodes[&nodes[0]].replies.contains_key(&call));
     assert_eq!(world.holding("x"), [nodes[0].clone()]);
 }
 
 #[test]
-fn a_node_that_leaves_with_names_leaves_a_count_of_none() {
+fn the_count_of_names_is_zero_after_a_node_leaves() {
     let (mut world, nodes) = World::new(1, 2);
     world.register(&nodes[0], ["x", "y"], Consent::Arbitrated);
     world.run(50);
-    let Node { registrar, book, .. } = world.nodes.remove(&nodes[0]).unwrap();
-    assert_eq!(book.held(), 2);
-    book.clear();
-    assert_eq!(book.held(), 0);
+    let Node { registrar, index, .. } = world.nodes.remove(&nodes[0]).unwrap();
+    assert_eq!(index.held_count(), 2);
+    index.clear();
+    assert_eq!(index.held_count(), 0);
     drop(registrar);
-    assert_eq!(book.held(), 0);
+    assert_eq!(index.held_count(), 0);
 }
 
 #[test]
-fn a_question_that_is_lost_is_asked_again() {
+fn a_lost_request_is_repeated() {
     let (mut world, nodes) = World::new(2, 3);
     let call = world.register(&nodes[0], ["a"], Consent::Arbitrated);
     world.run(1);
@@ -447,7 +452,7 @@ fn a_question_that_is_lost_is_asked_again() {
 }
 
 #[test]
-fn names_as_long_as_they_may_be_fit_into_the_messages_that_speak_of_them() {
+fn messages_stay_small_with_the_longest_names() {
     let (mut world, nodes) = World::new(3, 2);
     world.split(&nodes[..1], &nodes[1..]);
     let names: Vec<String> = (0..5_000).map(|i| format!("{i:0>250}")).collect();
@@ -465,17 +470,17 @@ fn names_as_long_as_they_may_be_fit_into_the_messages_that_speak_of_them() {
     }
     assert!((200_000..400_000).contains(&longest), "{longest} bytes");
     world.assert_agreed("after all");
-    assert_eq!(world.nodes[&nodes[0]].book.held(), names.len());
+    assert_eq!(world.nodes[&nodes[0]].index.held_count(), names.len());
 }
 
 #[test]
-fn after_a_split_one_holder_of_each_name_is_left_and_the_earlier_one() {
+fn after_a_partition_only_the_earlier_holder_keeps_each_name() {
     for seed in 0..50 {
         let (mut world, nodes) = World::new(seed, 4);
         world.register(&nodes[3], ["kept"], Consent::Arbitrated);
         world.run(50);
         world.split(&nodes[..2], &nodes[2..]);
-        world.give_up();
+        world.declare_unlinked_dead();
         world.run(50);
         // Many registrations on one side must not make that side's times later.
         for i in 0..50 {
@@ -490,7 +495,7 @@ fn after_a_split_one_holder_of_each_name_is_left_and_the_earlier_one() {
         world.run(50);
         assert_eq!(world.nodes[&nodes[0]].replies[&call].1, [], "each side serves all names");
         let token =
-            |world: &World, text: &str| world.nodes[&nodes[0]].book.get(text).unwrap().epoch;
+            |world: &World, text: &str| world.nodes[&nodes[0]].index.get(text).unwrap().epoch;
         let lost: BTreeMap<&String, Epoch> =
             both.iter().map(|text| (text, token(&world, text))).collect();
         world.heal();
@@ -517,7 +522,7 @@ fn a_resolver_that_contradicts_itself_leaves_one_holder_of_each_name() {
         }
         world.split(&nodes[..2], &nodes[2..3]);
         world.split(&nodes[..3], &nodes[3..]);
-        world.give_up();
+        world.declare_unlinked_dead();
         world.run(50);
         let names: Vec<String> = (0..50).map(|i| format!("t{i}")).collect();
         for node in [&nodes[1], &nodes[2], &nodes[3]] {
@@ -527,7 +532,7 @@ fn a_resolver_that_contradicts_itself_leaves_one_holder_of_each_name() {
         world.heal();
         world.run(40);
         // Lose some of the messages, so that they have to be repeated.
-        world.cut(&nodes[1], &nodes[2]);
+        world.break_link(&nodes[1], &nodes[2]);
         world.run(700);
         world.heal();
         world.run(3000);
@@ -540,7 +545,7 @@ fn a_resolver_that_contradicts_itself_leaves_one_holder_of_each_name() {
 }
 
 #[test]
-fn who_waits_to_know_all_names_is_told_when_it_does() {
+fn a_wait_for_all_names_ends_when_all_tables_have_arrived() {
     let (mut world, nodes) = World::new(6, 3);
     let all: Vec<String> = (0..30_000).map(|i| format!("t{i}")).collect();
     world.register(&nodes[0], &all, Consent::Local);
@@ -549,22 +554,22 @@ fn who_waits_to_know_all_names_is_told_when_it_does() {
     // The late node has no link to this one.
     let away = world.join_as(10, 0, Some(&late));
     for node in [&nodes[0], &nodes[1], &nodes[2], &late] {
-        world.give(node, Event::Know { call: 1 });
+        world.handle(node, Event::AwaitAllNames { call: 1 });
     }
     let mut waited = 0;
-    while !world.nodes[&late].reached.contains(&1) {
-        assert!(waited < 50 || !world.nodes[&nodes[0]].reached.is_empty(), "it knows them all");
+    while !world.nodes[&late].ended_waits.contains(&1) {
+        assert!(waited < 50 || !world.nodes[&nodes[0]].ended_waits.is_empty(), "it knows them all");
         world.run(1);
         waited += 1;
     }
-    assert_eq!(world.nodes[&late].book.held(), all.len());
+    assert_eq!(world.nodes[&late].index.held_count(), all.len());
     assert_eq!(waited, 2_000, "{away} is waited for as long as for an answer");
     let behind = |of: &SessionId| world.nodes[&late].registrar.peers[of].holder.behind_since();
     assert!(behind(&nodes[0]).is_none() && behind(&away).is_some());
 }
 
 #[test]
-fn a_name_whose_holder_cannot_be_reached_is_not_free_until_that_is_given_up() {
+fn an_unreachable_holder_keeps_its_name_until_it_is_declared_dead() {
     let (mut world, nodes) = World::new(3, 3);
     world.register(&nodes[2], ["a"], Consent::Arbitrated);
     world.run(50);
@@ -573,10 +578,13 @@ fn a_name_whose_holder_cannot_be_reached_is_not_free_until_that_is_given_up() {
     world.run(50);
     let refused = (name("a"), Refusal::Unreachable(nodes[2].clone()));
     assert_eq!(world.nodes[&nodes[0]].replies[&call].1, [refused]);
-    assert_eq!(world.nodes[&nodes[0]].book.get("a").unwrap().holder.reach(), Reach::Cut);
-    world.give_up();
-    assert!(world.nodes[&nodes[0]].book.get("a").is_none(), "at once");
-    assert_eq!(world.nodes[&nodes[0]].book.held(), 0, "and does not count");
+    assert_eq!(
+        world.nodes[&nodes[0]].index.get("a").unwrap().holder.reachability(),
+        Reachability::Unlinked
+    );
+    world.declare_unlinked_dead();
+    assert!(world.nodes[&nodes[0]].index.get("a").is_none(), "at once");
+    assert_eq!(world.nodes[&nodes[0]].index.held_count(), 0, "and does not count");
     let call = world.register(&nodes[0], ["a"], Consent::Arbitrated);
     world.run(50);
     assert_eq!(world.nodes[&nodes[0]].replies[&call].1, []);
@@ -584,9 +592,9 @@ fn a_name_whose_holder_cannot_be_reached_is_not_free_until_that_is_given_up() {
 
 /// Two of three nodes have no link, and learn each other's names through the third.
 #[test]
-fn behind_a_single_cut_link_names_are_known_and_taken_all_the_same() {
+fn names_stay_known_and_unique_across_one_broken_link() {
     let (mut world, nodes) = World::new(4, 3);
-    world.cut(&nodes[0], &nodes[1]);
+    world.break_link(&nodes[0], &nodes[1]);
     world.register(&nodes[0], ["a"], Consent::Local);
     world.run(1200);
     assert_eq!(world.holder(&nodes[1], "a").as_ref(), Some(&nodes[0]));
@@ -597,30 +605,30 @@ fn behind_a_single_cut_link_names_are_known_and_taken_all_the_same() {
 }
 
 #[test]
-fn who_joins_late_and_who_was_away_for_long_gets_everything_and_nothing_that_is_gone() {
+fn new_and_returning_nodes_get_exactly_the_held_names() {
     let (mut world, nodes) = World::new(5, 3);
     let all: Vec<String> = (0..12_000).map(|i| format!("t{i}")).collect();
     world.register(&nodes[0], &all, Consent::Local);
     world.run(100);
-    world.cut(&nodes[0], &nodes[1]);
-    world.cut(&nodes[2], &nodes[1]);
-    let born = world.nodes[&nodes[0]].book.get("t0").unwrap().born;
+    world.break_link(&nodes[0], &nodes[1]);
+    world.break_link(&nodes[2], &nodes[1]);
+    let born = world.nodes[&nodes[0]].index.get("t0").unwrap().registered_at;
     let gone = all[..11_000].iter().map(|text| (name(text), born)).collect();
-    world.give(&nodes[0], Event::Release { names: gone });
+    world.handle(&nodes[0], Event::Release { names: gone });
     world.register(&nodes[0], ["new"], Consent::Local);
     world.run(100);
     world.heal();
     let late = world.join(9);
     world.run(300);
     world.assert_agreed("after all");
-    assert_eq!(world.nodes[&nodes[1]].book.held(), 1_001);
-    assert_eq!(world.nodes[&late].book.held(), 1_001);
-    assert!(world.nodes[&nodes[1]].book.get("t5").is_none());
+    assert_eq!(world.nodes[&nodes[1]].index.held_count(), 1_001);
+    assert_eq!(world.nodes[&late].index.held_count(), 1_001);
+    assert!(world.nodes[&nodes[1]].index.get("t5").is_none());
 }
 
 /// The table has more names than fit into a message, and more releases than it remembers.
 #[test]
-fn who_reads_a_long_table_from_its_beginning_comes_to_its_end() {
+fn a_new_node_finishes_reading_a_long_table() {
     let (mut world, nodes) = World::new(5, 2);
     let names = |of: &str, count| (0..count).map(|i| format!("{of}{i}")).collect::<Vec<_>>();
     world.register(&nodes[0], names("t", 9_000), Consent::Local);
@@ -629,15 +637,15 @@ fn who_reads_a_long_table_from_its_beginning_comes_to_its_end() {
         world.run(20);
         let born = world.nodes[&nodes[0]].replies[&call].0;
         let gone = names("short", 1_000).iter().map(|text| (name(text), born)).collect();
-        world.give(&nodes[0], Event::Release { names: gone });
+        world.handle(&nodes[0], Event::Release { names: gone });
         // A name is also released while the new node reads the table.
         if round == 10 {
             let late = world.join(9);
             world.run(5);
-            let born = world.nodes[&nodes[0]].book.get("t0").unwrap().born;
-            world.give(&nodes[0], Event::Release { names: vec![(name("t0"), born)] });
+            let born = world.nodes[&nodes[0]].index.get("t0").unwrap().registered_at;
+            world.handle(&nodes[0], Event::Release { names: vec![(name("t0"), born)] });
             world.run(300);
-            assert_eq!(world.nodes[&late].book.held(), 8_999);
+            assert_eq!(world.nodes[&late].index.held_count(), 8_999);
             let sent = world.sent;
             world.run(5_000);
             assert!(world.sent - sent < 200, "and that is the end of it");
@@ -648,17 +656,17 @@ fn who_reads_a_long_table_from_its_beginning_comes_to_its_end() {
 
 /// The nodes' clocks differ, and the name is held and released during a partition.
 #[test]
-fn a_name_is_held_under_a_higher_token_than_any_that_those_who_answer_know_of() {
+fn a_new_token_exceeds_all_that_the_answering_peers_know() {
     let (mut world, nodes) = World::new(7, 2);
     let ahead = world.join_as(2, 60_000_000, None);
     world.run(50);
-    world.cut(&ahead, &nodes[0]);
-    let token = |world: &World, at| world.nodes[at].book.get("x").unwrap().epoch;
+    world.break_link(&ahead, &nodes[0]);
+    let token = |world: &World, at| world.nodes[at].index.get("x").unwrap().epoch;
     let call = world.register(&ahead, ["x"], Consent::Arbitrated);
     world.run(2_500);
     let before = token(&world, &ahead);
     let born = world.nodes[&ahead].replies[&call].0;
-    world.give(&ahead, Event::Release { names: vec![(name("x"), born)] });
+    world.handle(&ahead, Event::Release { names: vec![(name("x"), born)] });
     world.run(50);
     world.heal();
     world.run(50);
@@ -668,13 +676,13 @@ fn a_name_is_held_under_a_higher_token_than_any_that_those_who_answer_know_of() 
 }
 
 #[test]
-fn who_takes_a_name_again_has_a_higher_token_than_all_before() {
+fn each_new_registration_of_a_name_has_a_higher_token() {
     let (mut world, nodes) = World::new(3, 1);
     let mut last = Epoch(0);
     for _ in 0..3 {
         world.register(&nodes[0], ["lock"], Consent::Local);
         world.run(1);
-        let epoch = world.nodes[&nodes[0]].book.get("lock").unwrap().epoch;
+        let epoch = world.nodes[&nodes[0]].index.get("lock").unwrap().epoch;
         assert!(epoch > last, "{epoch} after {last}");
         last = epoch;
         world.release_all(&nodes[0]);
@@ -692,7 +700,7 @@ fn who_takes_a_name_again_has_a_higher_token_than_all_before() {
     world.run(50);
     world.register(b, ["lock"], Consent::Arbitrated);
     world.run(50);
-    let epoch = |world: &World| world.nodes[b].book.get("lock").unwrap().epoch;
+    let epoch = |world: &World| world.nodes[b].index.get("lock").unwrap().epoch;
     let first = epoch(&world);
     world.release_all(b);
     world.run(50);
@@ -703,13 +711,13 @@ fn who_takes_a_name_again_has_a_higher_token_than_all_before() {
 
 /// A node leaves a scope and joins it again while its links are broken.
 #[test]
-fn who_begins_anew_under_its_old_session_is_known_as_it_is() {
+fn peers_replace_the_table_of_a_session_that_rejoins() {
     let (mut world, nodes) = World::new(4, 3);
     let (a, c) = (&nodes[0], &nodes[2]);
     world.register(c, (0..50).map(|i| format!("old{i}")), Consent::Local);
     world.run(50);
     world.split(std::slice::from_ref(c), &nodes[..2]);
-    world.begin_anew(c);
+    world.rejoin_scope(c);
     world.register(c, ["new"], Consent::Local);
     world.run(50);
     world.heal();
@@ -719,10 +727,10 @@ fn who_begins_anew_under_its_old_session_is_known_as_it_is() {
 }
 
 #[test]
-fn who_is_cut_off_before_it_hears_that_a_name_is_anothers_lets_it_go() {
+fn a_loser_releases_the_name_if_the_link_breaks_before_the_confirmation() {
     let (mut world, nodes) = World::new(5, 3);
     let (one, other) = (&nodes[0], &nodes[1]);
-    world.cut(one, other);
+    world.break_link(one, other);
     for node in [one, other] {
         world.register(node, ["x"], Consent::Local);
     }
@@ -732,76 +740,77 @@ fn who_is_cut_off_before_it_hears_that_a_name_is_anothers_lets_it_go() {
     while !world.links.values().flatten().any(asks) {
         world.run(1);
     }
-    world.cut(one, other);
+    world.break_link(one, other);
     world.run(10_000);
     assert_eq!(world.holding("x").len(), 1);
 }
 
 #[test]
-fn what_is_read_in_part_is_passed_on_as_a_part() {
+fn a_partial_table_is_relayed_as_partial() {
     let (mut world, nodes) = World::new(6, 2);
     let (reader, asker) = (&nodes[0], &nodes[1]);
     let of = SessionId::new(NodeId::new("far").unwrap(), Uuid::from_u128(1));
-    world.give(reader, Event::Up(of.clone()));
-    let held = |i| Written(i, name(format!("t{i}")), Held(1, 1, Meta::default()), None);
+    world.handle(reader, Event::PeerUp(of.clone()));
+    let held = |i| Written(i, name(format!("t{i}")), WireRecord(1, 1, Meta::default()), None);
     let delta = |after, upto, more| Message::Delta {
         of: of.clone(),
         after,
         upto,
-        begun: 9,
-        forgotten: 0,
-        outdone: 0,
+        start_head: 9,
+        pruned_upto: 0,
+        pruned_epoch: 0,
         ack: false,
         more,
         changes: (after + 1..=upto).map(held).collect(),
     };
-    let ask = Message::Have { of: of.clone(), upto: 2, begun: 9, ask: false };
+    let ask = Message::Position { of: of.clone(), upto: 2, start_head: 9, wants_reply: false };
     for (message, is_part) in [(delta(0, 5, true), true), (delta(5, 9, false), false)] {
-        world.give(reader, Event::Message { from: of.clone(), message });
-        world.says(reader);
-        world.give(reader, Event::Message { from: asker.clone(), message: ask.clone() });
-        let said = world.says(reader).into_iter().filter_map(|message| match message {
-            Message::Delta { more, .. } => Some(more),
-            _ => None,
-        });
-        assert_eq!(said.collect::<Vec<_>>(), [is_part]);
+        world.handle(reader, Event::Message { from: of.clone(), message });
+        world.take_messages(reader);
+        world.handle(reader, Event::Message { from: asker.clone(), message: ask.clone() });
+        let sent_messages =
+            world.take_messages(reader).into_iter().filter_map(|message| match message {
+                Message::Delta { more, .. } => Some(more),
+                _ => None,
+            });
+        assert_eq!(sent_messages.collect::<Vec<_>>(), [is_part]);
     }
 }
 
 /// This happens if a relay was asked just before the link to the writer came up.
 #[test]
-fn an_older_copy_of_a_table_does_not_replace_what_its_session_says_itself() {
+fn an_older_relayed_table_does_not_replace_the_writers_own() {
     let (mut world, nodes) = World::new(7, 2);
-    let (reader, teller) = (&nodes[0], &nodes[1]);
+    let (reader, relay) = (&nodes[0], &nodes[1]);
     let of = SessionId::new(NodeId::new("far").unwrap(), Uuid::from_u128(1));
-    world.give(reader, Event::Up(of.clone()));
-    world.give(reader, Event::Linked(of.clone()));
-    for (from, upto) in [(&of, 5), (teller, 2)] {
-        let held = |i| Written(i, name(format!("t{i}")), Held(1, 1, Meta::default()), None);
+    world.handle(reader, Event::PeerUp(of.clone()));
+    world.handle(reader, Event::Linked(of.clone()));
+    for (from, upto) in [(&of, 5), (relay, 2)] {
+        let held = |i| Written(i, name(format!("t{i}")), WireRecord(1, 1, Meta::default()), None);
         let changes = (1..=upto).map(held).collect();
-        let (of, after, begun) = (of.clone(), 0, upto);
+        let (of, after, start_head) = (of.clone(), 0, upto);
         let message = Message::Delta {
             of,
             after,
             upto,
-            begun,
-            forgotten: 0,
-            outdone: 0,
+            start_head,
+            pruned_upto: 0,
+            pruned_epoch: 0,
             ack: false,
             more: false,
             changes,
         };
-        world.give(reader, Event::Message { from: from.clone(), message });
+        world.handle(reader, Event::Message { from: from.clone(), message });
     }
-    assert_eq!(world.nodes[reader].book.held(), 5);
+    assert_eq!(world.nodes[reader].index.held_count(), 5);
 }
 
 #[test]
-fn who_knows_nobody_refuses_nobody() {
+fn a_node_without_peers_allows_a_request() {
     let (mut world, nodes) = World::new(8, 1);
     let from = SessionId::new(NodeId::new("far").unwrap(), Uuid::from_u128(1));
-    let message = Message::Ask { ask: 1, born: 1, names: vec![name("x")] };
-    world.give(&nodes[0], Event::Message { from, message });
+    let message = Message::Ask { id: 1, registered_at: 1, names: vec![name("x")] };
+    world.handle(&nodes[0], Event::Message { from, message });
     let registrar = &mut world.nodes.get_mut(&nodes[0]).unwrap().registrar;
     let mut sent = std::iter::from_fn(|| registrar.poll());
     let is_yes = |action| match action {
@@ -814,13 +823,13 @@ fn who_knows_nobody_refuses_nobody() {
 }
 
 #[test]
-fn who_reads_a_table_comes_to_its_end_however_much_of_it_goes_meanwhile() {
+fn many_releases_during_a_read_do_not_restart_it() {
     let mut table = Table::default();
-    let holder = Holder::here(SessionId::new(NodeId::new("n").unwrap(), Uuid::nil()));
+    let holder = Holder::new(SessionId::new(NodeId::new("n").unwrap(), Uuid::nil()));
     let record = |seq| Record {
         name: name(format!("t{seq}")),
         holder: holder.clone(),
-        born: 1,
+        registered_at: 1,
         epoch: Epoch(1),
         seq,
         meta: Meta::default(),
@@ -828,18 +837,18 @@ fn who_reads_a_table_comes_to_its_end_however_much_of_it_goes_meanwhile() {
     for seq in 1..=40_000 {
         table.put(Arc::new(record(seq)));
     }
-    let begun = table.head;
-    let first = table.after(0, 0);
+    let start_head = table.head;
+    let first = table.delta_after(0, 0);
     for seq in 1..=15_000 {
-        table.replace(&record(seq));
-        table.drop(begun + seq, name(format!("t{seq}")), Epoch(1), false);
+        table.remove(&record(seq));
+        table.add_release(start_head + seq, name(format!("t{seq}")), Epoch(1), false);
     }
-    assert_eq!(table.after(first.upto, first.begun).after, first.upto, "not anew");
+    assert_eq!(table.delta_after(first.upto, first.start_head).after, first.upto, "not anew");
 }
 
 #[test]
-fn who_keeps_a_name_has_it_later_than_others_that_held_it_behind_a_cut_and_let_go() {
-    for (given_up, forgotten) in [(false, false), (true, false), (false, true)] {
+fn a_token_rises_above_that_of_a_rival_that_released_during_a_partition() {
+    for (declared_dead, forgotten) in [(false, false), (true, false), (false, true)] {
         let (mut world, nodes) = World::new(9, 2);
         let [a, b] = nodes.as_slice() else { unreachable!() };
         let register = |world: &mut World| {
@@ -847,22 +856,23 @@ fn who_keeps_a_name_has_it_later_than_others_that_held_it_behind_a_cut_and_let_g
             world.run(50);
         };
         // A node that knows of the names can register them only after it has declared their holder dead.
-        if given_up {
+        if declared_dead {
             register(&mut world);
-            world.cut(a, b);
-            world.give_up();
+            world.break_link(a, b);
+            world.declare_unlinked_dead();
         } else {
-            world.cut(a, b);
+            world.break_link(a, b);
             register(&mut world);
         }
-        let token = |world: &World, at, name| world.nodes[at].book.own(name, at).unwrap().epoch;
+        let token =
+            |world: &World, at, name| world.nodes[at].index.get_own(name, at).unwrap().epoch;
         let mut last = Vec::new();
         for text in ["x", "y"] {
             let call = world.register(b, [text], Consent::Local);
             world.run(50);
             last.push(token(&world, b, text));
             let born = world.nodes[b].replies[&call].0;
-            world.give(b, Event::Release { names: vec![(name(text), born)] });
+            world.handle(b, Event::Release { names: vec![(name(text), born)] });
             world.run(50);
         }
         if forgotten {
@@ -874,7 +884,7 @@ fn who_keeps_a_name_has_it_later_than_others_that_held_it_behind_a_cut_and_let_g
         world.run(1_000);
         world.assert_agreed("after all");
         for (text, last) in ["x", "y"].into_iter().zip(last) {
-            let context = format!("{text}, given up: {given_up}, forgotten: {forgotten}");
+            let context = format!("{text}, given up: {declared_dead}, forgotten: {forgotten}");
             assert!(token(&world, a, text) > last, "{context}");
         }
     }
@@ -882,15 +892,15 @@ fn who_keeps_a_name_has_it_later_than_others_that_held_it_behind_a_cut_and_let_g
 
 /// A lock's token exceeds those of all earlier holders, even of one that died before the partition healed.
 #[test]
-fn who_keeps_a_name_has_it_later_than_one_that_held_it_behind_a_cut_and_died() {
+fn a_token_rises_above_that_of_a_rival_that_died_during_a_partition() {
     // The survivor is declared dead before the rival registers, or after the rival's death, or was never known there.
     for (case, newcomer) in [("before", false), ("after", false), ("new", true)] {
         let (mut world, nodes) = World::new(9, 3);
         let [a, b, c] = nodes.as_slice() else { unreachable!() };
-        let token = |world: &World, at| world.nodes[at].book.own("x", at).unwrap().epoch;
+        let token = |world: &World, at| world.nodes[at].index.get_own("x", at).unwrap().epoch;
         world.split(std::slice::from_ref(a), &[b.clone(), c.clone()]);
         if case == "before" {
-            world.give_up();
+            world.declare_unlinked_dead();
         }
         let holder = if newcomer { world.join_apart(3, &[b, c]) } else { a.clone() };
         world.run(50);
@@ -902,15 +912,15 @@ fn who_keeps_a_name_has_it_later_than_one_that_held_it_behind_a_cut_and_died() {
         assert!(last > token(&world, &holder), "{case}");
         world.die(b);
         world.run(50);
-        world.cuts.retain(|(one, other)| one != b && other != b);
-        world.give_up();
+        world.broken_links.retain(|(one, other)| one != b && other != b);
+        world.declare_unlinked_dead();
         world.run(50);
         world.heal();
         world.run(1_000);
         world.assert_agreed(case);
         let kept = token(&world, &holder);
         assert!(kept > last, "{case}: {kept} after {last}");
-        world.cut(&holder, c);
+        world.break_link(&holder, c);
         world.heal();
         world.run(1_000);
         assert_eq!(token(&world, &holder), kept, "nothing is said anew for a link that broke");
@@ -918,46 +928,47 @@ fn who_keeps_a_name_has_it_later_than_one_that_held_it_behind_a_cut_and_died() {
 }
 
 #[test]
-fn who_is_told_everything_anew_hears_nothing_of_what_was_dropped_and_is_held_again() {
+fn a_resent_table_reports_no_old_release_of_a_held_name() {
     let (mut world, nodes) = World::new(10, 2);
     let [a, b] = nodes.as_slice() else { unreachable!() };
     let call = world.register(a, ["x"], Consent::Local);
     world.run(50);
     let born = world.nodes[a].replies[&call].0;
-    world.give(a, Event::Release { names: vec![(name("x"), born)] });
+    world.handle(a, Event::Release { names: vec![(name("x"), born)] });
     world.register(a, ["x"], Consent::Local);
     world.run(50);
-    let told = world.nodes[b].changes.len();
-    let anew = Message::Have { of: a.clone(), upto: 0, begun: 0, ask: false };
-    world.give(a, Event::Message { from: b.clone(), message: anew });
+    let reported = world.nodes[b].changes.len();
+    let from_start =
+        Message::Position { of: a.clone(), upto: 0, start_head: 0, wants_reply: false };
+    world.handle(a, Event::Message { from: b.clone(), message: from_start });
     world.run(50);
-    assert_eq!(world.nodes[b].changes.len(), told);
+    assert_eq!(world.nodes[b].changes.len(), reported);
     world.assert_agreed("after all");
 }
 
 /// The two holders know of each other only through a third node.
 #[test]
-fn of_two_that_never_had_a_link_one_lets_go() {
+fn a_conflict_is_resolved_between_nodes_that_never_had_a_link() {
     let (mut world, nodes) = World::new(8, 2);
     let other = world.join_as(2, 0, Some(&nodes[0]));
     world.run(50);
     for node in [&nodes[0], &other] {
         world.register(node, ["x"], Consent::Local);
-        assert!(!world.nodes[node].book.get("x").unwrap().holder.is_gone());
+        assert!(!world.nodes[node].index.get("x").unwrap().holder.is_gone());
     }
     world.run(6_000);
     let (first, last) = (nodes[0].clone().min(other.clone()), nodes[0].clone().max(other));
     assert_eq!(world.holding("x"), std::slice::from_ref(&first));
-    let seen = world.nodes[&last].book.get("x").unwrap();
-    assert!(seen.holder.session == first && seen.holder.reach() == Reach::Cut);
+    let seen = world.nodes[&last].index.get("x").unwrap();
+    assert!(seen.holder.session == first && seen.holder.reachability() == Reachability::Unlinked);
 }
 
 /// The earlier holder's resolver chooses the later holder, whose own record stays visible throughout.
 #[test]
-fn who_wins_a_name_by_the_resolver_never_takes_it_for_lost() {
+fn the_resolvers_choice_never_sees_its_name_as_lost() {
     let (mut world, nodes) = World::new(9, 2);
     world.split(&nodes[..1], &nodes[1..]);
-    world.give_up();
+    world.declare_unlinked_dead();
     world.run(10);
     for (node, keeps) in [(&nodes[0], false), (&nodes[1], true)] {
         let keeps = move |_: &Arc<Record>, _: &Arc<Record>| keeps;
@@ -968,54 +979,58 @@ fn who_wins_a_name_by_the_resolver_never_takes_it_for_lost() {
     world.heal();
     for _ in 0..1_000 {
         world.run(1);
-        assert!(world.nodes[&nodes[1]].book.own("x", &nodes[1]).is_some());
+        assert!(world.nodes[&nodes[1]].index.get_own("x", &nodes[1]).is_some());
     }
     assert_eq!(world.holding("x"), &nodes[1..]);
-    assert!(world.nodes[&nodes[0]].book.own("x", &nodes[0]).is_none());
+    assert!(world.nodes[&nodes[0]].index.get_own("x", &nodes[0]).is_none());
     world.assert_agreed("after all");
     for node in &nodes {
         let changes = &world.nodes[node].changes;
-        let conflicts = changes.iter().filter(|change| change.why == Why::Conflict);
+        let conflicts = changes.iter().filter(|change| change.cause == ChangeCause::Conflict);
         assert_eq!(conflicts.count(), 1, "{changes:?}");
     }
 }
 
 /// Lookups have returned the other holder meanwhile, so watchers must learn which holder is left.
 #[test]
-fn who_has_seen_the_loser_of_a_conflict_is_told_of_the_winner() {
+fn watchers_learn_the_last_holder_after_an_interim_winner() {
     let (mut world, nodes) = World::new(9, 3);
     let [first, last, reader] = nodes.as_slice() else { unreachable!() };
     world.split(&nodes[..1], &nodes[1..]);
-    world.give_up();
+    world.declare_unlinked_dead();
     world.run(10);
     world.register(first, ["x"], Consent::Local);
     world.run(10);
     world.register(last, ["x"], Consent::Local);
     world.run(10);
     // The two holders stay partitioned from each other.
-    world.cuts.retain(|(one, other)| one == last || other == last);
-    world.meet(first, reader);
+    world.broken_links.retain(|(one, other)| one == last || other == last);
+    world.link(first, reader);
     world.run(300);
     assert_eq!(world.holder(reader, "x").as_ref(), Some(first));
     world.release_all(first);
     world.run(100);
     assert_eq!(world.holder(reader, "x").as_ref(), Some(last));
-    let told = world.nodes[reader].changes.last().unwrap();
+    let reported = world.nodes[reader].changes.last().unwrap();
     let of = |record: &Option<Arc<Record>>| record.as_ref().map(|r| r.holder.session.clone());
-    assert_eq!((of(&told.before), of(&told.after)), (Some(first.clone()), Some(last.clone())));
+    assert_eq!(
+        (of(&reported.before), of(&reported.after)),
+        (Some(first.clone()), Some(last.clone()))
+    );
 }
 
 /// A node receives a table that it already has, from the beginning.
 #[test]
-fn who_is_told_of_the_same_names_again_hears_of_no_change() {
+fn a_resent_table_reports_no_change_to_watchers() {
     let (mut world, nodes) = World::new(1, 2);
     let [a, b] = nodes.as_slice() else { unreachable!() };
     world.register(a, (0..50).map(|i| format!("user/{i}")), Consent::Local);
     world.run(100);
     let changes = |world: &World| world.nodes[b].changes.len();
     assert_eq!(changes(&world), 50);
-    let anew = Message::Have { of: a.clone(), upto: 0, begun: 0, ask: false };
-    world.give(a, Event::Message { from: b.clone(), message: anew });
+    let from_start =
+        Message::Position { of: a.clone(), upto: 0, start_head: 0, wants_reply: false };
+    world.handle(a, Event::Message { from: b.clone(), message: from_start });
     world.run(100);
     assert_eq!(changes(&world), 50);
     world.assert_agreed("told again");
@@ -1027,7 +1042,7 @@ fn changes_that_follow_each_other_quickly_are_sent_together() {
     let before = world.sent;
     for number in 0..10 {
         world.register(&nodes[0], [format!("{number}")], Consent::Local);
-        world.pass(1, MS / 20);
+        world.run_steps(1, MS / 20);
     }
     let at_once = 2;
     assert_eq!(world.sent - before, at_once, "the first one, to both, and no other yet");
@@ -1037,11 +1052,11 @@ fn changes_that_follow_each_other_quickly_are_sent_together() {
 }
 
 #[test]
-fn a_call_is_told_when_as_many_peers_as_it_wants_know_what_it_has_registered() {
+fn a_wait_for_peers_ends_when_enough_have_the_registration() {
     let (mut world, nodes) = World::new(6, 3);
     world.register(&nodes[0], ["a"], Consent::Local);
-    world.give(&nodes[0], Event::Reach { call: 77, peers: 2 });
-    while world.nodes[&nodes[0]].reached.is_empty() {
+    world.handle(&nodes[0], Event::AwaitPeers { call: 77, peers: 2 });
+    while world.nodes[&nodes[0]].ended_waits.is_empty() {
         assert!(world.now.as_micros() < 10_000_000, "it comes to that");
         world.run(1);
     }
@@ -1050,7 +1065,7 @@ fn a_call_is_told_when_as_many_peers_as_it_wants_know_what_it_has_registered() {
 
 /// Runs registrations, releases, deaths, partitions and heals in random order.
 #[test]
-fn whatever_happens_everybody_agrees_in_the_end() {
+fn all_nodes_agree_after_random_operations_and_faults() {
     for seed in 0..60 {
         let (mut world, mut nodes) = World::new(seed, 4);
         let mut born = 4;
@@ -1065,13 +1080,13 @@ fn whatever_happens_everybody_agrees_in_the_end() {
                         .registrar
                         .record_of(&world.nodes[&at].registrar.me.clone(), &name(&text));
                     if let Some(held) = held {
-                        let names = vec![(held.name.clone(), held.born)];
-                        world.give(&at, Event::Release { names });
+                        let names = vec![(held.name.clone(), held.registered_at)];
+                        world.handle(&at, Event::Release { names });
                     }
                 }
                 16 if nodes.len() > 2 => {
                     nodes.retain(|node| *node != at);
-                    world.cuts.retain(|(a, b)| *a != at && *b != at);
+                    world.broken_links.retain(|(a, b)| *a != at && *b != at);
                     world.die(&at);
                 }
                 17 => {
@@ -1084,7 +1099,7 @@ fn whatever_happens_everybody_agrees_in_the_end() {
                     let (one, other) = (one.to_vec(), other.to_vec());
                     world.split(&one, &other);
                     if world.rng.random() {
-                        world.give_up();
+                        world.declare_unlinked_dead();
                     }
                 }
                 _ => world.heal(),
@@ -1095,15 +1110,15 @@ fn whatever_happens_everybody_agrees_in_the_end() {
         world.heal();
         world.run(6_000);
         world.assert_agreed(&format!("seed {seed}"));
-        world.assert_told(&format!("seed {seed}"));
+        world.assert_watchers_agree(&format!("seed {seed}"));
     }
 }
 
 #[test]
-fn nobody_holds_more_names_than_it_may_and_nobody_keeps_more_of_it() {
+fn the_limit_of_names_applies_to_own_and_copied_tables() {
     const LIMIT: usize = 1000;
     let (mut world, nodes) = World::new(2, 3);
-    world.nodes.values_mut().for_each(|node| node.registrar.limit = LIMIT);
+    world.nodes.values_mut().for_each(|node| node.registrar.max_names = LIMIT);
     let names = |from: usize, to: usize| (from..to).map(|i| format!("t{i}"));
     for consent in [Consent::Arbitrated, Consent::Local] {
         let call = world.register(&nodes[0], names(0, LIMIT + 5), consent);
@@ -1116,11 +1131,11 @@ fn nobody_holds_more_names_than_it_may_and_nobody_keeps_more_of_it() {
         world.run(50);
     }
     // One node has a higher limit than its peers.
-    world.nodes.get_mut(&nodes[0]).unwrap().registrar.limit = LIMIT * 2;
+    world.nodes.get_mut(&nodes[0]).unwrap().registrar.max_names = LIMIT * 2;
     world.register(&nodes[0], names(0, LIMIT + 5), Consent::Local);
     world.run(50);
     for node in &nodes[1..] {
-        assert_eq!(world.nodes[node].book.held(), LIMIT);
+        assert_eq!(world.nodes[node].index.held_count(), LIMIT);
         assert_eq!(world.nodes[node].left_out, 5);
     }
     // Releases free capacity on the peers.
@@ -1133,11 +1148,11 @@ fn nobody_holds_more_names_than_it_may_and_nobody_keeps_more_of_it() {
 
 /// Limits differ like this while a deploy raises them.
 #[test]
-fn two_that_hold_one_name_meet_though_one_holds_more_than_the_other_keeps() {
+fn a_conflict_is_resolved_even_beyond_the_limit_of_names() {
     let (mut world, nodes) = World::new(2, 2);
     let [old, new] = nodes.as_slice() else { unreachable!() };
-    world.nodes.get_mut(old).unwrap().registrar.limit = 10;
-    world.cut(old, new);
+    world.nodes.get_mut(old).unwrap().registrar.max_names = 10;
+    world.break_link(old, new);
     world.register(new, (0..15).map(|i| format!("t{i:02}")), Consent::Local);
     world.run(50);
     world.register(old, ["t14"], Consent::Local);
@@ -1150,14 +1165,14 @@ fn two_that_hold_one_name_meet_though_one_holds_more_than_the_other_keeps() {
 /// One member sends random messages, limited only by what can be decoded.
 #[test]
 #[ignore = "slow"]
-fn whatever_a_member_says_nothing_panics_and_the_others_go_on() {
+fn random_messages_cause_no_panic_and_block_no_registration() {
     for seed in 0..200 {
         let (mut world, nodes) = World::new(seed, 3);
         world.register(&nodes[0], ["a", "b"], Consent::Arbitrated);
         for _ in 0..200 {
-            let message = anything(&mut world.rng, &nodes);
+            let message = random_message(&mut world.rng, &nodes);
             let to = nodes[world.rng.random_range(0..2)].clone();
-            world.give(&to, Event::Message { from: nodes[2].clone(), message });
+            world.handle(&to, Event::Message { from: nodes[2].clone(), message });
             let pause = world.rng.random_range(0..3);
             world.run(pause);
         }
@@ -1170,7 +1185,7 @@ fn whatever_a_member_says_nothing_panics_and_the_others_go_on() {
     }
 }
 
-fn anything(rng: &mut SmallRng, nodes: &[SessionId]) -> Message {
+fn random_message(rng: &mut SmallRng, nodes: &[SessionId]) -> Message {
     let number = |rng: &mut SmallRng| match rng.random_range(0..4) {
         0 => rng.random_range(0..4),
         1 => u64::MAX - rng.random_range(0..2),
@@ -1181,37 +1196,42 @@ fn anything(rng: &mut SmallRng, nodes: &[SessionId]) -> Message {
     let names = |rng: &mut SmallRng| (0..rng.random_range(0..4)).map(|_| named(rng)).collect();
     let of = nodes[rng.random_range(0..3)].clone();
     match rng.random_range(0..8) {
-        0 => Message::Have { of, upto: number(rng), begun: number(rng), ask: rng.random() },
+        0 => Message::Position {
+            of,
+            upto: number(rng),
+            start_head: number(rng),
+            wants_reply: rng.random(),
+        },
         1 => {
             let change = |rng: &mut SmallRng| {
-                let held = Held(time(rng), time(rng), Meta::copied(b"m"));
+                let held = WireRecord(time(rng), time(rng), Meta::copied(b"m"));
                 let dropped = rng.random_bool(0.3).then(|| rng.random());
                 message::Change(number(rng), named(rng), held, dropped)
             };
             let changes = (0..rng.random_range(0..4)).map(|_| change(rng)).collect();
-            let (after, upto, begun) = (number(rng), number(rng), number(rng));
+            let (after, upto, start_head) = (number(rng), number(rng), number(rng));
             let (ack, more) = (rng.random(), rng.random());
             // Only its own table: members trust each other, so a false copy of another table would be believed.
             Message::Delta {
                 of: nodes[2].clone(),
                 after,
                 upto,
-                begun,
-                forgotten: time(rng),
-                outdone: time(rng),
+                start_head,
+                pruned_upto: time(rng),
+                pruned_epoch: time(rng),
                 ack,
                 more,
                 changes,
             }
         }
-        2 => Message::Ask { ask: number(rng), born: time(rng), names: names(rng) },
+        2 => Message::Ask { id: number(rng), registered_at: time(rng), names: names(rng) },
         3 => {
             let refused = vec![(rng.random(), of)];
-            Message::Answer { ask: number(rng), clock: time(rng), refused }
+            Message::Answer { id: number(rng), clock: time(rng), refused }
         }
         4 => Message::Withdraw { names: names(rng) },
         5 => Message::Concede { names: names(rng) },
-        6 => Message::Passed { epoch: time(rng) },
+        6 => Message::DepartedEpoch { epoch: time(rng) },
         _ => Message::Kept { names: names(rng) },
     }
 }
@@ -1227,7 +1247,7 @@ fn a_day_of_names_and_nodes_that_come_and_go_leaves_nothing_behind() {
             let consent = [Consent::Arbitrated, Consent::Local][minute % 2];
             world.register(node, (0..20).map(|n| format!("{minute}/{i}/{n}")), consent);
             world.register(node, [format!("{minute}/for-all")], consent);
-            world.register(node, [format!("{minute}/group{MEMBER}{i}")], Consent::Local);
+            world.register(node, [format!("{minute}/group{MEMBER_SEPARATOR}{i}")], Consent::Local);
         }
         match minute % 20 {
             5 => {
@@ -1238,19 +1258,19 @@ fn a_day_of_names_and_nodes_that_come_and_go_leaves_nothing_behind() {
             10 => {
                 let (one, other) = nodes.split_at(2);
                 world.split(one, other);
-                world.give_up();
+                world.declare_unlinked_dead();
             }
             12 => world.heal(),
             _ => {}
         }
-        world.pass(60, MS * 1000);
+        world.run_steps(60, MS * 1000);
         // Clear the test's own log.
         world.nodes.values_mut().for_each(|node| node.changes.clear());
     }
     nodes.iter().for_each(|node| world.release_all(node));
-    world.pass(60, MS * 1000);
+    world.run_steps(60, MS * 1000);
     for (session, node) in &world.nodes {
-        assert_eq!(node.registrar.known(), 0);
+        assert_eq!(node.registrar.record_count(), 0);
         for (what, size) in node.registrar.sizes() {
             let most = match what {
                 "peers" => 3,

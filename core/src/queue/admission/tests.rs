@@ -3,7 +3,7 @@
 use super::*;
 use crate::controls::{ControlChange, Settings, Target};
 use crate::ids::RunId;
-use crate::queue::Waiter;
+use crate::queue::QueuedTask;
 use crate::rates::Rate;
 
 const RUN: Uuid = Uuid::max();
@@ -15,15 +15,15 @@ fn name(text: &str) -> Name {
 }
 
 /// The first letter of the name is the kind.
-fn waiter(text: &str, priority: i32) -> Waiter {
+fn waiter(text: &str, priority: i32) -> QueuedTask {
     let (run, kind) = (RunId { number: 0, uuid: RUN }, Kind::new(&text[..1]).unwrap());
     let spec =
         Spec { name: name(text), run, kind, args: Default::default(), nodes: None, context: None };
-    Waiter { spec, priority, not_before_ms: 0, limit: None }
+    QueuedTask { spec, priority, not_before_ms: 0, limit: None }
 }
 
-fn keyed(text: &str) -> Waiter {
-    Waiter { limit: Some((name("key"), 9)), ..waiter(text, 0) }
+fn keyed(text: &str) -> QueuedTask {
+    QueuedTask { limit: Some((name("key"), 9)), ..waiter(text, 0) }
 }
 
 /// The nodes' answer to a start.
@@ -43,7 +43,7 @@ struct Driver {
 }
 
 impl Driver {
-    fn new(waiters: impl IntoIterator<Item = Waiter>) -> Self {
+    fn new(waiters: impl IntoIterator<Item = QueuedTask>) -> Self {
         let (mut queue, gates, controls) = <(Queue, _, _)>::default();
         waiters.into_iter().for_each(|waiter| queue.add(waiter));
         Self {
@@ -166,7 +166,7 @@ fn the_next_pass_comes_when_a_rate_allows_a_start() {
 
 #[test]
 fn the_next_pass_comes_when_a_delayed_task_is_due() {
-    let mut driver = Driver::new([Waiter { not_before_ms: NOW_MS + 70, ..waiter("a1", 0) }]);
+    let mut driver = Driver::new([QueuedTask { not_before_ms: NOW_MS + 70, ..waiter("a1", 0) }]);
     assert_eq!(driver.pass(|_| Placed::Started), (Vec::new(), Duration::from_millis(70)));
 }
 
@@ -179,6 +179,6 @@ fn a_task_outlasts_the_undo_of_the_run_before_it() {
         pass.follow_undo(&mut driver.queue, &name("a1"), FAILED);
         assert_eq!(pass.has_changed(&driver.queue), is_first);
     }
-    driver.queue.observe(&name("a1"), Some(Seen::Cancelled(FAILED)));
+    driver.queue.observe(&name("a1"), Some(ObservedRun::Cancelled(FAILED)));
     assert_eq!(driver.pass(|_| Placed::Started).0, ["a1"]);
 }

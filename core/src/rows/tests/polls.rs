@@ -2,7 +2,7 @@ use super::*;
 use crate::claim::Spec;
 use crate::ids::{Kind, Name, NodeId, RunId, SessionId};
 use crate::lease::Epoch;
-use crate::rows::placement::{Origin, Placed};
+use crate::rows::placement::{Origin, PlacementResult};
 
 fn name() -> Name {
     Name::new("task").unwrap()
@@ -25,18 +25,18 @@ fn assigned(run: Uuid, grant: Option<Epoch>) -> Answer {
 
 struct Node {
     reconciler: Reconciler,
-    cluster: Cluster,
+    cluster: ClusterSurvey,
     slots: usize,
     kind: &'static str,
 }
 
 impl Node {
     fn new() -> Self {
-        let sessions = ["a", "b"].map(|it| (it.to_owned(), Heard::Present)).into();
+        let sessions = ["a", "b"].map(|it| (it.to_owned(), Liveness::Reachable)).into();
         let settings = Settings { has_ledger: true, max_woken: 64, ..Settings::default() };
         Self {
             reconciler: Reconciler::new(settings),
-            cluster: Cluster { sessions, ..Cluster::default() },
+            cluster: ClusterSurvey { sessions, ..ClusterSurvey::default() },
             slots: 4,
             kind: "job",
         }
@@ -67,7 +67,7 @@ impl Node {
         let (poll, answer) = (self.poll(ms).unwrap(), Answer { received: at(ms).timer, ..answer });
         let mut outputs = self.reconciler.handle(at(ms), Input::Answered(poll.clone(), answer));
         let Some(Output::ExchangeCommands { fetched, .. }) = outputs.pop() else { panic!() };
-        let exchanged = Input::Exchanged { fetched, has_stored_pause: false };
+        let exchanged = Input::CommandsExchanged { fetched, has_stored_pause: false };
         outputs.extend(self.reconciler.handle(at(ms), exchanged));
         if let Some(Output::Survey(beat)) = outputs.pop_if(|it| matches!(it, Output::Survey(_))) {
             outputs.extend(
@@ -92,7 +92,7 @@ fn a_notification_causes_a_poll_that_claims_and_a_beat_claims_nothing() {
 }
 
 #[test]
-fn a_full_node_looks_for_commands_five_times_a_second_at_most() {
+fn a_full_node_polls_for_commands_five_times_a_second_at_most() {
     let mut node = Node { slots: 0, ..Node::new() };
     node.beat(0);
     node.reconciler.handle(at(10), Input::Notified);
@@ -124,7 +124,7 @@ fn a_failed_poll_refreshes_all_signals_at_once_and_after_it_may_have_arrived_lat
 }
 
 #[test]
-fn each_setback_gets_a_review_beside_the_one_of_each_minute() {
+fn each_lost_task_or_failed_write_gets_an_extra_review() {
     let mut node = Node::new();
     let reviews = (0..70).filter(|second| {
         node.cluster.has_lost_task = *second == 10;
@@ -157,13 +157,13 @@ fn a_relink_during_a_review_gets_the_next_review() {
 
 #[test]
 fn a_later_run_of_a_name_that_is_being_placed_is_fetched_again() {
-    for (second_run, again) in [(RUN, false), (LATER, true)] {
+    for (second_run, refetch) in [(RUN, false), (LATER, true)] {
         let mut node = Node::new();
         node.answer(0, assigned(RUN, None));
         let (poll, outputs) = node.answer(1000, assigned(second_run, None));
         assert_eq!((poll.room, &outputs[0]), (3, &Output::ReleaseAndReport(name(), second_run)));
-        node.reconciler.handle(at(1500), Input::Placed(name(), Placed::Taken));
-        assert_eq!(node.beat(2).0.again, again);
+        node.reconciler.handle(at(1500), Input::Placed(name(), PlacementResult::Taken));
+        assert_eq!(node.beat(2).0.again, refetch);
     }
 }
 
@@ -182,7 +182,7 @@ fn fetched_runs_count_against_all_kinds_also_after_a_slow_exchange_of_commands()
     let answer = Input::Answered(node.poll(0).unwrap(), assigned(RUN, None));
     let output = node.reconciler.handle(at(0), answer).pop();
     let Some(Output::ExchangeCommands { fetched, .. }) = output else { panic!("{output:?}") };
-    node.reconciler.handle(at(3000), Input::Exchanged { fetched, has_stored_pause: false });
+    node.reconciler.handle(at(3000), Input::CommandsExchanged { fetched, has_stored_pause: false });
     node.kind = "other";
     assert_eq!(node.poll(3000).unwrap().room, 3);
 }

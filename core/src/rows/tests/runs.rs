@@ -1,12 +1,12 @@
 use super::*;
 use crate::claim::Phase;
-use crate::rows::claimant::{self, Claimant, Terms};
-use crate::rows::owner::{Observer, Owner, RowOf, row_overrules_end};
-use crate::rows::placement::{Origin, Placed, Placement, Step};
+use crate::rows::claimant::{self, ClaimContext, Claimant};
+use crate::rows::owner::{Observer, Owner, RowMatch, row_overrules_end};
+use crate::rows::placement::{Origin, Placement, PlacementResult, Step};
 use crate::rows::stale::{ClaimReview, Verdict};
 
-fn shown(run: Uuid, state: Shown) -> Gossiped {
-    Gossiped { run, state, has_row: true, expired: false }
+fn gossiped(run: Uuid, state: GossipedState) -> GossipedRun {
+    GossipedRun { run, state, has_row: true, expired: false }
 }
 
 fn row(run: Uuid, session: &str) -> Row {
@@ -46,12 +46,15 @@ fn a_claim_is_dropped_only_after_two_contradicting_reads_in_a_row() {
 #[test]
 fn a_claimant_overrides_only_a_holder_that_gossip_has_reached_throughout() {
     let overrides_at = |is_reachable: fn(u64) -> bool| {
-        let mut claimant = Claimant::new(Terms { settles_in: BEAT * 10, ..Terms::default() });
+        let mut claimant = Claimant::new(ClaimContext {
+            conflict_timeout: BEAT_INTERVAL * 10,
+            ..ClaimContext::default()
+        });
         (0..100).find(|second| {
             let (now, is_reachable) = (at(second * 1000).boot, is_reachable(*second));
             let claim = claimant.step(now, claimant::Input::Ready);
             claimant.step(now, claimant::Input::HeldBy { holder: "b".into(), is_reachable });
-            claim == claimant::Step::Claim { over: Some("b".into()), revives: false }
+            claim == claimant::Step::Claim { take_from: Some("b".into()), revives: false }
         })
     };
     assert_eq!(overrides_at(|_| true), Some(12));
@@ -64,15 +67,15 @@ fn a_placement_after_a_suspend_asks_the_store_again() {
     let mut placement = Placement::new(RUN, Origin::Queued, Time::ZERO, true);
     let resumed = Clocks { boot: at(6000).boot, ..at(10) };
     assert!(placement.may_use_grant(at(10), None) && !placement.may_use_grant(resumed, None));
-    assert_eq!(placement.step(resumed, None), Step::End(Placed::Doubtful));
+    assert_eq!(placement.step(resumed, None), Step::End(PlacementResult::Doubtful));
 }
 
 #[test]
 fn a_placement_drops_a_running_claim_only_if_its_run_has_slept_or_was_replaced() {
     let drops = |origin, run| {
         let step = Placement::new(RUN, origin, Time::ZERO, true)
-            .step(at(0), Some(shown(run, Shown::Running)));
-        matches!(step, Step::AwaitNews { drops_claim: true, .. })
+            .step(at(0), Some(gossiped(run, GossipedState::Running)));
+        matches!(step, Step::AwaitGossip { drops_claim: true, .. })
     };
     assert_eq!([EARLIER, RUN, LATER].map(|run| drops(Origin::Queued, run)), [true, false, false]);
     assert_eq!([EARLIER, RUN, LATER].map(|run| drops(Origin::Woken, run)), [true, true, false]);
@@ -80,20 +83,27 @@ fn a_placement_drops_a_running_claim_only_if_its_run_has_slept_or_was_replaced()
 
 #[test]
 fn an_earlier_run_replaces_a_followed_run_only_once_that_was_seen() {
-    let (mut observer, earlier) = (Observer::default(), shown(EARLIER, Shown::Running));
+    let (mut observer, earlier) = (Observer::default(), gossiped(EARLIER, GossipedState::Running));
     assert_eq!(observer.by_gossip(Some(RUN), earlier), Owner::Unknown);
-    assert_eq!(observer.by_row(Some(RUN), &row(EARLIER, "a")), RowOf::EarlierRun);
-    assert_eq!(observer.by_gossip(Some(RUN), shown(RUN, Shown::Running)), Owner::RunningOnNode);
+    assert_eq!(observer.by_row(Some(RUN), &row(EARLIER, "a")), RowMatch::EarlierRun);
+    assert_eq!(
+        observer.by_gossip(Some(RUN), gossiped(RUN, GossipedState::Running)),
+        Owner::RunningOnNode
+    );
     observer.saw_open_row();
     assert_eq!(observer.by_gossip(Some(RUN), earlier), Owner::Replaced);
-    assert_eq!(observer.by_row(Some(RUN), &row(EARLIER, "a")), RowOf::OtherRun);
+    assert_eq!(observer.by_row(Some(RUN), &row(EARLIER, "a")), RowMatch::OtherRun);
 }
 
 #[test]
 fn a_retry_in_a_row_overrules_an_end_but_a_lagging_queue_does_not() {
-    let failure = shown(RUN, Shown::Failed);
+    let failure = gossiped(RUN, GossipedState::Failed);
     assert!(row_overrules_end(Some(RUN), failure, &row(RUN, "a")));
-    assert!(!row_overrules_end(Some(RUN), Gossiped { has_row: false, ..failure }, &row(RUN, "a")));
+    assert!(!row_overrules_end(
+        Some(RUN),
+        GossipedRun { has_row: false, ..failure },
+        &row(RUN, "a")
+    ));
     assert!(!row_overrules_end(Some(RUN), failure, &row(LATER, "a")));
     assert!(row_overrules_end(None, failure, &row(LATER, "a")));
 }

@@ -24,7 +24,7 @@ fn room((text, backlog): (usize, u64), seq: u64, writes: u64) -> (Header, Bytes)
 }
 
 fn killed(disk: &FailingDisk) -> FailingDisk {
-    disk.after_power_cut(0)
+    disk.after_power_loss(0)
 }
 
 /// The checkpoints that 0.3.0 reads, the newest last.

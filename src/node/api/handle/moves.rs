@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::{sleep, timeout};
 
 use crate::node::Node;
-use crate::node::backend::task::{ASK_DEADLINE, RETRY, TaskRef, command_result};
+use crate::node::backend::task::{QUERY_RETRY_DELAY, QUERY_TIMEOUT, TaskRef, command_result};
 use crate::node::shared::command::Command;
 use crate::node::shared::error::{HandleError, NodeError};
 use crate::registry::TaskState;
@@ -46,11 +46,11 @@ pub(super) fn move_to<'a>(
                 }
                 has_begun = true;
                 // What was said to its holder may be lost, and so may an offer.
-                for _ in 0..ASK_DEADLINE.as_millis() / RETRY.as_millis() {
+                for _ in 0..QUERY_TIMEOUT.as_millis() / QUERY_RETRY_DELAY.as_millis() {
                     if there().is_some() {
                         return Ok(());
                     }
-                    sleep(RETRY).await;
+                    sleep(QUERY_RETRY_DELAY).await;
                 }
             }
         };

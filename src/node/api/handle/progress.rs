@@ -12,15 +12,15 @@ use tokio::time::sleep;
 
 use crate::node::Node;
 use crate::node::backend::Committed;
-use crate::node::backend::task::{ATTEMPTS, RETRY, TaskRef};
+use crate::node::backend::task::{ATTEMPTS, QUERY_RETRY_DELAY, TaskRef};
 use crate::node::shared::error::NodeClosed;
 use crate::node::wire::{Answer, Query};
 use crate::registry::TaskState;
 use crate::rules::branch::Progress;
 
-const POLL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A store's checkpoints change once a second by default.
-const POLL_STORE: Duration = Duration::from_secs(1);
+const STORE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One look at a task's progress.
 struct Look {
@@ -40,20 +40,20 @@ async fn look(node: &Node, task: &TaskRef) -> Result<Look, NodeClosed> {
     let known = task.entry().and(task.state());
     let is_on_node = known.is_some_and(|it| !it.is_ended() && it != TaskState::Waiting);
     if is_on_node && let Some(progress) = ask(task).await? {
-        return Ok(Look { progress: Some(progress), again_in: Some(POLL) });
+        return Ok(Look { progress: Some(progress), again_in: Some(POLL_INTERVAL) });
     }
     let Some(Committed { progress, state }) = node.backend().committed_progress(task).await else {
         let progress = if is_on_node { None } else { ask(task).await? };
         // A task in the store outlasts an outage.
-        let goes_on = known.map_or(node.backend().is_unavailable(), |it| !it.is_ended());
-        return Ok(Look { progress, again_in: goes_on.then_some(POLL) });
+        let continues = known.map_or(node.backend().is_unavailable(), |it| !it.is_ended());
+        return Ok(Look { progress, again_in: continues.then_some(POLL_INTERVAL) });
     };
     let has_ended = state.is_some_and(TaskState::is_ended);
     // The nodes also know the progress after the last commit.
     let remembered = if has_ended && known == state { ask(task).await? } else { None };
     let has_begun = state != Some(TaskState::Waiting) && state != Some(TaskState::Cancelled);
     let progress = remembered.or(progress).or_else(|| has_begun.then(Progress::default));
-    Ok(Look { progress, again_in: (!has_ended).then_some(POLL_STORE) })
+    Ok(Look { progress, again_in: (!has_ended).then_some(STORE_POLL_INTERVAL) })
 }
 
 async fn ask(task: &TaskRef) -> Result<Option<Progress>, NodeClosed> {
@@ -71,7 +71,7 @@ async fn ask(task: &TaskRef) -> Result<Option<Progress>, NodeClosed> {
         let query = Query::Progress { name: name.clone(), run };
         match task.ask(query, attempt).await? {
             Some(Answer::Progress(progress)) => return Ok(Some(progress)),
-            _ => sleep(RETRY).await,
+            _ => sleep(QUERY_RETRY_DELAY).await,
         }
     }
     Ok(None)
@@ -103,13 +103,13 @@ pub(super) fn states(
     task: Option<TaskRef>,
 ) -> Pin<Box<dyn Stream<Item = TaskState> + Send + Sync>> {
     let changes = node.registry().subscribe();
-    let hearsay = node.local().hearsay_of(task.as_ref().and_then(|task| task.run));
+    let discovery_time = node.local().discovery_time_of(task.as_ref().and_then(|task| task.run));
     let state = ((node, task), changes, None::<TaskState>);
     Box::pin(stream::unfold(state, move |((node, task), mut changes, last)| async move {
         if last.is_some_and(TaskState::is_ended) {
             return None;
         }
-        let unknown = sleep(hearsay);
+        let unknown = sleep(discovery_time);
         tokio::pin!(unknown);
         loop {
             match task.as_ref().and_then(TaskRef::state) {

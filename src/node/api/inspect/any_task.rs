@@ -8,7 +8,7 @@ use crate::inspect::scope::children_prefix;
 use crate::inspect::serving::call_cycle;
 use crate::inspect::{Happened, TaskInfo, Timeline, Unanswered, Why};
 use crate::node::backend::task::TaskRef;
-use crate::node::shared::inquiry::PATIENCE;
+use crate::node::shared::inquiry::ANSWER_TIMEOUT;
 use crate::node::{Handle, HandleError, Node, Sending, SignalError};
 use crate::registry::TaskState;
 use crate::rules::branch::Header;
@@ -45,14 +45,14 @@ impl AnyTask {
             |info: &TaskInfo| info.timeline.is_some() && info.state != TaskState::Failed;
         if info.state.is_ended()
             && !is_recorded(&info)
-            && let Ok(Some(record)) = timeout(PATIENCE, backend.flow_record(&info)).await
+            && let Ok(Some(record)) = timeout(ANSWER_TIMEOUT, backend.flow_record(&info)).await
             && (record.evicted.is_none() || info.timeline.is_none())
         {
             info.timeline = Some(Box::new(Timeline::of(&record, &info)));
         }
         info.timeline_from_steps();
         if info.timeline.is_some()
-            && let Ok(Some(log)) = timeout(PATIENCE, backend.commands(&info)).await
+            && let Ok(Some(log)) = timeout(ANSWER_TIMEOUT, backend.commands(&info)).await
             && let Some(timeline) = &mut info.timeline
         {
             timeline.set_commands(log);
@@ -66,7 +66,7 @@ impl AnyTask {
         let mut info = self.describe().await?;
         if info.activity.as_ref().is_none_or(|it| it.steps.is_empty())
             && let Ok(Some(Header { trail, wait, progress, .. })) =
-                timeout(PATIENCE, self.last_header(&info)).await
+                timeout(ANSWER_TIMEOUT, self.last_header(&info)).await
         {
             if let Some(trail) = trail {
                 info.add_steps(&trail, wait.map_or(0, |wait| wait.failed));
@@ -99,7 +99,7 @@ impl AnyTask {
             info.why = call_cycle(&cycle);
         }
         self.advise_on_retry(&mut info).await;
-        let counting = timeout(PATIENCE, self.node.backend().unread_signals(&info));
+        let counting = timeout(ANSWER_TIMEOUT, self.node.backend().unread_signals(&info));
         if let Ok(Some((unread, is_full))) = counting.await {
             info.add_unread_signals(unread, is_full);
         }
@@ -133,7 +133,7 @@ impl AnyTask {
         };
         let inactive = match wait {
             // The queue may wait too.
-            Some(_) => timeout(PATIENCE, inactive).await.unwrap_or(Ok(None))?,
+            Some(_) => timeout(ANSWER_TIMEOUT, inactive).await.unwrap_or(Ok(None))?,
             None => inactive.await?,
         };
         if let Some(summary) = inactive.or_else(retired) {
@@ -307,8 +307,8 @@ impl AnyTask {
         Handle::of_any_kind(self.node.clone(), self.task())
     }
 
-    async fn note(&self, order: &str, node: Option<NodeId>) -> Result<(), HandleError> {
-        let what = Happened::Ordered { order: order.to_owned(), node };
+    async fn note(&self, command: &str, node: Option<NodeId>) -> Result<(), HandleError> {
+        let what = Happened::Ordered { order: command.to_owned(), node };
         // The command has taken effect, even if this node has closed since.
         let _ = self.node.local().record(Some(self.name.clone()?), what).await;
         Ok(())

@@ -22,7 +22,7 @@ use crate::store::{Filter, Listing, Summary};
 
 const SAMPLE: usize = 10;
 /// A batch begins no further work after this time.
-const BATCH_TIME: Duration = Duration::from_millis(500);
+const MAX_BATCH_TIME: Duration = Duration::from_millis(500);
 
 /// # Operators: commands by filter
 impl Node {
@@ -117,19 +117,22 @@ impl Node {
         let until_ms = cursor.until_ms;
         let (began, mut progress) =
             (Instant::now(), BulkProgress { next: Some(cursor), ..BulkProgress::default() });
-        while let Some(cursor) = progress.next.take_if(|_| began.elapsed() < BATCH_TIME) {
+        while let Some(cursor) = progress.next.take_if(|_| began.elapsed() < MAX_BATCH_TIME) {
             let selection = self.selection(command, query, &cursor).await?;
             let last = self.command_batch(command, &selection, cursor.pass, &mut progress).await?;
             progress.next = cursor.advance(last);
         }
         if progress.changed > 0 {
-            let order = format!(
+            let description = format!(
                 "{} {} by filter",
                 command.as_str(),
                 count(progress.changed, "task", "tasks")
             );
             // The command stands, even if this node has closed since.
-            let _ = self.local().record(None, Happened::Ordered { order, node: None }).await;
+            let _ = self
+                .local()
+                .record(None, Happened::Ordered { order: description, node: None })
+                .await;
         }
         // The row of an imported failure has the import's time, so the cursor leaves it out.
         let needs_failures = !matches!(command, BulkCommand::Pause | BulkCommand::Resume);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use tokio::time::{Instant, timeout_at};
 
 use crate::inspect::{Overview, TaskInfo, Trouble, Why};
-use crate::node::shared::inquiry::PATIENCE;
+use crate::node::shared::inquiry::ANSWER_TIMEOUT;
 use crate::node::shared::records::task_state;
 use crate::node::wire::question::keyed;
 use crate::node::{Node, NodeClosed};
@@ -73,7 +73,7 @@ impl Node {
         &self,
         counts: &[Count],
     ) -> Result<Vec<(String, Trouble)>, NodeClosed> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + ANSWER_TIMEOUT;
         let list = async |filter: Filter| {
             let filter = (Instant::now() < deadline).then_some(filter)?;
             timeout_at(deadline, self.backend().list(&filter)).await.ok()?.ok()

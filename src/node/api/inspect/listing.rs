@@ -187,7 +187,7 @@ impl Node {
                 let describe = |(name, owner, state): (Name, SessionId, TaskState)| {
                     let why = control.reaches(&owner).err().unwrap_or(Unanswered::TimedOut);
                     let seems_well =
-                        state == TaskState::Running && control.machine().holdup(&name).is_none();
+                        state == TaskState::Running && control.machine().blocker(&name).is_none();
                     if seems_well { None } else { control.describe(&name, Some(why)) }
                 };
                 tasks.into_iter().filter_map(describe).filter(|task| task.why.needs_you).collect()

@@ -11,7 +11,7 @@ use super::unlinked::UnlinkedNodes;
 use crate::inspect::summary::{self, Resting, grouped};
 use crate::inspect::{HistoryQuery, NodeInfo, Overview, Rest, ThrottleInfo, Trouble, Unanswered};
 use crate::node::shared::control_loop::Roll;
-use crate::node::shared::inquiry::{Asked, PATIENCE};
+use crate::node::shared::inquiry::{ANSWER_TIMEOUT, Asked};
 use crate::node::shared::records::task_state;
 use crate::node::wire::question::{OwnCount, Question, Reply, keyed};
 use crate::node::{Node, NodeClosed};
@@ -52,7 +52,7 @@ impl Node {
         let Roll { nodes, deploy, full, missed, twice } =
             self.local().read(|control| control.roll()).await?;
         let questions: Vec<_> = nodes.iter().map(|(to, _)| (to.clone(), Question::Brief)).collect();
-        let counting = timeout(PATIENCE, self.backend().count());
+        let counting = timeout(ANSWER_TIMEOUT, self.backend().count());
         let (answers, counts, unlinked) =
             tokio::join!(self.local().inquire_all(questions), counting, self.unlinked_nodes());
         let (answers, counts) =
@@ -201,7 +201,7 @@ impl Node {
         troubles.sort_by_key(|(_, trouble)| trouble.task.is_some());
         let troubles = grouped(troubles).into_iter().take(Overview::MAX_TROUBLES);
         let mut troubles: Vec<_> = troubles.map(|(_, trouble)| trouble).collect();
-        let _ = timeout(PATIENCE, self.refer_failed_flows(&mut troubles)).await;
+        let _ = timeout(ANSWER_TIMEOUT, self.refer_failed_flows(&mut troubles)).await;
         Ok((troubles, needs_you))
     }
 }

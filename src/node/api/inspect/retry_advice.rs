@@ -7,7 +7,7 @@ use crate::inspect::why::child_in;
 use crate::inspect::words::retry_command;
 use crate::inspect::{TaskInfo, Trouble, Why};
 use crate::node::backend::retry::is_flow;
-use crate::node::shared::inquiry::PATIENCE;
+use crate::node::shared::inquiry::ANSWER_TIMEOUT;
 use crate::node::{HandleError, Node};
 use crate::registry::{Entry, TaskState};
 use crate::rules::ids::Name;
@@ -25,7 +25,7 @@ impl AnyTask {
             return;
         }
         let why = info.why.clone();
-        info.why = match timeout(PATIENCE, self.node.backend().check_retry(&task)).await {
+        info.why = match timeout(ANSWER_TIMEOUT, self.node.backend().check_retry(&task)).await {
             Ok(Err(HandleError::NothingToRetry { task, step, cause })) => {
                 refused(why, &info.name, (&task, step), &cause)
             }

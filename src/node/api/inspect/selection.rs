@@ -13,14 +13,14 @@ use crate::node::shared::records::task_state;
 use crate::node::wire::question::{Question, Reply};
 use crate::node::{Node, NodeClosed};
 use crate::registry::{Entry, TaskState};
-use crate::rules::claim::{Spec, Want};
+use crate::rules::claim::{RunCommand, Spec};
 use crate::rules::compat::Feature;
 use crate::rules::family::Parent;
 use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
 use crate::store::{Filter, Order, State, Summary};
 
 /// Gossip normally brings an end to all nodes within this time.
-const GOSSIP_MS: u64 = 2000;
+const GOSSIP_TIMEOUT_MS: u64 = 2000;
 
 /// A task that passes the filters, with all that it may be sorted by.
 pub(super) struct Row {
@@ -309,16 +309,16 @@ impl Node {
                     let will_continue = it.state == TaskState::Parked
                         && matches!(next, BulkCommand::Pause | BulkCommand::Resume)
                         && control.machine().waits_for_node(&it.name);
-                    let (want, state) = match it.state {
+                    let (command, state) = match it.state {
                         TaskState::Paused if next == BulkCommand::Pause => {
-                            (Want::Run, TaskState::Running)
+                            (RunCommand::Run, TaskState::Running)
                         }
                         state if will_continue || BulkCommand::Pause.applies_to(state, false) => {
-                            (Want::Pause, TaskState::Paused)
+                            (RunCommand::Pause, TaskState::Paused)
                         }
                         _ => return,
                     };
-                    if control.machine().run_wanted(&it.name, want) == Some(it.run) {
+                    if control.machine().run_with_command(&it.name, command) == Some(it.run) {
                         commanded.insert(it.name.clone(), Entry { state, ..it.clone() });
                     } else if will_continue && next == BulkCommand::Pause {
                         commanded.insert(
@@ -347,7 +347,7 @@ impl Node {
     /// Waits for gossip to bring the recent ends that their publishers have reported. Otherwise a
     /// retry would miss a failure that its caller has just seen on another node.
     async fn until_gossip_has(&self, ends: &BTreeMap<Name, u64>, scope: &Scope) {
-        let since = self.local().clock.wall_ms().saturating_sub(GOSSIP_MS);
+        let since = self.local().clock.wall_ms().saturating_sub(GOSSIP_TIMEOUT_MS);
         let recent = ends
             .iter()
             .filter(|(name, at)| **at >= since && scope.has_time(**at) && scope.has_name(name));
@@ -361,7 +361,7 @@ impl Node {
             }
         };
         // The name may be running again already.
-        let _ = timeout(Duration::from_millis(GOSSIP_MS), arrivals).await;
+        let _ = timeout(Duration::from_millis(GOSSIP_TIMEOUT_MS), arrivals).await;
     }
 
     /// The tasks on nodes that are not awake.

@@ -3,7 +3,7 @@
 use crate::inspect::words::{list, ms};
 use crate::inspect::{DrainProgress, Happened, Obstacle, StopCheck, Unanswered, Verdict};
 use crate::node::shared::error::NodeError;
-use crate::node::wire::question::{HOLDS, NodeOrder, Question, Reply};
+use crate::node::wire::question::{NodeOrder, PROMISE_TTL, Question, Reply};
 use crate::node::{Node, NodeClosed};
 use crate::rules::ids::{NodeId, SessionId};
 
@@ -50,7 +50,7 @@ impl Node {
             ));
         }
         if check.verdict == Verdict::Yes {
-            check.reserved_ms = Some(ms(HOLDS));
+            check.reserved_ms = Some(ms(PROMISE_TTL));
         } else {
             self.local()
                 .inquire_all(all.into_iter().map(|to| (to, Question::Withdraw { ticket })))

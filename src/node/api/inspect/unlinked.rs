@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use super::selection::Selection;
 use super::stopping::unknown;
 use crate::inspect::{NodeInfo, Rest, TaskQuery, Trouble, Unanswered, Verdict};
-use crate::node::shared::inquiry::PATIENCE;
+use crate::node::shared::inquiry::ANSWER_TIMEOUT;
 use crate::node::shared::unlinked::Unlinked;
 use crate::node::wire::question::{OwnCount, keyed};
 use crate::node::{Node, NodeClosed, RunError};
@@ -49,7 +49,7 @@ impl Node {
             Some((unlinked, active))
         };
         let (unlinked, ActiveRuns { counts, mut reported, .. }) =
-            timeout(PATIENCE, counting).await.ok()??;
+            timeout(ANSWER_TIMEOUT, counting).await.ok()??;
         reported.retain(|(first, _)| first.report.as_ref().is_some_and(|it| it.needs_you));
         let mut all = UnlinkedNodes::default();
         for it in unlinked {
@@ -122,7 +122,7 @@ impl Node {
             ..Filter::default()
         };
         let Listing { mut runs, total } =
-            timeout(PATIENCE, self.backend().list(&filter)).await.ok()?.ok()?;
+            timeout(ANSWER_TIMEOUT, self.backend().list(&filter)).await.ok()?.ok()?;
         let is_here =
             |run: &mut Summary| self.registry().get(&run.name).is_some_and(|it| it.is_active());
         let here = runs.extract_if(.., is_here).count();

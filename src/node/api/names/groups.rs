@@ -15,11 +15,11 @@ use serde::Serialize;
 use super::processes::Process;
 use super::{Names, RegisterNameError, Registration};
 use crate::codec;
-use crate::node::shared::mail::{MailError, PATIENCE, Way};
+use crate::node::shared::mail::{MAIL_TIMEOUT, MailError, Way};
 use crate::post::{Body, Loss, MAX_BODY, Message};
 use crate::registry::{NameWatch, Registered};
 use crate::rules::ids::{Name, SessionId};
-use crate::rules::names::{Consent, MEMBER};
+use crate::rules::names::{Consent, MEMBER_SEPARATOR};
 
 impl Names {
     /// Joins a group until the returned guard is dropped, and attaches `meta` (at most 1 KiB when
@@ -69,7 +69,7 @@ impl Names {
     /// Returns the group's members that this node knows, sorted by name. You can pass a member's
     /// name to [`Names::cast`] and [`Names::call`].
     pub fn members(&self, group: &str) -> Vec<Registered> {
-        let mut members = self.directory().book.members(group);
+        let mut members = self.directory().index.members(group);
         members.sort_unstable_by(|a, b| a.name.as_str().cmp(b.name.as_str()));
         members.into_iter().map(Registered).collect()
     }
@@ -84,12 +84,12 @@ impl Names {
     /// Streams future joins and departures of the group's members, with their reasons, as
     /// [`Names::watch`] does.
     pub fn watch_group(&self, group: &str) -> NameWatch {
-        self.watch(format!("{group}{MEMBER}"))
+        self.watch(format!("{group}{MEMBER_SEPARATOR}"))
     }
 
     /// Returns the sorted names of all groups that have a member.
     pub fn groups(&self) -> Vec<String> {
-        let mut groups = self.directory().book.groups();
+        let mut groups = self.directory().index.groups();
         groups.sort_unstable();
         groups
     }
@@ -118,7 +118,7 @@ impl Names {
     /// Sends a message to members on one other node, and returns to how many.
     async fn publish_on(&self, members: (&SessionId, Vec<&Name>), body: &Bytes) -> usize {
         let (node, office) = (members.0, self.office());
-        let (sent, others) = office.broadcast_large(members, body, PATIENCE).await;
+        let (sent, others) = office.broadcast_large(members, body, MAIL_TIMEOUT).await;
         let cast = async |name| {
             let way = Way { office, to: node, name, now: &|| None };
             way.cast(Body::Encoded(body.clone())).await
@@ -163,7 +163,7 @@ impl Names {
 
     /// A name that nobody else has.
     fn member(&self, group: &str) -> Result<Name, RegisterNameError> {
-        let mut name = format!("{group}{MEMBER}");
+        let mut name = format!("{group}{MEMBER_SEPARATOR}");
         let number = self.next_member();
         // The last half of a session's number is random.
         let (_, random) = self.me().nonce.as_u64_pair();

@@ -11,7 +11,7 @@ use crate::rules::ids::Name;
 use crate::task::yielding::yielding;
 
 /// The delay before another attempt, while a rival has asked for the name and does not hold it yet.
-const AGAIN: Duration = Duration::from_millis(5);
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 impl Names {
     /// Waits until the name is free, and then registers it. Cancel-safe.
@@ -60,7 +60,7 @@ impl Names {
                 Err(refused) => return Err(refused),
             }
             if self.lookup(name.as_str()).is_none() {
-                sleep(AGAIN).await;
+                sleep(RETRY_DELAY).await;
             }
             let free = || self.lookup(name.as_str()).is_none().then_some(());
             directory.until(&name, free).await;

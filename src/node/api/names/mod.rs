@@ -25,7 +25,7 @@ use crate::registry::{Directory, NameWatch, Registered};
 use crate::rules::ids::{InvalidName, Name, NodeId, SessionId};
 use crate::rules::lease::Fence;
 use crate::rules::limits::Copied;
-use crate::rules::names::{self, Consent, MEMBER, Meta, Refusal, Resolver, Scope};
+use crate::rules::names::{self, Consent, MEMBER_SEPARATOR, Meta, Refusal, Resolver, Scope};
 use crate::task::yielding::yielding;
 
 /// Names that are asked for in one go: the control loop has other things to do in between.
@@ -257,7 +257,7 @@ impl Names {
     /// Returns a name's holder and metadata, without allocating. Returns `None` if the name is free
     /// or this node does not know it yet; see [`Names::ready`].
     pub fn lookup(&self, name: &str) -> Option<Registered> {
-        self.directory().book.get(name).map(Registered)
+        self.directory().index.get(name).map(Registered)
     }
 
     /// Returns the node that holds a name.
@@ -279,13 +279,13 @@ impl Names {
     /// Returns the registrations for which `choose` returns true, in no particular order.
     pub fn select(&self, choose: impl FnMut(&Registered) -> bool) -> Vec<Registered> {
         // User code runs only once nothing is locked.
-        let all = self.directory().book.collect(|_| true);
+        let all = self.directory().index.collect(|_| true);
         all.into_iter().map(Registered).filter(choose).collect()
     }
 
     /// Returns the number of registered names, including members of groups ([`Names::join`]).
     pub fn count(&self) -> usize {
-        self.directory().book.held()
+        self.directory().index.held_count()
     }
 
     /// Streams future changes of the names that start with `prefix`. The stream ends when the node
@@ -366,7 +366,11 @@ impl Names {
 /// A name that is nobody's place in a group.
 pub(crate) fn free(name: &str) -> Result<Name, RegisterNameError> {
     let name = Name::new(name)?;
-    if name.as_str().contains(MEMBER) { Err(RegisterNameError::Member { name }) } else { Ok(name) }
+    if name.as_str().contains(MEMBER_SEPARATOR) {
+        Err(RegisterNameError::Member { name })
+    } else {
+        Ok(name)
+    }
 }
 
 fn encode<M: Serialize>(meta: &M) -> Result<Meta, RegisterNameError> {
@@ -395,8 +399,8 @@ impl Held {
     /// closed. During an unresolved conflict over the name, lookups may return another node's
     /// registration.
     pub fn get(&self) -> Option<Registered> {
-        let own = self.names.directory().book.own(self.name.as_str(), self.names.me());
-        own.filter(|own| own.born == self.born).map(Registered)
+        let own = self.names.directory().index.get_own(self.name.as_str(), self.names.me());
+        own.filter(|own| own.registered_at == self.born).map(Registered)
     }
 
     /// Returns the current fencing token, or `None` in the same cases as [`Held::get`].

@@ -11,7 +11,7 @@ use serde::Serialize;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Held, Names, RegisterNameError, Registration, free};
-use crate::node::shared::mail::{MailError, PATIENCE, Way};
+use crate::node::shared::mail::{MAIL_TIMEOUT, MailError, Way};
 use crate::post::{Body, Letters, Mailbox, Message, Office};
 use crate::registry::Registered;
 use crate::rules::ids::{Name, SessionId};
@@ -181,7 +181,7 @@ impl Names {
         name: &str,
         message: M,
     ) -> Result<R, MailError> {
-        self.call_within(PATIENCE, name, message).await
+        self.call_within(MAIL_TIMEOUT, name, message).await
     }
 
     /// Like [`Names::call`], but with a time limit that you choose.

@@ -15,7 +15,7 @@ use crate::registry::TaskState;
 use crate::rules::compat::Feature;
 use crate::rules::undo::is_pending;
 
-const DISK_POLL: Duration = Duration::from_millis(5);
+const DISK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(crate) async fn dismiss(backend: &dyn Backend, task: &TaskRef) -> Result<(), HandleError> {
     task.until_found().await?;
@@ -56,7 +56,7 @@ async fn until_on_disk(node: &LocalNode) -> Result<(), NodeClosed> {
     let writes = || node.read(|control| control.machine().archive_writes());
     let (awaited, mut ended) = writes().await?;
     while ended < awaited {
-        sleep(DISK_POLL).await;
+        sleep(DISK_POLL_INTERVAL).await;
         (_, ended) = writes().await?;
     }
     Ok(())

@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use crate::node::backend::Backend;
 use crate::node::backend::retry::{Failure, FailureRecord, Found};
-use crate::node::backend::task::{ATTEMPTS, RETRY, TaskRef, command_result};
+use crate::node::backend::task::{ATTEMPTS, QUERY_RETRY_DELAY, TaskRef, command_result};
 use crate::node::shared::command::{Command, Continuation};
 use crate::node::shared::error::HandleError;
 use crate::node::shared::local::LocalNode;
@@ -43,7 +43,7 @@ pub(crate) async fn failure(backend: &dyn Backend, task: &TaskRef) -> Result<Fou
             }
             // `run` has just joined a failed run of the store, and gossip has yet to learn of the failure.
             _ if has_failed(backend, &name, run.uuid).await => {
-                sleep(RETRY).await;
+                sleep(QUERY_RETRY_DELAY).await;
                 continue;
             }
             _ if task.await_news(&entry).await? => continue,
@@ -51,7 +51,7 @@ pub(crate) async fn failure(backend: &dyn Backend, task: &TaskRef) -> Result<Fou
             _ => return Ok(Found::Continues),
         }
         let Some(last) = task.last_state(run, attempt).await? else {
-            sleep(RETRY).await;
+            sleep(QUERY_RETRY_DELAY).await;
             continue;
         };
         let (header, state) = last.unzip();

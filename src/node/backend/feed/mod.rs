@@ -21,7 +21,7 @@ use crate::rules::ids::Name;
 use crate::rules::time::Time;
 
 /// A new subscriber waits this long to learn the task's last event. After that it begins earlier.
-const SYNC: Duration = Duration::from_secs(2);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The newest feed of each name that has subscribers on this node.
 #[derive(Default)]
@@ -156,7 +156,7 @@ impl Reader {
                 synced.await;
             }
         };
-        let _ = timeout(SYNC, synced).await;
+        let _ = timeout(SYNC_TIMEOUT, synced).await;
         if buffer.read(|state| state.end.is_none() && state.log.as_ref().is_some_and(lacks_saved)) {
             // That owner may have stopped since its answer, so only a new round proves the rollback.
             return node.feeds.join(node, task, place());

@@ -18,22 +18,22 @@ use crate::registry::{Entry, TaskState};
 use crate::rules::backoff::Backoff;
 use crate::rules::ids::SessionId;
 use crate::rules::lease::Epoch;
-use crate::rules::rows::owner::{Observer, Owner, RowOf, row_overrules_end};
+use crate::rules::rows::owner::{Observer, Owner, RowMatch, row_overrules_end};
 use crate::store::{Status, Summary};
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(4), Duration::from_millis(500));
 /// The source tries this long to get the last events of a run that has ended.
-const LAST_EVENTS: Duration = Duration::from_secs(5);
+const LAST_EVENTS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Saved events count as rolled back once a running loop has lacked them this long, unless a store
 /// has them.
-const OUTDATED: Duration = Duration::from_secs(5);
-const STORE: Duration = Duration::from_secs(10);
+const ROLLBACK_THRESHOLD: Duration = Duration::from_secs(5);
+const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between two reads of the row while nodes without a link may run the task. New events
 /// reset it.
 const UNLINKED_POLL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
 
 /// For this time after a broken link is back, another run of the name may be one from across a partition.
-const HEALING: Duration = Duration::from_secs(60);
+const HEALING_WINDOW: Duration = Duration::from_secs(60);
 
 /// What the source does after a look at the task.
 enum Next {
@@ -90,7 +90,9 @@ pub(super) async fn follow(node: Arc<Inner>, task: TaskRef, buffer: Arc<Buffer>)
     let mut backoff = RETRY_BACKOFF;
     // A node that has just started knows no tasks yet.
     let mut views = board.views();
-    drop(timeout(super::SYNC / 2, views.wait_for(|view| view.ready || view.is_over())).await);
+    drop(
+        timeout(super::SYNC_TIMEOUT / 2, views.wait_for(|view| view.ready || view.is_over())).await,
+    );
     let end = loop {
         let wanted = buffer.wanted.notified();
         let (round, is_synced) =
@@ -149,7 +151,7 @@ pub(super) async fn follow(node: Arc<Inner>, task: TaskRef, buffer: Arc<Buffer>)
         }
     };
     let end = match end {
-        End::Empty if source.was_cut_off() => End::Incomplete,
+        End::Empty if source.was_isolated() => End::Incomplete,
         end => end,
     };
     tracing::debug!(target: "handover::task", %name, run = ?source.run(), ?end, "the event stream has ended");
@@ -210,7 +212,7 @@ impl Source {
         if self.buffer.read(|state| state.log.is_some())
             && !self.has_all_of(entry)
             && !self.has_row_of(entry)
-            && let Ok(Ok(batch)) = timeout(super::SYNC / 2, self.fetch(entry, false)).await
+            && let Ok(Ok(batch)) = timeout(super::SYNC_TIMEOUT / 2, self.fetch(entry, false)).await
         {
             self.absorb(batch, entry, round).await;
         }
@@ -220,7 +222,7 @@ impl Source {
     /// For a task that waits for an operator.
     async fn read_halted(&mut self, entry: &Entry, round: u64) -> Next {
         let is_older = self.node.local.board.tasks.serves(&entry.session) == Some(false);
-        let has_failed = match timeout(LAST_EVENTS, self.fetch(entry, false)).await {
+        let has_failed = match timeout(LAST_EVENTS_TIMEOUT, self.fetch(entry, false)).await {
             Ok(Ok(batch)) => {
                 self.absorb(batch, entry, round).await;
                 false
@@ -242,7 +244,8 @@ impl Source {
         let Some(batch) = answer.and_then(|it| msgpack::decode(&it).ok()) else {
             // The checkpoint may be on its way to that node, or there may be none.
             self.buffer.sync(round);
-            return self.unread_since.get_or_insert_with(Instant::now).elapsed() >= LAST_EVENTS;
+            return self.unread_since.get_or_insert_with(Instant::now).elapsed()
+                >= LAST_EVENTS_TIMEOUT;
         };
         self.buffer.absorb(batch, round, Origin::Asleep);
         (self.last, self.unread_since) = (Some(Last::Row(None)), None);
@@ -267,7 +270,7 @@ impl Source {
     /// The run is over, and nothing more can be learned of it. `queued` is the name's open run in the queue.
     fn replaced(&self, queued: Option<Uuid>) -> Next {
         let has_last_events = matches!(self.last, Some(Last::Stopped { has_ended_run: true, .. }));
-        if has_last_events && !self.was_cut_off() {
+        if has_last_events && !self.was_isolated() {
             return Next::End(End::Complete);
         }
         let end = Next::End(if self.observer.was_open() { End::Incomplete } else { End::Empty });
@@ -286,7 +289,7 @@ impl Source {
             board.view().peers.iter().any(|peer| peer.session == entry.session && !peer.linked)
         };
         let is_healing = entry.as_ref().is_some_and(is_unlinked)
-            || board.last_relink().is_some_and(|at| at.elapsed() < HEALING);
+            || board.last_relink().is_some_and(|at| at.elapsed() < HEALING_WINDOW);
         if !is_healing || !self.buffer.read(|it| it.readers.values().any(|it| it.is_by_name)) {
             return None;
         }
@@ -331,9 +334,9 @@ impl Source {
         }
         let serves = self.node.local.board.tasks.serves(&entry.session);
         let is_gone = self.is_gone(&entry.session);
-        let is_late = self.has_been_missing_for(LAST_EVENTS);
+        let is_late = self.has_been_missing_for(LAST_EVENTS_TIMEOUT);
         let was_at_rest = matches!(self.last, Some(Last::Row(_) | Last::Stopped { .. }));
-        Next::End(match timeout(LAST_EVENTS, self.fetch(entry, false)).await {
+        Next::End(match timeout(LAST_EVENTS_TIMEOUT, self.fetch(entry, false)).await {
             Ok(Ok(batch)) => {
                 self.absorb(batch, entry, round).await;
                 End::Complete
@@ -348,21 +351,21 @@ impl Source {
 
     /// None if the store or the queue does not answer.
     async fn describe(&self) -> Option<Option<Summary>> {
-        timeout(STORE, self.node.backend().describe(&self.task.name, None)).await.ok()?.ok()
+        timeout(STORE_TIMEOUT, self.node.backend().describe(&self.task.name, None)).await.ok()?.ok()
     }
 
     /// For a task without a loop, as far as gossip knows.
     async fn look_in_store(&mut self, entry: Option<&Entry>, round: u64) -> Next {
         let Some(row) = self.describe().await else { return Next::Retry };
-        let hearsay = self.node.local.hearsay();
+        let discovery_time = self.node.local.discovery_time();
         let row = match (row, self.run()) {
             (Some(row), run) => match self.observer.by_row(run, &row.facts()) {
-                RowOf::ThisRun => row,
-                RowOf::EarlierRun => {
+                RowMatch::ThisRun => row,
+                RowMatch::EarlierRun => {
                     self.has_not_begun();
                     return Next::RestInactive;
                 }
-                RowOf::OtherRun => {
+                RowMatch::OtherRun => {
                     let is_queued = !self.node.has_runs_in_store() && !row.status.is_ended();
                     return self.replaced(is_queued.then_some(row.run));
                 }
@@ -372,7 +375,9 @@ impl Source {
                 self.has_not_begun();
                 return Next::RestInactive;
             }
-            (None, Some(_)) if self.has_been_missing_for(hearsay) => return self.replaced(None),
+            (None, Some(_)) if self.has_been_missing_for(discovery_time) => {
+                return self.replaced(None);
+            }
             // Gossip may not have brought a run that has just started.
             (None, Some(_)) => {
                 self.has_not_begun();
@@ -385,12 +390,12 @@ impl Source {
         self.bind(row.run);
         if row.status == Status::Cancelled && self.last != Some(Last::Running) {
             // The store may report the end before a node that has stalled notices its broken links.
-            let is_settled = self.last.is_none() || self.has_been_missing_for(hearsay);
+            let is_settled = self.last.is_none() || self.has_been_missing_for(discovery_time);
             return if is_settled { Next::End(End::Empty) } else { Next::Retry };
         }
         // Gossip is about to name the node that has the last events.
         let was_awaited = self.observer.was_open() || self.buffer.read(|state| state.log.is_some());
-        match (was_awaited, self.has_been_missing_for(hearsay)) {
+        match (was_awaited, self.has_been_missing_for(discovery_time)) {
             (true, false) => Next::Retry,
             (true, true) => Next::End(End::Incomplete),
             (false, _) => Next::End(End::Empty),
@@ -409,12 +414,14 @@ impl Source {
             && self.buffer.read(|it| it.log.as_ref().is_some_and(|log| log.last() == it.saved))
             && !self.buffer.read(State::awaits_proof)
             && !self.node.backend().may_have_unlinked()
-            && !self.was_cut_off();
+            && !self.was_isolated();
         let relinks = self.node.local.board.relinks();
         if is_current {
             return Next::RestInactive;
         }
-        match timeout(STORE, self.node.backend().stored_checkpoint(&row.name, row.run)).await {
+        match timeout(STORE_TIMEOUT, self.node.backend().stored_checkpoint(&row.name, row.run))
+            .await
+        {
             Ok(Ok(Some((header, state)))) => {
                 let saved = self.buffer.read(|state| state.saved);
                 self.buffer.absorb(Batch::stored(header, state), round, origin);
@@ -516,7 +523,7 @@ impl Source {
             return !lacking.is_empty() && self.row_has_any(entry, &lacking).await == Some(true);
         };
         let doubted_for = self.doubted_since.get_or_insert_with(Instant::now).elapsed();
-        if batch.is_closed || doubted_for < OUTDATED {
+        if batch.is_closed || doubted_for < ROLLBACK_THRESHOLD {
             return true;
         }
         let is_lost = self.row_has_any(entry, &[lost]).await == Some(false);
@@ -533,7 +540,7 @@ impl Source {
             return None;
         }
         let read = self.node.backend().stored_checkpoint(&entry.name, entry.run.uuid);
-        Some(timeout(STORE, read).await.ok()?.ok()?.is_some_and(|(header, state)| {
+        Some(timeout(STORE_TIMEOUT, read).await.ok()?.ok()?.is_some_and(|(header, state)| {
             let log = Log::of(Batch::stored(header, state).page);
             positions.iter().any(|it| log.has(*it))
         }))
@@ -557,7 +564,7 @@ impl Source {
     }
 
     /// Whether this node may have missed that the task ran, since its last batch.
-    fn was_cut_off(&self) -> bool {
+    fn was_isolated(&self) -> bool {
         self.relinks != self.node.local.board.relinks()
     }
 }

@@ -24,12 +24,12 @@ pub(in crate::node::backend) async fn is_repetition(
     (task, run): (&Name, Option<Uuid>),
     signal: &StoredSignal,
 ) -> bool {
-    let keeper = run
+    let holder = run
         .map_or_else(|| forwarder_of(task), inbox_of)
         .ok()
         .and_then(|name| node.registry().get(&name));
     let Some(Entry { name, run, .. }) =
-        keeper.filter(|it| it.state == TaskState::Finished && !it.expired)
+        holder.filter(|it| it.state == TaskState::Finished && !it.expired)
     else {
         return false;
     };

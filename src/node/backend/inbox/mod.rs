@@ -32,21 +32,21 @@ use crate::node::shared::board::Board;
 use crate::node::shared::error::{OutputError, RunError, SignalError};
 use crate::node::shared::inbox_of;
 use crate::node::shared::local::LocalNode;
-use crate::node::shared::mail::PATIENCE;
+use crate::node::shared::mail::MAIL_TIMEOUT;
 use crate::post::{Body, Message, Terms};
 use crate::registry::TaskState;
 use crate::rules::backoff::Backoff;
 use crate::rules::claim::Spec;
 use crate::rules::ids::Name;
-use crate::rules::inbox::{MAX_SIGNALS, StoredSignal, Wanted};
+use crate::rules::inbox::{MAX_SIGNALS, SignalFilter, StoredSignal};
 use crate::task::signals::Inboxes;
 use crate::task::yielding::yielding;
 
 const RESEND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(200));
 /// A reader renews its request to be notified at this interval.
-const WATCH: Duration = Duration::from_secs(30);
+const WATCH_RENEW_INTERVAL: Duration = Duration::from_secs(30);
 /// An inbox may delay the end of its run this long, if only a report depends on it.
-const REPORT: Duration = Duration::from_secs(1);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Adds a signal to a run's inbox, and retries until the inbox has answered. If the run has
 /// ended, only a repetition of an earlier signal succeeds.
@@ -100,7 +100,7 @@ async fn post(
         }
         // The inbox of an ended run is about to finish, and its output has the answer.
         if !has_ended {
-            match node.board.ask_inbox(run, request(signal.clone()), PATIENCE).await {
+            match node.board.ask_inbox(run, request(signal.clone()), MAIL_TIMEOUT).await {
                 Ok(Some(InboxReply { is_full: true, .. })) => return Err(SignalError::Full),
                 Ok(Some(_)) => return Ok(()),
                 Ok(None) => {}
@@ -117,7 +117,7 @@ async fn list(backend: &dyn Backend, run: Uuid, has_ended: bool) -> Result<Optio
     let (node, name) = (backend.node(), inbox_of(run).map_err(|error| error.to_string())?);
     let (inbox, mut backoff) = (TaskRef::named(node, name).of_kind(INBOX), RESEND_BACKOFF);
     loop {
-        let asked = node.board.ask_inbox(run, InboxRequest::List { has_ended }, PATIENCE).await;
+        let asked = node.board.ask_inbox(run, InboxRequest::List { has_ended }, MAIL_TIMEOUT).await;
         match (asked, inbox.state()) {
             (Ok(Some(reply)), _) => return Ok(Some(Listed::decode(&reply.ids))),
             (_, Some(TaskState::Finished)) => {
@@ -200,7 +200,11 @@ impl Inboxes for Board {
         names.iter().flatten().any(|name| self.registry.get(name).is_some_and(|it| it.is_active()))
     }
 
-    async fn fetch(&self, of: &Spec, mut wanted: Wanted) -> Result<Vec<StoredSignal>, String> {
+    async fn fetch(
+        &self,
+        of: &Spec,
+        mut filter: SignalFilter,
+    ) -> Result<Vec<StoredSignal>, String> {
         if self.view().resuming
             && inbox_of(of.run.uuid).is_ok_and(|name| self.registry.get(&name).is_none())
         {
@@ -208,9 +212,10 @@ impl Inboxes for Board {
         }
         let mut all = Vec::new();
         loop {
-            let request = InboxRequest::Fetch(wanted.clone());
-            let page = self.ask_inbox(of.run.uuid, request, PATIENCE).await?.unwrap_or_default();
-            wanted.known.extend(page.signals.iter().map(|signal| signal.id));
+            let request = InboxRequest::Fetch(filter.clone());
+            let page =
+                self.ask_inbox(of.run.uuid, request, MAIL_TIMEOUT).await?.unwrap_or_default();
+            filter.known.extend(page.signals.iter().map(|signal| signal.id));
             all.extend(page.signals);
             if !page.has_more {
                 return Ok(all);
@@ -219,7 +224,9 @@ impl Inboxes for Board {
     }
 
     async fn consume(&self, of: &Spec, ids: &[i64]) -> Result<(), String> {
-        self.ask_inbox(of.run.uuid, InboxRequest::Consume(ids.to_vec()), PATIENCE).await.map(drop)
+        self.ask_inbox(of.run.uuid, InboxRequest::Consume(ids.to_vec()), MAIL_TIMEOUT)
+            .await
+            .map(drop)
     }
 
     async fn note_last_reads(&self, of: &Spec, ids: Vec<i64>) {
@@ -232,8 +239,10 @@ impl Inboxes for Board {
         let is_needed = !ids.is_empty() && forwarder.is_some_and(|it| !it.state.is_ended());
         // Also without ids, which replace those of a copy that did not get to end the run.
         let request = || InboxRequest::LastReads(ids.clone());
-        let (patience, mut backoff) = (if is_needed { PATIENCE } else { REPORT }, RESEND_BACKOFF);
-        let gives_up = Instant::now() + if ids.is_empty() { Duration::ZERO } else { REPORT };
+        let (patience, mut backoff) =
+            (if is_needed { MAIL_TIMEOUT } else { REPORT_TIMEOUT }, RESEND_BACKOFF);
+        let gives_up =
+            Instant::now() + if ids.is_empty() { Duration::ZERO } else { REPORT_TIMEOUT };
         while self.ask_inbox(of.run.uuid, request(), patience).await.is_err()
             && (is_needed || Instant::now() < gives_up)
         {
@@ -241,11 +250,14 @@ impl Inboxes for Board {
         }
     }
 
-    async fn changed(&self, of: &Spec, wanted: Wanted) {
+    async fn changed(&self, of: &Spec, filter: SignalFilter) {
         let Ok(name) = inbox_of(of.run.uuid) else { return std::future::pending().await };
         let mut changes = self.registry.changes_of(&name);
         let notified = async {
-            match self.ask_inbox(of.run.uuid, InboxRequest::Watch(wanted), WATCH).await {
+            match self
+                .ask_inbox(of.run.uuid, InboxRequest::Watch(filter), WATCH_RENEW_INTERVAL)
+                .await
+            {
                 Ok(Some(_)) => {}
                 Ok(None) => std::future::pending().await,
                 Err(_) => sleep(RESEND_BACKOFF.first() * 10).await,

@@ -20,12 +20,12 @@ use crate::registry::{Entry, TaskState};
 use crate::rules::compat::Feature;
 use crate::rules::ids::Name;
 use crate::rules::import::ImportStage;
-use crate::rules::inbox::{Inbox, MAX_SIGNAL_BYTES, StoredSignal, Wanted};
+use crate::rules::inbox::{Inbox, MAX_SIGNAL_BYTES, SignalFilter, StoredSignal};
 use crate::rules::{aside, family};
 use crate::store::Status;
 use crate::store::{End, Stage};
 use crate::task::signals::Inboxes;
-use crate::task::signals::importing::LOOK;
+use crate::task::signals::importing::IMPORT_POLL_INTERVAL;
 use crate::task::signals::report_unread;
 use crate::task::yielding::yielding;
 use crate::task::{Branch, Cx, Reconciled, Retry, Step, Task};
@@ -37,17 +37,17 @@ const WATCHERS: usize = 4;
 /// The size of a reply's signals, which must fit into one message.
 const PAGE: usize = MAX_SIGNAL_BYTES + 4096;
 /// An inbox or a forwarder searches at this interval for a run that gossip does not show.
-pub(super) const AUDIT: Duration = Duration::from_secs(60);
+pub(super) const AUDIT_INTERVAL: Duration = Duration::from_secs(60);
 /// The inbox ends if no node has known its run for this long. The run may be on a stopped node's disk.
-const ORPHANED: Duration = Duration::from_secs(3600);
+const ORPHAN_TTL: Duration = Duration::from_secs(3600);
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum InboxRequest {
     Send(StoredSignal),
     Consume(Vec<i64>),
-    Fetch(Wanted),
+    Fetch(SignalFilter),
     /// Answered, without signals, once a fetch would find some.
-    Watch(Wanted),
+    Watch(SignalFilter),
     // An inbox of 0.2.0 refuses the following requests.
     /// Sends a signal of which the name's forwarder keeps a copy.
     Forward(StoredSignal),
@@ -107,7 +107,7 @@ impl Task for InboxTask {
         let mut changes = board.registry.changes_of(task);
         let second_name = aside::name(task, family::tag(cx.run()));
         let mut second_changes = board.registry.changes_of(&second_name);
-        let mut audit = Instant::now() + AUDIT;
+        let mut audit = Instant::now() + AUDIT_INTERVAL;
         loop {
             state.answer();
             let next_stage = Inner::of(cx)?.next_import_stage();
@@ -122,7 +122,7 @@ impl Task for InboxTask {
                 && board.registry.get(&second_name).is_some();
             if Instant::now() >= audit {
                 is_over |= state.is_orphaned(cx, task).await?;
-                audit = Instant::now() + AUDIT;
+                audit = Instant::now() + AUDIT_INTERVAL;
             }
             let has_failed = entry.is_some_and(|it| it.state == TaskState::Failed);
             let has_reported = (is_over || has_failed) && state.report(cx, task).await?;
@@ -137,7 +137,7 @@ impl Task for InboxTask {
                 Ok(()) = second_changes.next() => continue,
                 () = sleep_until(audit) => continue,
                 () = next_stage => continue,
-                () = tokio::time::sleep(LOOK), if import == Import::AfterForwarder => continue,
+                () = tokio::time::sleep(IMPORT_POLL_INTERVAL), if import == Import::AfterForwarder => continue,
                 request = cx.receive() => request,
             };
             let Some(first) = first else { return Ok(Step::More) };
@@ -252,11 +252,13 @@ impl InboxState {
     fn answer(&mut self) {
         for request in std::mem::take(&mut self.unanswered) {
             match &request.message {
-                InboxRequest::Watch(wanted) if self.inbox.news(wanted).next().is_none() => {
+                InboxRequest::Watch(filter)
+                    if self.inbox.missing_signals(filter).next().is_none() =>
+                {
                     self.unanswered.push_back(request);
                 }
-                InboxRequest::Fetch(wanted) => {
-                    let page = self.page(wanted);
+                InboxRequest::Fetch(filter) => {
+                    let page = self.page(filter);
                     request.answer(page);
                 }
                 InboxRequest::List { has_ended } => {
@@ -270,11 +272,11 @@ impl InboxState {
         self.unanswered.drain(..self.unanswered.len().saturating_sub(WATCHERS));
     }
 
-    fn page(&self, wanted: &Wanted) -> InboxReply {
+    fn page(&self, filter: &SignalFilter) -> InboxReply {
         /// The id and the field names of an encoded signal.
         const OVERHEAD: usize = 32;
         let (mut page, mut bytes) = (InboxReply::default(), 0);
-        for signal in self.inbox.news(wanted) {
+        for signal in self.inbox.missing_signals(filter) {
             bytes += OVERHEAD + signal.name.as_str().len() + signal.value.len();
             if bytes > PAGE && !page.signals.is_empty() {
                 page.has_more = true;
@@ -331,7 +333,7 @@ impl InboxState {
             Ok(_) if may_start => false,
             Ok(_) => {
                 self.missing_since = Some(since);
-                since.elapsed() >= if entry.is_some() { AUDIT } else { ORPHANED }
+                since.elapsed() >= if entry.is_some() { AUDIT_INTERVAL } else { ORPHAN_TTL }
             }
             Err(_) => false,
         })

@@ -16,7 +16,7 @@ use crate::node::backend::cluster::commands::command_in_gossip;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::{HandleError, NodeClosed, RunError};
 use crate::registry::{Entry, TaskState};
-use crate::rules::claim::Want;
+use crate::rules::claim::RunCommand;
 use crate::rules::ids::Name;
 use crate::store::client::{LOCKED_BACKOFF, retention};
 use crate::store::{Action, Answer, Applied, Command, End, Filter, Summary};
@@ -29,65 +29,67 @@ impl LedgerBackend {
     pub(super) async fn versioned_command(
         &self,
         task: &TaskRef,
-        want: Want,
+        run_command: RunCommand,
     ) -> Result<(), HandleError> {
         // A run may have a row although its claim does not say so yet, and gossip would lose against that row.
         let may_lack_row = || !task.node.kinds.are_all_external(task.node.mode);
         if task.active().is_some_and(|entry| !entry.in_store && may_lack_row())
-            || self.resumes_undo(task, want).await?
+            || self.resumes_undo(task, run_command).await?
         {
-            return command_in_gossip(task, want).await;
+            return command_in_gossip(task, run_command).await;
         }
         let described = tokio::select! {
             biased;
-            () = self.outage(task) => return self.command_in_outage(task, want, None).await,
+            () = self.outage(task) => return self.command_in_outage(task, run_command, None).await,
             described = self.0.client.describe(&task.name) => described,
         };
         let summary = match described {
             // A row for a new run is written just after the run has started.
             Ok(Some(row)) if task.active().is_none_or(|it| it.run.uuid <= row.run) => row,
-            Ok(_) => return command_in_gossip(task, want).await,
+            Ok(_) => return command_in_gossip(task, run_command).await,
             Err(_) if task.active().is_some() => {
-                return self.command_in_outage(task, want, None).await;
+                return self.command_in_outage(task, run_command, None).await;
             }
             Err(error) => return Err(HandleError::Refused(error.to_string())),
         };
-        if want.is_cancel()
+        if run_command.is_cancel()
             && let Some(result) = self.cancel_follow_up(task, &summary).await
         {
             return result;
         }
         let Summary { name, run, kind, version, .. } = super::of_task(task, summary)?;
-        let version = self.version_for(task, run, want, version).await?;
+        let version = self.version_for(task, run, run_command, version).await?;
         let was_active = task.active().is_some();
-        let action = action(want, task.node.retention_of(&kind));
+        let action = action(run_command, task.node.retention_of(&kind));
         let command = Command { version: Some(version), ..Command::new(name.clone(), run, action) };
         let end = tokio::select! {
             biased;
             end = self.apply(command) => end?,
             () = self.outage(task) => {
                 // The write may have arrived, so no refusal is certain.
-                let result = self.command_in_outage(task, want, Some(version)).await;
+                let result = self.command_in_outage(task, run_command, Some(version)).await;
                 return result.map_err(|_| HandleError::TimedOut);
             }
         };
         match &end {
-            Some(End::Cancelled) if !want.is_cancel() => return Err(HandleError::Cancelled),
+            Some(End::Cancelled) if !run_command.is_cancel() => return Err(HandleError::Cancelled),
             Some(End::Cancelled) | None => {}
             Some(_) => return Err(HandleError::Ended),
         }
         if was_active {
             // The row of a run with undos would not have ended.
-            let want = if end.is_some() { Want::CancelWithoutUndo } else { want };
+            let run_command =
+                if end.is_some() { RunCommand::CancelWithoutUndo } else { run_command };
             // The command stands, even if this node has closed since.
-            let _ = task.node.read(move |it| it.spread_command(name, run, want, version)).await;
+            let _ =
+                task.node.read(move |it| it.spread_command(name, run, run_command, version)).await;
         }
         Ok(())
     }
 
     /// Whether this is a resume of a run that undoes its work on a node. Only that node needs it.
-    async fn resumes_undo(&self, task: &TaskRef, want: Want) -> Result<bool, NodeClosed> {
-        Ok(want == Want::Run && is_undoing(task).await?)
+    async fn resumes_undo(&self, task: &TaskRef, command: RunCommand) -> Result<bool, NodeClosed> {
+        Ok(command == RunCommand::Run && is_undoing(task).await?)
     }
 
     /// Returns a version above that of the row and that in gossip.
@@ -95,27 +97,27 @@ impl LedgerBackend {
         &self,
         task: &TaskRef,
         run: Uuid,
-        want: Want,
+        command: RunCommand,
         of_row: u64,
     ) -> Result<u64, HandleError> {
         let name = task.name.clone();
         let of_gossip = match task.node.read(move |it| it.machine().command_of(&name, run)).await? {
             // The row may lack a cancel that was given during an outage.
             Some((known, _))
-                if known.is_cancel() && !want.is_cancel() && task.active().is_some() =>
+                if known.is_cancel() && !command.is_cancel() && task.active().is_some() =>
             {
                 return Err(HandleError::Cancelled);
             }
             known => known.map_or(0, |(_, version)| version),
         };
-        Ok(self.0.client.next_version(of_row.max(of_gossip), want))
+        Ok(self.0.client.next_version(of_row.max(of_gossip), command))
     }
 
     /// Completes when the store is unavailable while a node has the task.
     async fn outage(&self, task: &TaskRef) {
-        let mut sights = self.0.client.sights();
+        let mut health_rx = self.0.client.watch_health();
         while self.0.client.trouble().is_none() || task.active().is_none() {
-            crate::task::changed(&mut sights).await;
+            crate::task::changed(&mut health_rx).await;
         }
     }
 
@@ -123,7 +125,7 @@ impl LedgerBackend {
     async fn command_in_outage(
         &self,
         task: &TaskRef,
-        want: Want,
+        run_command: RunCommand,
         version: Option<u64>,
     ) -> Result<(), HandleError> {
         task.check_kind().await?;
@@ -133,14 +135,14 @@ impl LedgerBackend {
             Some(version) => version,
             None => {
                 self.0.client.outwait_earlier_versions().await;
-                self.version_for(task, run, want, 0).await?
+                self.version_for(task, run, run_command, 0).await?
             }
         };
-        let action = action_of_active(task, want).await?;
+        let action = action_of_active(task, run_command).await?;
         let command = Command { version: Some(version), ..Command::new(name.clone(), run, action) };
         self.0.client.send(command, drop);
-        task.node.read(move |it| it.spread_command(name, run, want, version)).await?;
-        match command_in_gossip(task, want).await {
+        task.node.read(move |it| it.spread_command(name, run, run_command, version)).await?;
+        match command_in_gossip(task, run_command).await {
             // The task has fallen asleep or failed meanwhile, and its row may still get the command.
             Err(HandleError::Unknown | HandleError::Ended) => Err(HandleError::TimedOut),
             result => result,
@@ -154,7 +156,7 @@ impl LedgerBackend {
         row: &Summary,
     ) -> Option<Result<(), HandleError>> {
         let follow_up = task.stored.filter(|run| *run > row.run)?;
-        let action = action(Want::Cancel, task.node.retention_of(&row.kind));
+        let action = action(RunCommand::Cancel, task.node.retention_of(&row.kind));
         Some(self.apply(Command::new(row.name.clone(), follow_up, action)).await.map(drop))
     }
 
@@ -193,9 +195,9 @@ impl LedgerBackend {
     /// Writes the opposite commands that gossip has to their rows. A row lacks a command from an
     /// outage for a while, and the store would take its task for one that needs no change.
     async fn update_rows(&self, prefix: &str, next: &Action) -> Result<(), RunError> {
-        let (want, action) = match next {
-            Action::Pause => (Want::Run, Action::Resume),
-            Action::Resume => (Want::Pause, Action::Pause),
+        let (run_command, action) = match next {
+            Action::Pause => (RunCommand::Run, Action::Resume),
+            Action::Resume => (RunCommand::Pause, Action::Pause),
             _ => return Ok(()),
         };
         let mut runs = Vec::new();
@@ -208,7 +210,8 @@ impl LedgerBackend {
         });
         let commands = self.0.node.read(move |control| {
             let command = |(name, run): (Name, Uuid)| {
-                let known = control.machine().command_of(&name, run).filter(|it| it.0 == want)?;
+                let known =
+                    control.machine().command_of(&name, run).filter(|it| it.0 == run_command)?;
                 Some(Command { version: Some(known.1), ..Command::new(name, run, action.clone()) })
             };
             Vec::from_iter(runs.into_iter().filter_map(command))
@@ -236,12 +239,14 @@ const fn is_held(entry: &Entry) -> bool {
     matches!(entry.state, TaskState::Parked | TaskState::Quarantined)
 }
 
-pub(super) const fn action(want: Want, retention: Duration) -> Action {
-    match want {
-        Want::Run => Action::Resume,
-        Want::Pause => Action::Pause,
-        Want::Cancel | Want::Undo | Want::RetryUndo => Action::Cancel { retention },
-        Want::CancelWithoutUndo => Action::CancelWithoutUndo { retention },
+pub(super) const fn action(command: RunCommand, retention: Duration) -> Action {
+    match command {
+        RunCommand::Run => Action::Resume,
+        RunCommand::Pause => Action::Pause,
+        RunCommand::Cancel | RunCommand::Undo | RunCommand::RetryUndo => {
+            Action::Cancel { retention }
+        }
+        RunCommand::CancelWithoutUndo => Action::CancelWithoutUndo { retention },
     }
 }
 
@@ -250,12 +255,15 @@ pub(super) async fn is_undoing(task: &TaskRef) -> Result<bool, NodeClosed> {
     let Some(entry) = task.active() else { return Ok(false) };
     let known =
         task.node.read(move |it| it.machine().command_of(&entry.name, entry.run.uuid)).await?;
-    Ok(known.is_some_and(|(want, _)| want.is_undo()))
+    Ok(known.is_some_and(|(command, _)| command.is_undo()))
 }
 
 /// The action for a task whose kind comes from gossip.
-pub(super) async fn action_of_active(task: &TaskRef, want: Want) -> Result<Action, NodeClosed> {
+pub(super) async fn action_of_active(
+    task: &TaskRef,
+    command: RunCommand,
+) -> Result<Action, NodeClosed> {
     let (name, run) = (task.name.clone(), task.active().map(|entry| entry.run));
     let kind = task.node.read(move |it| it.machine().kind_of(&name, run?).cloned()).await?;
-    Ok(action(want, kind.map_or(retention(None), |kind| task.node.retention_of(&kind))))
+    Ok(action(command, kind.map_or(retention(None), |kind| task.node.retention_of(&kind))))
 }

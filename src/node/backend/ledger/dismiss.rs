@@ -5,7 +5,7 @@ use std::slice;
 use tokio::time::{sleep, timeout};
 
 use super::LedgerBackend;
-use super::retry::BACKOFF;
+use super::retry::WRITE_RETRY_DELAY;
 use crate::inspect::BulkProgress;
 use crate::inspect::bulk::Pass;
 use crate::inspect::words::count;
@@ -38,7 +38,7 @@ impl LedgerBackend {
                     Ok(Some(applied)) if applied.changed > 0 || summary.dismissed => return Ok(()),
                     answer => may_have_written |= answer.is_err(),
                 }
-                sleep(BACKOFF).await;
+                sleep(WRITE_RETRY_DELAY).await;
             }
         };
         timeout(task.node.call_timeout, attempts).await.unwrap_or(Err(HandleError::TimedOut))

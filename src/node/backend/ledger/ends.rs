@@ -16,7 +16,7 @@ use crate::node::shared::error::{NodeClosed, OutputError};
 use crate::registry::{Entry, TaskState};
 use crate::rules::backoff::Backoff;
 use crate::rules::ids::Name;
-use crate::rules::machine::QUIET;
+use crate::rules::machine::QUIET_PERIOD;
 use crate::store::client::{Client, session_text};
 use crate::store::{Record, Stage, Status, Summary, Watched};
 use crate::waiters::Changes;
@@ -25,14 +25,14 @@ use crate::waiters::Changes;
 /// worth.
 const WATCH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), RECORD_POLL_BACKOFF.max());
 /// The first delay for a run that gossip shows on a node, and the longest for a locked record.
-const ACTIVE_RUN: Duration = Duration::from_secs(1);
+const ACTIVE_WATCH_DELAY: Duration = Duration::from_secs(1);
 /// Gossip gets this long to bring an end that the store has reported, so that `whereis` agrees with
 /// the caller's result.
-const GOSSIP: Duration = Duration::from_millis(500);
+const GOSSIP_DELAY: Duration = Duration::from_millis(500);
 /// The store enqueues a follow-up within this time after the previous run has ended.
-const FOLLOW_UP: Duration = Duration::from_secs(5);
+const FOLLOW_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// A store that has failed for this long has an outage, and not just a broken connection.
-const OUTAGE: Duration = Duration::from_secs(3);
+const OUTAGE_THRESHOLD: Duration = Duration::from_secs(3);
 
 impl LedgerBackend {
     /// Waits until the run has ended, and returns its record. None if gossip has to answer instead:
@@ -41,7 +41,7 @@ impl LedgerBackend {
         let (client, name) = (&self.0.client, &task.name);
         let mut changes = task.node.registry().changes_of(name);
         let began = Instant::now();
-        let unknown_at = began + task.node.hearsay_of(task.run);
+        let unknown_at = began + task.node.discovery_time_of(task.run);
         let mut watch =
             EndWatch { client, name, reports: client.ends_of(name), pause: WATCH_BACKOFF.first() };
         let (mut watched, mut dropped_at) = (None, None);
@@ -65,7 +65,8 @@ impl LedgerBackend {
             let is_in_memory = has_ended && entry.as_ref().is_some_and(is_whole);
             // This node may have missed a retry of a failed run, so it keeps reading for a while.
             let may_be_retried = task.state() == Some(TaskState::Failed);
-            let trusts_memory = is_in_memory && (!may_be_retried || began.elapsed() >= OUTAGE);
+            let trusts_memory =
+                is_in_memory && (!may_be_retried || began.elapsed() >= OUTAGE_THRESHOLD);
             if (trusts_memory && client.trouble().is_some())
                 || (has_ended && entry.as_ref().is_some_and(|it| !it.in_store))
             {
@@ -98,10 +99,12 @@ impl LedgerBackend {
                     }
                     open_run = task.stored;
                     if matches!(stage, Stage::Ended(_)) {
-                        if Instant::now() >= *dropped_at.get_or_insert(Instant::now() + FOLLOW_UP) {
+                        if Instant::now()
+                            >= *dropped_at.get_or_insert(Instant::now() + FOLLOW_UP_TIMEOUT)
+                        {
                             return Err(OutputError::Cancelled);
                         }
-                        watch.pause = watch.pause.min(FOLLOW_UP / 10);
+                        watch.pause = watch.pause.min(FOLLOW_UP_TIMEOUT / 10);
                     }
                 }
                 Ok(Some(record)) if task.uuid().is_some_and(|run| run != record.run) => {
@@ -132,9 +135,10 @@ impl LedgerBackend {
 /// A follow-up can replace the row of a quiet run before that run's tombstone arrives.
 async fn is_soon_known(task: &TaskRef, changes: &mut Changes<'_>) -> bool {
     let known = || task.node.registry().get(&task.name).map(|it| it.run.uuid);
-    let _ =
-        timeout(QUIET, async { while known() < task.uuid() && changes.next().await.is_ok() {} })
-            .await;
+    let _ = timeout(QUIET_PERIOD, async {
+        while known() < task.uuid() && changes.next().await.is_ok() {}
+    })
+    .await;
     known() == task.uuid()
 }
 
@@ -174,7 +178,7 @@ impl EndWatch<'_> {
             answer = unwatched => {
                 let is_locked = answer == Some(Watched::Busy);
                 let next = WATCH_BACKOFF.after(self.pause);
-                self.pause = if is_locked { next.min(ACTIVE_RUN) } else { next };
+                self.pause = if is_locked { next.min(ACTIVE_WATCH_DELAY) } else { next };
                 answer
             }
         }
@@ -183,7 +187,7 @@ impl EndWatch<'_> {
     /// Completes if the run has ended in the store, and gossip still shows it on a node, as it does
     /// after this node has lost its link to the owner.
     async fn until_gossip_is_outdated(&mut self, task: &TaskRef) {
-        self.pause = ACTIVE_RUN;
+        self.pause = ACTIVE_WATCH_DELAY;
         while let Some(Entry { run, in_store: true, .. }) = task.active()
             && self.next(Some(run.uuid)).await != Some(Watched::Unsupported)
         {
@@ -194,7 +198,7 @@ impl EndWatch<'_> {
                 status => status.is_some_and(|status| status.is_ended()),
             };
             if has_ended {
-                return sleep(GOSSIP).await;
+                return sleep(GOSSIP_DELAY).await;
             }
         }
         pending::<()>().await;
@@ -202,6 +206,6 @@ impl EndWatch<'_> {
 
     fn reaches_owner(&self, task: &TaskRef) -> bool {
         let owner = task.active().map(|entry| session_text(&entry.session));
-        owner.is_some_and(|owner| self.client.sights().borrow().present.contains(&owner))
+        owner.is_some_and(|owner| self.client.watch_health().borrow().present.contains(&owner))
     }
 }

@@ -36,12 +36,12 @@ use crate::inspect::{BulkCommand, BulkProgress, TaskInfo, Trouble};
 use crate::node::shared::error::{
     ControlError, HandleError, NodeClosed, OutputError, RunError, SignalError,
 };
-use crate::node::shared::inquiry::PATIENCE;
+use crate::node::shared::inquiry::ANSWER_TIMEOUT;
 use crate::node::shared::local::LocalNode;
 use crate::node::shared::unlinked::Unlinked;
 use crate::registry::Entry;
 use crate::rules::branch::Header;
-use crate::rules::claim::{Spec, Want};
+use crate::rules::claim::{RunCommand, Spec};
 use crate::rules::compat::Feature;
 use crate::rules::controls::ControlChange;
 use crate::rules::family::split_position;
@@ -110,18 +110,18 @@ impl Operations for LedgerBackend {
         self.wait_for_end(task).await
     }
 
-    async fn command(&self, task: &TaskRef, want: Want) -> Result<(), HandleError> {
-        if want == Want::CancelWithoutUndo && !self.0.client.keeps_undos() {
-            return match cluster::commands::command_in_gossip(task, want).await {
+    async fn command(&self, task: &TaskRef, command: RunCommand) -> Result<(), HandleError> {
+        if command == RunCommand::CancelWithoutUndo && !self.0.client.keeps_undos() {
+            return match cluster::commands::command_in_gossip(task, command).await {
                 Err(HandleError::Unknown | HandleError::Ended) => {
-                    self.command(task, Want::Cancel).await
+                    self.command(task, RunCommand::Cancel).await
                 }
                 result => result,
             };
         }
         match self.has_versions().await? {
-            true => self.versioned_command(task, want).await,
-            false => self.command_through_gossip(task, want).await,
+            true => self.versioned_command(task, command).await,
+            false => self.command_through_gossip(task, command).await,
         }
     }
 
@@ -155,7 +155,7 @@ impl Operations for LedgerBackend {
     async fn check_move(&self, task: &TaskRef) -> Result<(), HandleError> {
         let inactive = self.as_dyn().inactive(&task.name).await?;
         let Some(summary) = inactive.filter(|it| !it.status.is_ended()) else { return Ok(()) };
-        let why = match self.unlinked_keeper(&summary).await {
+        let why = match self.unlinked_assignee(&summary).await {
             Some(Unlinked { node, .. }) => format!("this node has no link to {node}, which has it"),
             None if summary.status.state().is_none() => "it is starting: try again".to_owned(),
             None => "it waits in the store and is on no node".to_owned(),
@@ -226,8 +226,8 @@ impl Operations for LedgerBackend {
             Err(HandleError::Refused(_)) => return Some(Wake::Coming),
             Err(_) => return Some(Wake::Never),
         };
-        if let Some(keeper) = self.unlinked_keeper(&summary).await {
-            return Some(Wake::Unlinked(keeper));
+        if let Some(assignee) = self.unlinked_assignee(&summary).await {
+            return Some(Wake::Unlinked(assignee));
         }
         if matches!(summary.status, Status::Sleeping(_)) {
             self.0.client.send(Command::new(summary.name, summary.run, Action::Wake), drop);
@@ -360,7 +360,7 @@ impl Inspection for LedgerBackend {
     }
 
     async fn row(&self, name: &Name) -> Option<Summary> {
-        timeout(PATIENCE, self.0.client.describe(name)).await.ok()?.ok()?
+        timeout(ANSWER_TIMEOUT, self.0.client.describe(name)).await.ok()?.ok()?
     }
 
     async fn fetch_quiet_runs(&self, only: Option<(SessionId, Name)>) {

@@ -12,13 +12,13 @@ use super::commands::{action, action_of_active, is_undoing};
 use crate::node::backend::cluster::commands::command_in_gossip;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::{HandleError, NodeClosed};
-use crate::rules::claim::Want;
+use crate::rules::claim::RunCommand;
 use crate::rules::compat::Feature;
 use crate::store::{Command, End, State, Status, Summary};
 
 /// A command that gossip has accepted waits this long for the store, which a user's transaction can
 /// delay.
-const RECORDING: Duration = Duration::from_secs(2);
+const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl LedgerBackend {
     /// Whether the ledger and all known nodes take the row as the authority for commands.
@@ -32,27 +32,30 @@ impl LedgerBackend {
     pub(super) async fn command_through_gossip(
         &self,
         task: &TaskRef,
-        want: Want,
+        run_command: RunCommand,
     ) -> Result<(), HandleError> {
         let (client, name) = (&self.0.client, &task.name);
         if let Some(entry) = task.active() {
-            match command_in_gossip(task, want).await {
+            match command_in_gossip(task, run_command).await {
                 // Such a ledger would end the run before it has undone its work.
                 Ok(()) if !client.keeps_undos() && is_undoing(task).await? => return Ok(()),
                 // A record that stayed paused would pause the task again at its next claim.
-                Ok(()) if entry.in_store && (want == Want::Run || client.trouble().is_none()) => {
-                    let action = action_of_active(task, want).await?;
+                Ok(())
+                    if entry.in_store
+                        && (run_command == RunCommand::Run || client.trouble().is_none()) =>
+                {
+                    let action = action_of_active(task, run_command).await?;
                     let (done, recorded) = tokio::sync::oneshot::channel();
                     let command = Command::new(name.clone(), entry.run.uuid, action);
                     client.send(command, |_| _ = done.send(()));
-                    let _ = timeout(RECORDING, recorded).await;
+                    let _ = timeout(RECORD_TIMEOUT, recorded).await;
                     return Ok(());
                 }
                 Err(HandleError::Unknown | HandleError::Ended) if entry.in_store => {}
                 result => return result,
             }
         }
-        if want.is_cancel()
+        if run_command.is_cancel()
             && task.stored.is_some()
             && let Ok(Some(summary)) = client.describe(name).await
             && let Some(result) = self.cancel_follow_up(task, &summary).await
@@ -60,25 +63,29 @@ impl LedgerBackend {
             return result;
         }
         let Some(summary) = self.summary(task).await? else {
-            return command_in_gossip(task, want).await;
+            return command_in_gossip(task, run_command).await;
         };
-        let is_refused = if summary.is_undoing { want == Want::Pause } else { !want.is_cancel() };
+        let is_refused = if summary.is_undoing {
+            run_command == RunCommand::Pause
+        } else {
+            !run_command.is_cancel()
+        };
         if is_refused && (summary.is_undoing || summary.status == Status::Cancelling) {
             return Err(HandleError::Cancelled);
         }
-        let action = action(want, task.node.retention_of(&summary.kind));
+        let action = action(run_command, task.node.retention_of(&summary.kind));
         match self.apply(Command::new(name.clone(), summary.run, action)).await? {
-            Some(End::Cancelled) if want.is_cancel() => return Ok(()),
+            Some(End::Cancelled) if run_command.is_cancel() => return Ok(()),
             Some(End::Cancelled) => return Err(HandleError::Cancelled),
             Some(_) => return Err(HandleError::Ended),
             None => {}
         }
         // A node may have started the task meanwhile, or have it without this node knowing yet.
         if self.reaches_cluster(task).await? {
-            return command_in_gossip(task, want).await;
+            return command_in_gossip(task, run_command).await;
         }
         let is_queued = |it: Summary| it.status.state() == Some(State::Waiting);
-        match want == Want::Pause && self.summary(task).await?.is_some_and(is_queued) {
+        match run_command == RunCommand::Pause && self.summary(task).await?.is_some_and(is_queued) {
             true => Err(HandleError::queued()),
             false => Ok(()),
         }
@@ -88,7 +95,7 @@ impl LedgerBackend {
     async fn reaches_cluster(&self, task: &TaskRef) -> Result<bool, HandleError> {
         let mut changes = task.node.registry().changes_of(&task.name);
         if self.summary(task).await?.is_some_and(|it| it.status.state().is_none()) {
-            let until = Instant::now() + task.node.hearsay();
+            let until = Instant::now() + task.node.discovery_time();
             while task.active().is_none()
                 && let Ok(Ok(())) = timeout_at(until, changes.next()).await
             {}

@@ -6,7 +6,7 @@ use super::LedgerBackend;
 use crate::node::wire::question::Question;
 use crate::rules::compat::Feature;
 use crate::rules::ids::{Name, SessionId};
-use crate::rules::machine::QUIET;
+use crate::rules::machine::QUIET_PERIOD;
 
 impl LedgerBackend {
     pub(super) async fn ask_for_quiet_runs(&self, only: Option<(SessionId, Name)>) {
@@ -22,6 +22,6 @@ impl LedgerBackend {
             node.read(|_| ()).await.ok()
         };
         // A slower peer has revealed them by itself.
-        let _ = timeout(QUIET, fetch).await;
+        let _ = timeout(QUIET_PERIOD, fetch).await;
     }
 }

@@ -19,7 +19,7 @@ use crate::rules::ids::{Name, RunId};
 use crate::store::{Action, Checkpoint, Command, End, Filter, State, Status, StoreError, Summary};
 
 /// The delay before another attempt, if a transaction has locked the row or the store has failed.
-pub(super) const BACKOFF: Duration = Duration::from_millis(200);
+pub(super) const WRITE_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl LedgerBackend {
     /// Returns `None` if gossip has to handle the retry.
@@ -106,7 +106,7 @@ impl LedgerBackend {
                 Ok(Some(_)) => return Err(HandleError::Superseded),
                 Err(_) => may_have_written = true,
             }
-            sleep(BACKOFF).await;
+            sleep(WRITE_RETRY_DELAY).await;
         }
     }
 

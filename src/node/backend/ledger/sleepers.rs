@@ -25,15 +25,15 @@ use crate::task::probe::{Prober, Verdict};
 use crate::task::{Kinds, changed};
 
 /// A review waits this long after a change of the nodes, because further changes often follow.
-const SETTLE: Duration = Duration::from_secs(2);
-const BACKOFF: Duration = Duration::from_secs(5);
+const REVIEW_DELAY: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The sleepers of one kind that are checked before the next kind has its turn.
 const PAGE: usize = 100;
 /// The delay after a kind's last page keeps many kinds from causing a burst of listings.
-const LISTING: Duration = Duration::from_millis(100);
+const DELAY_PER_KIND: Duration = Duration::from_millis(100);
 /// A check is followed by this delay for each 16 KiB of the checkpoint.
-const CHECK: Duration = Duration::from_millis(2);
-const WAKE: Duration = Duration::from_millis(8);
+const DELAY_PER_CHECK: Duration = Duration::from_millis(2);
+const DELAY_PER_WAKE: Duration = Duration::from_millis(8);
 /// A parked task stays in memory. Beyond this number the misfits sleep on, and the log counts them.
 const MAX_PARKED: usize = 1000;
 /// A kind with more sleepers is reviewed from a random place, or frequent deploys would never reach
@@ -109,7 +109,7 @@ impl Sleepers {
                 continue;
             };
             while self.check_name(&name).await.is_err() {
-                sleep(BACKOFF).await;
+                sleep(RETRY_DELAY).await;
             }
         }
     }
@@ -131,10 +131,10 @@ impl Sleepers {
         loop {
             if laps.is_empty() || sessions.has_changed().unwrap_or(false) {
                 changed(&mut sessions).await;
-                sleep(SETTLE).await;
+                sleep(REVIEW_DELAY).await;
                 sessions.mark_unchanged();
                 while self.begin_laps(&mut laps).await.is_err() {
-                    sleep(BACKOFF).await;
+                    sleep(RETRY_DELAY).await;
                 }
                 parked = 0;
                 self.board.registry.scan(|it| parked += usize::from(it.state == TaskState::Parked));
@@ -146,7 +146,7 @@ impl Sleepers {
                         continue;
                     }
                     Ok(false) => {}
-                    Err(_) => sleep(BACKOFF).await,
+                    Err(_) => sleep(RETRY_DELAY).await,
                 }
                 laps.insert(kind, lap);
             }
@@ -188,7 +188,7 @@ impl Sleepers {
     async fn list(&self, filter: &Filter) -> Result<Vec<Summary>, StoreError> {
         let page = self.client.list(filter).await?.runs;
         if page.len() < filter.limit {
-            sleep(LISTING).await;
+            sleep(DELAY_PER_KIND).await;
         }
         Ok(page)
     }
@@ -211,10 +211,10 @@ impl Sleepers {
             let (verdict, bytes) = self.judge(&sleeper).await?;
             lap.after = Some(sleeper.name.clone());
             lap.misfits += usize::from(verdict == Verdict::Misfit);
-            let mut pause = CHECK * bytes.div_ceil(16 << 10) as u32;
+            let mut pause = DELAY_PER_CHECK * bytes.div_ceil(16 << 10) as u32;
             if verdict == Verdict::Differs || (verdict == Verdict::Misfit && *parked < MAX_PARKED) {
                 *parked += usize::from(verdict == Verdict::Misfit);
-                (lap.woken, pause) = (lap.woken + 1, pause + WAKE);
+                (lap.woken, pause) = (lap.woken + 1, pause + DELAY_PER_WAKE);
                 self.wake(sleeper).await;
             }
             sleep(pause).await;

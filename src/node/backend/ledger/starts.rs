@@ -16,7 +16,7 @@ use crate::rules::ids::Name;
 use crate::store::{Status, Summary};
 
 /// A cancelled run whose step has not stopped yet is checked at least this often.
-const STOPPING: Duration = Duration::from_millis(200);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[async_trait]
 impl StoreBackend for LedgerBackend {
@@ -43,14 +43,14 @@ impl StoreBackend for LedgerBackend {
                 let why = "the name's previous run was cancelled or has ended, and has not stopped";
                 return Err(RunError::Refused(why.to_owned()));
             }
-            if let Ok(Err(_)) = timeout(STOPPING, changes.next()).await {
+            if let Ok(Err(_)) = timeout(STOP_POLL_INTERVAL, changes.next()).await {
                 return Err(NodeClosed.into());
             }
         }
     }
 
     async fn join_run(&self, summary: Summary) -> Result<TaskRef, RunError> {
-        let is_in_reach = self.unlinked_keeper(&summary).await.is_none();
+        let is_in_reach = self.unlinked_assignee(&summary).await.is_none();
         let Summary { name, run, status, .. } = summary;
         let end = status.state().filter(|_| status.is_ended()).map(task_state);
         if status.state().is_none() && is_in_reach {

@@ -10,7 +10,7 @@ use super::LedgerBackend;
 use crate::checkpoint::envelope;
 use crate::node::backend::Committed;
 use crate::node::backend::task::TaskRef;
-use crate::node::shared::inquiry::PATIENCE;
+use crate::node::shared::inquiry::ANSWER_TIMEOUT;
 use crate::node::shared::records::task_state;
 use crate::node::shared::unlinked::Unlinked;
 use crate::rules::ids::Name;
@@ -24,7 +24,7 @@ impl LedgerBackend {
         if self.0.client.trouble().is_some() {
             return None;
         }
-        let sessions = timeout(PATIENCE, self.0.client.sessions()).await.ok()?.ok()?;
+        let sessions = timeout(ANSWER_TIMEOUT, self.0.client.sessions()).await.ok()?.ok()?;
         let is_silent = self.0.node.read(|control| {
             let members = control.machine().members().iter();
             members
@@ -42,7 +42,7 @@ impl LedgerBackend {
     }
 
     /// The node that has a run, if this node has no link to it.
-    pub(super) async fn unlinked_keeper(&self, summary: &Summary) -> Option<Unlinked> {
+    pub(super) async fn unlinked_assignee(&self, summary: &Summary) -> Option<Unlinked> {
         if summary.status.state().is_some() || !self.0.client.may_have_unlinked() {
             return None;
         }

@@ -6,12 +6,12 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::cancellations::Cancelled;
-use super::keeper::Kept;
 use super::messages::{Action, Add, Child, Found, QueueCall};
+use super::task::QueueState;
 use super::{cancel_if_live, cancelled_run, listing};
 use crate::node::shared::error::NodeClosed;
 use crate::node::shared::local::LocalNode;
-use crate::node::shared::throttled::MAX_HOLD_BACK;
+use crate::node::shared::throttled::MAX_ADMISSION_DELAY;
 use crate::post::Request;
 use crate::registry::Entry;
 use crate::rules::ids::Name;
@@ -55,7 +55,7 @@ impl Unsaved {
     }
 }
 
-impl Kept {
+impl QueueState {
     pub(super) async fn serve(
         &mut self,
         node: &LocalNode,
@@ -78,7 +78,7 @@ impl Kept {
                 return Ok(());
             }
             HoldBack(kind, ms) => {
-                let delay = Duration::from_millis(*ms).min(MAX_HOLD_BACK);
+                let delay = Duration::from_millis(*ms).min(MAX_ADMISSION_DELAY);
                 self.gates.hold_back(&mut self.queue, kind, name, node.clock.boot() + delay);
                 self.pace.hurry(delay);
                 request.answer(None::<Found>);
@@ -134,8 +134,8 @@ impl Kept {
         let is_repeated = known.as_ref().is_some_and(|it| Some(it.run.uuid) == call.run);
         let was_cancelled =
             self.queue.cancelled(name).is_some_and(|(run, _)| !again || Some(run) == call.run);
-        let has_room = self.queue.has_room_for(&waiter) || self.queue.get(name).is_some();
-        if is_repeated || was_cancelled || !has_room {
+        let has_capacity = self.queue.has_capacity_for(&waiter) || self.queue.get(name).is_some();
+        if is_repeated || was_cancelled || !has_capacity {
             return Ok(());
         }
         let live = known.as_ref().filter(|it| !it.state.is_ended()).map(|it| it.run.uuid);
@@ -188,7 +188,7 @@ impl Kept {
         node: &LocalNode,
         Child { spec, is_refused }: &Child,
     ) -> Option<Duration> {
-        let grace = CHILD_GRACE * self.queue.waiting() as u32;
+        let grace = CHILD_GRACE * self.queue.queued() as u32;
         if self.queue.get(&spec.name).is_some() {
             return self.unsaved.due.map(|_| grace);
         }
@@ -196,7 +196,7 @@ impl Kept {
             node.registry().get(&spec.name).is_some() || self.queue.cancelled(&spec.name).is_some();
         let child = self.queue.child(spec.clone());
         let must_wait = *is_refused || !self.queue.would_be_next(&child);
-        (!has_run && must_wait && self.queue.has_room_for(&child)).then(|| {
+        (!has_run && must_wait && self.queue.has_capacity_for(&child)).then(|| {
             self.queue.add(child);
             grace
         })

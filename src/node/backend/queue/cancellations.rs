@@ -14,7 +14,7 @@ use super::messages::{Action, QueueCall};
 use crate::node::backend::output::until_known;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::NodeClosed;
-use crate::node::shared::mail::PATIENCE;
+use crate::node::shared::mail::MAIL_TIMEOUT;
 use crate::rules::ids::Name;
 use crate::rules::queue::Queue;
 use crate::store::Record;
@@ -90,7 +90,9 @@ impl QueueBackend {
         loop {
             sleep(std::mem::replace(&mut pause, CANCELLATION_POLL_INTERVAL)).await;
             let ask = QueueCall::new(&self.queue.name, None, Action::CancelledAfter(known));
-            let Ok(Cancelled { names, last }) = self.call(PATIENCE, ask).await else { continue };
+            let Ok(Cancelled { names, last }) = self.call(MAIL_TIMEOUT, ask).await else {
+                continue;
+            };
             match &names {
                 Some(names) => names.iter().for_each(|name| waiters.notify(name)),
                 None => waiters.notify_all(),

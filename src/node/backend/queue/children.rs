@@ -31,8 +31,8 @@ impl QueueBackend {
         let record = match timeout(KEEP_SLOT_TIMEOUT, &mut offer).await {
             Ok(record) => record,
             Err(_) => {
-                let _waiting =
-                    cx.waiting(Wait::Child(ChildWait { name: name.clone(), for_room: true }));
+                let _waiting = cx
+                    .waiting(Wait::Child(ChildWait { name: name.clone(), awaits_capacity: true }));
                 offer.await
             }
         };

@@ -5,7 +5,7 @@ use std::pin::pin;
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::timeout_at;
 
-use super::keeper::Kept;
+use super::task::QueueState;
 use crate::node::backend::Inner;
 use crate::node::backend::store::StoreAccess;
 use crate::node::shared::records::ended;
@@ -13,7 +13,7 @@ use crate::registry::{Entry, TaskState};
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Name, RunId};
 use crate::rules::import::ImportStage;
-use crate::rules::queue::Waiter;
+use crate::rules::queue::QueuedTask;
 use crate::store::client::Client;
 use crate::store::client::import_rows::RowFor;
 use crate::store::{Answer, Change, End, Enqueue, Limit, StoreError, Work, Write};
@@ -33,17 +33,17 @@ fn is_due(store: &StoreAccess) -> bool {
     }
 }
 
-impl Kept {
+impl QueueState {
     /// Returns `None` if the queue continues as usual.
     pub(super) async fn step_of_import(&mut self, cx: &Cx) -> crate::Result<Option<Step<()>>> {
         let (node, complete_at) = (Inner::of(cx)?, self.retries.complete_at());
         let Some(store) = node.importing().map(|it| &it.ledger.0).filter(|it| is_due(it)) else {
             return Ok(None);
         };
-        let before = self.queue.waiting();
+        let before = self.queue.queued();
         if !self.import(store).await? {
-            cx.progress(0, self.queue.waiting() as u64);
-            if self.queue.waiting() == before {
+            cx.progress(0, self.queue.queued() as u64);
+            if self.queue.queued() == before {
                 tokio::time::sleep(MISSING_ROW_DELAY).await;
             }
             return Ok(Some(Step::More));
@@ -147,8 +147,8 @@ enum Request {
     Later,
 }
 
-async fn request(store: &StoreAccess, waiter: &Waiter) -> Result<Request, StoreError> {
-    let Waiter { spec, priority, not_before_ms, limit } = waiter.clone();
+async fn request(store: &StoreAccess, waiter: &QueuedTask) -> Result<Request, StoreError> {
+    let QueuedTask { spec, priority, not_before_ms, limit } = waiter.clone();
     let before = store.node.registry().get(&spec.name);
     let before = before.filter(|it| it.is_active() || it.has_pending_undos());
     if before.is_some() {

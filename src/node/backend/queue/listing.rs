@@ -21,7 +21,7 @@ use crate::node::shared::mail::MailError;
 use crate::registry::TaskState;
 use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::later::grows;
-use crate::rules::queue::{Queue, Waiter};
+use crate::rules::queue::{Queue, QueuedTask};
 use crate::store::{Count, Filter, Listing, Order, State, Work};
 
 /// The time after which a listing or a count fails.
@@ -169,7 +169,7 @@ impl QueueBackend {
 }
 
 /// Describes a waiting task.
-pub(super) fn found(queue: &Queue, waiter: &Waiter, now_ms: u64) -> Found {
+pub(super) fn found(queue: &Queue, waiter: &QueuedTask, now_ms: u64) -> Found {
     Found {
         not_before_ms: Some(waiter.not_before_ms).filter(|at| *at > now_ms),
         limit: waiter.limit.clone().filter(|_| queue.is_blocked(waiter)),
@@ -185,13 +185,13 @@ struct Row<'a> {
     run: Uuid,
     kind: &'a Kind,
     /// `None` if the task was cancelled.
-    waiter: Option<&'a Waiter>,
+    waiter: Option<&'a QueuedTask>,
 }
 
 /// One row for each name whose newest run only the queue knows.
 fn rows<'a>(queue: &'a Queue, node: &'a LocalNode) -> impl Iterator<Item = Row<'a>> {
     let is_live = |name| node.registry().get(name).is_some_and(|it| !it.state.is_ended());
-    let waiting = queue.waiters().filter_map(move |waiter| {
+    let waiting = queue.queued_tasks().filter_map(move |waiter| {
         let (name, run, kind) = (&waiter.spec.name, waiter.spec.run.uuid, &waiter.spec.kind);
         let is_hidden = queue.is_follow_up(name) && is_live(name);
         (!is_hidden).then_some(Row { name, run, kind, waiter: Some(waiter) })
@@ -242,7 +242,7 @@ fn list(queue: &Queue, node: &LocalNode, selection: &Selection) -> Page {
     let matches = |row: &Row<'_>| {
         (if row.waiter.is_some() { *waiting } else { *cancelled })
             && scope.has_name(row.name)
-            && scope.has_key(row.waiter.and_then(Waiter::key))
+            && scope.has_key(row.waiter.and_then(QueuedTask::key))
             && scope.has_time(time_of(RunId { number: 0, uuid: row.run }, None))
             && sleeping
                 .is_none_or(|it| it == row.waiter.is_some_and(|it| it.not_before_ms > now_ms))

@@ -9,7 +9,7 @@ use crate::node::shared::records::summary;
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::machine::LastRun;
-use crate::rules::queue::Waiter;
+use crate::rules::queue::QueuedTask;
 use crate::store::{End, Limit, Record, Stage, Summary, Waits, Work};
 
 /// A request to the queue task. Repeating it is harmless. Between nodes it travels as an [`Ask`].
@@ -50,7 +50,7 @@ pub(super) enum Action {
 
 #[derive(Clone)]
 pub(super) struct Add {
-    pub(super) waiter: Waiter,
+    pub(super) waiter: QueuedTask,
     /// Whether the task follows a run that has ended.
     pub(super) again: bool,
     /// The live runs that the task follows instead of joining them.
@@ -83,7 +83,7 @@ impl QueueCall {
 pub(super) struct Ask {
     pub(super) name: Name,
     pub(super) run: Option<Uuid>,
-    pub(super) add: Option<(Waiter, bool)>,
+    pub(super) add: Option<(QueuedTask, bool)>,
     pub(super) cancel: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) follow: Option<Follow>,

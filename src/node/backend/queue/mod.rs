@@ -4,12 +4,12 @@ mod answers;
 mod cancellations;
 mod children;
 mod import;
-mod keeper;
 mod listing;
 mod messages;
 #[cfg(test)]
 mod released;
 mod retries;
+mod task;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -21,24 +21,24 @@ use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use self::cancellations::Cancellations;
-pub(in crate::node) use self::keeper::Keeper;
 use self::messages::{Action, Add, Follow, Found, QueueCall};
+pub(in crate::node) use self::task::QueueTask;
 use super::messages::Errand;
 use super::starts::NewRun;
-use super::task::{ASK_DEADLINE, TaskRef};
+use super::task::{QUERY_TIMEOUT, TaskRef};
 use super::{Backend, Inspection, Operations, cluster};
 use crate::node::shared::QUEUE;
 use crate::node::shared::command::Command;
 use crate::node::shared::error::{HandleError, NodeClosed, OutputError, RunError};
 use crate::node::shared::local::LocalNode;
-use crate::node::shared::mail::{MailError, PATIENCE};
+use crate::node::shared::mail::{MAIL_TIMEOUT, MailError};
 use crate::post::{Body, Message};
 use crate::registry::{Entry, TaskState};
-use crate::rules::claim::{Spec, Want};
+use crate::rules::claim::{RunCommand, Spec};
 use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::machine::Intent;
 use crate::rules::nodes::Nodes;
-use crate::rules::queue::Waiter;
+use crate::rules::queue::QueuedTask;
 use crate::store::{Enqueue, Record, Stage, Summary};
 use crate::task::Cx;
 use crate::task::yielding::yielding;
@@ -65,7 +65,7 @@ impl Operations for QueueBackend {
             .then_some(Follow { any_run: how.follow_up, cancelled });
         let (not_before_ms, limit) =
             (how.not_before_ms.unwrap_or(0), how.limit.map(|it| (it.key, it.max)));
-        let waiter = Waiter { spec, priority: how.priority, not_before_ms, limit };
+        let waiter = QueuedTask { spec, priority: how.priority, not_before_ms, limit };
         let add = Action::Add(Box::new(Add { waiter, again: how.again, follow, last }));
         let found = self.ask_queue(&name, Some(run), add).await?.ok_or(RunError::QueueFull)?;
         Ok((found.run, found.kind))
@@ -107,16 +107,16 @@ impl Operations for QueueBackend {
         }
     }
 
-    async fn command(&self, task: &TaskRef, want: Want) -> Result<(), HandleError> {
+    async fn command(&self, task: &TaskRef, command: RunCommand) -> Result<(), HandleError> {
         if let Some(follow_up) = self.waiting_follow_up(task).await? {
-            match cluster::commands::command_inactive(self, task, follow_up, want).await {
+            match cluster::commands::command_inactive(self, task, follow_up, command).await {
                 Err(HandleError::Unknown) => {}
                 result => return result,
             }
         }
         let before = task.active();
-        cluster::commands::command(self, task, want).await?;
-        match before.or_else(|| task.active()).filter(|_| want == Want::Cancel) {
+        cluster::commands::command(self, task, command).await?;
+        match before.or_else(|| task.active()).filter(|_| command == RunCommand::Cancel) {
             Some(entry) if !self.is_stopped() && entry.name != self.queue.name => {
                 // The run's last step may still finish it, so its end does not show the cancellation.
                 let report = Action::ReportCancelled(entry.run.uuid);
@@ -137,7 +137,7 @@ impl Operations for QueueBackend {
     async fn hold_back(&self, kind: &Kind, key: &Name, delay: Duration) {
         let ask =
             QueueCall::new(key, None, Action::HoldBack(kind.clone(), crate::clock::ms(delay)));
-        let _ = self.call::<Option<Found>>(PATIENCE, ask).await;
+        let _ = self.call::<Option<Found>>(MAIL_TIMEOUT, ask).await;
     }
 }
 
@@ -179,7 +179,7 @@ impl QueueBackend {
         }
         let ended = node.registry().get(&task.name).filter(|it| it.state.is_ended())?.run.uuid;
         // A slow or unreachable queue must not keep results from their callers.
-        let asking = timeout(ASK_DEADLINE, self.ask_queue(&task.name, None, Action::Read));
+        let asking = timeout(QUERY_TIMEOUT, self.ask_queue(&task.name, None, Action::Read));
         let next = asking.await.ok()?.ok()?.filter(|it| it.run != ended && !it.cancelled)?;
         Some(TaskRef::stored(node, task.name.clone(), next.run))
     }
@@ -206,7 +206,7 @@ impl QueueBackend {
                     // It fails while this node joins; the call below fails then too.
                     let _ = self.start_queue().await;
                 }
-                if let Ok(found) = self.call(PATIENCE, ask.clone()).await {
+                if let Ok(found) = self.call(MAIL_TIMEOUT, ask.clone()).await {
                     return Ok(found);
                 }
                 node.ping().await?;
@@ -262,5 +262,6 @@ async fn cancel_if_live(node: &LocalNode, name: &Name, run: Uuid) -> Result<(), 
     let live = node.registry().get(name).filter(|it| it.run.uuid == run && !it.state.is_ended());
     let Some(Entry { name, run, .. }) = live else { return Ok(()) };
     let (reply, _) = oneshot::channel();
-    node.send(Command::Want { name, run: Some(run), want: Want::Cancel, reply }).await
+    node.send(Command::CommandRun { name, run: Some(run), command: RunCommand::Cancel, reply })
+        .await
 }

@@ -8,22 +8,22 @@ use std::mem::discriminant;
 use serde_json::{from_value, json};
 
 use super::cancellations::Cancelled;
-use super::keeper::Kept;
 use super::listing::{Page, Query};
 use super::messages::{Ask, Child, Follow, Found};
+use super::task::QueueState;
 use super::*;
 use crate::checkpoint::testing::{name, spec};
 use crate::released::{last_run, round_trip, trace};
 use crate::rules::claim::RunContext;
-use crate::rules::queue::{Queue, Seen};
+use crate::rules::queue::{ObservedRun, Queue};
 use crate::store::{End, Limit, Stage, Waits};
 use crate::task::Task;
 
 const LATER_MS: u64 = 1_800_000_000_000;
 
-fn waiter(task: &str, priority: i32, not_before_ms: u64, limit: Option<u32>) -> Waiter {
+fn waiter(task: &str, priority: i32, not_before_ms: u64, limit: Option<u32>) -> QueuedTask {
     let limit = limit.map(|max| (name("customer/7"), max));
-    Waiter { spec: spec(task, 1), priority, not_before_ms, limit }
+    QueuedTask { spec: spec(task, 1), priority, not_before_ms, limit }
 }
 
 fn run() -> Uuid {
@@ -34,14 +34,14 @@ fn starts(queue: &Queue) -> Vec<Name> {
     let mut queue = queue.clone();
     let start = || {
         let name = queue.next(&BTreeSet::new())?.spec.name.clone();
-        queue.observe(&name, Some(Seen::Live(run())));
+        queue.observe(&name, Some(ObservedRun::Live(run())));
         Some(name)
     };
     std::iter::from_fn(start).collect()
 }
 
-fn every_stage() -> Kept {
-    let mut kept = Kept::default();
+fn every_stage() -> QueueState {
+    let mut kept = QueueState::default();
     for waiter in [
         waiter("started", 0, 0, Some(1)),
         waiter("older", 0, 0, None),
@@ -52,17 +52,17 @@ fn every_stage() -> Kept {
     ] {
         kept.queue.add(waiter);
     }
-    kept.queue.observe(&name("started"), Some(Seen::Live(run())));
+    kept.queue.observe(&name("started"), Some(ObservedRun::Live(run())));
     kept.queue.cancel(&name("cancelled"), run());
     kept
 }
 
 #[test]
 fn queue_state_of_the_second_release_keeps_its_meaning() {
-    let [()] = round_trip::<<Keeper as Task>::Args, 1>("queue_args", || [("none", ())]);
-    let states = || [("empty", Kept::default()), ("every_stage", every_stage())];
-    let [empty, Kept { mut queue, .. }] = round_trip("queue_states", states);
-    assert_eq!((empty.queue.waiting(), queue.waiting()), (0, 4));
+    let [()] = round_trip::<<QueueTask as Task>::Args, 1>("queue_args", || [("none", ())]);
+    let states = || [("empty", QueueState::default()), ("every_stage", every_stage())];
+    let [empty, QueueState { mut queue, .. }] = round_trip("queue_states", states);
+    assert_eq!((empty.queue.queued(), queue.queued()), (0, 4));
 
     assert_eq!(queue.advance(LATER_MS - 1), Some(LATER_MS));
     assert_eq!(starts(&queue), ["urgent", "older"].map(name));
@@ -71,7 +71,7 @@ fn queue_state_of_the_second_release_keeps_its_meaning() {
 
     let is_blocked = |queue: &Queue| queue.is_blocked(queue.get(&name("blocked")).unwrap());
     assert!(is_blocked(&queue));
-    queue.catch_up(|task| (*task == name("started")).then(|| Seen::Ended(run())));
+    queue.catch_up(|task| (*task == name("started")).then(|| ObservedRun::Ended(run())));
     assert!(!is_blocked(&queue), "the end of `started` frees its slot");
 
     queue.add(waiter("newer", 0, 0, None));
@@ -120,12 +120,13 @@ fn queue_replies_of_the_second_release_keep_their_meaning() {
 
 #[test]
 fn queue_state_of_the_third_release_keeps_its_meaning() {
-    let [Kept { queue, .. }] = round_trip("5d8bce0/queue_states", || {
-        let (mut kept, mut keyed) = (Kept::default(), waiter("keyed", 0, 0, Some(i32::MAX as u32)));
+    let [QueueState { queue, .. }] = round_trip("5d8bce0/queue_states", || {
+        let (mut kept, mut keyed) =
+            (QueueState::default(), waiter("keyed", 0, 0, Some(i32::MAX as u32)));
         keyed.spec.context = RunContext::boxed(Some(name("customer/7")), Some(trace()));
         kept.queue.add(keyed);
         kept.queue.add(waiter("urgent", 5, 0, None));
-        kept.queue.observe(&name("urgent"), Some(Seen::Live(run())));
+        kept.queue.observe(&name("urgent"), Some(ObservedRun::Live(run())));
         kept.queue.follow_up(waiter("followed", 0, 0, None), Some(Uuid::from_u128(9)));
         [("key_priority_and_follow_up", kept)]
     });

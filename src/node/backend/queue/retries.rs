@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use super::is_stopped;
-use super::keeper::Kept;
 use super::messages::{Action, Found, QueueCall};
+use super::task::QueueState;
 use crate::node::shared::QUEUE;
 use crate::node::shared::board::Board;
 use crate::node::shared::local::LocalNode;
@@ -145,7 +145,7 @@ impl Retries {
     }
 }
 
-impl Kept {
+impl QueueState {
     /// Gives the runs from the priority `lowest` on their turns. Returns the time until a rate allows
     /// the next one.
     pub(super) fn readmit_retries(&mut self, node: &LocalNode, lowest: i32) -> Duration {

@@ -32,7 +32,7 @@ use crate::task::rewind::Obstacle;
 
 /// A retry, or the cancel of a failed run, waits this long for the run to start, so that lookups do
 /// not still show the failure.
-pub(super) const RESTART: Duration = Duration::from_secs(2);
+pub(super) const RESTART_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of one run's children that are retried at a time.
 const CHILDREN_AT_ONCE: usize = 32;
 
@@ -72,7 +72,7 @@ impl dyn Backend {
             if Retries::new(self).retry_if_failed(task, from).await? {
                 let is_unchanged = || task.active().is_none() && registry.get(&task.name) == known;
                 let restarted = async { while is_unchanged() && changes.next().await.is_ok() {} };
-                let _ = timeout(RESTART, restarted).await;
+                let _ = timeout(RESTART_TIMEOUT, restarted).await;
             }
             Ok(())
         })

@@ -51,7 +51,7 @@ impl RetryRequest<'_> {
     /// The retry would run nothing, or the step `from` cannot be forgotten.
     pub(crate) fn plan(self) -> Result<RetryPlan, HandleError> {
         let Self { name, run, error, from, .. } = self;
-        if let Some(obstacle) = aside::obstacle(name, run, error) {
+        if let Some(obstacle) = aside::why_not_retryable(name, run, error) {
             let cause = format!("{name} {obstacle}");
             return Err(HandleError::NothingToRetry { task: name.clone(), step: None, cause });
         }

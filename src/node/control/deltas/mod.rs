@@ -20,7 +20,7 @@ use crate::rules::branch::{Header, Position};
 use crate::rules::compat::Feature;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::Event;
-use crate::rules::machine::Own;
+use crate::rules::machine::OwnTask;
 use crate::rules::message::Message;
 use crate::rules::time::Time;
 
@@ -59,7 +59,7 @@ impl Control {
     }
 
     pub(super) fn expire_deltas(&mut self, now: Time) {
-        let may_commit = |own: Own<'_>| !own.claim().phase.is_terminal();
+        let may_commit = |own: OwnTask<'_>| !own.claim().phase.is_terminal();
         self.deltas.outgoing.expire(now, |name| self.machine.own(name).is_some_and(may_commit));
     }
 
@@ -79,7 +79,7 @@ impl Control {
         self.act();
         while let Some(delta) = self.deltas.incoming.first(name) {
             let (run, position, writer) = (delta.spec.run, delta.base, delta.base_writer.clone());
-            if let Some(base) = self.machine.held_checkpoint(name, run, (position, &writer)) {
+            if let Some(base) = self.machine.local_checkpoint(name, run, (position, &writer)) {
                 let pending = Pending::Base(Box::new(base.clone()));
                 let load = Request::Load { name: name.clone(), run, position, writer };
                 return self.ask_store(pending, load);

@@ -48,7 +48,7 @@ fn each_peer_gets_the_delta_from_what_it_was_sent_last() {
 }
 
 #[test]
-fn each_refused_delta_is_sent_whole_and_then_deltas_go_on() {
+fn each_refused_delta_is_sent_whole_and_then_deltas_continue() {
     let mut outgoing = Outgoing::default();
     let refuse = |it: &mut Outgoing, seq| it.refused(&session("a"), &name("t"), position(1, seq));
     (1..=3).for_each(|seq| drop(send(&mut outgoing, "a", seq)));

@@ -13,7 +13,7 @@ use crate::node::control::Control;
 use crate::node::shared::command::Command as ToLoop;
 use crate::node::shared::control_loop::{ControlLoop, Read};
 use crate::node::shared::records::ended;
-use crate::rules::claim::{Claim, Phase, Want};
+use crate::rules::claim::{Claim, Phase, RunCommand};
 use crate::rules::ids::Name;
 use crate::rules::io::{Event, Stop};
 use crate::rules::mode::Mode;
@@ -28,52 +28,54 @@ impl Control {
         commands: Vec<rows::Command>,
         paused: &[(Name, Uuid)],
     ) {
-        for rows::Command { name, run, want, version } in commands {
-            self.obey_row(name, run, want, version);
+        for rows::Command { name, run, command, version } in commands {
+            self.obey_row(name, run, command, version);
         }
         paused.iter().for_each(|(name, run)| self.store_pause(name, *run));
     }
 
     /// Passes a row's command to the cluster, or corrects the row if the cluster has a later command.
-    pub(crate) fn obey_row(&mut self, name: Name, run: Uuid, want: Want, version: u64) {
+    pub(crate) fn obey_row(&mut self, name: Name, run: Uuid, command: RunCommand, version: u64) {
         self.forgo_poll_claim(&name, run);
         let known = self.machine.command_of(&name, run);
-        if let Some((later, of_gossip)) = known.filter(|it| it.0 != want && it.1 >= version) {
+        if let Some((later, of_gossip)) = known.filter(|it| it.0 != command && it.1 >= version) {
             self.write_back(&name, run, later, of_gossip.max(version.saturating_add(1)));
         }
-        self.feed(Event::Commanded { name, run, want, version });
+        self.feed(Event::StoreCommand { name, run, command, version });
     }
 
     /// Records in its row that the cluster has paused a run.
     pub(super) fn store_pause(&self, name: &Name, run: Uuid) {
         let Some(stored) = &self.external else { return };
         let known = self.machine.command_of(name, run);
-        let Some((_, version)) = known.filter(|(want, _)| *want == Want::Pause) else { return };
+        let Some((_, version)) = known.filter(|(command, _)| *command == RunCommand::Pause) else {
+            return;
+        };
         if version < FIRST_TIMED || !stored.client.versions_commands() {
             stored.client.send(Write { name: name.clone(), run, change: Change::Pause }, drop);
         }
-        self.write_back(name, run, Want::Pause, version);
+        self.write_back(name, run, RunCommand::Pause, version);
     }
 
     /// The row ignores the write if it has this version or a later one. A cancel needs no such
     /// write, because it ends the run.
-    fn write_back(&self, name: &Name, run: Uuid, want: Want, version: u64) {
+    fn write_back(&self, name: &Name, run: Uuid, run_command: RunCommand, version: u64) {
         let Some(stored) = self.external.as_ref().filter(|it| it.client.versions_commands()) else {
             return;
         };
-        let action = match want {
-            Want::Pause => Action::Pause,
-            Want::Run => Action::Resume,
+        let action = match run_command {
+            RunCommand::Pause => Action::Pause,
+            RunCommand::Run => Action::Resume,
             _ => return,
         };
         let command = Command { version: Some(version), ..Command::new(name.clone(), run, action) };
         let (name, commands) = (name.clone(), stored.commands.clone());
         stored.client.send(command, move |answer| {
             // A paused copy writes nothing more. Its claim after a resume learns how the run has ended.
-            if want == Want::Pause && matches!(answer, Answer::Ended(..)) {
+            if run_command == RunCommand::Pause && matches!(answer, Answer::Ended(..)) {
                 let version = version.saturating_add(1);
                 let resume = move |it: &mut dyn ControlLoop| {
-                    it.spread_command(name, run, Want::Run, version);
+                    it.spread_command(name, run, RunCommand::Run, version);
                 };
                 tokio::spawn(async move {
                     let (reply, done) = oneshot::channel();
@@ -123,8 +125,8 @@ impl Control {
                 continue;
             };
             // No caller has the number 0.
-            let (run, want) = (Some(entry.run), Want::CancelWithoutUndo);
-            self.feed(Event::Want { call: 0, name: name.clone(), run, want });
+            let (run, command) = (Some(entry.run), RunCommand::CancelWithoutUndo);
+            self.feed(Event::Command { call: 0, name: name.clone(), run, command });
             self.runner.stop(&name, Stop::Boundary { grace: Duration::ZERO });
         }
     }

@@ -20,7 +20,7 @@ use crate::node::shared::command::Command;
 use crate::node::shared::control_loop::{ControlLoop, Read};
 use crate::node::shared::records::ended;
 use crate::registry::TaskState;
-use crate::rules::rows::{self, Clocks, Cluster, Input, Output, Reconciler, Settings};
+use crate::rules::rows::{self, Clocks, ClusterSurvey, Input, Output, Reconciler, Settings};
 use crate::rules::time::Time;
 use crate::store::client::{self, Client};
 use crate::store::facts::Receipt;
@@ -109,7 +109,7 @@ impl Driver<'_> {
                         .map(|review| review.as_ref().is_some_and(|it| !it.is_finished()));
                 let cluster = feeder.read(Control::survey).await?;
                 let write_failed_at = client.write_failed_at().map(|at| feeder.time_of(at));
-                let cluster = Cluster {
+                let cluster = ClusterSurvey {
                     write_failed_at,
                     is_reviewing_claims,
                     is_reviewing_pauses,
@@ -117,7 +117,7 @@ impl Driver<'_> {
                 };
                 self.give(Input::Surveyed(beat, cluster));
             }
-            Output::GiveWay => {
+            Output::DelayForOthers => {
                 let delay = rows::delay_for_others(feeder.read(|it| it.busy_slots()).await?);
                 if !delay.is_zero() {
                     sleep(delay).await;
@@ -162,7 +162,7 @@ impl Driver<'_> {
                 if has_stored_pause || !commands.is_empty() {
                     feeder.read(move |it| it.exchange_commands(commands, &runs)).await?;
                 }
-                self.give(Input::Exchanged { fetched, has_stored_pause });
+                self.give(Input::CommandsExchanged { fetched, has_stored_pause });
             }
             Output::Evicting(session) => {
                 tracing::info!(target: "handover::store", session = one_line(session), "a session is gone, so other nodes may take over its tasks");

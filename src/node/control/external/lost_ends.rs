@@ -9,7 +9,7 @@ use crate::node::control::Control;
 use crate::node::shared::board::Board;
 use crate::rules::compat::Feature;
 use crate::rules::ids::SessionId;
-use crate::rules::rows::BEAT;
+use crate::rules::rows::BEAT_INTERVAL;
 use crate::store::client::{Client, session_text};
 use crate::store::timings::LOST_END_MARGIN;
 use crate::store::{Filter, Order, State};
@@ -28,12 +28,12 @@ impl Control {
         if !(peer.supports(Feature::QuietRuns) && self.board.registry.has_watchers()) {
             return;
         }
-        let silent_for = self.clock.boot().since(peer.heartbeat);
-        let heard_ms = self.clock.wall_ms().saturating_sub(ms(silent_for));
+        let silent_for = self.clock.boot().since(peer.last_heartbeat);
+        let last_seen_ms = self.clock.wall_ms().saturating_sub(ms(silent_for));
         let filter = Filter {
             states: vec![State::Finished],
-            since_ms: Some(heard_ms.saturating_sub(ms(LOST_END_MARGIN))),
-            until_ms: Some(heard_ms.saturating_add(ms(LOST_END_MARGIN))),
+            since_ms: Some(last_seen_ms.saturating_sub(ms(LOST_END_MARGIN))),
+            until_ms: Some(last_seen_ms.saturating_add(ms(LOST_END_MARGIN))),
             order: Order::Time,
             limit: PAGE,
             ignores_total: true,
@@ -53,10 +53,10 @@ async fn report_unknown(
 ) {
     let owner = Some(session_text(&session));
     // The node's last write may still commit, and the takeovers need the store first.
-    sleep(BEAT).await;
+    sleep(BEAT_INTERVAL).await;
     for _ in 0..MAX_READS {
         let Ok(page) = client.list(&filter).await else {
-            sleep(BEAT).await;
+            sleep(BEAT_INTERVAL).await;
             continue;
         };
         for row in page.runs.iter().filter(|row| row.session == owner) {

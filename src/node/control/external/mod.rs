@@ -29,14 +29,14 @@ use crate::node::shared::command::Command;
 use crate::rules::claim::{Claim, Phase, Spec};
 use crate::rules::ids::{Kind, Name, SessionId};
 use crate::rules::io::{Cause, Origin};
-use crate::rules::machine::{MachineConfig, Own};
+use crate::rules::machine::{MachineConfig, OwnTask};
 use crate::rules::mode::Mode;
 use crate::store::client::{self, Client};
 use crate::task::Arrival;
 
 /// A node that leaves waits this long for the store to take back its tasks. Otherwise other nodes
 /// do that later.
-const FAREWELL: Duration = Duration::from_millis(500);
+const END_SESSION_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(crate) struct Stored {
@@ -107,7 +107,7 @@ impl Stored {
     /// Gives up all runs that this session keeps, so that the next node finds them at once.
     async fn leave(self, board: &Board) {
         let end_session = async {
-            let _ = timeout(FAREWELL / 2, self.client.stop_polls()).await;
+            let _ = timeout(END_SESSION_TIMEOUT / 2, self.client.stop_polls()).await;
             self.feeder.abort();
             self.client.end_session().await;
         };
@@ -116,7 +116,7 @@ impl Stored {
                 board.samples.flush(&self.client).await;
             }
         };
-        let _ = timeout(FAREWELL, async { tokio::join!(end_session, flush) }).await;
+        let _ = timeout(END_SESSION_TIMEOUT, async { tokio::join!(end_session, flush) }).await;
     }
 }
 
@@ -154,9 +154,9 @@ impl Control {
             poll_claim: stored.client.take_poll_claim(&spec.name, spec.run.uuid, is_new),
             client: stored.client.clone(),
             over: own.and_then(|own| own.stopped_predecessor().cloned()),
-            follows_refusal: own.is_some_and(Own::follows_refusal),
+            follows_refusal: own.is_some_and(OwnTask::follows_refusal),
             fresh,
-            is_sole: own.is_some_and(Own::is_sole),
+            is_sole: own.is_some_and(OwnTask::is_sole_claimant),
             foreign,
             without_rows,
             retention: retention(config, &spec.kind),
@@ -228,7 +228,7 @@ impl Control {
 
     /// Whether a task that this node has stopped needs no node to keep it: the store has its newest state, or it is a queue in
     /// which nothing waits.
-    pub(super) fn needs_no_keeper(&self, claim: &Claim) -> bool {
+    pub(super) fn needs_no_replica(&self, claim: &Claim) -> bool {
         if claim.name.as_str() == QUEUE {
             return self
                 .checkpoints

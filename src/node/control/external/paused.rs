@@ -7,12 +7,12 @@ use tokio::time::sleep;
 
 use super::feeder::Feeder;
 use crate::registry::TaskState;
-use crate::rules::claim::Want;
+use crate::rules::claim::RunCommand;
 use crate::store::{Status, Summary};
 
 /// Each review reads the rows of all paused tasks.
-const BETWEEN_REVIEWS: Duration = Duration::from_secs(5);
-const BACKOFF: Duration = Duration::from_secs(1);
+const MIN_REVIEW_INTERVAL: Duration = Duration::from_secs(5);
+const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Feeder {
     /// A resumed copy claims its row, and so learns who has the task, or how it has ended.
@@ -27,7 +27,7 @@ impl Feeder {
             let row = loop {
                 match self.client.describe(&name).await {
                     Ok(row) => break row,
-                    Err(_) => sleep(BACKOFF).await,
+                    Err(_) => sleep(READ_RETRY_DELAY).await,
                 }
             };
             let Some(Summary { status, version, .. }) = row.filter(|it| it.run == run) else {
@@ -35,7 +35,7 @@ impl Feeder {
             };
             self.read(move |control| {
                 let known = match control.machine.command_of(&name, run) {
-                    Some((Want::Pause, known)) => known,
+                    Some((RunCommand::Pause, known)) => known,
                     Some(_) => return,
                     // This node forgot the run's commands when the run fell asleep.
                     None => 0,
@@ -43,14 +43,19 @@ impl Feeder {
                 let is_stopped =
                     matches!(status, Status::Paused | Status::Quarantined | Status::Cancelling);
                 if status.is_ended() {
-                    control.obey_row(name, run, Want::Run, known.max(version).saturating_add(1));
+                    control.obey_row(
+                        name,
+                        run,
+                        RunCommand::Run,
+                        known.max(version).saturating_add(1),
+                    );
                 } else if version > known && !is_stopped {
-                    control.obey_row(name, run, Want::Run, version);
+                    control.obey_row(name, run, RunCommand::Run, version);
                 }
             })
             .await?;
         }
-        sleep(BETWEEN_REVIEWS).await;
+        sleep(MIN_REVIEW_INTERVAL).await;
         Some(())
     }
 }

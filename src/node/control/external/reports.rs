@@ -16,9 +16,9 @@ use crate::rules::ids::Name;
 use crate::rules::lease::Epoch;
 use crate::store::Report;
 
-const BETWEEN_ROUNDS: Duration = Duration::from_secs(2);
+const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// A report is written again at this age: its text names times, and a failover may have lost it.
-const MAX_AGE: Duration = Duration::from_secs(60);
+const MAX_REPORT_AGE: Duration = Duration::from_secs(60);
 const BATCH: usize = 500;
 
 /// The facts whose change is reported at once.
@@ -53,7 +53,9 @@ impl Sent {
         });
         for ((name, run), (gist, report)) in troubled {
             let (known, written) = self.0.entry((name.clone(), run)).or_default();
-            if known.as_ref() != Some(&gist) || written.is_none_or(|at| at.elapsed() >= MAX_AGE) {
+            if known.as_ref() != Some(&gist)
+                || written.is_none_or(|at| at.elapsed() >= MAX_REPORT_AGE)
+            {
                 (*known, *written) = (Some(gist), None);
                 changes.push((name, run, Some(report)));
             }
@@ -67,7 +69,7 @@ impl Feeder {
     pub(super) async fn report_all(self) -> Option<()> {
         let mut sent = Sent::default();
         loop {
-            sleep(BETWEEN_ROUNDS).await;
+            sleep(ROUND_INTERVAL).await;
             let is_needed = self.client.may_have_unlinked() || !sent.0.is_empty();
             if !is_needed || self.client.trouble().is_some() {
                 continue;

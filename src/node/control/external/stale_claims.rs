@@ -11,7 +11,7 @@ use crate::registry::Entry;
 use crate::rules::claim::Claim;
 use crate::rules::ids::SessionId;
 use crate::rules::io::Event;
-use crate::rules::rows::stale::{BETWEEN_READS, ClaimReview, Verdict};
+use crate::rules::rows::stale::{ClaimReview, ROW_READ_INTERVAL, Verdict};
 use crate::store::client::session_text;
 
 impl Feeder {
@@ -32,7 +32,7 @@ impl Feeder {
                 match verdict {
                     Verdict::Keep => {}
                     Verdict::Drop => {
-                        self.read(|it| it.feed(Event::Overruled(claim.into()))).await?;
+                        self.read(|it| it.feed(Event::ClaimOverruled(claim.into()))).await?;
                     }
                     Verdict::ReadAgain(review) => open.push((review, claim)),
                 }
@@ -40,7 +40,7 @@ impl Feeder {
             if open.is_empty() {
                 return Some(());
             }
-            sleep(BETWEEN_READS).await;
+            sleep(ROW_READ_INTERVAL).await;
         }
     }
 
@@ -48,7 +48,7 @@ impl Feeder {
         let row = loop {
             match self.client.describe(&claim.name).await {
                 Ok(row) => break row.map(|it| it.facts()),
-                Err(_) => sleep(BETWEEN_READS).await,
+                Err(_) => sleep(ROW_READ_INTERVAL).await,
             }
         };
         let winner = self.board.registry.get(&claim.name).map(|it| session_text(&it.session));
@@ -62,7 +62,7 @@ impl Control {
         if self.board.registry.get(&entry.name).as_ref() == Some(entry)
             && let Some(claim) = self.machine.claim_of(&entry.session, &entry.name)
         {
-            self.feed(Event::Overruled(Box::new(claim.clone())));
+            self.feed(Event::ClaimOverruled(Box::new(claim.clone())));
         }
     }
 

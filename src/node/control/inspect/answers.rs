@@ -25,7 +25,7 @@ use crate::rules::controls::Target;
 use crate::rules::family;
 use crate::rules::ids::Name;
 use crate::rules::io::Event;
-use crate::rules::machine::{Depth, Own};
+use crate::rules::machine::{ForecastDetail, OwnTask};
 use crate::rules::mode::Mode;
 use crate::rules::timeline::FlowRecord;
 
@@ -52,7 +52,7 @@ impl Control {
                 Reply::Troubled(troubled.take(MAX_TROUBLED).collect())
             }
             Question::Brief => Reply::Brief(Box::new(self.brief())),
-            Question::Stop => Reply::Stop(Box::new(self.check_stop(Depth::Full))),
+            Question::Stop => Reply::Stop(Box::new(self.check_stop(ForecastDetail::Full))),
             Question::Promise { to, ticket } => self.promise(to, ticket),
             Question::Withdraw { ticket } => {
                 self.inspection.promises.withdraw(ticket);
@@ -75,7 +75,7 @@ impl Control {
             },
             Question::Ends => {
                 let end =
-                    |own: Own<'_>| self.ended_ms(own).map(|at| (own.claim().name.clone(), at));
+                    |own: OwnTask<'_>| self.ended_ms(own).map(|at| (own.claim().name.clone(), at));
                 Reply::Ends(self.machine.all_own().filter_map(end).take(MAX_TROUBLED).collect())
             }
             Question::Samples { first, minutes } => Reply::Samples(
@@ -86,7 +86,7 @@ impl Control {
                 Reply::Done
             }
             Question::Reveal(name) => {
-                self.feed(Event::Reveal(name));
+                self.feed(Event::RevealQuiet(name));
                 // The runs must leave before the reply.
                 self.act();
                 Reply::Done
@@ -95,7 +95,7 @@ impl Control {
         })
     }
 
-    fn ended_ms(&self, own: Own<'_>) -> Option<u64> {
+    fn ended_ms(&self, own: OwnTask<'_>) -> Option<u64> {
         own.ended_at()
             .map(|at| self.clock.wall_ms().saturating_sub(ms(self.clock.boot().since(at))))
     }
@@ -127,8 +127,8 @@ impl Control {
         let is_own = entry.session == self.me;
         let account = self.runner.account(name).filter(|_| is_own);
         let step = account.as_ref().map(|(account, _)| account.step);
-        let cut = self.machine.own(name).and_then(|own| own.claim().cut);
-        let holdup = self.machine.holdup(name);
+        let interrupted = self.machine.own(name).and_then(|own| own.claim().interrupted_step);
+        let blocker = self.machine.blocker(name);
         let error =
             account.as_ref().and_then(|(account, _)| account.failure.as_ref()?.error.as_ref());
         let child = child_in(error.unwrap_or(&entry.note)).filter(|child| {
@@ -138,30 +138,32 @@ impl Control {
         });
         let (trail, failed) = match &account {
             Some((account, _)) => (account.trail.clone(), account.attempts),
-            None => (self.machine.own(name).and_then(Own::trail), 0),
+            None => (self.machine.own(name).and_then(OwnTask::trail), 0),
         };
         let trail = trail.filter(|_| is_own && !entry.state.is_ended());
         let facts = Facts {
             now,
             entry: &entry,
-            cordoned: holdup
+            cordoned: blocker
                 .as_ref()
                 .map_or_else(Vec::new, |_| self.machine.cordoned_for(name, entry.run)),
-            holdup,
+            blocker,
             child: child.and_then(|child| self.board.registry.get(&child)),
             account,
-            cut: cut.filter(|cut| Some(cut.step) == step).map_or(0, |cut| cut.times),
+            interruptions: interrupted
+                .filter(|interrupted| Some(interrupted.step) == step)
+                .map_or(0, |interrupted| interrupted.times),
             blocks: self.runtime.blocks(name),
             blockers: self.runtime.is_blocked.then(|| self.runtime.blockers()),
             me: &self.me.node,
-            cut_off: self.inspection.symptoms.missed().contains(&entry.node),
+            is_isolated: self.inspection.symptoms.missed().contains(&entry.node),
             drain_budget: self.shutdown.drain_budget,
         };
         let activity = is_own.then(|| {
             let progress = self.progress_of(name, entry.run).filter(|p| *p != Default::default());
             let known = facts.activity();
             Activity {
-                since_ms: self.machine.since(name).map(|since| ms(now.since(since))),
+                since_ms: self.machine.phase_since(name).map(|since| ms(now.since(since))),
                 progress_age_ms: known.progress_age_ms.filter(|_| progress.is_some()),
                 progress,
                 last_error: (entry.state == TaskState::Failed)
@@ -174,10 +176,11 @@ impl Control {
         let (spec, account) =
             (self.machine.spec_of(name, entry.run), facts.account.as_ref().map(|it| &it.0));
         let is_paused = |key: &&Name| {
-            facts.holdup.is_none() && self.board.controls.get().paused_keys.contains_key(*key)
+            facts.blocker.is_none() && self.board.controls.get().paused_keys.contains_key(*key)
         };
         let command = self.machine.command_of(name, entry.run.uuid);
-        let is_undoing = entry.is_active() && command.is_some_and(|(want, _)| want.is_undo());
+        let is_undoing =
+            entry.is_active() && command.is_some_and(|(run_command, _)| run_command.is_undo());
         let mut info = TaskInfo {
             why: match account.and_then(|it| it.throttled_by()).filter(is_paused) {
                 Some(key) => all_paused(&Target::Key(key.clone())),
@@ -224,7 +227,7 @@ impl Control {
         let (now, mut names) = (self.clock.boot(), Vec::new());
         self.runner.each_account(|name, account| {
             let is_held_up =
-                self.runtime.blocks(name).is_some() || self.machine.holdup(name).is_some();
+                self.runtime.blocks(name).is_some() || self.machine.blocker(name).is_some();
             if is_held_up || may_be_troubled(account, now, self.shutdown.drain_budget) {
                 names.push(name.clone());
             }
@@ -238,7 +241,7 @@ impl Control {
             }
             _ => false,
         };
-        let claims = self.machine.all_own().map(Own::claim);
+        let claims = self.machine.all_own().map(OwnTask::claim);
         names.extend(claims.filter(|claim| !is_well(claim)).map(|claim| claim.name.clone()));
         names.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
         names.dedup();
@@ -274,7 +277,7 @@ impl Control {
         let needs_you = all.len();
         let mut troubles = grouped(all);
         troubles.truncate(Overview::MAX_TROUBLES);
-        let check = self.check_stop(Depth::Verdict);
+        let check = self.check_stop(ForecastDetail::Verdict);
         let report = NodeReport {
             ready: self.board.view().serves(),
             up_ms: ms(now.since(self.inspection.symptoms.started)),
@@ -293,7 +296,7 @@ impl Control {
         }
     }
 
-    fn check_stop(&self, depth: Depth) -> StopCheck {
+    fn check_stop(&self, depth: ForecastDetail) -> StopCheck {
         let (now, mut steps) = (self.clock.boot(), Vec::new());
         let least =
             if self.shutdown.draining.is_some() { 0 } else { ms(self.shutdown.drain_budget) };
@@ -307,7 +310,7 @@ impl Control {
         });
         steps.sort_by_key(|step| Reverse(step.step_ms));
         let prospect = Prospect {
-            rehearsal: self.machine.rehearse_drain(depth),
+            rehearsal: self.machine.forecast_drain(depth),
             steps,
             budget_ms: ms(self.shutdown.drain_budget),
             drain: self.shutdown.draining.as_ref().map(|draining| draining.progress(now)),
@@ -340,7 +343,7 @@ impl Control {
             NodeOrder::StopWaiting => self.feed(Event::StopWaiting),
             NodeOrder::Drain => {
                 self.drain(self.shutdown.drain_budget, oneshot::channel().0);
-                self.board.update(|view| !std::mem::replace(&mut view.ordered_to_drain, true));
+                self.board.update(|view| !std::mem::replace(&mut view.is_drain_commanded, true));
             }
             NodeOrder::Later => return None,
         }

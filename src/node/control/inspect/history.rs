@@ -17,16 +17,16 @@ use crate::rules::limits;
 use crate::rules::time::Time;
 
 /// Moves come in thousands and must not be slowed, so their entries are collected for this long.
-const GATHER_MOVES: Duration = Duration::from_millis(200);
+const MOVE_BATCH_DELAY: Duration = Duration::from_millis(200);
 /// The least time between two messages with other entries.
-const GATHER: Duration = Duration::from_millis(40);
+const MIN_BATCH_INTERVAL: Duration = Duration::from_millis(40);
 /// Entries in one message: few enough for it not to queue behind checkpoints.
 const BATCH: u64 = 100;
 /// Missed entries are fetched at this interval, and more often while there are new peers.
 const FETCH_INTERVAL: Duration = Duration::from_secs(60);
 const NEW_PEER_FETCH_INTERVAL: Duration = Duration::from_secs(1);
 /// A fetched entry that is older than this is not announced as an event.
-const NEWS_MS: u64 = 60_000;
+const MAX_EVENT_AGE_MS: u64 = 60_000;
 /// So many nodes record what all of them see.
 const WITNESSES: usize = 2;
 
@@ -81,7 +81,7 @@ impl Control {
             Happened::Moved { gap_ms, redone_ms, .. } => {
                 let (count, gap, redone) = chronicle.moves;
                 chronicle.moves = (count + 1, gap.max(gap_ms.unwrap_or(0)), redone.max(*redone_ms));
-                now + GATHER_MOVES
+                now + MOVE_BATCH_DELAY
             }
             _ => now.max(chronicle.rests_until),
         };
@@ -130,9 +130,9 @@ impl Control {
     pub(in crate::node) fn record_crash(&mut self, peer: &SessionId, why: Gone, tasks: usize) {
         let silent = why == Gone::Silent;
         // An isolated node sees all its peers fall silent. They record the event correctly, as the loss of this node.
-        let is_cut_off =
-            self.inspection.symptoms.cut_off.as_ref().is_some_and(|missed| missed.len() > 1);
-        if why != Gone::Left && !(silent && is_cut_off) && self.is_witness(WITNESSES) {
+        let is_isolated =
+            self.inspection.symptoms.isolated_from.as_ref().is_some_and(|missed| missed.len() > 1);
+        if why != Gone::Left && !(silent && is_isolated) && self.is_witness(WITNESSES) {
             let (node, process) = (peer.node.clone(), peer.nonce.as_u128() as u32);
             self.record(None, Happened::Crashed { node, process, silent, tasks });
         }
@@ -174,7 +174,7 @@ impl Control {
             self.record(None, Happened::Moves { count, longest_gap_ms, redone_ms });
         }
         (self.inspection.chronicle.due, self.inspection.chronicle.rests_until) =
-            (None, self.clock.boot() + GATHER);
+            (None, self.clock.boot() + MIN_BATCH_INTERVAL);
         let readers = self.peers.sessions().filter(|session| self.reaches(session).is_ok());
         let readers: Vec<SessionId> = readers.cloned().collect();
         while self.inspection.chronicle.sent < self.inspection.chronicle.log.recorded() {
@@ -221,13 +221,15 @@ impl Control {
     pub(in crate::node) fn on_happened(&mut self, from: SessionId, page: Page) {
         let (now_ms, more) = (self.clock.wall_ms(), page.more);
         let merged = self.inspection.chronicle.log.merge(page, now_ms);
-        let news =
-            merged.fresh.iter().filter(|record| now_ms.saturating_sub(record.at_ms) < NEWS_MS);
+        let news = merged
+            .fresh
+            .iter()
+            .filter(|record| now_ms.saturating_sub(record.at_ms) < MAX_EVENT_AGE_MS);
         news.for_each(|record| self.board.tell_happened(record));
         // The sender of a gap may be draining, and soon gone; but each of its next messages has the same gap.
         let now = self.clock.boot();
         let is_urgent = merged.gap
-            && self.inspection.chronicle.filled.is_none_or(|at| now.since(at) >= GATHER_MOVES);
+            && self.inspection.chronicle.filled.is_none_or(|at| now.since(at) >= MOVE_BATCH_DELAY);
         if is_urgent {
             self.inspection.chronicle.filled = Some(now);
         }

@@ -31,12 +31,12 @@ impl Control {
             let kind = &summary.kind;
             let admission =
                 admissions.entry(kind.clone()).or_insert_with(|| self.admission(kind, unlinked));
-            let keeper = Unlinked::find(unlinked, summary.session.as_deref());
-            let keeper = keeper.filter(|_| summary.status.state().is_none());
+            let assignee = Unlinked::find(unlinked, summary.session.as_deref());
+            let assignee = assignee.filter(|_| summary.status.state().is_none());
             let is_cancelled = summary.status == Status::Cancelling;
             let info = self.describe_summary(summary, admission);
-            let info = match keeper {
-                Some(keeper) => on_unlinked_node(info, keeper, is_cancelled),
+            let info = match assignee {
+                Some(assignee) => on_unlinked_node(info, assignee, is_cancelled),
                 None => info,
             };
             // The lack of a node comes first.
@@ -85,7 +85,7 @@ impl Control {
         let rate = rate.or_else(|| {
             let group = (kind.clone(), key.clone()?);
             let text = format!("waits behind tasks that already wait for the rate of {}", group.1);
-            self.board.throttled.is_held_back(&group).then(|| Why::calm("waits_for_rate", text))
+            self.board.throttled.is_deferred(&group).then(|| Why::calm("waits_for_rate", text))
         });
         let why = match &status {
             _ if status.state() == Some(State::Waiting) && admission.needs_you => admission.clone(),
@@ -252,14 +252,14 @@ impl Control {
             )
             .advise("raise `max_running`, or start another node, if tasks do not end soon");
         }
-        let (free, kinds) = self.machine.room_in(mode);
+        let (free, kinds) = self.machine.free_slots_in(mode);
         if free > 0 && kinds.contains(&(kind.clone(), 0)) {
             let text =
                 format!("waits for a slot; {me} runs as many tasks of the kind {kind} as it may");
             return Why::calm("waits_for_room", text)
                 .advise("raise the kind's `Task::max_running`, or start another node, if its tasks do not end soon");
         }
-        if self.machine.names() >= config.max_names {
+        if self.machine.name_count() >= config.max_names {
             let text = format!("waits, because {me} knows {} tasks, its limit", config.max_names);
             return Why::urgent("too_many_names", text, "raise `max_names` on every node");
         }
@@ -274,13 +274,13 @@ fn no_node() -> NodeId {
 }
 
 /// Completes the description of a task whose node cannot be asked.
-fn on_unlinked_node(info: TaskInfo, keeper: &Unlinked, is_cancelled: bool) -> TaskInfo {
-    let (node, no_link) = (&keeper.node, Unanswered::NoLink.text());
-    let (state, why) = if keeper.is_live() {
+fn on_unlinked_node(info: TaskInfo, assignee: &Unlinked, is_cancelled: bool) -> TaskInfo {
+    let (node, no_link) = (&assignee.node, Unanswered::NoLink.text());
+    let (state, why) = if assignee.is_live() {
         let why = Why::calm("in_store", format!("runs on {node}, which {no_link}"));
         (TaskState::Running, why.advise(format!("ask {node} what the task is doing")))
     } else {
-        let silence = span(ms(keeper.session.silent_for));
+        let silence = span(ms(assignee.session.silent_for));
         let text = format!(
             "is assigned to {node}, which {no_link} and has not polled the store for {silence}; \
              if that node stays silent, another node resumes the task"

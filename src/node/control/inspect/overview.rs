@@ -58,7 +58,7 @@ impl Control {
         // A node that has died again and again is shown once.
         nodes.dedup_by(|later, earlier| later.1.gone.is_some() && later.0.node == earlier.0.node);
         let (missed, twice) =
-            (self.inspection.symptoms.missed().to_vec(), self.machine.goes_on_alone());
+            (self.inspection.symptoms.missed().to_vec(), self.machine.may_run_alone());
         let deploy = summary::deploy(&records).into_iter().chain(self.import_progress());
         Roll { nodes, deploy: deploy.reduce(|a, b| format!("{a}; {b}")), full, missed, twice }
     }

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use crate::inspect::words::ms;
 use crate::node::control::Control;
-use crate::node::wire::question::{HOLDS, Reply};
+use crate::node::wire::question::{PROMISE_TTL, Reply};
 use crate::rules::ids::{NodeId, SessionId};
 use crate::rules::members::Peer;
 use crate::rules::time::Time;
@@ -41,7 +41,7 @@ impl Control {
         if promises.len() >= MAX {
             promises.pop_front();
         }
-        promises.push_back(Promise { to, ticket, until: self.clock.boot() + HOLDS });
+        promises.push_back(Promise { to, ticket, until: self.clock.boot() + PROMISE_TTL });
         Reply::Promised { votes: self.machine.may_vote() }
     }
 
@@ -55,7 +55,7 @@ impl Control {
                 .machine
                 .members()
                 .get(session)
-                .is_some_and(|peer| peer.keeps() || Peer::joins(peer)),
+                .is_some_and(|peer| peer.can_be_replica() || Peer::is_joining(peer)),
         };
         let holds =
             |promise: &&Promise| promise.to != *asked && now < promise.until && stays(&promise.to);

@@ -17,16 +17,16 @@ use crate::rules::record::NodeState;
 use crate::rules::time::Time;
 
 /// This exceeds the time between two reports of a symptom whose cause persists.
-const RECURS: Duration = Duration::from_secs(25);
+const RECURRING_SYMPTOM_TTL: Duration = Duration::from_secs(25);
 /// A symptom that is reported only once is shown for this long.
-const ONCE: Duration = Duration::from_secs(3600);
+const SINGLE_SYMPTOM_TTL: Duration = Duration::from_secs(3600);
 
 /// The signs of trouble that leave no other trace in the node.
 #[derive(Debug)]
 pub(in crate::node) struct Symptoms {
     pub(crate) started: Time,
     /// The nodes that do not answer, while this node is isolated.
-    pub(super) cut_off: Option<Vec<NodeId>>,
+    pub(super) isolated_from: Option<Vec<NodeId>>,
     stranger: Option<(Time, SocketAddr, String)>,
     /// The seeds that did not answer.
     pub(in crate::node) seeds: Option<String>,
@@ -36,14 +36,21 @@ pub(in crate::node) struct Symptoms {
 
 impl Symptoms {
     pub(in crate::node) const fn new(started: Time) -> Self {
-        Self { started, cut_off: None, stranger: None, seeds: None, unstored: None, damage: None }
+        Self {
+            started,
+            isolated_from: None,
+            stranger: None,
+            seeds: None,
+            unstored: None,
+            damage: None,
+        }
     }
 
     /// Remembers an event, if it is a symptom.
     pub(in crate::node) fn note(&mut self, now: Time, event: &NodeEvent) {
         match event {
-            NodeEvent::CutOff { missed } => self.cut_off = Some(missed.clone()),
-            NodeEvent::CutOffEnded => self.cut_off = None,
+            NodeEvent::CutOff { missed } => self.isolated_from = Some(missed.clone()),
+            NodeEvent::CutOffEnded => self.isolated_from = None,
             NodeEvent::Stranger { from, why } => self.stranger = Some((now, *from, why.clone())),
             NodeEvent::SeedsUnreachable { tried } => self.seeds = Some(tried.clone()),
             NodeEvent::PeerUp { .. } => self.seeds = None,
@@ -54,7 +61,7 @@ impl Symptoms {
 
     /// The nodes that do not answer. Empty unless this node is isolated.
     pub(crate) fn missed(&self) -> &[NodeId] {
-        self.cut_off.as_deref().unwrap_or_default()
+        self.isolated_from.as_deref().unwrap_or_default()
     }
 
     /// This node's store did not take something.
@@ -134,13 +141,13 @@ impl Control {
                 "check the node's network, and that the other nodes are up",
             ),
         });
-        let cut_off = symptoms.cut_off.as_ref().filter(|_| fenced.is_none()).map(|missed| {
+        let isolated = symptoms.isolated_from.as_ref().filter(|_| fenced.is_none()).map(|missed| {
             let (are, they) = if missed.len() == 1 {
                 ("is", "that node is still running")
             } else {
                 ("are", "they are still running")
             };
-            let twice = match self.machine.goes_on_alone() {
+            let twice = match self.machine.may_run_alone() {
                 true => format!("; if {they}, tasks can run twice"),
                 false => String::new(),
             };
@@ -154,7 +161,8 @@ impl Control {
                 "check the node's network, and run `handover status` against another node",
             )
         });
-        let stranger = symptoms.stranger.as_ref().filter(|(at, ..)| now.since(*at) < RECURS);
+        let stranger =
+            symptoms.stranger.as_ref().filter(|(at, ..)| now.since(*at) < RECURRING_SYMPTOM_TTL);
         let stranger = stranger.map(|(_, from, why)| {
             let (cause, advice) = why.split_once(": ").unwrap_or((why, "check that node"));
             let cause = cause.strip_prefix("it ").unwrap_or(cause);
@@ -184,7 +192,7 @@ impl Control {
                 "check that the port is open for TCP too, and that `advertise` is correct",
             )
         });
-        vec![fenced, cut_off, stranger, seeds, unlinked]
+        vec![fenced, isolated, stranger, seeds, unlinked]
     }
 
     /// The voters that are there, and have another list of voters than this node.
@@ -210,7 +218,7 @@ impl Control {
             Why::urgent("other_voters", text, "give all nodes the same `voters`")
         });
         // A replacement may overlap with its predecessor, which then drains.
-        let stays = |peer: &Peer| peer.keeps() && self.shutdown.draining.is_none();
+        let stays = |peer: &Peer| peer.can_be_replica() && self.shutdown.draining.is_none();
         let namesake = present()
             .any(|(session, peer)| session.node == self.me.node && stays(peer))
             .then(|| {
@@ -220,7 +228,7 @@ impl Control {
                     "give each node a `node_id` of its own",
                 )
             });
-        let names = self.machine.names();
+        let names = self.machine.name_count();
         let crowded = (names >= config.max_names).then(|| {
             let text = format!(
                 "knows {} and has reached `max_names`, so no new task can start",
@@ -253,7 +261,7 @@ impl Control {
     fn of_disk(&self) -> Vec<Option<Why>> {
         let (now, symptoms) = (self.clock.boot(), &self.inspection.symptoms);
         let lasts = |(at, _): &&(Time, String)| {
-            now.since(*at) < RECURS || !self.checkpoints.unrecorded.is_empty()
+            now.since(*at) < RECURRING_SYMPTOM_TTL || !self.checkpoints.unrecorded.is_empty()
         };
         let unstored = symptoms.unstored.as_ref().filter(lasts).map(|(at, text)| {
             let ago = span(ms(now.since(*at)));
@@ -265,13 +273,15 @@ impl Control {
             )
         });
         let damage =
-            symptoms.damage.as_ref().filter(|(at, _)| now.since(*at) < ONCE).map(|(_, what)| {
-                Why::urgent(
-                    "damage",
-                    format!("has found damage in its data directory: {what}"),
-                    "check its disk",
-                )
-            });
+            symptoms.damage.as_ref().filter(|(at, _)| now.since(*at) < SINGLE_SYMPTOM_TTL).map(
+                |(_, what)| {
+                    Why::urgent(
+                        "damage",
+                        format!("has found damage in its data directory: {what}"),
+                        "check its disk",
+                    )
+                },
+            );
         let awaited = self.machine.awaited_nodes();
         let waits =
             (!awaited.is_empty() && self.machine.state() != NodeState::Joining).then(|| {
@@ -280,7 +290,8 @@ impl Control {
                     false => waits_for_nodes(&awaited, &self.me.node),
                 }
             });
-        let unmerged = self.machine.unmerged_states().filter(|it| now.since(it.at) < ONCE);
+        let unmerged =
+            self.machine.unmerged_states().filter(|it| now.since(it.at) < SINGLE_SYMPTOM_TTL);
         vec![waits, unmerged.map(unmerged_states), unstored, damage]
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::tally::ASK_AGAIN;
+use super::tally::RESEND_INTERVAL;
 use crate::inspect::Happened;
 use crate::inspect::words::ms;
 use crate::node::control::Control;
@@ -18,7 +18,7 @@ use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::rules::time::Time;
 
 /// A peer that is away for longer does not get the report of a conflict.
-const FORGET: Duration = Duration::from_secs(60);
+const CONFLICT_REPORT_TTL: Duration = Duration::from_secs(60);
 /// Bound on what is remembered; beyond it, the oldest is told no more.
 const MAX: usize = 65_536;
 /// The most peers whose reports are remembered. A report of any other peer may be shown twice.
@@ -82,13 +82,13 @@ impl Control {
         (number, oldest): (u64, u64),
         conflict: Conflict,
     ) {
-        if self.telemetry.conflicts.heard(&from, number, oldest) {
+        if self.telemetry.conflicts.received(&from, number, oldest) {
             if self.records_nothing(&from) && self.is_witness(1) {
                 self.record_conflict(&conflict, from.node.clone(), !conflict.overlap.is_zero());
             }
             self.show_conflict(conflict, from.clone());
         }
-        self.send(&from, &Wire::ConflictHeard { number });
+        self.send(&from, &Wire::ConflictAck { number });
     }
 
     fn record_conflict(&mut self, conflict: &Conflict, stopped: NodeId, twice: bool) {
@@ -133,7 +133,7 @@ pub(crate) struct Conflicts {
     last: u64,
     untold: BTreeMap<u64, Untold>,
     /// Of every peer, what may be told again.
-    heard: BTreeMap<SessionId, BTreeSet<u64>>,
+    received: BTreeMap<SessionId, BTreeSet<u64>>,
 }
 
 #[derive(Debug)]
@@ -152,7 +152,7 @@ impl Conflicts {
         }
         self.last += 1;
         let left = others.map(|peer| (peer, None)).collect();
-        self.untold.insert(self.last, Untold { conflict, until: now + FORGET, left });
+        self.untold.insert(self.last, Untold { conflict, until: now + CONFLICT_REPORT_TTL, left });
     }
 
     /// What comes before this number is never told again.
@@ -170,7 +170,7 @@ impl Conflicts {
         let mut due = Vec::new();
         for (number, untold) in &mut self.untold {
             for (peer, sent) in untold.left.iter_mut().filter(|(peer, _)| is_linked(peer)) {
-                if sent.is_none_or(|sent| now.since(sent) >= ASK_AGAIN) {
+                if sent.is_none_or(|sent| now.since(sent) >= RESEND_INTERVAL) {
                     *sent = Some(now);
                     due.push((peer.clone(), *number, untold.conflict.clone()));
                 }
@@ -196,21 +196,21 @@ impl Conflicts {
     }
 
     /// A peer tells of a conflict: is it news? It tells again of nothing before `oldest`.
-    fn heard(&mut self, from: &SessionId, number: u64, oldest: u64) -> bool {
-        if self.heard.len() >= MAX_TELLERS && !self.heard.contains_key(from) {
-            self.heard.pop_first();
+    fn received(&mut self, from: &SessionId, number: u64, oldest: u64) -> bool {
+        if self.received.len() >= MAX_TELLERS && !self.received.contains_key(from) {
+            self.received.pop_first();
         }
-        let heard = self.heard.entry(from.clone()).or_default();
-        *heard = heard.split_off(&oldest);
-        if heard.len() >= MAX {
-            heard.pop_first();
+        let received = self.received.entry(from.clone()).or_default();
+        *received = received.split_off(&oldest);
+        if received.len() >= MAX {
+            received.pop_first();
         }
-        heard.insert(number)
+        received.insert(number)
     }
 
     /// A session is no more.
     pub(crate) fn forget(&mut self, session: &SessionId) {
-        self.heard.remove(session);
+        self.received.remove(session);
         for untold in self.untold.values_mut() {
             untold.left.remove(session);
         }
@@ -264,7 +264,7 @@ mod tests {
         conflicts.lost(at(0), conflict(), [session("a"), session("b")].into_iter());
         conflicts.forget(&session("b"));
         assert_eq!(told(conflicts.due(at(1), |_| true)), [(session("a"), 1)]);
-        assert!(conflicts.due(at(0) + FORGET, |_| true).is_empty());
+        assert!(conflicts.due(at(0) + CONFLICT_REPORT_TTL, |_| true).is_empty());
         assert!(conflicts.untold.is_empty());
     }
 
@@ -272,12 +272,12 @@ mod tests {
     fn what_is_told_again_is_no_news_and_what_cannot_be_is_forgotten() {
         let mut conflicts = Conflicts::default();
         let from = session("b");
-        assert!(conflicts.heard(&from, 2, 2));
-        assert!(!conflicts.heard(&from, 2, 2));
-        assert!(conflicts.heard(&from, 5, 2));
-        assert!(conflicts.heard(&from, 4, 2), "in any order");
-        assert!(conflicts.heard(&session("c"), 2, 2), "of each sender");
-        assert!(conflicts.heard(&from, 6, 6));
-        assert_eq!(conflicts.heard[&from].len(), 1);
+        assert!(conflicts.received(&from, 2, 2));
+        assert!(!conflicts.received(&from, 2, 2));
+        assert!(conflicts.received(&from, 5, 2));
+        assert!(conflicts.received(&from, 4, 2), "in any order");
+        assert!(conflicts.received(&session("c"), 2, 2), "of each sender");
+        assert!(conflicts.received(&from, 6, 6));
+        assert_eq!(conflicts.received[&from].len(), 1);
     }
 }

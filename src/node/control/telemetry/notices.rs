@@ -21,7 +21,7 @@ const MOST_NAMED: usize = 10;
 /// How many tasks one line of the log names; the event names all.
 const LOGGED: usize = 20;
 /// An operator is warned once so many drains in a row have interrupted the same step.
-const CUT_TOO_OFTEN: u32 = 3;
+const INTERRUPTIONS_TO_WARN: u32 = 3;
 
 impl Control {
     /// Passes a notice of the machine on to the log, the metrics and the node's events.
@@ -43,13 +43,13 @@ impl Control {
                 self.fence(mode, false);
                 NodeEvent::Unfenced { mode }
             }
-            Notice::CutOff { missed } => {
-                self.on_cut_off(&missed);
+            Notice::Isolated { missed } => {
+                self.on_isolated(&missed);
                 NodeEvent::CutOff { missed }
             }
-            Notice::CutOffEnded => {
+            Notice::IsolationEnded => {
                 tracing::info!(target: "handover::node", session = %self.me, "this node is no longer isolated: a peer acknowledges its heartbeats, or it has no peers left");
-                metrics::cut_off(false);
+                metrics::isolated(false);
                 NodeEvent::CutOffEnded
             }
             Notice::PeerUp(peer) => self.on_peer_up(peer),
@@ -65,7 +65,7 @@ impl Control {
                 self.board.tell(started);
                 NodeEvent::StartReason { name, reason }
             }
-            Notice::StoodStill { lasted, elsewhere } => {
+            Notice::Stalled { lasted, elsewhere } => {
                 let tasks = elsewhere.iter().map(Name::as_str).take(LOGGED).collect::<Vec<_>>();
                 let then = match tasks.is_empty() {
                     true => "all its tasks stayed on this node",
@@ -105,7 +105,7 @@ impl Control {
                 }
                 NodeEvent::Unstoppable { name }
             }
-            Notice::StepCut(cut) => self.on_step_cut(cut),
+            Notice::StepInterrupted(interrupted) => self.on_step_interrupted(interrupted),
             Notice::Ended { name, phase } => {
                 if phase == Phase::Superseded {
                     self.tell_feeder_of_loss(&name);
@@ -126,16 +126,16 @@ impl Control {
                 tracing::error!(target: "handover::takeover", ?name, what = one_line(&what), "the task's newest state could not be recovered");
                 NodeEvent::StateLost { name, what }
             }
-            Notice::Reborn { name } => {
+            Notice::EndedRunRestarted { name } => {
                 tracing::warn!(target: "handover::conflict", ?name, "a finished run had been started again, and that copy was stopped");
                 NodeEvent::Reborn { name }
             }
-            Notice::Brake { until } => {
+            Notice::TakeoversPaused { until } => {
                 let pause = until.since(self.clock.boot());
                 tracing::warn!(target: "handover::takeover", ?pause, "too many nodes became unreachable at once: takeovers are paused");
                 NodeEvent::Brake { pause }
             }
-            Notice::Unstored { text, elsewhere } => return self.warn_unstored(text, elsewhere),
+            Notice::WriteFailed { text, elsewhere } => return self.warn_unstored(text, elsewhere),
             Notice::Warning(text) => return self.warn(text),
         };
         self.announce(event);
@@ -170,10 +170,10 @@ impl Control {
         }
     }
 
-    fn on_cut_off(&self, missed: &[NodeId]) {
-        metrics::cut_off(true);
+    fn on_isolated(&self, missed: &[NodeId]) {
+        metrics::isolated(true);
         let missed: Vec<&str> = missed.iter().map(NodeId::as_str).take(MOST_NAMED).collect();
-        let then = match self.machine.goes_on_alone() {
+        let then = match self.machine.may_run_alone() {
             true => "this node keeps running its tasks, and any surviving nodes start them too",
             false => "this node stops its tasks",
         };
@@ -205,11 +205,11 @@ impl Control {
         tracing::info!(target: "handover::node", %peer, "peer up");
         self.peers.add(&peer);
         self.peers.rerouted = true;
-        self.names.feed(&*self.clock, || names::Event::Up(peer.clone()));
+        self.names.feed(&*self.clock, || names::Event::PeerUp(peer.clone()));
         if self.peers.is_linked(&peer) {
             self.names.feed(&*self.clock, || names::Event::Linked(peer.clone()));
         }
-        self.want(&peer);
+        self.keep_linked(&peer);
         NodeEvent::PeerUp { peer }
     }
 
@@ -223,7 +223,7 @@ impl Control {
             self.find_lost_ends(&peer);
         }
         let (revision, tasks) =
-            (self.machine.revision_of(&peer).map(str::to_owned), self.machine.held_by(&peer));
+            (self.machine.revision_of(&peer).map(str::to_owned), self.machine.count_held_by(&peer));
         match why {
             _ if !listed => {}
             Gone::Dead => {
@@ -240,10 +240,10 @@ impl Control {
             // No datagram of this session arrives again, so nothing reopens the link.
             Gone::Superseded => {
                 self.gossip.retire(&peer);
-                self.unwant(&peer);
+                self.unlink(&peer);
             }
             // The peer is dialled again if a datagram of it arrives after all.
-            Gone::Dead => self.unwant(&peer),
+            Gone::Dead => self.unlink(&peer),
             // A silent peer may only be partitioned: gossip tries its address until it forgets it.
             _ => {}
         }
@@ -313,16 +313,16 @@ impl Control {
     }
 
     /// One is what a deploy looks like; several in a row are a step that never ends.
-    fn on_step_cut(&mut self, cut: CutStep) -> NodeEvent {
-        let CutStep { name, step, lost, times, .. } = cut.clone();
-        if times < CUT_TOO_OFTEN {
+    fn on_step_interrupted(&mut self, interrupted: CutStep) -> NodeEvent {
+        let CutStep { name, step, lost, times, .. } = interrupted.clone();
+        if times < INTERRUPTIONS_TO_WARN {
             tracing::info!(target: "handover::drain", ?name, step, ?lost, times, "a step was interrupted, and will be repeated");
         } else {
             tracing::warn!(target: "handover::drain", ?name, step, ?lost, "{times} drains in a row have interrupted the same step of {name:?}, because the step outlasts the drain: raise `drain_budget` and the process's termination grace period, or make the steps shorter");
         }
-        metrics::step_cut();
+        metrics::step_interrupted();
         if let Some(draining) = &mut self.shutdown.draining {
-            draining.cut(cut);
+            draining.interrupted(interrupted);
         }
         NodeEvent::StepCut { name, step, lost, times }
     }

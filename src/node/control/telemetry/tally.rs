@@ -13,12 +13,12 @@ use crate::rules::machine::{Machine, Needs};
 use crate::rules::time::Time;
 
 /// Two moves of a task within this time count as a double move.
-const DOUBLE: Duration = Duration::from_secs(600);
+const DOUBLE_MOVE_WINDOW: Duration = Duration::from_secs(600);
 /// If no node resumes a stopped task within this time, the gap is not counted as a move's.
-const FORGET: Duration = Duration::from_secs(60);
+const STOP_TTL: Duration = Duration::from_secs(60);
 /// An unanswered question or report about a conflict is resent at this interval: the link may not
 /// be up yet.
-pub(super) const ASK_AGAIN: Duration = Duration::from_secs(1);
+pub(super) const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 /// Bound on what is remembered; beyond it, measurements are lost.
 const MAX: usize = 100_000;
 
@@ -57,7 +57,7 @@ struct Stopped {
     /// The share of the run's work so far that its stop has thrown away.
     redone: f64,
     /// The same as a time, and the number of the step that comes next.
-    sealed: (Duration, Option<u64>),
+    lost_and_next_step: (Duration, Option<u64>),
 }
 
 /// A conflict that this node loses.
@@ -133,7 +133,7 @@ impl Tally {
         &mut self,
         (now, wall_ms): (Time, u64),
         name: &Name,
-        sealed: Option<&Header>,
+        final_checkpoint: Option<&Header>,
         dropped: bool,
     ) {
         let Some(begun) = self.running.remove(name) else {
@@ -141,15 +141,15 @@ impl Tally {
         };
         let redone = match dropped {
             true => {
-                let sealed_ms = sealed.map(|header| header.wall_ms);
-                share(begun.run, sealed_ms.max(begun.written_ms), wall_ms)
+                let checkpoint_ms = final_checkpoint.map(|header| header.wall_ms);
+                share(begun.run, checkpoint_ms.max(begun.written_ms), wall_ms)
             }
             false => 0.0,
         };
         if self.stopped.len() < MAX {
             self.stopped.insert(
                 name.clone(),
-                Stopped { at: now, begun, redone, sealed: Default::default() },
+                Stopped { at: now, begun, redone, lost_and_next_step: Default::default() },
             );
         }
         if let Some(Losing { kept, seen }) = self.losing.remove(name) {
@@ -159,17 +159,22 @@ impl Tally {
     }
 
     /// The task that has just stopped left this state, and lost so much work.
-    pub(crate) fn sealed(&mut self, name: &Name, sealed: Option<&Header>, lost: Option<Duration>) {
+    pub(crate) fn record_final_checkpoint(
+        &mut self,
+        name: &Name,
+        final_checkpoint: Option<&Header>,
+        lost: Option<Duration>,
+    ) {
         if let Some(stopped) = self.stopped.get_mut(name) {
-            stopped.sealed =
-                (lost.unwrap_or_default(), sealed.map(|header| header.position.seq + 1));
+            stopped.lost_and_next_step =
+                (lost.unwrap_or_default(), final_checkpoint.map(|header| header.position.seq + 1));
         }
     }
 
     /// The handover of a task that runs elsewhere by now. Nothing is measured of one that did not run here.
     pub(crate) fn measure(&self, now: Time, name: &Name) -> Measured {
         self.stopped.get(name).map_or_else(Measured::default, |stopped| {
-            let (redone, step) = stopped.sealed;
+            let (redone, step) = stopped.lost_and_next_step;
             Measured { gap: Some(now.since(stopped.at)), redone, step }
         })
     }
@@ -190,7 +195,7 @@ impl Tally {
 
     /// Which sessions to ask now since when they have been running a task.
     pub(crate) fn ask_now(&mut self, now: Time) -> Vec<(Name, SessionId)> {
-        let due = |lost: &Lost| lost.asked.is_none_or(|asked| now.since(asked) >= ASK_AGAIN);
+        let due = |lost: &Lost| lost.asked.is_none_or(|asked| now.since(asked) >= RESEND_INTERVAL);
         let mut ask = Vec::new();
         for (name, lost) in self.lost.iter_mut().filter(|(_, lost)| due(lost)) {
             lost.asked = Some(now);
@@ -262,7 +267,7 @@ impl Tally {
             return false;
         }
         let before = self.moved.insert(name.clone(), now);
-        before.is_some_and(|before| now.since(before) < DOUBLE)
+        before.is_some_and(|before| now.since(before) < DOUBLE_MOVE_WINDOW)
     }
 
     /// A task runs here that another session had before. `idle_since` is the last sign of life of that
@@ -298,14 +303,14 @@ impl Tally {
 
     /// Forgets what is old; the names of conflicts of which nobody will tell any more.
     pub(crate) fn expire(&mut self, now: Time) -> Vec<Name> {
-        if now.since(self.expired) < FORGET {
+        if now.since(self.expired) < STOP_TTL {
             return Vec::new();
         }
         self.expired = now;
-        self.stopped.retain(|_, stopped| now.since(stopped.at) < FORGET);
+        self.stopped.retain(|_, stopped| now.since(stopped.at) < STOP_TTL);
         self.losing.retain(|name, _| self.running.contains_key(name));
-        self.moved.retain(|_, at| now.since(*at) < DOUBLE);
-        let late = self.lost.iter().filter(|(_, lost)| now.since(lost.stopped) >= FORGET);
+        self.moved.retain(|_, at| now.since(*at) < DOUBLE_MOVE_WINDOW);
+        let late = self.lost.iter().filter(|(_, lost)| now.since(lost.stopped) >= STOP_TTL);
         late.map(|(name, _)| name.clone()).collect()
     }
 
@@ -313,12 +318,12 @@ impl Tally {
     pub(crate) fn gauge(&mut self, machine: &Machine) {
         let counts = self.tasks.values_mut().chain(self.parked.values_mut());
         counts.chain(self.one_way.values_mut()).for_each(|count| *count = 0);
-        for own in machine.all_own().filter(|own| own.claim().phase.is_held()) {
+        for own in machine.all_own().filter(|own| own.claim().phase.holds_name()) {
             if let Some(needs) = own.needs() {
                 *self.parked.entry(needs).or_default() += 1;
             }
             let (claim, kind) = (own.claim(), own.kind().clone());
-            if own.is_one_way() {
+            if own.is_rollback_lossy() {
                 *self.one_way.entry(kind.clone()).or_default() += 1;
             }
             *self.tasks.entry((kind, TaskState::of(&claim.phase))).or_default() += 1;
@@ -361,7 +366,7 @@ mod tests {
     use crate::rules::deaths::Deaths;
     use crate::rules::ids::NodeId;
     use crate::rules::lease::Epoch;
-    use crate::rules::mode::Terms;
+    use crate::rules::mode::TakeoverTerms;
 
     const S: Duration = Duration::from_secs(1);
 
@@ -436,23 +441,23 @@ mod tests {
             run: run(),
             epoch: Epoch(1),
             phase,
-            terms: Terms::available(S),
+            terms: TakeoverTerms::available(S),
             replicas: Vec::new(),
             floor: None,
             checkpointed: false,
             strikes: 0,
             deaths: Deaths::default(),
             note: String::new(),
-            heeded: 0,
+            parked_at_version: 0,
             expired: false,
-            unkept: false,
+            release_reported: false,
             resting: false,
-            waits: false,
-            lost: false,
-            cut: None,
-            unread: None,
-            failed: None,
-            retried: None,
+            mostly_waits: false,
+            state_lost: false,
+            interrupted_step: None,
+            unreadable_by: None,
+            failed_attempts: None,
+            retried_epoch: None,
         }
     }
 

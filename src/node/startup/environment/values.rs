@@ -19,7 +19,7 @@ pub(super) const ALL_INTERFACES: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 pub(super) const BYTE_ORDER_MARK: char = '\u{feff}';
 const QUOTES: [char; 2] = ['"', '\''];
 /// Anything longer is a mistake, and could overflow a deadline.
-const LONGEST: Duration = Duration::from_secs(24 * 3600);
+const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
 
 /// Reads environment variables. Each method returns `None` for an unset or empty variable, and
 /// [`StartError::Variable`] for a bad value.
@@ -139,7 +139,7 @@ fn duration(text: &str) -> Result<Duration, &'static str> {
     let text = text.to_ascii_lowercase();
     let seconds = decimal(&text).or_else(|| sum_of_parts(&text));
     match seconds.map(Duration::try_from_secs_f64) {
-        Some(Ok(duration)) if duration <= LONGEST => Ok(duration),
+        Some(Ok(duration)) if duration <= MAX_DURATION => Ok(duration),
         _ => Err("write a duration of at most 24 hours, like 25, 25s, 1.5s, 500ms or 1m30s"),
     }
 }

@@ -192,7 +192,7 @@ async fn subscribers_by_name_follow_the_room_that_both_sides_have_queued() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn a_subscriber_that_began_while_cut_off_gets_the_events_from_before_a_takeover() {
+async fn a_subscriber_that_began_in_a_partition_gets_the_events_from_before_a_takeover() {
     let (mut hotel, plug) = (Hotel::new(false).await, Plug::default());
     let room = hotel.open(false).await;
     let node = Hotel::node("cut-off", Some(&hotel.web), None);

@@ -82,14 +82,14 @@ async fn time_in_the_queue_does_not_count_towards_the_timeout() {
     let began = Instant::now();
     let (found, _) = burst(Duration::from_millis(20), 0, 0..1500).await;
     assert!(found.into_iter().eq((0..1500).map(Some)));
-    assert!(began.elapsed() > PATIENCE * 5);
+    assert!(began.elapsed() > CALL_TIMEOUT * 5);
 }
 
 #[tokio::test(start_paused = true)]
 async fn whole_queue_fails_within_one_timeout_if_the_store_hangs() {
     let began = Instant::now();
     let (found, _) = burst(Duration::from_secs(3600), 0, 0..1000).await;
-    assert_eq!((found, began.elapsed()), (vec![None; 1000], PATIENCE));
+    assert_eq!((found, began.elapsed()), (vec![None; 1000], CALL_TIMEOUT));
 }
 
 #[tokio::test(start_paused = true)]

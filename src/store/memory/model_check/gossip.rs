@@ -6,10 +6,10 @@ use super::Bug;
 use super::database::RUN;
 use super::node::{Node, Task, Waiter, finish};
 use super::world::{SESSIONS, World};
-use crate::rules::rows::claimant::{Claimant, Input, Terms};
-use crate::rules::rows::placement::{Placed, Step};
-use crate::rules::rows::stale::{BETWEEN_READS, Verdict};
-use crate::rules::rows::{Gossiped, Heard, Shown};
+use crate::rules::rows::claimant::{ClaimContext, Claimant, Input};
+use crate::rules::rows::placement::{PlacementResult, Step};
+use crate::rules::rows::stale::{ROW_READ_INTERVAL, Verdict};
+use crate::rules::rows::{GossipedRun, GossipedState, Liveness};
 
 pub(super) const FAILURE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -36,22 +36,22 @@ impl World {
         self.partition.is_none() && self.nodes.iter().all(|it| !it.is_dead)
     }
 
-    pub(super) fn peer_of(&self, at: usize) -> Heard {
+    pub(super) fn peer_of(&self, at: usize) -> Liveness {
         match self.partition {
-            _ if self.nodes[1 - at].is_dead => Heard::Ended,
-            Some((Event::Firewall, _)) => Heard::Ended,
-            Some((_, since)) if self.now.since(since) >= FAILURE_TIMEOUT => Heard::Missed,
-            _ => Heard::Present,
+            _ if self.nodes[1 - at].is_dead => Liveness::Ended,
+            Some((Event::Firewall, _)) => Liveness::Ended,
+            Some((_, since)) if self.now.since(since) >= FAILURE_TIMEOUT => Liveness::Silent,
+            _ => Liveness::Reachable,
         }
     }
 
-    pub(super) fn gossiped(&self, at: usize) -> Option<Gossiped> {
+    pub(super) fn gossiped(&self, at: usize) -> Option<GossipedRun> {
         let state = match &self.nodes[at] {
-            Node { task: Some(_), .. } | Node { sees_claim: true, .. } => Shown::Running,
-            Node { sees_end: true, .. } => Shown::Finished,
+            Node { task: Some(_), .. } | Node { sees_claim: true, .. } => GossipedState::Running,
+            Node { sees_end: true, .. } => GossipedState::Finished,
             _ => return None,
         };
-        Some(Gossiped { run: RUN, state, has_row: true, expired: false })
+        Some(GossipedRun { run: RUN, state, has_row: true, expired: false })
     }
 
     pub(super) fn allows(&self, event: Event, at: usize) -> bool {
@@ -68,7 +68,10 @@ impl World {
                 self.stop_task(at);
                 self.start_task(
                     1 - at,
-                    Terms { predecessor: Some(SESSIONS[at].into()), ..Terms::default() },
+                    ClaimContext {
+                        predecessor: Some(SESSIONS[at].into()),
+                        ..ClaimContext::default()
+                    },
                     false,
                 );
             }
@@ -100,14 +103,22 @@ impl World {
 
     pub(super) fn may_take_over(&self, at: usize) -> bool {
         let node = &self.nodes[at];
-        node.sees_claim && node.task.is_none() && self.peer_of(at) != Heard::Present
+        node.sees_claim && node.task.is_none() && self.peer_of(at) != Liveness::Reachable
     }
 
     pub(super) fn take_over(&mut self, at: usize) {
-        let follows_refusal = self.peer_of(at) == Heard::Ended;
+        let follows_refusal = self.peer_of(at) == Liveness::Ended;
         let predecessor = follows_refusal.then(|| SESSIONS[1 - at].into());
         self.nodes[at].sees_claim = false;
-        self.start_task(at, Terms { predecessor, follows_refusal, ..Terms::default() }, false);
+        self.start_task(
+            at,
+            ClaimContext {
+                predecessor,
+                only_port_refused: follows_refusal,
+                ..ClaimContext::default()
+            },
+            false,
+        );
     }
 
     /// Takes one step of a placement. An offered run starts on `target`.
@@ -115,19 +126,19 @@ impl World {
         let (now, gossiped) = (self.clocks(), self.gossiped(at));
         let node = &mut self.nodes[at];
         let (mut placement, _) = node.placement.take().unwrap();
-        node.placed = Some(Placed::Taken);
+        node.placed = Some(PlacementResult::Taken);
         if node.kept_grant.is_some() && target == at && placement.may_use_grant(now, gossiped) {
-            return self.start_task(at, Terms::default(), true);
+            return self.start_task(at, ClaimContext::default(), true);
         }
         node.release_kept_grant(Waiter::Nobody);
         match placement.step(now, gossiped) {
-            Step::Offer => self.start_task(target, Terms::default(), true),
+            Step::Offer => self.start_task(target, ClaimContext::default(), true),
             Step::StoreEnd { .. } => node.write(finish(None), Waiter::Nobody),
-            Step::AwaitNews { until, .. } if self.now < until => {
+            Step::AwaitGossip { until, .. } if self.now < until => {
                 (node.placed, node.placement) = (None, Some((placement, Some(until))));
             }
             Step::End(placed)
-            | Step::AwaitNews { result: Some(placed), drops_claim: false, .. } => {
+            | Step::AwaitGossip { result: Some(placed), drops_claim: false, .. } => {
                 node.placed = Some(placed);
             }
             other => unreachable!("nothing in this model causes {other:?}"),
@@ -145,12 +156,12 @@ impl World {
                 self.nodes[at].sees_claim = false;
             }
             Verdict::ReadAgain(review) => {
-                self.nodes[at].review = Some((review, self.now + BETWEEN_READS));
+                self.nodes[at].review = Some((review, self.now + ROW_READ_INTERVAL));
             }
         }
     }
 
-    fn start_task(&mut self, at: usize, terms: Terms, is_fresh: bool) {
+    fn start_task(&mut self, at: usize, terms: ClaimContext, is_fresh: bool) {
         let node = &mut self.nodes[at];
         if node.task.is_some() {
             return;
@@ -161,9 +172,9 @@ impl World {
         let (steps, writer) = node.replica.clone().filter(|_| !is_fresh).unzip();
         node.task = Some(Task {
             claim_epoch: self.claim_epoch,
-            claimant: Claimant::new(Terms {
+            claimant: Claimant::new(ClaimContext {
                 run: RUN,
-                settles_in: FAILURE_TIMEOUT,
+                conflict_timeout: FAILURE_TIMEOUT,
                 has_ledger: true,
                 ..terms
             }),
@@ -189,7 +200,7 @@ impl World {
     /// The store has refused the task. It is released in gossip, and claimed again.
     pub(super) fn restart_task(&mut self, at: usize) {
         self.remove_task(at);
-        self.start_task(at, Terms::default(), false);
+        self.start_task(at, ClaimContext::default(), false);
     }
 
     pub(super) fn end_task(&mut self, at: usize) {

@@ -14,10 +14,10 @@ use crate::rules::claim::{Phase, Spec};
 use crate::rules::ids::RunId;
 use crate::rules::lease::Epoch;
 use crate::rules::rows::claimant::{self, Claimant, Step};
-use crate::rules::rows::placement::{Placed, Placement};
+use crate::rules::rows::placement::{Placement, PlacementResult};
 use crate::rules::rows::stale::ClaimReview;
 use crate::rules::rows::{
-    Capacity, Cluster, Heard, Input, KindCapacity, Output, Poll, Reconciler, Wait,
+    Capacity, ClusterSurvey, Input, KindCapacity, Liveness, Output, Poll, Reconciler, Wait,
 };
 use crate::rules::time::Time;
 use crate::store::client::poll_claims::held_by_poll;
@@ -36,7 +36,7 @@ pub(super) struct Node {
     /// What has happened since the feeder's last turn.
     pub(super) is_notified: bool,
     pub(super) has_freed_slot: bool,
-    pub(super) placed: Option<Placed>,
+    pub(super) placed: Option<PlacementResult>,
     has_released: bool,
     pub(super) poll: Option<Poll>,
     /// The first is on its way, and is repeated until it is answered.
@@ -192,7 +192,7 @@ impl World {
                 node.poll = Some(poll);
             }
             Output::ExchangeCommands { fetched, .. } => {
-                self.give(at, Input::Exchanged { fetched, has_stored_pause: false });
+                self.give(at, Input::CommandsExchanged { fetched, has_stored_pause: false });
             }
             Output::Survey(beat) => {
                 let cluster = self.survey(at);
@@ -235,17 +235,17 @@ impl World {
         }
     }
 
-    fn survey(&mut self, at: usize) -> Cluster {
-        let (heard, peer) = (self.peer_of(at), SESSIONS[1 - at]);
+    fn survey(&mut self, at: usize) -> ClusterSurvey {
+        let (view, peer) = (self.peer_of(at), SESSIONS[1 - at]);
         let node = &mut self.nodes[at];
-        Cluster {
-            sessions: [(SESSIONS[at].into(), Heard::Present), (peer.into(), heard)].into(),
+        ClusterSurvey {
+            sessions: [(SESSIONS[at].into(), Liveness::Reachable), (peer.into(), view)].into(),
             relinked: take(&mut node.has_relinked).then(|| session(peer)).into_iter().collect(),
             silence_floor: FAILURE_TIMEOUT,
             has_lost_task: take(&mut node.has_lost_task),
             write_failed_at: node.write_failed_at,
             is_reviewing_claims: node.review.is_some(),
-            ..Cluster::default()
+            ..ClusterSurvey::default()
         }
     }
 
@@ -334,7 +334,7 @@ impl World {
             Step::Claim { .. } if task.is_granted_by_poll => {
                 self.tell_claimant(at, claimant::Input::Granted);
             }
-            Step::Claim { over, revives } => {
+            Step::Claim { take_from: over, revives } => {
                 let over = match self.bug {
                     Some(Bug::NeverOverrides) => None,
                     Some(Bug::AlwaysOverrides) => Some(SESSIONS[1 - at].into()),

@@ -8,7 +8,7 @@ use super::database::{Database, Reply, Request};
 use super::gossip::{Event, FAILURE_TIMEOUT};
 use super::node::{Channel, Node};
 use super::{Bug, Case};
-use crate::rules::rows::{BEAT, Clocks, Reconciler, Settings, Shown};
+use crate::rules::rows::{BEAT_INTERVAL, Clocks, GossipedState, Reconciler, Settings};
 use crate::rules::time::Time;
 use crate::store::MAX_WOKEN;
 
@@ -92,7 +92,7 @@ impl World {
             let settings =
                 Settings { has_ledger: true, max_woken: MAX_WOKEN, ..Settings::default() };
             world.nodes[at].reconciler = Reconciler::new(settings);
-            world.now = Time::ZERO + BEAT / 2 * at as u32;
+            world.now = Time::ZERO + BEAT_INTERVAL / 2 * at as u32;
             world.take_turn(at);
             world.exchange(at, Channel::Polls);
             world.nodes[at].is_notified = true;
@@ -174,7 +174,7 @@ impl World {
 
     fn timers_of(&self, at: usize) -> [(Option<Time>, Move); 5] {
         let node = &self.nodes[at];
-        let has_no_news = self.gossiped(at).is_some_and(|it| it.state == Shown::Running);
+        let has_no_news = self.gossiped(at).is_some_and(|it| it.state == GossipedState::Running);
         let place = node
             .placement
             .as_ref()

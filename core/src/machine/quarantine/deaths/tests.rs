@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
-use super::{Death, Deaths, SUSPECTS, Standing};
+use super::{CrashStatus, Death, Deaths, SUSPECT_THRESHOLD};
 use crate::ids::NodeId;
 use crate::lease::Epoch;
 
@@ -18,8 +18,8 @@ fn death() -> impl Strategy<Value = Death> {
             revision,
             epoch: Epoch(epoch),
             node: NodeId::new(format!("n{node}")).unwrap(),
-            lived,
-            tried,
+            lifetime_ms: lived,
+            in_isolated_retry: tried,
         },
     )
 }
@@ -31,9 +31,9 @@ pub(crate) fn deaths() -> impl Strategy<Value = Deaths> {
             let mut deaths = Deaths::default();
             list.into_iter().for_each(|death| deaths.add(death));
             deaths.reopen(Epoch(reopened.saturating_sub(6)));
-            deaths.clear(Epoch((passed * 5 + reopened) % 12));
+            deaths.waive_retry(Epoch((passed * 5 + reopened) % 12));
             if passed > 6 {
-                deaths.pass(Epoch(passed - 6), on);
+                deaths.forgive_before(Epoch(passed - 6), on);
             }
             deaths
         },
@@ -42,14 +42,14 @@ pub(crate) fn deaths() -> impl Strategy<Value = Deaths> {
 
 fn joined(a: &Deaths, b: &Deaths) -> Deaths {
     let mut joined = a.clone();
-    joined.join(b);
+    joined.merge(b);
     joined
 }
 
 proptest! {
     /// All nodes reach the same record, in whatever order they exchange theirs.
     #[test]
-    fn deaths_join(a in deaths(), b in deaths(), c in deaths()) {
+    fn merging_is_commutative_associative_and_idempotent(a in deaths(), b in deaths(), c in deaths()) {
         prop_assert_eq!(joined(&a, &b), joined(&b, &a));
         prop_assert_eq!(joined(&joined(&a, &b), &c), joined(&a, &joined(&b, &c)));
         prop_assert_eq!(joined(&a, &a), a);
@@ -57,37 +57,37 @@ proptest! {
 
     /// Old reports of deaths cannot make a suspect of a task that has made progress.
     #[test]
-    fn a_task_that_has_passed_is_free(a in deaths(), b in deaths()) {
+    fn a_task_that_has_made_progress_is_no_suspect(a in deaths(), b in deaths()) {
         let mut passed = a.clone();
-        passed.pass(Epoch(12), None);
-        prop_assert_eq!(joined(&passed, &b).standing(0, 1), Standing::Free);
+        passed.forgive_before(Epoch(12), None);
+        prop_assert_eq!(joined(&passed, &b).status(0, 1), CrashStatus::Normal);
     }
 
     /// Any other death makes the task at most a suspect, from the second one on.
     #[test]
-    fn only_a_death_on_trial_holds_back(a in deaths(), next in death()) {
+    fn only_a_death_in_an_isolated_retry_quarantines(a in deaths(), next in death()) {
         let next = Death { epoch: Epoch(20), ..next };
         let mut after = a.clone();
         after.add(next.clone());
-        let marked = u8::from(after.mark(next.revision).is_some());
-        let expected = match (next.tried, after.count() + marked) {
-            (true, _) => Standing::HeldBack,
-            (_, SUSPECTS..) => Standing::Suspect,
-            _ => Standing::Free,
+        let marked = u8::from(after.crashes_under(next.revision).is_some());
+        let expected = match (next.in_isolated_retry, after.count() + marked) {
+            (true, _) => CrashStatus::Quarantined,
+            (_, SUSPECT_THRESHOLD..) => CrashStatus::Suspect,
+            _ => CrashStatus::Normal,
         };
-        prop_assert_eq!(after.standing(0, next.revision), expected);
-        prop_assert!(after.trial() >= Duration::from_millis(next.lived.min(1 << 29)));
+        prop_assert_eq!(after.status(0, next.revision), expected);
+        prop_assert!(after.retry_duration() >= Duration::from_millis(next.lifetime_ms.min(1 << 29)));
     }
 
     /// A suspect that has resumed needs no isolated retry on any node, until its next death.
     #[test]
     fn cleared_deaths_make_no_suspect_until_the_next_death(a in deaths(), next in death()) {
         let mut cleared = a.clone();
-        cleared.clear(Epoch(13));
+        cleared.waive_retry(Epoch(13));
         let mut known = joined(&a, &cleared);
-        prop_assert_ne!(known.standing(SUSPECTS, 1), Standing::Suspect);
-        known.add(Death { epoch: Epoch(13), tried: false, ..next });
-        prop_assert_eq!(known.standing(SUSPECTS, 1), Standing::Suspect);
+        prop_assert_ne!(known.status(SUSPECT_THRESHOLD, 1), CrashStatus::Suspect);
+        known.add(Death { epoch: Epoch(13), in_isolated_retry: false, ..next });
+        prop_assert_eq!(known.status(SUSPECT_THRESHOLD, 1), CrashStatus::Suspect);
     }
 
     /// The next isolated retry lasts twice the longest lifetime, even if the old record is merged again.
@@ -96,34 +96,34 @@ proptest! {
         let mut reopened = a.clone();
         reopened.reopen(Epoch(12));
         let known = joined(&reopened, &a);
-        prop_assert!((0..3).all(|revision| known.standing(0, revision) != Standing::HeldBack));
-        prop_assert_eq!((known.count(), known.longest()), (0, a.longest()));
-        prop_assert!(known.trial() >= Duration::from_millis(a.longest().min(1 << 28) * 2));
+        prop_assert!((0..3).all(|revision| known.status(0, revision) != CrashStatus::Quarantined));
+        prop_assert_eq!((known.count(), known.longest_lifetime_ms()), (0, a.longest_lifetime_ms()));
+        prop_assert!(known.retry_duration() >= Duration::from_millis(a.longest_lifetime_ms().min(1 << 28) * 2));
     }
 
     /// A revision on which the task has not crashed does not quarantine it.
     #[test]
     fn another_revision_tries_again(a in deaths()) {
-        let known = (0..3).map(|revision| a.standing(0, revision));
-        let free = a.standing(0, 9);
-        prop_assert!(known.into_iter().any(|standing| standing == Standing::HeldBack) || free != Standing::HeldBack);
+        let known = (0..3).map(|revision| a.status(0, revision));
+        let free = a.status(0, 9);
+        prop_assert!(known.into_iter().any(|standing| standing == CrashStatus::Quarantined) || free != CrashStatus::Quarantined);
     }
 
     /// Progress under one revision shows nothing about another.
     #[test]
-    fn what_ended_processes_of_one_revision_is_remembered_while_it_runs_on_another(died in death()) {
-        let died = Death { revision: 2, tried: false, ..died };
+    fn crashes_under_one_revision_are_remembered_while_the_task_runs_on_another(died in death()) {
+        let died = Death { revision: 2, in_isolated_retry: false, ..died };
         let mut known = Deaths::default();
         known.add(died.clone());
-        known.pass(Epoch(20), Some(1));
-        prop_assert_eq!((known.count(), known.standing(0, 2)), (0, Standing::Free));
-        prop_assert_eq!((known.standing(1, 2), known.standing(1, 1)), (Standing::Suspect, Standing::Free));
-        known.pass(Epoch(21), Some(2));
-        prop_assert_eq!(known.standing(1, 2), Standing::Free);
+        known.forgive_before(Epoch(20), Some(1));
+        prop_assert_eq!((known.count(), known.status(0, 2)), (0, CrashStatus::Normal));
+        prop_assert_eq!((known.status(1, 2), known.status(1, 1)), (CrashStatus::Suspect, CrashStatus::Normal));
+        known.forgive_before(Epoch(21), Some(2));
+        prop_assert_eq!(known.status(1, 2), CrashStatus::Normal);
     }
 
     #[test]
-    fn deaths_travel(a in deaths()) {
+    fn deaths_survive_serialization(a in deaths()) {
         let bytes = rmp_serde::to_vec_named(&a).unwrap();
         prop_assert_eq!(rmp_serde::from_slice::<Deaths>(&bytes).unwrap(), a);
     }

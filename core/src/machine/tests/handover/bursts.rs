@@ -3,7 +3,7 @@
 use super::super::world::{Fate, Fault, MS, Setup};
 use super::*;
 use crate::io::{Congestion, Event};
-use crate::machine::handover::pacing::{IN_FLIGHT, WORKING_IN_FLIGHT};
+use crate::machine::handover::pacing::{MAX_IN_FLIGHT, MAX_WORKING_IN_FLIGHT};
 
 const TASKS: usize = 300;
 
@@ -46,7 +46,7 @@ fn drain_of_many_tasks_keeps_few_offers_ahead_of_the_stopped_tasks() {
     world.run_for(S * 5);
     world.record_messages = true;
     world.drain(&source, S * 25);
-    assert_eq!(offers(&world).count(), WORKING_IN_FLIGHT);
+    assert_eq!(offers(&world).count(), MAX_WORKING_IN_FLIGHT);
     assert_all_moved(&mut world, &source, S * 2);
 }
 
@@ -63,7 +63,7 @@ fn target_that_does_not_answer_its_offers_delays_the_drain_only_once() {
 }
 
 #[test]
-fn tasks_step_on_until_a_joining_target_is_up() {
+fn tasks_keep_running_until_a_joining_target_is_up() {
     let (mut world, source, setup) = loaded(3);
     let target = join(&mut world, "b", &setup);
     let knows = |world: &World| world.nodes[&source].machine.members().get(&target).is_some();
@@ -86,7 +86,8 @@ fn drain_to_a_slow_target_stops_all_steps_after_half_of_its_budget() {
     let (mut world, source, setup) = loaded(7);
     join(&mut world, "b", &setup);
     world.run_for(S * 5);
-    let late = Fault { hits: is_checkpoint_reply, fate: Fate::Late(MS * 400), times: usize::MAX };
+    let late =
+        Fault { matches: is_checkpoint_reply, fate: Fate::Late(MS * 400), times: usize::MAX };
     world.faults.push(late);
     world.run_for(S);
     world.drain(&source, S * 10);
@@ -115,7 +116,8 @@ fn loaded_with_waiting_tasks(seed: u64) -> (World, SessionId) {
     join(&mut world, "b", &setup);
     for task in (1..TASKS).map(|task| format!("t{task}")) {
         let claim = world.claim_of(&source, &task).unwrap();
-        let event = Event::Waiting { name: claim.name.clone(), epoch: claim.epoch, waits: true };
+        let event =
+            Event::MostlyWaiting { name: claim.name.clone(), epoch: claim.epoch, waits: true };
         world.give(&source, event);
     }
     world.run_for(S * 5);
@@ -129,8 +131,8 @@ fn drain_offers_waiting_tasks_only_as_fast_as_the_target_answers() {
     world.blocked = Some(|_, _, message| matches!(message, Message::OfferReply { .. }));
     world.drain(&source, S * 25);
     world.run_for(MS * 400);
-    assert_eq!(offers(&world).count(), IN_FLIGHT);
-    let works = |it: &Message| matches!(it, Message::Offer { claim, .. } if !claim.waits);
+    assert_eq!(offers(&world).count(), MAX_IN_FLIGHT);
+    let works = |it: &Message| matches!(it, Message::Offer { claim, .. } if !claim.mostly_waits);
     assert!(offers(&world).any(works), "the task that works is offered at once");
     world.blocked = None;
     assert_all_moved(&mut world, &source, S * 3);

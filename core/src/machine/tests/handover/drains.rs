@@ -29,7 +29,7 @@ fn with_no_peer_a_drain_ends_at_once_and_loses_no_name() {
 /// C4: a drain ends only once a state without replicas is on disk. After a failed write, the state is not reported as
 /// on disk.
 #[test]
-fn a_drain_ends_when_the_disk_has_or_refuses_what_nobody_else_has() {
+fn a_drain_waits_until_the_disk_has_written_or_refused_the_only_copy() {
     for full in [false, true] {
         let (mut world, owner, _) =
             World::owned(5, 1, &Setup { durable: true, ..Setup::default() });
@@ -73,41 +73,42 @@ fn a_run_without_a_commit_is_on_the_disk_of_the_last_node() {
 
 /// The node's next process finds the task in the same phase, so a restart does not resume it.
 #[test]
-fn a_task_that_waits_for_a_person_is_left_as_it_is_by_the_last_node() {
-    for (n, durable, held_back) in
+fn the_last_nodes_drain_leaves_a_task_that_needs_an_operator_unchanged() {
+    for (n, durable, quarantined) in
         [(1, true, false), (1, false, false), (2, true, false), (2, false, false), (1, true, true)]
     {
         let setup = Setup { durable, seeds: false, ..Setup::default() };
         let (mut world, mut nodes) = World::cluster_of(5, n, &setup);
-        if held_back {
+        if quarantined {
             world.poison.insert(name("a"));
         }
         world.start(&nodes[0], "a");
         world.run_for(S * 2);
-        for _ in 0..3 * usize::from(held_back) {
+        for _ in 0..3 * usize::from(quarantined) {
             let disk = world.disk_of(&nodes[0]);
             nodes[0] = world.boot("n0", setup.clone(), disk);
             world.run_for(S * 30);
         }
-        if !held_back {
+        if !quarantined {
             let owner = world.runner("a");
             let epoch = world.owner(&owner, "a").unwrap().epoch;
             world.end_loop(&owner, "a");
-            let why = Stuck::Unkeepable("it is too large".to_owned());
-            world.give(&owner, Event::Stuck { name: name("a"), epoch, sealed: None, why });
+            let why = Stuck::Unsavable("it is too large".to_owned());
+            world
+                .give(&owner, Event::Stuck { name: name("a"), epoch, final_checkpoint: None, why });
             world.run_for(S);
         }
         let phase = |world: &World| world.owner(&nodes[0], "a").unwrap().phase.clone();
         let before = phase(&world);
-        assert!(before.waits_for_resume(), "{n} {durable} {held_back}: {before:?}");
+        assert!(before.waits_for_resume(), "{n} {durable} {quarantined}: {before:?}");
         nodes.iter().for_each(|node| world.drain(node, S * 5));
         world.run_until(S * 10, "drained", |w| nodes.iter().all(|n| w.nodes[n].drained.is_some()));
-        assert_eq!(phase(&world), before, "{n} {durable} {held_back}");
+        assert_eq!(phase(&world), before, "{n} {durable} {quarantined}");
     }
 }
 
 #[test]
-fn two_nodes_that_drain_at_once_hand_all_to_the_third() {
+fn two_nodes_that_drain_at_once_hand_all_tasks_to_the_third() {
     for seed in 0..10 {
         let (mut world, nodes) = World::cluster(seed, 3);
         world.goal = 100_000;
@@ -130,7 +131,7 @@ fn two_nodes_that_drain_at_once_hand_all_to_the_third() {
 }
 
 #[test]
-fn all_nodes_that_drain_at_once_release_all_and_a_newcomer_takes_it_with_its_state() {
+fn a_new_node_resumes_the_tasks_that_a_drain_of_all_nodes_released() {
     let (mut world, nodes) = World::cluster(7, 3);
     world.goal = 100_000;
     for i in 0..10 {
@@ -160,7 +161,7 @@ fn all_nodes_that_drain_at_once_release_all_and_a_newcomer_takes_it_with_its_sta
 /// Every node drains while its replacement is still joining, and uses its budget to wait. If the drains begin one after
 /// the other, the first nodes have offered their tasks to nodes that drain next.
 #[test]
-fn a_service_that_is_replaced_at_once_hands_all_to_those_that_are_joining() {
+fn nodes_that_are_all_replaced_at_once_hand_their_tasks_to_the_joining_nodes() {
     for seed in 0..6 {
         let (mut world, nodes) = World::cluster(seed, 3);
         world.goal = 100_000;
@@ -173,7 +174,9 @@ fn a_service_that_is_replaced_at_once_hands_all_to_those_that_are_joining() {
         }
         let joining = |w: &World, node: &SessionId| {
             let members = w.nodes[node].machine.members();
-            members.iter().any(|(_, peer)| peer.met && peer.state == NodeState::Joining)
+            members
+                .iter()
+                .any(|(_, peer)| peer.has_sent_datagram && peer.state == NodeState::Joining)
         };
         world.run_until(S, "their replacements are heard", |w| nodes.iter().all(|n| joining(w, n)));
         let before = world.clone();
@@ -185,7 +188,7 @@ fn a_service_that_is_replaced_at_once_hands_all_to_those_that_are_joining() {
         world.run_until(S * 10, "drained", |w| nodes.iter().all(|n| w.nodes[n].drained.is_some()));
         for node in &nodes {
             assert_eq!(
-                world.told(node, |n| matches!(n, Notice::Released { .. })),
+                world.count_notices(node, |n| matches!(n, Notice::Released { .. })),
                 0,
                 "seed {seed}"
             );
@@ -206,7 +209,7 @@ fn a_service_that_is_replaced_at_once_hands_all_to_those_that_are_joining() {
 /// The drains begin just before the replacements are seen, and some nodes only hold copies. No node gives up a stopped
 /// task or a copy while a replacement is about to be up.
 #[test]
-fn a_replacement_that_is_heard_after_the_drain_began_is_waited_for_too() {
+fn a_drain_also_waits_for_a_replacement_that_appears_after_it_began() {
     for seed in 0..6 {
         let setup = Setup { durable: true, ..Setup::default() };
         let (mut world, owner, others) = World::owned(seed, 3, &setup);
@@ -230,7 +233,8 @@ fn a_replacement_that_is_heard_after_the_drain_began_is_waited_for_too() {
                 }
             }
         }
-        let lost = world.told(&owner, |n| matches!(n, Notice::Released { replicas: 0, .. }));
+        let lost =
+            world.count_notices(&owner, |n| matches!(n, Notice::Released { replicas: 0, .. }));
         assert_eq!(lost, 0, "seed {seed}");
         world.runner("a");
         let after = world.since("a", begun);
@@ -262,14 +266,14 @@ fn a_replica_whose_owner_waits_for_a_replacement_keeps_its_copy_for_it() {
         world.crash(&owner);
         world.run_for(S * 40);
         let after = world.since("a", begun);
-        let goes_on = after.first().is_some_and(|s| s.from_seq >= acknowledged);
-        assert!(goes_on, "seed {seed}: {acknowledged} was acknowledged: {after:?}");
+        let resumed = after.first().is_some_and(|s| s.from_seq >= acknowledged);
+        assert!(resumed, "seed {seed}: {acknowledged} was acknowledged: {after:?}");
     }
 }
 
 /// Every node begins to drain just before the first sign of its replacement.
 #[test]
-fn a_whole_service_that_is_told_to_stop_waits_a_moment_for_replacements_to_show_themselves() {
+fn a_drain_of_all_nodes_waits_briefly_for_replacements_to_appear() {
     for seed in 0..6 {
         let (mut world, nodes) = World::cluster(seed, 3);
         world.goal = 100_000;
@@ -300,7 +304,7 @@ fn a_whole_service_that_is_told_to_stop_waits_a_moment_for_replacements_to_show_
 
 /// If no replacement appears in that time, waiting longer is useless, so all tasks are released.
 #[test]
-fn a_whole_service_that_is_told_to_stop_for_good_waits_for_that_moment_only() {
+fn a_drain_of_all_nodes_ends_soon_if_no_replacement_appears() {
     let (mut world, nodes) = World::cluster(3, 3);
     world.goal = 100_000;
     for i in 0..10 {
@@ -314,7 +318,7 @@ fn a_whole_service_that_is_told_to_stop_for_good_waits_for_that_moment_only() {
 
 /// A task that a node has just taken over, and whose state it still looks for, waits like a running task.
 #[test]
-fn a_name_on_its_way_into_a_node_that_drains_waits_for_a_replacement() {
+fn a_task_that_a_draining_node_is_still_taking_over_waits_for_a_replacement() {
     let mut met = 0;
     for seed in 0..30 {
         let setup = Setup { durable: true, ..Setup::default() };
@@ -343,7 +347,7 @@ fn a_name_on_its_way_into_a_node_that_drains_waits_for_a_replacement() {
             }
         }
         for node in &others {
-            let released = world.told(node, |n| matches!(n, Notice::Released { .. }));
+            let released = world.count_notices(node, |n| matches!(n, Notice::Released { .. }));
             assert_eq!(released, 0, "seed {seed}: {node}");
         }
         world.runner("a");
@@ -359,21 +363,21 @@ fn a_name_on_its_way_into_a_node_that_drains_waits_for_a_replacement() {
 fn with_a_joiner(seed: u64, kinds: Option<&'static str>) -> (World, SessionId) {
     let (mut world, owner, _) = World::owned(seed, 1, &Setup::default());
     let joiner = world.boot("m0", Setup::default(), Disk::default());
-    world.cut(&owner, &joiner);
+    world.partition_one_way(&owner, &joiner);
     world.run_for(S);
     if let Some(kind) = kinds {
         let mut record = world.nodes[&joiner].machine.env.config.record.clone();
         record.kinds = record.kinds.into_values().map(|v| (Kind::new(kind).unwrap(), v)).collect();
-        world.give(&owner, Event::Record { of: joiner.clone(), record });
+        world.give(&owner, Event::PeerRecord { of: joiner.clone(), record });
     }
     let peer = world.nodes[&owner].machine.members().get(&joiner).unwrap();
-    assert!(peer.joins() && peer.record.is_some() == kinds.is_some());
+    assert!(peer.is_joining() && peer.record.is_some() == kinds.is_some());
     (world, owner)
 }
 
 /// A drain waits for a joining node only as long as enough time remains to move the tasks afterwards.
 #[test]
-fn a_joiner_that_does_not_get_on_is_waited_for_within_the_budget() {
+fn a_drain_waits_for_a_stuck_joiner_only_within_its_budget() {
     for kinds in [None, Some("count")] {
         let (mut world, owner) = with_a_joiner(9, kinds);
         world.drain(&owner, S * 6);
@@ -383,7 +387,11 @@ fn a_joiner_that_does_not_get_on_is_waited_for_within_the_budget() {
         assert!(world.running("a").is_empty(), "half the budget is left to move it: {kinds:?}");
         world.run_for(S * 2 + MS * 100);
         assert!(world.nodes[&owner].drained.is_some(), "{kinds:?}");
-        assert_eq!(world.told(&owner, |n| matches!(n, Notice::Released { .. })), 1, "{kinds:?}");
+        assert_eq!(
+            world.count_notices(&owner, |n| matches!(n, Notice::Released { .. })),
+            1,
+            "{kinds:?}"
+        );
     }
 }
 
@@ -419,7 +427,7 @@ fn a_second_signal_waits_for_no_step_boundary() {
 
 /// An unacknowledged decision is safe, because its target has the state.
 #[test]
-fn a_second_signal_waits_for_no_acknowledgement_either() {
+fn a_second_signal_waits_for_no_acknowledgement_of_a_decision() {
     let (mut world, owner, _) = World::owned(8, 3, &Setup::default());
     world.blocked = Some(|_, _, message| is_transferred(message));
     world.drain(&owner, S * 60);
@@ -436,16 +444,19 @@ fn a_second_signal_waits_for_no_acknowledgement_either() {
 
 /// A loop that ends with its runtime leaves its last commit, so an open offer still succeeds.
 #[test]
-fn a_task_that_stops_unbidden_goes_to_whom_it_is_offered() {
+fn a_task_whose_loop_stops_unasked_goes_to_the_target_of_its_offer() {
     let (mut world, owner, _) = World::owned(44, 3, &Setup::default());
     world.drain(&owner, S * 60);
     let claim = world.claim_of(&owner, "a").unwrap().clone();
     world.end_loop(&owner, "a");
     let (name, epoch) = (claim.name, claim.epoch);
-    world.give(&owner, Event::Stopped { name, epoch, sealed: None, lost: Some(Duration::ZERO) });
+    world.give(
+        &owner,
+        Event::Stopped { name, epoch, final_checkpoint: None, lost_work: Some(Duration::ZERO) },
+    );
     world.run_for(S);
-    assert_eq!(world.told(&owner, |n| matches!(n, Notice::Moved { .. })), 1);
-    assert_eq!(world.told(&owner, |n| matches!(n, Notice::Released { .. })), 0);
+    assert_eq!(world.count_notices(&owner, |n| matches!(n, Notice::Moved { .. })), 1);
+    assert_eq!(world.count_notices(&owner, |n| matches!(n, Notice::Released { .. })), 0);
     world.assert_no_overlap();
     assert!(world.stretches.last().unwrap().from_seq > 10);
 }
@@ -485,7 +496,7 @@ fn a_budget_of_zero_costs_a_pause_and_nothing_else() {
 }
 
 #[test]
-fn an_unstoppable_task_is_never_released_and_goes_on_elsewhere_when_its_process_is_gone() {
+fn an_unstoppable_task_is_never_released_and_is_taken_over_when_its_process_ends() {
     let (mut world, nodes) = World::cluster(10, 3);
     world.goal = 100_000;
     world.stuck.insert(name("a"));
@@ -494,7 +505,7 @@ fn an_unstoppable_task_is_never_released_and_goes_on_elsewhere_when_its_process_
     let owner = world.running("a")[0].clone();
     world.drain(&owner, S * 3);
     world.run_until(S * 10, "the drain says so", |w| w.nodes[&owner].drained.is_some());
-    assert_eq!(world.told(&owner, |n| matches!(n, Notice::Unstoppable { .. })), 1);
+    assert_eq!(world.count_notices(&owner, |n| matches!(n, Notice::Unstoppable { .. })), 1);
     world.stuck.clear();
     world.run_for(S * 30);
     assert_eq!(world.running("a"), std::slice::from_ref(&owner), "nobody takes it while it runs");
@@ -530,11 +541,11 @@ fn long_steps_hold_no_transfer_slot() {
     for i in 0..TASKS {
         assert_eq!(world.running(&format!("t{i}")), std::slice::from_ref(&target), "t{i}");
     }
-    assert_eq!(world.told(&nodes[0], |n| matches!(n, Notice::Released { .. })), 0);
+    assert_eq!(world.count_notices(&nodes[0], |n| matches!(n, Notice::Released { .. })), 0);
 }
 
 #[test]
-fn a_draining_node_answers_asks_and_is_heard_until_its_last_task_is_gone() {
+fn a_draining_node_answers_questions_and_sends_heartbeats_until_its_last_task_is_gone() {
     let (mut world, owner, others) = World::owned(17, 3, &Setup::default());
     world.steps.insert(name("long"), S * 10);
     let mut long = String::new();
@@ -566,7 +577,7 @@ fn a_draining_node_answers_asks_and_is_heard_until_its_last_task_is_gone() {
         world.run_for(MS * 200);
         for other in &others {
             let peer = world.nodes[other].machine.members().get(&owner).unwrap();
-            assert!(world.now.since(peer.news) < S, "its heartbeat goes on");
+            assert!(world.now.since(peer.last_seen) < S, "its heartbeat goes on");
             assert_eq!(peer.state, NodeState::Draining);
             assert!(peer.gone.is_none());
         }
@@ -625,39 +636,42 @@ fn a_drain_waits_for_an_end_to_be_replicated() {
 
 /// Returns a draining node with one unreplicated commit, and a peer that does not receive the commit.
 fn unacknowledged(seed: u64) -> (World, SessionId, SessionId) {
-    let (mut world, owner, keeper) = World::with_a_keeper(seed);
+    let (mut world, owner, replica) = World::with_storage_peer(seed);
     world.blocked = Some(|_, _, m| matches!(m, Message::Checkpoint { .. }));
     world.drain(&owner, S * 60);
     world.run_for(MS * 200);
     assert!(world.running("a").is_empty());
     assert_ne!(world.claim_of(&owner, "a").unwrap().phase, Phase::Released);
-    (world, owner, keeper)
+    (world, owner, replica)
 }
 
 /// Rule 18: a release waits for a live replica until the budget is spent.
 #[test]
-fn what_no_replica_acknowledges_in_time_is_released() {
+fn a_task_that_no_replica_acknowledges_in_time_is_released() {
     let (mut world, owner, _) = unacknowledged(47);
     world.run_for(S * 50);
-    assert!(world.claim_of(&owner, "a").unwrap().phase.is_held());
+    assert!(world.claim_of(&owner, "a").unwrap().phase.holds_name());
     world.run_until(S * 11, "released", |w| {
         w.claim_of(&owner, "a").unwrap().phase == Phase::Released
     });
-    assert_eq!(world.told(&owner, |n| matches!(n, Notice::Released { replicas: 0, .. })), 1);
+    assert_eq!(
+        world.count_notices(&owner, |n| matches!(n, Notice::Released { replicas: 0, .. })),
+        1
+    );
 }
 
 /// The only possible replica has died. It either restarts before the budget is spent, or stays away.
 #[test]
-fn what_was_to_go_to_a_node_that_has_died_waits_for_it_to_be_back() {
+fn a_drain_waits_for_its_only_replica_to_restart() {
     for back in [true, false] {
-        let (mut world, owner, keeper) = unacknowledged(48);
+        let (mut world, owner, replica) = unacknowledged(48);
         world.blocked = None;
-        world.crash(&keeper);
+        world.crash(&replica);
         world.run_for(S);
         let phase = world.claim_of(&owner, "a").unwrap().phase.clone();
-        assert!(phase.is_held(), "{phase:?}");
+        assert!(phase.holds_name(), "{phase:?}");
         let setup = Setup { seeds: true, ..Setup::default() };
-        let next = back.then(|| world.boot(keeper.node.as_str(), setup, Disk::default()));
+        let next = back.then(|| world.boot(replica.node.as_str(), setup, Disk::default()));
         world.run_for(S * 61);
         match next {
             Some(next) => assert_eq!(world.runner("a"), next),
@@ -668,7 +682,7 @@ fn what_was_to_go_to_a_node_that_has_died_waits_for_it_to_be_back() {
 
 /// Otherwise peers would send the node tasks until the next round of gossip.
 #[test]
-fn a_drain_is_told_to_every_peer_at_once_over_its_link() {
+fn a_drain_is_announced_to_every_peer_at_once_over_its_link() {
     let (mut world, owner, others) = World::owned(46, 4, &Setup::default());
     world.record_messages = true;
     let begun = world.now;
@@ -689,7 +703,7 @@ fn a_drain_is_told_to_every_peer_at_once_over_its_link() {
 
 /// A refused offer is no reason to release a task that a joining node may take.
 #[test]
-fn what_is_refused_while_somebody_joins_runs_on() {
+fn a_refused_task_keeps_running_while_another_node_joins() {
     let (mut world, owner) = with_a_joiner(12, Some("count"));
     let full = Setup { kind_limit: Some(0), ..Setup::default() };
     let refuses = world.boot("n1", full, Disk::default());
@@ -701,29 +715,29 @@ fn what_is_refused_while_somebody_joins_runs_on() {
     assert!(refused.count() > 0);
     assert_eq!(world.running("a"), std::slice::from_ref(&owner));
     let released = |n: &Notice| matches!(n, Notice::Released { .. });
-    assert_eq!(world.told(&owner, released), 0);
+    assert_eq!(world.count_notices(&owner, released), 0);
     world.heal();
     world.run_until(S * 2, "drained", |w| w.nodes[&owner].drained.is_some());
-    assert_eq!(world.told(&owner, released), 0);
+    assert_eq!(world.count_notices(&owner, released), 0);
     assert_moved(&world);
 }
 
 /// A replica keeps its copy for a joining node only as long as enough time remains to send it.
 #[test]
-fn a_keeper_waits_for_a_joiner_that_does_not_get_on_within_its_budget() {
-    let (mut world, owner, keeper) = World::with_a_keeper(13);
+fn a_draining_replica_waits_for_a_stuck_joiner_only_within_its_budget() {
+    let (mut world, owner, replica) = World::with_storage_peer(13);
     world.commit_every = 1;
     world.run_for(S);
     let joiner = world.boot("m0", Setup::default(), Disk::default());
-    for node in [&owner, &keeper] {
-        world.cut(node, &joiner);
+    for node in [&owner, &replica] {
+        world.partition_one_way(node, &joiner);
     }
     world.run_for(S);
-    world.drain(&keeper, S * 6);
+    world.drain(&replica, S * 6);
     world.run_for(S * 2 + MS * 900);
-    assert!(world.nodes[&keeper].drained.is_none(), "it is waited for");
+    assert!(world.nodes[&replica].drained.is_none(), "it is waited for");
     world.run_for(MS * 300);
-    assert!(world.nodes[&keeper].drained.is_some(), "there is no time left to give it anything");
+    assert!(world.nodes[&replica].drained.is_some(), "there is no time left to give it anything");
     assert_eq!(world.runner("a"), owner);
 }
 
@@ -747,7 +761,7 @@ fn with_a_short_budget_no_replacement_is_waited_for_beyond_half_of_it() {
 
 /// All nodes drain at once, so the target withdraws its acceptance of the task.
 #[test]
-fn a_step_goes_on_while_a_replacement_is_joining_although_its_target_drains() {
+fn a_step_continues_while_a_replacement_is_joining_although_its_target_drains() {
     let (mut world, nodes) = World::cluster(3, 2);
     world.goal = 100_000;
     world.steps.insert(name("a"), S * 20);
@@ -766,8 +780,8 @@ fn a_step_goes_on_while_a_replacement_is_joining_although_its_target_drains() {
 }
 
 #[test]
-fn a_step_whose_task_nobody_can_take_has_the_whole_budget() {
-    let (mut world, owner, _) = World::with_a_keeper(49);
+fn a_step_whose_task_no_node_can_take_has_the_whole_budget() {
+    let (mut world, owner, _) = World::with_storage_peer(49);
     world.steps.insert(name("a"), S * 15);
     world.run_for(S);
     world.drain(&owner, S * 25);

@@ -8,7 +8,7 @@ use super::{
 use crate::claim::Phase;
 use crate::ids::SessionId;
 use crate::io::{Action, Event, Notice};
-use crate::machine::tests::world::{Disk, Fate, Fault, MS, Setup, Trip, World, name};
+use crate::machine::tests::world::{CrashTrigger, Disk, Fate, Fault, MS, Setup, World, name};
 use crate::message::Message;
 use crate::record::NodeState;
 
@@ -27,11 +27,11 @@ fn any_message_of_a_handover_may_be_lost_doubled_or_late() {
         for fate in [Fate::Lost, Fate::Twice, Fate::Late(MS * 700), Fate::Late(S * 3)] {
             for times in [1, 3] {
                 let mut world = world.clone();
-                world.faults.push(Fault { hits, fate, times });
+                world.faults.push(Fault { matches: hits, fate, times });
                 if what == "Taken" {
                     // A target sends `Taken` only in answer to a repeated decision.
                     let (hits, fate) = (is_transferred as Rule, Fate::Twice);
-                    world.faults.push(Fault { hits, fate, times: 1 });
+                    world.faults.push(Fault { matches: hits, fate, times: 1 });
                 }
                 world.drain(&owner, S * 25);
                 world.run_until(S * 25, &format!("drained; {what} {fate:?}"), |w| {
@@ -50,7 +50,7 @@ fn any_message_of_a_handover_may_be_lost_doubled_or_late() {
 /// Matches a point of a handover, given the acting session, whether it runs the task, and its action.
 type Point = fn(&SessionId, bool, &Action) -> bool;
 
-fn tells(_: &SessionId, _: bool, action: &Action) -> bool {
+fn sends_decision(_: &SessionId, _: bool, action: &Action) -> bool {
     matches!(action, Action::Send { message: Message::Transferred { .. }, .. })
 }
 
@@ -68,13 +68,13 @@ const POINTS: [(&str, Point); 8] = [
         "decide",
         |_, _, a| matches!(a, Action::Publish(claim) if matches!(claim.phase, Phase::Transferred { .. })),
     ),
-    ("tell", tells),
+    ("tell", sends_decision),
     ("run", |_, _, a| matches!(a, Action::Start { .. })),
 ];
 
 #[test]
 #[ignore = "slow"]
-fn killed_at_any_point_of_a_handover_at_either_end_one_copy_goes_on() {
+fn one_copy_continues_if_source_or_target_is_killed_at_any_point_of_a_handover() {
     let mut reached = std::collections::BTreeSet::new();
     for seed in 0..3 {
         for known_dead in [true, false] {
@@ -89,10 +89,11 @@ fn killed_at_any_point_of_a_handover_at_either_end_one_copy_goes_on() {
             for (point, at) in POINTS {
                 for victim in [&owner, &target] {
                     let mut world = world.clone();
-                    world.trip = Some(Trip { task: "a", at, victim: Some(victim.clone()) });
+                    world.crash_trigger =
+                        Some(CrashTrigger { task: "a", at, victim: Some(victim.clone()) });
                     world.drain(&owner, S * 25);
                     world.run_for(S);
-                    if world.trip.is_none() {
+                    if world.crash_trigger.is_none() {
                         reached.insert(point);
                     } else {
                         // The target is the task's replica, and already has the final checkpoint.
@@ -136,15 +137,16 @@ fn the_target_of_a_dead_source_takes_over_first_and_keeps_the_state() {
         let target = target_of(&world, &owner);
         if decided {
             // The decision was gossiped, its message lost with the source.
-            world.faults.push(Fault { hits: is_transferred, fate: Fate::Lost, times: 100 });
+            world.faults.push(Fault { matches: is_transferred, fate: Fate::Lost, times: 100 });
         } else {
-            world.trip = Some(Trip { task: "a", at: decide, victim: Some(owner.clone()) });
+            world.crash_trigger =
+                Some(CrashTrigger { task: "a", at: decide, victim: Some(owner.clone()) });
         }
         world.drain(&owner, S * 25);
         world.run_until(S * 2, "stopped", |w| w.running("a").is_empty());
         world.run_for(MS * 20);
         assert!(world.faults.iter().all(|fault| fault.times < 100), "no decision was lost");
-        assert!(world.trip.is_none(), "the source did not die deciding");
+        assert!(world.crash_trigger.is_none(), "the source did not die deciding");
         world.crash(&owner);
         world.faults.clear();
         world.run_for(S * 13);
@@ -161,7 +163,8 @@ fn after_a_decision_any_number_of_targets_may_die() {
         let (mut world, owner, _) = World::owned(14, n, &Setup::default());
         let first = target_of(&world, &owner);
         world.record_messages = true;
-        world.trip = Some(Trip { task: "a", at: tells, victim: Some(first.clone()) });
+        world.crash_trigger =
+            Some(CrashTrigger { task: "a", at: sends_decision, victim: Some(first.clone()) });
         world.drain(&owner, S * 25);
         let offered_again = |w: &World| {
             let offers = w.sent.iter().filter(|(_, from, _, m)| *from == owner && is_offer(m));
@@ -178,8 +181,8 @@ fn after_a_decision_any_number_of_targets_may_die() {
         let second = offered_again(&world).unwrap();
         assert_eq!(answered(&world, &second), answers);
         world.crash(&second);
-        let patience = if n == 3 { S * 26 } else { S * 3 };
-        world.run_until(patience, "drained", |w| w.nodes[&owner].drained.is_some());
+        let timeout = if n == 3 { S * 26 } else { S * 3 };
+        world.run_until(timeout, "drained", |w| w.nodes[&owner].drained.is_some());
         world.run_for(S * 5);
         world.assert_no_overlap();
         let running = world.running("a");
@@ -195,23 +198,24 @@ fn after_a_decision_any_number_of_targets_may_die() {
 /// The only possible target dies after the decision, and its replacement is joining. The source stays, and keeps the
 /// task for that replacement.
 #[test]
-fn after_a_decision_for_the_dead_the_name_waits_for_one_that_joins() {
+fn a_task_whose_target_died_after_the_decision_waits_for_a_joining_node() {
     for seed in 0..4 {
         let (mut world, owner, others) = World::owned(seed, 2, &Setup::default());
         let (first, begun) = (&others[0], world.now);
-        world.trip = Some(Trip { task: "a", at: tells, victim: Some(first.clone()) });
+        world.crash_trigger =
+            Some(CrashTrigger { task: "a", at: sends_decision, victim: Some(first.clone()) });
         let newcomer = world.boot("n9", Setup::default(), Disk::default());
         world.run_for(MS * 20);
         assert_eq!(world.nodes[&newcomer].machine.state(), NodeState::Joining);
         world.drain(&owner, S * 60);
         world.run_until(S * 50, "drained", |w| w.nodes[&owner].drained.is_some());
-        assert!(world.trip.is_none(), "seed {seed}: it was decided");
+        assert!(world.crash_trigger.is_none(), "seed {seed}: it was decided");
         world.give(&owner, Event::Leave);
         world.crash(&owner);
         world.run_for(S * 3);
         assert_eq!(world.runner("a"), newcomer, "seed {seed}");
         assert_moved(&world);
-        let said = world.told(&owner, |n| matches!(n, Notice::Released { .. }));
+        let said = world.count_notices(&owner, |n| matches!(n, Notice::Released { .. }));
         assert_eq!(said, 0, "seed {seed}: {:?}", world.since("a", begun));
     }
 }
@@ -219,12 +223,13 @@ fn after_a_decision_for_the_dead_the_name_waits_for_one_that_joins() {
 /// The target dies after the decision, and no other node can store the state. The task is released, for a later
 /// takeover.
 #[test]
-fn after_a_decision_a_state_that_nobody_can_keep_is_released() {
+fn after_a_decision_a_task_whose_state_no_node_can_store_is_released() {
     let (mut world, owner, others) = World::owned(14, 4, &Setup::default());
     let first = target_of(&world, &owner);
-    world.trip = Some(Trip { task: "a", at: tells, victim: Some(first.clone()) });
+    world.crash_trigger =
+        Some(CrashTrigger { task: "a", at: sends_decision, victim: Some(first.clone()) });
     world.drain(&owner, S * 25);
-    while world.trip.is_some() {
+    while world.crash_trigger.is_some() {
         world.run_for(MS / 10);
     }
     for node in others.iter().filter(|node| **node != first) {
@@ -244,14 +249,14 @@ fn a_second_offer_settles_like_any_claim() {
     let (mut world, owner, _) = World::owned(14, 4, &Setup::default());
     let target = target_of(&world, &owner);
     world.record_messages = true;
-    world.trip = Some(Trip {
+    world.crash_trigger = Some(CrashTrigger {
         task: "a",
         at: |_, _, a| matches!(a, Action::Send { message: Message::Transferred { .. }, .. }),
         victim: Some(target.clone()),
     });
     world.drain(&owner, S * 25);
     world.run_for(S * 5);
-    assert!(world.trip.is_none(), "the first target is dead");
+    assert!(world.crash_trigger.is_none(), "the first target is dead");
     assert_moved(&world);
     let second = world.running("a")[0].clone();
     assert_ne!(second, target);
@@ -264,12 +269,12 @@ fn a_second_offer_settles_like_any_claim() {
 }
 
 #[test]
-fn a_cut_target_aborts_before_the_task_stops() {
+fn a_handover_to_an_unreachable_target_is_aborted_before_the_task_stops() {
     let (mut world, owner, others) = World::owned(15, 4, &Setup::default());
     let target = target_of(&world, &owner);
-    world.cut_both(&owner, &target);
+    world.partition_pair(&owner, &target);
     for other in others.iter().filter(|other| **other != target) {
-        world.cut_both(other, &target);
+        world.partition_pair(other, &target);
     }
     let drained = world.now;
     world.drain(&owner, S * 25);
@@ -283,7 +288,7 @@ fn a_cut_target_aborts_before_the_task_stops() {
 
 /// Rule 18: a target that misses the withdrawal of an offer does not wait forever.
 #[test]
-fn an_accepted_offer_whose_withdrawal_is_lost_is_let_go() {
+fn an_accepted_offer_expires_if_its_withdrawal_is_lost() {
     let mut lost = 0;
     for seed in 0..4 {
         let (mut world, owner, others) = World::owned(seed, 4, &Setup::default());
@@ -294,7 +299,7 @@ fn an_accepted_offer_whose_withdrawal_is_lost_is_let_go() {
         }
         let target = target_of(&world, &owner);
         world.faults.push(Fault {
-            hits: |m| matches!(m, Message::Withdraw { .. }),
+            matches: |m| matches!(m, Message::Withdraw { .. }),
             fate: Fate::Lost,
             times: 1,
         });
@@ -315,7 +320,7 @@ fn an_accepted_offer_whose_withdrawal_is_lost_is_let_go() {
 fn after_a_visible_gap_no_step_starts_before_an_echo_sent_after_it() {
     let (paused, owner, others) = World::owned(18, 3, &Setup::default());
     // The short pause is the control: it is no gap.
-    for (pause, goes_on) in [(S * 2, true), (S * 8, false)] {
+    for (pause, continues) in [(S * 2, true), (S * 8, false)] {
         let mut world = paused.clone();
         world.split(std::slice::from_ref(&owner), &others);
         world.pause(&owner, pause);
@@ -325,7 +330,7 @@ fn after_a_visible_gap_no_step_starts_before_an_echo_sent_after_it() {
         // T has not passed, so no other node has taken the task over.
         assert_eq!(world.running("a"), std::slice::from_ref(&owner));
         let during = world.steps_done[&name("a")] - before;
-        assert_eq!(during > 0, goes_on, "{during} steps without an echo after {pause:?}");
+        assert_eq!(during > 0, continues, "{during} steps without an echo after {pause:?}");
         world.heal();
         world.run_for(S * 20);
         assert_eq!(world.running("a").len(), 1);
@@ -335,12 +340,13 @@ fn after_a_visible_gap_no_step_starts_before_an_echo_sent_after_it() {
 
 /// Rule 18: if the target dies after the decision, only the source may reassign the task, as long as the source lives.
 #[test]
-fn while_the_source_lives_nobody_else_takes_what_its_target_has_lost() {
+fn no_node_takes_over_from_a_dead_target_while_the_source_lives() {
     let (mut world, owner, _) = World::owned(15, 4, &Setup::default());
     let first = target_of(&world, &owner);
-    world.trip = Some(Trip { task: "a", at: tells, victim: Some(first.clone()) });
+    world.crash_trigger =
+        Some(CrashTrigger { task: "a", at: sends_decision, victim: Some(first.clone()) });
     world.drain(&owner, S * 25);
-    while world.trip.is_some() {
+    while world.crash_trigger.is_some() {
         world.run_for(MS / 10);
     }
     world.blocked = Some(|_, _, message| is_offer(message));

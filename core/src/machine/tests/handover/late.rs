@@ -5,11 +5,11 @@ use super::{S, assert_moved, incoming, is_offer, target_of};
 use crate::claim::{Claim, Phase};
 use crate::ids::SessionId;
 use crate::io::{Action, Event, Notice};
-use crate::machine::tests::world::{Disk, MS, Setup, Trip, World, name};
+use crate::machine::tests::world::{CrashTrigger, Disk, MS, Setup, World, name};
 use crate::message::Message;
 use crate::nodes::Nodes;
 
-fn tells(_: &SessionId, _: bool, action: &Action) -> bool {
+fn sends_decision(_: &SessionId, _: bool, action: &Action) -> bool {
     matches!(action, Action::Send { message: Message::Transferred { .. }, .. })
 }
 
@@ -26,7 +26,7 @@ fn last(world: &World) -> (SessionId, u64) {
 /// H5. The second target settles and looks for the state in the phase `Claimed`. The risk is that the source treats the
 /// task as taken and forgets it, while all other nodes wait for the source.
 #[test]
-fn a_next_target_that_dies_before_it_has_begun_is_not_the_last_one() {
+fn a_task_survives_a_second_target_that_dies_before_starting_it() {
     let (mut world, owner, _) = World::owned(14, 5, &Setup::default());
     // Another task keeps the source's drain open.
     let mut kept = false;
@@ -39,10 +39,11 @@ fn a_next_target_that_dies_before_it_has_begun_is_not_the_last_one() {
     }
     assert!(kept);
     let first = target_of(&world, &owner);
-    world.trip = Some(Trip { task: "a", at: tells, victim: Some(first.clone()) });
+    world.crash_trigger =
+        Some(CrashTrigger { task: "a", at: sends_decision, victim: Some(first.clone()) });
     world.reads_take = S;
     world.drain(&owner, S * 300);
-    world.run_until(S * 5, "the first is dead", |w| w.trip.is_none());
+    world.run_until(S * 5, "the first is dead", |w| w.crash_trigger.is_none());
     let claims = |w: &World| {
         let mut living = w.living().into_iter();
         living.find(|node| *node != owner && phase(w, node) == Some(Phase::Claimed))
@@ -63,7 +64,7 @@ fn with_one_target(replica: bool) -> (World, SessionId, SessionId, SessionId) {
     for seed in 0..50 {
         let (mut world, nodes) = World::cluster(seed, 2);
         let other = Setup { kinds: vec![("other", 1)], ..Setup::default() };
-        let keeper = world.boot("k", other, Disk::default());
+        let storage_node = world.boot("k", other, Disk::default());
         world.run_for(S * 3);
         world.goal = 100_000;
         world.start(&nodes[0], "a");
@@ -72,7 +73,7 @@ fn with_one_target(replica: bool) -> (World, SessionId, SessionId, SessionId) {
         let target = nodes.into_iter().find(|node| *node != owner).unwrap();
         let replicas = &world.claim_of(&owner, "a").unwrap().replicas;
         if (*replicas == [target.node.clone()]) == replica {
-            return (world, owner, target, keeper);
+            return (world, owner, target, storage_node);
         }
     }
     panic!("no seed");
@@ -81,16 +82,18 @@ fn with_one_target(replica: bool) -> (World, SessionId, SessionId, SessionId) {
 /// Rule 18: a task's final checkpoint goes to a replica before the release, also if the task was transferred to a node
 /// that has died.
 #[test]
-fn what_was_decided_for_a_dead_target_is_on_a_replica_before_it_is_released() {
-    let (mut world, owner, target, keeper) = with_one_target(true);
-    world.trip = Some(Trip { task: "a", at: tells, victim: Some(target.clone()) });
+fn a_task_transferred_to_a_dead_target_is_replicated_before_it_is_released() {
+    let (mut world, owner, target, storage_node) = with_one_target(true);
+    world.crash_trigger =
+        Some(CrashTrigger { task: "a", at: sends_decision, victim: Some(target.clone()) });
     world.drain(&owner, S * 25);
     world.run_until(S * 20, "drained", |w| w.nodes[&owner].drained.is_some());
-    assert!(world.trip.is_none(), "the target died");
+    assert!(world.crash_trigger.is_none(), "the target died");
     let (_, acknowledged) = world.acknowledged[&name("a")];
     assert!(acknowledged > 10);
-    let holds = world.nodes[&keeper].disk.runs.values().any(|run| !run.checkpoints.is_empty());
-    let bare = world.told(&owner, |n| matches!(n, Notice::Released { replicas: 0, .. }));
+    let holds =
+        world.nodes[&storage_node].disk.runs.values().any(|run| !run.checkpoints.is_empty());
+    let bare = world.count_notices(&owner, |n| matches!(n, Notice::Released { replicas: 0, .. }));
     world.give(&owner, Event::Leave);
     world.run_for(S);
     world.crash(&owner);
@@ -107,7 +110,7 @@ fn what_was_decided_for_a_dead_target_is_on_a_replica_before_it_is_released() {
 /// After a second signal or a spent budget, a drain assumes that the target of an unacknowledged decision has the
 /// state. That does not hold for a dead target.
 #[test]
-fn a_second_signal_loses_nothing_that_was_decided_for_a_dead_target() {
+fn a_second_signal_loses_no_task_that_was_transferred_to_a_dead_target() {
     for seed in 0..20 {
         let (mut world, owner, others) = World::owned(seed, 3, &Setup::default());
         let target = target_of(&world, &owner);
@@ -115,9 +118,10 @@ fn a_second_signal_loses_nothing_that_was_decided_for_a_dead_target() {
             continue;
         }
         let third = others.into_iter().find(|node| *node != target).unwrap();
-        world.trip = Some(Trip { task: "a", at: tells, victim: Some(target.clone()) });
+        world.crash_trigger =
+            Some(CrashTrigger { task: "a", at: sends_decision, victim: Some(target.clone()) });
         world.drain(&owner, S * 25);
-        while world.trip.is_some() {
+        while world.crash_trigger.is_some() {
             world.run_for(MS / 10);
         }
         // Only the offers to the third node are lost.
@@ -145,7 +149,7 @@ fn a_second_signal_loses_nothing_that_was_decided_for_a_dead_target() {
 
 /// Rule 18: the chosen replica dies while another node is up.
 #[test]
-fn what_was_to_go_to_a_replica_that_has_died_goes_to_another_one() {
+fn a_final_checkpoint_goes_to_another_replica_if_the_first_one_dies() {
     let (mut world, nodes) = World::cluster(48, 1);
     let owner = nodes[0].clone();
     let other = Setup { kinds: vec![("other", 1)], ..Setup::default() };
@@ -168,14 +172,14 @@ fn what_was_to_go_to_a_replica_that_has_died_goes_to_another_one() {
     world.blocked = None;
     world.run_until(S * 30, "drained", |w| w.nodes[&owner].drained.is_some());
     let holds = world.nodes[&third].disk.runs.values().any(|run| !run.checkpoints.is_empty());
-    let bare = world.told(&owner, |n| matches!(n, Notice::Released { replicas: 0, .. }));
+    let bare = world.count_notices(&owner, |n| matches!(n, Notice::Released { replicas: 0, .. }));
     assert_eq!((holds, bare), (true, 0), "{acknowledged} acknowledged steps are gone");
 }
 
 /// Rule 18: the source stays until its target has started the task. A target that drains first, and is still passing
 /// the state on, has not started it.
 #[test]
-fn a_taker_that_lets_go_of_what_it_has_not_begun_has_not_taken_it() {
+fn a_target_that_drains_before_starting_the_task_has_not_taken_it() {
     let (mut world, owner, others) = World::owned(12, 4, &Setup::default());
     let target = target_of(&world, &owner);
     world.reads_take = S * 2;
@@ -189,7 +193,7 @@ fn a_taker_that_lets_go_of_what_it_has_not_begun_has_not_taken_it() {
     world.blocked = Some(|_, _, m| matches!(m, Message::Checkpoint { .. }));
     world.drain(&target, S * 60);
     world.run_for(MS * 1_200);
-    let moved = world.told(&owner, |n| matches!(n, Notice::Moved { .. }));
+    let moved = world.count_notices(&owner, |n| matches!(n, Notice::Moved { .. }));
     let drained = world.nodes[&owner].drained.is_some();
     assert!(!world.stretches.iter().any(|s| s.session == target), "it has not begun");
     world.blocked = None;
@@ -206,7 +210,8 @@ fn a_taker_that_lets_go_of_what_it_has_not_begun_has_not_taken_it() {
 fn a_header_that_overtakes_the_claim_of_a_next_target_does_not_undo_the_decision() {
     let (mut world, owner, _) = World::owned(14, 4, &Setup::default());
     let first = target_of(&world, &owner);
-    world.trip = Some(Trip { task: "a", at: tells, victim: Some(first.clone()) });
+    world.crash_trigger =
+        Some(CrashTrigger { task: "a", at: sends_decision, victim: Some(first.clone()) });
     world.drain(&owner, S * 25);
     let claims = |w: &World| {
         let mut living = w.living().into_iter();
@@ -219,7 +224,7 @@ fn a_header_that_overtakes_the_claim_of_a_next_target_does_not_undo_the_decision
         }
         world.run_for(MS / 20);
     }
-    assert!(world.trip.is_none(), "the first is dead");
+    assert!(world.crash_trigger.is_none(), "the first is dead");
     let second = claims(&world).unwrap();
     let mut source = world.nodes[&owner].machine.clone();
     let is_decided =
@@ -227,7 +232,7 @@ fn a_header_that_overtakes_the_claim_of_a_next_target_does_not_undo_the_decision
     assert!(phase(&world, &owner).as_ref().is_some_and(is_decided));
     let (state, version, watermark, released) = world.nodes[&second].header.clone();
     let heard =
-        Event::Heard { from: second.clone(), state, version, watermark, released, echoed: None };
+        Event::Datagram { from: second.clone(), state, version, watermark, released, echoed: None };
     source.handle(world.clock(), heard);
     let mine = source.view().get(&name("a"), &owner).unwrap();
     assert!(is_decided(&mine.phase), "released, and its report says so");
@@ -239,7 +244,7 @@ fn a_header_that_overtakes_the_claim_of_a_next_target_does_not_undo_the_decision
 /// Rule 18: while the target of a decision lives, no other node takes the task over, even if the source is dead and the
 /// target's claim has not arrived.
 #[test]
-fn what_a_dead_source_has_decided_is_its_targets_as_long_as_that_lives() {
+fn a_task_that_a_dead_source_transferred_belongs_to_its_target_while_that_lives() {
     let (mut world, owner, others) = World::owned(21, 3, &Setup::default());
     let (target, third) = (&others[0], &others[1]);
     let claim = world.claim_of(&owner, "a").unwrap().clone();
@@ -263,7 +268,7 @@ fn what_a_dead_source_has_decided_is_its_targets_as_long_as_that_lives() {
 }
 
 #[test]
-fn a_next_target_that_leaves_before_it_has_begun_is_not_the_last_one() {
+fn a_task_survives_a_second_target_that_leaves_before_starting_it() {
     let (mut world, owner, _) = World::owned(14, 5, &Setup::default());
     // Another task keeps the source's drain open.
     world.steps.insert(name("b"), S * 600);
@@ -271,10 +276,11 @@ fn a_next_target_that_leaves_before_it_has_begun_is_not_the_last_one() {
     world.start_on(&owner, "b", "count", false, only);
     world.run_for(S);
     let first = target_of(&world, &owner);
-    world.trip = Some(Trip { task: "a", at: tells, victim: Some(first.clone()) });
+    world.crash_trigger =
+        Some(CrashTrigger { task: "a", at: sends_decision, victim: Some(first.clone()) });
     world.reads_take = S;
     world.drain(&owner, S * 300);
-    world.run_until(S * 5, "the first is dead", |w| w.trip.is_none());
+    world.run_until(S * 5, "the first is dead", |w| w.crash_trigger.is_none());
     let claims = |w: &World| {
         let mut living = w.living().into_iter();
         living.find(|node| *node != owner && phase(w, node) == Some(Phase::Claimed))

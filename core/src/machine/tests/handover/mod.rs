@@ -1,13 +1,13 @@
 //! Handovers: drains, the choice of a target, the messages, and faults on the way (Rules 15 to 18, H1 to H6).
 
 mod bursts;
-mod cut_steps;
 mod drains;
 mod faults;
+mod interrupted_steps;
 mod late;
+mod messages;
 mod shutdown;
 mod targets;
-mod words;
 
 use std::time::Duration;
 

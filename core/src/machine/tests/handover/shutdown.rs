@@ -43,13 +43,14 @@ fn service(seed: u64, durable: &[bool]) -> (World, Vec<SessionId>) {
 fn abandoned(world: &World, node: &SessionId) -> Vec<String> {
     let alone = |task: &str| {
         let released = |n: &Notice| matches!(n, Notice::Released { name: of, replicas: 0 } if *of == name(task));
-        world.told(node, released) > 0 && !world.nodes[node].machine.is_on_disk(&name(task))
+        world.count_notices(node, released) > 0
+            && !world.nodes[node].machine.is_on_disk(&name(task))
     };
     let is_left = |task: &String| {
         let claim = world.claim_of(node, task);
         claim.is_some_and(|claim| match claim.phase {
             Phase::Released => alone(task),
-            _ => claim.phase.is_held(),
+            _ => claim.phase.holds_name(),
         })
     };
     tasks().filter(is_left).collect()
@@ -109,7 +110,7 @@ fn a_service_that_is_stopped_as_a_whole_abandons_nothing_and_ends_at_once() {
 
 /// Headers and goodbyes can overtake the claims that carry the same news.
 #[test]
-fn what_one_node_has_reported_is_reported_by_no_other() {
+fn a_released_task_is_not_reported_as_abandoned_by_a_later_node() {
     for seed in 0..3 {
         let (mut world, nodes) = service(seed, &[true; 3]);
         nodes.iter().for_each(|node| world.drain(node, S * 25));
@@ -124,7 +125,7 @@ fn what_one_node_has_reported_is_reported_by_no_other() {
 }
 
 #[test]
-fn a_node_that_is_killed_while_all_stop_keeps_no_other() {
+fn a_node_that_is_killed_while_all_stop_delays_no_other() {
     for (seed, at) in [(0, MS * 5), (1, MS * 700), (2, MS * 2_020)] {
         let (mut world, mut nodes) = service(seed, &[true; 3]);
         nodes.iter().for_each(|node| world.drain(node, S * 25));

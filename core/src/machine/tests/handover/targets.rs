@@ -6,7 +6,7 @@ use super::{
     S, assert_moved, in_a_long_step, incoming, is_offer, is_offer_reply, is_transferred, target_of,
 };
 use crate::branch::{Header, Position};
-use crate::claim::{Phase, Want};
+use crate::claim::{Phase, RunCommand};
 use crate::ids::{Kind, SessionId};
 use crate::io::{CallError, Event, Notice};
 use crate::machine::tests::world::{Disk, Fate, Fault, MS, Setup, World, name};
@@ -97,7 +97,7 @@ fn a_receiver_that_cannot_run_it_after_all_refuses_before_the_task_stops() {
     };
     for other in &others {
         let record = record(vec![versions("count", 9), versions("special", 9)]);
-        world.give(&owner, Event::Record { of: other.clone(), record });
+        world.give(&owner, Event::PeerRecord { of: other.clone(), record });
     }
     world.record_messages = true;
     // The owner's state has a version that the other nodes do not read.
@@ -179,7 +179,7 @@ fn shown(world: &World, at: &SessionId, from: Time) -> Vec<(SessionId, Phase)> {
 
 /// An offer stays open for as long as a step may take, and may fail.
 #[test]
-fn as_long_as_a_name_is_only_offered_everybody_sees_it_where_it_runs() {
+fn lookups_show_an_offered_task_on_the_node_where_it_still_runs() {
     let (mut world, owner, _) = in_a_long_step(41);
     let nodes = world.living();
     let drained = world.now;
@@ -195,9 +195,9 @@ fn as_long_as_a_name_is_only_offered_everybody_sees_it_where_it_runs() {
     }
     // A command goes to the node that runs the task.
     world.record_messages = true;
-    world.want(&nodes[1], "a", Want::Run);
+    world.command(&nodes[1], "a", RunCommand::Run);
     let ordered =
-        |(_, _, to, m): &(_, _, SessionId, _)| *to == owner && matches!(m, Message::Desire { .. });
+        |(_, _, to, m): &(_, _, SessionId, _)| *to == owner && matches!(m, Message::Command { .. });
     assert!(owner == nodes[1] || world.sent.iter().any(ordered));
 
     // The target drains too, so the offer fails and the source makes another.
@@ -220,7 +220,7 @@ fn as_long_as_a_name_is_only_offered_everybody_sees_it_where_it_runs() {
 
 /// A target must not keep its acceptance once the source has released the task.
 #[test]
-fn an_offer_that_was_withdrawn_unheard_lapses_with_the_release() {
+fn an_offer_whose_withdrawal_is_lost_expires_with_the_release() {
     let (mut world, owner, others) = in_a_long_step(43);
     world.blocked = Some(|_, _, message| matches!(message, Message::Withdraw { .. }));
     world.drain(&owner, S * 60);
@@ -236,7 +236,7 @@ fn an_offer_that_was_withdrawn_unheard_lapses_with_the_release() {
 }
 
 #[test]
-fn a_target_that_drains_before_the_decision_lapses_and_the_next_one_gets_it() {
+fn the_next_node_gets_the_task_if_the_target_drains_before_the_decision() {
     let (mut world, owner, others) = World::owned(11, 4, &Setup::default());
     world.steps.insert(name("a"), S);
     let target = target_of(&world, &owner);
@@ -259,7 +259,7 @@ fn a_decision_that_reaches_a_draining_target_is_passed_on() {
     for when in 0..20 {
         let (mut world, owner, others) = World::owned(12, 4, &Setup::default());
         let target = target_of(&world, &owner);
-        world.faults.push(Fault { hits: is_transferred, fate: Fate::Late(MS * 100), times: 1 });
+        world.faults.push(Fault { matches: is_transferred, fate: Fate::Late(MS * 100), times: 1 });
         world.drain(&owner, S * 25);
         world.run_for(MS * 10 * when);
         // The source has decided, and its message has not arrived yet.
@@ -287,13 +287,13 @@ fn a_decision_that_reaches_a_draining_target_is_passed_on() {
 fn a_target_that_is_slow_to_answer_is_waited_for_where_there_is_no_other() {
     for hits in [is_offer, is_offer_reply] {
         let (mut world, owner, others) = World::owned(3, 2, &Setup::default());
-        world.faults.push(Fault { hits, fate: Fate::Lost, times: 4 });
+        world.faults.push(Fault { matches: hits, fate: Fate::Lost, times: 4 });
         world.drain(&owner, S * 25);
         world.run_until(S * 12, "drained", |w| w.nodes[&owner].drained.is_some());
         assert!(world.faults.is_empty(), "none was lost");
         assert_moved(&world);
         assert_eq!(world.running("a"), others);
-        assert_eq!(world.told(&owner, |n| matches!(n, Notice::Released { .. })), 0);
+        assert_eq!(world.count_notices(&owner, |n| matches!(n, Notice::Released { .. })), 0);
     }
 }
 
@@ -301,28 +301,28 @@ fn a_target_that_is_slow_to_answer_is_waited_for_where_there_is_no_other() {
 #[test]
 fn a_target_that_never_answers_costs_no_step() {
     let (mut world, owner, _) = World::owned(3, 2, &Setup::default());
-    world.faults.push(Fault { hits: is_offer, fate: Fate::Lost, times: 1_000 });
+    world.faults.push(Fault { matches: is_offer, fate: Fate::Lost, times: 1_000 });
     let begun = world.now;
     world.drain(&owner, S * 25);
     world.run_until(S * 25, "drained", |w| w.nodes[&owner].drained.is_some());
     let took = world.now.since(begun);
     assert!(took > S * 14 && took < S * 17, "{took:?}");
-    assert_eq!(world.told(&owner, |n| matches!(n, Notice::Released { .. })), 1);
+    assert_eq!(world.count_notices(&owner, |n| matches!(n, Notice::Released { .. })), 1);
     world.run_for(S * 2);
     assert_moved(&world);
 }
 
 #[test]
-fn a_target_that_is_not_heard_is_not_waited_for() {
+fn an_unreachable_target_is_not_waited_for() {
     let (mut world, owner, others) = World::owned(3, 2, &Setup::default());
-    world.cut_both(&owner, &others[0]);
+    world.partition_pair(&owner, &others[0]);
     world.run_for(S);
     world.drain(&owner, S * 25);
     world.run_until(S * 4, "drained", |w| w.nodes[&owner].drained.is_some());
 }
 
 #[test]
-fn a_target_that_cannot_keep_the_sealed_state_lets_the_name_go() {
+fn a_target_that_cannot_store_the_final_checkpoint_withdraws_its_acceptance() {
     let mut refused = 0;
     for seed in 0..4 {
         let (mut world, owner, others) = World::owned(seed, 4, &Setup::default());

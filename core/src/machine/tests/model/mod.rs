@@ -49,13 +49,13 @@ pub(super) enum Fault {
     /// A process ends at once.
     Crash,
     /// A node is isolated in both directions, until some later time.
-    Cut,
+    Partition,
     /// A stopping loop is in a long step: time passes before the step ends or is dropped.
     LongStep,
 }
 
 #[derive(Clone, Debug)]
-struct Flying {
+struct InFlight {
     from: usize,
     to: usize,
     message: Message,
@@ -67,15 +67,15 @@ struct Flying {
 pub(super) struct Cluster {
     now: Time,
     nodes: Vec<Node>,
-    flying: Vec<Flying>,
+    in_flight: Vec<InFlight>,
     /// The isolated node.
-    cut: Option<usize>,
+    partition: Option<usize>,
     /// What remains of the bound.
     faults: Vec<Fault>,
     drains: u8,
     runs: u8,
     /// Whether the passing of time has no further effect.
-    calm: bool,
+    is_quiescent: bool,
     observed: Observed,
 }
 
@@ -98,9 +98,9 @@ pub(super) enum Step {
     /// The process ends at once.
     Crash(usize),
     /// A node is isolated in both directions.
-    Cut(usize),
+    Partition(usize),
     /// A stopping loop turns out to be in a long step.
-    Lingers(usize),
+    LongStep(usize),
 }
 
 impl Cluster {
@@ -119,12 +119,12 @@ impl Cluster {
         let mut cluster = Self {
             now: now.at,
             nodes: (0..NODES).map(node).collect(),
-            flying: Vec::new(),
-            cut: None,
+            in_flight: Vec::new(),
+            partition: None,
             faults: Vec::new(),
             drains: bound.drains,
             runs: bound.runs,
-            calm: false,
+            is_quiescent: false,
             observed: Observed::default(),
         };
         (0..NODES).for_each(|i| cluster.perform(i));
@@ -143,9 +143,9 @@ impl Cluster {
 
     /// Delivers all messages in order and lets time pass, until nothing happens any more.
     fn settle(&mut self) {
-        self.calm = false;
-        while !self.calm {
-            if !self.flying.is_empty() {
+        self.is_quiescent = false;
+        while !self.is_quiescent {
+            if !self.in_flight.is_empty() {
                 self.arrive(0);
             } else if let Some(at) = self.nodes.iter().position(Node::is_stopping) {
                 self.boundary(at);
@@ -157,16 +157,16 @@ impl Cluster {
 
     fn run(&mut self, at: usize) {
         let spec = spec(at as u128 + 1, 0);
-        self.give(at, Event::Run { call: at as u64 + 1, spec, again: false });
+        self.give(at, Event::Run { call: at as u64 + 1, spec, is_rerun: false });
     }
 
     fn arrive(&mut self, which: usize) {
-        let Flying { from, to, message, .. } = self.flying.remove(which);
+        let InFlight { from, to, message, .. } = self.in_flight.remove(which);
         self.give(to, Event::Message { from: session(from), message });
     }
 
     fn reach(&self, a: usize, b: usize) -> bool {
-        let apart = (self.cut == Some(a)) != (self.cut == Some(b));
+        let apart = (self.partition == Some(a)) != (self.partition == Some(b));
         self.nodes[a].is_alive() && self.nodes[b].is_alive() && !apart
     }
 
@@ -174,7 +174,7 @@ impl Cluster {
     fn unlink(&mut self, at: usize, refused: bool, break_off: impl FnOnce(&mut Self)) {
         let peers: Vec<usize> = (0..NODES).filter(|o| *o != at && self.reach(*o, at)).collect();
         break_off(self);
-        self.flying.retain(|flying| flying.from != at && flying.to != at);
+        self.in_flight.retain(|flying| flying.from != at && flying.to != at);
         for other in peers {
             self.give(other, Event::LinkDown { with: session(at), refused });
             self.give(at, Event::LinkDown { with: session(other), refused });
@@ -185,12 +185,12 @@ impl Cluster {
         self.unlink(at, true, |cluster| cluster.nodes[at].end());
     }
 
-    fn cut(&mut self, off: usize) {
-        self.unlink(off, false, |cluster| cluster.cut = Some(off));
+    fn partition(&mut self, off: usize) {
+        self.unlink(off, false, |cluster| cluster.partition = Some(off));
     }
 
     fn heal(&mut self) {
-        let Some(off) = self.cut.take() else { return };
+        let Some(off) = self.partition.take() else { return };
         for other in (0..NODES).filter(|other| *other != off) {
             if self.reach(off, other) {
                 self.give(other, Event::LinkUp { with: session(off) });
@@ -200,7 +200,7 @@ impl Cluster {
     }
 
     fn happen(&mut self, step: Step) {
-        self.calm = false;
+        self.is_quiescent = false;
         let fault = self.faults.iter().position(|fault| step.fault() == Some(*fault));
         fault.map(|spent| self.faults.remove(spent));
         match step {
@@ -211,26 +211,26 @@ impl Cluster {
             }
             Step::Boundary(at) => self.boundary(at),
             Step::TimePasses => self.pass(),
-            Step::Lingers(at) => self.nodes[at].linger(),
+            Step::LongStep(at) => self.nodes[at].linger(),
             Step::Heal => self.heal(),
             Step::Lost(which) => {
-                let lost = self.flying.remove(which);
+                let lost = self.in_flight.remove(which);
                 self.observed.lost(&lost.message);
             }
             Step::ArrivesTwice(which) => {
-                let again = self.flying[which].clone();
+                let again = self.in_flight[which].clone();
                 self.arrive(which);
-                self.flying.push(again);
+                self.in_flight.push(again);
             }
             Step::Crash(at) => self.crash(at),
-            Step::Cut(off) => self.cut(off),
+            Step::Partition(off) => self.partition(off),
             Step::Drain(at) => {
                 self.drains -= 1;
                 let deadline = self.now + time::BUDGET;
                 self.give(at, Event::Drain { deadline });
             }
         }
-        self.observed.faulty |= matches!(step, Step::Lost(_) | Step::Cut(_));
+        self.observed.faulty |= matches!(step, Step::Lost(_) | Step::Partition(_));
         self.refresh();
     }
 
@@ -239,10 +239,10 @@ impl Cluster {
     }
 
     /// Describes a step for a failure message.
-    fn tell(&self, step: Step) -> String {
+    fn describe(&self, step: Step) -> String {
         match step {
             Step::Arrives(which) | Step::Lost(which) | Step::ArrivesTwice(which) => {
-                let Flying { from, to, message, .. } = &self.flying[which];
+                let InFlight { from, to, message, .. } = &self.in_flight[which];
                 let message = format!("{message:?}").replace("message: ", "");
                 let end = message.find(" {").unwrap_or(message.len());
                 format!("{step:?}: n{from} -> n{to} {}", &message[..end])
@@ -252,11 +252,11 @@ impl Cluster {
     }
 
     fn digest(&self) -> u128 {
-        let mut flying: Vec<u128> = self.flying.iter().map(|flying| flying.digest).collect();
+        let mut flying: Vec<u128> = self.in_flight.iter().map(|flying| flying.digest).collect();
         flying.sort_unstable();
         let nodes: Vec<u128> = self.nodes.iter().map(Node::digest).collect();
         let left = (&self.faults, self.drains, self.runs);
-        digest(&(nodes, flying, self.cut, left, self.calm, &self.observed))
+        digest(&(nodes, flying, self.partition, left, self.is_quiescent, &self.observed))
     }
 }
 
@@ -266,18 +266,18 @@ impl Step {
             Self::Lost(_) => Fault::Lost,
             Self::ArrivesTwice(_) => Fault::Twice,
             Self::Crash(_) => Fault::Crash,
-            Self::Cut(_) => Fault::Cut,
-            Self::Lingers(_) => Fault::LongStep,
+            Self::Partition(_) => Fault::Partition,
+            Self::LongStep(_) => Fault::LongStep,
             _ => return None,
         })
     }
 }
 
 /// Describes the steps of a path for a failure message.
-pub(super) fn story(path: Path<Cluster, Step>) -> String {
+pub(super) fn trace(path: Path<Cluster, Step>) -> String {
     let mut story = String::new();
     for (state, step) in path.into_vec() {
-        let step = step.map(|step| state.tell(step)).unwrap_or_default();
+        let step = step.map(|step| state.describe(step)).unwrap_or_default();
         story += &format!("{state:?}\n    {step}\n");
     }
     story
@@ -319,15 +319,15 @@ impl Model for Bound {
     }
 
     fn actions(&self, state: &Cluster, steps: &mut Vec<Step>) {
-        let ends = |which: usize| (state.flying[which].from, state.flying[which].to);
+        let ends = |which: usize| (state.in_flight[which].from, state.in_flight[which].to);
         let is_next = |which: &usize| (0..*which).all(|before| ends(before) != ends(*which));
-        let flying = (0..state.flying.len()).filter(|which| !self.in_order || is_next(which));
+        let flying = (0..state.in_flight.len()).filter(|which| !self.in_order || is_next(which));
         steps.extend(flying.clone().map(Step::Arrives));
         let waits = state.nodes.iter().any(Node::is_about_to_stop);
-        if state.flying.is_empty() && !state.calm && !waits {
+        if state.in_flight.is_empty() && !state.is_quiescent && !waits {
             steps.push(Step::TimePasses);
         }
-        if state.cut.is_some() {
+        if state.partition.is_some() {
             steps.push(Step::Heal);
         }
         steps.extend(flying.clone().map(Step::Lost));
@@ -337,13 +337,13 @@ impl Model for Bound {
                 steps.push(Step::Boundary(at));
             }
             if node.is_about_to_stop() {
-                steps.push(Step::Lingers(at));
+                steps.push(Step::LongStep(at));
             }
             if state.runs > 0 {
                 steps.push(Step::Run(at));
             }
-            if state.cut.is_none() {
-                steps.push(Step::Cut(at));
+            if state.partition.is_none() {
+                steps.push(Step::Partition(at));
             }
             if state.drains > 0 && node.is_up() {
                 steps.push(Step::Drain(at));

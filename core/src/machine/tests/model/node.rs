@@ -9,9 +9,9 @@ use bytes::Bytes;
 use super::super::explorer::{digest, index, session};
 use super::super::world::name;
 use super::time::digest_at;
-use super::{Cluster, Flying, NODES};
+use super::{Cluster, InFlight, NODES};
 use crate::branch::{Ancestor, Header, Position, Progress};
-use crate::claim::{Claim, Desired, Spec};
+use crate::claim::{Claim, DesiredState, Spec};
 use crate::io::{Action, Event, Stop};
 use crate::lease::Lease;
 use crate::machine::Machine;
@@ -27,7 +27,7 @@ pub(super) struct Running {
     pub lease: Lease,
     pub lineage: Vec<Ancestor>,
     pub seq: u64,
-    kept: Option<(Header, Bytes)>,
+    last_commit: Option<(Header, Bytes)>,
     /// If the loop was asked to stop, the time at which its step is dropped.
     stop: Option<Time>,
     /// Whether the current step is a long one.
@@ -40,7 +40,7 @@ pub(super) struct Published {
     pub version: u64,
     pub claim: Option<Claim>,
     pub spec: Option<Spec>,
-    pub desired: Option<Desired>,
+    pub desired: Option<DesiredState>,
     pub load: Load,
 }
 
@@ -57,7 +57,7 @@ pub(super) struct Node {
     /// What gossip has brought of each node, including this one.
     pub known: Vec<Arc<Published>>,
     /// The send time of the newest datagram received from each node.
-    pub heard: Vec<Time>,
+    pub received: Vec<Time>,
     /// The nodes that the failure detector suspects.
     pub suspects: Vec<bool>,
     /// What lookups answer.
@@ -91,7 +91,7 @@ impl Node {
             copy: None,
             header: (NodeState::Joining, 0, 0, Vec::new()),
             known: vec![Arc::default(); NODES],
-            heard: vec![now; NODES],
+            received: vec![now; NODES],
             suspects: vec![false; NODES],
             owner: None,
         }
@@ -145,7 +145,7 @@ impl Node {
         if self.digest.is_none() {
             let versions: Vec<u64> = self.known.iter().map(|known| known.version).collect();
             let machine = self.machine.as_deref();
-            self.digest = Some(digest_at(now, &(machine, &self.copy, versions, &self.heard)));
+            self.digest = Some(digest_at(now, &(machine, &self.copy, versions, &self.received)));
         }
     }
 }
@@ -160,7 +160,7 @@ fn is_ambient(message: &Message) -> bool {
     let decides =
         matches!(message, Message::Relay { .. } | Message::Vote { .. } | Message::Votes { .. });
     !decides && !message.may_be_relayed()
-        || matches!(message, Message::Leave | Message::LeaveHeard | Message::Found { .. })
+        || matches!(message, Message::Leave | Message::LeaveAck | Message::FoundOnDisk { .. })
 }
 
 impl Cluster {
@@ -201,13 +201,13 @@ impl Cluster {
                     follows.push_back((to, Event::Message { from: session(at), message }));
                 } else if self.reach(at, to) {
                     let digest = digest(&(at, to, &message));
-                    self.flying.push(Flying { from: at, to, message, digest });
+                    self.in_flight.push(InFlight { from: at, to, message, digest });
                 }
             }
             Action::Probe(of) => {
                 let of = index(&of);
                 if self.reach(at, of) {
-                    let echoed = self.nodes[at].heard[of];
+                    let echoed = self.nodes[at].received[of];
                     let asks = self.datagram(at, of, echoed);
                     let answers = self.datagram(of, at, self.now);
                     follows.extend([(of, asks), (at, answers)]);
@@ -226,16 +226,16 @@ impl Cluster {
             Action::RetractDesired(_) => self.publish(at, |mine| mine.desired = None),
             Action::PublishLoad(load) => self.publish(at, |mine| mine.load = load),
             Action::ImportStage(_) | Action::Resuming(_) => {}
-            Action::Header { state, version, watermark, released } => {
+            Action::SetHeader { state, version, watermark, released } => {
                 self.nodes[at].header = (state, version, watermark, released);
             }
             Action::Start { spec, lease, lineage, seq, .. } => {
                 self.observed.starts(at, lease.epoch);
                 let (kept, stop, long) = (None, None, false);
-                let copy = Running { spec, lease, lineage, seq, kept, stop, long };
+                let copy = Running { spec, lease, lineage, seq, last_commit: kept, stop, long };
                 self.nodes[at].copy = Some(copy);
             }
-            Action::Reepoch { lease, .. } => {
+            Action::RaiseEpoch { lease, .. } => {
                 if let Some(copy) = &mut self.nodes[at].copy {
                     let (epoch, writer) = (copy.lease.epoch, copy.lease.session.clone());
                     copy.lineage.push(Ancestor { epoch, writer, seq: copy.seq });
@@ -268,10 +268,10 @@ impl Cluster {
                 let state = Some(state_of(header.position.seq));
                 follows.push_back((at, Event::Loaded { header, state, failed: false }));
             }
-            Action::Owner { claim, .. } => self.nodes[at].owner = claim,
+            Action::OwnerChanged { claim, .. } => self.nodes[at].owner = claim,
             Action::Drained => follows.push_back((at, Event::Leave)),
             Action::Left { .. } | Action::EndProcess { .. } => self.crash(at),
-            Action::Tell(notice) => self.observed.told(&notice, &self.nodes),
+            Action::Notify(notice) => self.observed.on_notice(&notice, &self.nodes),
             _ => {}
         }
     }
@@ -310,15 +310,15 @@ impl Cluster {
     pub(super) fn commit(&mut self, at: usize) {
         let Some((header, state)) = self.next_commit(at) else { return };
         if let Some(copy) = &mut self.nodes[at].copy {
-            copy.kept = Some((header.clone(), state.clone()));
+            copy.last_commit = Some((header.clone(), state.clone()));
         }
         self.give(at, Event::Committed { header, state, forced: false });
     }
 
     /// A step ends, and the loop with it.
     pub(super) fn boundary(&mut self, at: usize) {
-        let sealed = self.next_commit(at);
-        self.stopped(at, sealed);
+        let checkpoint = self.next_commit(at);
+        self.stopped(at, checkpoint);
     }
 
     /// Drops the steps that have outlasted their grace period. The last commit stands.
@@ -326,15 +326,18 @@ impl Cluster {
         for at in 0..NODES {
             let copy = self.nodes[at].copy.as_ref();
             if let Some(copy) = copy.filter(|copy| copy.stop.is_some_and(|by| by <= self.now)) {
-                let sealed = copy.kept.clone();
-                self.stopped(at, sealed);
+                let checkpoint = copy.last_commit.clone();
+                self.stopped(at, checkpoint);
             }
         }
     }
 
-    fn stopped(&mut self, at: usize, sealed: Option<(Header, Bytes)>) {
+    fn stopped(&mut self, at: usize, checkpoint: Option<(Header, Bytes)>) {
         let Some(copy) = self.nodes[at].copy.take() else { return };
         let (name, epoch) = (copy.spec.name, copy.lease.epoch);
-        self.give(at, Event::Stopped { name, epoch, sealed, lost: None });
+        self.give(
+            at,
+            Event::Stopped { name, epoch, final_checkpoint: checkpoint, lost_work: None },
+        );
     }
 }

@@ -6,7 +6,7 @@ use super::super::explorer::index;
 use super::node::Node;
 use super::{Bound, Cluster, NODES};
 use crate::claim::{Claim, Phase};
-use crate::deaths::SUSPECTS;
+use crate::deaths::SUSPECT_THRESHOLD;
 use crate::io::{Cause, Event, Notice};
 use crate::lease::Epoch;
 use crate::message::Message;
@@ -70,7 +70,7 @@ impl Observed {
         self.twice |= epoch == std::mem::replace(&mut self.began[at], epoch);
     }
 
-    pub(super) fn told(&mut self, notice: &Notice, nodes: &[Node]) {
+    pub(super) fn on_notice(&mut self, notice: &Notice, nodes: &[Node]) {
         if let Notice::Started { cause: Cause::Drain, from: Some(from), .. } = notice {
             self.beside |= nodes[index(from)].copy.is_some();
         }
@@ -88,7 +88,7 @@ impl Cluster {
 
     /// Whether all live nodes have had time to receive everything and to react.
     fn is_settled(&self) -> bool {
-        self.calm && self.cut.is_none()
+        self.is_quiescent && self.partition.is_none()
     }
 
     fn agrees(&self) -> bool {
@@ -111,13 +111,13 @@ impl Cluster {
         let mut living = self.nodes.iter().filter(|node| node.is_alive());
         let (last, other) = (living.next(), living.next());
         let owner = last.filter(|_| other.is_none()).and_then(|last| last.owner.as_ref());
-        owner.is_some_and(|claim| claim.phase.is_kept() && claim.strikes >= SUSPECTS)
+        owner.is_some_and(|claim| claim.phase.is_suspended() && claim.strikes >= SUSPECT_THRESHOLD)
     }
 
     fn is_tied(&self) -> bool {
         let held = |(i, node): (usize, &Node)| {
             let claim = node.known[i].claim.as_ref()?;
-            (node.is_alive() && claim.phase.is_held()).then_some(claim.epoch)
+            (node.is_alive() && claim.phase.holds_name()).then_some(claim.epoch)
         };
         let epochs: Vec<Epoch> = self.nodes.iter().enumerate().filter_map(held).collect();
         epochs.iter().enumerate().any(|(i, epoch)| epochs[..i].contains(epoch))

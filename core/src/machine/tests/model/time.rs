@@ -88,11 +88,11 @@ impl Cluster {
             self.now = self.now + GRAIN;
             self.drop_late();
             self.round();
-            if !self.flying.is_empty() || runs(self) != before {
+            if !self.in_flight.is_empty() || runs(self) != before {
                 return;
             }
         }
-        self.calm = !self.nodes.iter().any(Node::is_stopping);
+        self.is_quiescent = !self.nodes.iter().any(Node::is_stopping);
     }
 
     /// Exchanges datagrams and gossip between all connected nodes, and ticks every machine.
@@ -101,7 +101,8 @@ impl Cluster {
         let pairs = (0..NODES).flat_map(|to| (0..NODES).map(move |from| (from, to)));
         let pairs: Vec<(usize, usize)> =
             pairs.filter(|(from, to)| from != to && self.reach(*from, *to)).collect();
-        let echoes: Vec<_> = pairs.iter().map(|(from, to)| self.nodes[*from].heard[*to]).collect();
+        let echoes: Vec<_> =
+            pairs.iter().map(|(from, to)| self.nodes[*from].received[*to]).collect();
         for ((from, to), echoed) in pairs.into_iter().zip(echoes) {
             let heard = self.datagram(from, to, echoed);
             self.give(to, heard);
@@ -112,7 +113,7 @@ impl Cluster {
         }
         for at in 0..NODES {
             for of in (0..NODES).filter(|of| *of != at) {
-                let suspected = now.since(self.nodes[at].heard[of]) > GRAIN * 4;
+                let suspected = now.since(self.nodes[at].received[of]) > GRAIN * 4;
                 if std::mem::replace(&mut self.nodes[at].suspects[of], suspected) != suspected {
                     self.give(at, Event::Suspicion { of: session(of), suspected });
                 }
@@ -123,10 +124,10 @@ impl Cluster {
 
     /// Returns the arrival of a datagram that echoes the send time `echoed`.
     pub(super) fn datagram(&mut self, from: usize, to: usize, echoed: Time) -> Event {
-        self.nodes[to].heard[from] = self.now;
+        self.nodes[to].received[from] = self.now;
         let (state, version, watermark, released) = self.nodes[from].header.clone();
         let (from, echoed) = (session(from), Some(echoed));
-        Event::Heard { from, state, version, watermark, released, echoed }
+        Event::Datagram { from, state, version, watermark, released, echoed }
     }
 
     /// Delivers everything new that `from` knows, also about third nodes.
@@ -139,13 +140,13 @@ impl Cluster {
             }
             self.nodes[to].known[of] = Arc::clone(&new);
             if new.load != old.load {
-                self.give(to, Event::Load { of: session(of), load: new.load });
+                self.give(to, Event::PeerLoad { of: session(of), load: new.load });
             }
             if let Some(spec) = new.spec.clone().filter(|spec| Some(spec) != old.spec.as_ref()) {
                 self.give(to, Event::Specs { specs: vec![spec] });
             }
             if let Some(desired) = new.desired.clone().filter(|d| Some(d) != old.desired.as_ref()) {
-                self.give(to, Event::Desires { desires: vec![desired] });
+                self.give(to, Event::DesiredStates { desires: vec![desired] });
             }
             if new.claim != old.claim {
                 let changes = vec![(name("a"), new.claim.clone())];

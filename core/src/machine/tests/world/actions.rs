@@ -35,7 +35,7 @@ impl World {
         loop {
             let node = self.nodes.get_mut(session).filter(|node| node.alive);
             let Some(action) = node.and_then(|node| node.machine.poll()) else { break };
-            self.trip(session, &action);
+            self.check_crash_trigger(session, &action);
             if let Some((actions, digest)) = &mut self.decided {
                 let line = format!("{} {session} {action:?}", self.now);
                 // These fields of a load have their defaults in a world without an import or a check.
@@ -95,7 +95,16 @@ impl World {
             }),
             Action::PublishLoad(load) => self.publish(session, |mine| mine.load = load),
             Action::ImportStage(_) | Action::Resuming(_) => {}
-            Action::Start { spec, lease, from, lineage, seq, closely, proof, .. } => {
+            Action::Start {
+                spec,
+                lease,
+                from,
+                lineage,
+                seq,
+                commit_all_for: closely,
+                prove_after: proof,
+                ..
+            } => {
                 self.changed(session, &spec.name);
                 self.start_loop(session, spec, lease, from, lineage, (seq, closely, proof));
             }
@@ -160,10 +169,10 @@ impl World {
         let now = self.now;
         let Some(node) = self.nodes.get_mut(session) else { return };
         match action {
-            Action::Header { state, version, watermark, released } => {
+            Action::SetHeader { state, version, watermark, released } => {
                 node.header = (state, version, watermark, released);
             }
-            Action::Reepoch { name, lease } => {
+            Action::RaiseEpoch { name, lease } => {
                 node.changed.insert(name.clone());
                 if let Some(task) = node.loops.get_mut(&name) {
                     task.lineage.push(Ancestor {
@@ -219,7 +228,7 @@ impl World {
             Action::Permit { until, fences } => (node.permit, node.fences) = (until, fences),
             Action::Replicated { name, position, replicas, wanted } => {
                 if replicas >= wanted.min(1) {
-                    node.goes_on.insert(name.clone(), position.seq);
+                    node.durable_seq.insert(name.clone(), position.seq);
                 }
                 if replicas == 0 {
                     return;
@@ -281,10 +290,10 @@ impl World {
                     *output = None;
                 }
             }
-            Action::Found { name, best, .. } => {
+            Action::FoundOnDisk { name, best, .. } => {
                 node.found.insert(name, best);
             }
-            Action::Owner { name, claim } => {
+            Action::OwnerChanged { name, claim } => {
                 if let Some(claim) = claim.as_ref().filter(|claim| claim.phase.is_terminal())
                     && node.ended.get(&name).is_none_or(|(run, _)| *run < claim.run)
                 {
@@ -306,12 +315,12 @@ impl World {
                 node.replies.insert(call, result);
             }
             Action::Drained => node.drained = Some(now),
-            Action::Left { heard, told } => {
+            Action::Left { acknowledged: heard, notified: told } => {
                 node.left = Some(now);
                 node.disk.runs.values_mut().for_each(|run| run.deaths.running = None);
                 node.goodbye = Some((heard, told));
             }
-            Action::Tell(notice) => {
+            Action::Notify(notice) => {
                 if let Notice::PeerUp(peer) = &notice {
                     node.disk.members.insert(peer.clone());
                 }

@@ -19,7 +19,7 @@ pub(in super::super) enum Fate {
 /// A fault that hits the next `times` matching messages.
 #[derive(Clone, Debug)]
 pub(in super::super) struct Fault {
-    pub hits: fn(&Message) -> bool,
+    pub matches: fn(&Message) -> bool,
     pub fate: Fate,
     pub times: usize,
 }
@@ -34,7 +34,7 @@ pub(in super::super) struct Noise {
 
 /// Kills a process just before it carries out an action that matches.
 #[derive(Clone, Debug)]
-pub(in super::super) struct Trip {
+pub(in super::super) struct CrashTrigger {
     pub task: &'static str,
     /// Gets the acting session, whether it runs the action's task at that moment, and the action.
     pub at: fn(&SessionId, bool, &Action) -> bool,
@@ -44,27 +44,27 @@ pub(in super::super) struct Trip {
 
 impl World {
     /// Blocks datagrams and streams from one node to another.
-    pub(in super::super) fn cut(&mut self, from: &SessionId, to: &SessionId) {
-        self.cuts.insert((from.node.clone(), to.node.clone()));
+    pub(in super::super) fn partition_one_way(&mut self, from: &SessionId, to: &SessionId) {
+        self.partitions.insert((from.node.clone(), to.node.clone()));
         self.at(Duration::from_secs(5), Due::LinkCheck { a: from.clone(), b: to.clone() });
     }
 
-    pub(in super::super) fn cut_both(&mut self, a: &SessionId, b: &SessionId) {
-        self.cut(a, b);
-        self.cut(b, a);
+    pub(in super::super) fn partition_pair(&mut self, a: &SessionId, b: &SessionId) {
+        self.partition_one_way(a, b);
+        self.partition_one_way(b, a);
     }
 
     /// Blocks every path between two groups.
     pub(in super::super) fn split(&mut self, a: &[SessionId], b: &[SessionId]) {
         for x in a {
             for y in b {
-                self.cut_both(x, y);
+                self.partition_pair(x, y);
             }
         }
     }
 
     pub(in super::super) fn heal(&mut self) {
-        self.cuts.clear();
+        self.partitions.clear();
         let nodes: Vec<SessionId> = self.nodes.keys().cloned().collect();
         for a in &nodes {
             for b in &nodes {
@@ -87,7 +87,7 @@ impl World {
     pub(in super::super) fn isolate(&mut self, node: &SessionId) {
         for other in self.nodes.keys().cloned().collect::<Vec<_>>() {
             if other.node != node.node {
-                self.cut_both(node, &other);
+                self.partition_pair(node, &other);
             }
         }
     }
@@ -95,8 +95,8 @@ impl World {
     /// A firewall between two nodes begins to REJECT: links break, connecting is refused, datagrams
     /// are lost, and both processes live.
     pub(in super::super) fn reject(&mut self, a: &SessionId, b: &SessionId) {
-        self.cuts.insert((a.node.clone(), b.node.clone()));
-        self.cuts.insert((b.node.clone(), a.node.clone()));
+        self.partitions.insert((a.node.clone(), b.node.clone()));
+        self.partitions.insert((b.node.clone(), a.node.clone()));
         self.unlink(a, b);
         for (to, with) in [(a, b), (b, a)] {
             let event = Event::LinkDown { with: with.clone(), refused: true };
@@ -105,9 +105,9 @@ impl World {
     }
 
     /// Ends the partition between two nodes.
-    pub(in super::super) fn mend(&mut self, a: &SessionId, b: &SessionId) {
-        self.cuts.remove(&(a.node.clone(), b.node.clone()));
-        self.cuts.remove(&(b.node.clone(), a.node.clone()));
+    pub(in super::super) fn heal_pair(&mut self, a: &SessionId, b: &SessionId) {
+        self.partitions.remove(&(a.node.clone(), b.node.clone()));
+        self.partitions.remove(&(b.node.clone(), a.node.clone()));
         self.at(MS * 100, Due::LinkCheck { a: a.clone(), b: b.clone() });
     }
 
@@ -115,16 +115,16 @@ impl World {
     pub(in super::super) fn gossip_forgets(&mut self, session: &SessionId) {
         for node in self.nodes.values_mut().filter(|node| node.session != *session) {
             node.gossip.remove(session);
-            node.beaten.remove(session);
+            node.heartbeat_at.remove(session);
         }
     }
 
-    pub(in super::super) fn is_cut(&self, from: &SessionId, to: &SessionId) -> bool {
-        self.cuts.contains(&(from.node.clone(), to.node.clone()))
+    pub(in super::super) fn is_partitioned(&self, from: &SessionId, to: &SessionId) -> bool {
+        self.partitions.contains(&(from.node.clone(), to.node.clone()))
     }
 
-    pub(super) fn trip(&mut self, session: &SessionId, action: &Action) {
-        let Some(trip) = &self.trip else { return };
+    pub(super) fn check_crash_trigger(&mut self, session: &SessionId, action: &Action) {
+        let Some(trip) = &self.crash_trigger else { return };
         let name = match action {
             Action::Send { message, .. } => subject(message),
             Action::Publish(claim) => Some(&claim.name),
@@ -136,7 +136,7 @@ impl World {
         let runs = self.nodes[session].loops.contains_key(name);
         if (trip.at)(session, runs, action) {
             let victim = trip.victim.clone().unwrap_or_else(|| session.clone());
-            self.trip = None;
+            self.crash_trigger = None;
             self.crash(&victim);
         }
     }

@@ -8,13 +8,13 @@ use rand::Rng;
 
 use super::time::Due;
 use super::{MS, World};
-use crate::claim::{Claim, Desired, Spec};
+use crate::claim::{Claim, DesiredState, Spec};
 use crate::ids::{Name, SessionId};
 use crate::io::Event;
 use crate::record::{Load, NodeRecord, NodeState};
 
 /// A datagram's state, version, watermark and released claim numbers.
-pub(crate) type Says = (NodeState, u64, u64, Vec<u64>);
+pub(crate) type DatagramHeader = (NodeState, u64, u64, Vec<u64>);
 
 /// What one session publishes, as gossip carries it.
 #[derive(Clone, Debug, Default)]
@@ -25,7 +25,7 @@ pub(super) struct Published {
     pub load: Load,
     pub claims: BTreeMap<Name, Claim>,
     pub specs: BTreeMap<Name, Spec>,
-    pub desires: BTreeMap<Name, Desired>,
+    pub desires: BTreeMap<Name, DesiredState>,
 }
 
 impl World {
@@ -75,7 +75,7 @@ impl World {
         let Some(node) = self.nodes.get_mut(session) else { return };
         let late = node.setup.timing.gossip_interval * 4;
         let mut events = Vec::new();
-        for (of, at) in &node.beaten {
+        for (of, at) in &node.heartbeat_at {
             let suspected = now.since(*at) > late;
             let changed = if suspected {
                 node.suspected.insert(of.clone())
@@ -94,7 +94,7 @@ impl World {
     /// Gives both sides the newer of what each knows, also of third sessions. If only the request arrives, its receiver
     /// learns just the heartbeats in the digest.
     pub(super) fn exchange(&mut self, a: &SessionId, b: &SessionId) {
-        if self.is_cut(a, b)
+        if self.is_partitioned(a, b)
             || !self.is_alive(a)
             || !self.is_alive(b)
             || self.is_paused(a)
@@ -106,7 +106,7 @@ impl World {
         if self.nodes[a].header.0.is_fenced() {
             return;
         }
-        if self.is_cut(b, a) || self.nodes[b].header.0.is_fenced() {
+        if self.is_partitioned(b, a) || self.nodes[b].header.0.is_fenced() {
             return self.digest(b, a);
         }
         self.pull(a, b);
@@ -124,7 +124,7 @@ impl World {
                 let old = node.gossip.entry(of.clone()).or_default();
                 if new.heartbeat > old.heartbeat {
                     Rc::make_mut(old).heartbeat = new.heartbeat;
-                    node.beaten.insert(of.clone(), now);
+                    node.heartbeat_at.insert(of.clone(), now);
                     newer.push(of);
                 }
             }
@@ -148,7 +148,7 @@ impl World {
                     continue;
                 }
                 if new.heartbeat > old.heartbeat {
-                    node.beaten.insert(of.clone(), now);
+                    node.heartbeat_at.insert(of.clone(), now);
                     events.push(Event::Heartbeat { of: of.clone() });
                 }
                 if new.version < old.version {
@@ -187,7 +187,7 @@ impl World {
         change(mine);
         let peers: Vec<SessionId> =
             self.nodes.keys().filter(|peer| *peer != session).cloned().collect();
-        let pushed = self.pushed;
+        let pushed = self.push_delay;
         for to in peers {
             if self.pushes.insert((session.clone(), to.clone())) {
                 self.at(pushed, Due::Gossip { from: session.clone(), to });
@@ -201,10 +201,10 @@ fn diff(of: &SessionId, old: &Published, new: &Published) -> Vec<Event> {
     if new.record != old.record
         && let Some(record) = &new.record
     {
-        events.push(Event::Record { of: of.clone(), record: record.clone() });
+        events.push(Event::PeerRecord { of: of.clone(), record: record.clone() });
     }
     if new.load != old.load {
-        events.push(Event::Load { of: of.clone(), load: new.load });
+        events.push(Event::PeerLoad { of: of.clone(), load: new.load });
     }
     let specs: Vec<Spec> = new
         .specs
@@ -215,14 +215,14 @@ fn diff(of: &SessionId, old: &Published, new: &Published) -> Vec<Event> {
     if !specs.is_empty() {
         events.push(Event::Specs { specs });
     }
-    let desires: Vec<Desired> = new
+    let desires: Vec<DesiredState> = new
         .desires
         .iter()
         .filter(|(name, desired)| old.desires.get(*name) != Some(*desired))
         .map(|(_, desired)| desired.clone())
         .collect();
     if !desires.is_empty() {
-        events.push(Event::Desires { desires });
+        events.push(Event::DesiredStates { desires });
     }
     let mut changes: Vec<(Name, Option<Claim>)> = new
         .claims

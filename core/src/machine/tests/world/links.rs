@@ -25,7 +25,7 @@ impl World {
         if !self.is_alive(a) || !self.is_alive(b) {
             return;
         }
-        let open = !self.is_cut(a, b) && !self.is_cut(b, a);
+        let open = !self.is_partitioned(a, b) && !self.is_partitioned(b, a);
         match (open, self.linked(a, b)) {
             (true, false) => {
                 self.links.insert(Self::pair(a, b));
@@ -64,7 +64,7 @@ impl World {
             return;
         }
         let mut delays = vec![MS / 5];
-        if let Some(at) = self.faults.iter().position(|fault| (fault.hits)(inner)) {
+        if let Some(at) = self.faults.iter().position(|fault| (fault.matches)(inner)) {
             match self.faults[at].fate {
                 Fate::Lost => delays.clear(),
                 Fate::Twice => delays.push(MS * 300),

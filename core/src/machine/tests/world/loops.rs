@@ -28,7 +28,7 @@ pub(super) struct Loop {
     pub stuck: bool,
     pub resumed_at: u64,
     /// Until this time, every step commits.
-    pub closely_until: Time,
+    pub commit_all_until: Time,
     /// The first step after this time commits, to prove that the task has survived.
     pub proof_at: Time,
     /// `None` before the run's first commit.
@@ -42,7 +42,7 @@ impl Loop {
     fn is_due(&self, now: Time, interval: Duration) -> bool {
         let Some(last) = self.committed_at else { return true };
         let proves = last < self.proof_at && now >= self.proof_at;
-        now < self.closely_until || proves || now.since(last) >= interval
+        now < self.commit_all_until || proves || now.since(last) >= interval
     }
 }
 
@@ -82,11 +82,16 @@ impl World {
         if by_revision || self.unreadable.contains(&spec.name) {
             *self.refused.entry(spec.name.clone()).or_default() += 1;
             let why = Stuck::Unreadable("it does not fit".to_owned());
-            let sealed = match from {
+            let checkpoint = match from {
                 Origin::Initial => None,
                 Origin::Checkpoint { header, state } => Some((header, state)),
             };
-            let event = Event::Stuck { name: spec.name, epoch: lease.epoch, sealed, why };
+            let event = Event::Stuck {
+                name: spec.name,
+                epoch: lease.epoch,
+                final_checkpoint: checkpoint,
+                why,
+            };
             return self.at(MS, Due::Deliver { to: session.clone(), event });
         }
         let started_before = self.stretches.iter().any(|s| {
@@ -108,7 +113,7 @@ impl World {
             to_seq: seq,
         });
         let name = spec.name.clone();
-        let generation = self.order;
+        let generation = self.sequence;
         let task = Loop {
             stuck: self.stuck.contains(&name),
             spec,
@@ -121,7 +126,7 @@ impl World {
             generation,
             stretch,
             resumed_at: seq,
-            closely_until: self.now + closely,
+            commit_all_until: self.now + closely,
             proof_at: self.now + proof,
             committed_at: (seq > 0).then_some(self.now),
             committed: None,
@@ -218,18 +223,23 @@ impl World {
         let event = if failing {
             let outcome = Outcome::Failed("the database is away".to_owned());
             let last = Some(last_state(&header, &state));
-            Event::Ended { name: name.clone(), epoch, outcome, last }
+            Event::Ended { name: name.clone(), epoch, outcome, last_state: last }
         } else if done {
             self.finished.entry(name.clone()).or_default().push((run, seq));
             Event::Ended {
                 name: name.clone(),
                 epoch,
                 outcome: Outcome::Done(Bytes::from_static(b"out")),
-                last: None,
+                last_state: None,
             }
         } else if stopping {
-            let sealed = Some((header, state));
-            Event::Stopped { name: name.clone(), epoch, sealed, lost: None }
+            let checkpoint = Some((header, state));
+            Event::Stopped {
+                name: name.clone(),
+                epoch,
+                final_checkpoint: checkpoint,
+                lost_work: None,
+            }
         } else {
             self.at(step, again);
             let forced = self.forced;
@@ -264,7 +274,10 @@ impl World {
         self.stretches[task.stretch].to_seq = task.seq;
         let (name, epoch) = (name.clone(), task.lease.epoch);
         let lost = Some(task.step);
-        self.give(session, Event::Stopped { name, epoch, sealed: task.committed, lost });
+        self.give(
+            session,
+            Event::Stopped { name, epoch, final_checkpoint: task.committed, lost_work: lost },
+        );
     }
 
     /// Drops a task's loop at once, as when its runtime shuts down.

@@ -24,7 +24,7 @@ use rand::rngs::SmallRng;
 use crate::branch::Header;
 use crate::claim::{Claim, Phase};
 use crate::ids::{Kind, Name, NodeId, RunId, SessionId};
-use crate::io::{CallError, Congestion, Event, Fences, Notice};
+use crate::io::{CallError, Congestion, Event, FenceDeadlines, Notice};
 use crate::lease::Epoch;
 use crate::machine::Machine;
 use crate::message::Message;
@@ -33,11 +33,11 @@ use crate::reconcile::{Choice, Side};
 use crate::record::NodeState;
 use crate::time::Time;
 use crate::window::TransferWindow;
-use gossip::{Published, Says};
+use gossip::{DatagramHeader, Published};
 use loops::Loop;
 use time::Due;
 
-pub(super) use faults::{Fate, Fault, Noise, Trip};
+pub(super) use faults::{CrashTrigger, Fate, Fault, Noise};
 pub(super) use observer::Stretch;
 pub(super) use process::{Disk, Setup, Stored};
 
@@ -52,14 +52,14 @@ pub(super) struct Node {
     pub disk: Disk,
     loops: BTreeMap<Name, Loop>,
     gossip: BTreeMap<SessionId, Rc<Published>>,
-    pub header: Says,
+    pub header: DatagramHeader,
     /// Send time of the newest datagram of each peer that arrived here.
     seen: BTreeMap<SessionId, Time>,
-    beaten: BTreeMap<SessionId, Time>,
+    heartbeat_at: BTreeMap<SessionId, Time>,
     suspected: BTreeSet<SessionId>,
     permit: Time,
     /// The times from which tasks in the fencing modes may start no step.
-    fences: Fences,
+    fences: FenceDeadlines,
     /// When its machine is woken next.
     wakes: Time,
     /// The state version that the machine has chosen for each kind.
@@ -82,7 +82,7 @@ pub(super) struct Node {
     /// The end of a pause by SIGSTOP.
     paused: Option<Time>,
     /// For each task, the newest commit for which a forced checkpoint would have returned.
-    pub goes_on: BTreeMap<Name, u64>,
+    pub durable_seq: BTreeMap<Name, u64>,
     /// Tasks that hold a transfer slot.
     slots: TransferWindow,
     pub congestion: Congestion,
@@ -102,8 +102,8 @@ pub(super) struct World {
     pub stretches: Vec<Stretch>,
     pub finished: BTreeMap<Name, Vec<(RunId, u64)>>,
     queue: BTreeMap<(Time, u64), Due>,
-    order: u64,
-    cuts: BTreeSet<(NodeId, NodeId)>,
+    sequence: u64,
+    partitions: BTreeSet<(NodeId, NodeId)>,
     /// Sessions whose gossip is ignored, as if their clocks were days ahead.
     pub implausible: BTreeSet<SessionId>,
     /// Gossip pushes in flight. Changes within two milliseconds travel together.
@@ -111,7 +111,7 @@ pub(super) struct World {
     links: BTreeSet<(SessionId, SessionId)>,
     pub rng: SmallRng,
     calls: u64,
-    born: u64,
+    boot_count: u64,
     pub step: Duration,
     pub goal: u64,
     /// Names whose step hangs and cannot be stopped.
@@ -138,7 +138,7 @@ pub(super) struct World {
     pub faults: Vec<Fault>,
     /// Random faults of all messages.
     pub noise: Noise,
-    pub trip: Option<Trip>,
+    pub crash_trigger: Option<CrashTrigger>,
     /// The current tenth of a second and its number of events, to detect a livelock.
     busy: (u64, u64),
     /// More events than this in a tenth of a second count as a livelock (V6).
@@ -148,7 +148,7 @@ pub(super) struct World {
     /// Drops all matching messages while it is set. Gets the sender, the recipient and the message.
     pub blocked: Option<fn(&SessionId, &SessionId, &Message) -> bool>,
     /// How long after a change a node pushes it by gossip.
-    pub pushed: Duration,
+    pub push_delay: Duration,
     /// How long gossiped claims wait in their receiver's queue.
     pub claims_take: Duration,
     /// How long a store takes to read.
@@ -198,14 +198,14 @@ impl World {
             stretches: Vec::new(),
             finished: BTreeMap::new(),
             queue: BTreeMap::new(),
-            order: 0,
-            cuts: BTreeSet::new(),
+            sequence: 0,
+            partitions: BTreeSet::new(),
             implausible: BTreeSet::new(),
             pushes: BTreeSet::new(),
             links: BTreeSet::new(),
             rng: SmallRng::seed_from_u64(seed),
             calls: 0,
-            born: 0,
+            boot_count: 0,
             step: MS * 50,
             goal: 1_000,
             stuck: BTreeSet::new(),
@@ -220,12 +220,12 @@ impl World {
             lose: Vec::new(),
             faults: Vec::new(),
             noise: Noise::default(),
-            trip: None,
+            crash_trigger: None,
             busy: (0, 0),
             max_events: 50_000,
             steps: BTreeMap::new(),
             blocked: None,
-            pushed: MS * 2,
+            push_delay: MS * 2,
             claims_take: Duration::ZERO,
             reads_take: MS / 10,
             writes_take: MS / 10,
@@ -271,16 +271,16 @@ impl World {
     }
 
     /// Returns a node that runs "a" and rarely commits, and a peer that can store the task but not run it.
-    pub(super) fn with_a_keeper(seed: u64) -> (Self, SessionId, SessionId) {
+    pub(super) fn with_storage_peer(seed: u64) -> (Self, SessionId, SessionId) {
         let (mut world, mut nodes) = Self::cluster(seed, 1);
         let other = Setup { kinds: vec![("other", 1)], ..Setup::default() };
-        let keeper = world.boot("n1", other, Disk::default());
+        let storage_peer = world.boot("n1", other, Disk::default());
         world.run_for(Duration::from_secs(2));
         world.goal = 100_000;
         world.commit_every = 1_000;
         world.start(&nodes[0], "a");
         world.run_for(Duration::from_secs(2));
-        (world, nodes.remove(0), keeper)
+        (world, nodes.remove(0), storage_peer)
     }
 
     /// Returns a cluster in which the long task "a" has run for two seconds, with its owner and the other nodes.

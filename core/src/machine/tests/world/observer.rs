@@ -108,7 +108,11 @@ impl World {
         living.map(|node| node.session.clone()).collect()
     }
 
-    pub(in super::super) fn told(&self, at: &SessionId, test: impl Fn(&Notice) -> bool) -> usize {
+    pub(in super::super) fn count_notices(
+        &self,
+        at: &SessionId,
+        test: impl Fn(&Notice) -> bool,
+    ) -> usize {
         self.nodes[at].notices.iter().filter(|(_, notice)| test(notice)).count()
     }
 

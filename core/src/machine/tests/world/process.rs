@@ -13,9 +13,9 @@ use super::time::Due;
 use super::{MS, Node, World};
 use crate::archive::{Archive, DEFAULT_BUDGET, Tombstone};
 use crate::branch::Header;
-use crate::claim::{Desired, Spec};
+use crate::claim::{DesiredState, Spec};
 use crate::ids::{Kind, Label, Name, NodeId, RunId, SessionId};
-use crate::io::{Event, Fences};
+use crate::io::{Event, FenceDeadlines};
 use crate::location::Location;
 use crate::machine::{Machine, MachineConfig, OnLostState};
 use crate::mode::{Mode, Voters};
@@ -23,7 +23,7 @@ use crate::placement::Rebalancing;
 use crate::placement::Strategy;
 use crate::record::{NodeRecord, NodeState, Versions};
 use crate::restart::StopRecord;
-use crate::stored::{SIGN_OF_LIFE, StoredDeaths, StoredEnd, StoredRun};
+use crate::stored::{SIGN_OF_LIFE_INTERVAL, StoredDeaths, StoredEnd, StoredRun};
 use crate::time::Time;
 use crate::timing::Timing;
 use crate::window::{SLOTS, TransferWindow};
@@ -116,7 +116,7 @@ pub(in super::super) struct Disk {
 #[derive(Clone, Debug)]
 pub(in super::super) struct Stored {
     pub spec: Spec,
-    pub desired: Option<Desired>,
+    pub desired: Option<DesiredState>,
     pub checkpoints: Vec<(Header, Bytes)>,
     pub damaged: bool,
     pub deaths: StoredDeaths,
@@ -126,9 +126,9 @@ pub(in super::super) struct Stored {
 impl World {
     /// Starts a process.
     pub(in super::super) fn boot(&mut self, node: &str, setup: Setup, mut disk: Disk) -> SessionId {
-        self.born += 1;
+        self.boot_count += 1;
         let id = NodeId::new(node).unwrap();
-        let session = SessionId::new(id, Uuid::from_u128(u128::from(self.born)));
+        let session = SessionId::new(id, Uuid::from_u128(u128::from(self.boot_count)));
         let kinds = setup
             .kinds
             .iter()
@@ -221,10 +221,10 @@ impl World {
             gossip: BTreeMap::from([(session.clone(), Rc::new(published))]),
             header: (NodeState::Joining, 0, 0, Vec::new()),
             seen: BTreeMap::new(),
-            beaten: BTreeMap::new(),
+            heartbeat_at: BTreeMap::new(),
             suspected: BTreeSet::new(),
             permit: Time::ZERO,
-            fences: Fences { lonely: Time::ZERO, quorum: Time::ZERO },
+            fences: FenceDeadlines { lonely: Time::ZERO, quorum: Time::ZERO },
             wakes: self.now,
             writes: BTreeMap::new(),
             notices: Vec::new(),
@@ -238,7 +238,7 @@ impl World {
             goodbye: None,
             disk_full: false,
             paused: None,
-            goes_on: BTreeMap::new(),
+            durable_seq: BTreeMap::new(),
             slots: TransferWindow::new(SLOTS),
             congestion: Default::default(),
             epochs: BTreeMap::new(),
@@ -263,7 +263,7 @@ impl World {
         let now = self.clock();
         let Some(node) = self.nodes.get_mut(session) else { return };
         node.alive = false;
-        let sign = SIGN_OF_LIFE.as_millis() as u64;
+        let sign = SIGN_OF_LIFE_INTERVAL.as_millis() as u64;
         node.disk.alive_ms = Some(now.wall_ms / sign * sign);
         let stretches: Vec<usize> = node.loops.values().map(|l| l.stretch).collect();
         node.loops.clear();
@@ -274,7 +274,7 @@ impl World {
             node.inbox.clear();
         }
         for other in self.nodes.keys().cloned().collect::<Vec<_>>() {
-            if self.unlink(session, &other) && !self.is_cut(&other, session) {
+            if self.unlink(session, &other) && !self.is_partitioned(&other, session) {
                 // The peer redials, because a last datagram can arrive after the link broke.
                 for after in [MS, MS * 200] {
                     let event = Event::LinkDown { with: session.clone(), refused: true };

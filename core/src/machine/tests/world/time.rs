@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::gossip::Says;
+use super::gossip::DatagramHeader;
 use super::{MS, World};
 use crate::ids::{Name, SessionId};
 use crate::io::{Event, Now};
@@ -26,7 +26,7 @@ pub(super) enum Due {
         to: SessionId,
         sent: Time,
         echo: Option<Time>,
-        header: Says,
+        header: DatagramHeader,
         /// Whether the receiver must answer at once.
         probe: bool,
     },
@@ -90,8 +90,8 @@ impl World {
     }
 
     pub(super) fn at(&mut self, after: Duration, due: Due) {
-        self.order += 1;
-        self.queue.insert((self.now + after, self.order), due);
+        self.sequence += 1;
+        self.queue.insert((self.now + after, self.sequence), due);
     }
 
     fn happen(&mut self, due: Due) {
@@ -101,12 +101,12 @@ impl World {
         match due {
             Due::Deliver { to, event } => self.give(&to, event),
             Due::Frame { from, to, message } => {
-                if self.linked(&from, &to) && !self.is_cut(&from, &to) {
+                if self.linked(&from, &to) && !self.is_partitioned(&from, &to) {
                     self.give(&to, Event::Message { from, message });
                 }
             }
             Due::Datagram { from, to, sent, echo, header, probe } => {
-                if self.is_cut(&from, &to) || !self.is_alive(&to) || self.is_paused(&to) {
+                if self.is_partitioned(&from, &to) || !self.is_alive(&to) || self.is_paused(&to) {
                     return;
                 }
                 if let Some(node) = self.nodes.get_mut(&to) {
@@ -116,7 +116,7 @@ impl World {
                 let (state, version, watermark, released) = header;
                 let sender = from.clone();
                 let event =
-                    Event::Heard { from, state, version, watermark, released, echoed: echo };
+                    Event::Datagram { from, state, version, watermark, released, echoed: echo };
                 self.give(&to, event);
                 if probe {
                     self.datagram(&to, &sender, false);

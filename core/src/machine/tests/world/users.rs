@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::{World, name};
 use crate::branch::Header;
-use crate::claim::{Phase, Spec, Want};
+use crate::claim::{Phase, RunCommand, Spec};
 use crate::ids::{Kind, NodeId, RunId, SessionId};
 use crate::io::Event;
 use crate::nodes::Nodes;
@@ -46,14 +46,19 @@ impl World {
             context: None,
         };
         let call = self.calls;
-        self.give(at, Event::Run { call, spec, again });
+        self.give(at, Event::Run { call, spec, is_rerun: again });
         call
     }
 
-    pub(in super::super) fn want(&mut self, at: &SessionId, task: &str, want: Want) -> u64 {
+    pub(in super::super) fn command(
+        &mut self,
+        at: &SessionId,
+        task: &str,
+        command: RunCommand,
+    ) -> u64 {
         self.calls += 1;
         let call = self.calls;
-        self.give(at, Event::Want { call, name: name(task), run: None, want });
+        self.give(at, Event::Command { call, name: name(task), run: None, command });
         call
     }
 
@@ -70,7 +75,7 @@ impl World {
         let retry = |at: &&SessionId| {
             self.calls += 1;
             let (call, last) = (self.calls, Some(last.clone()));
-            self.give(at, Event::Retry { call, name: name(task), run, last });
+            self.give(at, Event::Retry { call, name: name(task), run, last_state: last });
             call
         };
         at.iter().map(retry).collect()

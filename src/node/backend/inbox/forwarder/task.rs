@@ -17,7 +17,7 @@ use crate::node::backend::cluster::aside::set_aside;
 use crate::node::backend::importing::ImportingBackend;
 use crate::node::backend::inbox::import;
 use crate::node::backend::inbox::listed::Listed;
-use crate::node::backend::inbox::task::AUDIT;
+use crate::node::backend::inbox::task::AUDIT_INTERVAL;
 use crate::node::backend::inbox::task::InboxRequest;
 use crate::node::backend::inbox::{list, post};
 use crate::node::backend::queue::cancelled_run;
@@ -30,7 +30,7 @@ use crate::registry::TaskState;
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Name, RunId};
 use crate::rules::import::ImportStage;
-use crate::rules::inbox::{MAX_SIGNALS, StoredSignal, has_room};
+use crate::rules::inbox::{MAX_SIGNALS, StoredSignal, has_capacity};
 use crate::store::{Enqueue, Status};
 use crate::task::signals::Inboxes;
 use crate::task::signals::report_unread;
@@ -42,9 +42,9 @@ const BATCH: usize = 64;
 /// The number of keys that fit into the args of the name's next forwarder.
 const KEYS: usize = 256;
 /// The requests that follow one checkpoint must finish within this time.
-const PATIENCE: Duration = Duration::from_secs(10);
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay while gossip is about to show a run, or an inbox is full.
-const SOON: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The next run waits this long for a node that has the last state of a failed run.
 const LAST_STATE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -156,11 +156,11 @@ impl Task for Forwarder {
                     Some(requests) => {
                         state.accept(node.backend().without_waits(), args, requests).await
                     }
-                    None if postpones_start => Ok(Next::Wait(SOON)),
+                    None if postpones_start => Ok(Next::Wait(RETRY_DELAY)),
                     None => state.advance(node.backend().without_waits(), &args.task).await,
                 }
             };
-            let next = timeout(PATIENCE, working).await.unwrap_or_else(|_| {
+            let next = timeout(STEP_TIMEOUT, working).await.unwrap_or_else(|_| {
                 Err(Error::retry(format!("the inbox or the run of {} has not answered", args.task)))
             });
             drop(node);
@@ -175,7 +175,7 @@ impl Task for Forwarder {
                 }
                 Next::Wait(pause) => pause,
                 // The sender that has started this task is about to call.
-                Next::End if state.keys.is_none() => AUDIT,
+                Next::End if state.keys.is_none() => AUDIT_INTERVAL,
                 Next::End => return Ok(Step::Done(state.last_keys())),
             };
             tokio::select! {
@@ -194,7 +194,7 @@ impl Task for Forwarder {
     }
 
     fn retry(&self) -> Retry {
-        Retry::default().attempts(u32::MAX).delays(SOON, 10 * SOON)
+        Retry::default().attempts(u32::MAX).delays(RETRY_DELAY, 10 * RETRY_DELAY)
     }
 
     fn reconcile(
@@ -299,7 +299,7 @@ impl State {
         for request in requests {
             let Letter { signal, next, not_for, .. } = request.message.clone();
             if !self.knows(signal.id) {
-                if !has_room(self.letters.iter().map(|letter| &letter.signal), &signal) {
+                if !has_capacity(self.letters.iter().map(|letter| &letter.signal), &signal) {
                     request.answer(false);
                     continue;
                 }
@@ -332,24 +332,24 @@ impl State {
         match stage {
             Some(Stage::Live) => {
                 let is_done = self.post_all(backend, task, target.run).await?;
-                Ok(Next::Wait(if is_done { AUDIT } else { SOON }))
+                Ok(Next::Wait(if is_done { AUDIT_INTERVAL } else { RETRY_DELAY }))
             }
-            Some(Stage::Cancelling) => Ok(Next::Wait(AUDIT)),
+            Some(Stage::Cancelling) => Ok(Next::Wait(AUDIT_INTERVAL)),
             // A failed run undoes its work before the new run replaces it. Meanwhile it hides a new
             // run that waits in the queue.
             None if found == target.replaces.zip(Some(Stage::Cancelling)) && found.is_some() => {
-                Ok(Next::Wait(AUDIT))
+                Ok(Next::Wait(AUDIT_INTERVAL))
             }
             None if target.is_new && is_vacant => {
                 let waited = self.delayed_since.get_or_insert_with(Instant::now).elapsed();
                 if !set_aside(backend, task, waited >= LAST_STATE_TIMEOUT).await? {
-                    return Ok(Next::Wait(SOON));
+                    return Ok(Next::Wait(RETRY_DELAY));
                 }
                 self.delayed_since = None;
                 // First, because the run may look for its signals only once.
                 self.post_all(backend, task, target.run).await?;
                 self.start(backend, target.run).await?;
-                Ok(Next::Wait(SOON))
+                Ok(Next::Wait(RETRY_DELAY))
             }
             _ => {
                 self.leave(backend, task, target, stage == Some(Stage::Cancelled)).await?;
@@ -367,7 +367,7 @@ impl State {
         let run = match (last, stage) {
             _ if self.letters.is_empty() => return Next::End,
             (Some(run), Some(Stage::Live)) => run,
-            (_, Some(Stage::Cancelling)) => return Next::Wait(AUDIT),
+            (_, Some(Stage::Cancelling)) => return Next::Wait(AUDIT_INTERVAL),
             _ if self.may_start() => {
                 // The args of a letter that has had its run would start the same run again.
                 let first = self.letters.iter().position(|it| self.has_read || !it.has_started);
@@ -379,7 +379,7 @@ impl State {
             }
             (_, None | Some(Stage::Expired)) => return Next::End,
             // A run that somebody else starts may read the letters.
-            _ => return Next::Wait(AUDIT),
+            _ => return Next::Wait(AUDIT_INTERVAL),
         };
         self.target = Some(Target { run, is_new: Some(run) != last, replaces: last });
         self.has_read = false;
@@ -428,7 +428,7 @@ impl State {
         let mut listed = list(backend, run, true).await.map_err(Error::retry)?;
         if listed.is_none() && self.letters.iter().any(is_posted) {
             // Gossip may not have brought the inbox to this node yet.
-            sleep(backend.node().convergence.min(PATIENCE / 2)).await;
+            sleep(backend.node().convergence.min(STEP_TIMEOUT / 2)).await;
             listed = list(backend, run, true).await.map_err(Error::retry)?;
         }
         listed.iter().for_each(|listed| self.forget_read(run, listed));

@@ -25,9 +25,9 @@ fn inbox_state_of_the_third_release_keeps_its_meaning() {
     });
     assert_eq!(empty.inbox.ids().count(), 0);
     assert_eq!(Vec::from_iter(used.inbox.ids()), [read.id, unread.id]);
-    assert_eq!(Vec::from_iter(used.inbox.news(&Wanted::default())), [&unread]);
-    let again = Wanted { again: vec![read.id], ..Wanted::default() };
-    assert_eq!(Vec::from_iter(used.inbox.news(&again)), [&read, &unread]);
+    assert_eq!(Vec::from_iter(used.inbox.missing_signals(&SignalFilter::default())), [&unread]);
+    let again = SignalFilter { again: vec![read.id], ..SignalFilter::default() };
+    assert_eq!(Vec::from_iter(used.inbox.missing_signals(&again)), [&read, &unread]);
 
     let [args]: [<InboxTask as Task>::Args; 1] =
         round_trip("5d8bce0/inbox_args", || [("task", name("t"))]);
@@ -39,12 +39,12 @@ fn inbox_state_of_the_third_release_keeps_its_meaning() {
 #[test]
 fn inbox_messages_of_the_third_release_keep_their_meaning() {
     let [send, consume, fetch, watch] = round_trip("5d8bce0/inbox_requests", || {
-        let wanted = || Wanted { known: [-1].into(), again: vec![2] };
+        let filter = || SignalFilter { known: [-1].into(), again: vec![2] };
         [
             ("send", InboxRequest::Send(signal("unread"))),
             ("consume", InboxRequest::Consume(vec![-1])),
-            ("fetch", InboxRequest::Fetch(wanted())),
-            ("watch", InboxRequest::Watch(wanted())),
+            ("fetch", InboxRequest::Fetch(filter())),
+            ("watch", InboxRequest::Watch(filter())),
         ]
     });
     assert!(matches!(send, InboxRequest::Send(it) if it == signal("unread")));

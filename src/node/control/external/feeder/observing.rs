@@ -10,10 +10,10 @@ use crate::node::control::Control;
 use crate::rules::compat::Feature;
 use crate::rules::ids::Kind;
 use crate::rules::io::Gone;
-use crate::rules::machine::Own;
+use crate::rules::machine::OwnTask;
 use crate::rules::mode::Mode;
 use crate::rules::record::Check;
-use crate::rules::rows::{BEAT, Capacity, Cluster, Heard, KindCapacity, Share};
+use crate::rules::rows::{BEAT_INTERVAL, Capacity, ClusterSurvey, KindCapacity, Liveness, Share};
 use crate::store::Session;
 use crate::store::client::{Client, session_text};
 use crate::store::timings::LIVENESS_TIMEOUT;
@@ -25,7 +25,7 @@ impl Control {
     pub(super) fn capacity_for_rows(&mut self, client: &Client, shared: &SharedKinds) -> Capacity {
         self.count_idle();
         let (machine, controls) = (&self.machine, self.board.controls.get());
-        let (slots, mut kinds) = machine.room_in(Mode::External);
+        let (slots, mut kinds) = machine.free_slots_in(Mode::External);
         // An unchecked worker polls for no kind, so one that does may have passed its check (Rule 45).
         let is_checked = machine.check() == Check::Passed;
         kinds.retain(|(kind, _)| {
@@ -48,7 +48,7 @@ impl Control {
             }
         });
         Capacity {
-            slots: slots.min(machine.config().max_names.saturating_sub(machine.names())),
+            slots: slots.min(machine.config().max_names.saturating_sub(machine.name_count())),
             kinds: kinds.collect(),
             takes_sleepers: machine.takes_sleepers(),
             is_store_up: client.trouble().is_none(),
@@ -56,23 +56,24 @@ impl Control {
     }
 
     pub(super) fn busy_slots(&self) -> u32 {
-        let (free, _) = self.machine.room_in(Mode::External);
+        let (free, _) = self.machine.free_slots_in(Mode::External);
         self.machine.config().record.max_running.saturating_sub(free as u32)
     }
 
     /// Leaves out the facts about writes and reviews, which the feeder has.
-    pub(super) fn survey(&mut self) -> Cluster {
-        self.runner.note_sole_claims(|name| self.machine.own(name).is_some_and(Own::is_sole));
+    pub(super) fn survey(&mut self) -> ClusterSurvey {
+        self.runner
+            .note_sole_claims(|name| self.machine.own(name).is_some_and(OwnTask::is_sole_claimant));
         let peers = self.machine.members().iter().map(|(session, peer)| {
-            let heard = match peer.gone {
-                None if peer.announced => Heard::Present,
-                None | Some((Gone::Silent, _)) => Heard::Missed,
-                Some(_) => Heard::Ended,
+            let reachable = match peer.gone {
+                None if peer.announced => Liveness::Reachable,
+                None | Some((Gone::Silent, _)) => Liveness::Silent,
+                Some(_) => Liveness::Ended,
             };
-            (session_text(session), heard)
+            (session_text(session), reachable)
         });
-        Cluster {
-            sessions: peers.chain([(session_text(&self.me), Heard::Present)]).collect(),
+        ClusterSurvey {
+            sessions: peers.chain([(session_text(&self.me), Liveness::Reachable)]).collect(),
             relinked: self.take_relinked(),
             older_node: self.machine.older_node(Feature::LargePayloads),
             silence_floor: self.silence_floor,
@@ -81,7 +82,7 @@ impl Control {
             is_draining: self.shutdown.draining.is_some(),
             has_lost_task: self.take_stopped_losers(),
             has_settled_disk: self.machine.has_settled_disk(),
-            ..Cluster::default()
+            ..ClusterSurvey::default()
         }
     }
 }
@@ -89,15 +90,15 @@ impl Control {
 impl Feeder {
     /// Publishes the kinds of the workers without a link, for ever.
     pub(super) async fn find_shared_kinds(&self, shared: watch::Sender<SharedKinds>) {
-        let sights = self.client.sights();
+        let health_rx = self.client.watch_health();
         loop {
-            sleep(BEAT).await;
+            sleep(BEAT_INTERVAL).await;
             let sessions = match self.client.may_have_unlinked() && self.client.has_ledger() {
                 true => self.client.sessions().await.unwrap_or_default(),
                 false => Vec::new(),
             };
             let is_unlinked = |it: &Session| {
-                it.silent_for < LIVENESS_TIMEOUT && !sights.borrow().present.contains(&it.name)
+                it.silent_for < LIVENESS_TIMEOUT && !health_rx.borrow().present.contains(&it.name)
             };
             let mut kinds = SharedKinds::new();
             for (kind, has_slot) in sessions.into_iter().filter(is_unlinked).flat_map(|it| it.kinds)

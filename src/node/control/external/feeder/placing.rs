@@ -10,20 +10,24 @@ use crate::node::shared::command::Command;
 use crate::node::shared::records::ended;
 use crate::node::wire::{Answer, Query};
 use crate::registry::{Entry, TaskState};
-use crate::rules::claim::{Spec, Want};
+use crate::rules::claim::{RunCommand, Spec};
 use crate::rules::ids::Kind;
 use crate::rules::mode::Mode;
-use crate::rules::rows::BEAT;
-use crate::rules::rows::placement::{OFFER_BACKOFF, Origin, Placed, Placement, Step};
+use crate::rules::rows::BEAT_INTERVAL;
+use crate::rules::rows::placement::{OFFER_BACKOFF, Origin, Placement, PlacementResult, Step};
 use crate::store::{End, Write};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Feeder {
     /// Carries out the steps of a placement. None if this node has ended.
-    pub(super) async fn place(&self, spec: &Spec, mut placement: Placement) -> Option<Placed> {
+    pub(super) async fn place(
+        &self,
+        spec: &Spec,
+        mut placement: Placement,
+    ) -> Option<PlacementResult> {
         if self.start_claimed(spec, &placement).await? {
-            return Some(Placed::Taken);
+            return Some(PlacementResult::Taken);
         }
         let mut changes = self.board.registry.changes_of(&spec.name);
         loop {
@@ -35,10 +39,10 @@ impl Feeder {
                 (Step::StoreEnd { unless_undoing }, Some(entry)) => {
                     let is_undoing = unless_undoing && self.is_undoing(spec).await;
                     if !is_undoing && self.store_end(&entry, &spec.kind).await? {
-                        return Some(Placed::Taken);
+                        return Some(PlacementResult::Taken);
                     }
                 }
-                (Step::AwaitNews { until, drops_claim, result }, Some(entry)) => {
+                (Step::AwaitGossip { until, drops_claim, result }, Some(entry)) => {
                     if let Ok(open) = timeout_at(self.instant_of(until), changes.next()).await {
                         open.ok()?;
                         continue;
@@ -52,10 +56,10 @@ impl Feeder {
                 }
             }
             if self.offer(spec, placement.origin()).await? {
-                return Some(Placed::Taken);
+                return Some(PlacementResult::Taken);
             }
             if placement.is_overdue(self.now()) && !self.has_slot_for(spec.kind.clone()).await? {
-                return Some(Placed::NoSlot);
+                return Some(PlacementResult::NoSlot);
             }
             // The end of the name's previous run shortens the pause, but not below its minimum.
             sleep(OFFER_BACKOFF.first()).await;
@@ -84,13 +88,13 @@ impl Feeder {
     }
 
     async fn has_slot_for(&self, kind: Kind) -> Option<bool> {
-        let (_, kinds) = self.read(|control| control.machine.room_in(Mode::External)).await?;
+        let (_, kinds) = self.read(|control| control.machine.free_slots_in(Mode::External)).await?;
         Some(kinds.iter().any(|(of, slots)| *of == kind && *slots > 0))
     }
 
     async fn cancel(&self, Entry { name, run, .. }: Entry) {
-        let want = Want::CancelWithoutUndo;
-        let cancel = |reply| Command::Want { name, run: Some(run), want, reply };
+        let command = RunCommand::CancelWithoutUndo;
+        let cancel = |reply| Command::CommandRun { name, run: Some(run), command, reply };
         let _ = timeout(ANSWER_TIMEOUT, self.request(cancel)).await;
     }
 
@@ -119,7 +123,7 @@ impl Feeder {
         for attempt in 0..=entry.replicas.len() + 1 {
             let query = Query::Output { name: entry.name.clone(), run: entry.run };
             let asked = self.request(|reply| Command::Ask { query, attempt, reply });
-            if let Ok(Some(Some(Answer::Output(output)))) = timeout(BEAT, asked).await {
+            if let Ok(Some(Some(Answer::Output(output)))) = timeout(BEAT_INTERVAL, asked).await {
                 return Some(output);
             }
         }

@@ -109,12 +109,12 @@ impl Control {
         self.machine.add_archived_work(&mut work, bucket, ROUND.0);
 
         let own = matches!(stage, ImportStage::Copying | ImportStage::Finishing)
-            .then(|| self.machine.all_own().filter(|own| own.claim().phase.is_held()));
+            .then(|| self.machine.all_own().filter(|own| own.claim().phase.holds_name()));
         for own in own.into_iter().flatten() {
             let (name, phase) = (&own.claim().name, &own.claim().phase);
             let is_awaited = match own.kind().as_str() {
-                QUEUE => !phase.is_kept(),
-                INBOX | FORWARDER => stage == ImportStage::Finishing && !phase.is_kept(),
+                QUEUE => !phase.is_suspended(),
+                INBOX | FORWARDER => stage == ImportStage::Finishing && !phase.is_suspended(),
                 _ => *phase == Phase::Running && self.runner.is_importing(name),
             };
             if is_awaited && !state.staying.contains(name) {
@@ -150,15 +150,14 @@ impl Control {
     pub(crate) fn import_precedes_drain(&self, waited: Duration) -> bool {
         let config = self.machine.config();
         // Such a peer may have got its own stop signal at the same time.
-        let is_blocked = || {
-            waited >= config.timing.gossip_interval
-                && config.import == ImportStage::Waiting
-                && self
-                    .machine
-                    .members()
-                    .iter()
-                    .any(|(_, it)| it.keeps() && it.load.import == ImportStage::NoStore)
-        };
+        let is_blocked =
+            || {
+                waited >= config.timing.gossip_interval
+                    && config.import == ImportStage::Waiting
+                    && self.machine.members().iter().any(|(_, it)| {
+                        it.can_be_replica() && it.load.import == ImportStage::NoStore
+                    })
+            };
         config.import.is_importing() && !config.durable && !is_blocked()
     }
 

@@ -13,7 +13,7 @@ use crate::rules::import::ImportStage;
 const STALL_THRESHOLD: Duration = Duration::from_secs(600);
 const URGENT_STALL_THRESHOLD: Duration = Duration::from_secs(30);
 /// The first screen lists the names that were started without the store for this long.
-const REPORTED: Duration = Duration::from_secs(3600);
+const REPORT_TTL: Duration = Duration::from_secs(3600);
 
 pub(super) const fn activity(stage: ImportStage) -> &'static str {
     match stage {
@@ -100,7 +100,7 @@ impl Control {
         let names = |is_displaced: bool| {
             let names = state.started_without_store.iter().filter(|it| *it.1 == is_displaced);
             let names = Vec::from_iter(names.map(|(name, _)| name));
-            (!names.is_empty() && now.since(stored.import.reported.1) < REPORTED)
+            (!names.is_empty() && now.since(stored.import.reported.1) < REPORT_TTL)
                 .then(|| list(&names))
         };
         let advice = "check their effects for repeats; the nodes' logs have all names";

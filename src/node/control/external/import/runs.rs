@@ -16,7 +16,7 @@ use crate::node::wire;
 use crate::registry::TaskState;
 use crate::rules::archive::Failure;
 use crate::rules::branch::Header;
-use crate::rules::claim::{Phase, Want};
+use crate::rules::claim::{Phase, RunCommand};
 use crate::rules::io::Event;
 use crate::rules::machine::ImportedRun;
 use crate::store::client::import_rows::{RowFor, is_placeholder};
@@ -82,10 +82,10 @@ impl Feeder {
                 let resume = move |control: &mut Control| {
                     let known =
                         control.machine.command_of(&name, run).map_or(0, |(_, version)| version);
-                    control.feed(Event::Commanded {
+                    control.feed(Event::StoreCommand {
                         name,
                         run,
-                        want: Want::Run,
+                        command: RunCommand::Run,
                         version: known.saturating_add(1),
                     });
                 };
@@ -96,7 +96,8 @@ impl Feeder {
             None => {
                 let (name, run) = (run.claim.name, Some(run.claim.run));
                 // No caller has the number 0.
-                let cancel = Event::Want { call: 0, name, run, want: Want::CancelWithoutUndo };
+                let cancel =
+                    Event::Command { call: 0, name, run, command: RunCommand::CancelWithoutUndo };
                 return self.read(|control| control.feed(cancel)).await.and(None);
             }
         }
@@ -110,7 +111,7 @@ impl Feeder {
         state: Option<&Checkpoint>,
     ) -> Option<Option<Held>> {
         let offer = state.map(|it| Offer { writer: None, lease: LEASE, seq: it.seq });
-        let revives = run.claim.retried.is_some() && !run.claim.phase.is_terminal();
+        let revives = run.claim.retried_epoch.is_some() && !run.claim.phase.is_terminal();
         let claim = Claim {
             work: Work::of(&run.spec),
             lease: LEASE,
@@ -154,7 +155,7 @@ impl Feeder {
         if run.claim.phase == Phase::Paused && is_latest_command && self.client.versions_commands()
         {
             // The ledger counts a pause from its version on, and `run_timeout` leaves it out.
-            let now = self.client.next_version(0, Want::Pause);
+            let now = self.client.next_version(0, RunCommand::Pause);
             let version = Some(now.saturating_sub(ms(run.elapsed).saturating_mul(1000)) | 1);
             self.client
                 .ask(Command { version, ..Command::new(name.clone(), id, Action::Pause) })

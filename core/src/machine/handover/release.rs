@@ -1,0 +1,230 @@
+//! Sends a task's last state to a replica before the task's release, so that the state outlives this process.
+
+use std::collections::BTreeSet;
+
+use super::drain::Drain;
+use crate::branch::Position;
+use crate::ids::{Name, SessionId};
+use crate::io::Cause;
+use crate::limits;
+use crate::machine::Env;
+use crate::machine::activity::Activity;
+use crate::machine::begin::recover::transfer_time;
+use crate::machine::local::{Local, Purpose};
+use crate::machine::phases::{StoppedPhase, Subset};
+use crate::machine::task::Task;
+use crate::time::Time;
+
+/// How many times per gossip interval a releasing task checks its replicas for a sign of life.
+const CHECKS_PER_INTERVAL: u32 = 4;
+
+impl Task {
+    /// Releases a task that has stopped or has not started yet. Its last commit first goes to a replica, if there is
+    /// one, for as long as the drain allows.
+    pub(crate) fn replicate_and_release(&mut self, env: &mut Env) {
+        // A fenced node cannot reach a replica, and its time to stop is running out.
+        if self.local.as_deref().is_some_and(|local| env.is_mode_fenced(local)) {
+            return self.release(env);
+        }
+        if self.resume_for_lack_of_successor(env) || self.keep_for_joiners(env) {
+            return;
+        }
+        let targets = self.replica_targets(env);
+        let Some(local) = &self.local else { return };
+        // This node may have the only state of a task that was about to start here.
+        let latest =
+            if local.is_claiming() { self.newest_here(local) } else { local.latest.as_deref() };
+        let Some(latest) = latest.cloned() else {
+            return self.release(env);
+        };
+        // The replicas that an earlier owner has named may have only older states.
+        if targets.is_empty()
+            || (local.latest.is_some() && self.is_last_commit_replicated(env, local))
+        {
+            return self.release(env);
+        }
+        let lacking = targets.iter().any(|to| !local.replicas.copies.has(to, latest.position));
+        // Replicas that have acknowledged the state only need to show that they are alive.
+        let wait =
+            if lacking { transfer_time(latest.len) } else { env.config.timing.convergence() };
+        let until = env.now.at + env.answer_timeout(wait);
+        let Some(local) = &mut self.local else { return };
+        let Some(phase) = local.activity.same_phase() else { return };
+        local.latest = Some(latest.clone().into());
+        local.replicas.copies.to = targets;
+        local.activity = Activity::Releasing { phase, until };
+        if local.handover.is_some() {
+            self.withdraw_offer(env);
+        }
+        env.evaluate_all_releasing(&self.name, until);
+        if !lacking {
+            return;
+        }
+        self.deliver(env, latest);
+    }
+
+    /// Whether a peer that stays has the last commit. In a joint drain, every replica needs it,
+    /// because any one of them may be the only one to return.
+    fn is_last_commit_replicated(&self, env: &Env, local: &Local) -> bool {
+        let has_failed = |to: &SessionId| {
+            local.replicas.has_failed(to) || !env.members.is_reachable(env.now.at, to)
+        };
+        let all_drain = || {
+            !self.draining_replicas(env).is_empty()
+                && !env.members.iter().any(|(_, peer)| env.may_hold_copies(peer))
+        };
+        (env.holder_count(local) > 0 || all_drain())
+            && self.replicas_lacking_final_state(env, local).iter().all(has_failed)
+    }
+
+    /// Keeps the task, or lets its start continue, if a node that can take it may soon join. Returns whether it did.
+    fn keep_for_joiners(&mut self, env: &mut Env) -> bool {
+        if !self.expects_target(env) {
+            return false;
+        }
+        let taker = self.has_candidate(env);
+        let Some(local) = &mut self.local else { return false };
+        if let Some(phase) = StoppedPhase::of(local.phase()) {
+            local.activity = Activity::Kept(phase);
+            return true;
+        }
+        match local.activity {
+            _ if taker => false,
+            Activity::Releasing { .. } | Activity::Transferring { .. } => {
+                self.claim_again(env, Cause::Drain, Purpose::Custody);
+                true
+            }
+            _ => true,
+        }
+    }
+
+    /// Whether the run has ended on another node. No replica accepts or needs its state then.
+    fn has_ended_elsewhere(&self, env: &Env, local: &Local) -> bool {
+        let mine = local.claim();
+        self.end_covering(env, &mine).is_some() || self.claims.iter().any(|other| other.ends(&mine))
+    }
+
+    /// Whether another node could take the task now.
+    fn has_candidate(&self, env: &Env) -> bool {
+        let me = BTreeSet::from([env.config.me.clone()]);
+        self.local.as_deref().is_some_and(|local| {
+            !self.candidates(env, &local.spec, self.state_version(local), &me).is_empty()
+        })
+    }
+
+    /// Before a drain releases the task: names only the replicas that have its last state, so that
+    /// a replica that drains next does not count on older copies. Records if there is none.
+    pub(crate) fn note_last_state(&mut self, env: &mut Env) {
+        let Some(local) = self.local.as_deref().filter(|_| env.drain.is_some()) else { return };
+        let Some(position) = self.newest_here(local).map(|header| header.position) else { return };
+        let holders = local.replicas.copies.holders(position).map(|holder| holder.node.clone());
+        let holders: Vec<_> = holders.take(limits::OF_ONE).collect();
+        let is_saved = env.holder_count(local) > 0 || self.has_ended_elsewhere(env, local);
+        if !self.replicas_lacking_final_state(env, local).is_empty()
+            && !self.has_ended_elsewhere(env, local)
+        {
+            env.restart.own.has_unshared = true;
+            env.restart.sent_to.clear();
+        }
+        let Some(drain) = &mut env.drain else { return };
+        if !is_saved {
+            drain.unsaved.insert(self.name.clone(), position);
+            return;
+        }
+        drain.unsaved.remove(&self.name);
+        if !holders.is_empty() {
+            self.edit_local(|local| {
+                (local.draft.replicas, local.draft.checkpointed) = (holders, true)
+            });
+        }
+    }
+
+    /// After a replica's answer, releases the task if a replica has its last commit, or all have refused it.
+    pub(crate) fn release_if_replicated(&mut self, env: &mut Env) {
+        let Some(local) = &self.local else { return };
+        let refused = || local.replicas.accepting_count() == 0;
+        if matches!(local.activity, Activity::Releasing { .. })
+            && (self.is_last_commit_replicated(env, local) || refused())
+        {
+            self.release(env);
+        }
+    }
+
+    pub(crate) fn evaluate_releasing(&mut self, env: &mut Env) {
+        let Some(local) = &self.local else { return };
+        let Activity::Releasing { until, .. } = local.activity else { return };
+        if self.is_last_commit_replicated(env, local) || self.has_ended_elsewhere(env, local) {
+            return self.release(env);
+        }
+        let asked = local.replicas.copies.to.clone();
+        let lacking = self.replicas_lacking_final_state(env, local);
+        let is_any_left = match lacking.is_empty() {
+            true => asked.iter().filter_map(|it| env.members.get(it)).any(env.replica_filter()),
+            false => lacking.iter().all(|it| asked.contains(it)),
+        };
+        if !is_any_left {
+            // All chosen replicas have gone. Choose others.
+            return self.replicate_and_release(env);
+        }
+        // A replica that answers earlier checkpoints is only busy.
+        let answered = asked.iter().filter_map(|to| env.drain.as_ref()?.answered_at.get(to)).max();
+        let is_queued = asked.iter().any(|to| env.backpressure.has_pending(to, &self.name));
+        let busy_until = answered.filter(|_| is_queued).map(|at| *at + transfer_time(0));
+        let slack = asked.iter().map(|to| env.slack_in_drain(to)).max().unwrap_or_default();
+        let until = until.max(busy_until.unwrap_or_default()) + slack;
+        if env.now.at < until {
+            return env.evaluate_all_releasing(&self.name, until);
+        }
+        // The silent replicas may be dead, so ask other peers, if there are any.
+        if let Some(drain) = &mut env.drain {
+            drain.silent.extend(asked.iter().cloned());
+        }
+        let others = self.replica_targets(env);
+        let open = |drain: &Drain| others.iter().any(|to| !drain.silent.contains(to));
+        // While the budget lasts, a late replica is better than none.
+        let lives = others.iter().any(|to| env.members.is_reachable(env.now.at, to));
+        if env.drain.as_ref().is_some_and(|drain| open(drain) || (lives && !drain.is_hurried())) {
+            self.replicate_and_release(env);
+        } else {
+            self.release(env);
+        }
+    }
+}
+
+impl Env {
+    /// Records that a peer has acknowledged or fetched a checkpoint, perhaps after the task's release.
+    pub(crate) fn note_saved(&mut self, by: &SessionId, name: &Name, position: Position) {
+        let last = self.drain.as_ref().and_then(|drain| drain.unsaved.get(name));
+        if last.is_some_and(|last| *last <= position)
+            && self.is_staying(by)
+            && let Some(drain) = &mut self.drain
+        {
+            drain.unsaved.remove(name);
+        }
+    }
+
+    fn evaluate_all_releasing(&mut self, name: &Name, until: Time) {
+        let soon = self.now.at
+            + self.config.timing.gossip_interval / CHECKS_PER_INTERVAL
+            + self.members.lag();
+        self.set_alarm(name, until.min(soon));
+    }
+
+    /// The number of peers that stay and are known to have the task's newest commit.
+    pub(crate) fn holder_count(&self, local: &Local) -> usize {
+        let outlasts = self.replica_filter();
+        let stays = |session: &SessionId| self.members.get(session).is_some_and(&outlasts);
+        match &local.latest {
+            Some(latest) => {
+                let holders = local.replicas.copies.holders(latest.position);
+                holders.filter(|s| stays(s) && self.is_confirmed_alive(s)).count()
+            }
+            // The task has no commit here, so count the replicas that its last owner named.
+            None => {
+                let nodes = local.draft.replicas.iter();
+                let others = nodes.filter(|node| **node != self.config.me.node);
+                others.filter(|node| self.members.session_of(node).is_some_and(stays)).count()
+            }
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Tracks this node's own claims: their numbers, and the slots that each kind uses.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use crate::ids::Kind;
+
+/// This node numbers its claims in ascending order. Datagram headers announce the stopped claims by number (Rule 2).
+#[derive(Clone, Debug)]
+pub(crate) struct OwnClaims {
+    pub next_number: u64,
+    pub held: HeldClaims,
+    /// The numbers of the most recently released claims.
+    pub released: VecDeque<u64>,
+}
+
+impl Default for OwnClaims {
+    fn default() -> Self {
+        Self { next_number: 1, held: HeldClaims::default(), released: VecDeque::new() }
+    }
+}
+
+/// How a claim counts against `max_running`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SlotUse {
+    /// The task is kept without a loop, or is one of the library's own.
+    None,
+    /// The task has no loop here, and is expected to wait: it adds to the load, and takes no slot.
+    Waits,
+    /// The task takes a slot, unless its loop is idle.
+    Slot,
+}
+
+/// The claims that currently hold their names, by number.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HeldClaims {
+    by_number: BTreeMap<u64, (Kind, SlotUse)>,
+    /// The number of claims that are not [`SlotUse::None`].
+    running: usize,
+    /// For each kind, the number of claims that are [`SlotUse::Slot`].
+    slots_by_kind: BTreeMap<Kind, usize>,
+    /// For each kind, the number of loops that neither hold nor need a slot.
+    idle: BTreeMap<Kind, usize>,
+    /// Claims that are transferred or ended, but not confirmed by a peer. The header must not release them yet.
+    unconfirmed: BTreeSet<u64>,
+}
+
+impl HeldClaims {
+    pub(crate) fn insert(&mut self, number: u64, kind: &Kind, used: SlotUse) {
+        if let Some((_, before)) = self.by_number.insert(number, (kind.clone(), used)) {
+            self.uncount(kind, before);
+        }
+        self.running += usize::from(used != SlotUse::None);
+        if used == SlotUse::Slot {
+            *self.slots_by_kind.entry(kind.clone()).or_default() += 1;
+        }
+    }
+
+    fn uncount(&mut self, kind: &Kind, used: SlotUse) {
+        self.running -= usize::from(used != SlotUse::None);
+        if let Some(count) = self.slots_by_kind.get_mut(kind).filter(|_| used == SlotUse::Slot) {
+            *count -= 1;
+        }
+    }
+
+    /// Marks a claim as transferred. It does not count as released until the target knows, because a release in the
+    /// header could overtake the transfer.
+    pub(crate) fn mark_transferred(&mut self, number: u64) {
+        self.remove(number);
+        self.unconfirmed.insert(number);
+    }
+
+    /// Marks a claim as ended. It is not released until a peer has the end record, or the run would be repeated.
+    pub(crate) fn mark_ended(&mut self, number: u64) {
+        if self.remove(number) {
+            self.unconfirmed.insert(number);
+        }
+    }
+
+    /// Removes a claim. Returns whether it was held or unconfirmed.
+    pub(crate) fn remove(&mut self, number: u64) -> bool {
+        let decided = self.unconfirmed.remove(&number);
+        let Some((kind, used)) = self.by_number.remove(&number) else { return decided };
+        self.uncount(&kind, used);
+        true
+    }
+
+    /// The lowest number that is not released. All claims below it have stopped.
+    pub(crate) fn lowest_number(&self) -> Option<u64> {
+        let held = self.by_number.keys().next();
+        held.into_iter().chain(self.unconfirmed.first()).min().copied()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
+        self.by_number.len()
+    }
+
+    /// The number of tasks that run, or are about to.
+    pub(crate) const fn running(&self) -> usize {
+        self.running
+    }
+
+    /// The number of tasks that hold a slot, wait for one, or are about to need one.
+    pub(crate) fn busy(&self) -> usize {
+        self.slots_by_kind.keys().map(|kind| self.busy_of(kind)).sum()
+    }
+
+    pub(crate) fn busy_of(&self, kind: &Kind) -> usize {
+        let count = |counts: &BTreeMap<Kind, usize>| counts.get(kind).copied().unwrap_or_default();
+        count(&self.slots_by_kind).saturating_sub(count(&self.idle))
+    }
+
+    pub(crate) const fn idle(&self) -> &BTreeMap<Kind, usize> {
+        &self.idle
+    }
+
+    pub(crate) fn set_idle(&mut self, idle: BTreeMap<Kind, usize>) {
+        self.idle = idle;
+    }
+
+    /// Counts a loop that starts idle, until the runner's next counts include it.
+    pub(crate) fn add_idle(&mut self, kind: &Kind) {
+        *self.idle.entry(kind.clone()).or_default() += 1;
+    }
+}

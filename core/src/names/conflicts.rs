@@ -1,0 +1,338 @@
+//! Keeps the `NameIndex` in step with the tables, and resolves conflicts in which several sessions hold one name (Rule 21).
+//! The earliest registration wins. Each loser asks the winner to confirm, and then releases the name.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use super::io::{Action, Change, ChangeCause};
+use super::message::{Message, take_batch};
+use super::record::{Holder, Reachability, Record};
+use super::registrar::Registrar;
+use crate::ids::{Name, SessionId};
+use crate::lease::Epoch;
+use crate::time::Time;
+
+impl Registrar {
+    /// Records a registration, or an update of its metadata or epoch.
+    pub(super) fn put(&mut self, record: Arc<Record>, why: ChangeCause) {
+        let name = record.name.clone();
+        self.requests.end_reservation(&record.holder.session, &name);
+        let before = self.index.get_even_if_gone(&name);
+        if let Some(old) = self.find_record(before.as_ref(), &record.holder, &name) {
+            self.change_table(&record.holder, |table| table.remove(&old));
+        }
+        self.change_table(&record.holder, |table| table.put(Arc::clone(&record)));
+        let alone = !self.rivals.contains_key(&name);
+        let same = |winning: &Arc<Record>| Arc::ptr_eq(&winning.holder, &record.holder);
+        if alone && before.as_ref().is_none_or(|winning| same(winning) || winning.holder.is_gone())
+        {
+            self.index.put(Arc::clone(&record));
+            // A table that is sent again repeats known records, which are no change for watchers.
+            let is_known =
+                before.as_ref().is_some_and(|winning| same(winning) && winning.seq == record.seq);
+            if !is_known {
+                self.notify(before, Some(record), why);
+            }
+            return;
+        }
+        let mut all = self.holders(&name);
+        all.retain(|other| !Arc::ptr_eq(&other.holder, &record.holder));
+        all.push(record);
+        self.set_holders(&name, all, why);
+    }
+
+    /// Records that a session has released or lost a name.
+    pub(super) fn record_release(
+        &mut self,
+        holder: &Arc<Holder>,
+        name: &Name,
+        (seq, epoch): (u64, Epoch),
+        why: ChangeCause,
+    ) {
+        // A table that is sent again may have a release that is older than the name's present record.
+        let old = self.record_of(holder, name).filter(|old| old.seq < seq);
+        self.change_table(holder, |table| {
+            if let Some(old) = &old {
+                table.remove(old);
+            }
+            table.add_release(seq, name.clone(), epoch, why == ChangeCause::Conflict);
+        });
+        if let Some(old) = old {
+            self.remove_record(&old, why);
+        }
+    }
+
+    /// Raises this node's epoch of a name above `epoch`, under which a rival held the name unnoticed.
+    pub(super) fn raise_epoch_above(&mut self, name: &Name, epoch: Epoch) {
+        let mine = self.record_of(&Arc::clone(&self.me), name);
+        // An epoch above the clock was ignored as absurd, and cannot be exceeded.
+        if let Some(mine) = mine.filter(|mine| mine.epoch <= epoch && epoch.0 <= self.clock()) {
+            let above = self.next_epoch();
+            self.put_own(name.clone(), mine.registered_at, above, mine.meta.clone());
+        }
+    }
+
+    /// Removes one record from the `NameIndex` or from the name's rivals, and notifies the watchers.
+    pub(super) fn remove_record(&mut self, record: &Arc<Record>, why: ChangeCause) {
+        let name = &record.name;
+        if !self.rivals.contains_key(name) {
+            let before = self.index.get_even_if_gone(name);
+            if before.as_ref().is_some_and(|winning| Arc::ptr_eq(winning, record)) {
+                self.index.remove(name);
+                self.notify(before, None, why);
+            }
+            return;
+        }
+        let mut all = self.holders(name);
+        all.retain(|other| !Arc::ptr_eq(other, record));
+        if why == ChangeCause::Conflict {
+            let kept = all.iter().min_by(|a, b| a.cmp_precedence(b)).cloned();
+            if let Some(rivals) = self.rivals.get_mut(name) {
+                (rivals.reported, rivals.interim_winner) = (kept.clone(), None);
+            }
+            self.notify(Some(Arc::clone(record)), kept, why);
+        }
+        self.set_holders(name, all, why);
+    }
+
+    /// Returns the winning record of a name, among the holders that are not gone.
+    pub(super) fn winner(&self, name: &Name) -> Option<Arc<Record>> {
+        let listed = self.index.get_even_if_gone(name)?;
+        let first = || self.holders(name).into_iter().min_by(|a, b| a.cmp_precedence(b));
+        if listed.holder.is_gone() { first() } else { Some(listed) }
+    }
+
+    /// Returns the records of all holders of a name that are not gone.
+    fn holders(&self, name: &Name) -> Vec<Arc<Record>> {
+        let others = self.rivals.get(name).into_iter().flat_map(|rivals| &rivals.others);
+        let all = self.index.get_even_if_gone(name).into_iter().chain(others.cloned());
+        all.filter(|record| !record.holder.is_gone()).collect()
+    }
+
+    /// Stores the holders of a name, and indexes the winner. While there are several, watchers learn only of losses.
+    fn set_holders(&mut self, name: &Name, mut all: Vec<Arc<Record>>, why: ChangeCause) {
+        all.sort_by(|a, b| a.cmp_precedence(b));
+        let mine = all.iter().find(|record| Arc::ptr_eq(&record.holder, &self.me)).cloned();
+        let before = self.rivals.remove(name);
+        let (reported, interim_winner) = match before {
+            Some(Rivals { reported, interim_winner, .. }) => (reported, interim_winner),
+            None => (self.index.get_even_if_gone(name), None),
+        };
+        let mut all = all.into_iter();
+        let first = all.next();
+        let others: Vec<Arc<Record>> = all.collect();
+        if !others.is_empty() {
+            // Do this before the winner is replaced, so that `NameIndex::get_own` finds this node's record at every moment.
+            self.index.set_contested(name, mine.clone());
+        }
+        match &first {
+            Some(first) => self.index.put(Arc::clone(first)),
+            None => self.index.remove(name),
+        }
+        if !others.is_empty() {
+            if mine.is_some() {
+                let (since, defeated) = (self.now, BTreeSet::new());
+                let conflict =
+                    || OwnConflict { since, ask_at: since, may_have_won: false, defeated };
+                self.contested.entry(name.clone()).or_insert_with(conflict);
+            }
+            let other =
+                first.filter(|first| reported.as_ref().is_none_or(|t| !Arc::ptr_eq(t, first)));
+            let interim_winner = other.or(interim_winner);
+            self.rivals.insert(name.clone(), Rivals { others, reported, interim_winner });
+            return;
+        }
+        self.contested.remove(name);
+        self.index.set_contested(name, None);
+        let same = match (&reported, &first) {
+            (Some(reported), Some(first)) => Arc::ptr_eq(reported, first),
+            (reported, first) => reported.is_none() && first.is_none(),
+        };
+        if !same {
+            self.notify(reported, first, why);
+        } else if interim_winner.is_some() {
+            // Lookups have returned another winner meanwhile, so report the change back.
+            self.notify(interim_winner, first, why);
+        }
+    }
+
+    fn notify(
+        &mut self,
+        before: Option<Arc<Record>>,
+        after: Option<Arc<Record>>,
+        why: ChangeCause,
+    ) {
+        self.act(Action::Notify(Change { before, after, cause: why }));
+    }
+
+    /// Returns one session's record of a name, whether or not it wins.
+    pub(super) fn record_of(&self, holder: &Arc<Holder>, name: &Name) -> Option<Arc<Record>> {
+        self.find_record(self.index.get_even_if_gone(name).as_ref(), holder, name)
+    }
+
+    /// Like `Registrar::record_of`, for a caller that has already looked up the name's entry in the `NameIndex`.
+    fn find_record(
+        &self,
+        listed: Option<&Arc<Record>>,
+        holder: &Arc<Holder>,
+        name: &Name,
+    ) -> Option<Arc<Record>> {
+        let theirs = |record: &&Arc<Record>| Arc::ptr_eq(&record.holder, holder);
+        let others = || self.rivals.get(name)?.others.iter().find(theirs);
+        listed.filter(theirs).or_else(others).cloned()
+    }
+
+    fn change_table(
+        &mut self,
+        holder: &Arc<Holder>,
+        change: impl FnOnce(&mut super::table::Table),
+    ) {
+        if Arc::ptr_eq(holder, &self.me) {
+            change(&mut self.own_table);
+        } else if let Some(peer) = self.peers.get_mut(&holder.session) {
+            change(&mut peer.table);
+        }
+    }
+
+    /// Advances the conflicts of this node. As the winner, it raises its epoch above its rivals'. As a loser, it asks
+    /// the winner to confirm, or releases the name after a timeout if it has no link to the winner.
+    pub(super) fn advance_conflicts(&mut self) {
+        let mut concede: BTreeMap<SessionId, Vec<Name>> = BTreeMap::new();
+        let mut lost = Vec::new();
+        let mut kept = Vec::new();
+        let (clock, has_resolver) = (self.clock(), self.resolver.is_some());
+        let has_links =
+            self.peers.values().any(|peer| peer.holder.reachability() == Reachability::Linked);
+        for (name, conflict) in &mut self.contested {
+            // Never concede to a winner that is gone: its records are about to be swept.
+            let Some(winning) =
+                self.index.get_even_if_gone(name).filter(|winning| !winning.holder.is_gone())
+            else {
+                continue;
+            };
+            if Arc::ptr_eq(&winning.holder, &self.me) {
+                let rivals = self.rivals.get(name).into_iter().flat_map(|rivals| &rivals.others);
+                let above = rivals.map(|record| record.epoch).max();
+                // An epoch above the clock was ignored as absurd, and cannot be exceeded.
+                if above.is_some_and(|above| above >= winning.epoch && above.0 <= clock) {
+                    kept.push(winning);
+                }
+                continue;
+            }
+            if self.now < conflict.ask_at {
+                continue;
+            }
+            if winning.holder.reachability() == Reachability::Linked {
+                concede.entry(winning.holder.session.clone()).or_default().push(name.clone());
+                // Repeat the message after a round without an answer.
+                (conflict.ask_at, conflict.since) = (self.now + self.timing.interval, self.now);
+                conflict.may_have_won |= has_resolver;
+                continue;
+            }
+            // The winner is unlinked but not declared dead, so it keeps the name. If its resolver may have chosen this
+            // node, wait longer, so that other peers can relay the winner's release.
+            let timeout = self.timing.timeout * if conflict.may_have_won { 5 } else { 1 };
+            if self.now.since(conflict.since) >= timeout && (has_links || !conflict.may_have_won) {
+                lost.push(name.clone());
+            }
+        }
+        for record in kept {
+            let epoch = self.next_epoch();
+            self.put_own(record.name.clone(), record.registered_at, epoch, record.meta.clone());
+        }
+        for name in lost {
+            self.release_own(&name, ChangeCause::Conflict);
+        }
+        for (winner, names) in concede {
+            let mut names = names.into_iter().peekable();
+            while names.peek().is_some() {
+                let names = take_batch(&mut names, |name| name.as_str().len());
+                self.send(&winner, Message::Concede { names });
+            }
+        }
+    }
+
+    /// Answers a loser of a conflict. Only the winner calls the resolver, and once for each rival, so even an
+    /// inconsistent resolver leaves one holder.
+    pub(super) fn on_concede(&mut self, from: &SessionId, names: Vec<Name>) {
+        let (mut kept, mut yielded) = (Vec::new(), Vec::new());
+        for name in names {
+            let winning = self.index.get_even_if_gone(&name);
+            let Some(mine) = winning.filter(|winning| Arc::ptr_eq(&winning.holder, &self.me))
+            else {
+                continue;
+            };
+            let Some(Resolver(keeps)) = &self.resolver else {
+                kept.push(name);
+                continue;
+            };
+            let rivals = self.rivals.get(&name).map(|rivals| &rivals.others);
+            let theirs = rivals.into_iter().flatten().find(|theirs| theirs.holder.session == *from);
+            // The rival's record has not arrived yet. The rival will ask again.
+            let (Some(theirs), Some(conflict)) = (theirs, self.contested.get_mut(&name)) else {
+                continue;
+            };
+            if conflict.defeated.contains(from) || keeps(&mine, theirs) {
+                conflict.defeated.insert(from.clone());
+                kept.push(name);
+            } else {
+                yielded.push(name);
+            }
+        }
+        for name in yielded {
+            self.release_own(&name, ChangeCause::Conflict);
+        }
+        if !kept.is_empty() {
+            self.send(from, Message::Kept { names: kept });
+        }
+    }
+
+    pub(super) fn on_kept(&mut self, from: &SessionId, names: &[Name]) {
+        for name in names {
+            let stands = self
+                .index
+                .get_even_if_gone(name)
+                .is_some_and(|winning| winning.holder.session == *from);
+            if stands && self.record_of(&Arc::clone(&self.me), name).is_some() {
+                self.release_own(name, ChangeCause::Conflict);
+            }
+        }
+    }
+}
+
+/// The state of a name that several sessions hold.
+#[derive(Debug)]
+pub(super) struct Rivals {
+    /// The records of all holders except the winner.
+    pub(super) others: Vec<Arc<Record>>,
+    /// The record that was last reported to watchers.
+    reported: Option<Arc<Record>>,
+    /// A different winner that lookups have returned since that report.
+    interim_winner: Option<Arc<Record>>,
+}
+
+/// This node's part in a conflict over one of its own names.
+#[derive(Debug)]
+pub(super) struct OwnConflict {
+    /// When the conflict began, or the winner was last asked to confirm.
+    since: Time,
+    /// When to ask the winner next.
+    ask_at: Time,
+    /// A winner was asked while a resolver was set, so that winner may have left the name to this node.
+    may_have_won: bool,
+    /// The rivals that were told that this node keeps the name.
+    defeated: BTreeSet<SessionId>,
+}
+
+/// The user's function for conflicts. Given this node's record and a rival's, it returns whether this node's wins.
+#[derive(Clone)]
+pub struct Resolver(pub Arc<ResolverFn>);
+
+type ResolverFn = dyn Fn(&Arc<Record>, &Arc<Record>) -> bool + Send + Sync;
+
+impl fmt::Debug for Resolver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Resolver")
+    }
+}

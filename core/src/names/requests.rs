@@ -1,0 +1,356 @@
+//! Asks the peers before this node registers a name (Rule 13). One request goes to all peers at once, and lists many
+//! names. Of concurrent requests for a name, the earliest wins.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::io::{Action, Consent, Refusal};
+use super::message::{Message, take_batch};
+use super::record::{Meta, Reachability};
+use super::registrar::Registrar;
+use crate::ids::{Name, SessionId};
+use crate::time::Time;
+
+/// This node's open requests for names, and the reservations that it has given to peers.
+#[derive(Debug, Default)]
+pub(super) struct Requests {
+    /// The names for which the next turn sends a request.
+    unsent: Vec<RequestedName>,
+    open: BTreeMap<u64, Request>,
+    last_id: u64,
+    /// For each requested name, the id of its request (`None` before that is sent) and its index there.
+    pending: BTreeMap<Name, (Option<u64>, usize)>,
+    calls: BTreeMap<u64, Call>,
+    /// The names that this node has allowed a peer to register, until the peer's record arrives.
+    reservations: BTreeMap<Name, Reservation>,
+    /// The reservations by their time of expiry.
+    expiries: BTreeSet<(Time, Name)>,
+}
+
+#[derive(Debug)]
+struct RequestedName {
+    call: u64,
+    name: Name,
+    meta: Meta,
+    /// A session that has itself said that it holds the name or asked first.
+    refused_by: Option<SessionId>,
+    /// The name's holder according to another peer. This counts only if that holder does not answer itself.
+    reported_holder: Option<SessionId>,
+}
+
+#[derive(Debug)]
+struct Request {
+    registered_at: u64,
+    names: Vec<RequestedName>,
+    unanswered: BTreeSet<SessionId>,
+    answered: BTreeSet<SessionId>,
+    deadline: Time,
+    /// When to repeat the request to the peers that have not answered.
+    resend_at: Time,
+    /// How often the request was restarted because this node had stalled.
+    restarts: u8,
+}
+
+/// The most restarts of a request after stalls. Without a limit, a node that stalls constantly would never finish one.
+const MAX_RESTARTS: u8 = 3;
+
+/// The progress of one `Event::Register`, whose names may be spread over several requests.
+#[derive(Debug)]
+struct Call {
+    registered_at: u64,
+    undecided: usize,
+    refused: Vec<(Name, Refusal)>,
+}
+
+#[derive(Debug)]
+struct Reservation {
+    registered_at: u64,
+    to: SessionId,
+    until: Time,
+    /// The id of the peer's request, and the name's index in it.
+    request: (u64, u32),
+}
+
+impl Registrar {
+    pub(super) fn register(&mut self, call: u64, names: Vec<(Name, Meta)>, consent: Consent) {
+        let registered_at = self.registration_time();
+        let mut result = Call { registered_at, undecided: 0, refused: Vec::new() };
+        for (name, meta) in names {
+            if let Some(refusal) = self.refusal(&name) {
+                result.refused.push((name, refusal));
+            } else if consent == Consent::Local || self.peers.is_empty() {
+                let epoch = self.next_epoch();
+                self.put_own(name, registered_at, epoch, meta);
+            } else {
+                let index = (None, self.requests.unsent.len());
+                self.requests.pending.insert(name.clone(), index);
+                self.requests.unsent.push(RequestedName {
+                    call,
+                    name,
+                    meta,
+                    refused_by: None,
+                    reported_holder: None,
+                });
+                result.undecided += 1;
+            }
+        }
+        if result.undecided == 0 {
+            let refused = result.refused;
+            return self.act(Action::Registered { call, registered_at, refused });
+        }
+        self.requests.calls.insert(call, result);
+    }
+
+    /// Returns why this node cannot register a name, judged without asking its peers.
+    fn refusal(&self, name: &Name) -> Option<Refusal> {
+        if self.requests.pending.contains_key(name) {
+            return Some(Refusal::Taken(self.me.session.clone()));
+        }
+        if self.own_table.len() + self.requests.pending.len() >= self.max_names {
+            return Some(Refusal::Full);
+        }
+        let winner = self.winner(name)?;
+        let session = winner.holder.session.clone();
+        match winner.holder.reachability() {
+            Reachability::Linked => Some(Refusal::Taken(session)),
+            Reachability::Unlinked => Some(Refusal::Unreachable(session)),
+            Reachability::Gone => None,
+        }
+    }
+
+    /// Sends the new requests and repeats unanswered ones. Then finishes the requests and reservations that are over.
+    pub(super) fn advance_requests(&mut self) {
+        let mut unsent = std::mem::take(&mut self.requests.unsent).into_iter().peekable();
+        while unsent.peek().is_some() {
+            let names = take_batch(&mut unsent, |requested| requested.name.as_str().len());
+            // All calls of one turn have the same registration time.
+            let registered_at =
+                names.first().and_then(|requested| self.requests.calls.get(&requested.call));
+            let registered_at = registered_at.map_or(0, |call| call.registered_at);
+            self.open_request(registered_at, names, 0);
+        }
+        let mut questions = Vec::new();
+        for (ask, open) in &mut self.requests.open {
+            if self.now >= open.resend_at && !open.unanswered.is_empty() {
+                open.resend_at = self.now + self.timing.interval;
+                let names = open.names.iter().map(|requested| requested.name.clone()).collect();
+                let to = open.unanswered.iter().cloned().collect();
+                let message = Message::Ask { id: *ask, registered_at: open.registered_at, names };
+                questions.push((to, message));
+            }
+        }
+        for (to, question) in questions {
+            self.send_all(to, question);
+        }
+        let over = |ask: &Request| ask.unanswered.is_empty() || self.now >= ask.deadline;
+        let over: Vec<u64> =
+            self.requests.open.iter().filter(|(_, ask)| over(ask)).map(|(id, _)| *id).collect();
+        for id in over {
+            if let Some(ask) = self.requests.open.remove(&id) {
+                self.finish_request(ask);
+            }
+        }
+        while let Some((_, name)) = self.requests.expiries.first().filter(|(at, _)| self.now >= *at)
+        {
+            let name = name.clone();
+            self.requests.take_reservation(&name);
+        }
+    }
+
+    /// Restarts the open requests after a stall. Answers may be unread, and a peer that agreed may since have allowed
+    /// the name to another session.
+    pub(super) fn restart_requests(&mut self) {
+        for (id, mut request) in std::mem::take(&mut self.requests.open) {
+            if request.restarts < MAX_RESTARTS {
+                self.open_request(request.registered_at, request.names, request.restarts + 1);
+                continue;
+            }
+            if request.restarts == MAX_RESTARTS {
+                // Answers may still be unread, so extend the deadline one last time.
+                (request.restarts, request.deadline) =
+                    (MAX_RESTARTS + 1, self.now + self.timing.timeout);
+            }
+            self.requests.open.insert(id, request);
+        }
+    }
+
+    fn open_request(&mut self, registered_at: u64, names: Vec<RequestedName>, restarts: u8) {
+        self.requests.last_id += 1;
+        let id = self.requests.last_id;
+        for (index, requested) in names.iter().enumerate() {
+            self.requests.pending.insert(requested.name.clone(), (Some(id), index));
+        }
+        let (unanswered, answered) = (self.peer_sessions(), BTreeSet::new());
+        let (resend_at, deadline) = (self.now, self.now + self.timing.timeout);
+        let open =
+            Request { registered_at, names, unanswered, answered, deadline, resend_at, restarts };
+        self.requests.open.insert(id, open);
+    }
+
+    fn finish_request(&mut self, request: Request) {
+        let mut withdrawn = Vec::new();
+        for RequestedName { call, name, meta, refused_by: refused, reported_holder } in
+            request.names
+        {
+            self.requests.pending.remove(&name);
+            let refused = refused.or(reported_holder.filter(|by| !request.answered.contains(by)));
+            let refused = refused.map(Refusal::Taken).or_else(|| self.refusal(&name));
+            if refused.is_some() {
+                withdrawn.push(name.clone());
+            } else {
+                // The answers have advanced the clock, so this epoch exceeds all that those peers know.
+                let epoch = self.next_epoch();
+                self.put_own(name.clone(), request.registered_at, epoch, meta);
+            }
+            let Some(result) = self.requests.calls.get_mut(&call) else {
+                continue;
+            };
+            result.undecided -= 1;
+            result.refused.extend(refused.map(|refusal| (name, refusal)));
+            if result.undecided == 0
+                && let Some(Call { registered_at, refused, .. }) = self.requests.calls.remove(&call)
+            {
+                self.act(Action::Registered { call, registered_at, refused });
+            }
+        }
+        if !withdrawn.is_empty() {
+            let to = self.peer_sessions().into_iter().collect();
+            self.send_all(to, Message::Withdraw { names: withdrawn });
+        }
+    }
+
+    pub(super) fn on_ask(&mut self, from: &SessionId, id: u64, registered_at: u64, names: &[Name]) {
+        self.learn_time(registered_at);
+        let mut refused = Vec::new();
+        for (index, name) in names.iter().enumerate() {
+            let index = u32::try_from(index).unwrap_or(u32::MAX);
+            match self.blocking_session(from, registered_at, name) {
+                Some(holder) => refused.push((index, holder)),
+                None => self.reserve(from, registered_at, name, (id, index)),
+            }
+        }
+        let clock = self.clock();
+        self.send(from, Message::Answer { id, clock, refused });
+    }
+
+    /// Returns the session that blocks a peer's request for a name, because it holds the name or asked earlier.
+    fn blocking_session(
+        &mut self,
+        from: &SessionId,
+        registered_at: u64,
+        name: &Name,
+    ) -> Option<SessionId> {
+        let winner = self.winner(name);
+        if let Some(winner) = winner.filter(|winner| winner.holder.session != *from) {
+            return Some(winner.holder.session.clone());
+        }
+        let me = self.me.session.clone();
+        if let Some((mine, requested)) = self.requests.own_request(name) {
+            if (mine, &me) < (registered_at, from) {
+                return Some(me);
+            }
+            requested.refused_by = Some(from.clone());
+        }
+        let Some(reservation) = self.requests.reservations.get(name) else {
+            // Bound the reservations by the number of names that all peers together may hold.
+            let most = self.max_names.saturating_mul(self.peers.len().max(1));
+            return (self.requests.reservations.len() >= most).then_some(me);
+        };
+        let is_valid = self.now < reservation.until && self.peers.contains_key(&reservation.to);
+        let is_earlier = reservation.to != *from
+            && (reservation.registered_at, &reservation.to) < (registered_at, from);
+        (is_valid && is_earlier).then(|| reservation.to.clone())
+    }
+
+    /// Reserves a name for a peer, and sends a refusal to any peer that it displaces: the two may have no link.
+    fn reserve(&mut self, to: &SessionId, registered_at: u64, name: &Name, request: (u64, u32)) {
+        let until = self.now + self.timing.timeout * 2;
+        let reservation = Reservation { registered_at, to: to.clone(), until, request };
+        let before = self.requests.take_reservation(name);
+        self.requests.reservations.insert(name.clone(), reservation);
+        self.requests.expiries.insert((until, name.clone()));
+        if let Some(Reservation { to: other, request: (id, index), .. }) = before
+            && other != *to
+        {
+            let (clock, refused) = (self.clock(), vec![(index, to.clone())]);
+            self.send(&other, Message::Answer { id, clock, refused });
+        }
+    }
+
+    pub(super) fn on_answer(&mut self, from: &SessionId, ask: u64, refused: Vec<(u32, SessionId)>) {
+        let Some(ask) = self.requests.open.get_mut(&ask) else {
+            return;
+        };
+        ask.unanswered.remove(from);
+        ask.answered.insert(from.clone());
+        for (index, by) in refused {
+            if let Some(requested) = ask.names.get_mut(index as usize) {
+                let itself = by == *from;
+                if itself { &mut requested.refused_by } else { &mut requested.reported_holder }
+                    .get_or_insert(by);
+            }
+        }
+    }
+}
+
+impl Requests {
+    /// Numbers requests from `at`, so that a late answer to an earlier registrar of this session matches none.
+    pub(super) fn starting_at(at: u64) -> Self {
+        Self { last_id: at, ..Self::default() }
+    }
+
+    #[cfg(test)]
+    pub(super) fn sizes(&self) -> [(&'static str, usize); 6] {
+        let Self {
+            unsent,
+            open: asks,
+            last_id: _,
+            pending,
+            calls,
+            reservations: promised,
+            expiries: ends,
+        } = self;
+        [
+            ("gathered", unsent.len()),
+            ("asks", asks.len()),
+            ("pending", pending.len()),
+            ("calls", calls.len()),
+            ("promised", promised.len()),
+            ("ends of promises", ends.len()),
+        ]
+    }
+
+    /// Returns this node's own open request for a name, with its registration time.
+    fn own_request(&mut self, name: &Name) -> Option<(u64, &mut RequestedName)> {
+        let (ask, index) = *self.pending.get(name)?;
+        let Some(ask) = ask else {
+            let requested = self.unsent.get_mut(index)?;
+            return Some((self.calls.get(&requested.call)?.registered_at, requested));
+        };
+        let ask = self.open.get_mut(&ask)?;
+        Some((ask.registered_at, ask.names.get_mut(index)?))
+    }
+
+    /// Stops waiting for the answers of a session that is gone.
+    pub(super) fn on_gone(&mut self, session: &SessionId) {
+        for ask in self.open.values_mut() {
+            ask.unanswered.remove(session);
+        }
+    }
+
+    pub(super) fn on_withdraw(&mut self, from: &SessionId, names: &[Name]) {
+        names.iter().for_each(|name| self.end_reservation(from, name));
+    }
+
+    /// Ends a peer's reservation, because the peer has registered the name or withdrawn its request.
+    pub(super) fn end_reservation(&mut self, to: &SessionId, name: &Name) {
+        if self.reservations.get(name).is_some_and(|reservation| reservation.to == *to) {
+            self.take_reservation(name);
+        }
+    }
+
+    fn take_reservation(&mut self, name: &Name) -> Option<Reservation> {
+        let reservation = self.reservations.remove(name)?;
+        self.expiries.remove(&(reservation.until, name.clone()));
+        Some(reservation)
+    }
+}
