@@ -3,6 +3,8 @@
 //! A new feature on the wire gets a variant of [`Feature`], and a flag of its own in the record.
 //! Never map it to a released flag: older nodes set that flag without having the feature.
 
+use std::net::SocketAddr;
+
 use crate::ids::SessionId;
 use crate::members::{Members, Peer};
 use crate::record::NodeRecord;
@@ -49,6 +51,32 @@ pub enum Feature {
 }
 
 impl NodeRecord {
+    /// A record with this release's features and no kinds. Real nodes and test nodes both start from it.
+    pub fn new(address: SocketAddr) -> Self {
+        Self {
+            address,
+            revision: String::new(),
+            since_ms: 0,
+            rollout: None,
+            kinds: Default::default(),
+            max_running: 0,
+            succeeds: None,
+            durable: None,
+            voters: None,
+            labels: Vec::new(),
+            location: Default::default(),
+            retention: Default::default(),
+            inspects: true,
+            retires: true,
+            reads_commands: true,
+            tells_runs: true,
+            applies_deltas: true,
+            dismisses: true,
+            orders_restarts: true,
+            serves: true,
+        }
+    }
+
     /// Whether the node's release has a feature.
     pub const fn supports(&self, feature: Feature) -> bool {
         match feature {

@@ -245,26 +245,11 @@ mod tests {
 
     fn record(revision: &str, since_ms: u64, rollout: Option<u64>) -> NodeRecord {
         NodeRecord {
-            address: ([127, 0, 0, 1], 1).into(),
             revision: revision.into(),
             since_ms,
             rollout,
-            kinds: BTreeMap::new(),
             max_running: 10_000,
-            succeeds: None,
-            durable: None,
-            voters: None,
-            labels: Vec::new(),
-            location: Default::default(),
-            retention: BTreeMap::new(),
-            inspects: false,
-            retires: false,
-            tells_runs: false,
-            applies_deltas: false,
-            serves: false,
-            reads_commands: false,
-            dismisses: false,
-            orders_restarts: false,
+            ..NodeRecord::new(([127, 0, 0, 1], 1).into())
         }
     }
 

@@ -300,7 +300,6 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
     });
 
     let record = NodeRecord {
-        address,
         revision: revision.clone(),
         since_ms,
         rollout,
@@ -312,14 +311,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         labels: config.labels.clone(),
         location,
         retention: kinds.retentions(),
-        inspects: true,
-        retires: true,
-        tells_runs: true,
-        applies_deltas: true,
-        serves: true,
-        reads_commands: true,
-        dismisses: true,
-        orders_restarts: true,
+        ..NodeRecord::new(address)
     };
     sockets.gossip.set_record(&record)?;
     // Not before it can be heard of: what nobody knows proves nothing to anybody.

@@ -75,26 +75,11 @@ fn a_receiver_that_cannot_run_it_after_all_refuses_before_the_task_stops() {
     // Gossip says of both that they read whatever there may be.
     let versions = |kind: &str, newest| (Kind::new(kind).unwrap(), Versions { oldest: 1, newest });
     let record = |kinds: Vec<_>| NodeRecord {
-        retires: false,
-        tells_runs: false,
-        applies_deltas: false,
-        serves: false,
-        reads_commands: false,
-        dismisses: false,
-        orders_restarts: false,
-        address: "127.0.0.1:1".parse().unwrap(),
         revision: "r1".to_owned(),
         since_ms: 1,
-        rollout: None,
         kinds: kinds.into_iter().collect(),
         max_running: 1000,
-        succeeds: None,
-        durable: None,
-        voters: None,
-        labels: Vec::new(),
-        location: Default::default(),
-        retention: Default::default(),
-        inspects: false,
+        ..NodeRecord::new(([127, 0, 0, 1], 1).into())
     };
     for other in &others {
         let record = record(vec![versions("count", 9), versions("special", 9)]);
