@@ -171,7 +171,7 @@ fn a_node_that_may_give_away_everything_at_once_keeps_its_part() {
 #[test]
 fn a_move_that_fails_after_the_stop_leaves_the_task_where_it_was() {
     for seed in 0..8 {
-        let (mut world, owner, _) = World::owned(seed, 3, &Setup::default());
+        let (mut world, owner, _) = World::owned(seed, 3, &Setup::one_replica());
         let (_, _, third) = world.roles("a");
         world.nodes.get_mut(&third).unwrap().disk_full = true;
         world.move_to(&owner, "a", &third.node);
@@ -252,7 +252,7 @@ fn a_cancelled_run_lets_nobody_have_the_next_one_who_may_not() {
 #[test]
 fn a_late_checkpoint_does_not_bring_its_writers_claim_back() {
     for seed in 0..8 {
-        let (mut world, nodes) = World::cluster(seed, 3);
+        let (mut world, nodes) = World::cluster_of(seed, 3, &Setup::one_replica());
         world.goal = 1_000_000;
         let source = &nodes[0];
         let only = Some(Nodes::all().only([source.node.as_str()]).unwrap());
@@ -283,7 +283,7 @@ fn a_late_checkpoint_does_not_bring_its_writers_claim_back() {
 /// What is heard while it comes to run again is not the end of it.
 #[test]
 fn a_task_that_has_stopped_for_a_move_runs_again_whatever_takes_its_offer_back() {
-    let (mut world, owner, _) = World::owned(3, 3, &Setup::default());
+    let (mut world, owner, _) = World::owned(3, 3, &Setup::one_replica());
     world.steps.insert(name("a"), S * 2);
     world.run_for(S * 3);
     let (_, replica, third) = world.roles("a");
@@ -304,7 +304,7 @@ fn a_task_that_has_stopped_for_a_move_runs_again_whatever_takes_its_offer_back()
 #[test]
 fn a_late_question_does_not_bring_its_writers_claim_back() {
     for seed in 0..8 {
-        let (mut world, nodes) = World::cluster(seed, 3);
+        let (mut world, nodes) = World::cluster_of(seed, 3, &Setup::one_replica());
         world.goal = 1_000_000;
         let source = &nodes[0];
         let only = Some(Nodes::all().only([source.node.as_str()]).unwrap());
@@ -346,7 +346,7 @@ fn a_move_that_a_drain_comes_upon_may_end_anywhere() {
 
 #[test]
 fn a_task_that_has_moved_leaves_no_copy_behind_that_nobody_needs() {
-    let (mut world, ..) = World::owned(0, 4, &Setup::default());
+    let (mut world, ..) = World::owned(0, 4, &Setup::one_replica());
     let (owner, _, third) = world.roles("a");
     world.move_to(&owner, "a", &third.node);
     world.run_for(S * 3);

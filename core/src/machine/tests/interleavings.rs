@@ -8,14 +8,15 @@
 //! A failing run prints the line that replays it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use super::world::{Disk, MS, Noise, Setup, World, name};
-use crate::claim::{Phase, Want};
+use super::world::{Coverage, Disk, MS, Noise, Release, Setup, World, name};
+use crate::claim::{Claim, Phase, Spec, Want};
 use crate::ids::{Name, RunId, SessionId};
 use crate::io::Event;
 use crate::machine::OnLostState;
@@ -48,26 +49,90 @@ fn timing() -> Timing {
     }
 }
 
-fn setup(lost: OnLostState) -> Setup {
-    Setup { timing: timing(), durable: true, on_lost_state: lost, ..Setup::default() }
+/// The nodes of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cluster {
+    /// Three to five nodes of this release.
+    Small,
+    /// Enough nodes for a start to ask only the witnesses.
+    Large,
+    /// Nodes whose polls claim short runs from a ledger, and start them quietly.
+    Ledger,
+    /// Nodes of all releases. A restart may upgrade a node.
+    Mixed,
+    /// Nodes of the first release, with one replica.
+    FirstRelease,
+}
+
+impl Cluster {
+    fn size(self, seed: u64) -> usize {
+        if self == Self::Large { 9 } else { 3 + usize::try_from(seed % 3).unwrap() }
+    }
+
+    /// A few tasks never fill the default `max_names`, so three seeds in four lower it.
+    fn retires_at_once(seed: u64) -> bool {
+        seed % 16 < 12
+    }
+
+    fn setup(self, seed: u64) -> Setup {
+        let setup = Setup { timing: timing(), durable: true, ..Setup::default() };
+        match self {
+            Self::FirstRelease => Setup { release: Release::V0_1, replicas: 1, ..setup },
+            Self::Ledger => setup.with_ledger(),
+            _ if Self::retires_at_once(seed) => setup.retiring(),
+            _ => setup,
+        }
+    }
+
+    /// Boots the nodes, and waits until they are up.
+    fn boot(self, seed: u64) -> World {
+        let (size, setup) = (self.size(seed), self.setup(seed));
+        if self != Self::Mixed {
+            let (mut world, _) = World::cluster_of(0, size, &setup);
+            if self == Self::Large {
+                world.run_for(setup.timing.convergence() * 2);
+            }
+            return world;
+        }
+        let mut world = World::new(0);
+        for (i, release) in Release::ALL.into_iter().rev().cycle().take(size).enumerate() {
+            world.boot(&format!("n{i}"), Setup { release, ..setup.clone() }, Disk::default());
+        }
+        world.run_for(S * 7);
+        world
+    }
+}
+
+/// The last run of a name in the ledger.
+struct Row {
+    spec: Spec,
+    /// When a poll last claimed it.
+    claimed: Time,
 }
 
 struct Run {
     world: World,
     rng: SmallRng,
     weather: Weather,
+    cluster: Cluster,
     setup: Setup,
+    rows: BTreeMap<Name, Row>,
     /// Those that have been told to drain, with when the budget ends.
     draining: BTreeMap<SessionId, Time>,
     dead: BTreeSet<SessionId>,
     calls: Vec<(SessionId, u64, Name)>,
     losses: usize,
+    /// All nodes have agreed once since the faults ended.
+    has_settled: bool,
     born: usize,
+    max_born: usize,
     log: Vec<String>,
 }
 
 impl Run {
-    fn new(seed: u64, weather: Weather, (world, nodes): (World, Vec<SessionId>)) -> Self {
+    fn new(seed: u64, weather: Weather, cluster: Cluster, templates: &mut Templates) -> Self {
+        let key = (cluster.size(seed), Cluster::retires_at_once(seed));
+        let world = templates.entry(key).or_insert_with(|| cluster.boot(seed)).clone();
         let mut rng = SmallRng::seed_from_u64(seed);
         let lost = match rng.random_range(0..3) {
             0 => OnLostState::Park,
@@ -75,14 +140,18 @@ impl Run {
             _ => OnLostState::Restart,
         };
         let mut run = Self {
+            born: world.nodes.len(),
+            max_born: if cluster == Cluster::Large { 11 } else { 8 },
             world,
             weather,
-            setup: setup(lost),
+            cluster,
+            setup: Setup { on_lost_state: lost, ..cluster.setup(seed) },
+            rows: BTreeMap::new(),
             draining: BTreeMap::new(),
             dead: BTreeSet::new(),
             calls: Vec::new(),
             losses: 0,
-            born: nodes.len(),
+            has_settled: false,
             log: Vec::new(),
             rng,
         };
@@ -90,6 +159,18 @@ impl Run {
         run.world.max_events = 5_000;
         run.world.step = MS * 200;
         run.world.goal = if run.rng.random_bool(0.3) { 40 } else { 10_000 };
+        match cluster {
+            Cluster::FirstRelease => {}
+            // Jobs of one step. "a" and "b" end within `QUIET`, and the others enter gossip.
+            Cluster::Ledger => {
+                run.world.goal = 1;
+                let steps = [MS * 20, MS * 80, MS * 200, S * 3];
+                run.world.steps = TASKS.map(name).into_iter().zip(steps).collect();
+            }
+            // Runs that end and are retired while the faults go on.
+            _ if run.rng.random_bool(0.4) => run.world.goal = run.rng.random_range(1..10),
+            _ => {}
+        }
         run
     }
 
@@ -120,6 +201,7 @@ impl Run {
         let at = self.any(&alive);
         let kinds = if self.weather == Weather::Calm { 11 } else { 19 };
         match self.rng.random_range(0..kinds) {
+            0..=3 if self.cluster == Cluster::Ledger => self.enqueue(&at, task),
             0..=3 => {
                 let again = self.rng.random_bool(0.3);
                 self.note(format!("start {task} at {at} again={again}"));
@@ -136,16 +218,16 @@ impl Run {
                     self.crash(&victim);
                 }
             }
-            8 if self.born < 8 => {
+            8 if self.born < self.max_born => {
                 let node = format!("n{}", self.born);
-                self.boot(&node, Disk::default());
+                self.boot(&node, Disk::default(), Release::V0_1);
             }
             9 if !self.dead.is_empty() => {
                 let dead: Vec<SessionId> = self.dead.iter().cloned().collect();
                 let old = self.any(&dead);
                 self.dead.remove(&old);
-                let disk = self.world.nodes[&old].disk.clone();
-                self.boot(old.node.as_str(), disk);
+                let release = self.world.nodes[&old].setup.release;
+                self.boot(old.node.as_str(), self.world.disk_of(&old), release);
             }
             10 if staying.len() > 2 => {
                 let who = self.any(&staying);
@@ -212,10 +294,58 @@ impl Run {
         self.world.crash(victim);
     }
 
-    fn boot(&mut self, node: &str, disk: Disk) {
+    fn boot(&mut self, node: &str, disk: Disk, oldest: Release) {
         self.born += 1;
-        let session = self.world.boot(node, self.setup.clone(), disk);
-        self.note(format!("boot {session}"));
+        let release = match self.cluster {
+            Cluster::Mixed => {
+                oldest.max(Release::ALL[self.rng.random_range(0..Release::ALL.len())])
+            }
+            _ => self.setup.release,
+        };
+        let session = self.world.boot(node, Setup { release, ..self.setup.clone() }, disk);
+        self.note(format!("boot {session} of {release:?}"));
+    }
+
+    /// Whether the ledger has the end of a row's run.
+    fn has_ended(&self, row: &Row) -> bool {
+        let Spec { name, run, .. } = &row.spec;
+        let finished = self.world.finished.get(name).into_iter().flatten().map(|(run, _)| run);
+        let shown = self.world.nodes.values().filter_map(|node| Some(&node.ended.get(name)?.0));
+        finished.chain(shown).any(|ended| ended.uuid == run.uuid)
+    }
+
+    /// A name gets a new row, unless its last run is still open. The poll of `at` claims that row.
+    fn enqueue(&mut self, at: &SessionId, task: &str) {
+        let last = self.rows.get(&name(task));
+        if last.is_some_and(|row| !self.has_ended(row)) {
+            return;
+        }
+        let replaced = last.map(|row| row.spec.run.uuid);
+        let mut spec = self.world.new_spec(task, "count");
+        if replaced.is_some() {
+            spec.context.get_or_insert_default().replaced = replaced;
+        }
+        self.poll(at, spec);
+    }
+
+    fn poll(&mut self, at: &SessionId, spec: Spec) {
+        self.note(format!("poll {} {} at {at}", spec.name, spec.run));
+        self.world.start_polled(at, spec.clone());
+        self.rows.insert(spec.name.clone(), Row { spec, claimed: self.world.now });
+    }
+
+    /// The ledger assigns an open row again if no living node knows its run, as after a crash during a quiet run.
+    fn reassign_lost_rows(&mut self) {
+        let is_known = |spec: &Spec| {
+            let known = |node: &SessionId| self.world.nodes[node].machine.spec(&spec.name);
+            self.alive().iter().filter_map(known).any(|known| known.run.uuid == spec.run.uuid)
+        };
+        let due = self.rows.values().filter(|row| self.world.now.since(row.claimed) > S * 4);
+        let lost = due.filter(|row| !self.has_ended(row) && !is_known(&row.spec));
+        for spec in lost.map(|row| row.spec.clone()).collect::<Vec<_>>() {
+            let at = self.any(&self.staying());
+            self.poll(&at, spec);
+        }
     }
 
     /// Time passes; who has drained leaves, who has left exits.
@@ -223,6 +353,7 @@ impl Run {
         let end = self.world.now + time;
         while self.world.now < end {
             self.world.run_for((MS * 100).min(end.since(self.world.now)));
+            self.reassign_lost_rows();
             for (who, deadline) in self.draining.clone() {
                 let node = &self.world.nodes[&who];
                 let late = self.world.now.since(deadline);
@@ -258,14 +389,15 @@ impl Run {
         for node in self.world.nodes.values_mut() {
             node.disk_full = false;
         }
-        let limit = self.world.now + S * 60;
-        loop {
-            self.pass(S * 2);
-            match self.unsettled() {
-                None => break,
-                Some(why) => assert!(self.world.now < limit, "{why}"),
-            }
+        let mut unsettled = self.settle_within(S * 60);
+        // A node whose link has dropped a tombstone gets it when archives are next offered (Rule 32).
+        if unsettled.is_some() && self.weather == Weather::Storm && self.archives_differ() {
+            unsettled = self.settle_within(S * 300);
         }
+        if let Some(why) = unsettled {
+            panic!("{why}");
+        }
+        self.has_settled = true;
         // And it stays so.
         self.pass(S * 6);
         if self.unsettled().is_some() {
@@ -278,6 +410,41 @@ impl Run {
         if self.weather == Weather::Calm {
             self.world.assert_no_overlap();
             self.assert_epochs_start_once();
+            self.assert_ended_runs_never_start();
+        }
+    }
+
+    /// Returns what is still unsettled after that time.
+    fn settle_within(&mut self, time: Duration) -> Option<String> {
+        let limit = self.world.now + time;
+        loop {
+            self.pass(S * 2);
+            let why = self.unsettled()?;
+            if self.world.now >= limit {
+                return Some(why);
+            }
+        }
+    }
+
+    /// The tombstone of a name on each living node that retires runs, unless a ledger answers for them.
+    fn tombstones(&self, task: &Name) -> Vec<Option<(RunId, Phase)>> {
+        let nodes = self.world.nodes.values().filter(|node| node.alive && !node.setup.has_ledger);
+        let retiring = nodes.filter(|node| node.setup.release > Release::V0_1);
+        retiring
+            .map(|node| node.machine.archives().get(task).map(|it| (it.run, it.phase)))
+            .collect()
+    }
+
+    fn archives_differ(&self) -> bool {
+        let differ = |task| self.tombstones(&name(task)).windows(2).any(|two| two[0] != two[1]);
+        TASKS.into_iter().any(differ)
+    }
+
+    /// R7.
+    fn assert_ended_runs_never_start(&self) {
+        for (task, (run, at)) in self.world.nodes.values().flat_map(|node| &node.ended) {
+            let again = self.world.since(task.as_str(), *at).into_iter().find(|it| it.run == *run);
+            assert!(again.is_none(), "ended at {at}, and started again: {again:?}");
         }
     }
 
@@ -302,6 +469,10 @@ impl Run {
             if state != NodeState::Up {
                 return Some(format!("{node} is {state:?}"));
             }
+            // It has yet to read its messages. Waiting would lengthen the recorded runs of the first release.
+            if self.world.is_paused(node) && self.cluster != Cluster::FirstRelease {
+                return Some(format!("{node} is suspended"));
+            }
         }
         TASKS.iter().find_map(|task| self.unsettled_task(task, &alive))
     }
@@ -314,13 +485,21 @@ impl Run {
         let Some(Some(owner)) = owners.first() else {
             return (!running.is_empty()
                 || owners.iter().any(Option::is_some)
-                || self.promised(&task, alive))
-            .then(|| format!("unknown here or there: {}", what()));
+                || self.promised(&task, alive)
+                || self.rows.get(&task).is_some_and(|row| !self.has_ended(row)))
+            .then(|| format!("unknown here or there: {}", what()))
+            .or_else(|| self.unsettled_tombstone(&task, alive));
         };
-        if owners
-            .iter()
-            .any(|o| o.is_none_or(|o| o.lease() != owner.lease() || o.phase != owner.phase))
-        {
+        // Nodes forget an end's departed publisher at different times, and then show its other publisher.
+        let is_same_end = |other: &Claim| {
+            self.has_settled
+                && owner.phase.is_terminal()
+                && (other.run, other.epoch) == (owner.run, owner.epoch)
+        };
+        let agrees = |other: &Claim| {
+            other.phase == owner.phase && (other.lease() == owner.lease() || is_same_end(other))
+        };
+        if !owners.iter().all(|other| other.is_some_and(agrees)) {
             return Some(format!("no agreement: {}", what()));
         }
         for node in alive {
@@ -343,6 +522,16 @@ impl Run {
         (!right).then(what)
     }
 
+    /// A name has left gossip, so all [`Self::tombstones`] must be of its last end.
+    fn unsettled_tombstone(&self, task: &Name, alive: &[SessionId]) -> Option<String> {
+        let ends = self.tombstones(task);
+        let retired = ends.first()?.as_ref().map(|(run, _)| *run);
+        let shown =
+            alive.iter().filter_map(|at| Some(self.world.nodes[at].ended.get(task)?.0)).max();
+        (ends.iter().any(|end| *end != ends[0]) || retired < shown)
+            .then(|| format!("{task}: {shown:?} has ended, and the tombstones are {ends:#?}"))
+    }
+
     /// `run` has returned this name, and somebody who knows what to run has survived.
     fn promised(&self, task: &Name, alive: &[SessionId]) -> bool {
         self.calls.iter().any(|(at, call, of)| {
@@ -351,28 +540,31 @@ impl Run {
     }
 }
 
-type Templates = BTreeMap<usize, (World, Vec<SessionId>)>;
-
-/// A cluster that is up, of three to five nodes.
-fn template(made: &mut Templates, seed: u64) -> (World, Vec<SessionId>) {
-    let n = 3 + usize::try_from(seed % 3).unwrap();
-    let new = || World::cluster_of(0, n, &setup(OnLostState::Park));
-    made.entry(n).or_insert_with(new).clone()
-}
+/// The booted nodes of one [`Cluster`], by their number and [`Cluster::retires_at_once`].
+type Templates = BTreeMap<(usize, bool), World>;
 
 /// A change of structure changes no decision. After a change of behaviour HANDOVER_RECORD=1 writes the file anew; with
 /// HANDOVER_SEED and HANDOVER_TRACE the test prints the actions of one seed, to compare with those of the commit before.
 /// HANDOVER_RUNS records and compares more seeds than are committed.
 #[test]
 fn machines_decide_as_recorded() {
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/src/machine/tests/decisions.txt");
+    compare_decisions(Cluster::FirstRelease, "decisions.txt", 60);
+}
+
+#[test]
+fn machines_of_this_release_decide_as_recorded() {
+    compare_decisions(Cluster::Small, "decisions_current.txt", 24);
+}
+
+fn compare_decisions(cluster: Cluster, file: &str, runs: u64) {
+    let file = &format!("{}/src/machine/tests/{file}", env!("CARGO_MANIFEST_DIR"));
     let one = std::env::var("HANDOVER_SEED").ok().and_then(|seed| seed.parse::<u64>().ok());
     let mut templates = BTreeMap::new();
     let mut decided = String::new();
-    let runs = std::env::var("HANDOVER_RUNS").ok().and_then(|n| n.parse().ok()).unwrap_or(60);
+    let runs = std::env::var("HANDOVER_RUNS").ok().and_then(|n| n.parse().ok()).unwrap_or(runs);
     for seed in one.map_or(20_000..20_000 + runs, |seed| seed..seed + 1) {
         let weather = if seed % 4 == 0 { Weather::Calm } else { Weather::Storm };
-        let mut run = Run::new(seed, weather, template(&mut templates, seed));
+        let mut run = Run::new(seed, weather, cluster, &mut templates);
         run.world.decided = Some((0, 0));
         run.world.record_messages = std::env::var_os("HANDOVER_TRACE").is_some();
         run.run();
@@ -387,7 +579,8 @@ fn machines_decide_as_recorded() {
     assert_eq!(differs, None, "seed, actions, digest");
 }
 
-fn explore(test: &str, weather: Weather, seeds: std::ops::Range<u64>) {
+/// Returns what each run has reached.
+fn explore(cluster: Cluster, weather: Weather, seeds: Range<u64>) -> Vec<Coverage> {
     let one = std::env::var("HANDOVER_SEED").ok().and_then(|seed| seed.parse::<u64>().ok());
     let many = std::env::var("HANDOVER_RUNS").ok().and_then(|n| n.parse::<u64>().ok());
     let seeds = match (one, many) {
@@ -396,29 +589,93 @@ fn explore(test: &str, weather: Weather, seeds: std::ops::Range<u64>) {
         (None, None) => seeds,
     };
     let mut templates = BTreeMap::new();
+    let mut coverage = Vec::new();
     for seed in seeds {
-        let mut run = Run::new(seed, weather, template(&mut templates, seed));
+        let mut run = Run::new(seed, weather, cluster, &mut templates);
         run.world.record_messages = std::env::var_os("HANDOVER_TRACE").is_some();
         let outcome = catch_unwind(AssertUnwindSafe(|| run.run()));
         if let Err(panic) = outcome {
             eprintln!("{}", run.log.join("\n"));
+            for node in run.world.nodes.values().filter(|node| node.alive) {
+                node.machine
+                    .tasks
+                    .iter()
+                    .for_each(|task| eprintln!("{} has {task:?}", node.session));
+            }
             for (at, from, to, message) in &run.world.sent {
                 eprintln!("{at} {from} -> {to} {message:?}");
             }
+            let test = std::thread::current().name().unwrap_or("interleavings").to_owned();
             eprintln!(
-                "replay: HANDOVER_SEED={seed} cargo test -p handover-core interleavings::{test} -- --nocapture"
+                "replay: HANDOVER_SEED={seed} cargo test -p handover-core {test} -- --include-ignored --nocapture"
             );
             resume_unwind(panic);
         }
+        coverage.push(run.world.coverage);
     }
+    coverage
+}
+
+/// At least `percent` of the runs have taken a path. The replay of one seed need not.
+#[track_caller]
+fn assert_reached(runs: &[Coverage], percent: usize, count: fn(&Coverage) -> usize) {
+    let reached = runs.iter().filter(|run| count(run) > 0).count();
+    println!("{reached} of {} runs, {} times", runs.len(), runs.iter().map(count).sum::<usize>());
+    let is_replay = std::env::var_os("HANDOVER_SEED").is_some();
+    assert!(
+        is_replay || reached * 100 >= runs.len() * percent,
+        "only {reached} of {} runs",
+        runs.len()
+    );
+}
+
+/// Explores so many seeds without, and as many with, faults of the network.
+fn explore_both(cluster: Cluster, seeds: u64) -> [Vec<Coverage>; 2] {
+    [
+        explore(cluster, Weather::Calm, 0..seeds),
+        explore(cluster, Weather::Storm, 10_000..10_000 + seeds),
+    ]
 }
 
 #[test]
 fn while_only_processes_fail_everything_runs_exactly_once() {
-    explore("while_only_processes_fail_everything_runs_exactly_once", Weather::Calm, 0..60);
+    let runs = explore(Cluster::Small, Weather::Calm, 0..60);
+    assert_reached(&runs, 25, |run| run.retirements);
 }
 
 #[test]
 fn after_any_storm_everything_runs_exactly_once() {
-    explore("after_any_storm_everything_runs_exactly_once", Weather::Storm, 10_000..10_060);
+    let runs = explore(Cluster::Small, Weather::Storm, 10_000..10_060);
+    assert_reached(&runs, 25, |run| run.retirements);
+}
+
+#[test]
+#[ignore = "slow"]
+fn tasks_run_once_where_starts_ask_only_witnesses() {
+    for runs in explore_both(Cluster::Large, 30) {
+        assert_reached(&runs, 25, |run| run.witness_questions);
+        assert_reached(&runs, 25, |run| run.retirements);
+    }
+}
+
+#[test]
+fn tasks_run_once_where_polls_start_them_quietly() {
+    for runs in explore_both(Cluster::Ledger, 20) {
+        assert_reached(&runs, 50, |run| run.quiet_starts);
+        assert_reached(&runs, 25, |run| run.quiet_ends);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn tasks_run_once_on_nodes_of_mixed_releases() {
+    for runs in explore_both(Cluster::Mixed, 60) {
+        assert_reached(&runs, 5, |run| run.retirements);
+    }
+}
+
+#[test]
+fn tasks_run_once_on_nodes_of_the_first_release() {
+    let runs = explore_both(Cluster::FirstRelease, 15).concat();
+    assert!(runs.iter().all(|run| run.retirements == 0));
 }

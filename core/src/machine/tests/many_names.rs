@@ -7,8 +7,8 @@ use crate::ids::SessionId;
 
 const S: Duration = Duration::from_secs(1);
 
-fn cluster(seed: u64) -> (World, Vec<SessionId>) {
-    let setup = Setup { max_running: 10_000, ..Setup::default() };
+fn cluster(seed: u64, setup: Setup) -> (World, Vec<SessionId>) {
+    let setup = Setup { max_running: 10_000, ..setup };
     let (mut world, nodes) = World::cluster_of(seed, 3, &setup);
     world.goal = 1_000_000;
     world.step = S;
@@ -47,7 +47,7 @@ fn assert_kept(world: &World, before: &World) {
 #[ignore = "slow"]
 fn more_than_four_thousand_names_are_started_taken_over_and_handed_over_at_once() {
     const NAMES: usize = 4_500;
-    let (mut world, nodes) = cluster(70);
+    let (mut world, nodes) = cluster(70, Setup::default());
     let calls: Vec<_> =
         (0..NAMES).map(|i| (nodes[i % 3].clone(), world.start(&nodes[i % 3], &text(i)))).collect();
     world.run_for(S * 5);
@@ -77,7 +77,8 @@ fn more_than_four_thousand_names_are_started_taken_over_and_handed_over_at_once(
 #[ignore = "slow"]
 fn full_outboxes_cost_time_and_nothing_else() {
     const NAMES: usize = 300;
-    let (mut world, nodes) = cluster(71);
+    // With two replicas, a crash among three nodes would leave no new copies to send.
+    let (mut world, nodes) = cluster(71, Setup::one_replica());
     world.outbox = 10;
     // Their commits fall on different instants; starts, a crash and a drain make many messages at once.
     for i in 0..NAMES {

@@ -60,6 +60,7 @@ mod unresponsive;
 mod witnesses;
 mod world;
 
+use super::doing::Doing;
 use super::local::Local;
 use super::task::Task;
 use super::{Machine, Needs, Own};
@@ -97,6 +98,12 @@ impl Machine {
 
     fn is_one_way(&self, name: &Name) -> bool {
         self.own(name).is_some_and(Own::is_one_way)
+    }
+
+    /// Whether this node's claim waits only for the witnesses of the name.
+    fn asks_witnesses(&self, name: &Name) -> bool {
+        let local = self.tasks.local(name).map(|local| &local.doing);
+        matches!(local, Some(Doing::Settling(settling)) if settling.ask_all_at.is_some())
     }
 
     fn view(&self) -> Known<'_> {

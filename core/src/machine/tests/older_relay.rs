@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::world::{Disk, Setup, World};
+use super::world::{Disk, Release, Setup, World};
 use crate::message::Message;
 
 const S: Duration = Duration::from_secs(1);
@@ -21,10 +21,9 @@ fn is_later(message: &Message) -> bool {
 
 #[test]
 fn later_messages_take_only_a_relay_that_reads_them() {
-    let today = Setup { retires: true, orders_restarts: true, ..Setup::default() };
-    for (setup, reads) in [(Setup::default(), false), (today.clone(), true)] {
-        let (mut world, nodes) = World::cluster_of(1, 1, &setup);
-        let (relay, joining) = (&nodes[0], Setup { seeds: true, ..today.clone() });
+    for (release, reads) in [(Release::V0_1, false), (Release::Current, true)] {
+        let (mut world, nodes) = World::cluster_of(1, 1, &Setup { release, ..Setup::default() });
+        let (relay, joining) = (&nodes[0], Setup::default());
         world.record_messages = true;
         let a = world.boot("a", joining.clone(), Disk::default());
         let b = world.boot("b", joining, Disk::default());

@@ -76,7 +76,7 @@ fn who_takes_over_beside_a_run_that_was_only_asked_for_claims_once() {
 /// A taker that is told again and again that somebody has the name, whom it takes for dead, does not ask without pause.
 #[test]
 fn who_stepped_back_leaves_a_name_to_others_for_a_while() {
-    let (mut world, owner, _) = World::owned(6, 3, &Setup::default());
+    let (mut world, owner, _) = World::owned(6, 3, &Setup::one_replica());
     let (_, taker, mistaken) = world.roles("a");
     let held = world.claim_of(&owner, "a").unwrap().clone();
     world.crash(&owner);

@@ -120,7 +120,7 @@ fn a_forced_checkpoint_that_nobody_could_keep_is_tried_again() {
 /// Rule 20: a replica answers a lower epoch `Superseded`, and keeps what came as a branch.
 #[test]
 fn a_zombie_is_told_that_it_is_superseded() {
-    let (mut world, owner, replica, third) = acknowledged(7, &Setup::default());
+    let (mut world, owner, replica, third) = acknowledged(7, &Setup::one_replica());
     let claim = world.claim_of(&owner, "a").unwrap().clone();
     let spec = world.nodes[&owner].machine.spec(&name("a")).unwrap().clone();
     let stored = world.nodes[&replica].disk.runs[&(name("a"), spec.run)].checkpoints[0].0.clone();
@@ -157,7 +157,7 @@ fn a_zombie_is_told_that_it_is_superseded() {
 /// Rule 42: the replica stores the commits of an owner that has woken from a stall, but only as a branch.
 #[test]
 fn an_owner_that_knows_of_a_later_one_relies_on_no_acknowledgement() {
-    let (mut world, owner, _, third) = acknowledged(7, &Setup::default());
+    let (mut world, owner, _, third) = acknowledged(7, &Setup::one_replica());
     // Without a proof of its life, the later owner does not stop this one yet.
     world.cut_both(&owner, &third);
     let claim = world.claim_of(&owner, "a").unwrap().clone();
@@ -173,7 +173,7 @@ fn an_owner_that_knows_of_a_later_one_relies_on_no_acknowledgement() {
 /// Replicas are moved when membership changes, and old ones are told to forget.
 #[test]
 fn a_dead_replica_is_replaced() {
-    let (mut world, ..) = World::owned(8, 4, &Setup::default());
+    let (mut world, ..) = World::owned(8, 4, &Setup::one_replica());
     let (owner, replica, _) = world.roles("a");
     let old = world.claim_of(&owner, "a").unwrap().replicas.clone();
     world.crash(&replica);
@@ -221,7 +221,7 @@ fn cordoned_nodes_keep_checkpoints_where_nobody_else_is_there() {
 /// A node that is cordoned is likely to be the next to go.
 #[test]
 fn a_node_that_takes_tasks_keeps_checkpoints_before_one_that_does_not() {
-    let (mut world, ..) = World::owned(8, 3, &Setup::default());
+    let (mut world, ..) = World::owned(8, 3, &Setup::one_replica());
     let (owner, replica, third) = world.roles("a");
     world.give(&replica, Event::Cordon(true));
     world.run_for(S * 2);
@@ -256,7 +256,7 @@ fn a_lost_checkpoint_is_sent_again() {
 /// A failed write is not acknowledged, and another node gets the checkpoints.
 #[test]
 fn a_replica_whose_disk_is_full_is_passed_over() {
-    let (mut world, owner, replica, third) = acknowledged(10, &Setup::default());
+    let (mut world, owner, replica, third) = acknowledged(10, &Setup::one_replica());
     world.nodes.get_mut(&replica).unwrap().disk_full = true;
     world.run_for(S);
     assert_eq!(world.claim_of(&owner, "a").unwrap().replicas, vec![third.node.clone()]);
@@ -304,7 +304,7 @@ fn newest(world: &World, at: &SessionId) -> Option<Position> {
 /// A commit that a full queue or a broken link has swallowed goes out again.
 #[test]
 fn a_commit_that_is_lost_on_its_way_is_sent_again() {
-    let (mut world, owner, replica, third) = acknowledged(21, &Setup::default());
+    let (mut world, owner, replica, third) = acknowledged(21, &Setup::one_replica());
     world.faults.push(Fault { hits: is_checkpoint, fate: Fate::Lost, times: 1_000 });
     world.run_for(MS * 500);
     world.want(&owner, "a", Want::Pause);
@@ -337,7 +337,7 @@ fn a_commit_that_nobody_has_stored_is_not_acknowledged() {
 /// C5: a checkpoint that comes again while it is being written is not held yet.
 #[test]
 fn a_checkpoint_is_acknowledged_once_it_is_written_and_not_before() {
-    let (mut world, owner, replica, _) = acknowledged(23, &Setup::default());
+    let (mut world, owner, replica, _) = acknowledged(23, &Setup::one_replica());
     world.record_messages = true;
     world.run_for(S);
     let sent = world.sent.iter().rev().find_map(|(_, from, to, message)| match message {
@@ -422,7 +422,7 @@ fn a_replica_that_was_told_to_forget_counts_as_a_holder_no_more() {
     for (seed, dies, drains) in (0..40)
         .flat_map(|seed| [(true, true), (true, false), (false, true)].map(|(a, b)| (seed, a, b)))
     {
-        let (mut world, nodes) = World::cluster(seed, 2);
+        let (mut world, nodes) = World::cluster_of(seed, 2, &Setup::one_replica());
         world.goal = 1_000_000;
         let task = format!("t{seed}");
         world.start(&nodes[0], &task);
@@ -431,7 +431,7 @@ fn a_replica_that_was_told_to_forget_counts_as_a_holder_no_more() {
         let old = nodes.iter().find(|node| **node != owner).unwrap();
         world.want(&owner, &task, Want::Pause);
         world.run_for(S);
-        let newcomer = world.boot("x", Setup::default(), Disk::default());
+        let newcomer = world.boot("x", Setup::one_replica(), Disk::default());
         world.run_for(S * 5);
         if world.claim_of(&owner, &task).unwrap().replicas != [newcomer.node.clone()] {
             continue;
@@ -466,7 +466,7 @@ fn a_replica_that_was_told_to_forget_counts_as_a_holder_no_more() {
 /// No commit follows, and its node may die before long.
 #[test]
 fn what_a_stuck_task_leaves_behind_is_replicated_at_once() {
-    let (mut world, owner, _) = World::owned(3, 3, &Setup::default());
+    let (mut world, owner, _) = World::owned(3, 3, &Setup::one_replica());
     let (_, replica, _) = world.roles("a");
     let newest = |world: &World, at: &SessionId| {
         let checkpoints = world.nodes[at].disk.runs.values().flat_map(|run| &run.checkpoints);
@@ -493,7 +493,7 @@ fn is_stored_at<const N: usize>(from: &SessionId, _: &SessionId, message: &Messa
 fn a_replica_whose_disk_hangs_is_passed_over() {
     let hangs = [is_stored_at::<0>, is_stored_at::<1>, is_stored_at::<2>];
     for full in [false, true] {
-        let (mut world, owner, replica, third) = acknowledged(11, &Setup::default());
+        let (mut world, owner, replica, third) = acknowledged(11, &Setup::one_replica());
         let number: usize = replica.node.as_str()[1..].parse().unwrap();
         world.blocked = Some(hangs[number]);
         world.nodes.get_mut(&third).unwrap().disk_full = full;
@@ -537,7 +537,7 @@ fn a_replica_is_found_though_two_disks_hang() {
 #[test]
 fn a_forced_checkpoint_is_over_when_a_slow_replica_has_it_after_all() {
     let hangs = [is_stored_at::<0>, is_stored_at::<1>, is_stored_at::<2>];
-    let (mut world, owner, replica, _) = acknowledged(11, &Setup::default());
+    let (mut world, owner, replica, _) = acknowledged(11, &Setup::one_replica());
     let number: usize = replica.node.as_str()[1..].parse().unwrap();
     world.blocked = Some(hangs[number]);
     world.run_for(S * 5);

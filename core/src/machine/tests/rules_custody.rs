@@ -293,7 +293,7 @@ fn a_claim_of_a_session_that_a_peer_has_buried_revives_nothing() {
 /// Whoever has had news of the session knows better than who has buried it.
 #[test]
 fn a_burial_elsewhere_is_no_reason_to_drop_what_a_session_heard_of_lately_held() {
-    let setup = Setup { durable: true, known_dead: false, ..Setup::default() };
+    let setup = Setup { durable: true, known_dead: false, ..Setup::one_replica() };
     let (mut world, ..) = World::owned(22, 3, &setup);
     world.run_for(S);
     let (owner, _, mistaken) = world.roles("a");

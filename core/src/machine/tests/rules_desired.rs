@@ -311,7 +311,7 @@ fn a_task_that_gets_on_is_never_quarantined() {
 /// A cancel is obeyed while the state is still being looked for.
 #[test]
 fn a_cancel_ends_a_task_that_looks_for_its_state() {
-    let setup = Setup { timing: short(), ..Setup::default() };
+    let setup = Setup { timing: short(), ..Setup::one_replica() };
     let (mut world, ..) = World::owned(7, 3, &setup);
     let (owner, replica, third) = world.roles("a");
     world.crash(&owner);
@@ -356,7 +356,7 @@ fn a_task_that_fails_again_and_again_is_tried_on_every_node() {
 /// Rule 26: what a run has committed ends the count, also where its next taker dies before it has gone on.
 #[test]
 fn deaths_before_a_run_went_on_are_not_counted_after_it() {
-    let setup = Setup { replicas: 2, ..Setup::default() };
+    let setup = Setup::default();
     for seed in 0..4 {
         let (mut world, nodes) = World::cluster_of(seed, 7, &setup);
         world.goal = 100_000;
@@ -414,7 +414,7 @@ fn a_resume_from_before_ends_no_quarantine() {
 /// Rules 20 and 23: nor does it make lost state acceptable.
 #[test]
 fn a_resume_from_before_does_not_make_up_for_lost_state() {
-    let setup = Setup { durable: true, timing: short(), ..Setup::default() };
+    let setup = Setup { durable: true, timing: short(), ..Setup::one_replica() };
     let (mut world, nodes) = World::cluster_of(10, 3, &setup);
     world.goal = 100_000;
     world.start(&nodes[0], "a");
@@ -458,7 +458,7 @@ fn a_task_that_is_paused_while_its_state_is_read_does_not_start() {
 /// that it cannot be found is told when it is to go on.
 #[test]
 fn what_was_paused_stays_so_where_its_state_is_lost() {
-    let (mut world, ..) = World::owned(32, 3, &Setup::default());
+    let (mut world, ..) = World::owned(32, 3, &Setup::one_replica());
     let (owner, replica, third) = world.roles("a");
     world.want(&third, "a", Want::Pause);
     world.run_for(S);

@@ -41,7 +41,7 @@ fn durable() -> Setup {
 
 /// A durable cluster whose first owner of "a" is cut off for long enough that another one has it too; the first.
 fn cut_off(seed: u64) -> (World, SessionId) {
-    let (mut world, owner, _) = World::owned(seed, 3, &durable());
+    let (mut world, owner, _) = World::owned(seed, 3, &Setup { replicas: 1, ..durable() });
     world.isolate(&owner);
     world.run_for(S * 4);
     (world, owner)
@@ -100,7 +100,7 @@ fn an_output_outlives_a_drain_and_the_loss_of_its_publisher_early_in_it() {
 #[test]
 fn an_end_outlives_a_run_above_it_that_stepped_back() {
     let timing = Timing { dead_node_grace: S * 25, ..Timing::default() };
-    let (mut world, nodes) = finished(7, 4, &Setup { timing, ..Setup::default() }, 1);
+    let (mut world, nodes) = finished(7, 4, &Setup { timing, ..Setup::one_replica() }, 1);
     let name = name("t0");
     let end = world.owner(&nodes[0], "t0").unwrap().clone();
     assert_eq!(end.phase, Phase::Finished);
@@ -133,7 +133,7 @@ fn an_end_outlives_a_run_above_it_that_stepped_back() {
 #[test]
 fn an_output_outlives_its_holders_one_after_another() {
     for seed in 0..3 {
-        let (mut world, _) = finished(seed, 5, &Setup::default(), 12);
+        let (mut world, _) = finished(seed, 5, &Setup::one_replica(), 12);
         for _ in 0..3 {
             let victim = holders(&world, "t0")[0].clone();
             world.crash(&victim);
@@ -150,9 +150,9 @@ fn an_output_outlives_its_holders_one_after_another() {
 /// Nodes that leave in good order take no output with them either.
 #[test]
 fn an_output_outlives_a_rolling_restart() {
-    let (mut world, nodes) = finished(7, 3, &Setup::default(), 9);
+    let (mut world, nodes) = finished(7, 3, &Setup::one_replica(), 9);
     for (i, old) in nodes.iter().enumerate() {
-        world.boot(&format!("m{i}"), Setup::default(), Disk::default());
+        world.boot(&format!("m{i}"), Setup::one_replica(), Disk::default());
         world.run_for(S * 2);
         world.drain(old, S * 5);
         world.run_for(S);
@@ -228,7 +228,7 @@ fn an_output_outlives_its_publisher_on_a_node_that_ran_the_task_too() {
 /// A copy that was lost on its way is sent again.
 #[test]
 fn a_copy_that_was_lost_is_sent_again() {
-    let (mut world, _) = finished(8, 4, &Setup::default(), 4);
+    let (mut world, _) = finished(8, 4, &Setup::one_replica(), 4);
     world.blocked = Some(|_, _, m| matches!(m, Message::Ended { .. }));
     let victim = holders(&world, "t0")[0].clone();
     world.crash(&victim);
@@ -258,7 +258,7 @@ fn a_lonely_end_is_copied_to_the_first_node_that_comes() {
 #[test]
 fn a_copy_is_as_old_as_its_original() {
     let timing = Timing { retention: S * 60, ..Timing::default() };
-    let setup = Setup { timing, ..Setup::default() };
+    let setup = Setup { timing, ..Setup::one_replica() };
     let (mut world, _) = finished(10, 4, &setup, 1);
     let ended = world.now;
     for _ in 0..2 {
@@ -283,7 +283,7 @@ fn a_copy_is_as_old_as_its_original() {
 #[test]
 fn the_output_of_a_second_run_is_kept_and_dropped_in_its_turn() {
     let timing = Timing { retention: S * 60, ..Timing::default() };
-    let setup = Setup { timing, ..Setup::default() };
+    let setup = Setup { timing, ..Setup::one_replica() };
     let (mut world, nodes) = finished(11, 3, &setup, 1);
     world.run_for(S * 70);
     assert!(holders(&world, "t0").is_empty(), "the first is dropped");
@@ -583,7 +583,7 @@ fn a_revoked_failure_is_no_end_after_a_restart_of_all_nodes() {
 #[test]
 fn a_failure_below_a_live_claim_costs_no_checkpoint() {
     for seed in 0..3 {
-        let (mut world, ..) = World::owned(seed, 3, &Setup::default());
+        let (mut world, ..) = World::owned(seed, 3, &Setup::one_replica());
         world.run_for(S);
         // The next commit is far away.
         world.commit_every = 10_000;
@@ -724,7 +724,7 @@ fn reruns_leave_nothing_behind_in_the_store() {
 #[test]
 fn an_end_is_published_by_its_writer_alone() {
     for seed in 0..4 {
-        let (mut world, nodes) = World::cluster(seed, 3);
+        let (mut world, nodes) = World::cluster_of(seed, 3, &Setup::one_replica());
         world.goal = 5;
         world.start(&nodes[0], "a");
         world.run_for(MS * 100);
@@ -807,7 +807,8 @@ fn a_failure_behind_a_cut_does_not_end_what_the_survivor_releases_later() {
 /// Rule 9: the node behind the cut is no replica, so the failure holds the only state.
 #[test]
 fn a_takeover_without_a_state_continues_from_the_failure_that_it_revokes() {
-    let setup = Setup { timing: Timing { retention: S * 600, ..short() }, ..durable() };
+    let setup =
+        Setup { timing: Timing { retention: S * 600, ..short() }, replicas: 1, ..durable() };
     for (seed, cut_for) in [(0, 0), (1, 1), (2, 3), (3, 20)] {
         let (mut world, owner, others) = World::owned(seed, 3, &setup);
         let replicas = world.owner(&owner, "a").unwrap().replicas.clone();
@@ -878,7 +879,7 @@ fn a_revoked_failure_continues_its_wait() {
 #[test]
 fn a_failure_above_a_live_claim_is_told_to_nobody() {
     for seed in 0..8 {
-        let (mut world, owner, _) = World::owned(seed, 3, &durable());
+        let (mut world, owner, _) = World::owned(seed, 3, &Setup { replicas: 1, ..durable() });
         let (_, taker, third) = world.roles("a");
         world.isolate(&taker);
         world.run_until(S * 20, "both run it", |w| w.running("a").len() == 2);
@@ -896,7 +897,7 @@ fn a_failure_above_a_live_claim_is_told_to_nobody() {
 #[test]
 fn a_failure_while_the_owner_slept_costs_nothing_that_was_acknowledged() {
     for seed in 0..8 {
-        let (mut world, owner, _) = World::owned(seed, 3, &durable());
+        let (mut world, owner, _) = World::owned(seed, 3, &Setup { replicas: 1, ..durable() });
         let (_, taker, _) = world.roles("a");
         world.commit_every = 10_000;
         world.run_for(MS * 200);
@@ -980,7 +981,7 @@ fn a_second_run_that_is_released_is_taken_up_although_the_first_has_ended() {
 /// The end that it waits to replicate was cleaned away, and the task never ended here.
 #[test]
 fn an_old_end_from_a_peer_leaves_a_task_that_is_ending_its_end() {
-    let setup = Setup::default();
+    let setup = Setup::one_replica();
     let (mut world, ..) = World::owned(0, 3, &setup);
     world.run_for(setup.timing.boot_wait + S);
     let (owner, _, third) = world.roles("a");

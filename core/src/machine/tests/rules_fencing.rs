@@ -312,7 +312,7 @@ fn in_quorum_a_process_ends_whose_code_does_not() {
 #[test]
 fn a_task_whose_node_is_fenced_in_the_middle_of_a_move_runs_again() {
     for seed in 0..4 {
-        let (mut world, owner, _) = World::owned(seed, 3, &lonely());
+        let (mut world, owner, _) = World::owned(seed, 3, &Setup { replicas: 1, ..lonely() });
         let (_, _, third) = world.roles("a");
         // It takes as long as F to send that.
         (world.state_len, world.commit_every) = (5 << 20, 1000);

@@ -21,7 +21,7 @@ const S: Duration = Duration::from_secs(1);
 /// Rule 20: the floor follows the last forced checkpoint.
 #[test]
 fn a_claim_carries_its_replicas_and_its_floor() {
-    let (world, owner, replica, _) = acknowledged(1, &Setup::default());
+    let (world, owner, replica, _) = acknowledged(1, &Setup::one_replica());
     let claim = world.claim_of(&owner, "a").unwrap();
     assert_eq!(claim.replicas, vec![replica.node.clone()]);
     let held = &world.nodes[&replica].disk.runs;
@@ -34,7 +34,7 @@ fn a_claim_carries_its_replicas_and_its_floor() {
 /// looks for `state_wait`, then parks, with an event, and goes on by itself once somebody brings the state back.
 #[test]
 fn lost_state_parks_the_task_until_it_is_found_after_all() {
-    let setup = Setup { durable: true, timing: short(), ..Setup::default() };
+    let setup = Setup { durable: true, timing: short(), ..Setup::one_replica() };
     let (mut world, owner, replica, third) = acknowledged(2, &setup);
     let disk = world.disk_of(&replica);
     let died = world.now;
@@ -108,7 +108,7 @@ fn what_was_lost_with_a_minority_goes_on_once_that_is_back() {
     let setup = Setup {
         mode: Mode::Quorum,
         voters: vec!["n0", "n1", "n2", "n3", "n4"],
-        ..Setup::default()
+        ..Setup::one_replica()
     };
     for seed in 0..3 {
         let (mut world, owner, others) = World::owned(seed, 5, &setup);
@@ -130,7 +130,7 @@ fn what_was_lost_with_a_minority_goes_on_once_that_is_back() {
 /// Rule 20: whoever resumes a task whose state is gone for good wants it to run all the same.
 #[test]
 fn a_task_that_is_resumed_without_its_state_begins_anew() {
-    let setup = Setup { timing: short(), ..Setup::default() };
+    let setup = Setup { timing: short(), ..Setup::one_replica() };
     let (mut world, owner, replica, third) = acknowledged(2, &setup);
     let died = world.now;
     world.crash(&owner);
@@ -147,7 +147,7 @@ fn a_task_that_is_resumed_without_its_state_begins_anew() {
 /// Rule 20: `recovering` asks again now and then, not at every answer.
 #[test]
 fn a_recovering_taker_does_not_flood_its_peers() {
-    let setup = Setup { timing: short(), ..Setup::default() };
+    let setup = Setup { timing: short(), ..Setup::one_replica() };
     let (mut world, nodes) = World::cluster_of(3, 4, &setup);
     world.goal = 100_000;
     world.forced = true;
@@ -192,7 +192,8 @@ fn a_task_whose_checkpoints_are_all_damaged_is_parked_and_not_begun_anew() {
 /// Rule 20: what to do instead is configured.
 #[test]
 fn lost_state_restarts_the_task_where_that_is_configured() {
-    let setup = Setup { timing: short(), on_lost_state: OnLostState::Restart, ..Setup::default() };
+    let setup =
+        Setup { timing: short(), on_lost_state: OnLostState::Restart, ..Setup::one_replica() };
     let (mut world, owner, replica, third) = acknowledged(4, &setup);
     let died = world.now;
     world.crash(&owner);
@@ -206,7 +207,7 @@ fn lost_state_restarts_the_task_where_that_is_configured() {
 #[test]
 fn a_state_below_the_floor_is_used_only_where_configured() {
     for (on_lost_state, resumes) in [(OnLostState::Park, false), (OnLostState::UseOlder, true)] {
-        let setup = Setup { timing: short(), on_lost_state, ..Setup::default() };
+        let setup = Setup { timing: short(), on_lost_state, ..Setup::one_replica() };
         let (mut world, owner, replica, third) = acknowledged(5, &setup);
         // The third node once was a replica, and holds an old checkpoint.
         let (key, old) = {
@@ -234,7 +235,7 @@ fn a_state_below_the_floor_is_used_only_where_configured() {
 /// Rule 20: an acknowledgement that the claim had no time to speak of still counts.
 #[test]
 fn a_taker_asks_before_it_starts_afresh() {
-    let (mut world, nodes) = World::cluster(6, 3);
+    let (mut world, nodes) = World::cluster_of(6, 3, &Setup::one_replica());
     world.goal = 100_000;
     world.start(&nodes[0], "a");
     world.run_until(S, "runs", |w| w.running("a").len() == 1);
@@ -260,7 +261,7 @@ fn is_state_of<const N: usize>(from: &SessionId, _: &SessionId, message: &Messag
 /// Rule 20: where one of those that hold the state does not deliver it, another one does.
 #[test]
 fn a_state_that_one_holder_does_not_deliver_comes_from_another() {
-    let setup = Setup { replicas: 2, timing: short(), ..Setup::default() };
+    let setup = Setup { timing: short(), ..Setup::default() };
     let mute = [is_state_of::<0>, is_state_of::<1>, is_state_of::<2>, is_state_of::<3>];
     for (seed, mute) in (30..38).flat_map(|seed| mute.map(|mute| (seed, mute))) {
         let (mut world, nodes) = World::cluster_of(seed, 4, &setup);
@@ -324,7 +325,7 @@ fn give_old(world: &mut World, to: &SessionId, owner: &SessionId, replica: &Sess
 /// none makes nothing acceptable that somebody was told is kept.
 #[test]
 fn a_floor_holds_whichever_claim_carries_it() {
-    let setup = Setup { timing: short(), ..Setup::default() };
+    let setup = Setup { timing: short(), ..Setup::one_replica() };
     let (mut world, owner, replica, third) = acknowledged(7, &setup);
     give_old(&mut world, &third, &owner, &replica, 3);
     let below = world.claim_of(&owner, "a").unwrap().clone();
@@ -392,7 +393,7 @@ fn a_floor_is_that_of_the_last_forced_checkpoint_though_its_replica_has_changed(
 #[test]
 fn a_taker_that_holds_nothing_asks_before_it_starts_afresh() {
     for seed in 23..26 {
-        let (mut world, nodes) = World::cluster(seed, 3);
+        let (mut world, nodes) = World::cluster_of(seed, 3, &Setup::one_replica());
         world.goal = 100_000;
         world.start(&nodes[0], "a");
         while !world.acknowledged.contains_key(&name("a")) {
@@ -419,7 +420,7 @@ fn a_taker_that_holds_nothing_asks_before_it_starts_afresh() {
 /// knows of nothing starts nothing afresh.
 #[test]
 fn what_any_claim_says_was_acknowledged_is_not_begun_afresh() {
-    let setup = Setup { timing: short(), ..Setup::default() };
+    let setup = Setup { timing: short(), ..Setup::one_replica() };
     let (mut world, owner, replica, third) = acknowledged(9, &setup);
     let below = world.claim_of(&owner, "a").unwrap().clone();
     assert!(below.checkpointed);
@@ -482,7 +483,7 @@ fn a_newer_checkpoint_is_looked_for_with_whoever_says_to_hold_it() {
 fn what_one_of_two_new_replicas_has_acknowledged_is_looked_for() {
     let mut tried = 0;
     for seed in 0..20 {
-        let (mut world, _) = World::cluster_of(seed, 4, &Setup { replicas: 2, ..Setup::default() });
+        let (mut world, _) = World::cluster_of(seed, 4, &Setup::default());
         world.goal = 100_000;
         world.step = MS * 300;
         let (at, task) = (world.living()[0].clone(), format!("t{seed}"));
@@ -490,7 +491,7 @@ fn what_one_of_two_new_replicas_has_acknowledged_is_looked_for() {
         world.run_for(S * 3);
         let owner = world.runner(&task);
         world.blocked = Some(|_, to, m| to.node.as_str() == "slow" && is_checkpoint(m));
-        let setup = Setup { replicas: 2, ..Setup::default() };
+        let setup = Setup::default();
         for node in ["x", "slow"] {
             world.boot(node, setup.clone(), Disk::default());
         }
@@ -539,7 +540,7 @@ fn a_holder_that_is_slow_to_answer_is_waited_for_before_the_first_step_is_done_a
 #[test]
 fn a_state_that_was_done_without_is_not_missed_again() {
     for on_lost_state in [OnLostState::Restart, OnLostState::Park] {
-        let setup = Setup { timing: short(), on_lost_state, ..Setup::default() };
+        let setup = Setup { timing: short(), on_lost_state, ..Setup::one_replica() };
         let (mut world, owner, replica, third) = acknowledged(4, &setup);
         world.forced = false;
         world.crash(&owner);

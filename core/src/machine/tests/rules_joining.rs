@@ -126,9 +126,7 @@ fn a_whole_cluster_resumes_from_its_directories() {
         for (i, before) in at_stop.iter().enumerate() {
             let task = format!("t{i}");
             assert_eq!(world.running(&task).len(), 1, "{task}, order {order:?}");
-            let again = world.since(&task, stopped);
-            assert_eq!(again.len(), 1, "once: {again:?}");
-            let behind = before.saturating_sub(again[0].from_seq);
+            let behind = before.saturating_sub(world.resumed_once(&task, stopped).from_seq);
             assert!(behind <= 1, "{task} lost {behind} commits, order {order:?}");
         }
         for i in 0..6 {
@@ -175,9 +173,9 @@ fn a_call_after_a_restart_of_all_nodes_joins_what_is_on_the_disks_of_others() {
         for (i, before) in before.iter().enumerate() {
             let task = format!("t{i}");
             assert_eq!(world.running(&task).len(), 1, "{task}, seed {seed}");
-            let again = world.since(&task, stopped);
-            let behind = before.saturating_sub(again[0].from_seq);
-            assert!(again.len() == 1 && behind <= 1, "{task}, seed {seed}, {before}: {again:?}");
+            let again = world.resumed_once(&task, stopped);
+            let behind = before.saturating_sub(again.from_seq);
+            assert!(behind <= 1, "{task}, seed {seed}, {before}: {again:?}");
         }
     }
 }
@@ -252,11 +250,10 @@ fn a_cluster_started_again_goes_on_above_all_epochs_before() {
         world.run_for(S * 25);
         for i in 0..6 {
             let task = format!("t{i}");
-            let again = world.since(&task, stopped);
-            assert_eq!(again.len(), 1, "seed {seed}: {again:?}");
+            let again = world.resumed_once(&task, stopped);
             let before = world.stretches.iter().filter(|s| s.name == name(&task));
             let before = before.filter(|s| s.start <= stopped).map(|s| s.epoch).max();
-            assert!(Some(again[0].epoch) > before, "seed {seed}: {again:?} after {before:?}");
+            assert!(Some(again.epoch) > before, "seed {seed}: {again:?} after {before:?}");
         }
     }
 }
@@ -284,7 +281,7 @@ fn a_node_that_comes_back_alone_waits_for_the_others_until_alone_after() {
 /// behind. Where it is the one to go on, it does so above the checkpoint that others give it.
 #[test]
 fn a_stale_directory_goes_on_above_the_checkpoint_it_is_given() {
-    let setup = Setup { replicas: 2, ..durable() };
+    let setup = durable();
     let mut given = 0;
     for seed in 0..4 {
         let (mut world, nodes) = World::cluster_of(seed, 3, &setup);
@@ -323,7 +320,7 @@ fn a_stale_directory_goes_on_above_the_checkpoint_it_is_given() {
 /// Rule 14: a directory that comes after `boot_wait` ends the copy that was born again (Rule 9).
 #[test]
 fn a_late_directory_ends_the_reborn_copy_with_an_event() {
-    let setup = Setup { timing: short(), ..durable() };
+    let setup = Setup { timing: short(), replicas: 1, ..durable() };
     let (mut world, nodes) = World::cluster_of(10, 3, &setup);
     world.goal = 60;
     world.step = MS * 50;

@@ -718,7 +718,7 @@ fn a_second_living_process_of_the_same_name_is_warned_about_once_by_both() {
 #[test]
 fn whoever_is_first_in_line_takes_over_before_the_others_try() {
     for seed in 0..5 {
-        let (mut world, ..) = World::owned(seed, 5, &Setup::default());
+        let (mut world, ..) = World::owned(seed, 5, &Setup::one_replica());
         let (owner, replica, _) = world.roles("a");
         let before = world.claim_of(&owner, "a").unwrap().epoch;
         world.crash(&owner);

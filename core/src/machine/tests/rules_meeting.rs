@@ -38,7 +38,7 @@ fn branches(world: &World, at: &SessionId) -> usize {
 fn who_keeps_a_name_and_who_runs_it_do_not_step_over_each_other_for_ever() {
     let mut tied = 0;
     for seed in 0..6 {
-        let (mut world, owner, others) = World::owned(seed, 4, &setup());
+        let (mut world, owner, others) = World::owned(seed, 4, &Setup { replicas: 1, ..setup() });
         world.run_for(S * 2);
         let (_, replica, _) = world.roles("a");
         let rest: Vec<SessionId> = others.into_iter().filter(|node| *node != replica).collect();
@@ -79,7 +79,7 @@ pub(super) fn split(seed: u64, n: usize) -> (World, Vec<SessionId>, SessionId, S
 
 /// Three nodes, each cut off from the others, that all run "a".
 fn split_in_three(seed: u64) -> World {
-    let (mut world, ..) = World::owned(seed, 3, &Setup { replicas: 2, ..setup() });
+    let (mut world, ..) = World::owned(seed, 3, &setup());
     for node in world.living() {
         world.isolate(&node);
     }
@@ -496,7 +496,7 @@ fn after_a_winners_death_the_task_goes_on_from_the_losers_branch_if_that_is_the_
 #[test]
 fn copies_on_both_sides_of_a_dead_bridge_end_as_one_when_the_cut_heals() {
     for seed in 12..16 {
-        let (mut world, owner, others) = World::owned(seed, 3, &Setup { replicas: 2, ..setup() });
+        let (mut world, owner, others) = World::owned(seed, 3, &setup());
         // What it runs itself, or only relays.
         let bridge = if seed % 2 == 0 { &owner } else { &others[0] };
         let ends: Vec<_> = world.living().into_iter().filter(|node| node != bridge).collect();
@@ -558,7 +558,7 @@ fn a_loser_steps_over_nothing_before_it_has_heard_of_its_winner() {
 #[test]
 fn a_taker_that_still_looks_for_the_state_yields_to_the_owner_that_is_back() {
     for seed in 0..3 {
-        let (mut world, owner, others) = World::owned(seed, 4, &Setup::default());
+        let (mut world, owner, others) = World::owned(seed, 4, &Setup::one_replica());
         let named = world.claim_of(&owner, "a").unwrap().replicas[0].clone();
         let (replica, takers): (Vec<_>, Vec<_>) =
             others.into_iter().partition(|other| other.node == named);

@@ -108,7 +108,7 @@ fn code_may_choose_either_side_or_merge() {
 #[test]
 fn of_three_copies_all_branches_are_merged() {
     for seed in 3..6 {
-        let (mut world, ..) = World::owned(seed, 3, &Setup { replicas: 2, ..setup() });
+        let (mut world, ..) = World::owned(seed, 3, &setup());
         let nodes = world.living();
         nodes.iter().for_each(|node| world.isolate(node));
         world.run_for(S * 12);
@@ -451,7 +451,7 @@ fn a_losers_branch_that_was_lost_on_its_way_is_sent_again() {
 #[test]
 fn a_losers_branch_outlives_the_loser_and_the_winner() {
     for seed in 0..8 {
-        let (mut world, old, _) = World::owned(seed, 5, &Setup { replicas: 2, ..setup() });
+        let (mut world, old, _) = World::owned(seed, 5, &setup());
         world.isolate(&old);
         world.run_for(S * 7);
         let new = world.running("a").into_iter().find(|s| *s != old).unwrap();

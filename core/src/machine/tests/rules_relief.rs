@@ -176,7 +176,7 @@ fn the_keeper_of_the_only_copy_leaves_at_once_where_nobody_else_is() {
 /// An owner that cannot give its copy to anybody costs the budget, not more.
 #[test]
 fn a_copy_that_nobody_takes_over_holds_a_drain_up_to_its_budget() {
-    let (mut world, ..) = World::owned(2, 3, &Setup::default());
+    let (mut world, ..) = World::owned(2, 3, &Setup::one_replica());
     world.run_for(S);
     let (_, keeper, _) = world.roles("a");
     world.blocked = Some(|_, _, message| matches!(message, Message::Checkpoint { .. }));
@@ -192,7 +192,7 @@ fn a_copy_that_nobody_takes_over_holds_a_drain_up_to_its_budget() {
 #[test]
 fn a_taker_that_drains_before_it_starts_leaves_its_state_to_another() {
     for seed in 60..63 {
-        let (mut world, ..) = World::owned(seed, 3, &Setup::default());
+        let (mut world, ..) = World::owned(seed, 3, &Setup::one_replica());
         let (owner, taker, third) = world.roles("a");
         world.reads_take = S;
         let before = world.clone();
@@ -211,7 +211,7 @@ fn a_taker_that_drains_before_it_starts_leaves_its_state_to_another() {
 #[test]
 fn the_last_holder_of_a_state_stays_until_a_taker_has_it() {
     for seed in 63..66 {
-        let (mut world, ..) = World::owned(seed, 3, &Setup::default());
+        let (mut world, ..) = World::owned(seed, 3, &Setup::one_replica());
         let (owner, holder, _) = world.roles("a");
         let before = world.clone();
         // It is on its way for a while.
@@ -412,7 +412,7 @@ fn a_draining_owner_that_waits_for_its_step_replaces_a_replica_that_goes() {
 #[ignore = "slow"]
 fn a_replica_whose_owner_is_dead_and_not_yet_known_to_be_gives_its_copy_away() {
     for (seed, budget) in [(0, 5), (1, 5), (2, 25), (3, 0)] {
-        let setup = Setup { known_dead: false, ..Setup::default() };
+        let setup = Setup { known_dead: false, ..Setup::one_replica() };
         let (mut world, nodes) = World::cluster_of(seed, 4, &setup);
         world.goal = 1_000_000;
         for i in 0..NAMES {

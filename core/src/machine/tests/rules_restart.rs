@@ -15,7 +15,7 @@ use crate::time::Time;
 const S: Duration = Duration::from_secs(1);
 
 fn durable() -> Setup {
-    Setup { durable: true, ..Setup::default() }
+    Setup { durable: true, ..Setup::one_replica() }
 }
 
 /// A node that runs no such tasks.

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::world::{Disk, MS, Setup, World, name};
+use super::world::{Disk, MS, Release, Setup, World, name};
 use crate::archive::Tombstone;
 use crate::claim::{Desired, Phase, Want};
 use crate::compat::Feature;
@@ -14,13 +14,12 @@ use crate::mode::Mode;
 
 const S: Duration = Duration::from_secs(1);
 
-/// With fewer than 20 names, a publisher keeps no end whole.
 fn setup() -> Setup {
-    Setup { retires: true, max_names: 19, ..Setup::default() }
+    Setup::default().retiring()
 }
 
 fn with_ledger() -> Setup {
-    Setup { has_ledger: true, mode: Mode::External, max_names: 100_000, ..setup() }
+    Setup::default().with_ledger()
 }
 
 fn cluster(seed: u64, setup: &Setup) -> (World, Vec<SessionId>) {
@@ -277,7 +276,7 @@ fn lost_tombstones_arrive_with_the_next_offer() {
 fn nothing_is_retired_beside_an_older_node_and_its_ends_are_retired_after_it() {
     let setup = Setup { max_names: 400, ..setup() };
     let (mut world, nodes) = cluster(10, &setup);
-    let old = world.boot("old", Setup { retires: false, ..setup }, Disk::default());
+    let old = world.boot("old", Setup { release: Release::V0_1, ..setup }, Disk::default());
     world.run_for(S * 3);
     world.record_messages = true;
     churn(&mut world, &nodes[0], 0..400);
@@ -299,7 +298,7 @@ fn nothing_is_retired_beside_an_older_node_and_its_ends_are_retired_after_it() {
 fn older_node_that_joins_later_does_not_repeat_a_retired_run() {
     let (mut world, nodes) = cluster(11, &setup());
     churn(&mut world, &nodes[0], 0..10);
-    let old = world.boot("old", Setup { retires: false, ..setup() }, Disk::default());
+    let old = world.boot("old", Setup { release: Release::V0_1, ..setup() }, Disk::default());
     world.run_for(S * 3);
     churn(&mut world, &old, 0..10);
     assert_eq!(world.stretches.len(), 10);

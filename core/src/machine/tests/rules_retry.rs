@@ -179,7 +179,7 @@ fn only_a_failure_is_retried_and_only_once() {
 #[test]
 fn a_retry_on_a_build_that_cannot_read_the_state_outlives_the_rollback() {
     for (seed, durable) in [(1, false), (2, true), (3, false)] {
-        let setup = Setup { durable, replicas: 2, ..Setup::default() };
+        let setup = Setup { durable, ..Setup::default() };
         let (mut world, _, _, done) = failed(seed, &setup);
         let deploy = |world: &mut World, revision, since_ms| {
             for old in world.living() {
@@ -209,8 +209,7 @@ fn a_retry_on_a_build_that_cannot_read_the_state_outlives_the_rollback() {
 #[test]
 fn a_retry_that_ends_its_process_at_once_keeps_its_state() {
     for seed in 0..4 {
-        let (mut world, owner, others, done) =
-            failed(seed, &Setup { replicas: 2, ..Setup::default() });
+        let (mut world, owner, others, done) = failed(seed, &Setup::default());
         let (at, before) = (if seed % 2 == 0 { &owner } else { &others[0] }, world.now);
         let begins = |_: &SessionId, _, action: &Action| matches!(action, Action::Publish(claim) if claim.phase == Phase::Running);
         world.trip = Some(Trip { task: "a", at: begins, victim: None });

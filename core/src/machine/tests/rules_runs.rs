@@ -56,7 +56,7 @@ fn an_end_hides_a_run_of_its_number_that_was_let_go_of_before_it_began() {
 #[test]
 fn a_job_that_has_ended_is_not_begun_again_for_a_run_of_its_number_that_never_did() {
     for known in [true, false] {
-        let (mut world, nodes) = World::cluster(8, 4);
+        let (mut world, nodes) = World::cluster_of(8, 4, &Setup::one_replica());
         world.goal = 5;
         world.start(&nodes[0], "a");
         world.run_for(S * 3);
@@ -575,7 +575,7 @@ fn a_paused_copy_whose_disk_has_lost_its_state_stays_paused() {
 
 fn outlive_while_paused(harm: fn(&mut World, &SessionId)) {
     let setup = Setup { timing: short(), known_dead: false, ..Setup::default() };
-    let (mut world, owner, others) = World::owned(44, 3, &Setup { replicas: 2, ..setup });
+    let (mut world, owner, others) = World::owned(44, 3, &setup);
     world.want(&owner, "a", Want::Pause);
     world.run_for(S * 2);
     let mine = world.claim_of(&owner, "a").unwrap().clone();

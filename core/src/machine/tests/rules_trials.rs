@@ -171,7 +171,7 @@ fn a_task_that_ends_its_process_costs_three_and_no_neighbour_is_held_back() {
         for (after, step) in [(MS * 10, MS * 300), (MS * 100, S * 30), (S * 30, MS * 300)] {
             for back in [Duration::ZERO, S, S * 60] {
                 let what = format!("{n} nodes, {after:?} into its step, back after {back:?}");
-                let setup = Setup { replicas: 2, ..Setup::default() };
+                let setup = Setup::default();
                 let mut cluster = Supervised::new(7, n, &setup, step, back);
                 cluster.poison(&["p"], after);
                 let most = processes_for(after);
@@ -189,7 +189,7 @@ fn a_task_that_ends_its_process_costs_three_and_no_neighbour_is_held_back() {
 /// The first takeover is for everybody, and a suspect waits for as long as the last process lived with it, or little longer.
 #[test]
 fn neighbours_of_a_quick_killer_stand_still_for_seconds_at_most() {
-    let setup = Setup { replicas: 2, ..Setup::default() };
+    let setup = Setup::default();
     let mut cluster = Supervised::new(3, 5, &setup, S * 30, S);
     let begun = cluster.world.now;
     cluster.poison(&["p"], MS * 100);
@@ -208,7 +208,7 @@ fn neighbours_of_a_quick_killer_stand_still_for_seconds_at_most() {
 /// A resume is an order to try again; whoever gives it may have made the step safe.
 #[test]
 fn a_task_that_is_held_back_keeps_its_state_and_goes_on_when_it_is_resumed() {
-    let setup = Setup { replicas: 2, ..Setup::default() };
+    let setup = Setup::default();
     let mut cluster = Supervised::new(11, 3, &setup, MS * 300, S);
     let at = cluster.nodes[0].clone();
     cluster.world.start(&at, "p");
@@ -234,7 +234,7 @@ fn two_tasks_that_end_their_processes_at_different_times_leave_a_node_alive() {
     for n in [4, 5, 7] {
         for (p, q) in [(1, 1), (100, 100), (5, 200), (100, 1000), (300, 20)] {
             let what = format!("{n} nodes, p after {p} ms, q after {q} ms");
-            let setup = Setup { replicas: 2, ..Setup::default() };
+            let setup = Setup::default();
             let mut cluster = Supervised::new(1, n, &setup, MS * 300, S * 3);
             for (i, (poison, after)) in [("p", p), ("q", q)].into_iter().enumerate() {
                 cluster.world.poison.insert(name(poison));
@@ -254,7 +254,7 @@ fn two_tasks_that_end_their_processes_at_different_times_leave_a_node_alive() {
 #[ignore = "slow"]
 fn two_tasks_that_end_their_processes_leave_a_node_alive() {
     for (seed, durable) in (0..6).map(|seed| (seed, seed % 2 == 1)) {
-        let setup = Setup { replicas: 2, durable, ..Setup::default() };
+        let setup = Setup { durable, ..Setup::default() };
         let mut cluster = Supervised::new(seed, 5, &setup, MS * 300, S);
         cluster.poison(&["p", "q"], MS * 100);
         cluster.run_for(S * 40);
@@ -289,7 +289,7 @@ fn crash_in_a_later_step(seeds: std::ops::Range<u64>) {
             for step in [10, 100, 400] {
                 let what =
                     format!("seed {seed}, {n} nodes, back after {back:?}, steps of {step} ms");
-                let setup = Setup { replicas: 2, ..Setup::default() };
+                let setup = Setup::default();
                 let mut cluster = Supervised::new(seed, n, &setup, MS * 300, back);
                 cluster.world.throttle = Some(S);
                 (cluster.world.poison_step, cluster.world.pushed) = (3, MS * 100);
@@ -309,7 +309,7 @@ fn a_task_that_is_resumed_and_still_ends_its_process_ends_one_more() {
     for durable in [false, true] {
         for (after, back) in [(MS * 10, S), (MS * 700, S), (MS * 700, Duration::ZERO)] {
             let what = format!("durable: {durable}, after {after:?}, back after {back:?}");
-            let setup = Setup { replicas: 2, durable, ..Setup::default() };
+            let setup = Setup { durable, ..Setup::default() };
             let mut cluster = Supervised::new(5, 3, &setup, MS * 300, back);
             cluster.poison(&["p"], after);
             cluster.run_for(S * 20);
@@ -329,7 +329,7 @@ fn a_task_that_is_resumed_and_still_ends_its_process_ends_one_more() {
 /// Each process commits its first step, and holds the next commits back: it gets a step further before it dies.
 #[test]
 fn a_task_that_ends_its_process_some_steps_after_its_last_commit_costs_three_as_well() {
-    let setup = Setup { replicas: 2, ..Setup::default() };
+    let setup = Setup::default();
     let mut cluster = Supervised::new(5, 5, &setup, MS * 300, S);
     let at = cluster.nodes[0].clone();
     cluster.world.throttle = Some(S);
@@ -353,7 +353,7 @@ fn a_task_that_ends_its_process_some_steps_after_its_last_commit_costs_three_as_
 #[test]
 fn a_commit_that_is_sent_again_does_not_hide_how_long_a_step_had_run() {
     for back in [MS * 100, MS * 200, MS * 300, S] {
-        let setup = Setup { replicas: 2, durable: true, ..Setup::default() };
+        let setup = Setup { durable: true, ..Setup::default() };
         let mut cluster = Supervised::new(5, 3, &setup, MS * 300, back);
         let at = cluster.nodes[0].clone();
         cluster.world.throttle = Some(S);
@@ -381,7 +381,7 @@ fn with_data_directories_it_costs_three_processes_however_few_nodes_there_are() 
     for n in [1, 2, 3] {
         for (after, back) in [(MS, MS * 10), (MS * 100, S), (S * 30, S), (MS * 100, S * 10)] {
             let what = format!("{n} nodes, {after:?} into its step, back after {back:?}");
-            let setup = Setup { replicas: 2, durable: true, ..Setup::default() };
+            let setup = Setup { durable: true, ..Setup::default() };
             let mut cluster = Supervised::new(7, n, &setup, MS * 300, back);
             cluster.poison(&["p"], after);
             let most = processes_for(after);
@@ -398,7 +398,7 @@ fn with_data_directories_it_costs_three_processes_however_few_nodes_there_are() 
 #[test]
 fn restarts_of_all_nodes_hold_no_task_back() {
     for (gently, times) in [(true, 4), (false, 2)] {
-        let setup = Setup { replicas: 2, durable: true, ..Setup::default() };
+        let setup = Setup { durable: true, ..Setup::default() };
         let mut cluster = Supervised::new(9, 3, &setup, S * 10, S);
         for _ in 0..times {
             for node in cluster.nodes.clone() {
@@ -422,7 +422,7 @@ fn restarts_of_all_nodes_hold_no_task_back() {
 #[test]
 fn processes_that_are_killed_in_their_drain_make_no_task_a_suspect() {
     for durable in [false, true] {
-        let setup = Setup { replicas: 2, durable, ..Setup::default() };
+        let setup = Setup { durable, ..Setup::default() };
         let mut cluster = Supervised::new(9, 3, &setup, S * 30, S);
         for _ in 0..3 {
             for i in 0..3 {
@@ -441,7 +441,7 @@ fn processes_that_are_killed_in_their_drain_make_no_task_a_suspect() {
 /// A node has accepted the task, and waits for the end of its step.
 #[test]
 fn a_process_that_dies_before_it_has_handed_a_task_over_is_the_one_that_is_named() {
-    let setup = Setup { replicas: 2, ..Setup::default() };
+    let setup = Setup::default();
     let mut cluster = Supervised::new(9, 3, &setup, S * 30, S * 100);
     let source = cluster.nodes[0].clone();
     cluster.run_for(S * 3);
@@ -464,7 +464,7 @@ fn a_process_that_dies_before_it_has_handed_a_task_over_is_the_one_that_is_named
 #[test]
 fn a_release_that_breaks_one_task_costs_no_neighbour_in_a_rolling_restart() {
     for after in [MS * 10, MS * 100, S] {
-        let setup = Setup { replicas: 2, ..Setup::default() };
+        let setup = Setup::default();
         let mut cluster = Supervised::new(17, 3, &setup, MS * 300, S);
         let at = cluster.nodes[0].clone();
         cluster.world.start(&at, "p");
@@ -497,7 +497,7 @@ fn a_release_that_breaks_two_tasks_costs_no_neighbour() {
     for (n, back) in [(3, S), (3, MS * 100), (5, S)] {
         for (seed, after) in [(0, MS * 50), (1, MS * 200), (2, MS * 600)] {
             let what = format!("{n} nodes, {after:?} into its step, back after {back:?}");
-            let setup = Setup { replicas: 2, ..Setup::default() };
+            let setup = Setup::default();
             let mut cluster = Supervised::new(seed, n, &setup, MS * 300, back);
             cluster.world.throttle = Some(S);
             for task in 0..2 {
@@ -518,7 +518,7 @@ fn a_release_that_breaks_two_tasks_costs_no_neighbour() {
 #[test]
 fn a_drain_gives_a_task_to_three_processes_that_it_ends_at_most() {
     for after in [MS * 10, MS * 50, MS * 300] {
-        let setup = Setup { replicas: 2, ..Setup::default() };
+        let setup = Setup::default();
         let mut cluster = Supervised::new(3, 2, &setup, MS * 300, MS * 300);
         cluster.world.start(&cluster.nodes[1].clone(), "p");
         cluster.world.poison.insert(name("p"));
@@ -534,7 +534,7 @@ fn a_drain_gives_a_task_to_three_processes_that_it_ends_at_most() {
 #[test]
 fn a_task_that_is_held_back_is_tried_by_another_revision() {
     for mended in [true, false] {
-        let setup = Setup { replicas: 2, ..Setup::default() };
+        let setup = Setup::default();
         let mut cluster = Supervised::new(13, 3, &setup, MS * 300, S);
         cluster.poison(&["p"], MS * 100);
         cluster.run_for(S * 20);
@@ -568,7 +568,7 @@ fn a_task_that_is_held_back_is_tried_by_another_revision() {
 #[ignore = "slow"]
 fn a_task_that_ends_each_node_it_is_handed_to_does_not_end_the_last_one() {
     for seed in 0..10 {
-        let setup = Setup { replicas: 2, ..Setup::default() };
+        let setup = Setup::default();
         let mut cluster = Supervised::new(seed, 4, &setup, MS * 200, S * 5);
         let source = cluster.nodes[0].clone();
         cluster.world.start(&source, "fuse");
@@ -597,7 +597,7 @@ fn a_task_that_ends_each_node_it_is_handed_to_does_not_end_the_last_one() {
 /// that have moved with it.
 #[test]
 fn a_slow_leak_is_named_in_the_log() {
-    let setup = Setup { replicas: 2, ..Setup::default() };
+    let setup = Setup::default();
     let mut cluster = Supervised::new(2, 5, &setup, MS * 300, S);
     let at = cluster.nodes[0].clone();
     cluster.world.steps.insert(name("leak"), MS * 100);
@@ -640,7 +640,7 @@ fn the_last_of_many_nodes_goes_on_alone_after_a_while() {
 /// One node with many tasks, as a small service has: once the task is found that ends the process, nobody waits for a trial.
 #[test]
 fn neighbours_on_a_single_node_go_on_as_soon_as_the_killer_is_found() {
-    let setup = Setup { replicas: 2, durable: true, ..Setup::default() };
+    let setup = Setup { durable: true, ..Setup::default() };
     let mut cluster = Supervised::new(7, 1, &setup, S * 5, S);
     cluster.poison(&["a-killer"], MS * 100);
     let found = |cluster: &Supervised| cluster.quarantined().len();
@@ -658,7 +658,7 @@ fn neighbours_on_a_single_node_wait_no_longer_because_it_was_away_for_long() {
     for back in [Duration::ZERO, S, S * 60] {
         for (after, is_new) in [(MS * 10, true), (MS * 700, true), (MS * 10, false)] {
             let what = format!("away for {back:?}, killed after {after:?}, a new task: {is_new}");
-            let setup = Setup { replicas: 2, durable: true, ..Setup::default() };
+            let setup = Setup { durable: true, ..Setup::default() };
             let mut cluster = Supervised::new(7, 1, &setup, S * 30, back);
             // Names alone would have the killer tried last.
             let last = (0..NEIGHBOURS).map(neighbour).max_by_key(|task| name(task)).unwrap();

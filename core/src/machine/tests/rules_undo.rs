@@ -13,7 +13,7 @@ use crate::undo::UndoStage;
 const S: Duration = Duration::from_secs(1);
 
 fn setup(newest: u32) -> Setup {
-    Setup { timing: short(), kinds: vec![("count", newest)], oldest: 1, ..Setup::default() }
+    Setup { timing: short(), kinds: vec![("count", newest)], oldest: 1, ..Setup::one_replica() }
 }
 
 /// A task `t` whose states have undos.

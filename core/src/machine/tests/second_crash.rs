@@ -107,7 +107,7 @@ fn a_restarted_node_goes_on_at_once_with_what_nobody_else_can_run() {
 #[test]
 fn two_processes_that_are_killed_at_once_cost_no_more_than_one() {
     for n in [3, 4, 5] {
-        let setup = Setup { replicas: 2, ..Setup::default() };
+        let setup = Setup::default();
         let (mut world, nodes) = World::cluster_of(7, n, &setup);
         world.goal = 100_000;
         tasks().for_each(|task| _ = world.start(&nodes[0], &task));

@@ -272,7 +272,7 @@ fn callers_are_answered_although_the_task_moves_on() {
 
 /// A cluster in which "a" commits every two seconds a state of some length; its owner, its replica, the third.
 fn long_steps(seed: u64, state_len: usize) -> (World, SessionId, SessionId, SessionId) {
-    let (mut world, nodes) = World::cluster(seed, 3);
+    let (mut world, nodes) = World::cluster_of(seed, 3, &Setup::one_replica());
     world.goal = 100_000;
     world.state_len = state_len;
     world.step = S * 2;

@@ -11,7 +11,7 @@ use crate::nodes::Nodes;
 const S: Duration = Duration::from_secs(1);
 
 pub(super) fn worker() -> Setup {
-    Setup { replicas: 2, retires: true, ..Setup::default() }
+    Setup::default()
 }
 
 pub(super) fn web(setup: Setup) -> Setup {

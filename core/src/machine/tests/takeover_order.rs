@@ -8,7 +8,7 @@ use crate::message::Message;
 
 /// Returns a node with many tasks, and their names.
 fn busy_cluster() -> (World, SessionId, Vec<String>) {
-    let (mut world, nodes) = World::cluster_of(1, 4, &Setup { replicas: 2, ..Setup::default() });
+    let (mut world, nodes) = World::cluster_of(1, 4, &Setup::default());
     (world.goal, world.step, world.max_events) = (u64::MAX, Duration::from_secs(5), 1_000_000);
     let names: Vec<String> = (0..400).map(|number| format!("task/{number}")).collect();
     for name in &names {

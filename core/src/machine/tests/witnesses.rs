@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::world::{Disk, MS, Setup, World, name};
+use super::world::{Disk, MS, Release, Setup, World, name};
 use crate::ids::SessionId;
 use crate::message::Message;
 use crate::nodes::Nodes;
@@ -12,13 +12,9 @@ use crate::placement::rendezvous;
 const S: Duration = Duration::from_secs(1);
 const NODES: usize = 9;
 
-fn setup() -> Setup {
-    Setup { retires: true, ..Setup::default() }
-}
-
 /// A stable cluster in which pushes are slow, with its nodes in the rendezvous order of "a".
 fn stable(seed: u64) -> (World, Vec<SessionId>) {
-    let (mut world, nodes) = World::cluster_of(seed, NODES, &setup());
+    let (mut world, nodes) = World::cluster(seed, NODES);
     world.run_for(S * 12);
     (world.goal, world.pushed, world.record_messages) = (u64::MAX, MS * 100, true);
     (world, rendezvous(&name("a"), &nodes).into_iter().cloned().collect())
@@ -76,13 +72,14 @@ fn a_claimant_asks_all_peers_if_a_witness_is_silent_or_dies() {
 
 #[test]
 fn all_peers_are_asked_after_a_join_and_beside_an_older_release() {
-    for (retires, wait, expected) in [(true, 3, NODES), (true, 15, 3), (false, 15, NODES)] {
+    use Release::{Current, V0_1};
+    for (release, wait, expected) in [(Current, 3, NODES), (Current, 15, 3), (V0_1, 15, NODES)] {
         let (mut world, order) = stable(4);
-        world.boot("new", Setup { retires, seeds: true, ..setup() }, Disk::default());
+        world.boot("new", Setup { release, ..Setup::default() }, Disk::default());
         world.run_for(S * wait);
         start_on(&mut world, &order[8], &order[8..]);
         world.run_for(MS * 10);
-        assert_eq!(asked(&world).len(), expected, "{retires} {wait}");
+        assert_eq!(asked(&world).len(), expected, "{release:?} {wait}");
     }
 }
 

@@ -98,7 +98,7 @@ fn drain_to_a_slow_target_stops_all_steps_after_half_of_its_budget() {
 
 #[test]
 fn task_whose_replicas_have_its_state_moves_without_a_checkpoint() {
-    let (mut world, owner, _) = World::owned(8, 3, &Setup { replicas: 2, ..Setup::default() });
+    let (mut world, owner, _) = World::owned(8, 3, &Setup::default());
     (world.step, world.record_messages) = (S, true);
     world.steps.insert(name("a"), S);
     world.run_for(S * 2 + MS * 500);
@@ -147,7 +147,7 @@ fn waiting_tasks_in_long_steps_do_not_delay_the_offers_of_others() {
 
 #[test]
 fn tasks_move_first_and_the_drain_ends_when_its_copies_are_replaced() {
-    let setup = Setup { max_running: 1_000, replicas: 2, ..Setup::default() };
+    let setup = Setup { max_running: 1_000, ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(1, 3, &setup);
     (world.goal, world.step, world.max_events) = (u64::MAX, S * 6, 10_000_000);
     let names: Vec<String> = (0..TASKS * 3).map(|task| format!("t{task}")).collect();

@@ -317,7 +317,7 @@ fn a_whole_service_that_is_told_to_stop_for_good_waits_for_that_moment_only() {
 fn a_name_on_its_way_into_a_node_that_drains_waits_for_a_replacement() {
     let mut met = 0;
     for seed in 0..30 {
-        let setup = Setup { durable: true, ..Setup::default() };
+        let setup = Setup { durable: true, ..Setup::one_replica() };
         let (mut world, owner, others) = World::owned(seed, 3, &setup);
         let acknowledged = world.acknowledged[&name("a")].1;
         world.reads_take = MS * 300;

@@ -77,8 +77,9 @@ const POINTS: [(&str, Point); 8] = [
 fn killed_at_any_point_of_a_handover_at_either_end_one_copy_goes_on() {
     let mut reached = std::collections::BTreeSet::new();
     for seed in 0..3 {
-        for known_dead in [true, false] {
-            let setup = Setup { known_dead, ..Setup::default() };
+        // Only with one replica does some target lack the state.
+        for (known_dead, replicas) in [(true, 1), (false, 1), (true, 2), (false, 2)] {
+            let setup = Setup { known_dead, replicas, ..Setup::default() };
             let (mut world, owner, others) = World::owned(seed, 4, &setup);
             // Other load makes the target another node than the replica.
             for i in 0..seed * 2 {
@@ -219,7 +220,7 @@ fn after_a_decision_for_the_dead_the_name_waits_for_one_that_joins() {
 /// Decided, the target is gone, and nobody else can keep the state: it is free for whoever can, later.
 #[test]
 fn after_a_decision_a_state_that_nobody_can_keep_is_released() {
-    let (mut world, owner, others) = World::owned(14, 4, &Setup::default());
+    let (mut world, owner, others) = World::owned(14, 4, &Setup::one_replica());
     let first = target_of(&world, &owner);
     world.trip = Some(Trip { task: "a", at: tells, victim: Some(first.clone()) });
     world.drain(&owner, S * 25);
@@ -285,7 +286,7 @@ fn a_cut_target_aborts_before_the_task_stops() {
 fn an_accepted_offer_whose_withdrawal_is_lost_is_let_go() {
     let mut lost = 0;
     for seed in 0..4 {
-        let (mut world, owner, others) = World::owned(seed, 4, &Setup::default());
+        let (mut world, owner, others) = World::owned(seed, 4, &Setup::one_replica());
         // Other load makes the target another node than the replica.
         for i in 0..seed * 2 {
             world.start(&others[0], &format!("other{i}"));

@@ -61,8 +61,8 @@ fn a_next_target_that_dies_before_it_has_begun_is_not_the_last_one() {
 /// A source, whose only replica is the only node that could run its "a", and a node that can only keep it.
 fn with_one_target(replica: bool) -> (World, SessionId, SessionId, SessionId) {
     for seed in 0..50 {
-        let (mut world, nodes) = World::cluster(seed, 2);
-        let other = Setup { kinds: vec![("other", 1)], ..Setup::default() };
+        let (mut world, nodes) = World::cluster_of(seed, 2, &Setup::one_replica());
+        let other = Setup { kinds: vec![("other", 1)], ..Setup::one_replica() };
         let keeper = world.boot("k", other, Disk::default());
         world.run_for(S * 3);
         world.goal = 100_000;
@@ -94,7 +94,7 @@ fn what_was_decided_for_a_dead_target_is_on_a_replica_before_it_is_released() {
     world.give(&owner, Event::Leave);
     world.run_for(S);
     world.crash(&owner);
-    let newcomer = world.boot("n9", Setup::default(), Disk::default());
+    let newcomer = world.boot("n9", Setup::one_replica(), Disk::default());
     world.run_for(S * 60);
     assert_eq!(
         (holds, bare, world.running("a")),
@@ -109,7 +109,7 @@ fn what_was_decided_for_a_dead_target_is_on_a_replica_before_it_is_released() {
 #[test]
 fn a_second_signal_loses_nothing_that_was_decided_for_a_dead_target() {
     for seed in 0..20 {
-        let (mut world, owner, others) = World::owned(seed, 3, &Setup::default());
+        let (mut world, owner, others) = World::owned(seed, 3, &Setup::one_replica());
         let target = target_of(&world, &owner);
         if world.claim_of(&owner, "a").unwrap().replicas != [target.node.clone()] {
             continue;
@@ -146,9 +146,9 @@ fn a_second_signal_loses_nothing_that_was_decided_for_a_dead_target() {
 /// Rule 18. The replica that was to have it dies; another one is up.
 #[test]
 fn what_was_to_go_to_a_replica_that_has_died_goes_to_another_one() {
-    let (mut world, nodes) = World::cluster(48, 1);
+    let (mut world, nodes) = World::cluster_of(48, 1, &Setup::one_replica());
     let owner = nodes[0].clone();
-    let other = Setup { kinds: vec![("other", 1)], ..Setup::default() };
+    let other = Setup { kinds: vec![("other", 1)], ..Setup::one_replica() };
     for node in ["n1", "n2"] {
         world.boot(node, other.clone(), Disk::default());
     }

@@ -151,9 +151,8 @@ fn a_node_without_a_disk_leaves_its_tasks_on_those_of_others() {
         }
         world.run_for(S * 40);
         for task in tasks() {
-            let again = world.since(&task, stopped);
-            assert_eq!(again.len(), 1, "{disks:?}: {task} {again:?}");
-            assert!(again[0].from_seq >= done[&name(&task)], "{disks:?}: {task} {again:?}");
+            let again = world.resumed_once(&task, stopped);
+            assert!(again.from_seq >= done[&name(&task)], "{disks:?}: {task} {again:?}");
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::message::{Message, Question, Refusal, Verdict};
 /// H4: the decision waits for the sealed state, whatever else of the task its target has.
 #[test]
 fn a_late_acknowledgement_of_an_older_checkpoint_decides_nothing() {
-    let (mut world, ..) = World::owned(51, 3, &Setup::default());
+    let (mut world, ..) = World::owned(51, 3, &Setup::one_replica());
     world.commit_every = 7;
     world.run_for(S);
     let (owner, target, other) = world.roles("a");
@@ -466,7 +466,7 @@ fn what_is_cancelled_or_paused_on_the_way_does_not_start_where_it_arrives() {
 /// The target knows of the decision by gossip alone, and has to ask where the state is.
 #[test]
 fn a_target_whose_source_dies_after_the_decision_waits_for_a_slow_replica() {
-    let (mut world, owner, _) = World::owned(40, 3, &Setup { replicas: 2, ..Setup::default() });
+    let (mut world, owner, _) = World::owned(40, 3, &Setup::default());
     world.blocked =
         Some(|_, _, message| is_transferred(message) || matches!(message, Message::States { .. }));
     world.record_messages = true;

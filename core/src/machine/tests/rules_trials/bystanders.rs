@@ -7,7 +7,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// A cluster with `more` tasks besides the neighbours, all in steps of this length.
 fn crowded(n: usize, durable: bool, step: Duration, back: Duration, more: usize) -> Supervised {
-    let setup = Setup { replicas: 2, durable, ..Setup::default() };
+    let setup = Setup { durable, ..Setup::default() };
     let mut cluster = Supervised::new(7, n, &setup, step, back);
     (cluster.world.throttle, cluster.world.pushed) = (Some(S), MS * 100);
     for i in 0..more {

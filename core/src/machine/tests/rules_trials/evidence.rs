@@ -3,7 +3,7 @@
 use super::*;
 
 fn setup(durable: bool) -> Setup {
-    Setup { replicas: 2, durable, ..Setup::default() }
+    Setup { durable, ..Setup::default() }
 }
 
 /// Each taker is a process that was started after the death.

@@ -36,6 +36,7 @@ impl World {
             let node = self.nodes.get_mut(session).filter(|node| node.alive);
             let Some(action) = node.and_then(|node| node.machine.poll()) else { break };
             self.trip(session, &action);
+            self.count_coverage(session, &action);
             if let Some((actions, digest)) = &mut self.decided {
                 let line = format!("{} {session} {action:?}", self.now);
                 // These fields of a load have their defaults in a world without an import or a check.

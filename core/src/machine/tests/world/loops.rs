@@ -11,6 +11,7 @@ use crate::claim::Spec;
 use crate::ids::{Name, SessionId};
 use crate::io::{Event, Origin, Outcome, Stop, Stuck};
 use crate::lease::{Epoch, Lease};
+use crate::machine::QUIET;
 use crate::time::Time;
 use crate::undo::UndoStage;
 
@@ -26,6 +27,8 @@ pub(super) struct Loop {
     pub generation: u64,
     pub stretch: usize,
     pub stuck: bool,
+    /// When a quiet run must have entered gossip.
+    pub quiet_until: Option<Time>,
     pub resumed_at: u64,
     /// Until then each step commits.
     pub closely_until: Time,
@@ -109,7 +112,15 @@ impl World {
         });
         let name = spec.name.clone();
         let generation = self.order;
+        let is_published =
+            self.claim_of(session, name.as_str()).is_some_and(|c| c.epoch == lease.epoch);
+        assert!(
+            is_published || self.short_runs.remove(&(session.clone(), spec.run.uuid)),
+            "L6: {name}"
+        );
+        self.coverage.quiet_starts += usize::from(!is_published);
         let task = Loop {
+            quiet_until: (!is_published).then(|| self.now + QUIET + MS * 2),
             stuck: self.stuck.contains(&name),
             spec,
             lease,
@@ -127,8 +138,6 @@ impl World {
             committed: None,
         };
         if let Some(node) = self.nodes.get_mut(session) {
-            let claim = node.gossip[session].claims.get(&name);
-            assert!(claim.is_some_and(|c| c.epoch == task.lease.epoch), "L6: {name}");
             let replaced = node.loops.insert(name.clone(), task);
             assert!(replaced.is_none(), "{name} runs twice on {session}");
         }
@@ -138,6 +147,7 @@ impl World {
 
     pub(super) fn step_done(&mut self, session: &SessionId, name: &Name, generation: u64) {
         let (now, paused) = (self.now, self.is_paused(session));
+        self.check_quiet_run(session, name);
         let revision = self.nodes[session].setup.revision;
         let poisoned = self.poison.contains(name) && self.poison_of.is_none_or(|of| of == revision);
         let failing = self.failing.contains(&(name.clone(), session.clone()));

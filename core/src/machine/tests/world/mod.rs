@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
+use uuid::Uuid;
 
 use crate::branch::Header;
 use crate::claim::{Claim, Phase};
@@ -37,8 +38,8 @@ use loops::Loop;
 use time::Due;
 
 pub(super) use faults::{Fate, Fault, Noise, Trip};
-pub(super) use observer::Stretch;
-pub(super) use process::{Disk, Setup, Stored};
+pub(super) use observer::{Coverage, Stretch};
+pub(super) use process::{Disk, Release, Setup, Stored};
 
 pub(super) const MS: Duration = Duration::from_millis(1);
 
@@ -99,6 +100,9 @@ pub(super) struct World {
     pub unix: u64,
     pub nodes: BTreeMap<SessionId, Node>,
     pub stretches: Vec<Stretch>,
+    pub coverage: Coverage,
+    /// The runs that a node's poll has claimed as short. Only these may start without a published claim, once.
+    short_runs: BTreeSet<(SessionId, Uuid)>,
     pub finished: BTreeMap<Name, Vec<(RunId, u64)>>,
     queue: BTreeMap<(Time, u64), Due>,
     order: u64,
@@ -195,6 +199,8 @@ impl World {
             unix: 1_700_000_000,
             nodes: BTreeMap::new(),
             stretches: Vec::new(),
+            coverage: Coverage::default(),
+            short_runs: BTreeSet::new(),
             finished: BTreeMap::new(),
             queue: BTreeMap::new(),
             order: 0,

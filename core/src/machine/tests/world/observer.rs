@@ -5,8 +5,9 @@ use std::time::Duration;
 use super::{World, name};
 use crate::claim::{Claim, Phase};
 use crate::ids::{Name, RunId, SessionId};
-use crate::io::Notice;
+use crate::io::{Action, Notice};
 use crate::lease::Epoch;
+use crate::message::Message;
 use crate::time::Time;
 
 /// One stretch of a task's code running somewhere, as a neutral observer sees it.
@@ -23,7 +24,35 @@ pub(in super::super) struct Stretch {
     pub to_seq: u64,
 }
 
+/// How often the nodes took the paths that only some clusters and settings reach.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in super::super) struct Coverage {
+    /// Tombstones sent to a peer (Rule 32).
+    pub retirements: usize,
+    /// Questions of a claimant that asks only the witnesses (Rule 13).
+    pub witness_questions: usize,
+    /// Loops that started without a published claim (Rule 30).
+    pub quiet_starts: usize,
+    /// Runs that ended without ever being in gossip, for each peer that learned of it.
+    pub quiet_ends: usize,
+}
+
 impl World {
+    pub(super) fn count_coverage(&mut self, session: &SessionId, action: &Action) {
+        match action {
+            Action::Send { message: Message::Retired { tombstones }, .. } => {
+                self.coverage.retirements += tombstones.len();
+            }
+            Action::Send { message: Message::Ask { asks }, .. } => {
+                let machine = &self.nodes[session].machine;
+                let asks = asks.iter().filter(|ask| machine.asks_witnesses(&ask.claim.name));
+                self.coverage.witness_questions += asks.count();
+            }
+            Action::RanQuietly(_) => self.coverage.quiet_ends += 1,
+            _ => {}
+        }
+    }
+
     /// Sessions that run a name now.
     pub(in super::super) fn running(&self, task: &str) -> Vec<SessionId> {
         let task = name(task);
@@ -79,6 +108,23 @@ impl World {
         self.stretches.iter().filter(|s| s.name == task && s.start > from).collect()
     }
 
+    /// The one stretch that resumed a name after a full restart. The nodes then share their tasks (Rule 14), so up to
+    /// two handovers may follow, which repeat no step.
+    #[track_caller]
+    pub(in super::super) fn resumed_once(&self, task: &str, stopped: Time) -> &Stretch {
+        let is_handover = |from: &Stretch, to: &Stretch| {
+            from.session != to.session
+                && from.end.is_some_and(|end| end <= to.start)
+                && (from.run, from.to_seq) == (to.run, to.from_seq)
+        };
+        let all = self.since(task, stopped);
+        assert!(
+            matches!(all.len(), 1..=3) && all.windows(2).all(|two| is_handover(two[0], two[1])),
+            "{task} did not resume once: {all:?}"
+        );
+        all[0]
+    }
+
     /// The one session that runs a name.
     pub(in super::super) fn runner(&self, task: &str) -> SessionId {
         let running = self.running(task);
@@ -124,8 +170,13 @@ impl World {
     pub(super) fn check_own_claims(&mut self, session: &SessionId) {
         let Some(node) = self.nodes.get_mut(session) else { return };
         for name in std::mem::take(&mut node.changed) {
-            let Some(task) = node.loops.get(&name) else { continue };
+            let Some(task) = node.loops.get_mut(&name) else { continue };
             let claim = node.gossip[session].claims.get(&name);
+            // Gossip may still have the claim of the run before a quiet one.
+            if task.quiet_until.is_some() && claim.is_none_or(|claim| claim.run != task.spec.run) {
+                continue;
+            }
+            task.quiet_until = None;
             assert!(
                 claim.is_some_and(|claim| claim.phase == Phase::Running
                     && claim.run == task.spec.run
@@ -133,6 +184,15 @@ impl World {
                 "L6: {session} runs {name} under {:?} and publishes {claim:?}",
                 task.lease
             );
+        }
+    }
+
+    /// A run stays quiet for at most [`QUIET`](crate::machine::QUIET), unless its process is suspended (Rule 30).
+    pub(super) fn check_quiet_run(&self, session: &SessionId, name: &Name) {
+        let node = &self.nodes[session];
+        if let Some(until) = node.loops.get(name).and_then(|task| task.quiet_until) {
+            let until = until.max(node.paused.unwrap_or(until));
+            assert!(self.now <= until, "L6: {session} still runs {name} quietly");
         }
     }
 

@@ -1,6 +1,7 @@
 //! A process: how it is made, what it leaves on its disk, how it ends or stands still.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -28,7 +29,59 @@ use crate::time::Time;
 use crate::timing::Timing;
 use crate::window::{SLOTS, TransferWindow};
 
-/// How a node is made.
+/// The release whose features a node announces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in super::super) enum Release {
+    V0_1,
+    V0_2,
+    V0_3,
+    Current,
+}
+
+impl Release {
+    pub(in super::super) const ALL: [Self; 4] = [Self::V0_1, Self::V0_2, Self::V0_3, Self::Current];
+
+    fn record(self, address: SocketAddr) -> NodeRecord {
+        match self {
+            // Lists every field, so that a new flag does not compile until it is off here.
+            Self::V0_1 => NodeRecord {
+                address,
+                revision: String::new(),
+                since_ms: 0,
+                rollout: None,
+                kinds: BTreeMap::new(),
+                max_running: 0,
+                succeeds: None,
+                durable: None,
+                voters: None,
+                labels: Vec::new(),
+                location: Location::default(),
+                retention: BTreeMap::new(),
+                inspects: false,
+                retires: false,
+                reads_commands: false,
+                tells_runs: false,
+                applies_deltas: false,
+                dismisses: false,
+                orders_restarts: false,
+                serves: false,
+            },
+            Self::V0_2 => {
+                NodeRecord { inspects: true, retires: true, ..Self::V0_1.record(address) }
+            }
+            Self::V0_3 => NodeRecord {
+                applies_deltas: true,
+                serves: true,
+                reads_commands: true,
+                dismisses: true,
+                ..Self::V0_2.record(address)
+            },
+            Self::Current => NodeRecord::new(address),
+        }
+    }
+}
+
+/// How a node is made. The defaults are those of a real node.
 #[derive(Clone, Debug)]
 pub(in super::super) struct Setup {
     /// Each with the newest version of its state.
@@ -48,8 +101,7 @@ pub(in super::super) struct Setup {
     pub known_dead: bool,
     pub max_running: u32,
     pub max_names: usize,
-    pub retires: bool,
-    pub orders_restarts: bool,
+    pub release: Release,
     pub has_ledger: bool,
     pub max_ended_bytes: usize,
     pub kind_limit: Option<usize>,
@@ -78,12 +130,11 @@ impl Default for Setup {
             finish_here: false,
             durable: false,
             seeds: true,
-            replicas: 1,
+            replicas: 2,
             known_dead: true,
             max_running: 1000,
             max_names: 100_000,
-            retires: false,
-            orders_restarts: false,
+            release: Release::Current,
             has_ledger: false,
             max_ended_bytes: DEFAULT_BUDGET,
             kind_limit: None,
@@ -96,6 +147,95 @@ impl Default for Setup {
             ip: 1,
             labels: Vec::new(),
             rebalancing: None,
+        }
+    }
+}
+
+impl Setup {
+    /// For scenarios that need a particular node to be the only replica, or a third node without a copy.
+    pub(in super::super) fn one_replica() -> Self {
+        Self { replicas: 1, ..Self::default() }
+    }
+
+    /// So few names that a node keeps no end whole, and retires each at once (Rule 32).
+    pub(in super::super) fn retiring(self) -> Self {
+        Self { max_names: 19, ..self }
+    }
+
+    pub(in super::super) fn with_ledger(self) -> Self {
+        Self { has_ledger: true, mode: Mode::External, ..self }
+    }
+
+    pub(in super::super) fn config(&self, me: SessionId, disk: &Disk, now: Time) -> MachineConfig {
+        let kinds = self
+            .kinds
+            .iter()
+            .map(|(kind, version)| {
+                (Kind::new(kind).unwrap(), Versions { oldest: self.oldest, newest: *version })
+            })
+            .collect();
+        let finish_here = self.kinds.iter().filter(|_| self.finish_here);
+        let finish_here = finish_here.map(|(kind, _)| Kind::new(kind).unwrap()).collect();
+        let voters: Voters = self.voters.iter().map(|node| NodeId::new(node).unwrap()).collect();
+        let record = NodeRecord {
+            location: self.location.clone(),
+            revision: self.revision.to_owned(),
+            since_ms: self.since_ms,
+            rollout: self.rollout,
+            kinds,
+            max_running: self.max_running,
+            succeeds: disk.nonce.filter(|_| self.durable),
+            durable: Some(self.durable),
+            voters: voters.digest(),
+            labels: self.labels.iter().map(|label| Label::new(label).unwrap()).collect(),
+            ..self.release.record(([127, 0, 0, self.ip], 1).into())
+        };
+        let stored = disk.runs.values().map(|run| StoredRun {
+            spec: run.spec.clone(),
+            desired: run.desired.clone(),
+            damaged: run.damaged,
+            deaths: run.deaths.clone(),
+            checkpoints: run.checkpoints.iter().map(|(header, _)| header.clone()).collect(),
+            end: run.end.as_ref().map(|(end, output)| (end.clone(), output.is_some())),
+        });
+        let memory = self.timing.tombstone_retention;
+        let mut archive = Archive::new(self.max_ended_bytes, memory, now);
+        for (at, it) in disk.tombstones.values() {
+            archive.insert(&Tombstone { age: it.age + now.since(*at), ..it.clone() });
+        }
+        MachineConfig {
+            import: Default::default(),
+            rollout: Default::default(),
+            me,
+            record,
+            timing: self.timing.clone(),
+            mode: self.mode,
+            kind_modes: self
+                .kind_mode
+                .map(|mode| (Kind::new("count").unwrap(), mode))
+                .into_iter()
+                .collect(),
+            voters,
+            replicas: self.replicas,
+            seeds: self.seeds,
+            members: disk.members.iter().cloned().collect(),
+            last_stop: if self.durable { disk.last_stop.clone() } else { StopRecord::default() },
+            boot: if self.durable { stored.collect() } else { Vec::new() },
+            alive_ms: disk.alive_ms,
+            durable: self.durable,
+            has_ledger: self.has_ledger,
+            archive,
+            known_dead: self.known_dead,
+            kind_limits: self
+                .kind_limit
+                .map(|limit| (Kind::new("count").unwrap(), limit))
+                .into_iter()
+                .collect(),
+            finish_here,
+            max_names: self.max_names,
+            on_lost_state: self.on_lost_state,
+            strategy: Strategy::default(),
+            rebalancing: self.rebalancing,
         }
     }
 }
@@ -129,85 +269,9 @@ impl World {
         self.born += 1;
         let id = NodeId::new(node).unwrap();
         let session = SessionId::new(id, Uuid::from_u128(u128::from(self.born)));
-        let kinds = setup
-            .kinds
-            .iter()
-            .map(|(kind, version)| {
-                (Kind::new(kind).unwrap(), Versions { oldest: setup.oldest, newest: *version })
-            })
-            .collect();
-        let finish_here = setup.kinds.iter().filter(|_| setup.finish_here);
-        let finish_here = finish_here.map(|(kind, _)| Kind::new(kind).unwrap()).collect();
-        let voters: Voters = setup.voters.iter().map(|node| NodeId::new(node).unwrap()).collect();
-        let record = NodeRecord {
-            address: ([127, 0, 0, setup.ip], 1).into(),
-            location: setup.location.clone(),
-            revision: setup.revision.to_owned(),
-            since_ms: setup.since_ms,
-            rollout: setup.rollout,
-            kinds,
-            max_running: setup.max_running,
-            succeeds: disk.nonce.filter(|_| setup.durable),
-            durable: Some(setup.durable),
-            voters: voters.digest(),
-            labels: setup.labels.iter().map(|label| Label::new(label).unwrap()).collect(),
-            retention: BTreeMap::new(),
-            inspects: false,
-            retires: setup.retires,
-            tells_runs: false,
-            applies_deltas: false,
-            serves: false,
-            reads_commands: setup.retires,
-            dismisses: false,
-            orders_restarts: setup.orders_restarts,
-        };
-        let stored = disk.runs.values().map(|run| StoredRun {
-            spec: run.spec.clone(),
-            desired: run.desired.clone(),
-            damaged: run.damaged,
-            deaths: run.deaths.clone(),
-            checkpoints: run.checkpoints.iter().map(|(header, _)| header.clone()).collect(),
-            end: run.end.as_ref().map(|(end, output)| (end.clone(), output.is_some())),
-        });
-        let memory = setup.timing.tombstone_retention;
-        let mut archive = Archive::new(setup.max_ended_bytes, memory, self.now);
-        for (at, it) in disk.tombstones.values() {
-            archive.insert(&Tombstone { age: it.age + self.now.since(*at), ..it.clone() });
-        }
-        let config = MachineConfig {
-            import: Default::default(),
-            rollout: Default::default(),
-            me: session.clone(),
-            record: record.clone(),
-            timing: setup.timing.clone(),
-            mode: setup.mode,
-            kind_modes: setup
-                .kind_mode
-                .map(|mode| (Kind::new("count").unwrap(), mode))
-                .into_iter()
-                .collect(),
-            voters,
-            replicas: setup.replicas,
-            seeds: setup.seeds,
-            members: disk.members.iter().cloned().collect(),
-            last_stop: if setup.durable { disk.last_stop.clone() } else { StopRecord::default() },
-            boot: if setup.durable { stored.collect() } else { Vec::new() },
-            alive_ms: disk.alive_ms.take(),
-            durable: setup.durable,
-            has_ledger: setup.has_ledger,
-            archive,
-            known_dead: setup.known_dead,
-            kind_limits: setup
-                .kind_limit
-                .map(|limit| (Kind::new("count").unwrap(), limit))
-                .into_iter()
-                .collect(),
-            finish_here,
-            max_names: setup.max_names,
-            on_lost_state: setup.on_lost_state,
-            strategy: Strategy::default(),
-            rebalancing: setup.rebalancing,
-        };
+        let config = setup.config(session.clone(), &disk, self.now);
+        let record = config.record.clone();
+        disk.alive_ms = None;
         disk.nonce = Some(session.nonce);
         let machine = Machine::new(self.clock(), config);
         let published = Published { record: Some(record), ..Published::default() };
@@ -304,7 +368,7 @@ impl World {
         self.nodes.get(session).is_some_and(|node| node.alive)
     }
 
-    pub(super) fn is_paused(&self, session: &SessionId) -> bool {
+    pub(in super::super) fn is_paused(&self, session: &SessionId) -> bool {
         self.nodes.get(session).is_some_and(|n| n.paused.is_some_and(|until| until > self.now))
     }
 }

@@ -35,19 +35,32 @@ impl World {
         again: bool,
         nodes: Option<Nodes>,
     ) -> u64 {
+        let spec = Spec { nodes: nodes.map(Box::new), ..self.new_spec(task, kind) };
+        let call = self.calls;
+        self.give(at, Event::Run { call, spec, again });
+        call
+    }
+
+    /// A poll of the store has claimed the row of a short run for a node.
+    pub(in super::super) fn start_polled(&mut self, at: &SessionId, spec: Spec) -> u64 {
+        self.calls += 1;
+        let call = self.calls;
+        self.short_runs.insert((at.clone(), spec.run.uuid));
+        self.give(at, Event::RunHere { call, spec, is_short: true });
+        call
+    }
+
+    pub(in super::super) fn new_spec(&mut self, task: &str, kind: &str) -> Spec {
         self.calls += 1;
         let uuid = Uuid::from_u128(u128::from(self.now.as_micros()) << 64 | u128::from(self.calls));
-        let spec = Spec {
+        Spec {
             name: name(task),
             run: RunId { number: 0, uuid },
             kind: Kind::new(kind).unwrap(),
             args: Bytes::from_static(b"args"),
-            nodes: nodes.map(Box::new),
+            nodes: None,
             context: None,
-        };
-        let call = self.calls;
-        self.give(at, Event::Run { call, spec, again });
-        call
+        }
     }
 
     pub(in super::super) fn want(&mut self, at: &SessionId, task: &str, want: Want) -> u64 {
