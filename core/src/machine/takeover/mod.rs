@@ -295,6 +295,11 @@ impl Task {
     /// Whether somebody else has had the task after a session that is gone, or of which only hearsay is known.
     fn is_settled_without(&self, env: &Env, session: &SessionId, hearsay: bool) -> bool {
         let Some(dead) = self.claims.get(session) else { return false };
+        // The ledger has this end. Its tombstone may have been lost, and no peer sends it again.
+        if dead.phase.is_terminal() && dead.terms.mode == Mode::External && env.config.uses_ledger()
+        {
+            return true;
+        }
         // Nobody here could take over what nothing is known of but a word.
         (hearsay && self.spec_of(dead.run).is_none())
             || self.claims.iter().any(|other| {

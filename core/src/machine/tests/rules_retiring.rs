@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use super::rules_claims::short;
 use super::world::{Disk, MS, Release, Setup, World, name};
 use crate::archive::Tombstone;
 use crate::claim::{Desired, Phase, Want};
@@ -11,6 +12,7 @@ use crate::ids::SessionId;
 use crate::io::{CallError, Event, Notice};
 use crate::message::Message;
 use crate::mode::Mode;
+use crate::timing::Timing;
 
 const S: Duration = Duration::from_secs(1);
 
@@ -412,4 +414,24 @@ fn loop_that_began_after_a_missed_sleep_steps_over_its_tombstone() {
         let seen = world.nodes[&others[1]].machine.claim_of(&owner, &name("a"));
         assert_eq!(seen.is_some_and(|it| it.epoch > epoch), began_later);
     }
+}
+
+/// Nodes do not compare the tombstones of a ledger's runs, so a node that misses one never gets it.
+#[test]
+fn dead_nodes_end_is_dropped_without_its_tombstone_if_the_ledger_has_it() {
+    let timing = Timing { dead_node_grace: S * 30, ..short() };
+    let (mut world, nodes) = World::cluster_of(1, 5, &Setup { timing, ..with_ledger() });
+    world.goal = 1;
+    world.blocked = Some(|_, _, message| matches!(message, Message::Retired { .. }));
+    world.start(&nodes[0], "a");
+    world.run_for(MS * 300);
+    let owner = world.stretches[0].session.clone();
+    assert!(nodes.iter().all(|at| world.owner(at, "a").unwrap().phase == Phase::Finished));
+    world.crash(&owner);
+    world.run_for(S * 40);
+    for at in world.living() {
+        assert_eq!(world.owner(&at, "a"), None, "{at}");
+        assert!(world.nodes[&at].machine.env.is_buried(&owner), "{at}");
+    }
+    assert_eq!(world.stretches.len(), 1);
 }
