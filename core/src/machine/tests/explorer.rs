@@ -1,7 +1,7 @@
 //! Three or four real machines without faults, exhaustively: every order in which nodes begin to start a
 //! name, become up, and get each other's messages and gossip.
 //!
-//! No time passes: what is asked and answered has to be enough by itself.
+//! Larger clusters add bystanders. No time passes: what is asked and answered has to be enough by itself.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt::{Debug, Write};
@@ -12,19 +12,16 @@ use bytes::Bytes;
 use uuid::Uuid;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::world::name;
+use super::world::{Disk, Setup, name};
 use crate::claim::{Claim, Spec};
 use crate::ids::{Kind, NodeId, RunId, SessionId};
 use crate::io::{Action, CallError, Cause, Event, Now};
 use crate::machine::local::Purpose;
 use crate::machine::task::Task;
-use crate::machine::{Env, Machine, MachineConfig, OnLostState};
+use crate::machine::{Env, Machine, OnLostState};
 use crate::message::{Answer, Message, Past, Verdict};
-use crate::mode::{Mode, Voters};
-use crate::placement::Strategy;
-use crate::record::{NodeRecord, NodeState, Versions};
+use crate::record::NodeState;
 use crate::time::Time;
-use crate::timing::Timing;
 
 /// More than this in one case means that messages go on without end.
 const MAX_STATES: usize = 1_000_000;
@@ -90,6 +87,9 @@ pub(super) struct Case {
     /// Who becomes up meanwhile; a claimant that does begins after that.
     pub rising: Vec<usize>,
     pub gossip: Gossip,
+    /// Nodes whose messages, both ways, arrive at once. They make the cluster large enough for witnesses without
+    /// multiplying its states. With any, the cluster has been stable for long enough to ask only those.
+    pub bystanders: Vec<usize>,
     /// Whether settling is what decides, or everybody says OK (the control).
     pub settling: bool,
 }
@@ -102,7 +102,9 @@ struct Step {
 
 #[derive(Clone)]
 struct State {
-    machines: Vec<Machine>,
+    now: Now,
+    /// Shared between states until one changes.
+    machines: Vec<Rc<Machine>>,
     to_rise: BTreeSet<usize>,
     to_begin: BTreeSet<usize>,
     flying: Vec<(usize, usize, Message, u128)>,
@@ -110,6 +112,10 @@ struct State {
     published: Vec<(u64, Option<Claim>)>,
     read: Vec<Vec<u64>>,
     started: BTreeSet<(usize, RunId)>,
+    /// The claimants that have asked more than the witnesses.
+    asked_all: BTreeSet<usize>,
+    /// A copy has started on the answers of the witnesses alone.
+    is_witnessed: bool,
     replies: BTreeMap<usize, Result<RunId, CallError>>,
     /// Of each machine; recomputed when it has changed.
     digests: Vec<u128>,
@@ -133,65 +139,21 @@ pub(super) fn now() -> Now {
     Now { at: Time::from_micros(2_000_000), wall_ms: 1_700_000_000_000 }
 }
 
-fn record(voters: &Voters) -> NodeRecord {
-    let versions = Versions { oldest: 1, newest: 1 };
-    NodeRecord {
-        address: "127.0.0.1:1".parse().unwrap(),
-        revision: "r1".to_owned(),
-        since_ms: 1,
-        kinds: BTreeMap::from([(Kind::new("count").unwrap(), versions)]),
-        max_running: 100,
-        succeeds: None,
-        durable: None,
-        voters: voters.digest(),
-        labels: Vec::new(),
-        location: Default::default(),
-        retention: BTreeMap::new(),
-        inspects: false,
-        retires: false,
-        tells_runs: false,
-        applies_deltas: false,
-        serves: false,
-        reads_commands: false,
-        dismisses: false,
-        orders_restarts: false,
-        rollout: None,
-    }
+/// The time of a cluster that has been stable since [`now`].
+fn later() -> Now {
+    Now { at: now().at + Duration::from_secs(5), ..now() }
 }
 
-/// A machine that is joining and knows what its row of the views says. In `quorum` all nodes vote.
-pub(super) fn machine(me: usize, knows: &[Knows], timing: Timing, mode: Mode) -> Machine {
+/// The settings of all explored nodes. A state that is lost starts anew, so that one copy must always run.
+pub(super) fn setup() -> Setup {
+    Setup { on_lost_state: OnLostState::Restart, ..Setup::default() }
+}
+
+/// A machine that is joining and knows what its row of the views says. `setup` gives the settings of each node.
+pub(super) fn machine(me: usize, knows: &[Knows], setup: impl Fn(usize) -> Setup) -> Machine {
     let start = begun();
-    let voting = (0..knows.len()).filter(|_| mode == Mode::Quorum);
-    let voters: Voters = voting.map(|i| session(i).node).collect();
-    let record = record(&voters);
-    let config = MachineConfig {
-        import: Default::default(),
-        rollout: Default::default(),
-        me: session(me),
-        record: record.clone(),
-        timing,
-        mode,
-        kind_modes: BTreeMap::new(),
-        voters,
-        replicas: 1,
-        finish_here: BTreeSet::new(),
-        seeds: true,
-        members: Vec::new(),
-        boot: Vec::new(),
-        durable: false,
-        alive_ms: None,
-        has_ledger: false,
-        archive: crate::archive::Archive::default(),
-        known_dead: true,
-        kind_limits: BTreeMap::new(),
-        max_names: 100,
-        last_stop: Default::default(),
-        on_lost_state: OnLostState::Restart,
-        strategy: Strategy::default(),
-        rebalancing: None,
-    };
-    let mut machine = Machine::new(start, config);
+    let config = |i| setup(i).config(session(i), &Disk::default(), start.at);
+    let mut machine = Machine::new(start, config(me));
     for (i, knows) in knows.iter().enumerate().filter(|(i, _)| *i != me) {
         let of = session(i);
         let state = match knows {
@@ -200,16 +162,8 @@ pub(super) fn machine(me: usize, knows: &[Knows], timing: Timing, mode: Mode) ->
             Knows::Linked | Knows::Nothing => None,
         };
         if let Some(state) = state {
-            machine.handle(start, Event::Record { of: of.clone(), record: record.clone() });
-            let heard = Event::Heard {
-                from: of.clone(),
-                state,
-                version: 1,
-                watermark: 0,
-                released: Vec::new(),
-                echoed: Some(start.at),
-            };
-            machine.handle(start, heard);
+            machine.handle(start, Event::Record { of: of.clone(), record: config(i).record });
+            machine.handle(start, datagram(i, state, start.at));
         }
         if *knows != Knows::Nothing {
             machine.handle(start, Event::LinkUp { with: of.clone() });
@@ -224,6 +178,23 @@ pub(super) fn rise(machine: &mut Machine) {
     machine.handle(Now { at: begun().at + Duration::from_millis(600), ..begun() }, Event::Tick);
     machine.handle(now(), Event::Tick);
     assert_eq!(machine.state(), NodeState::Up);
+}
+
+/// Lets time pass until [`later`], with a datagram of each peer in every tick.
+fn stabilize(machine: &mut Machine, me: usize, nodes: usize) {
+    let mut clock = now();
+    while clock.at < later().at {
+        clock.at = clock.at + Duration::from_millis(100);
+        for peer in (0..nodes).filter(|peer| *peer != me) {
+            machine.handle(clock, datagram(peer, NodeState::Up, clock.at));
+        }
+        machine.handle(clock, Event::Tick);
+    }
+}
+
+fn datagram(from: usize, state: NodeState, echoed: Time) -> Event {
+    let (from, echoed) = (session(from), Some(echoed));
+    Event::Heard { from, state, version: 1, watermark: 0, released: Vec::new(), echoed }
 }
 
 pub(super) fn spec(uuid: u128, number: u64) -> Spec {
@@ -255,15 +226,19 @@ impl State {
     fn new(case: &Case) -> Self {
         let nodes = case.views.len();
         let machines = (0..nodes).map(|i| {
-            let mut machine = machine(i, &case.views[i], Timing::default(), Mode::Available);
+            let mut machine = machine(i, &case.views[i], |_| setup());
             if !case.rising.contains(&i) {
                 rise(&mut machine);
+                if !case.bystanders.is_empty() {
+                    stabilize(&mut machine, i, nodes);
+                }
                 // That it is up reaches nobody: whoever is to know it does.
                 while machine.poll().is_some() {}
             }
-            machine
+            Rc::new(machine)
         });
         Self {
+            now: if case.bystanders.is_empty() { now() } else { later() },
             machines: machines.collect(),
             to_rise: case.rising.iter().copied().collect(),
             to_begin: case.claimants.iter().copied().collect(),
@@ -271,6 +246,8 @@ impl State {
             published: vec![(0, None); nodes],
             read: vec![vec![0; nodes]; nodes],
             started: BTreeSet::new(),
+            asked_all: BTreeSet::new(),
+            is_witnessed: false,
             replies: BTreeMap::new(),
             digests: vec![0; nodes],
             path: None,
@@ -280,19 +257,19 @@ impl State {
     fn rise(&mut self, at: usize) {
         self.to_rise.remove(&at);
         self.note(format!("n{at} is up"));
-        rise(&mut self.machines[at]);
+        rise(Rc::make_mut(&mut self.machines[at]));
         self.collect(at);
     }
 
     fn begin(&mut self, at: usize, begin: Begin) {
         self.to_begin.remove(&at);
         self.note(format!("n{at} begins"));
-        let machine = &mut self.machines[at];
+        let machine = Rc::make_mut(&mut self.machines[at]);
         let own = at as u128 + 1;
         match begin {
             Begin::Run => {
                 let spec = spec(own, 0);
-                machine.handle(now(), Event::Run { call: own as u64, spec, again: false });
+                machine.handle(self.now, Event::Run { call: own as u64, spec, again: false });
             }
             // Who has heard of a claim meanwhile joins it.
             _ if machine.view().owner(&name("a")).is_some() => {}
@@ -327,7 +304,8 @@ impl State {
             let answers = asks.iter().map(|ask| ok(&ask.claim)).collect();
             return self.fly(to, from, Message::Answers { answers });
         }
-        self.machines[to].handle(now(), Event::Message { from: session(from), message });
+        Rc::make_mut(&mut self.machines[to])
+            .handle(self.now, Event::Message { from: session(from), message });
         self.collect(to);
     }
 
@@ -336,7 +314,7 @@ impl State {
         self.read[to][from] = version;
         self.note(format!("n{to} reads of n{from}: {claim:?}"));
         let event = Event::Claims { of: session(from), changes: vec![(name("a"), claim)] };
-        self.machines[to].handle(now(), event);
+        Rc::make_mut(&mut self.machines[to]).handle(self.now, event);
         self.collect(to);
     }
 
@@ -349,11 +327,19 @@ impl State {
     }
 
     fn collect(&mut self, at: usize) {
-        while let Some(action) = self.machines[at].poll() {
+        while let Some(action) = Rc::make_mut(&mut self.machines[at]).poll() {
             match action {
-                Action::Send { to, message } => self.fly(at, index(&to), message),
+                Action::Send { to, message } => {
+                    if matches!(message, Message::Ask { .. })
+                        && !self.machines[at].asks_witnesses(&name("a"))
+                    {
+                        self.asked_all.insert(at);
+                    }
+                    self.fly(at, index(&to), message);
+                }
                 Action::Start { spec, .. } => {
                     self.started.insert((at, spec.run));
+                    self.is_witnessed |= !self.asked_all.contains(&at);
                 }
                 Action::Publish(claim) => {
                     let published = &mut self.published[at];
@@ -418,6 +404,12 @@ impl State {
         let mut step = |happens: &dyn Fn(&mut Self)| {
             let mut state = self.clone();
             happens(&mut state);
+            let is_instant = |(from, to, ..): &(usize, usize, Message, u128)| {
+                case.bystanders.contains(from) || case.bystanders.contains(to)
+            };
+            while let Some(which) = state.flying.iter().position(is_instant) {
+                state.deliver(which, case.settling);
+            }
             next.push(state);
         };
         for at in &self.to_rise {
@@ -453,6 +445,8 @@ pub(super) struct Found {
     pub fewest: Option<usize>,
     /// Ends at which a caller was told of another run than the one that started, or of none.
     pub misled: usize,
+    /// Ends at which a copy has started on the answers of the witnesses alone.
+    pub witnessed: usize,
     /// How the first state with two copies came about, or the first misled caller.
     pub story: String,
 }
@@ -472,6 +466,7 @@ pub(super) fn explore(case: &Case) -> Found {
         let next = state.next(case);
         if next.is_empty() {
             found.ends += 1;
+            found.witnessed += usize::from(state.is_witnessed);
             let fewest = found.fewest.unwrap_or(usize::MAX).min(state.started.len());
             found.fewest = Some(fewest);
             let told = |i: &usize| state.replies.get(i).and_then(|told| told.as_ref().ok());

@@ -7,6 +7,7 @@ use std::time::Instant;
 use stateright::{Checker, HasDiscoveries, Model};
 
 use super::model::{Bound, Fault, story};
+use super::world::Release;
 use crate::mode::Mode;
 #[cfg(debug_assertions)]
 use crate::planted::Bug;
@@ -29,8 +30,17 @@ fn check(bound: Bound) -> Vec<&'static str> {
     found
 }
 
-const STEADY: Bound =
-    Bound { mode: Mode::Available, in_order: false, faults: &[], drains: 0, runs: 0, bug: None };
+const STEADY: Bound = Bound {
+    mode: Mode::Available,
+    in_order: false,
+    faults: &[],
+    drains: 0,
+    runs: 0,
+    ends: 0,
+    replicas: 2,
+    releases: [Release::Current; 3],
+    bug: None,
+};
 
 #[test]
 fn every_property_holds_with_a_drain_and_a_fault_at_any_moments() {
@@ -47,6 +57,21 @@ fn every_property_holds_with_a_drain_and_a_fault_at_any_moments() {
 fn every_property_holds_where_one_node_drains_after_another() {
     let found = check(Bound { drains: 2, ..STEADY });
     assert_eq!(found, ["a third epoch"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn every_property_holds_with_one_replica() {
+    let steady = Bound { replicas: 1, ..STEADY };
+    check(Bound { faults: &[Fault::Cut], ..steady });
+    for faults in [&[Fault::Lost][..], &[Fault::Twice], &[Fault::Crash, Fault::Crash]] {
+        check(Bound { faults, drains: 1, ..steady });
+    }
+    check(Bound { drains: 2, ..steady });
+    check(Bound { faults: &[Fault::Crash], ends: 1, ..steady });
+    let quorum = Bound { mode: Mode::Quorum, ..steady };
+    check(Bound { faults: &[Fault::Cut, Fault::LongStep], ..quorum });
+    check(Bound { faults: &[Fault::Crash], drains: 1, ..quorum });
 }
 
 /// Each side of a cut begins the name without having heard of the other.
@@ -70,6 +95,54 @@ fn nothing_runs_twice_in_quorum() {
     check(Bound { faults: &[Fault::Cut, Fault::LongStep], ..quorum });
     check(Bound { faults: &[Fault::Crash], drains: 1, ..quorum });
     check(Bound { runs: 2, ..quorum });
+}
+
+const ENDING: Bound = Bound { ends: 1, ..STEADY };
+/// The model's ledger records only the end, so it has no crash or partition, after which the row would decide.
+const POLLED: Bound = Bound { mode: Mode::External, runs: 1, ..ENDING };
+
+#[track_caller]
+fn assert_finds(bound: Bound, examples: &[&str]) {
+    let found = check(bound);
+    assert!(examples.iter().all(|example| found.contains(example)), "{bound:?}: {found:?}");
+}
+
+#[test]
+fn a_run_that_ends_is_retired_despite_a_fault() {
+    for faults in [&[Fault::Lost], &[Fault::Twice], &[Fault::Crash]] {
+        assert_finds(Bound { faults, ..ENDING }, &["a retired run"]);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_run_that_ends_is_retired_despite_a_drain_a_caller_or_a_partition() {
+    assert_finds(Bound { drains: 1, ..ENDING }, &["a retired run"]);
+    assert_finds(Bound { runs: 2, ..ENDING }, &["a retired run"]);
+    let partitioned = Bound { in_order: true, faults: &[Fault::Cut], ..ENDING };
+    assert_finds(partitioned, &["a retired run", "a duplicate"]);
+}
+
+#[test]
+fn a_quiet_run_ends_quietly_or_enters_gossip() {
+    assert_finds(POLLED, &["a quiet start", "a quiet end", "a retired run"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_quiet_run_runs_once_despite_a_lost_message_or_a_drain() {
+    for bound in [Bound { faults: &[Fault::Lost], ..POLLED }, Bound { drains: 1, ..POLLED }] {
+        assert_finds(bound, &["a quiet start", "a quiet end", "a retired run"]);
+    }
+}
+
+#[test]
+fn every_property_holds_on_nodes_of_mixed_releases() {
+    let mixed = Bound { releases: [Release::V0_1, Release::V0_3, Release::Current], ..STEADY };
+    check(Bound { faults: &[Fault::Crash], drains: 1, ..mixed });
+    assert!(!check(Bound { ends: 1, ..mixed }).contains(&"a retired run"));
+    // The drain may remove the node that retires nothing.
+    assert_finds(Bound { drains: 1, ends: 1, ..mixed }, &["a retired run"]);
 }
 
 /// The controls: with a rule that is not kept, a property does not hold.
@@ -98,10 +171,14 @@ fn bugs_are_noticed() {
 #[test]
 #[ignore = "takes minutes: .ci/long slow-tests"]
 fn every_property_holds_with_two_faults() {
-    let drained = |faults| check(Bound { faults, drains: 1, ..STEADY });
-    drained(&[Fault::LongStep]);
-    drained(&[Fault::Lost, Fault::Crash]);
-    drained(&[Fault::Lost, Fault::Lost]);
-    check(Bound { faults: &[Fault::Crash], drains: 2, ..STEADY });
-    check(Bound { in_order: true, faults: &[Fault::Cut, Fault::Cut], ..STEADY });
+    for steady in [Bound { replicas: 1, ..STEADY }, STEADY] {
+        for faults in
+            [&[Fault::LongStep][..], &[Fault::Lost, Fault::Crash], &[Fault::Lost, Fault::Lost]]
+        {
+            check(Bound { faults, drains: 1, ..steady });
+        }
+        check(Bound { faults: &[Fault::Crash], drains: 2, ..steady });
+    }
+    // Two replicas would multiply the states.
+    check(Bound { in_order: true, faults: &[Fault::Cut, Fault::Cut], replicas: 1, ..STEADY });
 }

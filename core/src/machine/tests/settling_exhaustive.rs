@@ -10,6 +10,10 @@
 use std::collections::BTreeSet;
 
 use super::explorer::{Begin, Case, Found, Gossip, Knows, Views, explore, parts};
+use super::explorer::{index, session};
+use super::world::name;
+use crate::ids::SessionId;
+use crate::placement::rendezvous;
 
 fn all(nodes: usize, knows: Knows) -> Views {
     vec![vec![knows; nodes]; nodes]
@@ -61,7 +65,16 @@ fn cases(nodes: usize, many: usize, begin: Begin, gossip: Gossip) -> Vec<Case> {
     for (what, views) in views(nodes) {
         for claimants in claimants(nodes, many) {
             let (views, rising) = (views.clone(), Vec::new());
-            cases.push(Case { what, views, claimants, begin, rising, gossip, settling: true });
+            cases.push(Case {
+                what,
+                views,
+                claimants,
+                begin,
+                rising,
+                gossip,
+                bystanders: Vec::new(),
+                settling: true,
+            });
         }
     }
     cases
@@ -77,10 +90,39 @@ fn rising(begin: Begin, gossip: Gossip) -> Vec<Case> {
         }
         for claimants in (2..=3).flat_map(|many| claimants(3, many)) {
             let (what, views, rising) = ("rising", views.clone(), rising.clone());
-            cases.push(Case { what, views, claimants, begin, rising, gossip, settling: true });
+            cases.push(Case {
+                what,
+                views,
+                claimants,
+                begin,
+                rising,
+                gossip,
+                bystanders: Vec::new(),
+                settling: true,
+            });
         }
     }
     cases
+}
+
+/// A stable cluster of eight, in which a start asks only the witnesses. `ranks` are the claimants' positions in the
+/// name's rendezvous order.
+fn witnessed(ranks: [usize; 2], begin: Begin) -> Case {
+    let sessions: Vec<SessionId> = (0..8).map(session).collect();
+    let order: Vec<usize> = rendezvous(&name("a"), &sessions).into_iter().map(index).collect();
+    // A claimant's witnesses are the first three other nodes.
+    let witnesses = if ranks.iter().any(|rank| *rank < 3) { 4 } else { 3 };
+    let bystanders = (witnesses..8).filter(|rank| !ranks.contains(rank));
+    Case {
+        what: "witnesses",
+        views: all(8, Knows::Live),
+        claimants: ranks.map(|rank| order[rank]).into(),
+        begin,
+        rising: Vec::new(),
+        gossip: Gossip::Never,
+        bystanders: bystanders.map(|rank| order[rank]).collect(),
+        settling: true,
+    }
 }
 
 /// One copy starts in each part that has a claimant: where all can reach each other, exactly one.
@@ -105,6 +147,7 @@ fn assert_exactly_one(case: &Case) -> Found {
     assert!(found.ends > 0 && found.states > 2);
     assert!(found.most <= copies, "two copies: {case:?}\n{}", found.story);
     assert_eq!(found.fewest, Some(copies), "none: {case:?} {found:?}");
+    assert_eq!(found.witnessed > 0, !case.bystanders.is_empty(), "{case:?} {found:?}");
     assert_eq!(found.misled, 0, "{case:?}\n{}", found.story);
     found
 }
@@ -171,6 +214,14 @@ fn settling_lets_exactly_one_of_three_start_on_four_nodes() {
     assert_as_documented(assert_exactly_one_in_each(cases), "740,000");
 }
 
+/// Both claimants are witnesses, one is, or neither is.
+#[test]
+#[ignore = "slow"]
+fn witnesses_let_exactly_one_of_two_start_on_eight_nodes() {
+    let cases = [[0, 1], [0, 7], [6, 7]].map(|ranks| witnessed(ranks, Begin::ClaimOwn));
+    assert_as_documented(assert_exactly_one_in_each(cases.into()), "16,000");
+}
+
 /// Nothing goes between the halves: one copy in each, and never two.
 #[test]
 fn each_half_of_a_partition_starts_exactly_one() {
@@ -178,7 +229,16 @@ fn each_half_of_a_partition_starts_exactly_one() {
         for claimants in claimants(4, 2) {
             let (what, views) = ("disjoint, cut", halves(Knows::Nothing));
             let (rising, gossip) = (Vec::new(), Gossip::Never);
-            let case = Case { what, views, claimants, begin, rising, gossip, settling: true };
+            let case = Case {
+                what,
+                views,
+                claimants,
+                begin,
+                rising,
+                gossip,
+                bystanders: Vec::new(),
+                settling: true,
+            };
             assert_exactly_one(&case);
         }
     }

@@ -13,7 +13,8 @@ use std::hash::{Hash, Hasher};
 
 use stateright::{Model, Path, Property};
 
-use super::explorer::{Knows, digest, machine, now, rise, session, spec};
+use super::explorer::{Knows, digest, machine, now, rise, session, setup, spec};
+use super::world::{Release, Setup};
 use crate::io::{Event, Now};
 use crate::message::Message;
 use crate::mode::Mode;
@@ -27,6 +28,7 @@ const NODES: usize = 3;
 /// What is checked.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bound {
+    /// In `external` the nodes have a ledger, and a call of `run` is a poll that has claimed a short run.
     pub mode: Mode,
     /// Whether messages from one node to another arrive in the order in which they were sent, or in any.
     pub in_order: bool,
@@ -36,6 +38,12 @@ pub(super) struct Bound {
     pub drains: u8,
     /// Calls of `run`, one at a node; without any the task runs from the beginning.
     pub runs: u8,
+    /// How many copies may finish, at any moments. Their ends are retired at once.
+    pub ends: u8,
+    /// With one replica, a handover or a takeover may go to a node that has no copy.
+    pub replicas: usize,
+    /// The release of each node.
+    pub releases: [Release; NODES],
     /// A rule that is not kept (the controls).
     pub bug: Option<Bug>,
 }
@@ -76,6 +84,8 @@ pub(super) struct Cluster {
     faults: Vec<Fault>,
     drains: u8,
     runs: u8,
+    ends: u8,
+    ledger_has_end: bool,
     /// Nothing follows any more from time that passes.
     calm: bool,
     observed: Observed,
@@ -89,6 +99,8 @@ pub(super) enum Step {
     Run(usize),
     /// The step under way ends, and with it the loop that was told to stop.
     Boundary(usize),
+    /// The step under way is the last one of the run.
+    Finish(usize),
     TimePasses,
     /// All hear each other again.
     Heal,
@@ -113,8 +125,7 @@ impl Cluster {
     fn new(bound: &Bound) -> Self {
         let now = now();
         let node = |i| {
-            let mut machine =
-                machine(i, &[Knows::Live; NODES], time::timing(bound.mode), bound.mode);
+            let mut machine = machine(i, &[Knows::Live; NODES], |i| bound.setup(i));
             rise(&mut machine);
             Node::new(i, machine, now.at)
         };
@@ -126,6 +137,8 @@ impl Cluster {
             faults: Vec::new(),
             drains: bound.drains,
             runs: bound.runs,
+            ends: bound.ends,
+            ledger_has_end: false,
             calm: false,
             observed: Observed::default(),
         };
@@ -159,7 +172,11 @@ impl Cluster {
 
     fn run(&mut self, at: usize) {
         let spec = spec(at as u128 + 1, 0);
-        self.give(at, Event::Run { call: at as u64 + 1, spec, again: false });
+        let call = at as u64 + 1;
+        match self.nodes[at].has_ledger() {
+            true => self.give(at, Event::RunHere { call, spec, is_short: true }),
+            false => self.give(at, Event::Run { call, spec, again: false }),
+        }
     }
 
     fn arrive(&mut self, which: usize) {
@@ -212,6 +229,10 @@ impl Cluster {
                 self.run(at);
             }
             Step::Boundary(at) => self.boundary(at),
+            Step::Finish(at) => {
+                self.ends -= 1;
+                self.finish(at);
+            }
             Step::TimePasses => self.pass(),
             Step::Lingers(at) => self.nodes[at].linger(),
             Step::Heal => self.heal(),
@@ -257,8 +278,8 @@ impl Cluster {
         let mut flying: Vec<u128> = self.flying.iter().map(|flying| flying.digest).collect();
         flying.sort_unstable();
         let nodes: Vec<u128> = self.nodes.iter().map(Node::digest).collect();
-        let left = (&self.faults, self.drains, self.runs);
-        digest(&(nodes, flying, self.cut, left, self.calm, &self.observed))
+        let left = (&self.faults, self.drains, self.runs, self.ends);
+        digest(&(nodes, flying, self.cut, left, self.ledger_has_end, self.calm, &self.observed))
     }
 }
 
@@ -304,6 +325,18 @@ impl fmt::Debug for Cluster {
 }
 
 impl Bound {
+    fn setup(&self, node: usize) -> Setup {
+        Setup {
+            release: self.releases[node],
+            replicas: self.replicas,
+            timing: time::timing(self.mode),
+            mode: self.mode,
+            has_ledger: self.mode == Mode::External,
+            voters: if self.mode == Mode::Quorum { vec!["n0", "n1", "n2"] } else { Vec::new() },
+            ..setup().retiring()
+        }
+    }
+
     /// In the thread that looks at it.
     fn plant(&self) {
         #[cfg(debug_assertions)]
@@ -340,6 +373,9 @@ impl Model for Bound {
             }
             if node.is_about_to_stop() {
                 steps.push(Step::Lingers(at));
+            }
+            if state.ends > 0 && node.copy.is_some() {
+                steps.push(Step::Finish(at));
             }
             if state.runs > 0 {
                 steps.push(Step::Run(at));

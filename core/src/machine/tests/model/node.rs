@@ -10,9 +10,10 @@ use super::super::explorer::{digest, index, session};
 use super::super::world::name;
 use super::time::digest_at;
 use super::{Cluster, Flying, NODES};
+use crate::archive::Tombstone;
 use crate::branch::{Ancestor, Header, Position, Progress};
 use crate::claim::{Claim, Desired, Spec};
-use crate::io::{Action, Event, Stop};
+use crate::io::{Action, Event, Outcome, Stop};
 use crate::lease::Lease;
 use crate::machine::Machine;
 use crate::message::Message;
@@ -79,7 +80,9 @@ impl fmt::Debug for Node {
             Some(state) => format!(" ({state:?})"),
             None => " (dead)".to_owned(),
         };
-        write!(f, "n{}{state}: {claim}{copy}", self.me)
+        let owner =
+            self.owner.as_ref().map(|it| format!(", shows {} {:?}", it.session.node, it.phase));
+        write!(f, "n{}{state}: {claim}{copy}{}", self.me, owner.unwrap_or_default())
     }
 }
 
@@ -105,6 +108,19 @@ impl Node {
     /// Takes tasks.
     pub(crate) fn is_up(&self) -> bool {
         self.machine.as_ref().is_some_and(|machine| machine.state() == NodeState::Up)
+    }
+
+    pub(crate) fn has_ledger(&self) -> bool {
+        self.machine.as_ref().is_some_and(|machine| machine.env.config.has_ledger)
+    }
+
+    pub(crate) fn tombstone(&self) -> Option<Tombstone> {
+        self.machine.as_ref()?.archives().get(&name("a"))
+    }
+
+    /// Whether it has the end of the run, in gossip or as a tombstone.
+    pub(crate) fn knows_end(&self) -> bool {
+        self.owner.as_ref().map_or(self.tombstone().is_some(), |claim| claim.phase.is_terminal())
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
@@ -146,7 +162,10 @@ impl Node {
         if self.digest.is_none() {
             let versions: Vec<u64> = self.known.iter().map(|known| known.version).collect();
             let machine = self.machine.as_deref();
-            self.digest = Some(digest_at(now, &(machine, &self.copy, versions, &self.heard)));
+            // The `Debug` text of an archive has only its counts.
+            let retired = self.tombstone().map(|it| (it.run, it.epoch, it.session));
+            let all = (machine, retired, &self.copy, versions, &self.heard);
+            self.digest = Some(digest_at(now, &all));
         }
     }
 }
@@ -156,12 +175,20 @@ fn state_of(seq: u64) -> Bytes {
     Bytes::copy_from_slice(&seq.to_le_bytes())
 }
 
-/// What only says who lives: it goes at once, like datagrams.
+const OUTPUT: &[u8] = b"out";
+
+/// What only says who lives: it goes at once, like datagrams. So do the dozens of messages that compare two archives.
 fn is_ambient(message: &Message) -> bool {
     let decides =
         matches!(message, Message::Relay { .. } | Message::Vote { .. } | Message::Votes { .. });
     !decides && !message.may_be_relayed()
         || matches!(message, Message::Leave | Message::LeaveHeard | Message::Found { .. })
+        // The order of stops matters only to nodes with disks.
+        || matches!(message, Message::Restart { .. })
+        || matches!(
+            message,
+            Message::ArchiveOffer | Message::ArchivePull { .. } | Message::ArchivePage { .. }
+        )
 }
 
 impl Cluster {
@@ -230,8 +257,13 @@ impl Cluster {
             Action::Header { state, version, watermark, released } => {
                 self.nodes[at].header = (state, version, watermark, released);
             }
+            // A loop first claims its row, and runs no code if that has ended (Rule 30).
+            Action::Start { spec, lease, .. } if self.ledger_has_end => {
+                let (name, epoch, outcome) = (spec.name, lease.epoch, Outcome::Done(OUTPUT.into()));
+                follows.push_back((at, Event::Ended { name, epoch, outcome, last: None }));
+            }
             Action::Start { spec, lease, lineage, seq, .. } => {
-                self.observed.starts(at, lease.epoch);
+                self.observed.starts(at, lease.epoch, self.nodes.iter().any(Node::knows_end));
                 let (kept, stop, long) = (None, None, false);
                 let copy = Running { spec, lease, lineage, seq, kept, stop, long };
                 self.nodes[at].copy = Some(copy);
@@ -268,6 +300,10 @@ impl Cluster {
             Action::Load { header } => {
                 let state = Some(state_of(header.position.seq));
                 follows.push_back((at, Event::Loaded { header, state, failed: false }));
+            }
+            Action::LoadEnd { name, run } => {
+                follows
+                    .push_back((at, Event::LoadedEnd { name, run, output: Some(OUTPUT.into()) }));
             }
             Action::Owner { claim, .. } => self.nodes[at].owner = claim,
             Action::Drained => follows.push_back((at, Event::Leave)),
@@ -320,6 +356,16 @@ impl Cluster {
     pub(super) fn boundary(&mut self, at: usize) {
         let sealed = self.next_commit(at);
         self.stopped(at, sealed);
+    }
+
+    pub(super) fn finish(&mut self, at: usize) {
+        let Some(copy) = self.nodes[at].copy.take() else { return };
+        let (name, epoch) = (copy.spec.name, copy.lease.epoch);
+        self.ledger_has_end = self.nodes[at].has_ledger();
+        self.give(
+            at,
+            Event::Ended { name, epoch, outcome: Outcome::Done(OUTPUT.into()), last: None },
+        );
     }
 
     /// Steps that are longer than their grace are dropped, and the last commit stands.

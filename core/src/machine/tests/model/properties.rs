@@ -35,6 +35,8 @@ pub(super) struct Observed {
     began: [Epoch; NODES],
     /// A node began a copy twice (H3).
     twice: bool,
+    /// A copy began although a living node had the end of the run (R7).
+    after_end: bool,
     /// The answer to a handover was lost: its source cannot tell what has come of it.
     ambiguous: bool,
 }
@@ -65,7 +67,8 @@ impl Observed {
         self.published.iter().max().map_or(0, |epoch| epoch.0.saturating_sub(FIRST) + 1)
     }
 
-    pub(super) fn starts(&mut self, at: usize, epoch: Epoch) {
+    pub(super) fn starts(&mut self, at: usize, epoch: Epoch, has_ended: bool) {
+        self.after_end |= has_ended;
         self.again |= epoch <= self.gave[at];
         self.twice |= epoch == std::mem::replace(&mut self.began[at], epoch);
     }
@@ -93,13 +96,23 @@ impl Cluster {
 
     fn agrees(&self) -> bool {
         let living = self.nodes.iter().filter(|node| node.is_alive());
-        let mut owners = living.map(|node| node.owner.as_ref().map(|c| (&c.session, c.epoch)));
+        // Several nodes can publish one end, and one that leaves at once may have told only some peers.
+        let session = |claim: &Claim| (!claim.phase.is_terminal()).then(|| claim.session.clone());
+        let mut owners = living.map(|node| node.owner.as_ref().map(|c| (session(c), c.epoch)));
         let first = owners.next();
-        owners.all(|owner| Some(owner) == first)
+        owners.all(|owner| Some(&owner) == first.as_ref())
     }
 
-    /// Exactly one copy is left, if anybody can run it and it was ever begun.
+    /// Exactly one copy is left, if anybody can run it and it was ever begun. After an end none is, and all know why.
     fn has_one_copy(&self, bound: &Bound) -> bool {
+        // The ledger has the end before any node, and answers for a tombstone that a node has missed.
+        if self.ledger_has_end {
+            return self.copies() == 0;
+        }
+        if self.nodes.iter().any(Node::knows_end) {
+            let knows = |node: &Node| node.knows_end() || !node.is_alive();
+            return self.copies() == 0 && self.nodes.iter().all(knows);
+        }
         let begun = bound.runs == 0 || self.runs < bound.runs;
         self.copies() == usize::from(begun)
             || !self.nodes.iter().any(Node::is_up)
@@ -112,6 +125,18 @@ impl Cluster {
         let (last, other) = (living.next(), living.next());
         let owner = last.filter(|_| other.is_none()).and_then(|last| last.owner.as_ref());
         owner.is_some_and(|claim| claim.phase.is_kept() && claim.strikes >= SUSPECTS)
+    }
+
+    /// Every living node has the tombstone, and gossip has nothing of the run.
+    fn is_retired(&self) -> bool {
+        let mut living = self.nodes.iter().enumerate().filter(|(_, node)| node.is_alive());
+        living.all(|(i, node)| node.tombstone().is_some() && node.known[i].claim.is_none())
+            && self.nodes.iter().any(Node::is_alive)
+    }
+
+    fn runs_quietly(&self) -> bool {
+        let mut nodes = self.nodes.iter().enumerate();
+        nodes.any(|(i, node)| node.copy.is_some() && node.known[i].claim.is_none())
     }
 
     fn is_tied(&self) -> bool {
@@ -140,6 +165,17 @@ pub(super) fn all() -> Vec<Property<Bound>> {
         Property::always("H3", |_, cluster: &Cluster| !cluster.observed.twice),
         Property::always("F1", |bound: &Bound, cluster: &Cluster| {
             bound.mode != Mode::Quorum || cluster.copies() <= 1
+        }),
+        Property::always("R7", |_, cluster: &Cluster| {
+            cluster.observed.faulty || !cluster.observed.after_end
+        }),
+        Property::always("L6", |bound: &Bound, cluster: &Cluster| {
+            !cluster.runs_quietly() || (bound.mode == Mode::External && !cluster.calm)
+        }),
+        Property::sometimes("a retired run", |_, cluster: &Cluster| cluster.is_retired()),
+        Property::sometimes("a quiet start", |_, cluster: &Cluster| cluster.runs_quietly()),
+        Property::sometimes("a quiet end", |_, cluster: &Cluster| {
+            cluster.nodes.iter().filter_map(Node::tombstone).any(|it| it.was_quiet)
         }),
         Property::sometimes("a duplicate", |_, cluster: &Cluster| cluster.copies() > 1),
         Property::sometimes("an epoch tie", |_, cluster: &Cluster| cluster.is_tied()),
