@@ -248,7 +248,6 @@ fn publish_record(
 ) -> Result<NodeRecord, StartError> {
     let (settings, address) = (&config.settings, network.address);
     let record = NodeRecord {
-        address,
         revision: revision.clone(),
         since_ms,
         rollout,
@@ -260,14 +259,7 @@ fn publish_record(
         labels: config.labels.clone(),
         location,
         retention: kinds.retentions(),
-        inspects: true,
-        retires: true,
-        tells_runs: true,
-        applies_deltas: true,
-        serves: true,
-        reads_commands: true,
-        dismisses: true,
-        orders_restarts: true,
+        ..NodeRecord::new(address)
     };
     network.gossip.set_record(&record)?;
     Ok(record)

@@ -269,7 +269,7 @@ impl Task {
         };
         match result {
             Err(Rejection::Unavailable(_)) => {
-                drop(drain.copy_replacement.refused.insert(from.clone()))
+                drain.copy_replacement.refused.insert(from.clone());
             }
             // A peer stores a superseded checkpoint anyway, and acknowledges it in a second reply.
             Err(Rejection::Superseded(_)) => return,

@@ -325,6 +325,11 @@ impl Task {
     /// Whether a gone session's claim can be dropped, because a live claim or an end has replaced it.
     fn no_longer_needs_claim(&self, env: &Env, session: &SessionId, is_second_hand: bool) -> bool {
         let Some(dead) = self.claims.get(session) else { return false };
+        // The ledger has this end. Its tombstone may have been lost, and no peer sends it again.
+        if dead.phase.is_terminal() && dead.terms.mode == Mode::External && env.config.uses_ledger()
+        {
+            return true;
+        }
         // No node could take over a run without a spec, whose session is known only from second-hand reports.
         (is_second_hand && self.spec_of(dead.run).is_none())
             || self.claims.iter().any(|other| {

@@ -171,7 +171,7 @@ fn a_node_with_a_high_move_limit_still_keeps_its_share() {
 #[test]
 fn a_move_that_fails_after_the_stop_leaves_the_task_where_it_was() {
     for seed in 0..8 {
-        let (mut world, owner, _) = World::owned(seed, 3, &Setup::default());
+        let (mut world, owner, _) = World::owned(seed, 3, &Setup::one_replica());
         let (_, _, third) = world.roles("a");
         world.nodes.get_mut(&third).unwrap().disk_full = true;
         world.move_to(&owner, "a", &third.node);
@@ -252,7 +252,7 @@ fn the_run_after_a_cancelled_one_is_taken_over_only_by_eligible_nodes() {
 #[test]
 fn a_late_checkpoint_does_not_bring_its_writers_claim_back() {
     for seed in 0..8 {
-        let (mut world, nodes) = World::cluster(seed, 3);
+        let (mut world, nodes) = World::cluster_of(seed, 3, &Setup::one_replica());
         world.goal = 1_000_000;
         let source = &nodes[0];
         let only = Some(Nodes::all().only([source.node.as_str()]).unwrap());
@@ -283,7 +283,7 @@ fn a_late_checkpoint_does_not_bring_its_writers_claim_back() {
 /// A claim that arrives while the task restarts after a failed move must not leave the task stopped.
 #[test]
 fn a_task_stopped_for_a_move_runs_again_after_its_offer_is_withdrawn() {
-    let (mut world, owner, _) = World::owned(3, 3, &Setup::default());
+    let (mut world, owner, _) = World::owned(3, 3, &Setup::one_replica());
     world.steps.insert(name("a"), S * 2);
     world.run_for(S * 3);
     let (_, replica, third) = world.roles("a");
@@ -304,7 +304,7 @@ fn a_task_stopped_for_a_move_runs_again_after_its_offer_is_withdrawn() {
 #[test]
 fn a_late_question_does_not_bring_its_writers_claim_back() {
     for seed in 0..8 {
-        let (mut world, nodes) = World::cluster(seed, 3);
+        let (mut world, nodes) = World::cluster_of(seed, 3, &Setup::one_replica());
         world.goal = 1_000_000;
         let source = &nodes[0];
         let only = Some(Nodes::all().only([source.node.as_str()]).unwrap());
@@ -346,7 +346,7 @@ fn a_move_that_a_drain_interrupts_may_end_on_any_node() {
 
 #[test]
 fn a_moved_task_leaves_no_surplus_copy_behind() {
-    let (mut world, ..) = World::owned(0, 4, &Setup::default());
+    let (mut world, ..) = World::owned(0, 4, &Setup::one_replica());
     let (owner, _, third) = world.roles("a");
     world.move_to(&owner, "a", &third.node);
     world.run_for(S * 3);

@@ -1,7 +1,7 @@
 //! Explores three or four real machines without faults, exhaustively: every order in which nodes start a name, become
 //! up, and receive each other's messages and gossip.
 //!
-//! No time passes, so questions and answers alone must lead to the right result.
+//! Larger clusters add bystanders. No time passes, so questions and answers alone must lead to the right result.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt::{Debug, Write};
@@ -12,19 +12,16 @@ use bytes::Bytes;
 use uuid::Uuid;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::world::name;
+use super::world::{Disk, Setup, name};
 use crate::claim::{Claim, Spec};
 use crate::ids::{Kind, NodeId, RunId, SessionId};
 use crate::io::{Action, CallError, Cause, Event, Now};
 use crate::machine::local::Purpose;
 use crate::machine::task::Task;
-use crate::machine::{Env, Machine, MachineConfig, OnLostState};
+use crate::machine::{Env, Machine, OnLostState};
 use crate::message::{Answer, Message, NameHistory, Verdict};
-use crate::mode::{Mode, Voters};
-use crate::placement::Strategy;
-use crate::record::{NodeRecord, NodeState, Versions};
+use crate::record::NodeState;
 use crate::time::Time;
-use crate::timing::Timing;
 
 /// A case with more states than this means that messages never stop.
 const MAX_STATES: usize = 1_000_000;
@@ -89,6 +86,9 @@ pub(super) struct Case {
     /// The nodes that become up during the scenario. A claimant among them starts the name afterwards.
     pub rising: Vec<usize>,
     pub gossip: Gossip,
+    /// Nodes whose messages, both ways, arrive at once. They make the cluster large enough for witnesses without
+    /// multiplying its states. With any, the cluster has been stable for long enough to ask only those.
+    pub bystanders: Vec<usize>,
     /// False for the control, in which every node answers OK instead of settling.
     pub settling: bool,
 }
@@ -101,7 +101,9 @@ struct Step {
 
 #[derive(Clone)]
 struct State {
-    machines: Vec<Machine>,
+    now: Now,
+    /// Shared between states until one changes.
+    machines: Vec<Rc<Machine>>,
     to_rise: BTreeSet<usize>,
     to_begin: BTreeSet<usize>,
     in_flight: Vec<(usize, usize, Message, u128)>,
@@ -109,6 +111,10 @@ struct State {
     published: Vec<(u64, Option<Claim>)>,
     read: Vec<Vec<u64>>,
     started: BTreeSet<(usize, RunId)>,
+    /// The claimants that have asked more than the witnesses.
+    asked_all: BTreeSet<usize>,
+    /// A copy has started on the answers of the witnesses alone.
+    is_witnessed: bool,
     replies: BTreeMap<usize, Result<RunId, CallError>>,
     /// The digest of each machine, recomputed when the machine changes.
     digests: Vec<u128>,
@@ -132,65 +138,21 @@ pub(super) fn now() -> Now {
     Now { at: Time::from_micros(2_000_000), wall_ms: 1_700_000_000_000 }
 }
 
-fn record(voters: &Voters) -> NodeRecord {
-    let versions = Versions { oldest: 1, newest: 1 };
-    NodeRecord {
-        address: "127.0.0.1:1".parse().unwrap(),
-        revision: "r1".to_owned(),
-        since_ms: 1,
-        kinds: BTreeMap::from([(Kind::new("count").unwrap(), versions)]),
-        max_running: 100,
-        succeeds: None,
-        durable: None,
-        voters: voters.digest(),
-        labels: Vec::new(),
-        location: Default::default(),
-        retention: BTreeMap::new(),
-        inspects: false,
-        retires: false,
-        tells_runs: false,
-        applies_deltas: false,
-        serves: false,
-        reads_commands: false,
-        dismisses: false,
-        orders_restarts: false,
-        rollout: None,
-    }
+/// The time of a cluster that has been stable since [`now`].
+fn later() -> Now {
+    Now { at: now().at + Duration::from_secs(5), ..now() }
 }
 
-/// A machine that is joining and knows what its row of the views says. In `quorum` all nodes vote.
-pub(super) fn machine(me: usize, knows: &[Knows], timing: Timing, mode: Mode) -> Machine {
+/// The settings of all explored nodes. A state that is lost starts anew, so that one copy must always run.
+pub(super) fn setup() -> Setup {
+    Setup { on_lost_state: OnLostState::Restart, ..Setup::default() }
+}
+
+/// A machine that is joining and knows what its row of the views says. `setup` gives the settings of each node.
+pub(super) fn machine(me: usize, knows: &[Knows], setup: impl Fn(usize) -> Setup) -> Machine {
     let start = begun();
-    let voting = (0..knows.len()).filter(|_| mode == Mode::Quorum);
-    let voters: Voters = voting.map(|i| session(i).node).collect();
-    let record = record(&voters);
-    let config = MachineConfig {
-        import: Default::default(),
-        rollout: Default::default(),
-        me: session(me),
-        record: record.clone(),
-        timing,
-        mode,
-        kind_modes: BTreeMap::new(),
-        voters,
-        replicas: 1,
-        finish_here: BTreeSet::new(),
-        seeds: true,
-        members: Vec::new(),
-        boot: Vec::new(),
-        durable: false,
-        alive_ms: None,
-        has_ledger: false,
-        archive: crate::archive::Archive::default(),
-        known_dead: true,
-        kind_limits: BTreeMap::new(),
-        max_names: 100,
-        last_stop: Default::default(),
-        on_lost_state: OnLostState::Restart,
-        strategy: Strategy::default(),
-        rebalancing: None,
-    };
-    let mut machine = Machine::new(start, config);
+    let config = |i| setup(i).config(session(i), &Disk::default(), start.at);
+    let mut machine = Machine::new(start, config(me));
     for (i, knows) in knows.iter().enumerate().filter(|(i, _)| *i != me) {
         let of = session(i);
         let state = match knows {
@@ -199,16 +161,8 @@ pub(super) fn machine(me: usize, knows: &[Knows], timing: Timing, mode: Mode) ->
             Knows::Linked | Knows::Nothing => None,
         };
         if let Some(state) = state {
-            machine.handle(start, Event::PeerRecord { of: of.clone(), record: record.clone() });
-            let heard = Event::Datagram {
-                from: of.clone(),
-                state,
-                version: 1,
-                watermark: 0,
-                released: Vec::new(),
-                echoed: Some(start.at),
-            };
-            machine.handle(start, heard);
+            machine.handle(start, Event::PeerRecord { of: of.clone(), record: config(i).record });
+            machine.handle(start, datagram(i, state, start.at));
         }
         if *knows != Knows::Nothing {
             machine.handle(start, Event::LinkUp { with: of.clone() });
@@ -223,6 +177,23 @@ pub(super) fn rise(machine: &mut Machine) {
     machine.handle(Now { at: begun().at + Duration::from_millis(600), ..begun() }, Event::Tick);
     machine.handle(now(), Event::Tick);
     assert_eq!(machine.state(), NodeState::Up);
+}
+
+/// Lets time pass until [`later`], with a datagram of each peer in every tick.
+fn stabilize(machine: &mut Machine, me: usize, nodes: usize) {
+    let mut clock = now();
+    while clock.at < later().at {
+        clock.at = clock.at + Duration::from_millis(100);
+        for peer in (0..nodes).filter(|peer| *peer != me) {
+            machine.handle(clock, datagram(peer, NodeState::Up, clock.at));
+        }
+        machine.handle(clock, Event::Tick);
+    }
+}
+
+fn datagram(from: usize, state: NodeState, echoed: Time) -> Event {
+    let (from, echoed) = (session(from), Some(echoed));
+    Event::Datagram { from, state, version: 1, watermark: 0, released: Vec::new(), echoed }
 }
 
 pub(super) fn spec(uuid: u128, number: u64) -> Spec {
@@ -254,15 +225,19 @@ impl State {
     fn new(case: &Case) -> Self {
         let nodes = case.views.len();
         let machines = (0..nodes).map(|i| {
-            let mut machine = machine(i, &case.views[i], Timing::default(), Mode::Available);
+            let mut machine = machine(i, &case.views[i], |_| setup());
             if !case.rising.contains(&i) {
                 rise(&mut machine);
+                if !case.bystanders.is_empty() {
+                    stabilize(&mut machine, i, nodes);
+                }
                 // Drop the announcement that the node is up: the views alone decide which nodes know that.
                 while machine.poll().is_some() {}
             }
-            machine
+            Rc::new(machine)
         });
         Self {
+            now: if case.bystanders.is_empty() { now() } else { later() },
             machines: machines.collect(),
             to_rise: case.rising.iter().copied().collect(),
             to_begin: case.claimants.iter().copied().collect(),
@@ -270,6 +245,8 @@ impl State {
             published: vec![(0, None); nodes],
             read: vec![vec![0; nodes]; nodes],
             started: BTreeSet::new(),
+            asked_all: BTreeSet::new(),
+            is_witnessed: false,
             replies: BTreeMap::new(),
             digests: vec![0; nodes],
             path: None,
@@ -279,19 +256,19 @@ impl State {
     fn rise(&mut self, at: usize) {
         self.to_rise.remove(&at);
         self.note(format!("n{at} is up"));
-        rise(&mut self.machines[at]);
+        rise(Rc::make_mut(&mut self.machines[at]));
         self.collect(at);
     }
 
     fn begin(&mut self, at: usize, begin: Begin) {
         self.to_begin.remove(&at);
         self.note(format!("n{at} begins"));
-        let machine = &mut self.machines[at];
+        let machine = Rc::make_mut(&mut self.machines[at]);
         let own = at as u128 + 1;
         match begin {
             Begin::Run => {
                 let spec = spec(own, 0);
-                machine.handle(now(), Event::Run { call: own as u64, spec, is_rerun: false });
+                machine.handle(self.now, Event::Run { call: own as u64, spec, is_rerun: false });
             }
             // A node that has learned of a claim meanwhile joins that run.
             _ if machine.view().owner(&name("a")).is_some() => {}
@@ -326,7 +303,8 @@ impl State {
             let answers = asks.iter().map(|ask| ok(&ask.claim)).collect();
             return self.send(to, from, Message::Answers { answers });
         }
-        self.machines[to].handle(now(), Event::Message { from: session(from), message });
+        Rc::make_mut(&mut self.machines[to])
+            .handle(self.now, Event::Message { from: session(from), message });
         self.collect(to);
     }
 
@@ -335,7 +313,7 @@ impl State {
         self.read[to][from] = version;
         self.note(format!("n{to} reads of n{from}: {claim:?}"));
         let event = Event::Claims { of: session(from), changes: vec![(name("a"), claim)] };
-        self.machines[to].handle(now(), event);
+        Rc::make_mut(&mut self.machines[to]).handle(self.now, event);
         self.collect(to);
     }
 
@@ -348,11 +326,19 @@ impl State {
     }
 
     fn collect(&mut self, at: usize) {
-        while let Some(action) = self.machines[at].poll() {
+        while let Some(action) = Rc::make_mut(&mut self.machines[at]).poll() {
             match action {
-                Action::Send { to, message } => self.send(at, index(&to), message),
+                Action::Send { to, message } => {
+                    if matches!(message, Message::Ask { .. })
+                        && !self.machines[at].asks_witnesses(&name("a"))
+                    {
+                        self.asked_all.insert(at);
+                    }
+                    self.send(at, index(&to), message);
+                }
                 Action::Start { spec, .. } => {
                     self.started.insert((at, spec.run));
+                    self.is_witnessed |= !self.asked_all.contains(&at);
                 }
                 Action::Publish(claim) => {
                     let published = &mut self.published[at];
@@ -417,6 +403,12 @@ impl State {
         let mut step = |happens: &dyn Fn(&mut Self)| {
             let mut state = self.clone();
             happens(&mut state);
+            let is_instant = |(from, to, ..): &(usize, usize, Message, u128)| {
+                case.bystanders.contains(from) || case.bystanders.contains(to)
+            };
+            while let Some(which) = state.in_flight.iter().position(is_instant) {
+                state.deliver(which, case.settling);
+            }
             next.push(state);
         };
         for at in &self.to_rise {
@@ -453,6 +445,8 @@ pub(super) struct Exploration {
     pub fewest: Option<usize>,
     /// Final states in which a caller got no run, or another run than the one that started.
     pub misled: usize,
+    /// Ends at which a copy has started on the answers of the witnesses alone.
+    pub witnessed: usize,
     /// The steps that led to the first state with two copies, or to the first misled caller.
     pub trace: String,
 }
@@ -472,6 +466,7 @@ pub(super) fn explore(case: &Case) -> Exploration {
         let next = state.next(case);
         if next.is_empty() {
             found.ends += 1;
+            found.witnessed += usize::from(state.is_witnessed);
             let fewest = found.fewest.unwrap_or(usize::MAX).min(state.started.len());
             found.fewest = Some(fewest);
             let told = |i: &usize| state.replies.get(i).and_then(|told| told.as_ref().ok());

@@ -62,6 +62,7 @@ mod unresponsive;
 mod witnesses;
 mod world;
 
+use super::activity::Activity;
 use super::local::Local;
 use super::task::Task;
 use super::{Machine, Needs, OwnTask};
@@ -99,6 +100,12 @@ impl Machine {
 
     fn is_one_way(&self, name: &Name) -> bool {
         self.own(name).is_some_and(OwnTask::is_rollback_lossy)
+    }
+
+    /// Whether this node's claim waits only for the witnesses of the name.
+    fn asks_witnesses(&self, name: &Name) -> bool {
+        let local = self.tasks.local(name).map(|local| &local.activity);
+        matches!(local, Some(Activity::Settling(settling)) if settling.ask_all_at.is_some())
     }
 
     fn view(&self) -> Known<'_> {

@@ -119,7 +119,7 @@ fn a_forced_checkpoint_that_no_node_could_store_is_retried() {
 /// Rule 20: a replica answers a lower epoch with `Superseded`, and keeps the checkpoint as a branch.
 #[test]
 fn a_replica_rejects_a_stale_owners_checkpoint_as_superseded() {
-    let (mut world, owner, replica, third) = acknowledged(7, &Setup::default());
+    let (mut world, owner, replica, third) = acknowledged(7, &Setup::one_replica());
     let claim = world.claim_of(&owner, "a").unwrap().clone();
     let spec = world.nodes[&owner].machine.spec(&name("a")).unwrap().clone();
     let stored = world.nodes[&replica].disk.runs[&(name("a"), spec.run)].checkpoints[0].0.clone();
@@ -156,7 +156,7 @@ fn a_replica_rejects_a_stale_owners_checkpoint_as_superseded() {
 /// Rule 42: the replica stores the commits of an owner that has woken from a stall, but only as a branch.
 #[test]
 fn an_owner_that_knows_of_a_later_owner_ignores_acknowledgements() {
-    let (mut world, owner, _, third) = acknowledged(7, &Setup::default());
+    let (mut world, owner, _, third) = acknowledged(7, &Setup::one_replica());
     // Without proof that the later owner is alive, this owner does not stop yet.
     world.partition_pair(&owner, &third);
     let claim = world.claim_of(&owner, "a").unwrap().clone();
@@ -172,7 +172,7 @@ fn an_owner_that_knows_of_a_later_owner_ignores_acknowledgements() {
 /// Replicas change with the membership, and former replicas are asked to drop their copies.
 #[test]
 fn a_dead_replica_is_replaced() {
-    let (mut world, ..) = World::owned(8, 4, &Setup::default());
+    let (mut world, ..) = World::owned(8, 4, &Setup::one_replica());
     let (owner, replica, _) = world.roles("a");
     let old = world.claim_of(&owner, "a").unwrap().replicas.clone();
     world.crash(&replica);
@@ -220,7 +220,7 @@ fn cordoned_nodes_store_checkpoints_if_no_other_node_is_available() {
 /// A cordoned node is likely to be the next to leave.
 #[test]
 fn a_node_that_is_up_is_preferred_as_a_replica_to_a_cordoned_one() {
-    let (mut world, ..) = World::owned(8, 3, &Setup::default());
+    let (mut world, ..) = World::owned(8, 3, &Setup::one_replica());
     let (owner, replica, third) = world.roles("a");
     world.give(&replica, Event::Cordon(true));
     world.run_for(S * 2);
@@ -255,7 +255,7 @@ fn a_lost_checkpoint_is_sent_again() {
 /// A failed write is not acknowledged, and another node gets the checkpoints.
 #[test]
 fn a_replica_whose_disk_is_full_is_passed_over() {
-    let (mut world, owner, replica, third) = acknowledged(10, &Setup::default());
+    let (mut world, owner, replica, third) = acknowledged(10, &Setup::one_replica());
     world.nodes.get_mut(&replica).unwrap().disk_full = true;
     world.run_for(S);
     assert_eq!(world.claim_of(&owner, "a").unwrap().replicas, vec![third.node.clone()]);
@@ -306,7 +306,7 @@ fn newest(world: &World, at: &SessionId) -> Option<Position> {
 /// A full queue or a broken link can drop a commit.
 #[test]
 fn a_commit_that_is_lost_on_its_way_is_sent_again() {
-    let (mut world, owner, replica, third) = acknowledged(21, &Setup::default());
+    let (mut world, owner, replica, third) = acknowledged(21, &Setup::one_replica());
     world.faults.push(Fault { matches: is_checkpoint, fate: Fate::Lost, times: 1_000 });
     world.run_for(MS * 500);
     world.command(&owner, "a", RunCommand::Pause);
@@ -339,7 +339,7 @@ fn a_commit_that_no_node_has_stored_is_not_acknowledged() {
 /// C5: a checkpoint that arrives again while it is being written does not count as stored yet.
 #[test]
 fn a_checkpoint_is_acknowledged_once_it_is_written_and_not_before() {
-    let (mut world, owner, replica, _) = acknowledged(23, &Setup::default());
+    let (mut world, owner, replica, _) = acknowledged(23, &Setup::one_replica());
     world.record_messages = true;
     world.run_for(S);
     let sent = world.sent.iter().rev().find_map(|(_, from, to, message)| match message {
@@ -424,7 +424,7 @@ fn a_replica_that_was_asked_to_drop_its_copy_no_longer_counts_as_having_one() {
     for (seed, dies, drains) in (0..40)
         .flat_map(|seed| [(true, true), (true, false), (false, true)].map(|(a, b)| (seed, a, b)))
     {
-        let (mut world, nodes) = World::cluster(seed, 2);
+        let (mut world, nodes) = World::cluster_of(seed, 2, &Setup::one_replica());
         world.goal = 1_000_000;
         let task = format!("t{seed}");
         world.start(&nodes[0], &task);
@@ -433,7 +433,7 @@ fn a_replica_that_was_asked_to_drop_its_copy_no_longer_counts_as_having_one() {
         let old = nodes.iter().find(|node| **node != owner).unwrap();
         world.command(&owner, &task, RunCommand::Pause);
         world.run_for(S);
-        let newcomer = world.boot("x", Setup::default(), Disk::default());
+        let newcomer = world.boot("x", Setup::one_replica(), Disk::default());
         world.run_for(S * 5);
         if world.claim_of(&owner, &task).unwrap().replicas != [newcomer.node.clone()] {
             continue;
@@ -468,7 +468,7 @@ fn a_replica_that_was_asked_to_drop_its_copy_no_longer_counts_as_having_one() {
 /// No commit follows, and the owner may die soon.
 #[test]
 fn the_last_state_of_a_stuck_task_is_replicated_at_once() {
-    let (mut world, owner, _) = World::owned(3, 3, &Setup::default());
+    let (mut world, owner, _) = World::owned(3, 3, &Setup::one_replica());
     let (_, replica, _) = world.roles("a");
     let newest = |world: &World, at: &SessionId| {
         let checkpoints = world.nodes[at].disk.runs.values().flat_map(|run| &run.checkpoints);
@@ -498,7 +498,7 @@ fn is_stored_at<const N: usize>(from: &SessionId, _: &SessionId, message: &Messa
 fn a_replica_whose_disk_hangs_is_passed_over() {
     let hangs = [is_stored_at::<0>, is_stored_at::<1>, is_stored_at::<2>];
     for full in [false, true] {
-        let (mut world, owner, replica, third) = acknowledged(11, &Setup::default());
+        let (mut world, owner, replica, third) = acknowledged(11, &Setup::one_replica());
         let number: usize = replica.node.as_str()[1..].parse().unwrap();
         world.blocked = Some(hangs[number]);
         world.nodes.get_mut(&third).unwrap().disk_full = full;
@@ -542,7 +542,7 @@ fn a_replica_is_found_though_two_disks_hang() {
 #[test]
 fn a_late_acknowledgement_of_a_slow_replica_completes_a_forced_checkpoint() {
     let hangs = [is_stored_at::<0>, is_stored_at::<1>, is_stored_at::<2>];
-    let (mut world, owner, replica, _) = acknowledged(11, &Setup::default());
+    let (mut world, owner, replica, _) = acknowledged(11, &Setup::one_replica());
     let number: usize = replica.node.as_str()[1..].parse().unwrap();
     world.blocked = Some(hangs[number]);
     world.run_for(S * 5);

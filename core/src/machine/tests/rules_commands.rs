@@ -314,7 +314,7 @@ fn a_task_that_makes_progress_is_never_quarantined() {
 
 #[test]
 fn a_cancel_ends_a_task_that_looks_for_its_state() {
-    let setup = Setup { timing: short(), ..Setup::default() };
+    let setup = Setup { timing: short(), ..Setup::one_replica() };
     let (mut world, ..) = World::owned(7, 3, &setup);
     let (owner, replica, third) = world.roles("a");
     world.crash(&owner);
@@ -358,7 +358,7 @@ fn a_task_that_fails_again_and_again_is_tried_on_every_node() {
 /// Rule 26: a commit resets the count, even if the next owner dies before it resumes the task.
 #[test]
 fn deaths_before_a_commit_are_not_counted_after_it() {
-    let setup = Setup { replicas: 2, ..Setup::default() };
+    let setup = Setup::default();
     for seed in 0..4 {
         let (mut world, nodes) = World::cluster_of(seed, 7, &setup);
         world.goal = 100_000;
@@ -416,7 +416,7 @@ fn an_earlier_resume_does_not_end_a_quarantine() {
 /// Rules 20 and 23.
 #[test]
 fn an_earlier_resume_does_not_accept_a_later_loss_of_state() {
-    let setup = Setup { durable: true, timing: short(), ..Setup::default() };
+    let setup = Setup { durable: true, timing: short(), ..Setup::one_replica() };
     let (mut world, nodes) = World::cluster_of(10, 3, &setup);
     world.goal = 100_000;
     world.start(&nodes[0], "a");
@@ -460,7 +460,7 @@ fn a_task_that_is_paused_while_its_state_is_read_does_not_start() {
 /// and reports the loss only at the resume.
 #[test]
 fn a_paused_task_stays_paused_when_its_state_is_lost() {
-    let (mut world, ..) = World::owned(32, 3, &Setup::default());
+    let (mut world, ..) = World::owned(32, 3, &Setup::one_replica());
     let (owner, replica, third) = world.roles("a");
     world.command(&third, "a", RunCommand::Pause);
     world.run_for(S);

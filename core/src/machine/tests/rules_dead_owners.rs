@@ -289,7 +289,7 @@ fn a_claim_of_a_session_that_a_peer_has_forgotten_revives_nothing() {
 /// A node that has recently seen a session knows better than a peer that has forgotten it.
 #[test]
 fn the_task_of_a_recently_seen_session_is_taken_over_although_a_peer_forgot_the_session() {
-    let setup = Setup { durable: true, known_dead: false, ..Setup::default() };
+    let setup = Setup { durable: true, known_dead: false, ..Setup::one_replica() };
     let (mut world, ..) = World::owned(22, 3, &setup);
     world.run_for(S);
     let (owner, _, mistaken) = world.roles("a");

@@ -315,7 +315,7 @@ fn in_quorum_an_isolated_process_with_an_unstoppable_task_is_ended() {
 #[test]
 fn a_task_whose_node_is_fenced_in_the_middle_of_a_move_runs_again() {
     for seed in 0..4 {
-        let (mut world, owner, _) = World::owned(seed, 3, &lonely());
+        let (mut world, owner, _) = World::owned(seed, 3, &Setup { replicas: 1, ..lonely() });
         let (_, _, third) = world.roles("a");
         // A state of this size takes as long as F to send.
         (world.state_len, world.commit_every) = (5 << 20, 1000);

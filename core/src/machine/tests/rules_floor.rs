@@ -22,7 +22,7 @@ const S: Duration = Duration::from_secs(1);
 /// Rule 20: the floor follows the last forced checkpoint.
 #[test]
 fn a_claim_carries_its_replicas_and_its_floor() {
-    let (world, owner, replica, _) = acknowledged(1, &Setup::default());
+    let (world, owner, replica, _) = acknowledged(1, &Setup::one_replica());
     let claim = world.claim_of(&owner, "a").unwrap();
     assert_eq!(claim.replicas, vec![replica.node.clone()]);
     let held = &world.nodes[&replica].disk.runs;
@@ -35,7 +35,7 @@ fn a_claim_carries_its_replicas_and_its_floor() {
 /// searches for `state_wait`, then parks the task with an event, and resumes it when a node brings the state back.
 #[test]
 fn lost_state_parks_the_task_until_it_is_found_after_all() {
-    let setup = Setup { durable: true, timing: short(), ..Setup::default() };
+    let setup = Setup { durable: true, timing: short(), ..Setup::one_replica() };
     let (mut world, owner, replica, third) = acknowledged(2, &setup);
     let disk = world.disk_of(&replica);
     let died = world.now;
@@ -113,7 +113,7 @@ fn a_task_whose_state_is_on_the_minority_resumes_after_the_partition() {
     let setup = Setup {
         mode: Mode::Quorum,
         voters: vec!["n0", "n1", "n2", "n3", "n4"],
-        ..Setup::default()
+        ..Setup::one_replica()
     };
     for seed in 0..3 {
         let (mut world, owner, others) = World::owned(seed, 5, &setup);
@@ -135,7 +135,7 @@ fn a_task_whose_state_is_on_the_minority_resumes_after_the_partition() {
 /// Rule 20: a resume means that the task should run even though its state is lost.
 #[test]
 fn a_task_that_is_resumed_without_its_state_begins_anew() {
-    let setup = Setup { timing: short(), ..Setup::default() };
+    let setup = Setup { timing: short(), ..Setup::one_replica() };
     let (mut world, owner, replica, third) = acknowledged(2, &setup);
     let died = world.now;
     world.crash(&owner);
@@ -152,7 +152,7 @@ fn a_task_that_is_resumed_without_its_state_begins_anew() {
 /// Rule 20: `recovering` asks again now and then, not at every answer.
 #[test]
 fn a_recovering_owner_does_not_flood_its_peers() {
-    let setup = Setup { timing: short(), ..Setup::default() };
+    let setup = Setup { timing: short(), ..Setup::one_replica() };
     let (mut world, nodes) = World::cluster_of(3, 4, &setup);
     world.goal = 100_000;
     world.forced = true;
@@ -196,7 +196,8 @@ fn a_task_whose_checkpoints_are_all_damaged_is_parked_and_not_begun_anew() {
 /// Rule 20: `OnLostState` chooses what happens instead of parking.
 #[test]
 fn lost_state_restarts_the_task_where_that_is_configured() {
-    let setup = Setup { timing: short(), on_lost_state: OnLostState::Restart, ..Setup::default() };
+    let setup =
+        Setup { timing: short(), on_lost_state: OnLostState::Restart, ..Setup::one_replica() };
     let (mut world, owner, replica, third) = acknowledged(4, &setup);
     let died = world.now;
     world.crash(&owner);
@@ -210,7 +211,7 @@ fn lost_state_restarts_the_task_where_that_is_configured() {
 #[test]
 fn a_state_below_the_floor_is_used_only_where_configured() {
     for (on_lost_state, resumes) in [(OnLostState::Park, false), (OnLostState::UseOlder, true)] {
-        let setup = Setup { timing: short(), on_lost_state, ..Setup::default() };
+        let setup = Setup { timing: short(), on_lost_state, ..Setup::one_replica() };
         let (mut world, owner, replica, third) = acknowledged(5, &setup);
         // The third node once was a replica, and holds an old checkpoint.
         let (key, old) = {
@@ -238,7 +239,7 @@ fn a_state_below_the_floor_is_used_only_where_configured() {
 /// Rule 20: an acknowledged checkpoint counts even if no claim has mentioned it yet.
 #[test]
 fn a_new_owner_asks_its_peers_before_it_starts_afresh() {
-    let (mut world, nodes) = World::cluster(6, 3);
+    let (mut world, nodes) = World::cluster_of(6, 3, &Setup::one_replica());
     world.goal = 100_000;
     world.start(&nodes[0], "a");
     world.run_until(S, "runs", |w| w.running("a").len() == 1);
@@ -264,7 +265,7 @@ fn is_state_of<const N: usize>(from: &SessionId, _: &SessionId, message: &Messag
 /// Rule 20.
 #[test]
 fn a_state_that_one_holder_does_not_deliver_comes_from_another() {
-    let setup = Setup { replicas: 2, timing: short(), ..Setup::default() };
+    let setup = Setup { timing: short(), ..Setup::default() };
     let mute = [is_state_of::<0>, is_state_of::<1>, is_state_of::<2>, is_state_of::<3>];
     for (seed, mute) in (30..38).flat_map(|seed| mute.map(|mute| (seed, mute))) {
         let (mut world, nodes) = World::cluster_of(seed, 4, &setup);
@@ -333,7 +334,7 @@ fn give_old(world: &mut World, to: &SessionId, owner: &SessionId, replica: &Sess
 /// losing an acknowledged forced checkpoint.
 #[test]
 fn a_floor_holds_whichever_claim_carries_it() {
-    let setup = Setup { timing: short(), ..Setup::default() };
+    let setup = Setup { timing: short(), ..Setup::one_replica() };
     let (mut world, owner, replica, third) = acknowledged(7, &setup);
     give_old(&mut world, &third, &owner, &replica, 3);
     let below = world.claim_of(&owner, "a").unwrap().clone();
@@ -405,7 +406,7 @@ fn a_floor_is_that_of_the_last_forced_checkpoint_though_its_replica_has_changed(
 #[test]
 fn a_new_owner_without_a_copy_asks_its_peers_before_it_starts_afresh() {
     for seed in 23..26 {
-        let (mut world, nodes) = World::cluster(seed, 3);
+        let (mut world, nodes) = World::cluster_of(seed, 3, &Setup::one_replica());
         world.goal = 100_000;
         world.start(&nodes[0], "a");
         while !world.acknowledged.contains_key(&name("a")) {
@@ -431,7 +432,7 @@ fn a_new_owner_without_a_copy_asks_its_peers_before_it_starts_afresh() {
 /// Rule 20: a run has a checkpoint if any of its claims says so, even if a higher claim does not.
 #[test]
 fn a_run_is_not_restarted_if_any_claim_says_that_it_has_a_checkpoint() {
-    let setup = Setup { timing: short(), ..Setup::default() };
+    let setup = Setup { timing: short(), ..Setup::one_replica() };
     let (mut world, owner, replica, third) = acknowledged(9, &setup);
     let below = world.claim_of(&owner, "a").unwrap().clone();
     assert!(below.checkpointed);
@@ -494,7 +495,7 @@ fn a_new_owner_fetches_a_newer_checkpoint_from_any_node_that_reports_one() {
 fn a_new_owner_finds_a_checkpoint_that_only_one_of_two_new_replicas_acknowledged() {
     let mut tried = 0;
     for seed in 0..20 {
-        let (mut world, _) = World::cluster_of(seed, 4, &Setup { replicas: 2, ..Setup::default() });
+        let (mut world, _) = World::cluster_of(seed, 4, &Setup::default());
         world.goal = 100_000;
         world.step = MS * 300;
         let (at, task) = (world.living()[0].clone(), format!("t{seed}"));
@@ -502,7 +503,7 @@ fn a_new_owner_finds_a_checkpoint_that_only_one_of_two_new_replicas_acknowledged
         world.run_for(S * 3);
         let owner = world.runner(&task);
         world.blocked = Some(|_, to, m| to.node.as_str() == "slow" && is_checkpoint(m));
-        let setup = Setup { replicas: 2, ..Setup::default() };
+        let setup = Setup::default();
         for node in ["x", "slow"] {
             world.boot(node, setup.clone(), Disk::default());
         }
@@ -551,7 +552,7 @@ fn a_holder_that_is_slow_to_answer_is_waited_for_before_the_first_step_is_done_a
 #[test]
 fn an_accepted_loss_of_state_does_not_affect_the_next_takeover() {
     for on_lost_state in [OnLostState::Restart, OnLostState::Park] {
-        let setup = Setup { timing: short(), on_lost_state, ..Setup::default() };
+        let setup = Setup { timing: short(), on_lost_state, ..Setup::one_replica() };
         let (mut world, owner, replica, third) = acknowledged(4, &setup);
         world.forced = false;
         world.crash(&owner);

@@ -125,9 +125,7 @@ fn a_whole_cluster_resumes_from_its_directories() {
         for (i, before) in at_stop.iter().enumerate() {
             let task = format!("t{i}");
             assert_eq!(world.running(&task).len(), 1, "{task}, order {order:?}");
-            let again = world.since(&task, stopped);
-            assert_eq!(again.len(), 1, "once: {again:?}");
-            let behind = before.saturating_sub(again[0].from_seq);
+            let behind = before.saturating_sub(world.resumed_once(&task, stopped).from_seq);
             assert!(behind <= 1, "{task} lost {behind} commits, order {order:?}");
         }
         for i in 0..6 {
@@ -174,9 +172,9 @@ fn a_call_after_a_restart_of_all_nodes_joins_the_run_on_another_nodes_disk() {
         for (i, before) in before.iter().enumerate() {
             let task = format!("t{i}");
             assert_eq!(world.running(&task).len(), 1, "{task}, seed {seed}");
-            let again = world.since(&task, stopped);
-            let behind = before.saturating_sub(again[0].from_seq);
-            assert!(again.len() == 1 && behind <= 1, "{task}, seed {seed}, {before}: {again:?}");
+            let again = world.resumed_once(&task, stopped);
+            let behind = before.saturating_sub(again.from_seq);
+            assert!(behind <= 1, "{task}, seed {seed}, {before}: {again:?}");
         }
     }
 }
@@ -251,11 +249,10 @@ fn a_restarted_cluster_resumes_above_all_earlier_epochs() {
         world.run_for(S * 25);
         for i in 0..6 {
             let task = format!("t{i}");
-            let again = world.since(&task, stopped);
-            assert_eq!(again.len(), 1, "seed {seed}: {again:?}");
+            let again = world.resumed_once(&task, stopped);
             let before = world.stretches.iter().filter(|s| s.name == name(&task));
             let before = before.filter(|s| s.start <= stopped).map(|s| s.epoch).max();
-            assert!(Some(again[0].epoch) > before, "seed {seed}: {again:?} after {before:?}");
+            assert!(Some(again.epoch) > before, "seed {seed}: {again:?} after {before:?}");
         }
     }
 }
@@ -283,7 +280,7 @@ fn a_node_that_restarts_alone_waits_a_limited_time_for_its_former_peers() {
 /// a task, its epoch must be above that of the checkpoint that it receives.
 #[test]
 fn a_node_with_a_stale_directory_resumes_above_the_checkpoint_that_it_receives() {
-    let setup = Setup { replicas: 2, ..durable() };
+    let setup = durable();
     let mut given = 0;
     for seed in 0..4 {
         let (mut world, nodes) = World::cluster_of(seed, 3, &setup);
@@ -322,7 +319,7 @@ fn a_node_with_a_stale_directory_resumes_above_the_checkpoint_that_it_receives()
 /// Rule 14: a directory that returns after `boot_wait` ends the finished run that was wrongly restarted (Rule 9).
 #[test]
 fn a_late_directory_ends_a_wrongly_restarted_run_with_an_event() {
-    let setup = Setup { timing: short(), ..durable() };
+    let setup = Setup { timing: short(), replicas: 1, ..durable() };
     let (mut world, nodes) = World::cluster_of(10, 3, &setup);
     world.goal = 60;
     world.step = MS * 50;

@@ -730,7 +730,7 @@ fn two_live_processes_with_one_node_id_each_warn_once() {
 #[test]
 fn the_first_candidate_takes_over_before_the_others_try() {
     for seed in 0..5 {
-        let (mut world, ..) = World::owned(seed, 5, &Setup::default());
+        let (mut world, ..) = World::owned(seed, 5, &Setup::one_replica());
         let (owner, replica, _) = world.roles("a");
         let before = world.claim_of(&owner, "a").unwrap().epoch;
         world.crash(&owner);

@@ -173,7 +173,7 @@ fn a_poison_task_costs_few_processes_and_no_neighbour_is_quarantined() {
         for (after, step) in [(MS * 10, MS * 300), (MS * 100, S * 30), (S * 30, MS * 300)] {
             for back in [Duration::ZERO, S, S * 60] {
                 let what = format!("{n} nodes, {after:?} into its step, back after {back:?}");
-                let setup = Setup { replicas: 2, ..Setup::default() };
+                let setup = Setup::default();
                 let mut cluster = Supervised::new(7, n, &setup, step, back);
                 cluster.poison(&["p"], after);
                 let most = processes_for(after);
@@ -191,7 +191,7 @@ fn a_poison_task_costs_few_processes_and_no_neighbour_is_quarantined() {
 /// The first takeover resumes all tasks. After that, a suspect waits little longer than the last process lived with it.
 #[test]
 fn neighbours_of_a_quick_poison_task_stall_for_seconds_at_most() {
-    let setup = Setup { replicas: 2, ..Setup::default() };
+    let setup = Setup::default();
     let mut cluster = Supervised::new(3, 5, &setup, S * 30, S);
     let begun = cluster.world.now;
     cluster.poison(&["p"], MS * 100);
@@ -210,7 +210,7 @@ fn neighbours_of_a_quick_poison_task_stall_for_seconds_at_most() {
 /// A resume asks for another try, because the operator may have fixed the cause.
 #[test]
 fn a_quarantined_task_keeps_its_state_and_continues_when_it_is_resumed() {
-    let setup = Setup { replicas: 2, ..Setup::default() };
+    let setup = Setup::default();
     let mut cluster = Supervised::new(11, 3, &setup, MS * 300, S);
     let at = cluster.nodes[0].clone();
     cluster.world.start(&at, "p");
@@ -236,7 +236,7 @@ fn two_poison_tasks_that_crash_at_different_times_leave_a_node_alive() {
     for n in [4, 5, 7] {
         for (p, q) in [(1, 1), (100, 100), (5, 200), (100, 1000), (300, 20)] {
             let what = format!("{n} nodes, p after {p} ms, q after {q} ms");
-            let setup = Setup { replicas: 2, ..Setup::default() };
+            let setup = Setup::default();
             let mut cluster = Supervised::new(1, n, &setup, MS * 300, S * 3);
             for (i, (poison, after)) in [("p", p), ("q", q)].into_iter().enumerate() {
                 cluster.world.poison.insert(name(poison));
@@ -256,7 +256,7 @@ fn two_poison_tasks_that_crash_at_different_times_leave_a_node_alive() {
 #[ignore = "slow"]
 fn two_poison_tasks_that_crash_at_the_same_time_leave_a_node_alive() {
     for (seed, durable) in (0..6).map(|seed| (seed, seed % 2 == 1)) {
-        let setup = Setup { replicas: 2, durable, ..Setup::default() };
+        let setup = Setup { durable, ..Setup::default() };
         let mut cluster = Supervised::new(seed, 5, &setup, MS * 300, S);
         cluster.poison(&["p", "q"], MS * 100);
         cluster.run_for(S * 40);
@@ -291,7 +291,7 @@ fn crash_in_a_later_step(seeds: std::ops::Range<u64>) {
             for step in [10, 100, 400] {
                 let what =
                     format!("seed {seed}, {n} nodes, back after {back:?}, steps of {step} ms");
-                let setup = Setup { replicas: 2, ..Setup::default() };
+                let setup = Setup::default();
                 let mut cluster = Supervised::new(seed, n, &setup, MS * 300, back);
                 cluster.world.throttle = Some(S);
                 (cluster.world.poison_step, cluster.world.push_delay) = (3, MS * 100);
@@ -311,7 +311,7 @@ fn each_resume_of_a_poison_task_costs_one_more_process() {
     for durable in [false, true] {
         for (after, back) in [(MS * 10, S), (MS * 700, S), (MS * 700, Duration::ZERO)] {
             let what = format!("durable: {durable}, after {after:?}, back after {back:?}");
-            let setup = Setup { replicas: 2, durable, ..Setup::default() };
+            let setup = Setup { durable, ..Setup::default() };
             let mut cluster = Supervised::new(5, 3, &setup, MS * 300, back);
             cluster.poison(&["p"], after);
             cluster.run_for(S * 20);
@@ -331,7 +331,7 @@ fn each_resume_of_a_poison_task_costs_one_more_process() {
 /// Each process commits its first step and throttles later commits, so the task gets a step further each time.
 #[test]
 fn a_poison_task_that_crashes_some_steps_after_its_last_commit_costs_three_processes() {
-    let setup = Setup { replicas: 2, ..Setup::default() };
+    let setup = Setup::default();
     let mut cluster = Supervised::new(5, 5, &setup, MS * 300, S);
     let at = cluster.nodes[0].clone();
     cluster.world.throttle = Some(S);
@@ -354,7 +354,7 @@ fn a_poison_task_that_crashes_some_steps_after_its_last_commit_costs_three_proce
 #[test]
 fn a_commit_that_is_sent_again_does_not_hide_how_long_a_step_had_run() {
     for back in [MS * 100, MS * 200, MS * 300, S] {
-        let setup = Setup { replicas: 2, durable: true, ..Setup::default() };
+        let setup = Setup { durable: true, ..Setup::default() };
         let mut cluster = Supervised::new(5, 3, &setup, MS * 300, back);
         let at = cluster.nodes[0].clone();
         cluster.world.throttle = Some(S);
@@ -382,7 +382,7 @@ fn with_data_directories_a_poison_task_costs_few_processes_however_small_the_clu
     for n in [1, 2, 3] {
         for (after, back) in [(MS, MS * 10), (MS * 100, S), (S * 30, S), (MS * 100, S * 10)] {
             let what = format!("{n} nodes, {after:?} into its step, back after {back:?}");
-            let setup = Setup { replicas: 2, durable: true, ..Setup::default() };
+            let setup = Setup { durable: true, ..Setup::default() };
             let mut cluster = Supervised::new(7, n, &setup, MS * 300, back);
             cluster.poison(&["p"], after);
             let most = processes_for(after);
@@ -399,7 +399,7 @@ fn with_data_directories_a_poison_task_costs_few_processes_however_small_the_clu
 #[test]
 fn restarts_of_all_nodes_quarantine_no_task() {
     for (gently, times) in [(true, 4), (false, 2)] {
-        let setup = Setup { replicas: 2, durable: true, ..Setup::default() };
+        let setup = Setup { durable: true, ..Setup::default() };
         let mut cluster = Supervised::new(9, 3, &setup, S * 10, S);
         for _ in 0..times {
             for node in cluster.nodes.clone() {
@@ -423,7 +423,7 @@ fn restarts_of_all_nodes_quarantine_no_task() {
 #[test]
 fn processes_that_are_killed_in_their_drain_make_no_task_a_suspect() {
     for durable in [false, true] {
-        let setup = Setup { replicas: 2, durable, ..Setup::default() };
+        let setup = Setup { durable, ..Setup::default() };
         let mut cluster = Supervised::new(9, 3, &setup, S * 30, S);
         for _ in 0..3 {
             for i in 0..3 {
@@ -442,7 +442,7 @@ fn processes_that_are_killed_in_their_drain_make_no_task_a_suspect() {
 /// A target has accepted the task, and waits for the end of its step.
 #[test]
 fn a_death_during_a_handover_is_attributed_to_the_source() {
-    let setup = Setup { replicas: 2, ..Setup::default() };
+    let setup = Setup::default();
     let mut cluster = Supervised::new(9, 3, &setup, S * 30, S * 100);
     let source = cluster.nodes[0].clone();
     cluster.run_for(S * 3);
@@ -465,7 +465,7 @@ fn a_death_during_a_handover_is_attributed_to_the_source() {
 #[test]
 fn a_release_that_breaks_one_task_costs_no_neighbour_in_a_rolling_restart() {
     for after in [MS * 10, MS * 100, S] {
-        let setup = Setup { replicas: 2, ..Setup::default() };
+        let setup = Setup::default();
         let mut cluster = Supervised::new(17, 3, &setup, MS * 300, S);
         let at = cluster.nodes[0].clone();
         cluster.world.start(&at, "p");
@@ -498,7 +498,7 @@ fn a_release_that_breaks_two_tasks_costs_no_neighbour() {
     for (n, back) in [(3, S), (3, MS * 100), (5, S)] {
         for (seed, after) in [(0, MS * 50), (1, MS * 200), (2, MS * 600)] {
             let what = format!("{n} nodes, {after:?} into its step, back after {back:?}");
-            let setup = Setup { replicas: 2, ..Setup::default() };
+            let setup = Setup::default();
             let mut cluster = Supervised::new(seed, n, &setup, MS * 300, back);
             cluster.world.throttle = Some(S);
             for task in 0..2 {
@@ -519,7 +519,7 @@ fn a_release_that_breaks_two_tasks_costs_no_neighbour() {
 #[test]
 fn a_drain_gives_a_poison_task_to_at_most_three_processes() {
     for after in [MS * 10, MS * 50, MS * 300] {
-        let setup = Setup { replicas: 2, ..Setup::default() };
+        let setup = Setup::default();
         let mut cluster = Supervised::new(3, 2, &setup, MS * 300, MS * 300);
         cluster.world.start(&cluster.nodes[1].clone(), "p");
         cluster.world.poison.insert(name("p"));
@@ -535,7 +535,7 @@ fn a_drain_gives_a_poison_task_to_at_most_three_processes() {
 #[test]
 fn a_quarantined_task_is_retried_on_a_new_revision() {
     for mended in [true, false] {
-        let setup = Setup { replicas: 2, ..Setup::default() };
+        let setup = Setup::default();
         let mut cluster = Supervised::new(13, 3, &setup, MS * 300, S);
         cluster.poison(&["p"], MS * 100);
         cluster.run_for(S * 20);
@@ -570,7 +570,7 @@ fn a_quarantined_task_is_retried_on_a_new_revision() {
 #[ignore = "slow"]
 fn a_task_that_crashes_each_target_of_its_handover_spares_the_last_node() {
     for seed in 0..10 {
-        let setup = Setup { replicas: 2, ..Setup::default() };
+        let setup = Setup::default();
         let mut cluster = Supervised::new(seed, 4, &setup, MS * 200, S * 5);
         let source = cluster.nodes[0].clone();
         cluster.world.start(&source, "fuse");
@@ -599,7 +599,7 @@ fn a_task_that_crashes_each_target_of_its_handover_spares_the_last_node() {
 /// that moved with it.
 #[test]
 fn a_slow_leak_is_named_in_the_log() {
-    let setup = Setup { replicas: 2, ..Setup::default() };
+    let setup = Setup::default();
     let mut cluster = Supervised::new(2, 5, &setup, MS * 300, S);
     let at = cluster.nodes[0].clone();
     cluster.world.steps.insert(name("leak"), MS * 100);
@@ -643,7 +643,7 @@ fn the_last_of_many_nodes_continues_alone_after_a_while() {
 /// retry.
 #[test]
 fn neighbours_on_a_single_node_continue_as_soon_as_the_poison_task_is_found() {
-    let setup = Setup { replicas: 2, durable: true, ..Setup::default() };
+    let setup = Setup { durable: true, ..Setup::default() };
     let mut cluster = Supervised::new(7, 1, &setup, S * 5, S);
     cluster.poison(&["a-killer"], MS * 100);
     let found = |cluster: &Supervised| cluster.quarantined().len();
@@ -661,7 +661,7 @@ fn a_slow_restart_of_a_single_node_does_not_prolong_isolated_retries() {
     for back in [Duration::ZERO, S, S * 60] {
         for (after, is_new) in [(MS * 10, true), (MS * 700, true), (MS * 10, false)] {
             let what = format!("away for {back:?}, killed after {after:?}, a new task: {is_new}");
-            let setup = Setup { replicas: 2, durable: true, ..Setup::default() };
+            let setup = Setup { durable: true, ..Setup::default() };
             let mut cluster = Supervised::new(7, 1, &setup, S * 30, back);
             // In the order of names, the poison task would be tried last.
             let last = (0..NEIGHBOURS).map(neighbour).max_by_key(|task| name(task)).unwrap();

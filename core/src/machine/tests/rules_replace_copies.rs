@@ -175,7 +175,7 @@ fn the_only_replica_drains_at_once_if_no_other_node_could_replace_it() {
 
 #[test]
 fn a_copy_that_no_node_takes_delays_a_drain_only_up_to_its_budget() {
-    let (mut world, ..) = World::owned(2, 3, &Setup::default());
+    let (mut world, ..) = World::owned(2, 3, &Setup::one_replica());
     world.run_for(S);
     let (_, holder, _) = world.roles("a");
     world.blocked = Some(|_, _, message| matches!(message, Message::Checkpoint { .. }));
@@ -191,7 +191,7 @@ fn a_copy_that_no_node_takes_delays_a_drain_only_up_to_its_budget() {
 #[test]
 fn a_new_owner_that_drains_before_it_starts_leaves_its_state_to_another_node() {
     for seed in 60..63 {
-        let (mut world, ..) = World::owned(seed, 3, &Setup::default());
+        let (mut world, ..) = World::owned(seed, 3, &Setup::one_replica());
         let (owner, taker, third) = world.roles("a");
         world.reads_take = S;
         let before = world.clone();
@@ -210,7 +210,7 @@ fn a_new_owner_that_drains_before_it_starts_leaves_its_state_to_another_node() {
 #[test]
 fn the_last_holder_of_a_state_stays_until_the_new_owner_has_it() {
     for seed in 63..66 {
-        let (mut world, ..) = World::owned(seed, 3, &Setup::default());
+        let (mut world, ..) = World::owned(seed, 3, &Setup::one_replica());
         let (owner, holder, _) = world.roles("a");
         let before = world.clone();
         // The state is delayed on its way.
@@ -410,7 +410,7 @@ fn a_draining_owner_that_waits_for_its_step_replaces_a_replica_that_goes() {
 #[ignore = "slow"]
 fn a_draining_replica_passes_its_copy_on_if_the_owner_is_silently_dead() {
     for (seed, budget) in [(0, 5), (1, 5), (2, 25), (3, 0)] {
-        let setup = Setup { known_dead: false, ..Setup::default() };
+        let setup = Setup { known_dead: false, ..Setup::one_replica() };
         let (mut world, nodes) = World::cluster_of(seed, 4, &setup);
         world.goal = 1_000_000;
         for i in 0..NAMES {

@@ -3,7 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::world::{Disk, MS, Setup, World, name};
+use super::rules_claims::short;
+use super::world::{Disk, MS, Release, Setup, World, name};
 use crate::archive::Tombstone;
 use crate::claim::{DesiredState, Phase, RunCommand};
 use crate::compat::Feature;
@@ -11,16 +12,16 @@ use crate::ids::SessionId;
 use crate::io::{CallError, Event, Notice};
 use crate::message::Message;
 use crate::mode::Mode;
+use crate::timing::Timing;
 
 const S: Duration = Duration::from_secs(1);
 
-/// With fewer than 20 names, a publisher keeps no end whole.
 fn setup() -> Setup {
-    Setup { retires: true, max_names: 19, ..Setup::default() }
+    Setup::default().retiring()
 }
 
 fn with_ledger() -> Setup {
-    Setup { has_ledger: true, mode: Mode::External, max_names: 100_000, ..setup() }
+    Setup::default().with_ledger()
 }
 
 fn cluster(seed: u64, setup: &Setup) -> (World, Vec<SessionId>) {
@@ -277,7 +278,7 @@ fn lost_tombstones_arrive_with_the_next_offer() {
 fn nothing_is_retired_beside_an_older_node_and_its_ends_are_retired_after_it() {
     let setup = Setup { max_names: 400, ..setup() };
     let (mut world, nodes) = cluster(10, &setup);
-    let old = world.boot("old", Setup { retires: false, ..setup }, Disk::default());
+    let old = world.boot("old", Setup { release: Release::V0_1, ..setup }, Disk::default());
     world.run_for(S * 3);
     world.record_messages = true;
     churn(&mut world, &nodes[0], 0..400);
@@ -302,7 +303,7 @@ fn nothing_is_retired_beside_an_older_node_and_its_ends_are_retired_after_it() {
 fn older_node_that_joins_later_does_not_repeat_a_retired_run() {
     let (mut world, nodes) = cluster(11, &setup());
     churn(&mut world, &nodes[0], 0..10);
-    let old = world.boot("old", Setup { retires: false, ..setup() }, Disk::default());
+    let old = world.boot("old", Setup { release: Release::V0_1, ..setup() }, Disk::default());
     world.run_for(S * 3);
     churn(&mut world, &old, 0..10);
     assert_eq!(world.stretches.len(), 10);
@@ -416,4 +417,24 @@ fn loop_that_began_after_a_missed_sleep_steps_over_its_tombstone() {
         let seen = world.nodes[&others[1]].machine.claim_of(&owner, &name("a"));
         assert_eq!(seen.is_some_and(|it| it.epoch > epoch), began_later);
     }
+}
+
+/// Nodes do not compare the tombstones of a ledger's runs, so a node that misses one never gets it.
+#[test]
+fn dead_nodes_end_is_dropped_without_its_tombstone_if_the_ledger_has_it() {
+    let timing = Timing { dead_node_grace: S * 30, ..short() };
+    let (mut world, nodes) = World::cluster_of(1, 5, &Setup { timing, ..with_ledger() });
+    world.goal = 1;
+    world.blocked = Some(|_, _, message| matches!(message, Message::Retired { .. }));
+    world.start(&nodes[0], "a");
+    world.run_for(MS * 300);
+    let owner = world.stretches[0].session.clone();
+    assert!(nodes.iter().all(|at| world.owner(at, "a").unwrap().phase == Phase::Finished));
+    world.crash(&owner);
+    world.run_for(S * 40);
+    for at in world.living() {
+        assert_eq!(world.owner(&at, "a"), None, "{at}");
+        assert!(world.nodes[&at].machine.env.is_forgotten(&owner), "{at}");
+    }
+    assert_eq!(world.stretches.len(), 1);
 }

@@ -78,7 +78,7 @@ fn a_takeover_does_not_claim_repeatedly_because_of_an_unsettled_rival_run() {
 /// between its claims.
 #[test]
 fn a_claimant_that_stepped_back_waits_before_it_claims_again() {
-    let (mut world, owner, _) = World::owned(6, 3, &Setup::default());
+    let (mut world, owner, _) = World::owned(6, 3, &Setup::one_replica());
     let (_, taker, mistaken) = world.roles("a");
     let held = world.claim_of(&owner, "a").unwrap().clone();
     world.crash(&owner);

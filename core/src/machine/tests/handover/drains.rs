@@ -321,7 +321,7 @@ fn a_drain_of_all_nodes_ends_soon_if_no_replacement_appears() {
 fn a_task_that_a_draining_node_is_still_taking_over_waits_for_a_replacement() {
     let mut met = 0;
     for seed in 0..30 {
-        let setup = Setup { durable: true, ..Setup::default() };
+        let setup = Setup { durable: true, ..Setup::one_replica() };
         let (mut world, owner, others) = World::owned(seed, 3, &setup);
         let acknowledged = world.acknowledged[&name("a")].1;
         world.reads_take = MS * 300;

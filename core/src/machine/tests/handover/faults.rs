@@ -77,8 +77,9 @@ const POINTS: [(&str, Point); 8] = [
 fn one_copy_continues_if_source_or_target_is_killed_at_any_point_of_a_handover() {
     let mut reached = std::collections::BTreeSet::new();
     for seed in 0..3 {
-        for known_dead in [true, false] {
-            let setup = Setup { known_dead, ..Setup::default() };
+        // Only with one replica does some target lack the state.
+        for (known_dead, replicas) in [(true, 1), (false, 1), (true, 2), (false, 2)] {
+            let setup = Setup { known_dead, replicas, ..Setup::default() };
             let (mut world, owner, others) = World::owned(seed, 4, &setup);
             // Other load makes the target another node than the replica.
             for i in 0..seed * 2 {
@@ -224,7 +225,7 @@ fn a_task_whose_target_died_after_the_decision_waits_for_a_joining_node() {
 /// takeover.
 #[test]
 fn after_a_decision_a_task_whose_state_no_node_can_store_is_released() {
-    let (mut world, owner, others) = World::owned(14, 4, &Setup::default());
+    let (mut world, owner, others) = World::owned(14, 4, &Setup::one_replica());
     let first = target_of(&world, &owner);
     world.crash_trigger =
         Some(CrashTrigger { task: "a", at: sends_decision, victim: Some(first.clone()) });
@@ -291,7 +292,7 @@ fn a_handover_to_an_unreachable_target_is_aborted_before_the_task_stops() {
 fn an_accepted_offer_expires_if_its_withdrawal_is_lost() {
     let mut lost = 0;
     for seed in 0..4 {
-        let (mut world, owner, others) = World::owned(seed, 4, &Setup::default());
+        let (mut world, owner, others) = World::owned(seed, 4, &Setup::one_replica());
         // Other load makes the target another node than the replica.
         for i in 0..seed * 2 {
             world.start(&others[0], &format!("other{i}"));

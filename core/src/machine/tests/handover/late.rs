@@ -62,8 +62,8 @@ fn a_task_survives_a_second_target_that_dies_before_starting_it() {
 /// that target is the source's replica.
 fn with_one_target(replica: bool) -> (World, SessionId, SessionId, SessionId) {
     for seed in 0..50 {
-        let (mut world, nodes) = World::cluster(seed, 2);
-        let other = Setup { kinds: vec![("other", 1)], ..Setup::default() };
+        let (mut world, nodes) = World::cluster_of(seed, 2, &Setup::one_replica());
+        let other = Setup { kinds: vec![("other", 1)], ..Setup::one_replica() };
         let storage_node = world.boot("k", other, Disk::default());
         world.run_for(S * 3);
         world.goal = 100_000;
@@ -97,7 +97,7 @@ fn a_task_transferred_to_a_dead_target_is_replicated_before_it_is_released() {
     world.give(&owner, Event::Leave);
     world.run_for(S);
     world.crash(&owner);
-    let newcomer = world.boot("n9", Setup::default(), Disk::default());
+    let newcomer = world.boot("n9", Setup::one_replica(), Disk::default());
     world.run_for(S * 60);
     assert_eq!(
         (holds, bare, world.running("a")),
@@ -112,7 +112,7 @@ fn a_task_transferred_to_a_dead_target_is_replicated_before_it_is_released() {
 #[test]
 fn a_second_signal_loses_no_task_that_was_transferred_to_a_dead_target() {
     for seed in 0..20 {
-        let (mut world, owner, others) = World::owned(seed, 3, &Setup::default());
+        let (mut world, owner, others) = World::owned(seed, 3, &Setup::one_replica());
         let target = target_of(&world, &owner);
         if world.claim_of(&owner, "a").unwrap().replicas != [target.node.clone()] {
             continue;
@@ -150,9 +150,9 @@ fn a_second_signal_loses_no_task_that_was_transferred_to_a_dead_target() {
 /// Rule 18: the chosen replica dies while another node is up.
 #[test]
 fn a_final_checkpoint_goes_to_another_replica_if_the_first_one_dies() {
-    let (mut world, nodes) = World::cluster(48, 1);
+    let (mut world, nodes) = World::cluster_of(48, 1, &Setup::one_replica());
     let owner = nodes[0].clone();
-    let other = Setup { kinds: vec![("other", 1)], ..Setup::default() };
+    let other = Setup { kinds: vec![("other", 1)], ..Setup::one_replica() };
     for node in ["n1", "n2"] {
         world.boot(node, other.clone(), Disk::default());
     }

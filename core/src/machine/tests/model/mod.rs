@@ -13,7 +13,8 @@ use std::hash::{Hash, Hasher};
 
 use stateright::{Model, Path, Property};
 
-use super::explorer::{Knows, digest, machine, now, rise, session, spec};
+use super::explorer::{Knows, digest, machine, now, rise, session, setup, spec};
+use super::world::{Release, Setup};
 use crate::io::{Event, Now};
 use crate::message::Message;
 use crate::mode::Mode;
@@ -27,6 +28,7 @@ const NODES: usize = 3;
 /// The limits of one model check.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bound {
+    /// In `external` the nodes have a ledger, and a call of `run` is a poll that has claimed a short run.
     pub mode: Mode,
     /// Whether messages from one node to another arrive in the order in which they were sent, or in any.
     pub in_order: bool,
@@ -36,6 +38,12 @@ pub(super) struct Bound {
     pub drains: u8,
     /// The number of calls of `run`, each on one node. With zero, the task runs from the beginning.
     pub runs: u8,
+    /// How many copies may finish, at any moments. Their ends are retired at once.
+    pub ends: u8,
+    /// With one replica, a handover or a takeover may go to a node that has no copy.
+    pub replicas: usize,
+    /// The release of each node.
+    pub releases: [Release; NODES],
     /// A planted bug, for the controls.
     pub bug: Option<Bug>,
 }
@@ -74,6 +82,8 @@ pub(super) struct Cluster {
     faults: Vec<Fault>,
     drains: u8,
     runs: u8,
+    ends: u8,
+    ledger_has_end: bool,
     /// Whether the passing of time has no further effect.
     is_quiescent: bool,
     observed: Observed,
@@ -87,6 +97,8 @@ pub(super) enum Step {
     Run(usize),
     /// The current step ends, and with it the stopping loop.
     Boundary(usize),
+    /// The step under way is the last one of the run.
+    Finish(usize),
     TimePasses,
     /// The partition ends.
     Heal,
@@ -111,8 +123,7 @@ impl Cluster {
     fn new(bound: &Bound) -> Self {
         let now = now();
         let node = |i| {
-            let mut machine =
-                machine(i, &[Knows::Live; NODES], time::timing(bound.mode), bound.mode);
+            let mut machine = machine(i, &[Knows::Live; NODES], |i| bound.setup(i));
             rise(&mut machine);
             Node::new(i, machine, now.at)
         };
@@ -124,6 +135,8 @@ impl Cluster {
             faults: Vec::new(),
             drains: bound.drains,
             runs: bound.runs,
+            ends: bound.ends,
+            ledger_has_end: false,
             is_quiescent: false,
             observed: Observed::default(),
         };
@@ -157,7 +170,11 @@ impl Cluster {
 
     fn run(&mut self, at: usize) {
         let spec = spec(at as u128 + 1, 0);
-        self.give(at, Event::Run { call: at as u64 + 1, spec, is_rerun: false });
+        let call = at as u64 + 1;
+        match self.nodes[at].has_ledger() {
+            true => self.give(at, Event::RunHere { call, spec, is_short: true }),
+            false => self.give(at, Event::Run { call, spec, is_rerun: false }),
+        }
     }
 
     fn arrive(&mut self, which: usize) {
@@ -210,6 +227,10 @@ impl Cluster {
                 self.run(at);
             }
             Step::Boundary(at) => self.boundary(at),
+            Step::Finish(at) => {
+                self.ends -= 1;
+                self.finish(at);
+            }
             Step::TimePasses => self.pass(),
             Step::LongStep(at) => self.nodes[at].linger(),
             Step::Heal => self.heal(),
@@ -255,8 +276,16 @@ impl Cluster {
         let mut flying: Vec<u128> = self.in_flight.iter().map(|flying| flying.digest).collect();
         flying.sort_unstable();
         let nodes: Vec<u128> = self.nodes.iter().map(Node::digest).collect();
-        let left = (&self.faults, self.drains, self.runs);
-        digest(&(nodes, flying, self.partition, left, self.is_quiescent, &self.observed))
+        let left = (&self.faults, self.drains, self.runs, self.ends);
+        digest(&(
+            nodes,
+            flying,
+            self.partition,
+            left,
+            self.ledger_has_end,
+            self.is_quiescent,
+            &self.observed,
+        ))
     }
 }
 
@@ -302,6 +331,18 @@ impl fmt::Debug for Cluster {
 }
 
 impl Bound {
+    fn setup(&self, node: usize) -> Setup {
+        Setup {
+            release: self.releases[node],
+            replicas: self.replicas,
+            timing: time::timing(self.mode),
+            mode: self.mode,
+            has_ledger: self.mode == Mode::External,
+            voters: if self.mode == Mode::Quorum { vec!["n0", "n1", "n2"] } else { Vec::new() },
+            ..setup().retiring()
+        }
+    }
+
     /// Plants the bug in the calling thread, since the checker uses several.
     fn plant(&self) {
         #[cfg(debug_assertions)]
@@ -338,6 +379,9 @@ impl Model for Bound {
             }
             if node.is_about_to_stop() {
                 steps.push(Step::LongStep(at));
+            }
+            if state.ends > 0 && node.copy.is_some() {
+                steps.push(Step::Finish(at));
             }
             if state.runs > 0 {
                 steps.push(Step::Run(at));

@@ -3,7 +3,7 @@
 use super::*;
 
 fn setup(durable: bool) -> Setup {
-    Setup { replicas: 2, durable, ..Setup::default() }
+    Setup { durable, ..Setup::default() }
 }
 
 /// Each new owner is a process that started after the death.

@@ -11,6 +11,7 @@ use crate::claim::Spec;
 use crate::ids::{Name, SessionId};
 use crate::io::{Event, Origin, Outcome, Stop, Stuck};
 use crate::lease::{Epoch, Lease};
+use crate::machine::QUIET_PERIOD;
 use crate::time::Time;
 use crate::undo::UndoStage;
 
@@ -26,6 +27,8 @@ pub(super) struct Loop {
     pub generation: u64,
     pub stretch: usize,
     pub stuck: bool,
+    /// When a quiet run must have entered gossip.
+    pub quiet_until: Option<Time>,
     pub resumed_at: u64,
     /// Until this time, every step commits.
     pub commit_all_until: Time,
@@ -114,7 +117,15 @@ impl World {
         });
         let name = spec.name.clone();
         let generation = self.sequence;
+        let is_published =
+            self.claim_of(session, name.as_str()).is_some_and(|c| c.epoch == lease.epoch);
+        assert!(
+            is_published || self.short_runs.remove(&(session.clone(), spec.run.uuid)),
+            "L6: {name}"
+        );
+        self.coverage.quiet_starts += usize::from(!is_published);
         let task = Loop {
+            quiet_until: (!is_published).then(|| self.now + QUIET_PERIOD + MS * 2),
             stuck: self.stuck.contains(&name),
             spec,
             lease,
@@ -132,8 +143,6 @@ impl World {
             committed: None,
         };
         if let Some(node) = self.nodes.get_mut(session) {
-            let claim = node.gossip[session].claims.get(&name);
-            assert!(claim.is_some_and(|c| c.epoch == task.lease.epoch), "L6: {name}");
             let replaced = node.loops.insert(name.clone(), task);
             assert!(replaced.is_none(), "{name} runs twice on {session}");
         }
@@ -143,6 +152,7 @@ impl World {
 
     pub(super) fn step_done(&mut self, session: &SessionId, name: &Name, generation: u64) {
         let (now, paused) = (self.now, self.is_paused(session));
+        self.check_quiet_run(session, name);
         let revision = self.nodes[session].setup.revision;
         let poisoned = self.poison.contains(name) && self.poison_of.is_none_or(|of| of == revision);
         let failing = self.failing.contains(&(name.clone(), session.clone()));
