@@ -10,7 +10,7 @@ use crate::undo;
 const INFIX: &str = ".failed-";
 /// A long name is truncated to this many characters, so that the suffix fits even if each takes four bytes.
 const CLIPPED_CHARS: usize = 59;
-/// Ends the error of a failed run whose undos run under its original name.
+/// Ends the error of a set-aside run whose steps are undone under its original name.
 const UNDONE_SUFFIX: &str = " (undone for the next run)";
 
 /// The name under which the run with this [tag](family::tag) is set aside.
@@ -28,29 +28,27 @@ fn split(name: &Name) -> Option<(&str, u32)> {
     Some((start.strip_suffix(INFIX)?, u32::from_str_radix(digits, 16).ok()?))
 }
 
-/// The name under which a run began.
 pub fn first_name(name: &Name, run: RunId) -> &str {
     split(name).filter(|(_, tag)| *tag == family::tag(run)).map_or(name.as_str(), |it| it.0)
 }
 
-/// Whether the run has this name because it was set aside.
 pub fn is_set_aside(name: &Name, run: RunId) -> bool {
     first_name(name, run) != name.as_str()
 }
 
-/// The parent that children would refer to, if this name belongs to a run that was set aside.
+/// The original name and the run's tag, by which children refer to a run that was set aside. `None` for other names.
 pub(crate) fn as_parent(name: &Name) -> Option<Parent> {
     let (first, run) = split(name)?;
     Some(Parent { name: Name::new(first).ok()?, run })
 }
 
-/// The error with which a failure is set aside.
+/// The error that a failed run gets when it is set aside.
 pub fn error(original: &str) -> String {
     let mark = if undo::is_pending(original) { UNDONE_SUFFIX } else { "" };
     format!("{}{mark}", undo::without_mark(original))
 }
 
-/// Why a failed run cannot continue, if the cause is that it was set aside.
+/// Why a run that was set aside cannot be retried. `None` if it can, or if it was not set aside.
 pub fn why_not_retryable(name: &Name, run: RunId, error: &str) -> Option<&'static str> {
     let first = Some(first_name(name, run)).filter(|first| *first != name.as_str())?;
     if first.strip_suffix("...").is_some_and(|start| start.chars().count() == CLIPPED_CHARS) {

@@ -44,7 +44,7 @@ pub struct Ancestor {
     pub seq: u64,
 }
 
-/// The higher of two floors (see `Claim::floor`), by epoch and then by sequence number.
+/// The later of two checkpoints that serve as `Claim::floor`, by epoch and then by sequence number.
 pub fn higher_floor(a: Option<Ancestor>, b: Option<Ancestor>) -> Option<Ancestor> {
     let order = |floor: &Option<Ancestor>| floor.as_ref().map(|point| (point.epoch, point.seq));
     if order(&b) > order(&a) { b } else { a }
@@ -84,10 +84,9 @@ impl RunStart {
 /// The wait that follows a checkpoint. It began at the header's `wall_ms`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wait {
-    /// The length of the wait in milliseconds.
     #[serde(rename = "m")]
     pub ms: u64,
-    /// The step that began the wait has checked for messages.
+    /// The step that began the wait has checked for messages, so a call can end a long wait.
     #[serde(rename = "l", default, skip_serializing_if = "std::ops::Not::not")]
     pub listens: bool,
     /// The failed attempts in a row, if the wait is a backoff.
@@ -108,7 +107,7 @@ impl Wait {
     /// The length of a wait without a deadline.
     pub const ENDLESS: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-    /// A `Step::Wait`, rounded up to whole milliseconds.
+    /// The record of a `Step::Wait`, whose length is rounded up to whole milliseconds.
     pub fn new(length: Duration, listens: bool) -> Self {
         let ms = u64::try_from(length.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
         Self { ms, listens, failed: 0, is_backoff: false }
@@ -121,12 +120,10 @@ impl Wait {
         Duration::from_millis(self.ms.saturating_sub(elapsed))
     }
 
-    /// Whether the wait lasts for at least [`Wait::LONG`].
     pub fn is_long(self) -> bool {
         Duration::from_millis(self.ms) >= Self::LONG
     }
 
-    /// Whether a call to the task ends the wait.
     pub fn ends_on_call(self) -> bool {
         self.listens && self.is_long()
     }
@@ -140,40 +137,36 @@ pub struct Trail(
 );
 
 impl Trail {
-    /// The maximum number of steps.
     pub const MAX: usize = 32;
     /// The length in bytes to which a step's name is truncated.
     pub const MAX_NAME: usize = 200;
 
-    /// The name of the newest step that has begun and not ended.
     pub fn current(&self) -> Option<&str> {
         self.0.iter().rfind(|step| step.took_ms.is_none()).map(|step| step.name.as_str())
     }
 }
 
-/// One step of a [`Trail`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TrailStep {
-    /// The step's name, after those of its loops.
+    /// The step's name, prefixed with the names of its enclosing loops.
     #[serde(rename = "n", deserialize_with = "limits::text::<_, { Trail::MAX_NAME }>")]
     pub name: String,
     /// When the step began, in Unix milliseconds.
     #[serde(rename = "b")]
     pub began_ms: u64,
-    /// The time from the beginning to the end; none before the end.
+    /// How long the step took. `None` until it has ended.
     #[serde(rename = "t", skip_serializing_if = "Option::is_none")]
     pub took_ms: Option<u64>,
     /// The failed attempts before the last attempt.
     #[serde(rename = "r", skip_serializing_if = "is_zero")]
     pub retries: u32,
-    /// The step ended with an error.
     #[serde(rename = "f", skip_serializing_if = "std::ops::Not::not")]
     pub has_failed: bool,
     /// The type of the call. Nodes of 0.2.0 drop this field and the following ones.
     #[serde(rename = "k", skip_serializing_if = "CallKind::is_step")]
     pub kind: CallKind,
-    /// The call reached its deadline, which the flow has allowed for.
+    /// The call reached its deadline, and the flow treats that as a normal outcome.
     #[serde(rename = "x", skip_serializing_if = "std::ops::Not::not")]
     pub has_expired: bool,
     /// The flow has moved on, although the call had not ended.
@@ -193,7 +186,6 @@ pub struct TrailStep {
         deserialize_with = "limits::text::<_, { Trail::MAX_SIGNAL }>"
     )]
     pub signal: String,
-    /// The number of steps that are left out right before this one.
     #[serde(rename = "o", skip_serializing_if = "is_zero")]
     pub skipped: u64,
     /// Only in a trail's first step: the steps that are kept from before it. They stay encoded,
@@ -219,19 +211,16 @@ pub struct Header {
     pub lineage: Vec<Ancestor>,
     /// The version of the state's format.
     pub state_version: u32,
-    /// The writer's revision.
     #[serde(deserialize_with = "limits::text::<_, { limits::TEXT }>")]
     pub revision: String,
     /// When the checkpoint was written, or when its `wait` began, in Unix milliseconds. Never used to order
     /// checkpoints.
     pub wall_ms: u64,
-    /// Length of the state in bytes.
     pub len: u64,
     /// xxh3-128 of the state.
     pub hash: u128,
-    /// The progress that the task had reported at this checkpoint.
     pub progress: Option<Progress>,
-    /// None if a node of 0.1.0 wrote or copied it. Read it with [`Header::run_start`].
+    /// When the run began. `None` if a node of 0.1.0 wrote or copied the header, so use [`Header::run_start`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<RunStart>,
     /// The wait before the next step. A node of 0.1.0 drops it.
@@ -247,7 +236,8 @@ pub struct Header {
     /// A flow's last steps. A node of 0.1.0 drops them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trail: Option<Arc<Trail>>,
-    /// Set once the run has started a child. A node of 0.2.0 or older drops it.
+    /// The children whose failures the task has handled. Set once the run has started a child. A node of 0.2.0 or older
+    /// drops it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub children: Option<Arc<Handled>>,
     /// Four bytes of the hash of each key that does not fit into `children`. Without this field, a full list counts as
@@ -261,7 +251,7 @@ pub struct Header {
     /// The error after which the run undoes its work. A node of 0.2.0 or older drops it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<FinalFailure>,
-    /// The task's keys and events, unless they follow the state. A node of 0.2.0 or older drops them.
+    /// The task's call keys and events, unless those are appended to the state. A node of 0.2.0 or older drops them.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
@@ -309,10 +299,9 @@ impl Header {
     /// needed.
     pub const MAX_LINEAGE: usize = 32;
 
-    /// Bound on [`Header::attachment`], in bytes.
+    /// The maximum size of [`Header::attachment`], in bytes.
     pub const MAX_ATTACHMENT: usize = 16 << 10;
 
-    /// Computes [`Header::hash`] for a state.
     pub fn hash_of(state: &[u8]) -> u128 {
         xxh3_128(state)
     }
@@ -328,12 +317,10 @@ impl Header {
         self.wait.map(|wait| self.wall_ms.saturating_add(wait.ms))
     }
 
-    /// The time that is left of the checkpoint's wait.
     pub fn remaining_wait(&self, wall_ms: u64) -> Duration {
         self.wait.map_or(Duration::ZERO, |wait| wait.remaining(self.wall_ms, wall_ms))
     }
 
-    /// Whether a state has this header's length and hash.
     pub fn describes(&self, state: &[u8]) -> bool {
         self.len == state.len() as u64 && self.hash == Self::hash_of(state)
     }
@@ -386,7 +373,6 @@ impl Header {
             })
     }
 
-    /// This checkpoint as an entry in the lineage of its descendants.
     pub fn as_ancestor(&self) -> Ancestor {
         Ancestor { epoch: self.position.epoch, writer: self.writer.clone(), seq: self.position.seq }
     }
@@ -407,10 +393,8 @@ impl Header {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Branches(Vec<Arc<Header>>);
 
-/// The result of `Branches::admit`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Admission {
-    /// The checkpoint was added.
     Kept {
         /// The checkpoints to delete. These are whole headers, because both sides of a partition can write at one
         /// position.
@@ -423,14 +407,13 @@ pub enum Admission {
 }
 
 impl Branches {
-    /// The most unreconciled branches of one run.
+    /// The most branches of one run that a replica keeps until they are reconciled.
     pub const MAX: usize = 8;
 
     pub fn iter(&self) -> impl Iterator<Item = &Header> {
         self.0.iter().map(Arc::as_ref)
     }
 
-    /// The kept checkpoint, if there is exactly one.
     pub fn only(&self) -> Option<&Header> {
         match self.0.as_slice() {
             [only] => Some(only),
@@ -479,7 +462,6 @@ impl Branches {
         self.iter().any(|other| other != old && other.descends_from(old))
     }
 
-    /// Removes one checkpoint, because it was reconciled or is damaged.
     pub fn remove(&mut self, position: Position, writer: &SessionId) -> Option<Header> {
         let at = self.0.iter().position(|kept| kept.key() == (position, writer))?;
         Some(Arc::unwrap_or_clone(self.0.remove(at)))
@@ -503,8 +485,8 @@ impl Branches {
         })
     }
 
-    /// The best checkpoint that descends from `floor` (Rule 20). A higher position is not enough, because a branch may
-    /// have forked below the floor.
+    /// The best checkpoint that descends from `floor`, the oldest checkpoint from which the task may resume (Rule 20).
+    /// A higher position is not enough, because a branch may have forked before `floor`.
     pub fn best_from(&self, floor: Option<&Ancestor>) -> Option<&Header> {
         self.best_readable(floor, |_| true)
     }

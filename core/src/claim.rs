@@ -60,18 +60,14 @@ pub enum Phase {
     Released,
     /// This run has ended, because another run of the name has won (Rule 8).
     Superseded,
-    /// The run has ended with an output.
     Finished,
-    /// The run has ended with an error.
     Failed,
-    /// The run was ended by a command.
     Cancelled,
 }
 
 grows!(Phase, "Running");
 
 impl Phase {
-    /// Whether the run has ended.
     pub const fn is_terminal(&self) -> bool {
         matches!(self, Self::Finished | Self::Failed | Self::Cancelled)
     }
@@ -91,13 +87,12 @@ impl Phase {
         self.holds_name() && !matches!(self, Self::Claimed | Self::Incoming { .. })
     }
 
-    /// Whether the claimant holds the name without running the task.
     pub const fn is_suspended(&self) -> bool {
         matches!(self, Self::Paused | Self::Parked { .. } | Self::Quarantined)
     }
 
-    /// Whether the task stays suspended even if its owner changes. A command ends the wait, as does finding a lost
-    /// state. So does, for a quarantined task, a newer revision or a new isolated retry (Rules 20, 26 and 28).
+    /// Whether the task stays suspended even if its owner changes. The wait ends with a command, or when a lost state
+    /// is found. A quarantine also ends with a newer revision or a new isolated retry (Rules 20, 26 and 28).
     pub const fn waits_for_resume(&self) -> bool {
         matches!(self, Self::Quarantined | Self::Parked { until_resumed: true })
     }
@@ -121,7 +116,7 @@ pub struct Claim<P = Phase> {
     /// The claimant.
     #[serde(rename = "s")]
     pub session: SessionId,
-    /// Rises with each claim of the session. Release watermarks refer to this number (Rule 2).
+    /// Rises with each claim of the session. Datagram headers announce stopped claims by this number (Rule 2).
     #[serde(rename = "c")]
     pub number: u64,
     /// Counts the changes to this claim. Of two copies with one number, the higher version wins.
@@ -136,7 +131,7 @@ pub struct Claim<P = Phase> {
     /// The owner's mode and timeouts, which any node that takes the task over must obey.
     #[serde(rename = "t")]
     pub terms: TakeoverTerms,
-    /// The nodes that acknowledged the newest checkpoint.
+    /// The replicas of the last fully replicated checkpoint.
     #[serde(
         rename = "k",
         default,
@@ -144,16 +139,17 @@ pub struct Claim<P = Phase> {
         deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>"
     )]
     pub replicas: Vec<NodeId>,
-    /// The last forced checkpoint. The task may only resume from a checkpoint that contains it (Rule 20).
+    /// The last forced checkpoint that a replica or the disk has confirmed. The task may resume only from a checkpoint
+    /// that descends from it (Rule 20).
     #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
     pub floor: Option<Ancestor>,
     /// A checkpoint of the run has been acknowledged, so the run must not restart from its initial state.
     #[serde(rename = "a", default)]
     pub checkpointed: bool,
-    /// The number of consecutive processes that died while the task was in a step that it has not passed since.
+    /// How many processes in a row died during the step that the task has yet to complete.
     #[serde(rename = "x", default)]
     pub strikes: u8,
-    /// The details of those crashes.
+    /// The details of the crashes that `strikes` counts.
     #[serde(rename = "d", default, skip_serializing_if = "Deaths::is_empty")]
     pub deaths: Deaths,
     /// Why the task is parked, failed or quarantined, for operators. At most [`Claim::MAX_NOTE`] bytes.
@@ -168,21 +164,19 @@ pub struct Claim<P = Phase> {
     /// higher version resumes it, on whichever node.
     #[serde(rename = "h", default, skip_serializing_if = "is_default")]
     pub parked_at_version: u64,
-    /// The run has ended, and its output is no longer kept.
     #[serde(rename = "g", default, skip_serializing_if = "is_default")]
     pub expired: bool,
-    /// The task waits, so a crash of its process does not count against it (Rule 28).
+    /// The task is in a wait, so a crash of its process does not count against it (Rule 28).
     #[serde(rename = "w", default, skip_serializing_if = "is_default")]
     pub resting: bool,
-    /// The task has lately waited, so it needs no free slot to move (Rule 29). This is a hint, which
-    /// stays set through short steps.
+    /// The task has waited recently, so it needs no free slot to move (Rule 29). The hint stays set during short steps.
     #[serde(rename = "id", default, skip_serializing_if = "is_default")]
     pub mostly_waits: bool,
     /// The task is parked because its state is lost. A node that finds the state continues the task (Rule 20).
     #[serde(rename = "l", default, skip_serializing_if = "is_default")]
     pub state_lost: bool,
-    /// The task was released when no peer was left to keep it. Its node has reported that, so no other node needs to
-    /// (Rule 18).
+    /// The task was released with no peer left to take it, and its node has reported that to users, so other nodes do
+    /// not (Rule 18).
     #[serde(rename = "uk", default, skip_serializing_if = "is_default")]
     pub release_reported: bool,
     /// The last step that a drain interrupted.
@@ -224,7 +218,6 @@ pub struct RetryDelay {
     /// When the delay began, in Unix milliseconds.
     #[serde(rename = "b")]
     pub began_ms: u64,
-    /// The length of the delay in milliseconds.
     #[serde(rename = "m")]
     pub ms: u64,
     /// The step has asked for the delay, and has not failed.
@@ -254,7 +247,7 @@ pub struct UnreadableBy {
     /// The first build's error, for operators.
     #[serde(rename = "o", deserialize_with = "limits::text::<_, { Claim::MAX_NOTE }>")]
     pub why: String,
-    /// The run has no state to wait with, so it fails once no other build is left to try it.
+    /// The args are unreadable. The run has no state to be parked with, so it fails once no other build is left to try.
     #[serde(rename = "a", default, skip_serializing_if = "is_default")]
     pub only_args: bool,
 }
@@ -286,7 +279,6 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl<P> Claim<P> {
-    /// Converts the claim to another phase, or to a draft.
     pub fn with_phase<Q>(self, phase: Q) -> Claim<Q> {
         Claim {
             phase,
@@ -329,7 +321,7 @@ impl<P> Claim<P> {
         }
     }
 
-    /// Whether the task is still suspected of crashing its process, until a commit clears it (Rule 28).
+    /// Whether the task is suspected of crashing its process. Its next commit ends the suspicion (Rule 28).
     pub fn is_blamed(&self) -> bool {
         self.strikes > 0 || self.deaths.is_reopened()
     }
@@ -345,8 +337,8 @@ impl<P> Claim<P> {
         self.deaths.reopen(self.epoch);
     }
 
-    /// Clears the strikes, because the task has passed the step that crashed earlier processes. `revision` is the build
-    /// on which it passed, or `None` if a command clears them.
+    /// Forgives the task's crashes, because it has completed the step that caused them. `revision` is the hash of the
+    /// build that ran the step, or `None` if a command forgives them.
     pub fn clear_strikes(&mut self, revision: Option<u64>) {
         self.strikes = 0;
         if !self.deaths.is_empty() {
@@ -359,7 +351,8 @@ impl Claim {
     /// The maximum length of [`Claim::note`] in bytes.
     pub const MAX_NOTE: usize = 512;
 
-    /// Compares two claims to one name (Rule 9). Every node uses this order, and the highest claim owns the name.
+    /// Compares two claims to one name, in the same way on every node (Rule 9). The highest claim normally owns the
+    /// name; `Claims::owner` has the exceptions.
     pub fn order(&self, other: &Self) -> Ordering {
         self.run
             .cmp(&other.run)
@@ -371,9 +364,8 @@ impl Claim {
             .then_with(|| self.session.cmp(&other.session))
     }
 
-    /// Whether this claim is an end that makes `other` obsolete: it ends the same run or a higher one, or `other` only
-    /// requests the same job again. A failure is compared like a live claim, so it ends only the claims that do not
-    /// beat it.
+    /// Whether this claim records an end that makes `other` obsolete: it ends the same run or a higher one, or `other`
+    /// only requests the same job again. A failure ends only the claims that do not outrank it.
     pub fn ends(&self, other: &Self) -> bool {
         match self.phase {
             Phase::Finished | Phase::Cancelled => {
@@ -398,7 +390,7 @@ impl Claim {
         higher.run > self.run && higher.run.number == number && number < u64::MAX
     }
 
-    /// Whether this run has a checkpoint, and is a later job than the run of `other` (Rule 8).
+    /// Whether this claim's run has a checkpoint, and a higher number than the run of `other` (Rule 8).
     pub const fn succeeds(&self, other: &Self) -> bool {
         self.checkpointed && self.run.number > other.run.number
     }
@@ -408,8 +400,8 @@ impl Claim {
         other.checkpointed && self.run != other.run && self.never_began(other.run)
     }
 
-    /// Whether this claim's run replaces lower runs: the claim is past the phase `Claimed`, and is neither released nor
-    /// superseded.
+    /// Whether the claim is past the phase `Claimed`, and neither released nor superseded. Only such a claim replaces
+    /// other runs.
     pub const fn has_won(&self) -> bool {
         !matches!(self.phase, Phase::Claimed) && !self.phase.is_free()
     }
@@ -425,7 +417,6 @@ impl Claim {
         stands && self.beats(other)
     }
 
-    /// Whether this claim is above `other` in `Claim::order`.
     pub fn beats(&self, other: &Self) -> bool {
         self.order(other) == Ordering::Greater
     }
@@ -505,12 +496,12 @@ pub struct Spec {
     /// The nodes that may run the task. `None` allows all.
     #[serde(rename = "o", default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<Box<Nodes>>,
-    /// The run's key and trace, if it has either. A node of 0.1.0 drops both.
+    /// Optional details, such as the run's key and trace. A node of 0.1.0 drops them.
     #[serde(rename = "x", default, skip_serializing_if = "Option::is_none")]
     pub context: Option<Box<RunContext>>,
 }
 
-/// The facts about a run that a node may lack without harm to the run.
+/// Details of a run that older nodes may drop without harm to the run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunContext {
     /// The key with which the run was enqueued.
@@ -525,10 +516,10 @@ pub struct RunContext {
     /// The priority with which the run left the nodes' queue, for its row after an import. 0.3.0 drops it.
     #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<i32>,
-    /// The bound of the fan-out that the run belongs to, for its retry. 0.3.0 drops it.
+    /// The most children of this run's fan-out that may run at once, kept for a retry. 0.3.0 drops it.
     #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
     pub bound: Option<u32>,
-    /// The session whose poll had claimed the run when the store evicted that session. 0.3.0 drops it.
+    /// The session that was granted the run's row, and that the external store then evicted. 0.3.0 drops it.
     #[serde(rename = "d", default, skip_serializing_if = "Option::is_none")]
     pub abandoned_by: Option<Box<SessionId>>,
     /// The run that this one has replaced in a ledger's row. 0.3.0 drops it.
@@ -544,29 +535,25 @@ impl RunContext {
 }
 
 impl Spec {
-    /// See [`RunContext::key`].
     pub fn key(&self) -> Option<&Name> {
         self.context.as_ref()?.key.as_ref()
     }
 
-    /// See [`RunContext::trace`].
     pub fn trace(&self) -> Option<&TraceContext> {
         self.context.as_ref()?.trace.as_ref()
     }
 
-    /// The spec of a run that leaves a queue with this key.
+    /// Sets the key. Keeps the trace and the fan-out's limit, and drops the rest of the context.
     #[must_use]
     pub fn with_key(self, key: Option<Name>) -> Self {
         let bound = self.bound();
         Self { context: RunContext::boxed(key, self.trace().cloned()), ..self }.with_bound(bound)
     }
 
-    /// See [`RunContext::bound`].
     pub fn bound(&self) -> Option<u32> {
         self.context.as_ref()?.bound
     }
 
-    /// The spec of a child of a fan-out with this bound.
     #[must_use]
     pub fn with_bound(mut self, bound: Option<u32>) -> Self {
         if bound.is_some() {
@@ -575,7 +562,6 @@ impl Spec {
         self
     }
 
-    /// The spec of a run that leaves the nodes' queue with this key and concurrency limit.
     #[must_use]
     pub fn with_limit(self, limit: Option<(Name, u32)>) -> Self {
         let (key, max) = limit.unzip();
@@ -584,7 +570,6 @@ impl Spec {
         spec
     }
 
-    /// The spec of a run that leaves the nodes' queue with this priority.
     #[must_use]
     pub fn with_priority(mut self, priority: i32) -> Self {
         if priority != 0 {
@@ -593,18 +578,18 @@ impl Spec {
         self
     }
 
-    /// See [`RunContext::priority`].
     pub fn priority(&self) -> i32 {
         self.context.as_ref().and_then(|context| context.priority).unwrap_or(0)
     }
 
-    /// The key and its concurrency limit, as far as the spec has them.
+    /// The key and its concurrency limit, which is `u32::MAX` if the spec has none.
     pub fn limit(&self) -> Option<(Name, u32)> {
         let context = self.context.as_ref()?;
         Some((context.key.clone()?, context.max.unwrap_or(u32::MAX)))
     }
 
-    /// Whether the task counts against `max_running`. The library's own kinds, which start other tasks, must run on full nodes.
+    /// Whether the task counts against `max_running`. Internal kinds do not: they start other tasks, even on full
+    /// nodes.
     pub fn needs_slot(&self) -> bool {
         !self.kind.is_internal()
     }
@@ -622,11 +607,9 @@ impl Kind {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum RunCommand {
-    /// Run the task, or resume it.
     #[default]
     #[serde(rename = "r")]
     Run,
-    /// Keep the task without running it.
     #[serde(rename = "p")]
     Pause,
     /// End the run. This overrides every pause and resume.
@@ -662,7 +645,7 @@ pub struct DesiredState {
     pub writer: SessionId,
     #[serde(rename = "d")]
     pub command: RunCommand,
-    /// This command and those before it, for operators. Empty if a ledger has them.
+    /// This command and earlier ones, for operators. Empty if the external store's ledger has them.
     #[serde(rename = "l", default, skip_serializing_if = "CommandLog::is_empty")]
     pub log: CommandLog,
     /// The run's pauses up to this command. A node of 0.2.0 or older drops them.
@@ -674,8 +657,6 @@ pub struct DesiredState {
 }
 
 impl DesiredState {
-    /// Whether this value replaces `other`. It compares the run, then the command's rank, then the version, then the
-    /// writer.
     pub fn replaces(&self, other: &Self) -> bool {
         let key = |desired: &Self| (desired.run, desired.command.rank(), desired.version);
         key(self)

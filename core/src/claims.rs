@@ -10,7 +10,7 @@ use super::lease::Epoch;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Claims {
     list: Vec<Claim>,
-    /// The highest epoch ever seen. It is kept after the claims that carried it are gone (L2).
+    /// The highest epoch ever seen. It outlives the claims that carried it, so that new claims can exceed it.
     epoch: Option<Epoch>,
 }
 
@@ -81,7 +81,6 @@ impl Claims {
         highest(self.iter())
     }
 
-    /// Like `Claims::top`, among the claims of one run.
     pub fn top_of(&self, run: RunId) -> Option<&Claim> {
         highest(self.iter().filter(|claim| claim.run == run))
     }
@@ -110,7 +109,8 @@ impl Claims {
             })
     }
 
-    /// Whether a later claim of a failed run was released. The run then continues (Rule 9), and needs its checkpoints.
+    /// Whether `claim` is a failure, and a later claim of its run was released or handed over. The run then continues
+    /// (Rule 9).
     fn is_failure_below_release(&self, claim: &Claim) -> bool {
         let is_release = |other: &Claim| {
             matches!(other.phase, Phase::Released | Phase::Transferred { .. })
@@ -120,13 +120,12 @@ impl Claims {
         claim.phase == Phase::Failed && self.iter().any(is_release)
     }
 
-    /// The highest claim that holds the name or has ended it. Claims that are not settled yet do not count.
+    /// The highest claim, apart from those that are unsettled, released or superseded.
     pub fn established(&self) -> Option<&Claim> {
         self.iter().filter(|claim| claim.has_won()).max_by(|a, b| a.order(b))
     }
 
-    /// The claim that lookups and commands address. This is the owner's, or the source's while the target of a handover
-    /// has only accepted the task.
+    /// The claim that lookups and commands address: the owner's, or the source's until a handover is complete.
     pub fn holder(&self) -> Option<&Claim> {
         let owner = self.owner()?;
         let source = match &owner.phase {
@@ -145,7 +144,6 @@ impl Claims {
         self.owner().filter(|claim| claim.phase.is_terminal())
     }
 
-    /// The highest run that has a claim.
     pub fn last_run(&self) -> Option<RunId> {
         self.iter().map(|claim| claim.run).max()
     }
@@ -154,7 +152,6 @@ impl Claims {
         self.epoch
     }
 
-    /// Records that an epoch was seen.
     pub fn raise_epoch(&mut self, epoch: Epoch) {
         self.epoch = self.epoch.max(Some(epoch));
     }
@@ -169,8 +166,8 @@ impl<'a> IntoIterator for &'a Claims {
     }
 }
 
-/// Marks a claim as released because a header says so. The released claim itself will follow and say whether its node
-/// has reported the release; until then, assume that it has.
+/// Marks a claim as released because a datagram header says so. Until the released claim itself arrives, assume that
+/// its node has reported the release to users.
 pub(super) fn mark_released(claim: &mut Claim) {
     (claim.phase, claim.release_reported) = (Phase::Released, true);
 }

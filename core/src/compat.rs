@@ -26,27 +26,27 @@ pub enum Feature {
     Controls,
     /// Starts the follow-up of a run.
     FollowUps,
-    /// Reads args and outputs that only the store holds.
+    /// Reads args and outputs that only the external store holds.
     LargePayloads,
-    /// Accepts that the store has retried a run which gossip shows as failed.
+    /// Accepts that the external store has retried a run which gossip shows as failed.
     StoreRetries,
     /// Reports samples for charts, sleeping tasks, end times and the state of a running task.
     Reports,
-    /// Learns of a pause, resume or cancel from the task's row in the store (Rule 23).
+    /// Learns of a pause, resume or cancel from the task's row in the external store (Rule 23).
     StoreCommands,
-    /// Keeps dismissals, and does not report a dismissed failure as a problem.
+    /// Remembers the failures that an operator has dismissed, and does not report them as problems.
     Dismissals,
     /// Exchanges the order in which nodes stopped, and the final states of a joint drain (Rule 14).
     Restarts,
     /// Reports the last run of a name to a node that is about to start that name (Rule 8).
     LastRuns,
-    /// Gives a run that was set aside the keys of its first name (Rule 33).
+    /// Derives the keys of a run that was set aside from its original name (Rule 33).
     SetAside,
     /// Applies the deltas of checkpoints (Rule 38).
     Deltas,
     /// Reads large messages, keyed calls, and the attachments of checkpoints; serves events (Rules 40 to 42).
     Serving,
-    /// Reports a run that was never in gossip to its watchers, and reveals its own (Rule 30).
+    /// Reports runs that were never in gossip to its watchers, and reveals such runs of its own to peers (Rule 30).
     QuietRuns,
 }
 
@@ -77,11 +77,10 @@ impl NodeRecord {
         }
     }
 
-    /// Whether the node's release has a feature.
     pub const fn supports(&self, feature: Feature) -> bool {
         match feature {
             Feature::Inspection => self.inspects,
-            // Both came with 0.3.0.
+            // Both features came with 0.3.0.
             Feature::StoreCommands | Feature::Forwarding => self.reads_commands,
             Feature::Dismissals => self.dismisses,
             Feature::Restarts => self.orders_restarts,
@@ -110,7 +109,6 @@ impl Peer {
 }
 
 impl Members {
-    /// Whether a session is known to have a feature.
     pub(crate) fn supports(&self, session: &SessionId, feature: Feature) -> bool {
         self.get(session).is_some_and(|peer| peer.supports(feature))
     }
@@ -120,7 +118,7 @@ impl Members {
         self.without(feature).next().is_none()
     }
 
-    /// For each peer whose record has arrived, whether it has a feature. Omits those that are gone and lack it.
+    /// For each peer whose record has arrived, whether it has a feature. Omits gone peers that lack the feature.
     pub fn support(&self, feature: Feature) -> impl Iterator<Item = (&SessionId, bool)> {
         let known = self.iter().filter(move |(_, peer)| {
             peer.supports(feature) || (peer.gone.is_none() && peer.record.is_some())

@@ -129,7 +129,7 @@ impl Controls {
         pauses.chain(rates).collect()
     }
 
-    /// Drops the rates that `newer` has too, and the pauses that it has had since they began.
+    /// Drops the rates and pauses that `newer` also has, and the pauses that `newer` shows to have ended.
     #[doc(hidden)]
     pub fn drop_known(&mut self, newer: &Self) {
         let has_ended = |target: Target, pause: &Pause| {
@@ -229,8 +229,8 @@ impl Setting {
     }
 }
 
-/// A map that nodes exchange whole, and in which the last change of each entry wins. It has the
-/// [`Controls`] of a cluster without a ledger, and in any cluster the kinds with long steps.
+/// A map that nodes exchange whole, and in which the last change of each entry wins. It holds the kinds with long steps
+/// and, in a cluster without a ledger, the [`Controls`].
 ///
 /// Other releases read this too: see "How formats may grow" in CONTRIBUTING.md before you change it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -240,7 +240,6 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Whether nothing was ever set.
     pub const fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -255,7 +254,6 @@ impl Settings {
         std::mem::replace(&mut self.entries, all) != self.entries
     }
 
-    /// Records a change of the controls.
     pub fn change(&mut self, change: &ControlChange, unix_ms: u64) {
         let (target, value) = match change {
             ControlChange::Pause(target, reason) => (target, Some(reason.clone())),
@@ -278,7 +276,6 @@ impl Settings {
         self.set(topic, name, value, unix_ms);
     }
 
-    /// The controls after all recorded changes.
     pub fn controls(&self) -> Controls {
         let change = |Setting { topic, name, value, .. }: &Setting| match topic.as_str() {
             PAUSED_KIND => Some(ControlChange::Pause(Target::kind(name).ok()?, value.clone())),
@@ -307,12 +304,11 @@ impl Settings {
         self.get(LONG_STEPS, kind.as_str())?.value.parse().ok().map(Duration::from_millis)
     }
 
-    /// Records that a node has lacked a store which its cluster had used.
+    /// Records that a node has run without the external store that its cluster had used.
     pub fn set_missed_store(&mut self, unix_ms: u64) {
         self.set(MISSED_STORE, "", Some(String::new()), unix_ms);
     }
 
-    /// Whether `Settings::set_missed_store` was called on any node.
     pub fn has_missed_store(&self) -> bool {
         self.get(MISSED_STORE, "").is_some()
     }

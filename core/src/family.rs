@@ -9,9 +9,7 @@ use super::{aside, limits};
 /// Whether a child is cancelled with its parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bond {
-    /// The child is cancelled with its parent.
     Attached,
-    /// The child continues when its parent is cancelled.
     Detached,
 }
 
@@ -24,7 +22,7 @@ pub struct Parent {
 }
 
 impl Parent {
-    /// The parent that a run's children refer to. For a run that was set aside, this has its original name.
+    /// The parent that a run's children refer to. A run that was set aside counts under its original name.
     pub fn of(name: &Name, run: u32) -> Self {
         let set_aside = aside::as_parent(name).filter(|it| it.run == run);
         set_aside.unwrap_or_else(|| Self { name: name.clone(), run })
@@ -41,11 +39,10 @@ pub struct Handled(
 impl Handled {
     /// The most keys in the list. [`Header::more_handled`](crate::branch::Header::more_handled) has any further keys.
     pub const MAX: usize = 16;
-    /// The maximum size of `Header::more_handled` in bytes.
     pub const MAX_MORE: usize = 16 << 10;
 }
 
-/// Hexadecimal digits of a [`tag`].
+/// The number of hexadecimal digits of a [`tag`].
 const DIGITS: usize = 8;
 
 /// A short id of a run: the random end of its uuid. The run's number would not do, because it can change during the run
@@ -68,7 +65,6 @@ pub fn child(
     Ok(is_own.then_some(name))
 }
 
-/// The parent that is encoded in a child's name.
 pub fn parent_of(name: &Name) -> Option<(Parent, Bond)> {
     let text = name.as_str();
     text.rmatch_indices(['~', '+']).find_map(|(at, mark)| {
@@ -94,13 +90,12 @@ pub fn split_position(child: &str) -> Option<(&str, usize)> {
     Some((fan_out, position.parse().ok()?))
 }
 
-/// The parent of a name, then that parent's parent, and so on. Each bond is that of the
-/// ancestor's own child.
+/// The parent of a name, then that parent's parent, and so on, each with the bond to its child.
 pub fn ancestors(name: &Name) -> impl Iterator<Item = (Parent, Bond)> + use<> {
     std::iter::successors(parent_of(name), |(parent, _)| parent_of(&parent.name))
 }
 
-/// The [`ancestors`] whose cancel reaches a task.
+/// The [`ancestors`] whose cancellation also cancels this task.
 pub fn attached_ancestors(name: &Name) -> impl Iterator<Item = Parent> + use<> {
     ancestors(name).map_while(|(parent, bond)| (bond == Bond::Attached).then_some(parent))
 }

@@ -9,14 +9,14 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "u8", into = "u8")]
 pub enum ImportStage {
-    /// The node has another release, or a store without a ledger.
+    /// The node has another release, or an external store without a ledger.
     #[default]
     Unknown = 0,
-    /// The node has no store.
+    /// The node has no external store.
     NoStore = 1,
     /// The node is joining, and its disk has nothing to import.
     Undecided = 2,
-    /// A peer has no store, so this node works as if it had none either.
+    /// A peer has no external store, so this node works as if it had none either.
     Waiting = 3,
     /// Running tasks claim their rows. Calls still go to the nodes.
     Claiming = 4,
@@ -24,7 +24,7 @@ pub enum ImportStage {
     Closing = 5,
     /// Calls wait. Stopped, failed and queued runs get their rows, and so do pauses and rates.
     Copying = 6,
-    /// Calls go to the ledger. Signals and the remaining ends get their rows.
+    /// Calls go to the ledger. Signals and the remaining ended runs get their rows.
     Finishing = 7,
     /// The ledger has everything.
     Done = 8,
@@ -58,7 +58,7 @@ impl ImportStage {
         }
     }
 
-    /// The stage of a node that has joined. `must_wait` says that a peer lacks the store.
+    /// The stage of a node that has joined. `must_wait` says that a peer lacks the external store.
     #[must_use]
     pub fn after_joining(self, peers: &[Self], must_wait: bool) -> Self {
         let latest = peers.iter().copied().chain([self]).filter(|it| it.is_importing()).max();
@@ -72,7 +72,6 @@ impl ImportStage {
         }
     }
 
-    /// The stage after this one.
     #[must_use]
     pub fn next(self) -> Self {
         if self.is_importing() { Self::from(self as u8 + 1) } else { self }
@@ -83,7 +82,6 @@ impl ImportStage {
         (Undecided..self).contains(&peer) || (peer == self && left > 0)
     }
 
-    /// Whether an import has begun and not ended.
     pub const fn is_importing(self) -> bool {
         self.is_before_switch() || matches!(self, Finishing)
     }

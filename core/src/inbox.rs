@@ -11,14 +11,14 @@ use crate::trace::TraceContext;
 
 /// The maximum size of a signal's encoded value: 48 KiB.
 pub const MAX_SIGNAL_BYTES: usize = 48 << 10;
-/// The maximum number of unread signals of one run. The same number of read signals keep their keys.
+/// The maximum number of unread signals of one run. As many read signals are remembered, to detect duplicates.
 pub const MAX_SIGNALS: usize = 1000;
 /// The maximum size of the values of a run's unread signals: 4 MiB.
 pub const MAX_INBOX_BYTES: usize = 4 << 20;
 /// The maximum number of signal names that one wait can have.
 pub const MAX_AWAITED: usize = 64;
 
-/// The number and the total size of the signals that a full inbox still accepts. See [`has_capacity`].
+/// The count and the bytes by which a signal with a new name may exceed a full inbox's limits.
 const RESERVE: (usize, usize) = (64, 1 << 20);
 /// The number of read signals whose values are kept, for a branch of the task that has not read them.
 const MAX_RETAINED: usize = 32;
@@ -54,7 +54,7 @@ impl StoredSignal {
 pub struct Inbox {
     /// In the order of arrival.
     unread: Vec<StoredSignal>,
-    /// The signals that were consumed last.
+    /// The most recently consumed signals, with their values.
     retained: VecDeque<StoredSignal>,
     /// The ids of consumed signals, the oldest first.
     consumed: VecDeque<i64>,
@@ -71,7 +71,6 @@ impl Inbox {
         fits
     }
 
-    /// The signals that are not consumed, the oldest first.
     pub fn unread(&self) -> &[StoredSignal] {
         &self.unread
     }
@@ -83,7 +82,7 @@ impl Inbox {
         Self { unread, ..Self::default() }
     }
 
-    /// The ids for which a further signal is ignored.
+    /// The ids of all known signals. A further signal with one of these ids is a duplicate.
     pub fn ids(&self) -> impl Iterator<Item = i64> {
         self.consumed.iter().copied().chain(self.unread.iter().map(|signal| signal.id))
     }
@@ -97,7 +96,6 @@ impl Inbox {
         again.chain(&self.unread).filter(|signal| !filter.known.contains(&signal.id))
     }
 
-    /// Whether an unread signal has one of these names.
     pub fn has_any(&self, names: &[Name]) -> bool {
         self.unread.iter().any(|signal| names.contains(&signal.name))
     }
@@ -118,7 +116,7 @@ impl Inbox {
         let known: BTreeSet<i64> = self.ids().collect();
         other.unread.retain(|signal| !known.contains(&signal.id));
         self.unread.append(&mut other.unread);
-        // The other side's task may have forgotten that it has read these.
+        // Drop the values of signals that the other side read so long ago that its task may have forgotten them.
         self.retained.retain(|it| !theirs.contains(&it.id) || other.retained.contains(it));
         // Not trimmed, because the surviving branch of the task may need these signals.
         self.retained.extend(other.retained.into_iter().filter(|it| !mine.contains(&it.id)));

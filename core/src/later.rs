@@ -76,7 +76,6 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Row<T> {
 #[derive(Debug)]
 pub struct Growing<D> {
     pub deserializer: D,
-    /// The fallback for unknown variants.
     pub unknown: &'static str,
 }
 
@@ -124,7 +123,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Growing<D> {
     }
 }
 
-/// Passes on the elements that are known, and skips the rest.
+/// Reads the tuple elements that this build knows, and skips the rest.
 struct TupleVisitor<V>(V);
 
 impl<'de, V: Visitor<'de>> Visitor<'de> for TupleVisitor<V> {
@@ -245,7 +244,6 @@ impl<'de, E: Error> VariantAccess<'de> for NoValue<E> {
     }
 }
 
-/// The content of a known variant.
 struct Value<A>(A);
 
 impl<'de, A: MapAccess<'de>> VariantAccess<'de> for Value<A> {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ids::SessionId;
 
-/// A number that rises whenever a task changes owner.
+/// A number that rises whenever a task changes owner, and when an owner resolves a conflict.
 ///
 /// The epoch does not measure progress, and does not show which side of a partition is more recent.
 /// Both sides can issue the same epoch, and the order of their claims then decides (Rule 9 in

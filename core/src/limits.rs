@@ -18,13 +18,12 @@ pub const OUTPUT: usize = 64 << 10;
 pub const TEXT: usize = 1 << 10;
 /// The most names or sessions in one message.
 pub const LISTED: usize = 256;
-/// The most runs in one `Message::FoundOnDisk`.
 pub const FOUND: usize = 1000;
-/// The most tombstones in one page of an archive.
+/// The most tombstones in one `Message::ArchivePage`.
 pub const PAGE: usize = 1 << 16;
 /// The most entries in a list that belongs to one name or session, such as its releases, askers or claims.
 pub const OF_ONE: usize = 64;
-/// With up to this many peers, every start asks all of them (Rule 13).
+/// With up to this many peers, a node asks all of them before it starts a task (Rule 13).
 pub const ALWAYS_ASKED: usize = 6;
 
 /// The highest time or epoch that is accepted from a peer, so that counting up from it never overflows.
@@ -35,7 +34,6 @@ pub const CHOSEN: usize = 16;
 /// The prefix of every error that a limit causes.
 pub const ERROR_PREFIX: &str = "over the limit: ";
 
-/// Deserializes a list of at most `MAX` items.
 pub fn list<'de, D, T, const MAX: usize>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,
@@ -78,13 +76,11 @@ where
     Ok(list::<D, Row<T>, MAX>(deserializer)?.into_iter().map(|Row(row)| row).collect())
 }
 
-/// Deserializes a number of at most [`COUNT`].
 pub fn count<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     let count = u64::deserialize(deserializer)?;
     if count > COUNT { Err(D::Error::custom(format!("{ERROR_PREFIX}{count}"))) } else { Ok(count) }
 }
 
-/// Deserializes a string of at most `MAX` bytes.
 pub fn text<'de, D: Deserializer<'de>, const MAX: usize>(
     deserializer: D,
 ) -> Result<String, D::Error> {
@@ -105,14 +101,12 @@ pub fn text<'de, D: Deserializer<'de>, const MAX: usize>(
     deserializer.deserialize_str(Text::<MAX>)
 }
 
-/// Deserializes at most `MAX` bytes.
 pub fn bytes<'de, D: Deserializer<'de>, B: Copied, const MAX: usize>(
     deserializer: D,
 ) -> Result<B, D::Error> {
     BoundedBytes::<B, MAX>::deserialize(deserializer).map(|short| short.0)
 }
 
-/// Deserializes at most `MAX` bytes, or `None`.
 pub fn optional_bytes<'de, D: Deserializer<'de>, const MAX: usize>(
     deserializer: D,
 ) -> Result<Option<Bytes>, D::Error> {

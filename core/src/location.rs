@@ -9,7 +9,6 @@ use crate::record::NodeRecord;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Location {
-    /// The configured zone.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<Zone>,
     /// The configured name of the machine.
@@ -53,7 +52,6 @@ impl NodeRecord {
     }
 }
 
-/// Whether two values are equal, if both are known.
 fn same<T: PartialEq>(a: &Option<T>, b: &Option<T>) -> Option<bool> {
     Some(a.as_ref()? == b.as_ref()?)
 }

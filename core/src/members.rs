@@ -35,7 +35,7 @@ pub struct Members {
     last_echoed: Option<Time>,
     /// Since when peers have echoed this node without interruption.
     connected_since: Time,
-    /// A peer of this process or of an earlier one was forgotten without having left, and no echo has come since.
+    /// This process, or an earlier one, has forgotten a peer that never said goodbye, and no echo has come since.
     has_lost_peer: bool,
     /// The last time at which there was no peer that could have echoed this node.
     no_peers_until: Time,
@@ -50,19 +50,16 @@ pub struct Members {
     lag: Duration,
 }
 
-/// The changes that `Members::tick` has found.
 #[derive(Debug, Default)]
 pub struct TickOutcome {
-    /// The sessions that have just been declared silent.
     pub silent: Vec<SessionId>,
-    /// If the brake was just engaged, the time until which takeovers pause.
+    /// Set if so many peers have just fallen silent that takeovers pause until this time.
     pub brake_until: Option<Time>,
 }
 
 impl Members {
-    /// The most sessions that are known at once.
     pub(super) const MAX: usize = 4096;
-    /// The most sessions that are known only from second-hand reports.
+    /// The most sessions that are known only from other nodes' reports.
     pub(super) const MAX_SECOND_HAND: usize = Self::MAX / 2;
 
     /// Starts without peers. `persisted` is the member list from the data directory.
@@ -100,13 +97,13 @@ impl Members {
         }
     }
 
-    /// How late this node handles its events while it is overloaded. That much of a peer's silence
-    /// may be this node's own fault (Rule 37).
+    /// How late this node handles its events while it is overloaded. That much of a peer's silence is excused (Rule
+    /// 37).
     pub const fn lag(&self) -> Duration {
         self.lag
     }
 
-    /// Whether an overload of this node or of the peer explains that the peer's answers are late.
+    /// Whether this node or the peer is overloaded, which would explain late answers.
     pub fn is_slow(&self, peer: &SessionId) -> bool {
         let is_slow = |peer: &Peer| peer.is_overloaded || !self.lag.is_zero();
         self.peers.get(peer).is_some_and(|peer| peer.gone.is_none() && is_slow(peer))
@@ -118,7 +115,6 @@ impl Members {
         if is_linked && self.is_slow(peer) { self.timing.silence_floor } else { self.lag }
     }
 
-    /// Sets [`Members::lag`], to at most the failure timeout.
     pub fn set_lag(&mut self, lag: Duration) {
         self.lag = lag.min(self.timing.silence_floor);
     }
@@ -146,7 +142,8 @@ impl Members {
         Some(self.peers.entry(session.clone()).or_insert_with(|| Peer::new(now)))
     }
 
-    /// Like [`Self::entry`], for a session with first-hand evidence. At a bound, evicts the oldest second-hand session.
+    /// Like [`Self::entry`], for a session that this node has seen itself. At a limit, evicts the oldest session that
+    /// is only known from reports.
     fn entry_first_hand(&mut self, session: &SessionId, now: Time) -> Option<&mut Peer> {
         if *session != self.me && !self.peers.contains_key(session) {
             let second_hand = self.peers.iter().filter(|(_, peer)| peer.is_second_hand());
@@ -161,7 +158,6 @@ impl Members {
         self.entry(session, now)
     }
 
-    /// Like [`Self::entry`], for a session that gossip lists.
     pub fn entry_from_gossip(&mut self, session: &SessionId, now: Time) -> Option<&mut Peer> {
         let peer = self.entry_first_hand(session, now)?;
         peer.in_gossip = true;
@@ -178,7 +174,6 @@ impl Members {
         self.peers.iter()
     }
 
-    /// The sessions that must be asked before a claim is settled (Rule 13).
     pub fn peers_to_ask(&self) -> impl Iterator<Item = &SessionId> {
         self.peers.iter().filter(|(_, peer)| peer.must_be_asked()).map(|(session, _)| session)
     }
@@ -193,7 +188,7 @@ impl Members {
         self.peers.get(session).is_some_and(|peer| peer.gone.is_some())
     }
 
-    /// Whether a session has sent its goodbye to this node itself.
+    /// Whether this node has received the session's goodbye directly, not as a report.
     pub fn has_left(&self, session: &SessionId) -> bool {
         let left = |peer: &Peer| matches!(peer.gone, Some((Gone::Left, _))) && !peer.gone_by_report;
         self.peers.get(session).is_some_and(left)
@@ -210,7 +205,7 @@ impl Members {
             || planted(Bug::TakeoverUnheard)
     }
 
-    /// The time until which takeovers pause (the brake, Rule 7).
+    /// Until when takeovers after a crash or silence pause, because many nodes fell silent at once (Rule 7).
     pub fn brake_until(&self) -> Option<Time> {
         self.brake_until
     }
@@ -221,8 +216,8 @@ impl Members {
         self.is_connected(now) || self.may_act_alone(now, mode)
     }
 
-    /// Whether a claim may be settled without all answers, once gossip has had time to reach every node (Rule 13). That
-    /// requires an echo of a datagram from within that time, or the right to act alone.
+    /// Whether a claim may be settled without all answers, once gossip has had time to reach every node (Rule 13). A
+    /// peer must have echoed a datagram from within that time, unless this node may act alone.
     pub fn may_settle_unanswered(&self, now: Time, mode: Mode) -> bool {
         let asked = self.timing.convergence();
         self.last_echoed.is_some_and(|sent| now.since(sent) <= asked)
@@ -237,12 +232,10 @@ impl Members {
             || now.since(self.alone_since) >= self.alone_timeout()
     }
 
-    /// Whether a peer may exist that could echo this node.
     fn expects_echoes(&self) -> bool {
         self.has_lost_peer || self.peers.values().any(Peer::may_echo)
     }
 
-    /// When this node sent the newest datagram that any peer has echoed.
     pub fn last_echoed(&self) -> Time {
         self.last_echoed.unwrap_or_default()
     }
@@ -256,7 +249,7 @@ impl Members {
         }
     }
 
-    /// The last time at which this node was reachable for `nodes` different nodes that pass `counts`, judged by their
+    /// The last time at which `nodes` different nodes that pass `counts` could all reach this node, judged by their
     /// echoes. `None` if `nodes` is zero.
     pub fn echoed_by(
         &self,
@@ -310,8 +303,7 @@ impl Members {
         peer.last_datagram = now;
         peer.header_at = now;
         peer.has_sent_datagram = true;
-        // A datagram disproves death even if its sender is fenced: that process may still be stopping its tasks (Rule
-        // 5).
+        // Even a fenced sender's datagram disproves its death: it may still be stopping its tasks (Rule 5).
         let mut has_returned = peer.is_known_dead() && peer.revive();
         // The peer's own datagram outweighs reports that it is gone, if an echo shows that it is no replay.
         has_returned |= echoed.is_some() && peer.state != NodeState::Leaving && peer.refute();
@@ -338,9 +330,8 @@ impl Members {
         has_returned
     }
 
-    /// Records a header that `by` has passed on; `linked` says whether `by` has a link to the session. Unlike a
-    /// heartbeat or a direct datagram, this is no sign of life (Rule 4). Returns whether the session's state has
-    /// changed.
+    /// Records a datagram header that `by` has passed on; `linked` says whether `by` has a link to the session. This is
+    /// no sign of life (Rule 4). Returns whether the session's state has changed.
     pub fn on_relayed_header(
         &mut self,
         now: Time,
@@ -360,7 +351,7 @@ impl Members {
         peer.apply_header(now, state, version)
     }
 
-    /// The sessions without a link or without recent datagrams. This node asks other peers for their headers.
+    /// The sessions without a link or recent datagrams. This node asks other peers for their datagram headers.
     pub fn unreachable(&self, now: Time) -> impl Iterator<Item = &SessionId> {
         let timeout = self.timing.unreachable_after();
         let is_unreachable = move |peer: &Peer| {
@@ -369,14 +360,12 @@ impl Members {
         self.peers.iter().filter(move |(_, peer)| is_unreachable(peer)).map(|(session, _)| session)
     }
 
-    /// Whether the session has given a sign of life recently.
     pub fn is_reachable(&self, now: Time, session: &SessionId) -> bool {
         let window = self.timing.unreachable_after() + self.lag;
         let is_reachable = |peer: &Peer| peer.gone.is_none() && now.since(peer.last_seen) <= window;
         self.peers.get(session).is_some_and(is_reachable)
     }
 
-    /// Whether a session has echoed a datagram that was sent after `since`.
     pub fn has_echoed_since(&self, session: &SessionId, since: Time) -> bool {
         self.peers.get(session).is_some_and(|peer| peer.echoed.is_some_and(|sent| sent > since))
     }
@@ -402,7 +391,6 @@ impl Members {
         matches!(peer.gone, Some((Gone::Silent, _))) && peer.revive()
     }
 
-    /// Records whether the phi failure detector suspects a session.
     pub fn set_suspected(&mut self, now: Time, of: &SessionId, suspected: bool) {
         if let Some(peer) = self.entry_from_gossip(of, now) {
             peer.suspected = suspected;
@@ -452,15 +440,15 @@ impl Members {
         let Some(peer) = self.entry_first_hand(with, now) else {
             return false;
         };
-        // A handshake cannot be replayed, so it disproves such a report as an echo does.
+        // A handshake cannot be replayed, so it disproves a report that the session is gone.
         let has_returned = peer.refute();
         peer.linked = true;
         peer.link_broke_at = None;
         has_returned
     }
 
-    /// Whether to accept a peer's report that a session is dead and forgotten. That is so if the session is unknown or
-    /// gone, or if it appeared only recently and only in gossip, which also lists dead sessions.
+    /// Whether to accept a peer's report that a session is dead and forgotten: the session is unknown, has long been
+    /// gone, or appeared only recently and only in gossip, which also lists dead sessions.
     pub fn may_be_forgotten(&self, now: Time, session: &SessionId) -> bool {
         self.peers.get(session).is_none_or(|peer| {
             let hardly_known = now.since(peer.last_datagram) <= self.timing.silence_floor;
@@ -538,8 +526,7 @@ impl Members {
     /// Advances the time, and marks the sessions that have been silent for too long (Rules 4 and 7).
     pub fn tick(&mut self, now: Time) -> TickOutcome {
         if now.since(self.last_tick) > self.timing.stall_threshold() {
-            // This process stalled and could receive nothing, so the silence of peers and the time alone count from now
-            // (Rule 4).
+            // This process stalled and could receive nothing, so restart the timeouts for silence (Rule 4).
             self.stall_ended = Some(now);
             self.connected_since = now;
             self.alone_since = now;
@@ -583,8 +570,8 @@ impl Members {
         ticked
     }
 
-    /// Pauses takeovers if more than half of the known nodes, and at least three, fell silent within the failure
-    /// timeout. The fault is then more likely this node's own (S6).
+    /// Pauses takeovers after a crash or silence if more than half of the known nodes, and at least three, fell silent
+    /// within the failure timeout. The fault is then more likely this node's own (Rule 7).
     fn engage_brake(&mut self, now: Time) -> Option<Time> {
         let floor = self.timing.silence_floor;
         let fell_silent =
@@ -599,7 +586,6 @@ impl Members {
         self.brake_until
     }
 
-    /// Removes a session's record.
     pub fn forget(&mut self, session: &SessionId) {
         self.has_lost_peer |= self.peers.remove(session).is_some_and(|peer| peer.may_echo());
     }

@@ -29,9 +29,7 @@ use super::votes::{Ballot, Denial};
 pub enum Message {
     /// Carries a message through a third node when there is no direct link. It travels one hop only.
     Relay {
-        /// The original sender.
         from: SessionId,
-        /// The final recipient.
         to: SessionId,
         message: Box<Message>,
     },
@@ -62,13 +60,12 @@ pub enum Message {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         overloaded: bool,
     },
-    /// Asks a peer for the latest headers of sessions that the sender cannot reach (Rule 2).
+    /// Asks a peer for the latest datagram headers of sessions that the sender cannot reach (Rule 2).
     #[serde(rename = "Unheard")]
     AskHeaders {
         #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
         sessions: Vec<SessionId>,
     },
-    /// Answers [`Message::AskHeaders`].
     #[serde(rename = "Hearsay")]
     RelayedHeaders {
         /// The requested headers that the sender has received recently, directly or through other nodes.
@@ -78,7 +75,6 @@ pub enum Message {
     },
     /// The sender's goodbye: all its tasks have stopped, and it leaves.
     Leave,
-    /// Acknowledges `Message::Leave`.
     #[serde(rename = "LeaveHeard")]
     LeaveAck,
     /// Reports that the sender's link to `session` broke, and that its address refuses connections (Rule 5).
@@ -106,7 +102,6 @@ pub enum Message {
         call: u64,
         spec: Spec,
     },
-    /// Answers [`Message::Start`].
     StartReply {
         call: u64,
         /// The run that has the name, or the reason why nothing was started.
@@ -132,26 +127,22 @@ pub enum Message {
         desired: Option<DesiredState>,
         /// The task does not run on the source: it has stopped, or never started under `claim`.
         idle: bool,
-        /// The version of the task's newest state, if it has a state.
+        /// The format version of the task's newest state, if it has a state.
         #[serde(default)]
         version: Option<u32>,
         #[serde(default, deserialize_with = "later::known")]
         cause: Cause,
     },
-    /// Answers [`Message::Offer`].
     OfferReply {
         name: Name,
-        /// The offered epoch.
         epoch: Epoch,
         /// `Ok` if the sender has accepted the task, and has published a claim in the phase `Incoming`.
         result: Result<(), Refusal>,
     },
     /// Asks a task's owner to hand the task over to the session `to`.
     Move { name: Name, run: RunId, to: SessionId },
-    /// Withdraws a `Message::Offer`.
     Withdraw {
         name: Name,
-        /// The offered epoch.
         epoch: Epoch,
     },
     /// Asks a replica to keep a copy of a checkpoint.
@@ -163,12 +154,10 @@ pub enum Message {
         header: Header,
         #[serde(deserialize_with = "limits::bytes::<_, _, { limits::STATE }>")]
         state: Bytes,
-        /// If the checkpoint is sent again: how long the task has been in a step on its owner. Older builds omit this
-        /// field.
+        /// In a repeated message, how long the task has been in its current step. Older builds omit this field.
         #[serde(default, skip_serializing_if = "Duration::is_zero")]
         in_step: Duration,
     },
-    /// Answers [`Message::Checkpoint`].
     CheckpointReply {
         name: Name,
         run: RunId,
@@ -185,8 +174,7 @@ pub enum Message {
         /// The header of the source's final checkpoint. `None` if the task never committed.
         #[serde(rename = "sealed")]
         final_checkpoint: Option<Header>,
-        /// The other replicas that have that checkpoint. Releases before 0.3.0 ignore the list, and
-        /// send it to them again.
+        /// The other replicas that have the final checkpoint. Releases before 0.3.0 ignore this, and send it again.
         #[serde(
             default,
             skip_serializing_if = "Vec::is_empty",
@@ -216,7 +204,6 @@ pub enum Message {
     },
     /// Asks a replica to replace a run's checkpoints by the record of its end (Rule 12).
     Ended {
-        /// The terminal claim.
         claim: Claim,
         spec: Spec,
         /// The output, if the run finished.
@@ -234,7 +221,6 @@ pub enum Message {
         /// The time since the end as the sender knows it, so that a copy does not start its retention anew.
         #[serde(default)]
         age: Duration,
-        /// The encoded [`FlowRecord`] of a flow.
         #[serde(
             default,
             skip_serializing_if = "Option::is_none",
@@ -242,12 +228,10 @@ pub enum Message {
         )]
         record: Option<Bytes>,
     },
-    /// Acknowledges [`Message::Ended`].
     EndedReply { name: Name, run: RunId },
     /// Delivers a pause, resume or cancel (Rule 23).
     #[serde(rename = "Desire")]
     Command { desired: DesiredState },
-    /// Answers [`Message::Command`].
     #[serde(rename = "Desired")]
     CommandReply {
         /// The desired state that the sender has after applying the command.
@@ -275,21 +259,21 @@ pub enum Message {
         #[serde(deserialize_with = "limits::rows::<_, _, { limits::FOUND }>")]
         offers: Vec<(Name, RunId, Option<Position>)>,
     },
-    /// The sender's part in a full stop or restart (Rule 14). Goes only to nodes whose record
-    /// announces the feature.
+    /// The sender's part in a full stop or restart (Rule 14). Goes only to nodes with `Feature::Restarts`.
     Restart {
         /// Replaces the sender's last status.
         status: Box<RestartStatus>,
     },
-    /// Asks the recipient to replace these runs by their tombstones (Rule 32). This message and the next three go only
-    /// to nodes that support `Feature::Retirement`.
+    /// Asks the recipient to keep only a short record (a tombstone) of each of these runs (Rule 32). This message and
+    /// the next three go only to nodes that support `Feature::Retirement`.
     Retired {
         #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
         tombstones: Vec<Tombstone>,
     },
     /// Announces that the sender's archive may have tombstones that the recipient lacks.
     ArchiveOffer,
-    /// Asks for the buckets whose digests differ. A `from` past the last bucket confirms that the sender has them all.
+    /// Asks for the buckets of the archive whose digests differ. A `from` past the last bucket confirms that the sender
+    /// has them all.
     ArchivePull {
         /// The first bucket.
         from: u32,
@@ -317,7 +301,6 @@ pub enum InvalidMessage {
     /// The message was relayed, although only its author may send it, over a direct link.
     #[error("a message of this kind is never relayed")]
     NotRelayable,
-    /// The state's length differs from the length in its header.
     #[error("its state has {found} bytes, but its header declares {declared}")]
     LengthMismatch { declared: u64, found: usize },
 }
@@ -341,7 +324,6 @@ impl Message {
         Err(InvalidMessage::LengthMismatch { declared: header.len, found: state.len() })
     }
 
-    /// Whether handling this message can reveal a new route to a peer.
     pub const fn may_reroute(&self) -> bool {
         matches!(self, Self::Relay { .. } | Self::RelayedHeaders { .. })
     }
@@ -389,7 +371,7 @@ pub struct RelayedHeader {
     pub version: u64,
     #[serde(deserialize_with = "later::known")]
     pub state: NodeState,
-    /// The session's claims with a number up to this one have stopped.
+    /// The session's claims whose `Claim::number` is at most this value have stopped.
     pub watermark: u64,
     /// The numbers of stopped claims above the watermark.
     #[serde(deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>")]
@@ -418,7 +400,7 @@ pub struct Question {
     /// For a takeover, the previous owner, which the claimant considers gone.
     #[serde(default)]
     pub from: Option<SessionId>,
-    /// The claimant has not seen the task run in that session, and asks for a [`Testimony`].
+    /// The claimant has not seen the task run on the previous owner, and asks for a [`Testimony`] about its crashes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "unseen")]
     pub needs_testimony: bool,
@@ -442,15 +424,14 @@ pub struct Answer {
     #[serde(default)]
     #[serde(rename = "held")]
     pub newest_copy: Option<Position>,
-    /// Whether the peer would know of such a run from before a restart of all nodes (Rule 14).
+    /// Whether the peer would know of a run of this name from before a restart of all nodes (Rule 14).
     #[serde(default)]
     #[serde(rename = "past")]
     pub history: NameHistory,
     /// The crashes that the peer's disk records for the run, if no node has started the run again yet.
     #[serde(default, skip_serializing_if = "Deaths::is_empty")]
     pub deaths: Deaths,
-    /// The [short hash](Header::mark) of the peer's checkpoint, if that is stored and is the peer's only one of the
-    /// run.
+    /// The [short hash](Header::short_hash) of the peer's checkpoint, if it has stored exactly one of the run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "only")]
     pub only_copy_hash: Option<u64>,
@@ -460,7 +441,6 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// An answer without an objection or any further facts.
     pub fn ok(name: Name, epoch: Epoch) -> Self {
         Self {
             name,
@@ -477,12 +457,10 @@ impl Answer {
     }
 }
 
-/// The deaths that a witness would count against a task if it took the task over itself (Rule 28).
+/// The crashes that a peer would count against a task if it took the task over itself (Rule 28).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Testimony {
-    /// As [`Claim::strikes`].
     pub strikes: u8,
-    /// As [`Claim::deaths`].
     pub deaths: Deaths,
 }
 
@@ -506,7 +484,6 @@ grows!(NameHistory, "Awaited");
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum Verdict {
-    /// The peer has no objection.
     Ok,
     /// The peer's own claim is lower and not settled, so the peer withdraws it.
     Yields,

@@ -115,13 +115,13 @@ impl<'de> Deserialize<'de> for Mode {
 pub struct TakeoverTerms {
     #[serde(rename = "m")]
     pub mode: Mode,
-    /// The failure timeout (T).
+    /// The failure timeout: how long the owner must be silent before a takeover.
     #[serde(rename = "t")]
     pub silence_floor: Duration,
-    /// How long after its last echo the owner begins to stop the task (F). Zero in modes without self-fencing.
+    /// How long a self-fencing owner goes without an echo before it begins to stop the task. Zero in other modes.
     #[serde(rename = "f", default, skip_serializing_if = "Duration::is_zero")]
     pub fence_after: Duration,
-    /// How long the owner may take to stop the task (S). Zero in modes without self-fencing.
+    /// How long a self-fencing owner may take to stop the task, once `fence_after` has passed. Zero in other modes.
     #[serde(rename = "s", default, skip_serializing_if = "Duration::is_zero")]
     pub stop_grace: Duration,
 }
@@ -141,7 +141,6 @@ pub struct Voters(BTreeSet<NodeId>);
 
 #[allow(dead_code, reason = "votes are counted with it")]
 impl Voters {
-    /// The number of votes that make a majority.
     pub fn quorum(&self) -> usize {
         self.0.len() / 2 + 1
     }

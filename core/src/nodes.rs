@@ -99,7 +99,6 @@ impl Nodes {
         parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
     }
 
-    /// Whether a node with this id and these labels passes the filter.
     pub(crate) fn admit(&self, node: &NodeId, labels: &[Label]) -> bool {
         self.labels.iter().all(|label| labels.contains(label))
             && (self.only.is_empty() || self.only.contains(node))

@@ -8,7 +8,7 @@ use crate::time::Time;
 const LAG_THRESHOLD: Duration = Duration::from_millis(25);
 /// A period is bad if the loop was late for half of it.
 const SAMPLE_PERIOD: Duration = Duration::from_secs(1);
-/// This many bad periods in a row begin an overload. One stall, however long, spoils at most two.
+/// This many late periods in a row begin an overload. One stall, however long, makes at most two periods late.
 const BEGINS_AFTER: u8 = 3;
 /// This many good periods in a row end an overload.
 const ENDS_AFTER: u8 = 5;
@@ -23,7 +23,7 @@ const HANDOVER_COOLDOWN: Duration = Duration::from_secs(1);
 const ADMIT_INTERVAL: Duration = Duration::from_millis(100);
 /// The rate at which steps are admitted is adjusted at this interval.
 const ADJUST_INTERVAL: Duration = Duration::from_millis(500);
-/// Tasks always advance: at least at this fraction of their earlier rate, and by this many steps a second.
+/// Tasks always advance: the rate of steps falls at most by this factor, and never below `MIN_RATE` per second.
 const SLOWEST: usize = 32;
 const MIN_RATE: usize = 10;
 
@@ -76,7 +76,7 @@ impl Overload {
         self.longest.max(self.period.longest)
     }
 
-    /// Returns `Overload::lag` if the node is overloaded, that is, if its loop was late for most of the last seconds.
+    /// Returns `Overload::lag` only if the node is overloaded: its loop was late for most of the last seconds.
     pub fn lasting_lag(&self) -> Option<Duration> {
         self.is_overloaded.then(|| self.lag())
     }
@@ -95,7 +95,6 @@ impl Overload {
 /// The steps that may begin until the next admission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// There is no limit.
     All,
     /// This many steps may begin, and also all urgent steps.
     Steps(usize),
@@ -109,7 +108,7 @@ pub struct StepRate {
     limit: Option<Limit>,
     admitted: Time,
     adjusted: Time,
-    /// The steps that have begun since `adjusted`, and whether the node was behind meanwhile.
+    /// The steps that have begun since the last adjustment.
     begun: usize,
     was_behind: bool,
 }

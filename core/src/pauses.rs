@@ -1,6 +1,6 @@
 //! How long a run was paused, which `Task::run_timeout` leaves out.
 //!
-//! A task that sleeps in a store never notices its pause, so the record of the pause keeps the time.
+//! A task that sleeps in an external store never notices its pause, so the record of the pause keeps the time.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,11 +10,10 @@ use serde::{Deserialize, Serialize};
 use crate::claim::RunCommand;
 use crate::controls::Target;
 
-/// The pauses of one run, by commands to that run.
+/// The pauses of a single run, as opposed to those of its kind or key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RunPauses {
-    /// The length of the pauses that have ended.
     #[serde(rename = "e")]
     pub ended_ms: u64,
     /// When the present pause began, in Unix milliseconds.
@@ -23,7 +22,6 @@ pub struct RunPauses {
 }
 
 impl RunPauses {
-    /// The record after a command at this time.
     #[must_use]
     pub fn after(self, command: RunCommand, unix_ms: u64) -> Self {
         let last = self.since_ms.map_or(0, |since| unix_ms.saturating_sub(since));
@@ -31,7 +29,6 @@ impl RunPauses {
         Self { ended_ms: self.ended_ms.saturating_add(last), since_ms }
     }
 
-    /// Whether the run was never paused.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -40,7 +37,7 @@ impl RunPauses {
 /// The first and the last moment of a pause, in Unix milliseconds.
 pub(crate) type Span = (u64, u64);
 
-/// The last pauses of kinds and keys that have ended.
+/// The most recent pauses of kinds and keys that have ended.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EndedPauses(Arc<VecDeque<(Target, Span)>>);
 

@@ -93,20 +93,19 @@ pub struct RecentPlacements {
 }
 
 impl RecentPlacements {
-    /// The count, or zero after `report_delay`, because the node's report includes the tasks by then.
+    /// The count, or zero once `report_delay` has passed, because the node's report includes the tasks by then.
     pub fn unreported(&self, now: Time, report_delay: Duration) -> u32 {
         if now.since(self.since) < report_delay { self.count } else { 0 }
     }
 
-    /// The node has reported that its load went from `before` to `now`. In a burst, that report predates
-    /// the starts that are still on their way, of which there are at most `unanswered`.
+    /// Subtracts the growth in the node's reported load, from `before` to `now`. The report predates the starts that
+    /// are still on their way, of which there are at most `unanswered`.
     pub(crate) fn subtract_reported(&mut self, before: Load, now: Load, unanswered: usize) {
         let growth = now.running.checked_sub(before.running);
         let unreported = growth.map_or(0, |growth| self.count.saturating_sub(growth));
         self.count = unreported.min(u32::try_from(unanswered).unwrap_or(u32::MAX));
     }
 
-    /// Counts one more placed task.
     pub fn add(&mut self, now: Time, report_delay: Duration) {
         let count = self.unreported(now, report_delay).saturating_add(1);
         let since = if count > 1 { self.since } else { now };
@@ -179,7 +178,7 @@ impl Strategy {
         Self::Own(Chooser(Arc::new(choose)))
     }
 
-    /// The target of a start or a handover.
+    /// Chooses the node for a start or a handover.
     pub(crate) fn choose<'a>(
         &self,
         spec: &Spec,

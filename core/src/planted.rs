@@ -8,17 +8,17 @@
 pub enum Bug {
     /// A node takes over tasks although no peer echoes it (Rule 4).
     TakeoverUnheard,
-    /// The silence of peers also counts for the time in which this node was isolated (Rule 4).
+    /// A peer's silence counts even while this node is cut off from all peers (Rule 4).
     SilenceWhileIsolated,
-    /// The failure detector alone declares a peer silent, without the failure timeout (S1).
+    /// The failure detector alone declares a peer silent, without the failure timeout (invariant S1).
     PhiAlone,
     /// No peer is ever declared silent (Rule 4).
     NeverSilent,
     /// A draining node stops sending datagrams (Rule 2).
     MuteDrain,
-    /// A replayed datagram counts as a sign of its sender's life (X2).
+    /// A replayed datagram counts as a sign of its sender's life (invariant X2).
     ReplayAccepted,
-    /// A node keeps running its tasks although too few peers echo it (F2).
+    /// A node keeps running its tasks although too few peers echo it (invariant F2).
     NeverFenced,
     /// A fenced node keeps sending heartbeats (Rule 2).
     HeartbeatWhileFenced,
@@ -32,7 +32,7 @@ pub enum Bug {
     Unsealed,
     /// The source of a handover keeps running the task (Rule 18).
     TransferredIgnored,
-    /// The target of a handover starts the task again for each repeated `Message::Transferred` (H3).
+    /// The target of a handover starts the task again for each repeated `Message::Transferred` (invariant H3).
     StartedTwice,
     /// Of two claims, the one with the lower epoch wins (Rule 9).
     LowerEpochWins,
@@ -52,20 +52,21 @@ pub enum Bug {
     OlderCheckpoint,
     /// A call starts a task from scratch although other nodes have it on their disks (Rule 14).
     FilesOfOthersIgnored,
-    /// A restarted node forgets which runs have ended (R7).
+    /// A restarted node forgets which runs have ended (invariant R7).
     EndForgotten,
     /// A crash never counts against the tasks that the process ran (Rule 28).
     DeathsUncounted,
     /// If a process dies during an isolated retry, all its tasks are blamed, not just the retried one (Rule 28).
     AllBlamed,
-    /// Waiting tasks become suspects, and suspects wait for their isolated retries without a limit (Rule 28).
+    /// A crash also counts against waiting tasks, and suspected tasks wait for their isolated retries forever (Rule
+    /// 28).
     BystandersWait,
     /// A build resumes from a state although it drops some of its fields, and sets others to their defaults.
     FieldsDropped,
     /// `Cx::effect_key` also hashes the number of the step.
     KeyFromStep,
-    /// A run that times out before its first step on a node takes that for an outdated token, and
-    /// asks the store again without end (Rule 30).
+    /// A run that times out before its first step on a node treats the timeout as an outdated fencing token, and asks
+    /// the external store again forever (Rule 30).
     TimeoutBeforeClaim,
     /// `Task::run_timeout` counts from the `enqueue`, not from the start of the run.
     TimeoutFromEnqueue,

@@ -6,7 +6,6 @@ use super::claim::{Claim, Phase};
 use super::claims::{Claims, mark_released};
 use super::ids::{Name, SessionId};
 
-/// An index over the claims of all names, by session.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClaimIndex {
     by_session: BTreeMap<SessionId, NamesByNumber>,
@@ -41,7 +40,7 @@ impl ClaimIndex {
         if let Phase::Transferred { epoch, .. } = claim.phase {
             claims.raise_epoch(epoch);
         }
-        // The header that releases a claim can arrive before the claim does.
+        // The datagram header that releases a claim can arrive before the claim does.
         if claim.phase.holds_name() && self.is_covered(&claim) {
             mark_released(&mut claim);
         }
@@ -80,7 +79,7 @@ impl ClaimIndex {
     }
 
     /// Records that a session's claims up to `watermark`, and those `listed`, have stopped (Rule 2). Returns the names
-    /// whose claims may be affected. A header without new releases is cheap.
+    /// whose claims may be affected. A call without new releases is cheap.
     pub fn release(&mut self, session: &SessionId, watermark: u64, listed: &[u64]) -> Vec<Name> {
         let known = self.released.entry(session.clone()).or_default();
         let newly_listed: Vec<u64> =
@@ -88,7 +87,7 @@ impl ClaimIndex {
         if watermark <= known.watermark && newly_listed.is_empty() {
             return Vec::new();
         }
-        // Headers can arrive out of order, so never lower the watermark.
+        // Datagrams can arrive out of order, so never lower the watermark.
         let risen = known.watermark..watermark.max(known.watermark);
         known.watermark = risen.end;
         known.listed.extend(&newly_listed);
@@ -108,14 +107,14 @@ impl ClaimIndex {
         below.chain(single).filter_map(|(_, name)| name.clone()).collect()
     }
 
-    /// A session's watermark, and the numbers of its stopped claims above the watermark.
+    /// The number up to which all of a session's claims have stopped, and the numbers of stopped claims above it.
     pub fn released(&self, session: &SessionId) -> (u64, Vec<u64>) {
         self.released.get(session).map_or((0, Vec::new()), |known| {
             (known.watermark, known.listed.iter().copied().collect())
         })
     }
 
-    /// Whether a header has announced that this claim has stopped. Its phase may then be inferred, not published.
+    /// Whether a datagram header has announced that this claim has stopped. Its phase may then be inferred.
     pub fn is_covered(&self, claim: &Claim) -> bool {
         self.released.get(&claim.session).is_some_and(|known| known.covers(claim.number))
     }
@@ -125,12 +124,10 @@ impl ClaimIndex {
         self.released.remove(session);
     }
 
-    /// Whether a session has any claim.
     pub fn has_any_of(&self, session: &SessionId) -> bool {
         self.by_session.contains_key(session)
     }
 
-    /// The names that a session claims.
     pub fn names_of(&self, session: &SessionId) -> Vec<Name> {
         let claims = self.by_session.get(session).into_iter().flatten();
         let mut names: Vec<Name> = claims.filter_map(|(_, name)| name.clone()).collect();

@@ -1,4 +1,5 @@
-//! The queue of a cluster without a store: the state of the task `handover.queue`, and which queued task starts next.
+//! The queue of a cluster without an external store: the state of the task `handover.queue`, and which queued task
+//! starts next.
 
 pub mod admission;
 pub mod gates;
@@ -23,10 +24,8 @@ pub const KIND: &str = "handover.queue";
 pub const CAPACITY: (usize, usize) = (50_000, 16 << 20);
 /// The additional capacity for children, so that a queue full of parents cannot lock them out.
 const CHILD_RESERVE: (usize, usize) = (10_000, 4 << 20);
-/// The number of cancelled tasks that are remembered.
 const MAX_CANCELLED: usize = 10_000;
 
-/// A task in the queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueuedTask {
     /// The run that the task will have. Its number is 1 if the task [joins](Self::joins_any_run)
@@ -45,7 +44,6 @@ pub struct QueuedTask {
 }
 
 impl QueuedTask {
-    /// The key of the task's limit.
     pub fn key(&self) -> Option<&Name> {
         self.limit.as_ref().map(|(key, _)| key)
     }
@@ -55,8 +53,7 @@ impl QueuedTask {
         self.spec.run.started_unix_ms().unwrap_or(0).max(self.not_before_ms)
     }
 
-    /// Whether the task must be the first run of its name, as a child must. Such a task joins even
-    /// a run that has ended.
+    /// Whether the task is dropped if its name has any run, even an expired or cancelled one. This holds for children.
     pub const fn joins_any_run(&self) -> bool {
         self.spec.run.number == 1
     }
@@ -67,7 +64,7 @@ impl QueuedTask {
         self.spec.run.number = 2;
     }
 
-    /// Whether the task joins a run that has ended and is still retained, instead of starting.
+    /// Whether the task is dropped if its name has a run that has ended and is still retained.
     pub const fn joins_retained_run(&self) -> bool {
         self.spec.run.number != 0
     }
@@ -76,13 +73,11 @@ impl QueuedTask {
 /// The run that the cluster has for a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObservedRun {
-    /// The run has started and not ended.
     Live(Uuid),
     /// The run has finished or failed.
     Ended(Uuid),
     /// The run has finished or failed, and its retention has passed.
     Expired(Uuid),
-    /// The run was cancelled.
     Cancelled(Uuid),
 }
 
@@ -110,8 +105,8 @@ pub struct Queue {
     arrivals: u64,
     bytes: usize,
     started: BTreeMap<Name, Started>,
-    /// The queued tasks that never join another run, each with the run whose cancellation drops the task. That run is
-    /// nil if there is none.
+    /// The queued tasks that wait for the end of their name's live run. Each has the run whose cancellation also
+    /// cancels the task, or the nil uuid.
     follow_ups: BTreeMap<Name, Uuid>,
     cancelled: VecDeque<(Name, Uuid, Kind)>,
     /// An index of `Queue::queued`, without the follow-ups of live runs.
@@ -121,44 +116,39 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// The number of queued tasks.
     pub fn queued(&self) -> usize {
         self.queued.len()
     }
 
-    /// The queued task with this name.
     pub fn get(&self, name: &Name) -> Option<&QueuedTask> {
         self.queued.get(name).map(|(_, task)| task)
     }
 
-    /// All queued tasks, in no particular order.
     pub fn queued_tasks(&self) -> impl Iterator<Item = &QueuedTask> {
         self.queued.values().map(|(_, task)| task)
     }
 
-    /// All queued tasks, the oldest first.
     pub fn in_order_of_arrival(&self) -> Vec<&QueuedTask> {
         let mut all = Vec::from_iter(self.queued.values());
         all.sort_unstable_by_key(|(arrival, _)| *arrival);
         all.into_iter().map(|(_, task)| task).collect()
     }
 
-    /// Drops a task that has been imported into a store.
+    /// Drops a task that has been imported into an external store.
     pub fn forget(&mut self, name: &Name) {
         self.remove(name);
     }
 
-    /// Drops the cancellations of the kinds that have been imported into a store.
+    /// Drops the cancellations of the kinds that have been imported into an external store.
     pub fn forget_cancellations(&mut self, is_stored: impl Fn(&Kind) -> bool) {
         self.cancelled.retain(|(.., kind)| !is_stored(kind));
     }
 
-    /// Whether the queued task with this name is a [follow-up](Self::follow_up).
     pub fn is_follow_up(&self, name: &Name) -> bool {
         self.follow_ups.contains_key(name)
     }
 
-    /// The follow-up that is to be cancelled together with a run.
+    /// The run of the name's queued follow-up, if cancelling `run` also cancels the follow-up.
     pub fn follow_up_of(&self, name: &Name, run: Uuid) -> Option<Uuid> {
         self.follow_ups.get(name).filter(|of| **of == run)?;
         self.get(name).map(|task| task.spec.run.uuid)
@@ -174,17 +164,16 @@ impl Queue {
         self.cancelled.iter().map(|(name, run, kind)| (name, *run, kind))
     }
 
-    /// Whether a concurrency limit keeps a task from starting.
     pub fn is_blocked(&self, task: &QueuedTask) -> bool {
         task.limit.as_ref().is_some_and(|(key, max)| self.is_full(key, *max))
     }
 
-    /// Whether at least `max` runs count against a key.
+    /// Whether at least `max` runs count against a key's concurrency limit.
     pub fn is_full(&self, key: &Name, max: u32) -> bool {
         self.turns.taken(key) >= max as usize
     }
 
-    /// Whether a run counts against its key.
+    /// Whether a run counts against its key's concurrency limit.
     pub fn is_counted(&self, name: &Name, run: Uuid) -> bool {
         self.started.get(name).is_some_and(|it| it.run == run && it.key.is_some())
     }
@@ -194,7 +183,6 @@ impl Queue {
         self.track(name, Started { run, key: Some(key), priority: 0 });
     }
 
-    /// Whether the queue has capacity for a task.
     pub fn has_capacity_for(&self, task: &QueuedTask) -> bool {
         let (tasks, bytes) = if task.joins_any_run() { CHILD_RESERVE } else { (0, 0) };
         self.queued.len() < CAPACITY.0 + tasks && self.bytes < CAPACITY.1 + bytes
@@ -238,7 +226,6 @@ impl Queue {
         self.follow_ups.insert(name, dropped_with.unwrap_or_default());
     }
 
-    /// Cancels a queued run.
     pub fn cancel(&mut self, name: &Name, run: Uuid) {
         if let Some(QueuedTask { spec, .. }) = self.remove_run(name, run) {
             self.cancelled.push_back((spec.name, run, spec.kind));
@@ -288,7 +275,7 @@ impl Queue {
         size(self) != before
     }
 
-    /// The runs that count towards a limit.
+    /// The started runs that the queue tracks, because they have a limit or a priority.
     pub fn counted_runs(&self) -> impl Iterator<Item = (&Name, Uuid)> {
         self.started.iter().map(|(name, it)| (name, it.run))
     }
@@ -313,7 +300,7 @@ impl Queue {
         self.turns.next_time()
     }
 
-    /// While a key is closed, none of its tasks is [next](Self::next). The mark is not stored.
+    /// Blocks or unblocks the start of all tasks with a key. The mark is not saved in checkpoints.
     pub fn set_closed(&mut self, key: &Name, is_closed: bool) {
         self.turns.set_closed(key, is_closed);
     }

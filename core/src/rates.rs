@@ -136,12 +136,11 @@ impl Permits {
     }
 }
 
-/// The last turn of each key that is in use.
+/// Spaces out the calls of each key. A *turn* is the time at which one call may happen.
 #[derive(Clone, Debug, Default)]
 pub struct Pacer {
     /// The last turn, and the time after which that turn delays nothing.
     turns: BTreeMap<Name, (Time, Time)>,
-    /// The number of keys after the last sweep.
     swept: usize,
 }
 
@@ -157,12 +156,11 @@ impl Pacer {
         Permits::new(delay, wanted.max(1))
     }
 
-    /// The time until a key's next turn.
     pub fn delay(&self, key: &Name, rate: Rate, now: Time) -> Duration {
         self.next_turn(key, rate).map_or(Duration::ZERO, |turn| turn.since(now))
     }
 
-    /// Uses a turn that has come. A use within the tolerance does not delay the following turns.
+    /// Uses a turn that is due. A use that is late by less than [`TOLERANCE`] does not delay the following turns.
     pub fn take(&mut self, key: &Name, rate: Rate, now: Time) {
         let turn = self.next_turn(key, rate).filter(|turn| now.since(*turn) < PERMIT_TTL);
         self.record_turn(key, rate, turn.unwrap_or(now), now);

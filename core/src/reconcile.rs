@@ -45,7 +45,6 @@ impl Side {
         }
     }
 
-    /// Accounts for the signals that the other side has read.
     fn absorbing(mut self, other: &Self, is_merged: bool) -> Self {
         if let Some(theirs) = &other.header.signals {
             Arc::make_mut(self.header.signals.get_or_insert_default()).absorb(theirs, is_merged);
@@ -53,7 +52,7 @@ impl Side {
         self
     }
 
-    /// Compares progress if both sides report it, or else commits, because both sides count from a common ancestor.
+    /// Compares progress if both sides report it. Otherwise compares commits, which both count from a common ancestor.
     fn is_ahead_of(&self, other: &Self) -> bool {
         match (&self.progress, &other.progress) {
             (Some(mine), Some(theirs)) if mine.done != theirs.done => mine.done > theirs.done,

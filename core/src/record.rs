@@ -92,7 +92,6 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// Whether a state of `version` can be resumed.
     pub const fn reads(&self, version: u32) -> bool {
         self.oldest <= version && version <= self.newest
     }
@@ -110,11 +109,9 @@ pub struct NodeRecord {
     /// The number of the deploy, if configured. Placement compares it before `since_ms`.
     #[serde(default)]
     pub rollout: Option<u64>,
-    /// The kinds that the node runs.
     pub kinds: BTreeMap<Kind, Versions>,
     pub max_running: u32,
-    /// The session of the same node id that this one replaces, with the data directory's lock as
-    /// proof (Rule 6).
+    /// The nonce of this node's earlier session that this one replaces, as the data directory's lock proves (Rule 6).
     pub succeeds: Option<Uuid>,
     /// Whether the node saves its checkpoints on a disk. `None` for builds that do not publish this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -122,7 +119,6 @@ pub struct NodeRecord {
     /// The digest of the node's configured voters. A node with a different digest does not count as a voter (Rule 11).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voters: Option<u64>,
-    /// The labels by which tasks select nodes.
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
@@ -134,28 +130,25 @@ pub struct NodeRecord {
     /// The retention of the kinds that have one of their own.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub retention: BTreeMap<Kind, Duration>,
-    /// Announces inspection. Read it with [`NodeRecord::supports`].
+    /// This flag and the following ones announce features. Read them with [`NodeRecord::supports`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inspects: bool,
-    /// Announces the features that 0.2.0 added. Read it with [`NodeRecord::supports`].
+    /// Announces all features that 0.2.0 added.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub retires: bool,
-    /// Announces that the node reads commands from the store. Read it with [`NodeRecord::supports`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reads_commands: bool,
-    /// Announces that the node reports the last run of a name. Read it with [`NodeRecord::supports`].
+    /// Announces that the node reports the last run of a name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tells_runs: bool,
-    /// Announces that the node applies deltas. Read it with [`NodeRecord::supports`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub applies_deltas: bool,
-    /// Announces dismissals. Read it with [`NodeRecord::supports`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dismisses: bool,
-    /// Announces that the node waits for the nodes that stopped last. Read it with [`NodeRecord::supports`].
+    /// Announces that, after a full stop, the node waits for the nodes that stopped last.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub orders_restarts: bool,
-    /// Announces keyed calls, events and large messages. Read it with [`NodeRecord::supports`].
+    /// Announces keyed calls, events and large messages.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub serves: bool,
 }
@@ -165,20 +158,20 @@ impl NodeRecord {
     pub const MAX_RETENTION: Duration = Duration::from_secs(3650 * 24 * 3600);
 }
 
-/// A session's changing load, for placement, and its part in an import.
+/// A session's changing facts: its load, for placement, and its progress in importing tasks into an external store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Load {
     /// The number of tasks that run or are about to.
     pub running: u32,
     /// The node accepts no more tasks. Takeovers consider this flag, but not the number of tasks (Rule 13).
     pub full: bool,
-    /// Whether the node has a store, and how far it is with its import (Rule 43).
+    /// Whether the node has an external store, and how far its import has come (Rule 43).
     #[serde(default, skip_serializing_if = "is_default")]
     pub import: ImportStage,
-    /// The number of things that the node's stage still waits for.
+    /// The number of items that the node must still handle in its present stage of the import.
     #[serde(default, skip_serializing_if = "is_default")]
     pub import_left: u32,
-    /// How far the node is with its service's own readiness check (Rule 45).
+    /// The state of the service's own readiness check (Rule 45).
     #[serde(default, skip_serializing_if = "is_default")]
     pub check: Check,
 }
@@ -190,9 +183,9 @@ pub enum Check {
     /// The check has passed, or the service has none.
     #[default]
     Passed,
-    /// The node takes only new runs, and only those that no checked node can run.
+    /// The check has not passed. The node takes only new runs that no ready node can run.
     Pending,
-    /// The check may be waiting for a task, so the node takes any that no checked node can run.
+    /// The check is late, and may be waiting for a task. So the node takes any task that no ready node can run.
     Overdue,
 }
 

@@ -18,7 +18,7 @@ pub struct StopRecord {
     /// The nonce of the cluster's first session. Nodes that start empty during a full stop get a
     /// later origin, which shows that they know nothing of the stopped cluster.
     pub origin: Option<Uuid>,
-    /// The node had begun to drain, and so knew its successors.
+    /// The node had begun to drain, and so knew which nodes continued after it.
     pub is_planned: bool,
     /// The nodes with a data directory that continued after this node.
     #[serde(deserialize_with = "set")]
@@ -29,13 +29,12 @@ pub struct StopRecord {
     /// The nodes without which the cluster has resumed. They may return with newer states.
     #[serde(deserialize_with = "set")]
     pub skipped: BTreeSet<NodeId>,
-    /// The kinds whose states were in a store, and need no other node's directory.
+    /// The kinds whose states were in an external store, and need no other node's directory.
     #[serde(deserialize_with = "set")]
     pub kinds_in_store: BTreeSet<Kind>,
 }
 
 impl StopRecord {
-    /// Whether nothing is recorded.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -55,11 +54,11 @@ pub struct RestartStatus {
     /// The peers of the node's last process, if that process crashed.
     #[serde(deserialize_with = "set")]
     pub peers_at_crash: BTreeSet<NodeId>,
-    /// The node waits for no successor: it belongs to a running cluster.
+    /// The node belongs to a running cluster, so it waits for no node that stopped later.
     pub is_current: bool,
     /// The node drains, and has no task left.
     pub is_drained: bool,
-    /// The drain has released a task whose final state a draining replica lacks.
+    /// The drain has released a task whose final state has not reached a replica that also drains.
     pub has_unshared: bool,
     /// For how much longer a returning node gets its share of the tasks.
     #[serde(rename = "spreads_for")]

@@ -7,17 +7,15 @@ use crate::ids::SessionId;
 /// The result of a handshake with one address that the seeds list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SeedAnswer {
-    /// The address is this node's own.
     Own,
     /// A node with this cluster's name and key has answered.
     Node(SessionId),
     /// The connection was accepted, and the handshake failed.
     Stranger,
-    /// The connection was refused.
     Refused,
     /// Nothing answered in time.
     Silent,
-    /// The name has no address, or the store did not answer.
+    /// The host name has no address, or the external store that lists the seeds did not answer.
     Unresolved,
 }
 

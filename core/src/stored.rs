@@ -19,11 +19,8 @@ pub struct StoredRun {
     pub spec: Spec,
     /// The newest valid checkpoint of each branch.
     pub checkpoints: Vec<Header>,
-    /// The store also found damaged checkpoints of the run.
     pub damaged: bool,
-    /// The run's last command, if it had any.
     pub desired: Option<DesiredState>,
-    /// The processes that are known to have died while they ran the task.
     pub deaths: StoredDeaths,
     /// The run's end, and whether its output is still stored.
     pub end: Option<(StoredEnd, bool)>,
@@ -32,11 +29,9 @@ pub struct StoredRun {
 /// How and when a run ended. Its retention keeps counting while no process runs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StoredEnd {
-    /// The terminal claim.
     pub claim: Claim,
     /// The time of the end in Unix seconds, because the boot clock means nothing to the next process.
     pub at: u64,
-    /// The encoded [`FlowRecord`] of a flow.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
@@ -48,13 +43,12 @@ pub struct StoredEnd {
 /// A run's crash history, saved for the node's next process (Rule 28).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredDeaths {
-    /// The crashes before the process that wrote this record.
+    /// The crashes of processes before the one that wrote this record.
     #[serde(rename = "d", default, skip_serializing_if = "Deaths::is_empty")]
     pub known: Deaths,
     /// Set while the writing process runs the task, or is about to.
     #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
     pub running: Option<Running>,
-    /// The last step that a drain interrupted.
     #[serde(rename = "c", default, skip_serializing_if = "Option::is_none")]
     pub interrupted_step: Option<InterruptedStep>,
     /// The failed attempts, if the task waits for its next attempt.
@@ -70,13 +64,12 @@ pub struct Running {
     pub nonce: Uuid,
     #[serde(rename = "e")]
     pub epoch: Epoch,
-    /// The process's revision, hashed by [`super::deaths::revision`].
     #[serde(rename = "v")]
     pub revision: u64,
     /// When the process began to run the task, in Unix seconds.
     #[serde(rename = "s")]
     pub since: u64,
-    /// The milliseconds after `since`. A process that sets them also records every [`SIGN_OF_LIFE_INTERVAL`] that it is alive.
+    /// The milliseconds to add to `since`. A process that sets this also records regularly that it is alive.
     #[serde(rename = "m", default, skip_serializing_if = "Option::is_none")]
     pub millis: Option<u16>,
 }

@@ -17,7 +17,7 @@ use crate::limits;
 
 /// The number of steps at the beginning of a run that are always kept. Every commit carries them.
 const KEPT_FIRST: usize = 8;
-/// The most steps that are kept before the last [`Trail::MAX`].
+/// The most steps that a trail keeps in addition to its last [`Trail::MAX`].
 const EARLIER: usize = 32;
 /// The byte budget for the errors of the last steps. The earlier steps have a second budget of the same size.
 const ERROR_BYTES: usize = 1536;
@@ -33,7 +33,6 @@ pub enum CallKind {
     #[default]
     #[serde(rename = "s")]
     Step,
-    /// A sleep.
     #[serde(rename = "w")]
     Sleep,
     /// A wait for a signal.
@@ -42,7 +41,6 @@ pub enum CallKind {
     /// A call that starts one child or many.
     #[serde(rename = "c")]
     Child,
-    /// The undo of a step.
     #[serde(rename = "u")]
     Undo,
     /// No call, but an error of the flow's function or of its run.
@@ -79,7 +77,7 @@ impl TrailStep {
         }
     }
 
-    /// Counts a step right before this one as left out.
+    /// Counts `dropped`, the step right before this one, as left out.
     const fn skip(&mut self, dropped: &Self) {
         self.skipped = self.skipped.saturating_add(dropped.skipped).saturating_add(1);
     }
@@ -90,7 +88,7 @@ impl Trail {
     pub const MAX_ERROR: usize = 240;
     /// The length in bytes to which a signal's name is truncated.
     pub const MAX_SIGNAL: usize = 64;
-    /// Bound on [`TrailStep::earlier`]. Each step takes less than 512 bytes without its error.
+    /// The maximum size of [`TrailStep::earlier`]. Each step takes less than 512 bytes without its error.
     pub(crate) const MAX_EARLIER_BYTES: usize = EARLIER * 512 + ERROR_BYTES;
 
     /// All kept steps, the oldest first.
@@ -133,8 +131,7 @@ impl Trail {
         next.earlier = rmp_serde::to_vec_named(&Earlier(earlier)).unwrap_or_default().into();
     }
 
-    /// Adds the error that fails the run, unless the trail has it: as a step's error, or because the
-    /// undos that it has caused have begun.
+    /// Adds the error that fails the run, unless the trail already shows it, as a step's error or by an undo.
     pub fn push_failure(&mut self, error: &str, now_ms: u64) {
         if error.starts_with("step \"") || self.0.iter().any(|step| step.kind == CallKind::Undo) {
             return;
@@ -150,7 +147,6 @@ impl Trail {
         self.set_error(self.0.len() - 1, error.to_owned());
     }
 
-    /// Sets the error of one of the last steps.
     pub fn set_error(&mut self, index: usize, error: String) {
         if let Some(step) = self.0.get_mut(index) {
             step.error = shortened(error, Self::MAX_ERROR);
@@ -252,25 +248,23 @@ pub struct FlowRecord {
 impl FlowRecord {
     /// The maximum size of [`FlowRecord::results`]. The SQL function `handover.remains` has the same limit.
     pub const MAX_RESULTS: usize = 16 << 10;
-    /// Bound on an encoded record.
     pub const MAX: usize = 60 << 10;
-    /// Bound on the result of [`FlowRecord::evict`].
+    /// The maximum size of the result of [`FlowRecord::evict`], in bytes.
     pub(crate) const MAX_EVICTED: usize = 16;
 
-    /// The record of a run that ends at a checkpoint. None unless the run is a flow's.
+    /// The record of a run that ends at this checkpoint. `None` unless the task is a flow.
     pub fn at(header: &Header, state: Option<&Bytes>) -> Option<Self> {
         let trail = header.trail.clone()?;
         let results = state.filter(|state| state.len() <= Self::MAX_RESULTS).cloned();
         Some(Self { trail, results: results.unwrap_or_default(), ..Self::default() })
     }
 
-    /// None if a peer's oversized trail makes it exceed [`FlowRecord::MAX`].
+    /// Returns `None` if a peer's oversized trail makes the record exceed [`FlowRecord::MAX`].
     pub fn encode(&self) -> Option<Bytes> {
         let bytes = rmp_serde::to_vec_named(self).ok().filter(|it| it.len() <= Self::MAX)?;
         Some(bytes.into_boxed_slice().into())
     }
 
-    /// None if the bytes are damaged.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         decode(bytes)
     }

@@ -161,7 +161,7 @@ impl Timing {
         self.fence_after.min(self.silence_floor / 2)
     }
 
-    /// The time in which gossip reaches every node, at up to 20 % loss (R_eta).
+    /// The time in which gossip reaches every node, if at most 20 % of datagrams are lost.
     #[doc(hidden)]
     pub fn convergence(&self) -> Duration {
         self.gossip_interval.saturating_mul(4)
@@ -190,7 +190,7 @@ impl Timing {
         self.silence_floor / 2
     }
 
-    /// How long a task's permit lasts without being renewed (Rule 17).
+    /// How long a task's permit to start steps lasts without being renewed (Rule 17).
     pub(crate) fn permit_duration(&self) -> Duration {
         self.silence_floor / 2
     }
@@ -210,7 +210,7 @@ impl Timing {
             )?;
         }
         if mode == Mode::Quorum {
-            // T ≥ (F + S + ε)(1 + ρ)/(1 − ρ), for clocks that are off by ρ = 0.1 % at most.
+            // The failure timeout must outlast self-fencing, even if each of the two clocks drifts by 0.1 %.
             let pace = Pace { step: self.stop_grace, ..Pace::default() };
             let fenced = self.fenced_within(&pace);
             require_at_most(

@@ -30,7 +30,7 @@ impl UndoStage {
     /// The state version of a checkpoint in this stage.
     #[doc(hidden)]
     pub const fn version(self) -> u32 {
-        // The versions descend, because a checkpoint of a higher version would pin its predecessor.
+        // The versions descend, because replicas keep the last checkpoint of a lower version for a rollback.
         match self {
             Self::Pending => 1_000_003,
             Self::Begun => 1_000_002,
@@ -101,7 +101,6 @@ pub fn mark_pending(error: String) -> String {
     error + PENDING_SUFFIX
 }
 
-/// Whether a run that has failed with this error has work that is not undone.
 pub fn is_pending(error: &str) -> bool {
     error.ends_with(PENDING_SUFFIX)
 }
@@ -132,14 +131,13 @@ impl RunCommand {
         }
     }
 
-    /// Whether this command does what `asked` asks for.
+    /// Whether this command satisfies a request for `asked`.
     pub(crate) fn fulfils(self, asked: Self) -> bool {
         self == asked || (matches!(asked, Self::Cancel | Self::Undo) && self.rank() >= asked.rank())
     }
 }
 
-/// The number of low bits that hold the real version. In a record, the high bits mark a command that older releases
-/// lack.
+/// The low bits of an encoded version that hold its value. The high bits mark a command that older releases lack.
 const VERSION_BITS: u32 = 52;
 
 /// Each command that older releases lack, with its mark and with the command that they read instead.

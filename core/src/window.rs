@@ -5,18 +5,17 @@ use std::collections::BTreeMap;
 
 use super::ids::Name;
 
-/// A transfer begins only while fewer bytes than this are in transfer. With one more state they
-/// fit into a link's queue.
+/// A transfer begins only while fewer bytes are in transfer, so that one more state still fits into a link's queue.
 pub const BYTES: usize = 16 << 20;
 
-/// How many small states are in transfer at once by default. Fewer shorten the longest gaps,
-/// but make tasks queue whose steps end at the same moment.
+/// How many small states are in transfer at once by default. A lower number shortens the longest downtime, but tasks
+/// whose steps end together must then queue.
 pub const SLOTS: usize = 16;
 
 /// Replaces [`SLOTS`] in a congested drain. Between nodes with CPU limits, a round trip takes hundreds of milliseconds.
 pub const WIDE_SLOTS: usize = 128;
 
-/// The transfers under way, by their bytes.
+/// The transfers in progress, with the bytes that each is charged.
 ///
 /// Whether a transfer may begin does not depend on its own size. So small states cannot starve a
 /// large one, and the window is exceeded by one state at most.
@@ -44,7 +43,6 @@ impl TransferWindow {
         self.used - self.charged.get(name).unwrap_or(&0) < BYTES
     }
 
-    /// Whether this task has a slot.
     pub fn contains(&self, name: &Name) -> bool {
         self.charged.contains_key(name)
     }
@@ -64,12 +62,10 @@ impl TransferWindow {
         self.used -= self.charged.insert(name.clone(), charge).unwrap_or(0);
     }
 
-    /// Frees the task's slot, if it has one.
     pub fn free(&mut self, name: &Name) {
         self.used -= self.charged.remove(name).unwrap_or(0);
     }
 
-    /// Frees all slots.
     pub fn clear(&mut self) {
         self.charged.clear();
         self.used = 0;

@@ -1,8 +1,7 @@
 //! The record that an operator has dismissed a failure, in a cluster without a ledger.
 //!
-//! A dismissal is a tombstone without a body, under a name that is derived from the failure. So it
-//! reaches every node and disk as any tombstone does, whether the failure is still in gossip or has
-//! left it, and 0.2.0 passes it on. A failure after a retry has a higher epoch, and so another name.
+//! A dismissal is a tombstone without a body, under a name derived from the failure. So it reaches every node and disk
+//! as any tombstone does, even through release 0.2.0. A failure after a retry has a higher epoch, and so another name.
 //!
 //! Other releases read this too: never change how the name is derived.
 
@@ -23,7 +22,6 @@ const KIND: &str = "handover.dismissed";
 pub struct Failure<'a> {
     pub name: &'a Name,
     pub run: RunId,
-    /// The epoch under which the run has failed.
     pub epoch: Epoch,
 }
 
@@ -39,7 +37,7 @@ impl Failure<'_> {
         sibling.or_else(|| Name::new(own).ok())
     }
 
-    /// The tombstone that dismisses the failure for a time.
+    /// The tombstone that records this failure as dismissed for the time `retention`.
     pub(crate) fn dismissal(self, by: SessionId, retention: Duration) -> Option<Tombstone> {
         let name = self.dismissal_name()?;
         Some(Tombstone {
@@ -60,7 +58,6 @@ impl Failure<'_> {
     }
 }
 
-/// Whether this is the name of a dismissal, and not of a task.
 pub(crate) fn is_dismissal(name: &Name) -> bool {
     name.as_str().rsplit_once('/').is_some_and(|(start, _)| start.ends_with(KIND))
 }

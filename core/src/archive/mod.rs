@@ -29,16 +29,16 @@ use crate::time::Time;
 
 /// The number of buckets. Nodes compare buckets by number, so this never changes.
 pub const BUCKETS: u32 = 1 << 14;
-/// The default of an archive's budget, in bytes.
+/// The default memory limit of an archive, in bytes.
 pub const DEFAULT_BUDGET: usize = 256 << 20;
-/// The number of tombstones from which the age of the oldest sixteenth is estimated.
+/// The number of tombstones that are sampled to choose the end time up to which to evict.
 const SAMPLE: usize = 1024;
 
 /// A change to an archive, for the disk and for watchers.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(clippy::large_enum_variant, reason = "most changes are the large variant")]
 pub enum Change {
-    /// A tombstone is new, or has lost its body.
+    /// A tombstone was added or changed, for example because its body has expired.
     Put(Tombstone),
     /// A tombstone has expired, was evicted, or was replaced by a later run.
     Removed(Name),
@@ -49,17 +49,16 @@ pub enum Change {
 pub struct Archive {
     buckets: BTreeMap<u32, Vec<u8>>,
     counts: BTreeMap<Kind, [usize; 4]>,
-    /// The capacity of all buckets.
+    /// The allocated capacity of all buckets.
     bytes: usize,
     budget: usize,
-    /// How long a tombstone outlasts its retention.
+    /// How long a tombstone is kept without its body, once its retention has expired.
     extra_retention: Duration,
     now: Time,
-    /// The next bucket to sweep.
     cursor: u32,
     /// The tombstones of runs that ended up to this time are evicted, to stay within the budget.
     horizon: Option<Time>,
-    /// The number of buckets to sweep before the horizon has had its full effect.
+    /// The number of buckets to sweep until all tombstones up to the horizon are evicted.
     unswept: usize,
     evicted: u64,
     records: Records,
@@ -73,8 +72,7 @@ const fn bucket_of(name: &Name) -> u32 {
 }
 
 impl Archive {
-    /// An empty archive of at most `budget` bytes, plus an eighth of that for the records of flows. Its tombstones
-    /// outlast their retention by `extra_retention`.
+    /// An empty archive of at most `budget` bytes, plus an eighth of that for the records of flows.
     pub const fn new(budget: usize, extra_retention: Duration, now: Time) -> Self {
         Self {
             buckets: BTreeMap::new(),
@@ -92,12 +90,10 @@ impl Archive {
         }
     }
 
-    /// Whether the archive has no tombstone.
     pub fn is_empty(&self) -> bool {
         self.buckets.is_empty()
     }
 
-    /// The memory in use, in bytes.
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
@@ -120,13 +116,11 @@ impl Archive {
         self.counts.iter().flat_map(of_kind).filter(|(_, _, count)| *count > 0)
     }
 
-    /// The tombstone of a name.
     pub fn get(&self, name: &Name) -> Option<Tombstone> {
         let (_, packed, tombstone) = self.find(name)?;
         (!self.has_expired(packed)).then_some(tombstone)
     }
 
-    /// The tombstones of some buckets.
     pub fn read(&self, buckets: Range<u32>) -> impl Iterator<Item = Tombstone> {
         let all = self.buckets.range(buckets).flat_map(|(_, bucket)| packed::each(bucket));
         all.filter(|(_, it)| !self.has_expired(*it)).filter_map(|(_, it)| it.unpack(self.now))
@@ -147,18 +141,16 @@ impl Archive {
         self.horizon.is_some_and(|horizon| it.ended_at() <= horizon)
     }
 
-    /// The time by which ages are counted.
+    /// The time from which the ages of tombstones are counted back.
     pub const fn time(&self) -> Time {
         self.now
     }
 
-    /// Sets the time by which ages are counted.
     pub const fn set_time(&mut self, now: Time) {
         self.now = now;
     }
 
-    /// Adds a tombstone, unless it is too old or its name has a better one. Returns whether the
-    /// tombstone was added.
+    /// Adds a tombstone unless it is too old or its name has a better one, and returns whether it was added.
     pub fn insert(&mut self, tombstone: &Tombstone) -> bool {
         let bytes = packed::pack(tombstone, self.now);
         if self.has_expired(Packed(&bytes))
@@ -192,7 +184,6 @@ impl Archive {
         self.changes.push(Change::Put(tombstone.clone()));
     }
 
-    /// Forgets the tombstone of a name.
     pub fn remove(&mut self, name: &Name) {
         if self.take(name) {
             self.changes.push(Change::Removed(name.clone()));
@@ -211,7 +202,7 @@ impl Archive {
         true
     }
 
-    /// Lets the tombstone of a child expire.
+    /// Lets a child's tombstone expire, once its parent can no longer ask for the result.
     pub fn unpin(&mut self, name: &Name) {
         if let Some(tombstone) = self.get(name) {
             let body = tombstone.body.filter(|_| tombstone.age < tombstone.retention);
@@ -241,8 +232,7 @@ impl Archive {
         }
     }
 
-    /// Moves the horizon past the oldest sixteenth of the tombstones. Names are hashed, so the first buckets are a fair
-    /// sample.
+    /// Marks the oldest sixteenth of the tombstones for eviction. Names are hashed, so any buckets are a fair sample.
     fn raise_horizon(&mut self) {
         let all = self.buckets.values().flat_map(|bucket| packed::each(bucket));
         let mut times: Vec<Time> = all.take(SAMPLE).map(|(_, it)| it.ended_at()).collect();
@@ -251,8 +241,7 @@ impl Archive {
         self.unswept = self.buckets.len();
     }
 
-    /// Frees what has expired in the next `buckets` buckets. Returns the names of the children in those buckets that
-    /// would have expired if they were not pinned.
+    /// Frees what has expired in the next `buckets` buckets. Returns their children that only a pin keeps from expiry.
     pub fn sweep(&mut self, buckets: usize) -> Vec<Name> {
         let mut pinned = Vec::new();
         for _ in 0..buckets.min(self.buckets.len()) {
@@ -305,13 +294,11 @@ impl Archive {
         expires || self.has_expired(it) || self.is_evicted(it) || self.records.evicts(it)
     }
 
-    /// The changes since the last call, in order.
     pub fn take_changes(&mut self) -> Vec<Change> {
         std::mem::take(&mut self.changes)
     }
 
-    /// The age up to which this archive should be compared with another one. Two full archives
-    /// never agree on their oldest tombstones.
+    /// The age up to which to compare this archive with a peer's: two full archives never agree on the oldest entries.
     pub fn compared_age(&self) -> Option<Duration> {
         self.horizon.map(|horizon| self.now.since(horizon) / 4 * 3)
     }

@@ -12,15 +12,14 @@ use crate::ids::{Kind, Name, NodeId, RunId, SessionId};
 use crate::lease::Epoch;
 use crate::time::Time;
 
-/// The size of the fixed head: the length, the name's hash, the identity hash, the time of the end, the retention and
-/// the flags.
+/// The head's fields: total length, name hash, identity hash, end time, retention and flags.
 const HEAD: usize = 4 + 4 + 4 + 8 + 8 + 1;
 
 const HAS_BODY: u8 = 1;
 const PINNED: u8 = 2;
 const CHECKPOINTED: u8 = 4;
 const IN_LEDGER: u8 = 8;
-/// The last four bytes are the length of a flow's record.
+/// With this flag, the packed tombstone's last four bytes are the length of its flow record.
 const HAS_RECORD: u8 = 16;
 const WAS_QUIET: u8 = 32;
 
@@ -96,7 +95,6 @@ impl Packed<'_> {
         u32::from_le_bytes(self.field(8))
     }
 
-    /// The time of the end.
     pub(super) fn ended_at(self) -> Time {
         let micros = i64::from_le_bytes(self.field(12));
         let distance = Duration::from_micros(micros.unsigned_abs());
@@ -111,7 +109,7 @@ impl Packed<'_> {
         self.has(HAS_BODY)
     }
 
-    /// As [`Tombstone::record_len`].
+    /// The bytes that an eviction of the flow record would free.
     pub(super) fn record_len(self) -> usize {
         let last = self.0.last_chunk().filter(|_| self.has(HAS_RECORD));
         last.map_or(0, |len| u32::from_le_bytes(*len) as usize)

@@ -1,12 +1,11 @@
-//! The records of flows in an archive. They have their own budget, so that they never cause the eviction of a
-//! tombstone.
+//! The step records of flows in an archive. They have their own budget, so they never cause a tombstone's eviction.
 
 use super::packed::{self, Packed};
 use super::{Archive, SAMPLE, Tombstone};
 use crate::time::Time;
 use crate::timeline::FlowRecord;
 
-/// Records may take this fraction of the archive's budget, on top of it.
+/// Flow records may take the archive's budget divided by this, on top of that budget.
 const SHARE: usize = 8;
 
 /// The memory use of the flow records in an archive, and the state of their eviction.
@@ -15,7 +14,7 @@ pub(super) struct Records {
     pub(super) bytes: usize,
     /// The records of runs that ended up to this time are evicted.
     horizon: Option<Time>,
-    /// The number of buckets to sweep before the horizon has had its full effect.
+    /// The number of buckets to sweep until all records up to the horizon are evicted.
     unswept: usize,
 }
 

@@ -8,13 +8,12 @@ use crate::ids::Name;
 /// A node's two archives. A name has a tombstone in at most one of them.
 #[derive(Clone, Debug)]
 pub struct Archives {
-    /// The runs that only the nodes remember. Every node has all of them.
+    /// The retired runs that no external store records. Every node has all of them.
     pub replicated: Archive,
-    /// A cache of the latest runs whose authoritative record is in the store.
+    /// A cache of the latest runs whose authoritative record is in the external store.
     pub cached: Archive,
 }
 
-/// The archives behind a lock, so that other threads can read them.
 #[derive(Debug)]
 pub struct SharedArchives(Arc<RwLock<Archives>>);
 
@@ -23,19 +22,17 @@ impl SharedArchives {
         Self(Arc::new(RwLock::new(archives)))
     }
 
-    /// Another reference to the same archives.
+    /// Another reference to the same archives, not a copy.
     #[must_use]
     pub fn share(&self) -> Self {
         Self(self.0.clone())
     }
 
-    /// The tombstone of a name.
     pub fn get(&self, name: &Name) -> Option<Tombstone> {
         let archives = self.read();
         archives.cached.get(name).or_else(|| archives.replicated.get(name))
     }
 
-    /// Whether an operator has dismissed a failure.
     pub fn is_dismissed(&self, failure: Failure<'_>) -> bool {
         failure.dismissal_name().is_some_and(|name| self.read().replicated.get(&name).is_some())
     }

@@ -26,28 +26,28 @@ pub struct Tombstone {
     pub run: RunId,
     #[serde(rename = "k")]
     pub kind: Kind,
-    /// A terminal phase, or `Released` for a run that waits in the ledger.
+    /// A terminal phase, or `Released` for a run that waits in the external store.
     #[serde(rename = "p")]
     pub phase: Phase,
-    /// The epoch of the end, or the highest epoch seen if no claim above the end can be valid.
+    /// The epoch under which the run ended, or the highest epoch seen if no claim above the end can be valid.
     #[serde(rename = "e")]
     pub epoch: Epoch,
     /// The session that retired the run.
     #[serde(rename = "s")]
     pub session: SessionId,
-    /// The time since the end. An age needs no agreement between clocks.
+    /// The time since the run ended. An age needs no agreement between clocks.
     #[serde(rename = "a")]
     pub age: Duration,
     /// The age at which the body expires.
     #[serde(rename = "t")]
     pub retention: Duration,
-    /// As [`Claim::checkpointed`].
+    /// A checkpoint of the run has been acknowledged, so the run must not restart from its initial state.
     #[serde(rename = "c", default, skip_serializing_if = "Not::not")]
     pub checkpointed: bool,
     /// The run is a child whose parent may still ask for the result, so nothing expires.
     #[serde(rename = "f", default, skip_serializing_if = "Not::not")]
     pub pinned: bool,
-    /// The store has the authoritative record of the run, and this tombstone is only a cache.
+    /// The external store has the authoritative record of the run, and this tombstone is only a cache.
     #[serde(rename = "l", default, skip_serializing_if = "Not::not")]
     pub in_ledger: bool,
     /// The run was never in gossip (Rule 30).
@@ -69,7 +69,7 @@ pub struct Body {
         deserialize_with = "limits::optional_bytes::<_, { limits::OUTPUT }>"
     )]
     pub output: Option<Bytes>,
-    /// As [`Claim::note`].
+    /// The note of the run's last claim, such as the error of a failed run.
     #[serde(
         rename = "e",
         default,
@@ -85,13 +85,11 @@ pub struct Body {
         deserialize_with = "limits::bytes::<_, _, { limits::ARGS }>"
     )]
     pub args: Bytes,
-    /// The placement of a failed run, for a retry.
+    /// The nodes on which a failed run may run, for a retry.
     #[serde(rename = "w", default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<Box<Nodes>>,
-    /// The run's key and trace.
     #[serde(rename = "x", default, skip_serializing_if = "Option::is_none")]
     pub context: Option<Box<RunContext>>,
-    /// The last progress that the run reported.
     #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<Progress>,
     /// The encoded [`FlowRecord`] of a flow.
@@ -105,12 +103,10 @@ pub struct Body {
 }
 
 impl Tombstone {
-    /// Whether this build understands the tombstone's phase.
     pub fn is_valid(&self) -> bool {
         self.phase.is_terminal() || (self.in_ledger && self.phase == Phase::Released)
     }
 
-    /// Whether the retention has expired.
     pub const fn is_expired(&self) -> bool {
         self.body.is_none()
     }
@@ -142,13 +138,13 @@ impl Tombstone {
         }
     }
 
-    /// Whether this run was quiet, and the ledger created another run after it. That run's node may
-    /// have lacked this tombstone, so its number and its epoch need not be higher.
+    /// Whether this run was never in gossip, and the external store created `run` after it. The node of `run` may have
+    /// lacked this tombstone, so its run number and epoch need not be higher.
     pub(crate) fn was_quiet_before(&self, run: RunId) -> bool {
         self.was_quiet && self.run.uuid < run.uuid
     }
 
-    /// Whether a run began after this one had expired. Such a run can have a lower number, if its
+    /// Whether `run` began after this run had expired, or after this quiet run. Its number can still be lower, if its
     /// nodes lacked the tombstone, as older releases do after a rollback.
     fn predates(&self, run: RunId) -> bool {
         if self.was_quiet_before(run) {
@@ -166,7 +162,7 @@ impl Tombstone {
         run <= self.run && !self.predates(run)
     }
 
-    /// Whether a claim is of the retired run or of an earlier one, and adds nothing to the end.
+    /// Whether a claim is obsolete: it is of the retired run or an earlier one, and adds nothing to this tombstone.
     pub fn covers(&self, claim: &Claim) -> bool {
         if self.predates(claim.run) {
             return false;
@@ -180,7 +176,7 @@ impl Tombstone {
         }
         let end = self.claim();
         match claim.phase.is_terminal() && claim.run == self.run {
-            // Several sessions can publish one end.
+            // Several sessions can publish the same end, so their claims need no comparison.
             true if claim.phase == self.phase => {
                 self.phase != Phase::Failed || claim.epoch <= self.epoch
             }

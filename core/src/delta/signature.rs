@@ -23,7 +23,7 @@ const WINDOW: usize = u32::BITS as usize;
 const MAX_MISSES: u32 = 4;
 const PROBE_EVERY: u32 = 16;
 
-/// A random number for each byte, from SplitMix64.
+/// A random number for each byte value, for the rolling "gear" hash. The generator is SplitMix64.
 static GEAR: [u32; 256] = {
     let (mut table, mut byte) = ([0; 256], 0);
     while byte < table.len() {
@@ -40,10 +40,10 @@ static GEAR: [u32; 256] = {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Signature {
     seed: u64,
-    /// The hash and the end of each chunk.
+    /// The hash of each chunk, and below its end offset.
     hashes: Vec<u64>,
     ends: Vec<u32>,
-    /// The versions in a row, up to this one, that had no useful delta.
+    /// The number of versions in a row, up to this one, that had no useful delta.
     misses: u32,
 }
 
@@ -127,7 +127,6 @@ impl Signature {
     }
 }
 
-/// The length of the first chunk of `bytes`.
 fn chunk_len(bytes: &[u8]) -> usize {
     let (end, mut hash) = (bytes.len().min(MAX_CHUNK), 0_u32);
     // A short repeating pattern may have no boundary. Its lowest hash still marks the same position each time.
@@ -144,7 +143,7 @@ fn chunk_len(bytes: &[u8]) -> usize {
     if end < MAX_CHUNK { end } else { fallback }
 }
 
-/// Appends a piece, or lengthens the last one.
+/// Appends a piece, or lengthens the last piece if the new one continues it.
 fn append(pieces: &mut Vec<Piece>, new: Piece) {
     match pieces.last_mut() {
         Some(last) if last.from.map(|from| from + last.len) == new.from => last.len += new.len,
@@ -152,7 +151,7 @@ fn append(pieces: &mut Vec<Piece>, new: Piece) {
     }
 }
 
-/// The delta with these pieces of `bytes`, unless it saves too little.
+/// Builds the delta from these pieces of `bytes`, unless it has too many pieces or saves less than a quarter.
 fn delta_if_useful(pieces: Vec<Piece>, bytes: &[u8]) -> Option<Delta> {
     let (mut literals, mut at) = (Vec::new(), 0);
     for piece in &pieces {

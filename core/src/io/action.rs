@@ -29,43 +29,37 @@ pub enum Action {
     },
     /// Send a session a datagram that it must answer at once.
     Probe(SessionId),
-    /// Publish a claim of this node in gossip.
     Publish(Claim),
-    /// Remove this node's claim to a name from gossip.
     Retract(Name),
     PublishSpec(Spec),
-    /// Remove a name's spec from gossip.
     RetractSpec(Name),
     PublishDesired(DesiredState),
-    /// Remove a name's desired state from gossip.
     RetractDesired(Name),
     /// Put these fields into the header of every datagram from now on (Rule 2).
     SetHeader {
         state: NodeState,
         /// Rises whenever one of the other fields changes.
         version: u64,
-        /// This node's claims with a number up to this one have stopped.
+        /// This node numbers its claims. The tasks of all claims up to this number have stopped here.
         watermark: u64,
         /// The numbers of stopped claims above the watermark.
         released: Vec<u64>,
     },
-    /// Publish this node's load in gossip.
     PublishLoad(Load),
     /// This node's import has entered a stage (Rule 43).
     ImportStage(crate::import::ImportStage),
-    /// Whether lookups may lack runs that are still only on data directories (Rule 14).
+    /// Set whether lookups may still lack runs that exist only on some node's disk, after a restart (Rule 14).
     Resuming(bool),
     /// Start a task's loop on this node.
     Start {
         spec: Spec,
         lease: Lease,
         from: Origin,
-        /// The ancestors to list in the headers of the task's checkpoints.
+        /// The earlier checkpoints from which the state descends. Each new checkpoint's header lists them.
         lineage: Vec<Ancestor>,
         /// The sequence number of the last commit that the task continues from.
         seq: u64,
-        /// An operator has resumed the task although builds drop fields of its state, so it continues without those
-        /// fields.
+        /// The task may lose the state fields that this build does not know, because an operator has resumed it anyway.
         may_drop_fields: bool,
         /// The number of consecutive attempts at the next step that have failed on other nodes.
         failed_attempts: u32,
@@ -94,7 +88,7 @@ pub enum Action {
     },
     /// Commit every task's state at the end of its current step, even if no checkpoint is due.
     CommitAll,
-    /// Free this task's transfer slot, because its handover has succeeded or failed.
+    /// Let another task begin its handover, because this task's has succeeded or failed.
     FreeSlot(Name),
     /// Let a task leave its wait, because a replica or the disk has recorded that it wakes (Rule 28).
     Wake {
@@ -102,36 +96,32 @@ pub enum Action {
         /// The task is still blamed for a crash, and must report its next wait too.
         is_blamed: bool,
     },
-    /// The drain's congestion has changed.
     Congestion(Congestion),
-    /// Report how many replicas have a task's commit.
+    /// Report how many replicas have a copy of a task's commit.
     Replicated {
         name: Name,
         position: Position,
-        /// The number of replicas that have a copy of the commit.
         replicas: usize,
         /// The number of replicas that the commit could have. Zero if there is no peer.
         wanted: usize,
     },
-    /// From now on, write a kind's states in this version if possible. It is the newest version that all nodes read.
+    /// From now on, write a kind's states in this format version if possible: the newest that all nodes read.
     WriteVersion {
-        /// A kind that this node runs.
         kind: Kind,
-        /// A version that this node's code reads.
         version: u32,
     },
     /// Renew or end the permit without which no task begins a step (Rule 17).
     Permit {
         /// No step starts after this time.
         until: Time,
-        /// After these times, the code of a self-fencing task runs only if the task was told to stop (F5).
+        /// After these times, the code of a self-fencing task runs only if the task was told to stop.
         fences: FenceDeadlines,
     },
     /// End the process at once: the code of these tasks does not stop, and other nodes are about to run them (Rule 15).
     EndProcess {
         running: Vec<Name>,
     },
-    /// Save a checkpoint with its spec; answered by `Stored`.
+    /// Write a checkpoint and its spec to the checkpoint store; answered by `Event::Stored`.
     Store {
         spec: Spec,
         header: Arc<Header>,
@@ -154,7 +144,7 @@ pub enum Action {
         /// The peer that sent the end. Repeated in the answer.
         from: Option<SessionId>,
     },
-    /// Read a checkpoint; answered by `Loaded`.
+    /// Read a checkpoint from the checkpoint store; answered by `Event::Loaded`.
     Load {
         header: Header,
     },
@@ -163,13 +153,11 @@ pub enum Action {
         name: Name,
         run: RunId,
     },
-    /// Read the last state of a failed run, before any later action deletes it. Answered by
-    /// `LoadedLastState` if there is a state.
+    /// Read a failed run's last state before a later action deletes it; answered by `LoadedLastState` if there is one.
     LoadLastState {
         name: Name,
         run: RunId,
     },
-    /// Delete checkpoints of a run.
     Discard {
         name: Name,
         run: RunId,
@@ -181,7 +169,7 @@ pub enum Action {
         name: Name,
         run: RunId,
     },
-    /// Write changes of the archive to the disk; answered by `Archived`.
+    /// Write changes of the retired runs' tombstones to the disk; answered by `Event::Archived`.
     Archive {
         /// Rises with each write, and is repeated in the answer.
         number: u64,
@@ -190,7 +178,6 @@ pub enum Action {
     },
     /// A peer has started and retired this run, which was never in gossip.
     RanQuietly(Box<Tombstone>),
-    /// These names have lost their tombstones.
     Unarchived {
         /// Some of these names may have a later run by now.
         names: Vec<Name>,
@@ -201,8 +188,7 @@ pub enum Action {
         /// The highest valid claim. `None` if the name is forgotten or retired.
         claim: Option<Claim>,
     },
-    /// A name was found on disk, and has no claim yet. Lookups answer with these facts until an `Action::OwnerChanged` follows
-    /// (Rule 14).
+    /// A name on disk has no claim yet. Lookups answer with these facts until an `Action::OwnerChanged` (Rule 14).
     FoundOnDisk {
         name: Name,
         /// The name's newest run.
@@ -226,7 +212,6 @@ pub enum Action {
         acknowledged: usize,
         notified: usize,
     },
-    /// Report something in the user's events, the metrics and the log.
     Notify(Notice),
 }
 
@@ -240,7 +225,6 @@ pub enum Origin {
 }
 
 impl Origin {
-    /// The checkpoint's header, unless the task starts from its initial state.
     pub const fn header(&self) -> Option<&Header> {
         match self {
             Self::Initial => None,
@@ -249,7 +233,6 @@ impl Origin {
     }
 }
 
-/// How a task is to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
     /// Stop at the first end of a step at which a transfer slot is free. Steps continue until then (Rule 18).
@@ -258,7 +241,7 @@ pub enum Stop {
     Boundary { grace: Duration },
 }
 
-/// For each self-fencing mode, the time from which the code of its tasks is no longer polled.
+/// For each self-fencing mode, the time from which its tasks' code is no longer polled, unless echoes arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FenceDeadlines {
     pub lonely: Time,
@@ -279,11 +262,10 @@ impl FenceDeadlines {
 /// Whether the targets of a drain keep up with its handovers (Rule 18).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Congestion {
-    /// The targets keep up.
     #[default]
     None,
     /// Handovers queue, so more tasks move at once.
     Queued,
-    /// Handovers queue, and may outlast the budget. No step may begin, and the states are saved first.
+    /// Handovers queue, and may outlast the drain's deadline. No step may begin, and the states are saved first.
     ShortOfTime,
 }

@@ -20,7 +20,6 @@ pub struct Now {
 }
 
 impl Now {
-    /// The wall clock in Unix seconds.
     pub const fn unix(&self) -> u64 {
         self.wall_ms / 1000
     }

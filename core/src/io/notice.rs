@@ -17,13 +17,12 @@ use crate::time::Time;
 /// A fact for the user's events, the metrics and the log.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Notice {
-    /// This node's state has changed.
     State(NodeState),
-    /// This node is unreachable, and stops its tasks of this mode.
+    /// Too few peers echo this node's datagrams, so it stops its tasks of this mode.
     Fenced(Mode),
-    /// This node is reachable again, and runs tasks of this mode again.
+    /// Enough peers echo this node again, so it may run tasks of this mode.
     Unfenced(Mode),
-    /// No peer has echoed this node for `fence_after`. Reported in every mode.
+    /// No peer has echoed this node's datagrams for `fence_after`. Reported in every mode.
     Isolated {
         /// The peers that do not answer, and may be alive.
         missed: Vec<NodeId>,
@@ -41,8 +40,7 @@ pub enum Notice {
     PeerGone {
         session: SessionId,
         why: Gone,
-        /// A [`Notice::PeerUp`] was reported for the session. False for sessions that ended before this node began,
-        /// which gossip still lists.
+        /// A [`Notice::PeerUp`] was reported. False for a session that ended before this node began, but is in gossip.
         announced: bool,
     },
     /// A task has started on this node.
@@ -50,14 +48,12 @@ pub enum Notice {
         name: Name,
         epoch: Epoch,
         cause: Cause,
-        /// The cause in more detail.
         reason: Option<StartReason>,
         /// The task's previous owner, if any.
         from: Option<SessionId>,
-        /// If the task was released, the time at which this node learned of that.
+        /// When this node learned that the task was released, if it was.
         freed: Option<Time>,
     },
-    /// A task of this node has moved to another node.
     Moved {
         name: Name,
         to: SessionId,
@@ -69,12 +65,12 @@ pub enum Notice {
         /// The number of replicas that have a copy of the task's last commit.
         replicas: usize,
     },
-    /// A task cannot run anywhere now.
+    /// A task cannot run on any node for now.
     Parked {
         name: Name,
         why: String,
     },
-    /// A task is quarantined, because its process died during its isolated retry (Rule 28).
+    /// A task no longer runs, because it is blamed for crashing its processes (Rule 28).
     Quarantined {
         name: Name,
         /// What happened, and what an operator can do.
@@ -90,7 +86,6 @@ pub enum Notice {
         name: Name,
         phase: Phase,
     },
-    /// Several branches of a run were reconciled into one state.
     Reconciled {
         name: Name,
         branches: usize,
@@ -100,12 +95,10 @@ pub enum Notice {
     /// Two live sessions claimed the same task.
     Conflict {
         name: Name,
-        /// The session whose copy continues.
         kept: SessionId,
-        /// The session whose copy stops.
         stopped: SessionId,
     },
-    /// A task's newest state could not be recovered. `what` says what was done instead.
+    /// A task's newest state could not be recovered. The text says what was done instead.
     StateLost {
         name: Name,
         what: String,
@@ -122,10 +115,8 @@ pub enum Notice {
     WriteFailed {
         /// The write that failed, and the error.
         text: String,
-        /// The write failed on a peer, not on this node.
         elsewhere: bool,
     },
-    /// Any other warning for operators.
     Warning(String),
 }
 
@@ -213,21 +204,20 @@ impl later::Public for Gone {
     const UNKNOWN: &'static str = "silent";
 }
 
-/// Why `run`, `pause`, `resume` or `cancel` failed.
+/// Why a call on a task, such as `run`, `pause` or `cancel`, failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum CallError {
     /// No node that can run the task accepted it. Nothing was started.
     #[error("no node accepted the task: {0}; start a node that registers its kind, or try again")]
     NoNode(Refusal),
-    /// This node does not know the name.
     #[error("this node knows no task with this name: check the name, or wait for gossip")]
     Unknown,
     #[error("the task has ended already")]
     Ended,
-    /// The task was cancelled, which no later command reverses (Rule 23).
+    /// No later command reverses a cancellation (Rule 23).
     #[error("the task has been cancelled, which cannot be undone")]
     Cancelled,
-    /// The name belongs to a task of another kind. Nothing was started.
+    /// Nothing was started, because the name belongs to a task of this other kind.
     #[error("the name belongs to a task of kind {0}: choose another name")]
     OtherKind(Kind),
     /// Another run of the name won (Rule 8).
@@ -251,7 +241,7 @@ pub enum CallError {
     /// The name's last run must undo its work first (Rule 39). Nothing was started.
     #[error("the name's previous run is undoing its work: wait until it has ended")]
     Undoing,
-    /// A move was asked for, but the task is not running.
+    /// Only a running task can be moved.
     #[error("the task is not running: it is waiting, paused or moving")]
     NotRunning,
     /// The owner or a second node has not acknowledged a command. It may still take effect (Rule 23).

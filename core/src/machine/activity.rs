@@ -29,7 +29,7 @@ pub(crate) enum Activity {
     Settling(Box<Settling>),
     /// The claim is settled, and the peers are asked for their checkpoints (Rule 20).
     Finding(Finding),
-    /// The chosen checkpoint is being fetched from a peer, or from the local store if `from` is `None`.
+    /// The chosen checkpoint is being fetched from a peer, or from this node's checkpoint store if `from` is `None`.
     Fetching {
         phase: HeldPhase,
         header: Box<Header>,
@@ -40,18 +40,16 @@ pub(crate) enum Activity {
     },
     /// The task is ready to start, but waits for votes (Rule 25), or for the disk to record the start (Rule 28).
     Voting(Box<Voting>),
-    /// The task's loop runs.
     Running,
     /// The task's loop was asked to stop, and has not stopped yet.
     Stopping(StopReason),
     /// This node has accepted a handover, and waits for the source to complete it (Rule 18).
     Incoming {
         phase: IncomingPhase,
-        /// The source has written `Transferred`.
+        /// The source has published the phase `Transferred`.
         transferred: bool,
         /// The source was running the task when it made the offer, so the claim needs no settling (Rule 13).
         from_runner: bool,
-        /// When the acceptance was last sent to the source.
         confirmed_at: Time,
     },
     /// The task has stopped to merge the branches that other copies of it have written (Rule 22).
@@ -62,14 +60,13 @@ pub(crate) enum Activity {
     SendingCheckpoint { phase: HandoverPhase, since: Time },
     /// The task has stopped, and is released as soon as a replica has its last commit.
     Releasing { phase: OpenPhase, until: Time },
-    /// `Transferred` is written, so this epoch never runs again. The target has yet to take the task.
+    /// The phase `Transferred` is published, so this epoch never runs again. The target has yet to take the task.
     Transferring { phase: TransferredPhase, sent_at: Time },
     /// The run has ended. Its end record is replicated before the end is published (Rule 12).
     Ending {
         phase: HeldPhase,
         output: Option<Bytes>,
         copies: Copies,
-        /// Peers other than the replicas were asked to store the end record.
         asked_non_replicas: bool,
     },
     /// This node has finished with the task, and only its last claim remains.
@@ -130,11 +127,8 @@ pub(crate) enum StopReason {
     Yield { to: SessionId },
     /// Another run won, or this run has ended elsewhere.
     Lost,
-    /// The task's branches must be merged into one state.
     Reconcile,
-    /// A user's pause.
     Pause,
-    /// A user's cancel.
     Cancel,
 }
 
@@ -151,7 +145,6 @@ pub(crate) struct Settling {
     pub has_rival: bool,
     /// Whether the peers that have answered know all names from before a restart (Rule 14).
     pub past: NameHistory,
-    /// When the claim was made.
     pub since: Time,
     pub until: Time,
 }

@@ -19,7 +19,7 @@ use crate::time::Time;
 /// The most names from [`Agenda::vacant`] or [`Agenda::deferred`] that are evaluated in one batch.
 pub(super) const BATCH_SIZE: usize = 64;
 
-/// The names that need evaluation, and when. The work to do always follows from the task's own record.
+/// The names that need evaluation, and when. What an evaluation does follows from the task's own record.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Agenda {
     /// Names to evaluate before `handle` returns.
@@ -38,9 +38,7 @@ pub(crate) struct Agenda {
     pub review: Option<(Time, Time)>,
     /// Vacant names that this node could not take over for lack of a slot.
     pub waiting_for_slot: BTreeSet<Name>,
-    /// The names whose end records may need another copy.
     pub copies_due: BTreeSet<Name>,
-    /// Tasks with a [`Task::found_on_disk`].
     pub found: BTreeSet<Name>,
     /// The tasks that another node was asked to start, by the id of the request.
     pub starts: BTreeMap<u64, Name>,
@@ -107,7 +105,6 @@ impl Task {
             && self.branches.keys().all(|run| *run == owner.run)
     }
 
-    /// Advances this node's own claim of the task, according to its current state.
     fn evaluate_activity(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         match &local.activity {
@@ -184,8 +181,8 @@ impl Machine {
         }
     }
 
-    /// Schedules the evaluation of all names that a gone session has claimed. If there are many, the names for which a
-    /// peer is the first taker are deferred (Rule 13).
+    /// Schedules the evaluation of all names that a gone session has claimed. If there are many, the names that a peer
+    /// is first in line to take over are deferred (Rule 13).
     pub(crate) fn schedule_vacant(&mut self, session: &SessionId) {
         let mut names = self.env.known.claims.names_of(session);
         if names.len() > BATCH_SIZE {
@@ -202,7 +199,7 @@ impl Machine {
         self.env.mark_batch_dirty();
     }
 
-    /// Whether a session with many tasks has just gone. Work that can wait should then yield.
+    /// Whether a session with many tasks has just gone. Other work should then wait, if it can.
     pub fn is_taking_over(&self) -> bool {
         self.env.now.at < self.env.agenda.takeover_until
     }
@@ -254,7 +251,6 @@ impl Machine {
 }
 
 impl Env {
-    /// Sends the batched questions, at most `per_message` in each message.
     pub(crate) fn send_questions(&mut self, per_message: usize) {
         for (to, asks) in std::mem::take(&mut self.out.questions) {
             for chunk in asks.chunks(per_message) {
@@ -263,12 +259,11 @@ impl Env {
         }
     }
 
-    /// Marks every name that `session` has claimed as dirty.
     pub(crate) fn mark_claims_dirty(&mut self, session: &SessionId) {
         self.agenda.dirty.extend(self.known.claims.names_of(session));
     }
 
-    /// A peer's state has changed. Evaluates its claims, and schedules a review of the tasks that wait for a node.
+    /// Handles a change of a peer's state. The review is for the tasks that wait for a node.
     pub(crate) fn on_peer_state(&mut self, of: &SessionId) {
         self.mark_claims_dirty(of);
         self.schedule_review();
@@ -309,7 +304,6 @@ impl Env {
             .get_or_insert((now + TICK_INTERVAL, now + self.config.timing.convergence()));
     }
 
-    /// Moves the next batch of vacant or deferred names to the dirty set.
     pub(crate) fn mark_batch_dirty(&mut self) {
         let Agenda { vacant, deferred: later, dirty, takeover_until, window, .. } =
             &mut self.agenda;

@@ -36,9 +36,7 @@ pub enum Blocker {
     },
     /// These nodes have not answered yet whether the task may start, or which checkpoints they have.
     Answers(Vec<NodeId>),
-    /// The task's checkpoint is being transferred.
     Checkpoint,
-    /// The claim lacks a majority of the votes.
     Votes,
     /// The task was asked to stop, and its step has not ended.
     Stops(Stopping),
@@ -48,9 +46,7 @@ pub enum Blocker {
     Vacant {
         /// Why the last owner is gone, if it is.
         gone: Option<Gone>,
-        /// When the task became vacant.
         since: Time,
-        /// Why this node does not take the task over.
         obstacle: Option<TakeoverObstacle>,
     },
 }
@@ -60,7 +56,6 @@ pub enum Blocker {
 pub struct MissingNode {
     /// Why no present node qualifies.
     pub refusal: Refusal,
-    /// The task's kind.
     pub kind: Kind,
     /// The task's state version, if some node runs the kind but reads only other versions.
     pub version: Option<u32>,
@@ -73,11 +68,9 @@ pub struct MissingNode {
 pub enum Stopping {
     /// A handover or a release, with the target if one has accepted.
     Move(Option<NodeId>),
-    /// A pause.
     Pause,
     /// A pause was revoked before the task had stopped, so the task will start again.
     Restart,
-    /// A cancellation.
     Cancel,
     /// Another copy or run has won, or branches are to be reconciled.
     Conflict,
@@ -88,11 +81,10 @@ pub enum Stopping {
 pub enum TakeoverObstacle {
     /// This node has self-fenced for the task's mode.
     Fenced(Mode),
-    /// No peer echoes this node, so this node may be the isolated one.
+    /// No peer acknowledges this node's datagrams, so this node may be the one that is cut off.
     Alone,
-    /// Takeovers are paused until this time, because too many nodes fell silent at once (Rule 7).
+    /// Too many nodes fell silent at once, so takeovers after a crash or silence are paused (Rule 7).
     Brake(Time),
-    /// No node can run the task.
     NoNode(MissingNode),
 }
 
@@ -123,7 +115,7 @@ impl Machine {
         .collect()
     }
 
-    /// When this node started to run a task or to keep it, or when the task ended here.
+    /// When this node started to run a task or to keep it without a loop, or when the task ended here.
     pub fn phase_since(&self, name: &Name) -> Option<Time> {
         let task = self.tasks.get(name)?;
         let local = task.local.as_deref()?;
@@ -193,7 +185,6 @@ impl Task {
         Some(Blocker::Vacant { gone, since, obstacle })
     }
 
-    /// Why no node can run the task.
     fn missing_node(&self, env: &Env, spec: &Spec, version: Option<u32>) -> MissingNode {
         let refusal = env.why_no_candidate(spec, version);
         // Mention the state version only if it changes the reason for the refusal.

@@ -12,9 +12,8 @@ use crate::restart::StopRecord;
 use crate::stored::StoredRun;
 use crate::timing::Timing;
 
-/// The policy for a takeover that cannot find the newest acknowledged checkpoint,
-/// or a later one.
-/// See Rule 20 in `docs/internals/protocol.md`.
+/// The policy for a takeover that cannot find the newest acknowledged checkpoint, or a later one. See Rule 20 in
+/// `docs/internals/protocol.md`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OnLostState {
@@ -41,7 +40,6 @@ pub struct RolloutRules {
 /// The settings and the stored data from which a machine is created.
 #[derive(Clone, Debug)]
 pub struct MachineConfig {
-    /// This node's session.
     pub me: SessionId,
     /// The record that this node publishes about itself.
     pub record: NodeRecord,
@@ -55,23 +53,20 @@ pub struct MachineConfig {
     pub voters: Voters,
     /// How many other nodes get each checkpoint.
     pub replicas: usize,
-    /// Whether any seed is configured.
     pub seeds: bool,
-    /// The safeguards for starting and stopping during a rollout.
     pub rollout: RolloutRules,
     /// The sessions that the data directory lists as members.
     pub members: Vec<SessionId>,
     /// The data directory's record of the last stop.
     pub last_stop: StopRecord,
-    /// The runs in the data directory.
     pub boot: Vec<StoredRun>,
-    /// The tombstones that the data directory holds, and their budget.
+    /// The tombstones of retired runs that the data directory holds, and their budget.
     pub archive: Archive,
     /// The previous process's last sign of life on the disk, in Unix milliseconds.
     pub alive_ms: Option<u64>,
     /// Whether checkpoints survive this process.
     pub durable: bool,
-    /// Whether the store of the mode `external` answers for tasks that have ended or sleep.
+    /// Whether the external store has a ledger, which keeps the tasks that have ended or sleep.
     pub has_ledger: bool,
     /// The stage of this node's import into the ledger (Rule 43). The machine advances it.
     pub import: ImportStage,
@@ -83,9 +78,7 @@ pub struct MachineConfig {
     pub finish_here: BTreeSet<Kind>,
     /// The most task names that this node tracks.
     pub max_names: usize,
-    /// The policy for a task whose state cannot be found.
     pub on_lost_state: OnLostState,
-    /// How to choose the node for a task.
     pub strategy: Strategy,
     /// Whether and how tasks move to less loaded nodes.
     pub rebalancing: Option<Rebalancing>,
@@ -100,24 +93,24 @@ impl MachineConfig {
         }
     }
 
-    /// Whether the ledger answers for the tasks in the mode `external`.
+    /// Whether the external store has a ledger, and any import has already switched the cluster over to it.
     pub const fn uses_ledger(&self) -> bool {
         self.has_ledger && !self.import.is_before_switch()
     }
 
-    /// Whether a store has the runs of a kind, so that they need no node's memory or disk.
+    /// Whether the external store has the runs of a kind, so that they need no node's memory or disk.
     pub(crate) fn is_in_store(&self, kind: &Kind) -> bool {
         self.mode_of(kind) == Mode::External && !self.import.is_before_switch()
     }
 
-    /// The mode that [`Self::mode_of`] returns once every node has the store.
+    /// The mode that [`Self::mode_of`] returns once every node has the external store.
     pub(crate) fn configured_mode_of(&self, kind: &Kind) -> Mode {
         self.kind_modes.get(kind).copied().unwrap_or(self.mode)
     }
 
     /// The modes of all kinds that this node can run.
     pub fn modes(&self) -> BTreeSet<Mode> {
-        // A node with a ledger has the queue and the inboxes only for an import.
+        // A node with a ledger has the internal kinds (the queue and the inboxes) only for an import, so skip them.
         let is_for_import = |kind: &Kind| {
             self.has_ledger && kind.is_internal() && self.kind_modes.contains_key(kind)
         };

@@ -15,14 +15,12 @@ use crate::time::Time;
 /// The position that stands for an end record. It sorts after every checkpoint.
 pub(crate) const END_POSITION: Position = Position { epoch: Epoch(u64::MAX), seq: u64::MAX };
 
-/// The progress of one replication.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Copies {
     /// The peers that should get a copy.
     pub to: Vec<SessionId>,
     /// The position that those peers must acknowledge.
     pub awaited: Position,
-    /// When the awaited checkpoint was sent.
     pub sent_at: Time,
     /// The newest position that each peer has acknowledged, whether or not it is in `to`.
     acked: LiteMap<SessionId, Position>,
@@ -37,7 +35,6 @@ impl Copies {
         Self { to: to.into_iter().collect(), awaited, sent_at: sent, acked: LiteMap::new() }
     }
 
-    /// Starts to wait for acknowledgements of `awaited`.
     pub(crate) const fn expect(&mut self, awaited: Position, now: Time) {
         (self.awaited, self.sent_at) = (awaited, now);
     }
@@ -70,12 +67,10 @@ impl Copies {
         self.acked.iter().filter(move |(_, held)| **held >= position).map(|(peer, _)| peer)
     }
 
-    /// The peers in `to` that have not acknowledged a position.
     pub(crate) fn lacking(&self, position: Position) -> impl Iterator<Item = &SessionId> {
         self.to.iter().filter(move |to| !self.has(to, position))
     }
 
-    /// The peers in `to` that have not acknowledged the awaited position.
     pub(crate) fn awaited_peers(&self) -> impl Iterator<Item = &SessionId> {
         self.lacking(self.awaited)
     }

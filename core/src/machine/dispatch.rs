@@ -317,7 +317,7 @@ impl Machine {
                 });
             }
             Message::StateData { header, state } => {
-                // A state that does not match its header counts as missing (H4).
+                // A state that does not match its checkpoint header counts as missing (invariant H4).
                 let state = state.filter(|state| header.describes(state));
                 self.update(&header.name.clone(), |task, env| {
                     task.on_state_data(env, header, state)
@@ -360,7 +360,6 @@ impl Machine {
         }
     }
 
-    /// Handles a message from `writer` that `by` has relayed.
     fn on_relayed(&mut self, by: &SessionId, writer: &SessionId, message: Message) {
         self.relayed(writer, by);
         if !matches!(message, Message::Leave) {
@@ -378,7 +377,7 @@ impl Machine {
 
 impl Env {
     /// Whether an event is gossip about a forgotten session, and must be ignored. The session's record is saved, and
-    /// its claims are kept as void, in case a fresh datagram with an echo brings the session back (Rule 24).
+    /// its claims are kept but do not count, in case it proves to be alive after all (Rule 24).
     fn is_about_forgotten(&mut self, event: &Event) -> bool {
         if let Event::PeerRecord { of, record } = event
             && self.is_forgotten(of)

@@ -26,13 +26,9 @@ pub(crate) struct Env {
     pub now: Now,
     pub members: Members,
     pub unresponsive: Unresponsive,
-    /// The dead sessions whose claims no longer count.
     pub forgotten: takeover::ForgottenSessions,
-    /// Observations about peers that `members` does not track.
     pub evidence: evidence::Evidence,
-    /// The state, header and load that this node publishes.
     pub status: publish::OwnStatus,
-    /// The counts of known names, and an index of the claims by session.
     pub known: knowledge::Known,
     pub own_claims: own_claims::OwnClaims,
     pub versions: versions::Revisions,
@@ -49,9 +45,7 @@ pub(crate) struct Env {
     pub fencing: fence::Fencing,
     pub drain: Option<drain::Drain>,
     pub goodbye: Option<drain::Goodbye>,
-    /// Stalls of this process, and tasks that block its runtime.
     pub health: stall::ProcessHealth,
-    /// Which names to evaluate, and when.
     pub agenda: agenda::Agenda,
     pub out: Outbox,
 }

@@ -1,4 +1,5 @@
-//! The import into a ledger: finds the runs that still need a row, and advances the import's stage (Rule 43).
+//! Imports a running cluster into the external store's ledger: finds the runs that still need a row there, and advances
+//! the import's stage (Rule 43).
 
 use std::time::Duration;
 
@@ -20,7 +21,6 @@ use crate::mode::Mode;
 use crate::record::NodeState;
 use crate::time::Time;
 
-/// The most buckets of the archive that one search reads.
 const BUCKETS_AT_ONCE: u32 = 512;
 
 /// This node's progress within its stage, which is [`MachineConfig::import`](super::MachineConfig::import).
@@ -44,7 +44,6 @@ pub(crate) struct Import {
 pub struct ImportedRun {
     /// This node's claim, or the claim that a tombstone stands for.
     pub claim: Claim,
-    /// The run's spec.
     pub spec: Spec,
     /// The newest checkpoint of a run that has not ended.
     pub latest: Option<Header>,
@@ -65,19 +64,17 @@ impl From<Tombstone> for ImportedRun {
 /// The work that remains for this node in its stage of an import.
 #[derive(Clone, Debug, Default)]
 pub struct ImportWork {
-    /// The next runs to write.
     pub runs: Vec<ImportedRun>,
     /// The number of tasks that the stage still waits for, including `runs`.
     pub left: usize,
-    /// How many of the tasks in `left` this node has to write.
+    /// How many of the tasks in `ImportWork::left` this node has to write.
     pub unwritten: usize,
-    /// One of the tasks in `left`, to show to operators.
     pub example: Option<Name>,
 }
 
 impl Env {
-    /// Whether this node gives rows to the runs of a kind. It cannot know the mode of a kind that
-    /// it does not register, and assumes its own mode only during an import.
+    /// Whether this node writes ledger rows for the runs of a kind. For a kind that it does not register, it cannot
+    /// know the mode, and assumes its default mode only during an import.
     fn imports(&self, kind: &Kind) -> bool {
         let config = &self.config;
         config.import >= ImportStage::Claiming
@@ -85,8 +82,8 @@ impl Env {
             && (config.import.is_importing() || config.record.kinds.contains_key(kind))
     }
 
-    /// The peers without a store that share tasks with this node. A silent peer counts until it is
-    /// forgotten, because it may only be partitioned.
+    /// The peers without an external store that share tasks with this node. A silent peer counts until it is forgotten,
+    /// because it may only be partitioned.
     fn peers_without_store(&self) -> impl Iterator<Item = &NodeId> {
         let config = &self.config;
         let is_external = |kind| config.configured_mode_of(kind) == Mode::External;
@@ -149,7 +146,6 @@ impl Task {
         env.import.may_lack_rows |= local.draft.terms.mode != Mode::External;
     }
 
-    /// This node's claim, if its run needs a row.
     fn local_without_row(&self, env: &Env) -> Option<&Local> {
         self.local.as_deref().filter(|local| {
             local.draft.terms.mode != Mode::External
@@ -162,7 +158,7 @@ impl Task {
     /// Whether the stage waits for a run to get an owner that has its state, and could import it.
     fn delays_import_stage(&self, env: &Env) -> bool {
         let stage = env.config.import;
-        // A run that is left behind gets its row when it has an owner.
+        // A run that the stage stops waiting for gets its row later, when it has an owner.
         let has_time = env.has_time_for_stage();
         let is_awaited = match stage {
             _ if env.import.is_late && stage.is_before_switch() => {
@@ -214,7 +210,6 @@ impl Task {
         Some(ImportedRun { claim, spec, latest, output: None, elapsed })
     }
 
-    /// Records that the ledger has a row for this claim's run.
     pub(crate) fn on_imported(&mut self, env: &mut Env, claim: &Claim) {
         let is_same =
             |it: Claim| (it.run, it.epoch, &it.phase) == (claim.run, claim.epoch, &claim.phase);
@@ -235,8 +230,8 @@ impl Task {
     }
 }
 
-/// The first stage in which a run in this phase gets its row. The row of a cancelled run comes last,
-/// because the ledger cancels each child that follows it.
+/// The first stage in which a run in this phase gets its row. Cancelled runs come last, because the ledger passes their
+/// cancel on to their children.
 const fn stage_of(phase: &Phase) -> ImportStage {
     match phase {
         Phase::Paused | Phase::Parked { .. } | Phase::Quarantined => ImportStage::Copying,
@@ -247,7 +242,6 @@ const fn stage_of(phase: &Phase) -> ImportStage {
 }
 
 impl Machine {
-    /// The peers without a store that share tasks with this node.
     pub fn peers_without_store(&self) -> Vec<NodeId> {
         self.env.peers_without_store().cloned().collect()
     }
@@ -282,7 +276,7 @@ impl Machine {
         let phases = match env.config.import {
             // Import failed runs while calls are blocked, or a late write could overwrite a retry.
             ImportStage::Copying => &[Phase::Failed][..],
-            // A peer without a store would forget the runs.
+            // A peer without an external store would forget the runs.
             ImportStage::Done if env.peers_without_store().next().is_some() => return,
             ImportStage::Finishing | ImportStage::Done => {
                 &[Phase::Failed, Phase::Finished, Phase::Cancelled]
@@ -321,7 +315,6 @@ impl Machine {
         }
     }
 
-    /// The archived run of a name, if it needs a row.
     pub fn archived_to_import(&self, name: &Name) -> Option<ImportedRun> {
         let is_due =
             |it: &Tombstone| !it.in_ledger && !it.is_expired() && self.env.imports(&it.kind);
@@ -377,7 +370,7 @@ impl Machine {
         let is_complete =
             left + awaited == 0 && !env.members.iter().any(|(_, peer)| is_behind(peer));
         env.import.complete_since = is_complete.then(|| env.import.complete_since.unwrap_or(now));
-        // A task may have moved to a peer since that peer's report.
+        // Wait one gossip interval, because a task may have moved to a peer since that peer's report.
         let has_lasted = env
             .import
             .complete_since
@@ -386,7 +379,8 @@ impl Machine {
             ImportStage::Waiting | ImportStage::Finishing => has_lasted,
             _ if !stage.is_importing() => false,
             _ if env.import.is_late => is_complete,
-            // The tasks that this node has released would get no rows before the switch.
+            // A draining node waits, or the tasks that it has released would get no rows before the switch to the
+            // ledger.
             _ if env.drain.is_some() && !env.has_peer_past(stage) => false,
             // A peer in a later stage has seen this stage complete. New work must not keep this node's calls blocked.
             _ => has_lasted || (env.import.was_done && env.has_peer_past(stage)),

@@ -7,14 +7,12 @@ use crate::ids::{RunId, SessionId};
 use crate::io::Notice;
 use crate::published::ClaimIndex;
 
-/// Node-wide counts and indexes of the known names.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Known {
     /// Which session claims which names.
     pub claims: ClaimIndex,
     /// How many names count as known, against [`super::MachineConfig::max_names`].
     pub names: usize,
-    /// How many of the known names have ended.
     pub ended: usize,
     /// The number of all task records, including those that hold only an epoch, a spec or a command.
     pub remembered: usize,
@@ -77,7 +75,7 @@ impl Task {
         let Some(dropped) = env.known.claims.remove(&mut self.claims, session) else { return };
         env.agenda.dirty.insert(self.name.clone());
         self.expect_tombstone(env, &dropped);
-        // The publisher of an end record knows its true age. So drop a copy when the publisher drops its expired claim.
+        // Only the publisher of an end record knows its true age, so this node's copy goes when the expired claim does.
         let is_expired = dropped.expired && self.claims.is_empty();
         // Likewise drop an end that is in the ledger, in case its tombstone was lost. Otherwise this node would refuse
         // every takeover of a released claim, and its peers would ask forever.
@@ -92,7 +90,7 @@ impl Task {
             self.drop_end(env);
             self.discard_run(env, dropped.run);
         }
-        // A replica that missed the tombstone during a partition sees only that the claim is retracted.
+        // Drop leftover checkpoints: a replica that missed the run's tombstone sees only that the claim is retracted.
         if self.claims.is_empty()
             && self.is_in_ledger(env)
             && self.found_on_disk.is_none()
@@ -135,7 +133,6 @@ impl Task {
         }
     }
 
-    /// Makes `spec` the name's current spec. The replaced spec is kept if it belongs to another run.
     pub(crate) fn set_spec(&mut self, spec: Spec) {
         let run = spec.run;
         if let Some(old) = self.spec.replace(spec)
@@ -156,7 +153,8 @@ impl Task {
         }
     }
 
-    /// The name's current run: the one claimed here, or else that of the leading claim, or else one found on disk.
+    /// The name's current run: the one claimed here, or else the highest with a settled claim, or else the owner's, or
+    /// else one found on disk.
     pub(crate) fn current_run(&self) -> Option<RunId> {
         let mine = self.active_local();
         mine.map(|local| local.draft.run)

@@ -32,7 +32,6 @@ pub(crate) struct Local {
     pub loop_state: LoopState,
     /// The calls of `run` that wait for this claim to settle.
     pub callers: Vec<Caller>,
-    /// What the previous claims and the peers' answers say about the task's checkpoints.
     pub prior: PriorState,
     /// The last commit under this lease, or else the checkpoint with which the task started or was parked.
     pub latest: Option<Arc<Header>>,
@@ -41,7 +40,6 @@ pub(crate) struct Local {
     /// A flow's record, as last reported by its loop on this node.
     pub flow_record: Option<Box<FlowRecord>>,
     pub replicas: Replicas,
-    /// Details about a task that is parked here.
     pub parking: Option<Box<Parking>>,
     /// The sessions whose live claims outrank this one, and when each claim was first seen (Rule 21).
     pub rivals: LiteMap<SessionId, Time>,
@@ -49,11 +47,10 @@ pub(crate) struct Local {
     pub renumber_at: Option<Time>,
     /// The handover in progress, with this node as its source.
     pub handover: Option<Box<Handover>>,
-    /// The votes for this claim (Rule 25).
     pub votes: Votes,
     /// An import has written the row for this claim (Rule 43).
     pub is_imported: bool,
-    /// The claim stays out of gossip until then at most (Rule 30).
+    /// While this is set, the claim stays out of gossip. It is published at this time at the latest (Rule 30).
     pub quiet_until: Option<Time>,
 }
 
@@ -78,7 +75,7 @@ impl Arrival {
     }
 }
 
-/// The meaning of a user's `resume`.
+/// How a task continues after a user's `resume`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Resumed {
     FromState,
@@ -92,7 +89,7 @@ pub(crate) struct LoopState {
     /// The epoch under which the loop started, if it has started. The claim's epoch may have been raised since.
     pub start_epoch: Option<Epoch>,
     pub started_at: Time,
-    /// When the loop started, or last woke from a wait that its claim had announced (Rule 28).
+    /// When the loop started, or last woke from a wait that was published in its claim (Rule 28).
     pub woke_at: Time,
     /// The loop has asked for permission to leave a wait, and has no answer yet (Rule 28).
     pub is_waking: bool,
@@ -102,7 +99,7 @@ pub(crate) struct LoopState {
     pub survival_commit: Option<Position>,
     /// The disk has recorded that the task runs here, or the wait for that write has timed out (Rule 28).
     pub is_recorded: bool,
-    /// See [`Task::crashed_on_untried_revision`](super::task::Task::crashed_on_untried_revision).
+    /// The task has completed no step under the revision of its last crash, so a deploy may have broken it.
     pub is_untried: bool,
     /// The loop undoes the run's work, so a cancel does not stop it (Rule 39).
     pub is_undoing: bool,
@@ -135,7 +132,6 @@ pub(crate) struct PriorState {
     pub floor: Option<Ancestor>,
     pub checkpointed: bool,
     pub session: Option<SessionId>,
-    /// The epoch of the previous claim.
     pub epoch: Option<Epoch>,
     /// This node joined too late to observe the last crash, and no peer that observed it has answered yet (Rule 28).
     pub needs_crash_report: bool,
@@ -160,11 +156,10 @@ impl PeerCopy {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Parking {
     pub since: Option<Time>,
-    /// The task is parked because its state could not be found.
     pub is_state_lost: bool,
     /// When the peers were last asked again for the lost state.
     pub asked_at: Option<Time>,
-    /// The checkpoints that the search has found, on this node and on peers.
+    /// Includes the checkpoints on peers.
     pub found: Branches,
 }
 
@@ -181,18 +176,15 @@ pub(crate) struct Handover {
 /// A call that waits for `run` to return.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// A call on this node.
     Here(u64),
-    /// A call on this node for a task that has slept in the store.
+    /// A call on this node for a task that has slept in the external store.
     Waking(u64),
-    /// A call on this node for a run that its poll has claimed in the store.
+    /// A call on this node for a run that this node has claimed by polling the external store.
     Claimed { call: u64, is_short: bool },
-    /// A call on another node.
     Remote(SessionId, u64),
 }
 
 impl Local {
-    /// Creates the state for a new claim.
     pub(crate) fn new(draft: Claim<()>, spec: Spec, activity: Activity, arrival: Arrival) -> Self {
         Self {
             draft,
@@ -225,7 +217,6 @@ impl Local {
         self.draft.clone().with_phase(self.phase().clone())
     }
 
-    /// The question that asks a peer whether this claim may start the task (Rule 13).
     pub(crate) fn question(&self) -> Question {
         let is_takeover = self.arrival.cause == Cause::Crash;
         Question {
@@ -241,12 +232,13 @@ impl Local {
         self.prior.replicas.clone_from(&self.draft.replicas);
         self.prior.floor.clone_from(&self.draft.floor);
         self.prior.checkpointed |= self.draft.checkpointed;
-        // The claim names a replica only once all have acknowledged.
+        // The claim lists replicas only once all of them have acknowledged, so add those that already have.
         for holder in self.replicas.copies.holders(Position { seq: 0, ..latest.position }) {
             if !self.prior.replicas.contains(&holder.node) {
                 self.prior.replicas.push(holder.node.clone());
             }
-            // Raise the floor, or a longer branch could replace this node's own branch without being reconciled.
+            // Require the recovered state to descend from this node's branch, or a longer one could replace it
+            // unreconciled.
             let line = Ancestor { seq: 0, ..latest.as_ancestor() };
             self.prior.floor = higher_floor(self.prior.floor.take(), Some(line));
         }
@@ -292,7 +284,6 @@ impl Local {
         self.draft.strikes = SUSPECT_THRESHOLD;
     }
 
-    /// Records in the claim whether the task is in an isolated retry (Rule 28).
     pub(crate) fn set_isolated_retry(&mut self, is_retry: bool) {
         self.draft.deaths = std::mem::take(&mut self.draft.deaths).with_isolated_retry(is_retry);
     }
@@ -358,12 +349,10 @@ impl Local {
         self.handover.as_deref().is_some_and(|hand| hand.to == *session)
     }
 
-    /// The handover's target, once it has accepted the offer.
     pub(crate) fn target(&self) -> Option<&SessionId> {
         self.handover.as_deref().filter(|hand| hand.accepted).map(|hand| &hand.to)
     }
 
-    /// The state version of the newest checkpoint.
     pub(crate) fn state_version(&self) -> Option<u32> {
         self.latest.as_deref().map(|header| header.state_version)
     }

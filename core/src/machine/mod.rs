@@ -92,15 +92,14 @@ pub struct Machine {
 
 /// The rules that depend on time alone are evaluated at this interval.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
-/// The most forgotten sessions for which this node keeps a tombstone.
+/// The most forgotten sessions whose ids this node keeps, so that their claims stay void.
 const MAX_FORGOTTEN: usize = 10_000;
 /// The most specs that are kept for a name's older runs.
 const MAX_OTHER_SPECS: usize = 4;
-/// The most revisions that this node remembers.
+/// The most revisions (labels of builds) whose first appearance this node remembers.
 const MAX_REVISIONS: usize = 256;
 
 impl Task {
-    /// Whether this node may take a task now.
     fn may_take(&self, env: &Env, spec: &Spec, state_version: Option<u32>) -> bool {
         !self.is_full_here(env, spec) && self.may_run_here(env, spec, state_version)
     }
@@ -116,12 +115,10 @@ impl Task {
 }
 
 impl Machine {
-    /// Runs `change` on the record of one task. See [`Tasks::update`].
     fn update<R>(&mut self, name: &Name, change: impl FnOnce(&mut Task, &mut Env) -> R) -> R {
         self.tasks.update(&mut self.env, name, change)
     }
 
-    /// Runs `change` on the record of every known task.
     fn update_all(&mut self, change: impl FnMut(&mut Task, &mut Env)) {
         self.tasks.update_all(&mut self.env, change);
     }
@@ -159,7 +156,6 @@ impl Machine {
         self.evaluate_and_flush();
     }
 
-    /// Returns the next action to carry out.
     pub fn poll(&mut self) -> Option<Action> {
         self.env.out.actions.pop_front()
     }
@@ -332,7 +328,6 @@ impl Env {
         self.config.record.kinds.get(kind).is_some_and(|versions| versions.reads(version))
     }
 
-    /// This node as a candidate for placement.
     fn as_candidate(&self, load: Load) -> Candidate<'_> {
         Candidate { session: &self.config.me, record: &self.config.record, load }
     }

@@ -9,7 +9,6 @@ use crate::ids::Kind;
 pub(crate) struct OwnClaims {
     pub next_number: u64,
     pub held: HeldClaims,
-    /// The numbers of the most recently released claims.
     pub released: VecDeque<u64>,
 }
 
@@ -34,13 +33,11 @@ pub(crate) enum SlotUse {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HeldClaims {
     by_number: BTreeMap<u64, (Kind, SlotUse)>,
-    /// The number of claims that are not [`SlotUse::None`].
     running: usize,
-    /// For each kind, the number of claims that are [`SlotUse::Slot`].
     slots_by_kind: BTreeMap<Kind, usize>,
     /// For each kind, the number of loops that neither hold nor need a slot.
     idle: BTreeMap<Kind, usize>,
-    /// Claims that are transferred or ended, but not confirmed by a peer. The header must not release them yet.
+    /// Claims that are transferred or ended, but not confirmed by a peer. Datagram headers must not release them yet.
     unconfirmed: BTreeSet<u64>,
 }
 
@@ -62,8 +59,8 @@ impl HeldClaims {
         }
     }
 
-    /// Marks a claim as transferred. It does not count as released until the target knows, because a release in the
-    /// header could overtake the transfer.
+    /// Marks a claim as transferred. It does not count as released until the target knows, because a release in a
+    /// datagram header could overtake the transfer.
     pub(crate) fn mark_transferred(&mut self, number: u64) {
         self.remove(number);
         self.unconfirmed.insert(number);
@@ -84,7 +81,7 @@ impl HeldClaims {
         true
     }
 
-    /// The lowest number that is not released. All claims below it have stopped.
+    /// All claims below this number have stopped.
     pub(crate) fn lowest_number(&self) -> Option<u64> {
         let held = self.by_number.keys().next();
         held.into_iter().chain(self.unconfirmed.first()).min().copied()
@@ -118,7 +115,7 @@ impl HeldClaims {
         self.idle = idle;
     }
 
-    /// Counts a loop that starts idle, until the runner's next counts include it.
+    /// Counts a loop that starts idle, until the task runner's next report of idle counts includes it.
     pub(crate) fn add_idle(&mut self, kind: &Kind) {
         *self.idle.entry(kind.clone()).or_default() += 1;
     }

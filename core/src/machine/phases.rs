@@ -1,5 +1,5 @@
-//! Subsets of [`Phase`]. Each variant of [`Activity`](super::activity::Activity) stores one of these types, so it cannot publish
-//! a phase that contradicts it.
+//! Subsets of [`Phase`]. Each variant of [`Activity`](super::activity::Activity) stores one of these types, so it
+//! cannot publish a phase that contradicts it.
 
 use std::ops::Deref;
 
@@ -9,7 +9,6 @@ use crate::lease::Epoch;
 
 /// A `Phase` that is restricted to some of its variants. The wrapped value is private, so the restriction always holds.
 pub(crate) trait Subset: Sized {
-    /// Returns `None` if `phase` is not in the subset.
     fn of(phase: &Phase) -> Option<Self>;
 }
 
@@ -66,7 +65,7 @@ subset! {
 }
 
 subset! {
-    /// The phase of a closed claim. The cluster's last node leaves a task that waits for `resume` in its phase.
+    /// The phase of a closed claim. A task that waits for `resume` keeps its phase if the cluster's last node stops.
     FinalPhase: |phase| !phase.holds_name() || phase.waits_for_resume()
 }
 

@@ -17,7 +17,7 @@ use crate::placement::RecentPlacements;
 use crate::record::{Load, NodeState};
 use crate::votes::Votes;
 
-/// The most claim numbers that a header lists as released individually.
+/// The most claim numbers that a datagram header lists as released individually.
 const MAX_RELEASED: usize = 32;
 /// A message of this many claims is small, so later messages do not overtake it.
 pub(super) const CLAIMS_PER_MESSAGE: usize = 12;
@@ -28,7 +28,7 @@ pub(crate) struct OwnStatus {
     pub state: NodeState,
     /// When this node started with its revision, before any correction from its predecessor's record.
     pub since_ms: u64,
-    /// The last published header: state, watermark and released numbers. Each change increments `version`.
+    /// The last published datagram header: state, watermark and released numbers. Each change increments `version`.
     pub header: Option<(NodeState, u64, Vec<u64>)>,
     pub version: u64,
     pub load: Load,
@@ -42,8 +42,8 @@ impl OwnStatus {
     }
 }
 
-/// Identifies one version of a claim. It includes the phase, because a header can release a claim before its writer
-/// publishes a new version.
+/// Identifies one version of a claim. It includes the phase, because a datagram header can release a claim before its
+/// writer publishes a new version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClaimKey {
     session: SessionId,
@@ -84,7 +84,6 @@ impl Task {
             env.note_released(claim.number);
         }
         if env.own_claims.held.busy() < busy {
-            // A slot was freed, so evaluate the names that wait for one.
             env.agenda.dirty.append(&mut env.agenda.waiting_for_slot);
         }
         env.known.claims.merge(&mut self.claims, claim.clone());
@@ -101,8 +100,8 @@ impl Task {
         self.publish(env);
     }
 
-    /// Lets the header release a failed claim once gossip has spread the failure (Rule 2). A peer that saw
-    /// the release first would take the task over, and its higher claim would revoke the failure.
+    /// Lets the datagram header release a failed claim once gossip has spread the failure (Rule 2). A peer that saw the
+    /// release first would take the task over, and its higher claim would revoke the failure.
     pub(crate) fn evaluate_failure(&self, env: &mut Env) {
         let is_replicated_failure =
             |local: &&Local| *local.phase() == Phase::Failed && !local.draft.replicas.is_empty();
@@ -153,7 +152,6 @@ impl Task {
 }
 
 impl Machine {
-    /// Sends this node's state to every linked peer.
     pub(crate) fn announce_state(&mut self) {
         let peers = self.env.members.iter().filter(|(_, peer)| peer.linked);
         for peer in peers.map(|(session, _)| session.clone()).collect::<Vec<_>>() {
@@ -196,7 +194,7 @@ impl Env {
         to: &SessionId,
         claims: impl IntoIterator<Item = &'a Claim>,
     ) {
-        // Epoch 0 answers no question.
+        // The claims travel as answers. Epoch 0 ensures that they match no open question.
         let wrap = |claim: &Claim| Answer {
             known: vec![claim.clone()],
             ..Answer::ok(claim.name.clone(), Epoch(0))
@@ -208,7 +206,8 @@ impl Env {
         }
     }
 
-    /// Lists a claim as released in the header until the watermark passes it, in case older gossip arrives late.
+    /// Lists a claim as released in datagram headers, in case older gossip arrives late. The entry stays until the
+    /// watermark (the number up to which all claims are released) passes it.
     pub(crate) fn note_released(&mut self, number: u64) {
         self.own_claims.released.push_back(number);
         if self.own_claims.released.len() > MAX_RELEASED {

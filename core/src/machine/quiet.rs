@@ -1,4 +1,5 @@
-//! Quiet runs: a short job that a poll has claimed stays out of gossip, because its row names the owner (Rule 30).
+//! Quiet runs: a short job that this node has claimed by polling the external store stays out of gossip, because its
+//! row names the owner (Rule 30).
 
 use std::time::Duration;
 
@@ -21,20 +22,18 @@ use crate::record::NodeState;
 pub const QUIET_PERIOD: Duration = Duration::from_millis(100);
 
 impl Local {
-    /// Whether this claim is still unpublished.
     pub(crate) const fn is_quiet(&self) -> bool {
         self.quiet_until.is_some()
     }
 
-    /// Whether the run can end without entering gossip. An output too large for a tombstone needs replicas, because a
-    /// follow-up may replace the row at once.
+    /// Whether the run can end without entering gossip. An output too large for a tombstone needs replicas, because the
+    /// name's next run may replace the row at once.
     pub(crate) fn may_finish_quietly(&self, env: &Env, output: &Bytes) -> bool {
         self.is_quiet() && output.len() <= MAX_CACHED_OUTPUT && env.allows_quiet_runs()
     }
 }
 
 impl Task {
-    /// Whether a new run of the name may stay out of gossip.
     pub(crate) fn may_start_quietly(&self, env: &Env, spec: &Spec) -> bool {
         !self.is_in_use()
             && !self.may_miss_previous_run(env, spec)
@@ -62,7 +61,7 @@ impl Task {
     pub(crate) fn reveal_if_due(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref() else { return };
         let Some(until) = local.quiet_until else { return };
-        // `Voting` waits for the data directory.
+        // `Voting` is allowed, because there a quiet run only waits for the disk to record its start.
         let only_runs = matches!(
             local.activity,
             Activity::Settling(_) | Activity::Voting(_) | Activity::Running
@@ -90,7 +89,7 @@ impl Task {
         }
     }
 
-    /// Replaces a quiet run by its tombstone. The store has the end, so no replica needs it.
+    /// Replaces a quiet run by its tombstone. The external store has the end, so no replica needs it.
     pub(crate) fn finish_quietly(&mut self, env: &mut Env, output: Bytes) {
         self.close(env, FinalPhase::FINISHED);
         self.report_owner(env);
@@ -104,7 +103,7 @@ impl Task {
 }
 
 impl Env {
-    /// Whether all peers support quiet runs. An older node's watchers would miss them.
+    /// Watchers on a node with an older release would miss quiet runs.
     fn allows_quiet_runs(&self) -> bool {
         self.members.all_support(Feature::QuietRuns)
     }

@@ -27,20 +27,20 @@ pub(crate) struct RareFacts {
     pub other_specs: BTreeMap<RunId, Spec>,
     /// The last commands that peers have sent here, so that a repetition is recognised.
     pub answered_commands: Vec<DesiredState>,
-    /// The checkpoints that are being written, each with the older checkpoints that it replaces in the store. A
-    /// checkpoint counts as a copy only once it is stored (C5).
+    /// The checkpoints that are being written, each with the older ones that it replaces in the checkpoint store. A
+    /// checkpoint counts as a copy only once it is stored (invariant C5).
     pub writing: LiteMap<CheckpointId, Vec<Header>>,
-    /// Peers that wait for a checkpoint to be read from the store.
+    /// Peers that wait for a checkpoint to be read from the checkpoint store.
     pub readers: BTreeSet<(CheckpointId, SessionId)>,
     /// This node publishes the end, and is about to retire it (Rule 32).
     pub retiring: Option<Retiring>,
-    /// See [`Event::LastProgress`](crate::io::Event::LastProgress).
+    /// The last progress of a run whose end this node publishes, for the run's tombstone.
     pub last_progress: Option<Box<(RunId, Progress)>>,
     /// The runs stored here that another run has replaced, and when that happened (Rule 8).
     pub outdated: LiteMap<RunId, Time>,
     /// The branch that this node must deliver to the winner of a conflict (Rule 21).
     pub pending_branch: Option<Box<PendingBranch>>,
-    /// The copy that this node sends to peers while it drains (Rule 18).
+    /// The checkpoint that this node passes on to peers while it drains (Rule 18).
     pub drain_copy: Option<Box<ForwardedCheckpoint>>,
     /// When to check whether the running task has other branches to reconcile (Rule 22).
     pub reconcile_at: Option<Time>,
@@ -119,7 +119,6 @@ impl RareFacts {
 }
 
 impl Rare {
-    /// Frees the facts if none is set.
     pub(crate) fn shrink(&mut self) {
         self.0.take_if(|facts| facts.is_empty());
     }

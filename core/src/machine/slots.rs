@@ -22,26 +22,22 @@ impl Task {
             && (top.is_some_and(|top| top.mostly_waits) || self.checkpoints(run).any(is_long))
     }
 
-    /// Whether a node needs a free slot to accept the task. A task that waits gets its slot from
-    /// the node's runner when it wakes.
+    /// Whether a node needs a free slot to accept the task. A task that mostly waits gets its slot when it wakes.
     pub(crate) fn needs_slot(&self, spec: &Spec) -> bool {
         spec.needs_slot() && !self.mostly_waits(spec.run)
     }
 
-    /// Whether this node has no capacity for the task.
     pub(crate) fn is_full_here(&self, env: &Env, spec: &Spec) -> bool {
         env.health.blocked_by.is_some()
             || (env.free_slots() == 0 || env.free_slots_of(&spec.kind) == 0)
                 && self.needs_slot(spec)
     }
 
-    /// Whether a peer has reported that it has no capacity for the task.
     pub(crate) fn is_full_at(&self, peer: &Peer, spec: &Spec) -> bool {
         let is_blocked = spec.needs_slot() && !peer.blocking.is_empty();
         peer.load.full && (is_blocked || self.needs_slot(spec))
     }
 
-    /// Publishes whether the task's loop now spends most of its time waiting.
     pub(crate) fn on_waiting(&mut self, env: &mut Env, epoch: Epoch, waits: bool) {
         let Some(local) = self.local.as_deref_mut().filter(|local| local.is_loop_epoch(epoch))
         else {
@@ -56,7 +52,6 @@ impl Task {
 }
 
 impl Local {
-    /// How a claim that holds its name counts against the node's limits.
     pub(crate) fn slot_use(&self) -> SlotUse {
         match () {
             () if !self.spec.needs_slot() || self.phase().is_suspended() => SlotUse::None,
@@ -76,7 +71,6 @@ impl Env {
         }
     }
 
-    /// This node's current load: how many tasks it runs or is about to run, and whether it is full.
     pub(crate) fn load_now(&self) -> Load {
         let running = u32::try_from(self.own_claims.held.running()).unwrap_or(u32::MAX);
         let full = self.health.blocked_by.is_some() || self.free_slots() == 0;
@@ -106,7 +100,6 @@ impl Machine {
         self.env.limits_reached()
     }
 
-    /// The number of idle tasks of each kind, as the machine knows it.
     pub const fn idle(&self) -> &BTreeMap<Kind, usize> {
         self.env.own_claims.held.idle()
     }

@@ -57,14 +57,13 @@ impl Protection {
     }
 }
 
-/// A peer that may get a copy.
 struct Choice<'a> {
     session: &'a SessionId,
     peer: &'a Peer,
     doubts: Doubts,
     protection: Protection,
     neighbours: Neighbours,
-    /// A holder protects the task at least as well as this peer would.
+    /// A peer that has a copy already protects the task at least as well as this peer would.
     is_covered: bool,
     weight: u64,
 }
@@ -188,7 +187,7 @@ impl<'a> Spread<'a> {
 }
 
 impl Env {
-    /// The doubts about a peer that apply to all tasks.
+    /// The reasons to avoid a peer as a replica that apply to all tasks.
     pub(crate) fn doubts(&self, peer: &SessionId) -> Doubts {
         let (may_be_dead, unresponsive) =
             (self.may_be_dead(peer), self.unresponsive.contains(peer));

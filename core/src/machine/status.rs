@@ -28,12 +28,10 @@ impl<'a> OwnTask<'a> {
         Some(Self { claim: task.claims.get(&env.config.me)?, kind, task, env })
     }
 
-    /// The claim, as published.
     pub const fn claim(self) -> &'a Claim {
         self.claim
     }
 
-    /// The task's kind.
     pub const fn kind(self) -> &'a Kind {
         self.kind
     }
@@ -48,12 +46,10 @@ impl<'a> OwnTask<'a> {
         self.task.is_runnable_elsewhere(self.env)
     }
 
-    /// The header of the newest checkpoint that this node has.
     pub fn latest(self) -> Option<&'a Header> {
         self.task.local.as_deref()?.latest.as_deref()
     }
 
-    /// When the run ended, if it has.
     pub fn ended_at(self) -> Option<crate::time::Time> {
         self.task.published_end()
     }
@@ -63,7 +59,6 @@ impl<'a> OwnTask<'a> {
         self.latest()?.trail.clone()
     }
 
-    /// Whether the run has failed before, and was retried.
     pub fn is_retried(self) -> bool {
         self.task.claims.retried_epoch(self.claim.run).is_some()
     }
@@ -83,7 +78,6 @@ impl<'a> OwnTask<'a> {
         self.task.has_sole_claim(self.env)
     }
 
-    /// Why the task came to this node.
     pub fn cause(self) -> Option<Cause> {
         Some(self.task.local.as_deref()?.arrival.cause)
     }
@@ -120,18 +114,15 @@ impl<'a> OwnTask<'a> {
 }
 
 impl Machine {
-    /// The view of a task, if this node publishes a claim of it.
     pub fn own(&self, name: &Name) -> Option<OwnTask<'_>> {
         OwnTask::of(self.tasks.get(name)?, &self.env)
     }
 
-    /// All tasks for which this node publishes a claim.
     pub fn all_own(&self) -> impl Iterator<Item = OwnTask<'_>> {
         let names = self.env.known.claims.names_of(&self.env.config.me);
         names.into_iter().filter_map(|name| self.own(&name))
     }
 
-    /// Whether this node publishes any claim.
     pub fn claims_any(&self) -> bool {
         self.env.known.claims.has_any_of(&self.env.config.me)
     }
@@ -141,7 +132,7 @@ impl Machine {
         self.env.members.is_gone(session) || self.env.is_forgotten(session)
     }
 
-    /// Whether a session [has ended](Peer::has_ended) or has been forgotten, so that there is no point in dialling it.
+    /// Whether a session has left, was superseded or is forgotten, so that there is no point in dialling it.
     pub fn has_ended(&self, session: &SessionId) -> bool {
         self.env
             .members
@@ -149,12 +140,11 @@ impl Machine {
             .map_or_else(|| self.env.is_forgotten(session), Peer::has_ended)
     }
 
-    /// See [`Peer::is_listed`].
+    /// Whether the peer was announced to users, and has neither left nor been superseded.
     pub fn is_listed(&self, session: &SessionId) -> bool {
         self.env.members.get(session).is_some_and(Peer::is_listed)
     }
 
-    /// This node's state.
     pub fn state(&self) -> NodeState {
         self.env.status.state
     }
@@ -164,7 +154,6 @@ impl Machine {
         self.env.status.state.is_fenced() || self.env.fencing.is_fenced(self.env.config.mode)
     }
 
-    /// A session's claims of tasks in the mode `external`.
     pub fn external_claims_of(&self, session: &SessionId) -> Vec<Claim> {
         let names = self.env.known.claims.names_of(session);
         let tasks = names.iter().filter_map(|name| self.tasks.get(name));
@@ -172,12 +161,10 @@ impl Machine {
         claims.filter(|claim| claim.terms.mode == Mode::External).cloned().collect()
     }
 
-    /// A session's claim of a name, as far as this node knows.
     pub fn claim_of(&self, session: &SessionId, name: &Name) -> Option<&Claim> {
         self.tasks.get(name)?.claims.get(session)
     }
 
-    /// The number of names that a session holds, as far as this node knows.
     pub fn count_held_by(&self, session: &SessionId) -> usize {
         let names = self.env.known.claims.names_of(session);
         let has = |name: &&Name| {
@@ -198,7 +185,6 @@ impl Machine {
         self.env.config.durable || self.env.members.iter().any(|(_, peer)| peer.can_be_replica())
     }
 
-    /// The settings with which the machine was created.
     pub const fn config(&self) -> &MachineConfig {
         &self.env.config
     }
@@ -208,7 +194,7 @@ impl Machine {
         self.env.free_slots() == 0
     }
 
-    /// Whether this node takes a task that wakes in the store, even without a free slot.
+    /// Whether this node takes a task that wakes in the external store. No free slot is needed.
     pub fn takes_sleepers(&self) -> bool {
         let env = &self.env;
         self.state() == NodeState::Up
@@ -228,7 +214,6 @@ impl Machine {
         (all, kinds.map(|kind| (kind.clone(), of_kind(kind))).collect())
     }
 
-    /// All known sessions.
     pub const fn members(&self) -> &Members {
         &self.env.members
     }
@@ -248,7 +233,6 @@ impl Machine {
         self.env.known.names - self.env.uncounted_names()
     }
 
-    /// The kind of a run, if that is known here.
     pub fn kind_of(&self, name: &Name, run: RunId) -> Option<&Kind> {
         self.spec_of(name, run).map(|spec| &spec.kind).or_else(|| self.archived_kind(name, run))
     }
@@ -289,7 +273,6 @@ impl Machine {
         self.tasks.get(name)?.checkpoints(run).find(|held| held.key() == key)
     }
 
-    /// The spec of a run, if that is known here.
     pub fn spec_of(&self, name: &Name, run: RunId) -> Option<&Spec> {
         self.tasks.get(name)?.spec_of(run)
     }
@@ -306,7 +289,6 @@ impl Machine {
         all.map(relay).collect()
     }
 
-    /// The linked peer that can relay messages to a session without a direct link.
     pub fn relay_to(&self, session: &SessionId) -> Option<&SessionId> {
         self.env.relay_to(session)
     }

@@ -40,7 +40,7 @@ pub(crate) struct Task {
     pub blame: Blame,
     /// This node's copy of the end record, if a run has ended.
     pub end: Option<Box<End>>,
-    /// The run was retired while a stale copy was active here.
+    /// The run was retired while a stale copy was active here. Its data is deleted once that copy has stopped.
     pub purge_when_stopped: bool,
     pub counted: EndAccounting,
     /// The task needs a takeover, but this build does not support its last owner's mode. A warning was logged.
@@ -76,7 +76,6 @@ impl Task {
         self.local.as_deref().filter(|local| !local.is_closed())
     }
 
-    /// Applies `change` to [`Task::local`], if this node has claimed the task.
     pub(crate) fn edit_local(&mut self, change: impl FnOnce(&mut Local)) {
         if let Some(local) = &mut self.local {
             change(local);
@@ -87,7 +86,6 @@ impl Task {
         self.branches.get(&run)?.best().map(|header| header.position)
     }
 
-    /// The checkpoints of a run that this node stores.
     pub(crate) fn checkpoints(&self, run: RunId) -> impl Iterator<Item = &Header> {
         self.branches.get(&run).into_iter().flat_map(Branches::iter)
     }
@@ -96,7 +94,6 @@ impl Task {
         self.checkpoints(header.run).any(|held| held == header)
     }
 
-    /// The state version of the run's best checkpoint on this node.
     pub(crate) fn best_state_version(&self, run: RunId) -> Option<u32> {
         Some(self.branches.get(&run)?.best()?.state_version)
     }
@@ -116,7 +113,6 @@ impl Task {
         !self.branches.is_empty() || self.end.is_some()
     }
 
-    /// Checks the invariants between two events.
     pub(crate) fn check_invariants(&self, env: &Env) -> Result<(), &'static str> {
         let (local, published) = (self.local.as_deref(), self.claims.get(&env.config.me));
         let key_of_claim =
@@ -164,7 +160,6 @@ impl Task {
         self.rare.shrink();
     }
 
-    /// Whether the record is empty, and can be dropped.
     pub(crate) fn is_blank(&self) -> bool {
         !self.is_in_use()
             && self.claims.epoch().is_none()

@@ -46,7 +46,6 @@ impl Tasks {
         result
     }
 
-    /// Runs `change` on every record, in the order of the names.
     pub(crate) fn update_all(&mut self, env: &mut Env, change: impl FnMut(&mut Task, &mut Env)) {
         self.update_matching(env, |_| true, change);
     }
@@ -99,23 +98,19 @@ impl Tasks {
         self.get(name)?.local.as_deref()
     }
 
-    /// The local states of all tasks that this node has claimed.
     pub(crate) fn locals(&self) -> impl Iterator<Item = &Local> {
         self.iter().filter_map(|task| task.local.as_deref())
     }
 
-    /// The names of the tasks whose local state passes `test`.
     pub(crate) fn local_names(&self, test: impl Fn(&Local) -> bool) -> Vec<Name> {
         self.locals().filter(|local| test(local)).map(|local| local.draft.name.clone()).collect()
     }
 
-    /// The names that any session claims.
     pub(crate) fn claimed(&self) -> impl Iterator<Item = &Name> {
         self.iter().filter(|task| !task.claims.is_empty()).map(|task| &task.name)
     }
 }
 
-/// Runs `change`, then updates the counts that depend on the task and checks its invariants.
 fn apply_change<R>(
     task: &mut Task,
     env: &mut Env,

@@ -11,14 +11,14 @@ use crate::ids::SessionId;
 use crate::io::Action;
 use crate::time::Time;
 
-/// One probe goes out per tick, so a stall of this node does not count against a peer.
+/// The unanswered probes that make a peer unresponsive. Each takes a tick, so this node's own stall does not count.
 const PROBES: u8 = 3;
 
 /// The peers from which this node expects a sign of life.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Unresponsive {
     watches: BTreeMap<SessionId, Watch>,
-    /// The peers that have resumed answering within the last R_eta, and when they did.
+    /// When each peer resumed answering. An entry lasts as long as gossip takes to reach every node.
     woken: BTreeMap<SessionId, Time>,
 }
 
@@ -54,7 +54,6 @@ impl Unresponsive {
 }
 
 impl Env {
-    /// Stops watching a peer, because a datagram or a message has arrived from it.
     pub(crate) fn note_response(&mut self, from: &SessionId) {
         if self.unresponsive.watches.remove(from).is_some_and(|watch| watch.is_unresponsive) {
             self.unresponsive.woken.insert(from.clone(), self.now.at);

@@ -13,27 +13,25 @@ use crate::votes::Echoes;
 /// The state of one peer's session, and the evidence that it is alive.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// The state in the peer's newest known header, direct or relayed.
+    /// The state in the peer's newest known datagram header, direct or relayed.
     pub state: NodeState,
-    /// The version of that header; 0 before the first header.
+    /// The version of the newest known datagram header, or 0 before the first one.
     pub version: u64,
-    /// When the last direct header, or the last new relayed one, arrived.
+    /// When the last direct datagram header, or the last new relayed one, arrived.
     pub header_at: Time,
-    /// The last node that relayed the peer's header and has a link to the peer, and when. Relayed messages go through
-    /// that node.
+    /// The node through which messages to the peer are relayed, and when it last reported a link to the peer.
     pub relay: Option<(SessionId, Time)>,
     /// `Notice::PeerUp` was reported for the peer.
     pub announced: bool,
     /// The peer's static record, once gossip has delivered it.
     pub record: Option<NodeRecord>,
     pub load: Load,
-    /// The tasks that this node has placed there, and that the load does not count yet.
+    /// The tasks that this node has placed on the peer, and that `load` does not count yet.
     pub placed: RecentPlacements,
     /// The last sign of life: a heartbeat, or a datagram or frame while the peer was not fenced (Rule 4).
     pub last_seen: Time,
     /// When the peer's last datagram arrived. Before the first one, when the session became known.
     pub last_datagram: Time,
-    /// A datagram has arrived from the peer itself.
     pub has_sent_datagram: bool,
     /// When the last heartbeat arrived, directly or through other nodes.
     pub last_heartbeat: Time,
@@ -50,7 +48,6 @@ pub struct Peer {
     pub(super) link_broke_at: Option<Time>,
     /// Why and since when the peer counts as gone.
     pub gone: Option<(Gone, Time)>,
-    /// The peer counts as gone only because another node reported it.
     pub(super) gone_by_report: bool,
     /// The phi failure detector considers the peer dead.
     pub(super) suspected: bool,
@@ -113,12 +110,11 @@ impl Peer {
         self.is_live() || self.is_joining()
     }
 
-    /// The peer's echoes of this node's datagrams.
     pub fn echoes(&self) -> Option<Echoes> {
         self.echoed.map(|newest| Echoes { newest, unbroken_since: self.echoing_since })
     }
 
-    /// Whether this node has met the peer, and the peer is not up yet.
+    /// Whether this node has met the peer, and the peer is still joining.
     pub fn is_joining(&self) -> bool {
         self.gone.is_none()
             && self.was_met()
@@ -137,7 +133,7 @@ impl Peer {
     }
 
     /// Whether the session's datagrams could be replays of recorded traffic: none of them answers this node, and there
-    /// is no other evidence of the session (X2).
+    /// is no other evidence of the session.
     pub(super) const fn may_be_replayed(&self) -> bool {
         let answers = self.echoed.is_some() || self.linked || self.link_broke_at.is_some();
         self.has_sent_datagram && !answers && !self.in_gossip && self.relay.is_none()
@@ -164,17 +160,16 @@ impl Peer {
         self.announced && self.gone.is_none()
     }
 
-    /// Whether the peer accepts tasks.
     pub fn is_up(&self) -> bool {
         self.is_live() && self.state == NodeState::Up
     }
 
-    /// Whether its service has passed its own readiness check, or has none.
+    /// Whether the peer's service has passed its own readiness check, or has none.
     pub fn is_checked(&self) -> bool {
         self.load.check == Check::Passed
     }
 
-    /// Whether this node has met the peer, and the peer has been up.
+    /// Whether this node has met the peer, which has finished joining, and is neither leaving nor gone.
     pub(crate) fn is_established(&self) -> bool {
         let was_up = match self.state {
             NodeState::Joining | NodeState::Leaving => false,
@@ -190,8 +185,8 @@ impl Peer {
         self.is_live() && self.state != NodeState::Draining
     }
 
-    /// Applies a header's state, unless a newer header is known: datagrams can be reordered, and relayed headers are
-    /// late. Returns whether the state has changed.
+    /// Applies the state from a datagram header, unless a newer one is known: datagrams can be reordered, and relayed
+    /// headers are late. Returns whether the state has changed.
     pub(super) fn apply_header(&mut self, now: Time, state: NodeState, version: u64) -> bool {
         if version < self.version {
             return false;

@@ -1,5 +1,5 @@
-//! Keeps the `NameIndex` in step with the tables, and resolves conflicts in which several sessions hold one name (Rule 21).
-//! The earliest registration wins. Each loser asks the winner to confirm, and then releases the name.
+//! Keeps the `NameIndex` in step with the tables, and resolves conflicts between the holders of one name (Rule 21).
+//! The earliest registration wins, unless a resolver overrules it. A loser asks the winner to confirm before releasing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -42,7 +42,6 @@ impl Registrar {
         self.set_holders(&name, all, why);
     }
 
-    /// Records that a session has released or lost a name.
     pub(super) fn record_release(
         &mut self,
         holder: &Arc<Holder>,
@@ -66,7 +65,7 @@ impl Registrar {
     /// Raises this node's epoch of a name above `epoch`, under which a rival held the name unnoticed.
     pub(super) fn raise_epoch_above(&mut self, name: &Name, epoch: Epoch) {
         let mine = self.record_of(&Arc::clone(&self.me), name);
-        // An epoch above the clock was ignored as absurd, and cannot be exceeded.
+        // `learn_time` ignores absurdly high epochs, so one above the clock cannot be exceeded.
         if let Some(mine) = mine.filter(|mine| mine.epoch <= epoch && epoch.0 <= self.clock()) {
             let above = self.next_epoch();
             self.put_own(name.clone(), mine.registered_at, above, mine.meta.clone());
@@ -123,7 +122,7 @@ impl Registrar {
         let first = all.next();
         let others: Vec<Arc<Record>> = all.collect();
         if !others.is_empty() {
-            // Do this before the winner is replaced, so that `NameIndex::get_own` finds this node's record at every moment.
+            // Set this before the winner is replaced, so that `NameIndex::get_own` always finds this node's record.
             self.index.set_contested(name, mine.clone());
         }
         match &first {
@@ -214,7 +213,7 @@ impl Registrar {
             if Arc::ptr_eq(&winning.holder, &self.me) {
                 let rivals = self.rivals.get(name).into_iter().flat_map(|rivals| &rivals.others);
                 let above = rivals.map(|record| record.epoch).max();
-                // An epoch above the clock was ignored as absurd, and cannot be exceeded.
+                // `learn_time` ignores absurdly high epochs, so one above the clock cannot be exceeded.
                 if above.is_some_and(|above| above >= winning.epoch && above.0 <= clock) {
                     kept.push(winning);
                 }
@@ -304,11 +303,10 @@ impl Registrar {
 /// The state of a name that several sessions hold.
 #[derive(Debug)]
 pub(super) struct Rivals {
-    /// The records of all holders except the winner.
     pub(super) others: Vec<Arc<Record>>,
-    /// The record that was last reported to watchers.
+    /// The winner that was last reported to watchers.
     reported: Option<Arc<Record>>,
-    /// A different winner that lookups have returned since that report.
+    /// A different winner that lookups have returned since the last report to watchers.
     interim_winner: Option<Arc<Record>>,
 }
 

@@ -110,7 +110,6 @@ impl NameIndex {
         found.filter(|record| !record.holder.is_gone())
     }
 
-    /// The number of names whose holders are not gone.
     pub fn held_count(&self) -> usize {
         self.held_count.load(Ordering::Relaxed)
     }
@@ -150,7 +149,6 @@ impl NameIndex {
         groups.map(|group| group.key().to_string()).collect()
     }
 
-    /// Removes all records.
     pub fn clear(&self) {
         self.names.retain(|listed, _| {
             self.uncount(&listed.0);
@@ -160,7 +158,6 @@ impl NameIndex {
         self.contested.clear();
     }
 
-    /// Returns the entry of a name, even if its holder is gone.
     pub(super) fn get_even_if_gone(&self, name: &Name) -> Option<Arc<Record>> {
         find(&self.names, name.as_str())
     }

@@ -8,10 +8,9 @@ use super::record::{Meta, Record};
 use crate::ids::{Name, SessionId};
 use crate::io::Gone;
 
-/// The interval and the timeout of a registrar's exchanges with its peers.
 #[derive(Clone, Copy, Debug)]
 pub struct RegistrarTiming {
-    /// The time between two anti-entropy rounds, and between repetitions of an unanswered request.
+    /// The time between two reports of table positions to peers, and between repetitions of an unanswered request.
     pub interval: Duration,
     /// How long a request waits for the peers' answers.
     pub timeout: Duration,
@@ -30,20 +29,18 @@ pub enum Consent {
 /// Why a name could not be registered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// This session holds the name, or asked for it first.
+    /// The given session holds the name, or asked for it first.
     Taken(SessionId),
-    /// This session held the name when it was last reachable.
+    /// The given session held the name when it was last reachable.
     Unreachable(SessionId),
     /// The local session has reached its limit of names.
     Full,
 }
 
-/// An input of the registrar.
 #[derive(Debug)]
 pub enum Event {
-    /// A caller asks to register these names, each with its metadata.
     Register { call: u64, names: Vec<(Name, Meta)>, consent: Consent },
-    /// Replaces the metadata of the registration that was made at this time.
+    /// Replaces a name's metadata, unless the name was released or registered anew since `registered_at`.
     Update { name: Name, registered_at: u64, meta: Meta },
     /// Releases these registrations, each given by its name and its registration time.
     Release { names: Vec<(Name, u64)> },
@@ -53,26 +50,21 @@ pub enum Event {
     AwaitAllNames { call: u64 },
     /// A peer has joined the scope.
     PeerUp(SessionId),
-    /// The link to a peer is up.
     Linked(SessionId),
-    /// The link to a peer has broken.
     Unlinked(SessionId),
     /// A peer has left, or was declared dead.
     Gone(SessionId, Gone),
-    /// A message from a peer's registrar has arrived.
     Message { from: SessionId, message: Message },
 }
 
 /// An output of the registrar, for the node to carry out.
 #[derive(Debug)]
 pub enum Action {
-    /// Send the message to each of these peers.
     Send { to: Vec<SessionId>, message: Box<Message> },
     /// Answers `Event::Register`: this node holds all names of the call, except the refused ones.
     Registered { call: u64, registered_at: u64, refused: Vec<(Name, Refusal)> },
     /// Ends the wait of an `Event::AwaitPeers` or an `Event::AwaitAllNames`.
     WaitEnded { call: u64 },
-    /// Report a change to the watchers.
     Notify(Change),
     /// This node has released or lost a name. If other sessions hold the name too, watchers may see no change.
     Released(Name),
@@ -80,17 +72,14 @@ pub enum Action {
     OverLimit { of: SessionId, names: usize },
 }
 
-/// A change of a name's registration, as this node sees it. At least one of the two records is present.
+/// A change of a name's winning record, as this node sees it. At least one of the two records is present.
 #[derive(Clone, Debug)]
 pub struct Change {
-    /// The record that won the name before the change.
     pub before: Option<Arc<Record>>,
-    /// The record that wins the name after the change.
     pub after: Option<Arc<Record>>,
     pub cause: ChangeCause,
 }
 
-/// Why a name's registration has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeCause {
     /// The holder has registered, updated or released the name.

@@ -20,7 +20,7 @@ const MAX_BYTES: usize = 256 << 10;
 /// A message between two registrars. It is lost if the link breaks, so every exchange is repeated.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Message {
-    /// Reports the sender's position in a table. The table's writer, or a relay, replies with the entries that follow.
+    /// Reports how far the sender has read a session's table. That session, or a relay, replies with the later entries.
     #[serde(rename = "h")]
     Position {
         /// The session that writes the table.
@@ -28,7 +28,7 @@ pub enum Message {
         /// The sender has all entries up to this sequence number.
         #[serde(deserialize_with = "limits::count")]
         upto: u64,
-        /// The table's head when the sender began to read it, copied from the first [`Message::Delta`].
+        /// The table's last sequence number when the sender began to read it, copied from the first [`Message::Delta`].
         #[serde(deserialize_with = "limits::count")]
         #[serde(rename = "begun")]
         start_head: u64,
@@ -47,7 +47,7 @@ pub enum Message {
         /// The reader's position after it has applied the delta.
         #[serde(deserialize_with = "limits::count")]
         upto: u64,
-        /// The table's head when the reader began to read it.
+        /// The table's last sequence number when the reader began to read it.
         #[serde(deserialize_with = "limits::count")]
         #[serde(rename = "begun")]
         start_head: u64,
@@ -63,7 +63,6 @@ pub enum Message {
         ack: bool,
         /// The table has further entries after `upto`.
         more: bool,
-        /// The entries, by ascending sequence number.
         #[serde(deserialize_with = "limits::list::<_, _, { MAX_NAMES }>")]
         changes: Vec<Change>,
     },
@@ -83,7 +82,6 @@ pub enum Message {
     /// Allows all names of a `Message::Ask`, except the refused ones.
     #[serde(rename = "r")]
     Answer {
-        /// The id of the request.
         #[serde(rename = "ask")]
         id: u64,
         /// The sender's logical clock, which the receiver's new epochs must exceed.
@@ -105,7 +103,7 @@ pub enum Message {
         #[serde(deserialize_with = "limits::list::<_, _, { MAX_NAMES }>")]
         names: Vec<Name>,
     },
-    /// Tells a returning peer that sessions which are gone have held names in its absence, possibly the peer's own.
+    /// Tells a returning peer that departed sessions have held names in its absence, possibly the peer's own names.
     #[serde(rename = "p")]
     DepartedEpoch {
         /// The highest epoch of those sessions' names. The peer raises its own epochs above it.
@@ -143,7 +141,6 @@ pub struct WireRecord(
     /// The epoch, for fencing.
     #[serde(deserialize_with = "limits::count")]
     pub u64,
-    /// The holder's metadata for the name.
     pub Meta,
 );
 

@@ -39,7 +39,7 @@ pub enum Scope {
     Tasks,
 }
 
-// A scope of a later build is read as one that this node has not joined.
+// A scope that only a later release knows is decoded as a named scope, which this node has not joined.
 grows!(Scope, "j");
 
 pub use conflicts::Resolver;

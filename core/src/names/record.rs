@@ -23,10 +23,8 @@ pub struct Holder {
     pub(super) indexed: AtomicUsize,
 }
 
-/// Whether this node can reach a holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reachability {
-    /// The link to the holder is up.
     Linked,
     /// This node has no link to the holder. The holder may be alive, so its names are not free.
     Unlinked,
@@ -41,14 +39,12 @@ impl Holder {
         Arc::new(Self { session, reachability, behind_since, indexed })
     }
 
-    /// Creates the holder for a peer to which there is no link yet.
     pub(super) fn new_unlinked(session: SessionId, now: Time) -> Arc<Self> {
         let holder = Self::new(session);
         holder.mark_unreachable(Reachability::Unlinked, now);
         holder
     }
 
-    /// Whether this node can reach the holder at present.
     pub fn reachability(&self) -> Reachability {
         match self.reachability.load(Memory::Relaxed) {
             0 => Reachability::Linked,
@@ -81,7 +77,6 @@ impl Holder {
         self.reachability.store(reachability as u8, Memory::Relaxed);
     }
 
-    /// Whether the holder has left or was declared dead, which frees its names.
     pub fn is_gone(&self) -> bool {
         self.reachability() == Reachability::Gone
     }
@@ -94,7 +89,7 @@ pub struct Record {
     pub holder: Arc<Holder>,
     /// The registration time, on the logical clock that all nodes advance (L. Lamport, 1978).
     pub registered_at: u64,
-    /// The fencing epoch, which exceeds those of the name's earlier holders.
+    /// The fencing epoch. It exceeds those of all known earlier holders, and is raised if another one turns up.
     pub epoch: Epoch,
     /// The record's sequence number in the holder's table.
     pub seq: u64,

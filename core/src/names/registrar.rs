@@ -34,14 +34,14 @@ pub(super) struct Peer {
     pub(super) table: Table,
     /// What this node remembers from the peer's last departure, if it has returned.
     history: PeerHistory,
-    /// The highest epoch of departed sessions when the present link came up, which the peer was sent if it lacked it.
+    /// `Registrar::departed_epoch` when the present link came up. The peer was sent that epoch if it lacked it.
     sent_departed_epoch: Epoch,
     /// The peer's records from before its table was restarted. They are removed when the new copy is complete.
     stale: Vec<Arc<Record>>,
     is_linked: bool,
     /// The peer's confirmed position in this node's table. `None` until it has reported one over the present link.
     acked: Option<u64>,
-    /// The position up to which the peer was sent this node's table, and the table's head when the peer began to read.
+    /// The position up to which the peer was sent this node's table, and that table's last position when it began.
     sent: (u64, u64),
     /// When the peer's position last advanced, or entries were last resent to it.
     progressed_at: Time,
@@ -73,8 +73,8 @@ pub struct Registrar {
     /// The wall clock minus the monotonic clock, in microseconds. Registration times follow the wall clock, so they
     /// also order registrations across a partition (S. Kulkarni et al., 2014: hybrid logical clocks).
     wall_offset: u64,
-    /// The registration time that all registrations of the present turn share.
-    turn: Option<u64>,
+    /// The registration time that all registrations share until the next call of `Registrar::turn`.
+    turn_time: Option<u64>,
     /// The epoch for new records. It is reused until this node releases a name, or learns of a time or epoch as high.
     epoch: Option<u64>,
     pub(super) index: Arc<NameIndex>,
@@ -86,9 +86,8 @@ pub struct Registrar {
     departed_epoch: Epoch,
     /// This node has raised all its epochs above this one, because other sessions may have held its names unnoticed.
     raised_above: Epoch,
-    /// The epoch above which the next turn must raise all of this node's epochs.
     must_exceed: Epoch,
-    /// This turn's requests to relay a table: (reader, writer), and the reader's position and starting head.
+    /// The requests to relay a table: (reader, table's writer) to the reader's (position, `Table::start_head`).
     relay_requests: BTreeMap<(SessionId, SessionId), (u64, u64)>,
     /// For each name with several holders, the records that do not win.
     pub(super) rivals: BTreeMap<Name, Rivals>,
@@ -104,7 +103,7 @@ pub struct Registrar {
     to_sweep: VecDeque<(Gone, std::vec::IntoIter<Arc<Record>>)>,
     last_round: Time,
     last_turn: Time,
-    /// When changes were last pushed. Further changes are batched for a short time after that.
+    /// Further changes are batched for a short time after each push.
     last_push: Time,
     is_batching: bool,
     last_asked: Option<SessionId>,
@@ -136,7 +135,7 @@ impl Registrar {
             now,
             clock,
             wall_offset: clock.saturating_sub(now.as_micros()),
-            turn: None,
+            turn_time: None,
             epoch: None,
             index,
             own_table,
@@ -208,7 +207,7 @@ impl Registrar {
         let has_stalled =
             now.since(self.last_turn) > MAX_TURN_INTERVAL.max(self.timing.timeout / 2);
         (self.now, self.last_turn) = (now, now);
-        self.turn = None;
+        self.turn_time = None;
         self.sweep();
         self.raise_all_epochs();
         if has_stalled {
@@ -224,10 +223,9 @@ impl Registrar {
         self.relay_tables();
         self.end_waits();
         // Later registrations must get a later time than those of this turn.
-        self.turn = None;
+        self.turn_time = None;
     }
 
-    /// Returns the next action to carry out.
     pub fn poll(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
@@ -255,7 +253,7 @@ impl Registrar {
     /// Returns the registration time for this turn, which is later than every registration of earlier turns.
     pub(super) fn registration_time(&mut self) -> u64 {
         let next = (self.clock + 1).max(self.now.as_micros().saturating_add(self.wall_offset));
-        let present = *self.turn.get_or_insert(next);
+        let present = *self.turn_time.get_or_insert(next);
         self.clock = self.clock.max(present);
         present
     }
@@ -423,13 +421,13 @@ impl Registrar {
         }
     }
 
-    /// Takes a peer's report of its position in this node's table.
+    /// Handles a peer's report of its position in this node's table.
     fn on_position(&mut self, from: &SessionId, (upto, start_head): (u64, u64), wants_reply: bool) {
         let (now, every) = (self.now, self.timing.interval);
         let Some(peer) = self.peers.get_mut(from) else {
             return;
         };
-        // A further report over this link means that the peer has the `Message::DepartedEpoch` from when the link came up.
+        // A second report over this link proves that the peer has received the link's initial `DepartedEpoch`.
         if peer.acked.is_some() {
             peer.history.departed_epoch = peer.sent_departed_epoch;
         }
@@ -456,7 +454,7 @@ impl Registrar {
         }
     }
 
-    /// Raises this node's epochs where that was planned. This may republish every name, so it runs only once per turn.
+    /// Raises this node's epochs where that was planned. This may republish every name, so it runs once per turn.
     fn raise_all_epochs(&mut self) {
         let epoch = std::mem::replace(&mut self.must_exceed, Epoch(0));
         if epoch <= self.raised_above {
@@ -469,7 +467,6 @@ impl Registrar {
         }
     }
 
-    /// Answers the peers that have asked this node to relay another session's table.
     fn relay_tables(&mut self) {
         for ((from, of), (upto, start_head)) in std::mem::take(&mut self.relay_requests) {
             let Some(peer) = self.peers.get(&of) else {
@@ -485,7 +482,7 @@ impl Registrar {
         }
     }
 
-    /// Applies a delta to this node's copy of a peer's table.
+    /// Applies a delta to this node's copy of a peer's table, unless the copy lacks earlier entries.
     fn apply_delta(
         &mut self,
         of: &SessionId,
@@ -559,7 +556,6 @@ impl Registrar {
             || self.record_of(&self.me, name).is_some()
     }
 
-    /// Writes a registration or an update to this node's own table.
     pub(super) fn put_own(&mut self, name: Name, registered_at: u64, epoch: Epoch, meta: Meta) {
         let (holder, seq) = (Arc::clone(&self.me), self.own_table.head + 1);
         let record = Record { name, holder, registered_at, epoch, seq, meta };
@@ -580,12 +576,10 @@ impl Registrar {
         self.record_of(&self.me, name).filter(|record| record.registered_at == registered_at)
     }
 
-    /// Whether a session is a peer in this scope, as far as this node knows.
     pub fn knows(&self, session: &SessionId) -> bool {
         self.peers.contains_key(session)
     }
 
-    /// Returns the peers in this scope, each with its reachability.
     pub fn peers(&self) -> impl Iterator<Item = (SessionId, Reachability)> {
         self.peers.iter().map(|(session, peer)| (session.clone(), peer.holder.reachability()))
     }
@@ -607,7 +601,7 @@ impl Registrar {
             now: _,
             clock: _,
             wall_offset: _,
-            turn: _,
+            turn_time: _,
             epoch: _,
             index,
             own_table,

@@ -13,7 +13,6 @@ use crate::time::Time;
 /// This node's open requests for names, and the reservations that it has given to peers.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    /// The names for which the next turn sends a request.
     unsent: Vec<RequestedName>,
     open: BTreeMap<u64, Request>,
     last_id: u64,
@@ -22,7 +21,6 @@ pub(super) struct Requests {
     calls: BTreeMap<u64, Call>,
     /// The names that this node has allowed a peer to register, until the peer's record arrives.
     reservations: BTreeMap<Name, Reservation>,
-    /// The reservations by their time of expiry.
     expiries: BTreeSet<(Time, Name)>,
 }
 
@@ -31,7 +29,7 @@ struct RequestedName {
     call: u64,
     name: Name,
     meta: Meta,
-    /// A session that has itself said that it holds the name or asked first.
+    /// A peer that has answered that it holds the name itself, or that asked for it first.
     refused_by: Option<SessionId>,
     /// The name's holder according to another peer. This counts only if that holder does not answer itself.
     reported_holder: Option<SessionId>,
@@ -100,7 +98,6 @@ impl Registrar {
         self.requests.calls.insert(call, result);
     }
 
-    /// Returns why this node cannot register a name, judged without asking its peers.
     fn refusal(&self, name: &Name) -> Option<Refusal> {
         if self.requests.pending.contains_key(name) {
             return Some(Refusal::Taken(self.me.session.clone()));
@@ -156,8 +153,8 @@ impl Registrar {
         }
     }
 
-    /// Restarts the open requests after a stall. Answers may be unread, and a peer that agreed may since have allowed
-    /// the name to another session.
+    /// Restarts the open requests after this process has stalled: answers may be unread, and a peer that agreed may
+    /// since have allowed the name to another session.
     pub(super) fn restart_requests(&mut self) {
         for (id, mut request) in std::mem::take(&mut self.requests.open) {
             if request.restarts < MAX_RESTARTS {
@@ -330,7 +327,6 @@ impl Requests {
         Some((ask.registered_at, ask.names.get_mut(index)?))
     }
 
-    /// Stops waiting for the answers of a session that is gone.
     pub(super) fn on_gone(&mut self, session: &SessionId) {
         for ask in self.open.values_mut() {
             ask.unanswered.remove(session);

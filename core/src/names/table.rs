@@ -19,13 +19,12 @@ const MAX_RELEASES: usize = 10_000;
 pub(super) struct Table {
     held: BTreeMap<u64, Arc<Record>>,
     releases: BTreeMap<u64, Release>,
-    /// This copy is complete up to this sequence number.
+    /// The position up to which this copy is complete.
     pub(super) head: u64,
-    /// This copy does not have the releases up to this sequence number.
+    /// This copy does not have the releases up to this position.
     pruned_upto: u64,
-    /// The highest epoch among the releases that were pruned.
     pruned_epoch: Epoch,
-    /// The writer's head when this node began to read the table. This copy may lack the releases before that position.
+    /// The writer's last position when this node began to read the table. This copy may lack the releases before it.
     pub(super) start_head: u64,
 }
 
@@ -35,7 +34,7 @@ struct Release {
     name: Name,
     /// The last epoch under which the session held the name.
     epoch: Epoch,
-    /// The session lost the name in a conflict.
+    /// The session lost the name in a conflict, and did not release it voluntarily.
     lost: bool,
 }
 
@@ -48,7 +47,6 @@ pub(super) struct TableDelta {
     pub(super) start_head: u64,
     /// The releases up to this position were pruned. 0 if the reader has missed none of them.
     pub(super) pruned_upto: u64,
-    /// The highest epoch among the pruned releases.
     pub(super) pruned_epoch: Epoch,
     pub(super) changes: Vec<Change>,
 }
@@ -68,7 +66,6 @@ impl Table {
         self.releases.len()
     }
 
-    /// Adds a registration.
     pub(super) fn put(&mut self, record: Arc<Record>) {
         self.head = self.head.max(record.seq);
         self.held.insert(record.seq, record);
@@ -91,19 +88,18 @@ impl Table {
         }
     }
 
-    /// Notes the writer's head when this copy was started, because the copy may lack the releases before that position.
+    /// Notes the writer's last position when this copy was started, because the copy may lack the releases before it.
     pub(super) fn start_copy(&mut self, start_head: u64, pruned_epoch: Epoch) {
         (self.start_head, self.pruned_upto) = (start_head, self.pruned_upto.max(start_head));
         self.pruned_epoch = pruned_epoch;
     }
 
-    /// Returns the names that are held under `epoch` or a lower one.
     pub(super) fn names_upto(&self, epoch: Epoch) -> Vec<Name> {
         let held = self.held.values().filter(|record| record.epoch <= epoch);
         held.map(|record| record.name.clone()).collect()
     }
 
-    /// Returns one message's worth of entries after `position`, for a reader that started when the head was `start_head`.
+    /// Returns one message's worth of entries after `position`, for a reader that began when the head was `start_head`.
     pub(super) fn delta_after(&self, position: u64, start_head: u64) -> TableDelta {
         // A reader that has missed a pruned release starts over. Releases from before its start do not matter, because
         // it never had those records.
@@ -139,7 +135,6 @@ impl Table {
         }
     }
 
-    /// Empties the table, and returns its registrations.
     pub(super) fn take(&mut self) -> BTreeMap<u64, Arc<Record>> {
         std::mem::take(self).held
     }

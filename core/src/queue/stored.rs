@@ -14,9 +14,9 @@ use uuid::Uuid;
 use super::{Queue, QueuedTask, Started};
 use crate::ids::{Kind, Name};
 
-/// The prefix of the key that lists the started runs of one priority.
+/// The prefix of the reserved limit key that lists the started runs of one priority.
 const PRIORITY: &str = "handover.queue/priority/";
-/// The key that lists [`Queue::follow_ups`].
+/// The reserved limit key that lists [`Queue::follow_ups`].
 const FOLLOW_UPS: &str = "handover.queue/follow-ups";
 
 #[derive(Default, Serialize, Deserialize)]

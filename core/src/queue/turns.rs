@@ -24,7 +24,6 @@ impl Turn {
     }
 }
 
-/// Tasks in the order of their turns.
 type OrderedTasks = BTreeMap<Turn, Name>;
 
 /// The tasks with one limit key, or with none.
@@ -32,12 +31,11 @@ type OrderedTasks = BTreeMap<Turn, Name>;
 struct Group {
     /// The number of runs that count against the key.
     taken: usize,
-    /// The key is paused, or waits for its rate.
+    /// No task of the key may start, because the key is paused or its rate limit is used up.
     is_closed: bool,
-    /// The kinds that start no task for now, because many of their started tasks already wait for the key's rate.
+    /// The kinds that start no task for now, because many of their started tasks already wait for the key's rate limit.
     deferred: BTreeSet<Kind>,
-    /// The due tasks, in one subqueue for each kind and concurrency limit. If a subqueue's first task cannot start,
-    /// none of its tasks can.
+    /// The due tasks, by kind and concurrency limit. If a subqueue's first task cannot start, none of its tasks can.
     subqueues: BTreeMap<(Kind, usize), OrderedTasks>,
 }
 
@@ -53,7 +51,7 @@ impl Group {
     }
 }
 
-/// An index of the queued tasks.
+/// An index of the queued tasks, which finds the next one to start.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Turns {
     /// Tasks with a start time up to this one are due.
@@ -61,7 +59,7 @@ pub(super) struct Turns {
     /// The tasks that are not due, by start time and arrival.
     later: BTreeMap<(u64, u64), Name>,
     groups: BTreeMap<Option<Name>, Group>,
-    /// The [heads](Group::heads) of all groups.
+    /// The first task of each unblocked subqueue of all groups, by kind.
     heads: BTreeMap<Kind, OrderedTasks>,
 }
 
@@ -80,7 +78,6 @@ impl Turns {
         });
     }
 
-    /// Removes a task, if it is there.
     pub(super) fn remove(&mut self, arrival: u64, task: &QueuedTask) {
         self.later.remove(&(task.not_before_ms, arrival));
         let ((key, subqueue), turn) = (subqueue_of(task), Turn::of(arrival, task));
@@ -109,7 +106,6 @@ impl Turns {
             .min()
     }
 
-    /// The number of runs that count against a key.
     pub(super) fn taken(&self, key: &Name) -> usize {
         self.groups.get(&Some(key.clone())).map_or(0, |group| group.taken)
     }

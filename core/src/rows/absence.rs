@@ -1,4 +1,4 @@
-//! Decides when to evict a session, which takes its runs from it in the store (Rule 30).
+//! Decides when to evict a session, which takes its runs from it in the external store (Rule 30).
 //!
 //! Each session increments a heartbeat counter in the store every second. The counter only decides when to evict:
 //! safety rests on the epochs, by which the store accepts writes. Stalls are measured in this node's own answered
@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 /// Whether a session is alive, according to gossip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Liveness {
-    /// Gossip reaches the session.
     Reachable,
     /// The session has left or died.
     Ended,
@@ -17,24 +16,22 @@ pub enum Liveness {
     Silent,
 }
 
-/// The polls without a beat before a dead session is evicted. A firewall can make a live session look dead.
+/// A dead session is evicted after this many polls without its heartbeat, as a firewall can make a live one look dead.
 const POLLS_AFTER_DEATH: u32 = 2;
 
 /// Each session's heartbeat counter, and the number of polls for which the counter has not changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct HeartbeatCounters(BTreeMap<String, (u64, u32)>);
 
-/// The conclusions from one poll.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Findings {
-    /// The sessions that are to lose their runs.
     pub evict: Vec<String>,
-    /// A session that gossip cannot reach still beats. That session may also consider this node dead.
+    /// A session that gossip cannot reach still raises its heartbeat counter. It may also consider this node dead.
     pub is_partitioned: bool,
 }
 
 impl HeartbeatCounters {
-    /// Takes one poll's heartbeat counters. A silent session is evicted after `timeout_polls` polls without a beat.
+    /// Takes one poll's heartbeat counters. A silent session is evicted after `timeout_polls` polls without a change.
     pub(super) fn evaluate(
         &mut self,
         beats: Vec<(String, u64)>,

@@ -1,4 +1,4 @@
-//! Compares each regular beat's answer with gossip, to decide which sessions to evict and what to check again.
+//! Compares each regular heartbeat's answer with gossip, to decide which sessions to evict and what to check again.
 
 use std::collections::BTreeSet;
 use std::mem::{replace, take};
@@ -8,8 +8,7 @@ use super::{BEAT_INTERVAL, Beat, ClusterSurvey, Liveness, Output};
 use crate::ids::SessionId;
 use crate::time::Time;
 
-/// The beats between two regular reviews. In a review, a node fetches its runs without a grant again, in case gossip
-/// has dropped one.
+/// The beats between two reviews, in which a node fetches its ungranted runs again, in case gossip has dropped one.
 const REVIEW_BEATS: u32 = 60;
 /// The beats until an extra review, after a task has lost to another claim, or a poll or write has failed. The other
 /// claim's task may have fallen asleep since, and its node then never claims the row. A failed request may still reach
@@ -23,7 +22,6 @@ pub(super) struct Beats {
     counters: HeartbeatCounters,
     /// The send time of the last answered beat on the boot clock, and the store's generation in its answer.
     last: Option<(Time, u64)>,
-    /// The beats until the next regular review.
     until_review: u32,
     /// For each recent failed write or lost task, the beats until its extra review.
     until_extra_reviews: Vec<u32>,
@@ -41,7 +39,6 @@ pub(super) struct Beats {
     relinked: BTreeSet<SessionId>,
 }
 
-/// The fields of the next [`Poll`](super::Poll) that a beat decides.
 pub(super) struct NextPoll {
     pub(super) evict: Vec<String>,
     pub(super) refetch: bool,
@@ -76,7 +73,7 @@ impl Beats {
 
         let timeout_beats =
             u32::try_from(cluster.silence_floor.as_secs()).unwrap_or(u32::MAX).max(2);
-        // The predecessors count as ended. An eviction skips locked rows, so their first one may have left some.
+        // The predecessors count as ended. An eviction skips locked rows, so their first eviction may have left runs.
         let liveness = |session: &str| match predecessors.iter().any(|it| it == session) {
             true => Liveness::Ended,
             false => sessions.get(session).copied().unwrap_or(Liveness::Silent),
@@ -95,7 +92,7 @@ impl Beats {
         let drains_to_unlinked = cluster.is_draining && reachable.len() == 1 && has_unlinked;
 
         self.begin_reviews(&mut cluster, out);
-        // A resume goes only to the run's assignee, which may be a node without a link.
+        // A resume goes only to the session to which the run is assigned, and this node may have no link to it.
         self.must_review_pauses |= has_unlinked;
         // Nodes that have never met this node take its tasks only after `timeout_beats` polls without a beat.
         let may_be_replaced = has_unlinked

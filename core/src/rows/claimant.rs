@@ -1,4 +1,4 @@
-//! Gets the store's grant for a task that gossip has given to this node.
+//! Gets the external store's grant (permission to write the row) for a task that gossip has given to this node.
 
 use std::mem::take;
 use std::time::Duration;
@@ -17,11 +17,10 @@ pub struct ClaimContext {
     pub predecessor: Option<String>,
     /// The only evidence of the previous owner's death is a refused connection, which a firewall can also cause.
     pub only_port_refused: bool,
-    /// A caller has retried the run.
     pub is_retry: bool,
     /// The time within which gossip stops one of two copies whose nodes reach each other.
     pub conflict_timeout: Duration,
-    /// The store is a `Ledger`.
+    /// The external store is a `Ledger`, which records why a run is paused.
     pub has_ledger: bool,
 }
 
@@ -30,11 +29,9 @@ pub struct ClaimContext {
 pub enum Input {
     /// The task loop has started, or its standby is over.
     Ready,
-    /// The result of [`Step::WatchHeartbeat`].
     Heartbeat { has_stopped: bool },
-    /// The store has granted the claim.
     Granted,
-    /// The store has refused the claim, because `holder` has the grant. Gossip may or may not reach that session.
+    /// The store has refused the claim, because `holder` has the grant. `is_reachable`: gossip reaches that session.
     HeldBy { holder: String, is_reachable: bool },
     /// The store has refused the claim, because the run is paused.
     Paused,
@@ -46,7 +43,6 @@ pub enum Input {
     Pause(Option<Pause>),
 }
 
-/// Why a row is paused.
 #[derive(Clone, Debug)]
 pub enum Pause {
     /// The run is a poison task, for this reason.
@@ -62,13 +58,11 @@ pub enum Pause {
 pub enum Step {
     /// Watch this session's heartbeat counter until it is clear whether the session has stopped.
     WatchHeartbeat(String),
-    /// Claim the row, even if the session `over` has its grant. `revives` reopens a failed run.
+    /// Claim the row, even if the session `take_from` has its grant.
     Claim { take_from: Option<String>, revives: bool },
-    /// Read why the row is paused.
     ReadPause,
     /// Report the news to the cluster, if there is any, and wait for the node's next beat.
     Standby(Option<RowNews>),
-    /// Run the task.
     Run,
     /// End the run in gossip.
     End(Outcome),
@@ -79,7 +73,7 @@ pub enum Step {
 /// A fact from the row that the cluster may not know.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RowNews {
-    /// This session has the grant.
+    /// The given session has the grant.
     Holder(String),
     /// The run is paused, by a command without a version. A store without a ledger does not record the cause.
     Paused { is_cause_known: bool },
@@ -131,7 +125,7 @@ impl Claimant {
             Input::Pause(Some(Pause::Commanded { run, version })) => {
                 standby(RowNews::Command { run, command: RunCommand::Pause, version })
             }
-            // The cancel needs a version: a node that has the run's tombstone beside this copy ignores one without.
+            // The cancel needs a version, because a node that also knows the run as retired ignores one without.
             Input::Ended(Outcome::Cancelled) => standby(RowNews::Command {
                 run: self.context.run,
                 command: RunCommand::CancelWithoutUndo,

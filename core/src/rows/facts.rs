@@ -13,7 +13,7 @@ pub struct Clocks {
     pub boot: Time,
 }
 
-/// The winning claim of a name in this node's gossip, or the name's tombstone.
+/// A name's run as this node's gossip shows it: from the winning claim, or from the record of a retired run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GossipedRun {
     /// The run's id. A later run of the name has a greater id.
@@ -37,13 +37,11 @@ pub enum GossipedState {
     Released,
     /// The run is paused, parked or quarantined.
     Halted,
-    /// The run sleeps in the store.
+    /// The run sleeps in the external store.
     Asleep,
     /// The claim has lost a conflict.
     Superseded,
-    /// The run ended with an output.
     Finished,
-    /// The run ended with an error.
     Failed,
     Cancelled,
 }
@@ -63,13 +61,12 @@ impl GossipedState {
     }
 }
 
-/// A name's row in the store.
+/// A name's row in the external store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
     pub run: Uuid,
     pub is_ended: bool,
-    /// The run sleeps in the store.
     pub is_asleep: bool,
-    /// The run's assignee, or else the session of its last grant. A store may leave it out.
+    /// The session to which the run is assigned, or else the last one that could write the row. A store may omit it.
     pub session: Option<String>,
 }

@@ -12,26 +12,22 @@ use crate::ids::{Kind, Name, NodeId, SessionId};
 use crate::lease::Epoch;
 use crate::time::Time;
 
-/// An event for the reconciler.
 #[derive(Debug)]
 pub enum Input {
     /// The node's present capacity. Only this input causes a poll.
     Capacity(Capacity),
-    /// The store has answered the poll.
     Answered(Poll, Answer),
     /// The poll has failed or timed out. It may have reached the store, or may still do so.
     PollFailed,
     /// The answer to [`Output::ExchangeCommands`].
     CommandsExchanged { fetched: Fetched, has_stored_pause: bool },
-    /// The answer to [`Output::Survey`].
     Surveyed(Beat, ClusterSurvey),
     /// The placement that [`Output::Place`] began for this name has ended.
     Placed(Name, PlacementResult),
     /// The store has answered the releases of an [`Output::ReleaseUnused`] or an [`Output::ReleaseAndReport`].
     Released,
-    /// The store has sent a notification.
+    /// The external store has sent a notification that it may have new work.
     Notified,
-    /// A task has started on this node.
     TaskStarted,
     /// The time [`Wait::until`] has come.
     Timeout,
@@ -46,7 +42,7 @@ pub enum Output {
     Survey(Beat),
     /// Wait for [`delay_for_others`](super::delay_for_others), so that less busy workers poll first.
     DelayForOthers,
-    /// Keep a poll's grant until the run's task takes it. `sent` is the poll's time on the boot clock.
+    /// Keep a poll's permission to write a row until the run's task takes it. The time is on the boot clock.
     KeepGrant { name: Name, run: Uuid, kind: Kind, epoch: Epoch, sent: Time },
     /// Release the grant that is kept for this run, if there is one.
     Release(Name, Uuid),
@@ -56,34 +52,30 @@ pub enum Output {
     ReleaseUnused(Vec<(Name, Uuid, Epoch)>),
     /// Carry out the placement's steps in the background, and reply with [`Input::Placed`].
     Place(Spec, Placement),
-    /// End the run in the store with this error.
+    /// End the run in the external store with this error.
     Fail(Name, Uuid, String),
     /// Make these tasks read their inboxes. `None` means all tasks.
     RefreshSignals(Option<Vec<Name>>),
     /// End these runs in gossip, because their rows are cancelled.
     DropCancelled(Vec<(Name, Uuid)>),
-    /// Pass the commands to the cluster. Write a pause to the row of each run in `unpaused` that
-    /// gossip shows as paused; the row answers with a later resume if it has one. Reply with
-    /// [`Input::CommandsExchanged`].
+    /// Pass the commands to the cluster. For each run in `unpaused` that gossip shows as paused, write a pause to its
+    /// row, which answers with a later resume if it has one. Reply with [`Input::CommandsExchanged`].
     ExchangeCommands { commands: Vec<Command>, unpaused: Vec<(Name, Uuid)>, fetched: Fetched },
-    /// Log that the next poll evicts this session.
     Evicting(String),
     /// Compare the paused tasks with their rows, in the background.
     ReviewPauses,
     /// Run a [`ClaimReview`](super::stale::ClaimReview) for each claim of these peers, in the background.
     ReviewClaims(BTreeSet<SessionId>),
-    /// Ask the store whether each task's grant is still valid.
+    /// Ask the external store whether each local task may still write its row.
     CheckGrants,
-    /// Tell the tasks that the store has answered the beat that was sent at this boot time.
+    /// Tell the tasks that the external store has answered the heartbeat that was sent at this boot time.
     AnnounceBeat { sent: Time, reachable: BTreeSet<String>, older_node: Option<NodeId> },
 }
 
 /// When the reconciler needs its next input. It always needs [`Input::Notified`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Wait {
-    /// The time for [`Input::Timeout`].
     pub until: Time,
-    /// Wake the reconciler when a task starts.
     pub for_task: bool,
     /// Wake the reconciler when a task frees its slot, or a placement ends.
     pub for_slot: bool,
@@ -94,11 +86,9 @@ pub struct Wait {
 /// How many runs a node can take. The reconciler itself subtracts the runs that it is still placing.
 #[derive(Clone, Debug)]
 pub struct Capacity {
-    /// The free slots for all kinds together.
     pub slots: usize,
-    /// The kinds that the node runs.
     pub kinds: Vec<KindCapacity>,
-    /// The node takes sleepers that are due even without a free slot.
+    /// The node takes sleeping runs that are due even without a free slot.
     pub takes_sleepers: bool,
     /// The last poll and the last write have succeeded.
     pub is_store_up: bool,
@@ -119,68 +109,64 @@ pub enum Share {
 #[derive(Clone, Debug)]
 pub struct KindCapacity {
     pub kind: Kind,
-    /// The free slots for the kind.
     pub slots: usize,
     /// The number of the kind's tasks on this node that wait for a slot.
     pub waiting_for_slot: usize,
-    /// The runs that a poll may claim: `Machine::share_of_poll`.
+    /// Which of the kind's runs a poll may claim for this node.
     pub share: Share,
     /// The number of the kind's short runs that have ended on this node since the last [`Capacity`].
     pub new_short_ends: usize,
     /// The number of the kind's short runs that have recently ended on this node.
     pub short_ends: usize,
-    /// An operator has paused the kind.
     pub is_paused: bool,
     /// A worker without a link to this node has a free slot for the kind.
     pub is_shared: bool,
 }
 
-/// A request to the store for work. The library's `store::Poll` has details on the fields of the same meaning.
+/// A request to the external store for work. The library's `store::Poll` has details on the fields.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Poll {
     /// Increment this session's heartbeat counter.
     pub beat: bool,
-    /// The sessions that lose their runs.
+    /// The absent sessions whose runs the store is to unassign.
     pub evict: Vec<String>,
     /// Unassign this session's runs that have no grant, so that they are fetched again.
     pub again: bool,
     /// The most runs to assign.
     pub room: usize,
-    /// The most runs of each kind.
+    /// The most runs to assign of each kind.
     pub kinds: Vec<(Kind, usize)>,
     /// The most runs to claim for each of `kinds`, or empty.
     pub claims: Vec<usize>,
     /// When the poll was sent, on the boot clock.
     pub sent: Time,
     pub(super) is_regular: bool,
-    /// A kind is missing from `kinds`, because the node has no capacity even for its sleepers.
+    /// A kind is missing from `kinds`, because the node has no capacity even for its sleeping runs.
     pub(super) omits_kinds: bool,
 }
 
 /// The store's answer to a [`Poll`].
 #[derive(Debug, Default)]
 pub struct Answer {
-    /// The timer clock when the answer arrived.
+    /// When the answer arrived, on the clock of the runtime's timers.
     pub received: Time,
-    /// The store's generation, which changes with each failover.
+    /// The external store's generation, which changes with each failover.
     pub generation: u64,
     /// Each session's heartbeat counter.
     pub counters: Vec<(String, u64)>,
     /// The runs that are now assigned to this session.
     pub runs: Vec<Assignment>,
-    /// The poll has reached its limit of woken sleepers, so more may be due.
+    /// The poll has reached its limit of sleeping runs to wake, so more may be due.
     pub has_more_sleepers: bool,
     /// The time until another poll may find work.
     pub next_work_in: Option<Duration>,
     /// The grants of earlier polls, whose answers may have been lost.
     pub earlier_grants: Vec<(Name, Uuid, Epoch)>,
-    /// The runs that have received a signal.
     pub signalled: Vec<Name>,
-    /// The runs that were cancelled.
     pub cancelled: Vec<(Name, Uuid)>,
     /// The commands for this session's runs.
     pub commands: Vec<Command>,
-    /// This node's copy of the pauses and rates is at least as new as the store's was at this poll.
+    /// This node's copy of the operators' pauses and rate limits is as new as the external store's was at this poll.
     pub knows_controls: bool,
 }
 
@@ -193,7 +179,7 @@ pub struct Assignment {
     /// The task to start, or the reason why no node can start it.
     pub spec: Result<Spec, String>,
     pub origin: Origin,
-    /// The token epoch, if the poll has claimed the run.
+    /// The epoch under which this node may write the row, if the poll has claimed the run.
     pub grant: Option<Epoch>,
 }
 
@@ -216,7 +202,7 @@ pub struct Fetched {
     pub(super) beat: Option<Beat>,
 }
 
-/// The answer to a regular beat, which has yet to be compared with gossip.
+/// The answer to a regular heartbeat poll, which has yet to be compared with gossip.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Beat {
     pub(super) sent: Time,
@@ -231,15 +217,14 @@ pub struct ClusterSurvey {
     pub sessions: BTreeMap<String, Liveness>,
     /// The peers whose broken links have come back since the last survey.
     pub relinked: BTreeSet<SessionId>,
-    /// A live node whose release cannot use a ledger.
+    /// A live node whose release is too old for a store that is a `Ledger`.
     pub older_node: Option<NodeId>,
-    /// The failure timeout.
+    /// The failure timeout: how long a session must be silent to count as gone.
     pub silence_floor: Duration,
     /// A port that refuses connections counts as evidence of a death.
     pub trusts_refusals: bool,
-    /// This node has tasks that have rows in the store.
+    /// This node has tasks that have rows in the external store.
     pub has_tasks: bool,
-    /// This node is draining.
     pub is_draining: bool,
     /// Since the last survey, a task has stopped here because it lost to another claim.
     pub has_lost_task: bool,
@@ -247,8 +232,6 @@ pub struct ClusterSurvey {
     pub has_settled_disk: bool,
     /// When a write last failed, on the timer clock.
     pub write_failed_at: Option<Time>,
-    /// The last [`Output::ReviewClaims`] has not ended.
     pub is_reviewing_claims: bool,
-    /// The last [`Output::ReviewPauses`] has not ended.
     pub is_reviewing_pauses: bool,
 }

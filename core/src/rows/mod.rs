@@ -1,8 +1,8 @@
 //! The state machine that reconciles the rows of an external store with gossip (Rule 30).
 //!
-//! The store's answers, restored links and time go in. Polls, claims and releases come out. Start reading at
-//! [`Reconciler`], of which each node has one. Work that waits for other answers has a separate state, so that it
-//! neither delays a poll nor waits for one:
+//! In this module, "the store" is always the external one, which has one *row* for each name. The store's answers,
+//! restored links and time go in. Polls, claims and releases come out. Start reading at [`Reconciler`]. Work that waits
+//! for other answers has a separate state, so that it neither delays a poll nor waits for one:
 //!
 //! | state | one for each | decides |
 //! |---|---|---|

@@ -13,7 +13,7 @@ pub enum Owner {
     HaltedOnNode,
     /// The task is on its way to a node.
     NextNode,
-    /// The task sleeps in the store.
+    /// The task sleeps in the external store.
     Store,
     /// The run has ended on the node of the winning claim. If `may_be_outdated` is set, check [`row_overrules_end`].
     LastNode { may_be_outdated: bool },
@@ -30,9 +30,7 @@ pub enum Owner {
 pub enum RowMatch {
     /// The row belongs to an earlier run, so the observed run has not begun.
     EarlierRun,
-    /// Another run has taken the name.
     OtherRun,
-    /// The row belongs to the observed run.
     ThisRun,
 }
 
@@ -59,7 +57,6 @@ impl Owner {
 }
 
 impl Observer {
-    /// Returns the run's owner, given what gossip shows under its name.
     pub fn by_gossip(&mut self, run: Option<Uuid>, gossiped: GossipedRun) -> Owner {
         let was_in_gossip = self.seen == SeenIn::InGossip;
         let owner = match (run, gossiped.state) {
@@ -86,7 +83,6 @@ impl Observer {
         owner
     }
 
-    /// Returns which run the name's row belongs to.
     pub fn by_row(&self, run: Option<Uuid>, row: &Row) -> RowMatch {
         match run {
             Some(run) if row.run < run && !self.was_open() => RowMatch::EarlierRun,
@@ -95,7 +91,6 @@ impl Observer {
         }
     }
 
-    /// Notes that the row has shown the run before its end.
     pub fn saw_open_row(&mut self) {
         self.seen = self.seen.max(SeenIn::InRow);
     }
@@ -106,9 +101,9 @@ impl Observer {
     }
 }
 
-/// Whether the store or the queue has a retry or the next run, while gossip still shows an end.
+/// Whether the row in the external store or the queue has a retry or the next run, while gossip still shows an end.
 pub fn row_overrules_end(run: Option<Uuid>, end: GossipedRun, row: &Row) -> bool {
-    // The queue learns of an end later than gossip.
+    // The cluster's own queue learns of an end later than gossip, so its open row of the same run proves nothing.
     let is_later = end.has_row || row.run != end.run;
     !row.is_ended && run.is_none_or(|run| run == row.run) && is_later
 }

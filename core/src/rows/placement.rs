@@ -1,4 +1,4 @@
-//! Brings a run that the store has assigned to this node into gossip, which may be out of date.
+//! Brings a run that the external store has assigned to this node into gossip, which may be out of date.
 
 use std::mem::replace;
 use std::time::Duration;
@@ -26,14 +26,12 @@ pub enum Origin {
     Queued,
     /// The run had failed, and was retried.
     Retried,
-    /// The run's sleep has ended.
     Woken,
 }
 
 /// The result of a placement. Unless the run is taken, the next poll returns it to the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum PlacementResult {
-    /// A node of the cluster has taken the run.
     Taken,
     /// The run has lost its slot to another task. If this node kept the run, other nodes would give
     /// their next free slots to tasks that are behind it in the queue.
@@ -42,10 +40,8 @@ pub enum PlacementResult {
     Doubtful,
 }
 
-/// What to do with an assigned run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// End the placement.
     End(PlacementResult),
     /// Offer the run to the cluster. If no node takes it, back off and ask for the next step.
     Offer,
@@ -95,7 +91,6 @@ impl Placement {
         self.is_short
     }
 
-    /// Returns why the store has assigned the run.
     pub const fn origin(&self) -> Origin {
         self.origin
     }
@@ -150,13 +145,13 @@ impl Placement {
             | GossipedState::Released
             | GossipedState::Halted => Step::End(PlacementResult::Taken),
             GossipedState::Asleep | GossipedState::Superseded => Step::Offer,
-            // The failure in gossip may predate a retry that this node has missed. If instead a failover
-            // has lost it, the run fails again, because only its task loop writes the state for a retry.
+            // The failure in gossip may predate a retry that this node has missed. If instead the store's failover has
+            // lost the failure, the run must fail again, because only its task loop writes the state for a retry.
             GossipedState::Failed if is_retried || (has_row && self.has_ledger) => Step::Offer,
             GossipedState::Failed | GossipedState::Finished => {
                 Step::StoreEnd { unless_undoing: false }
             }
-            // A node may have ended the run without knowing of its undos.
+            // A node may have ended the run without knowing that it has work to undo.
             GossipedState::Cancelled => Step::StoreEnd { unless_undoing: is_retried },
         }
     }

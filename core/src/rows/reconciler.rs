@@ -1,4 +1,4 @@
-//! When a node polls its store, what it asks for, and what it does with the answer.
+//! When a node polls its external store, what it asks for, and what it does with the answer.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -25,11 +25,11 @@ const COMMAND_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The facts that stay the same for a whole session.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Settings {
-    /// The store is a `Ledger`.
+    /// The external store is a `Ledger`: the only record of all tasks that do not run.
     pub has_ledger: bool,
     /// The rows store each command with a version, and overrule the commands in gossip.
     pub versions_commands: bool,
-    /// The most sleepers of a kind that a poll wakes beyond the free slots.
+    /// The most sleeping runs of a kind that a poll wakes beyond the free slots.
     pub max_woken: usize,
     /// The sessions that had certainly ended when this one started.
     pub predecessors: Vec<String>,
@@ -53,13 +53,13 @@ pub struct Reconciler {
     postponed_until: Option<Time>,
     /// The runs that are assigned to this session, and that the cluster does not have yet.
     placing: BTreeMap<Name, OpenPlacement>,
-    /// The sessions to evict. Each poll repeats them until a poll is answered.
+    /// Each poll repeats these evictions until a poll is answered.
     evict: Vec<String>,
-    /// Each poll sets [`Poll::again`] until a poll is answered.
+    /// This session's runs without a grant must be fetched again. Each poll asks for that until one is answered.
     refetch: bool,
     /// The store may have runs that this node has not asked for.
     may_have_runs: bool,
-    /// The store may have commands or sleepers, which need no free slot.
+    /// The store may have commands or due sleeping runs, which need no free slot.
     may_have_commands: bool,
     is_full: bool,
     last_poll_failed: bool,
@@ -67,7 +67,7 @@ pub struct Reconciler {
     next_quick_beat: Time,
     /// The earliest time of a poll that only looks for commands.
     next_command_poll: Time,
-    /// When a run in the store becomes due.
+    /// When the next run in the external store becomes due.
     next_work: Option<Time>,
 }
 
@@ -91,7 +91,6 @@ impl Reconciler {
         }
     }
 
-    /// Applies one input, and returns what the node is to do.
     pub fn handle(&mut self, now: Clocks, input: Input) -> Vec<Output> {
         let mut out = Vec::new();
         match input {
@@ -137,7 +136,6 @@ impl Reconciler {
         out
     }
 
-    /// Returns what to wait for before the next input.
     pub fn wait(&self, now: Clocks, is_store_up: bool) -> Wait {
         let commands =
             Some(self.next_command_poll).filter(|at| self.may_have_commands && *at > now.timer);
@@ -163,7 +161,7 @@ impl Reconciler {
         self.subtract_placing(now, &mut capacity);
         let Capacity { slots, mut kinds, takes_sleepers, is_store_up } = capacity;
         kinds.iter().for_each(|it| self.short_runs.earn(now, &it.kind, it.new_short_ends));
-        // A ledger applies the pauses itself.
+        // A store that is a `Ledger` skips the paused kinds itself.
         kinds.retain(|it| self.settings.has_ledger || !it.is_paused);
         let unpaused = kinds.len();
         kinds.retain(|it| {
@@ -187,7 +185,7 @@ impl Reconciler {
         if is_regular {
             self.next_beat = now + BEAT_INTERVAL;
         }
-        // A claim waits for the store's disk and standby, which must not delay a heartbeat.
+        // Claiming runs waits for the store's disk and standby, which must not delay a heartbeat.
         if beat || !self.evict.is_empty() {
             claims.clear();
         }
@@ -230,7 +228,7 @@ impl Reconciler {
     }
 
     fn subtract_placing(&self, now: Time, capacity: &mut Capacity) {
-        // A run that is still unplaced after a beat blocks only its own kind, because no node may be able to take it.
+        // A run that is unplaced after a `BEAT` blocks only its own kind, because no node may be able to take it.
         let recent = self.placing.values().filter(|it| now.since(it.since) < BEAT_INTERVAL).count();
         capacity.slots = capacity.slots.saturating_sub(recent).min(MAX_FETCHED);
         for KindCapacity { kind, slots, waiting_for_slot, .. } in &mut capacity.kinds {
@@ -296,8 +294,7 @@ impl Reconciler {
             if let Assignment { ref name, run, ref kind, grant: Some(epoch), .. } = assignment {
                 let kind = kind.clone();
                 out.push(Output::KeepGrant { name: name.clone(), run, kind, epoch, sent });
-                // The node may have missed a pause. Unlike this grant, a task's own claim awaits the controls (Rule
-                // 34).
+                // The node may have missed a pause, so let the task claim the row itself, which checks (Rule 34).
                 out.extend((!knows_controls).then(|| Output::Release(name.clone(), run)));
             }
             self.place(now, sent, assignment, is_short, out);

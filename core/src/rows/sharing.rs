@@ -28,7 +28,7 @@ pub(super) struct Sharing {
 }
 
 impl Sharing {
-    /// Lowers the slots of shared kinds to one round's share, but never to 0, which would mean that the node is full.
+    /// Lowers each given kind's slots to one round's share, but never to 0, which would mean that the node is full.
     pub(super) fn limit<'a>(
         &mut self,
         now: Time,
@@ -50,7 +50,6 @@ impl Sharing {
         }
     }
 
-    /// Counts a run that the node has taken.
     pub(super) fn record(&mut self, now: Time, kind: &Kind) {
         let rounds = self.rounds.entry(kind.clone()).or_default();
         if let Some((_, runs)) =

@@ -26,7 +26,7 @@ pub(super) struct ShortRuns {
     credits: BTreeMap<Kind, Credits>,
     /// The last poll that asked for runs got as many as it asked for.
     pub(super) has_backlog: bool,
-    /// The last poll that asked for runs was a beat. A beat claims nothing, so its runs say nothing about short runs.
+    /// The last poll that asked for runs was a heartbeat, which claims nothing, so its runs used no credits.
     pub(super) was_beat: bool,
     /// The last fetched batch, if it was mostly short runs.
     last_batch: Option<Batch>,
@@ -41,11 +41,9 @@ struct Credits {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Batch {
     at: Time,
-    /// The credits that the batch used, by kind.
     used: BTreeMap<Kind, usize>,
 }
 
-/// How many runs the next poll should fetch.
 pub(super) enum FetchLimit {
     AtMost(usize),
     /// Fetch no runs. Decide again at this time, or when a run has ended.
@@ -109,7 +107,7 @@ impl ShortRuns {
         if credits < IDLE_CREDITS && expects_credits && now < *at + CREDIT_TIMEOUT {
             FetchLimit::Wait(*at + CREDIT_TIMEOUT)
         } else if is_beat && now < *at + BUSY_WINDOW {
-            // A beat claims nothing, so leave the runs to the poll that follows it.
+            // A heartbeat claims nothing, so leave the runs to the poll that follows it.
             FetchLimit::Wait(now)
         } else {
             FetchLimit::AtMost(credits.clamp(IDLE_CREDITS, MAX_BATCH))

@@ -1,9 +1,9 @@
 //! Finds the claims that a broken link has left behind (Rule 32).
 //!
-//! A claim can arrive over a link ahead of gossip. If the link then breaks and the run ends or falls
-//! asleep, this node gets no tombstone, and gossip retracts no claim that it has never shown. The node
-//! would look for the task in the wrong place, and could not put it to sleep itself. It would also take
-//! an ended run over when its owner leaves, and repeat it if the store has deleted its row by then.
+//! A claim can arrive over a link ahead of gossip. If the link then breaks and the run ends or falls asleep, this node
+//! never learns of it, because gossip retracts no claim that it has never shown. The node would look for the task in
+//! the wrong place, and could not put it to sleep itself. It would also take an ended run over when its owner leaves,
+//! and repeat it if the external store has deleted its row by then.
 
 use std::time::Duration;
 
@@ -28,7 +28,6 @@ pub struct ClaimReview {
     seemed_stale: bool,
 }
 
-/// What to do with the claim.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// Keep the claim, and let gossip update it.
@@ -40,7 +39,7 @@ pub enum Verdict {
 }
 
 impl ClaimReview {
-    /// Starts a review. Returns `None` for a phase that is part of a handover, or that outlasts the run's sleep or end.
+    /// Starts a review, unless the claim's phase is part of a handover, or outlasts the run's sleep or end.
     pub fn begin(run: Uuid, session: String, phase: &Phase) -> Option<Self> {
         matches!(phase, Phase::Claimed | Phase::Recovering | Phase::Running | Phase::Released)
             .then_some(Self { run, session, reads: 0, seemed_stale: false })

@@ -13,7 +13,7 @@ use crate::time::Time;
 pub struct Echoes {
     /// The send time of the newest datagram that the peer has echoed.
     pub newest: Time,
-    /// Since when the echoes have never lapsed for the self-fencing timeout.
+    /// Since when no gap between echoes has reached the self-fencing timeout, `fence_after`.
     pub unbroken_since: Time,
 }
 
@@ -48,7 +48,6 @@ struct VoteRequest {
 }
 
 impl Votes {
-    /// Records that a request is being sent to a voter.
     pub fn record_request(&mut self, voter: &SessionId, epoch: Epoch, now: Time) {
         if self.by_voter.is_empty() {
             self.first_epoch = epoch;
@@ -70,12 +69,10 @@ impl Votes {
         }
     }
 
-    /// When a voter was last asked.
     pub fn last_asked(&self, voter: &SessionId) -> Option<Time> {
         self.by_voter.get(voter).map(|request| request.sent_at)
     }
 
-    /// The voters that this node has asked.
     pub fn voters(&self) -> impl Iterator<Item = &SessionId> {
         self.by_voter.keys()
     }
@@ -86,8 +83,8 @@ impl Votes {
         granted.zip(echoes).is_some_and(|(granted, echoes)| echoes.unbroken_since <= granted)
     }
 
-    /// Returns the latest send time up to which `quorum` granting voters have echoed (s* in Rule 25), or `None` if
-    /// fewer votes count. The self-fencing timeout runs from that time.
+    /// Returns the latest send time up to which `quorum` granting voters have echoed this node's datagrams, or `None`
+    /// if fewer votes count. The self-fencing timeout runs from that time (Rule 25).
     pub fn quorum_echoed_at(
         &self,
         quorum: usize,

@@ -16,7 +16,6 @@ use crate::time::Time;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Ballot {
     pub name: Name,
-    /// The epoch of the session's claim.
     pub epoch: Epoch,
     /// The failure timeout of the session's claim.
     pub silence_floor: Duration,
@@ -46,7 +45,6 @@ grows!(Denial, "Full");
 /// What the voter's node knows of other sessions' claims to the name of a ballot.
 #[derive(Clone, Debug, Default)]
 pub struct RivalClaims {
-    /// The highest epoch under which another session has claimed the name.
     pub epoch: Option<Epoch>,
     /// The other sessions that own the task, each with its claim's epoch and failure timeout.
     pub owners: Vec<(SessionId, Epoch, Duration)>,
@@ -55,9 +53,8 @@ pub struct RivalClaims {
 /// The votes that this node has given since its process started.
 #[derive(Clone, Debug)]
 pub struct Voter {
-    /// This node's failure timeout.
     failure_timeout: Duration,
-    /// When this voter started. It does not know the votes of its previous process.
+    /// The voter does not know the votes that its previous process gave before this time.
     started_at: Time,
     /// The most names for which votes are remembered.
     max_names: usize,
@@ -78,7 +75,6 @@ pub(super) struct GrantedVote {
 }
 
 impl Voter {
-    /// Creates a voter that has given no votes.
     pub const fn new(started_at: Time, failure_timeout: Duration, max_names: usize) -> Self {
         Self {
             failure_timeout,

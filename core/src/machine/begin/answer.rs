@@ -48,7 +48,7 @@ impl Task {
             .collect();
         answer.deaths = self.deaths_on_disk(spec.run);
         self.learn_spec(env, spec);
-        // Store the claim as if gossiped. The asker stays in `askers`, as later claimants may not see its claim yet.
+        // Store the claim as if gossiped. The asker also stays in `askers`: later claimants may not see its claim yet.
         let (asker, run) = (claim.session.clone(), claim.run);
         self.merge_claim(env, claim);
         self.send_command_to_next_owner(env, &asker, run);
@@ -59,7 +59,7 @@ impl Task {
         answer
     }
 
-    /// Stores a run that has no checkpoint yet, so that it survives a restart of all nodes (Rule 35).
+    /// Stores a diskless owner's run that has no checkpoint yet, so that it survives a restart of all nodes (Rule 35).
     fn record_for_diskless_owner(&mut self, env: &mut Env, asker: &SessionId, run: RunId) {
         let is_unsaved = |owner: &Claim| {
             (&owner.session, owner.run) == (asker, run)
@@ -103,7 +103,7 @@ impl Task {
         if let Some(end) = self.end_covering(env, claim) {
             return (Verdict::Held(Box::new(end.clone())), None);
         }
-        // A found run is outdated if it has ended since, or if a store has handed it out again under a higher number.
+        // A run found on disk is outdated if it has ended, or the external store gave it a higher number.
         let is_outdated = |run: RunId| {
             claim.run.number > run.number && (claim.checkpointed || claim.run.uuid == run.uuid)
         };
@@ -120,7 +120,7 @@ impl Task {
             Activity::Settling(_) if claim.yields_to(mine) => held(),
             Activity::Settling(_) if mine.beats(claim) && !mine.yields_to(claim) => held(),
             Activity::Settling(_) => (Verdict::Yields, Some(claim.clone())),
-            // The source answers for the task from the offer until the target runs it or is gone.
+            // A handover's source answers for the task until the target runs it or is gone.
             Activity::Transferring { .. } => match &local.handover {
                 Some(hand) if hand.to != claim.session && !env.members.is_gone(&hand.to) => {
                     match self.claims.get(&hand.to) {
@@ -133,7 +133,7 @@ impl Task {
             Activity::Closed { .. } if mine.ends(claim) => held(),
             Activity::Ending { .. } if mine.run >= claim.run => held(),
             Activity::Closed { .. } | Activity::Ending { .. } => (Verdict::Ok, None),
-            // The source has since offered the task to the asker, which replaces the offer to this node.
+            // The handover's source has since offered the task to the asker, which replaces the offer to this node.
             Activity::Incoming { .. } if self.is_later_offer(env, claim) => (Verdict::Ok, None),
             Activity::Finding(_)
             | Activity::Fetching { .. }

@@ -14,10 +14,9 @@ use crate::record::{Check, NodeState};
 use crate::seeds::{self, SeedAnswer};
 use crate::time::Time;
 
-/// The progress of this node's start.
+/// The progress of this node's startup.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Boot {
-    /// The node comes up cordoned.
     cordoned: bool,
     /// The nodes in the saved member list that have not been seen since the start.
     missing: BTreeSet<NodeId>,
@@ -25,7 +24,7 @@ pub(crate) struct Boot {
     last_return_at: Time,
     up_since: Option<Time>,
     sent_found_runs: bool,
-    /// When the peers were last asked whether they still miss a node.
+    /// When the peers were last asked whether they still wait for a former member.
     asked_at: Time,
     /// The latest answers of the seeds, while the node waits for its cluster.
     pub(crate) seeds: Vec<SeedAnswer>,
@@ -49,7 +48,6 @@ impl Boot {
         self.missing.len()
     }
 
-    /// Sets whether a joining node comes up cordoned.
     pub(crate) const fn cordon(&mut self, on: bool) {
         self.cordoned = on;
     }
@@ -61,7 +59,7 @@ impl Boot {
         }
     }
 
-    /// How well this node knows the names from before its start. After being up for the given time, it knows them all.
+    /// How well this node knows the names from before its start. After being up for `timeout`, it knows them all.
     pub(crate) fn name_history(&self, now: Time, timeout: Duration) -> NameHistory {
         let is_new = self.up_since.is_none_or(|up| now.since(up) < timeout);
         match self.missing.is_empty() {
@@ -195,8 +193,8 @@ impl Machine {
         }
     }
 
-    /// Asks again about the new claims that wait only because a peer missed a former member. That member may be back,
-    /// and each waiting claim takes a slot.
+    /// Asks the peers again about new claims that wait only because a peer reported a former member missing. That
+    /// member may be back, and each waiting claim takes a slot.
     fn renew_awaited_answers(&mut self, up_since: Time) {
         let (now, timing, boot) = (self.env.now.at, &self.env.config.timing, &mut self.env.boot);
         if boot.name_history(now, timing.boot_wait) != NameHistory::Unknown
@@ -217,7 +215,7 @@ impl Machine {
             {
                 settling.asked.extend(env.members.peers_to_ask().cloned());
                 settling.awaited.clone_from(&settling.asked);
-                // A peer that does not answer may still miss a node.
+                // A peer that does not answer may still be waiting for a former member.
                 (settling.past, settling.until) = (NameHistory::Unknown, end_of_wait);
                 settling.asked.clone().into_iter().for_each(|to| env.out.ask(to, local));
             }
@@ -231,7 +229,7 @@ impl Env {
         let Some(up_since) = self.boot.up_since else { return false };
         let (now, timing) = (self.now.at, &self.config.timing);
         let are_back = self.boot.missing.is_empty();
-        // After a planned stop, `restart` knows which nodes matter.
+        // After a planned stop, `restart.rs` waits for the nodes that matter, so `boot_wait` suffices here.
         let may_be_isolated =
             !(are_back || self.members.is_connected(now) || self.config.last_stop.is_planned);
         let timeout = if may_be_isolated { timing.alone_after } else { timing.boot_wait };

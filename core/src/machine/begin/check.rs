@@ -1,7 +1,6 @@
 //! A node whose service has not passed its own readiness check is the last resort for a task (Rule 45).
 //!
-//! The check may wait for a task. So the node is not simply cordoned: it takes the tasks that no
-//! checked node can run.
+//! The check may itself wait for a task. So the node is not simply cordoned: it takes what no ready node can run.
 
 use crate::claim::Spec;
 use crate::ids::Kind;
@@ -11,7 +10,6 @@ use crate::placement::Candidate;
 use crate::record::{Check, NodeState};
 
 impl Task {
-    /// Whether a node whose readiness check is in the state `check` may get the task.
     pub(crate) fn is_allowed_by_check(
         &self,
         env: &Env,
@@ -28,7 +26,7 @@ impl Task {
         }
     }
 
-    /// Whether no other process has had the run.
+    /// Whether the run was neither found on a disk nor claimed by another session.
     fn is_new(&self, env: &Env, spec: &Spec) -> bool {
         let mut claims = self.claims.iter().filter(|claim| claim.run == spec.run);
         self.unclaimed_found_run().is_none() && claims.all(|claim| claim.session == env.config.me)
@@ -36,7 +34,7 @@ impl Task {
 }
 
 impl Env {
-    /// The nodes that have passed their check and are not leaving, including this one.
+    /// The nodes that have passed their readiness check and are not leaving. This node can be one of them.
     fn checked_nodes(&self) -> impl Iterator<Item = Candidate<'_>> {
         let peers = self.members.iter().filter(|(_, peer)| peer.can_be_replica());
         let peers = peers.filter_map(|(session, peer)| {
@@ -54,7 +52,7 @@ impl Machine {
         self.env.boot.check
     }
 
-    /// Whether this node's check allows it to fetch tasks of a kind from the store.
+    /// Whether this node's readiness check allows it to fetch tasks of a kind from the external store.
     pub fn may_fetch(&self, kind: &Kind) -> bool {
         let has_kind = |node: Candidate<'_>| node.record.kinds.contains_key(kind);
         match self.check() {

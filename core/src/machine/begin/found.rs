@@ -30,7 +30,7 @@ pub(crate) struct FoundRun {
     /// The newest checkpoint that a planned stop has left on any disk. Older ones may lack confirmed work (Rule 20).
     pub floor: Option<Ancestor>,
     location: FoundAt,
-    /// The peers that have a run of the name on their disks, each with its best checkpoint.
+    /// The peers that have found a run of the name on their disks: that run, and its best checkpoint there.
     finders: BTreeMap<SessionId, (RunId, Option<Position>)>,
 }
 
@@ -59,7 +59,6 @@ impl FoundRun {
 }
 
 impl Task {
-    /// Loads one run from the data directory into the task's record.
     pub(crate) fn load_stored_run(&mut self, env: &mut Env, stored: StoredRun) {
         let run = stored.spec.run;
         if env.is_archived(&stored) {
@@ -74,7 +73,7 @@ impl Task {
         let end = end.filter(|_| !planted(Bug::EndForgotten));
         let damaged = stored.damaged && stored.checkpoints.is_empty();
         for header in stored.checkpoints {
-            // Remember that some build reads this version: it may return, even if all nodes were replaced at once.
+            // Some build reads this version, and a rollback may bring it back, even if all nodes were replaced at once.
             let read = Versions { oldest: 0, newest: header.state_version };
             env.versions.readers.observe(env.now.at, &header.kind, read);
             self.claims.raise_epoch(header.position.epoch);
@@ -109,7 +108,7 @@ impl Task {
         }
     }
 
-    /// Reports the found run to the registry, unless it or a later run has ended. Call after loading the whole disk.
+    /// Announces the found run to lookups, unless that run or a later one has ended. Call after loading the whole disk.
     pub(crate) fn report_found(&mut self, env: &mut Env) {
         let Some(run) = self.found_run() else { return };
         if self.end.as_deref().is_some_and(|end| end.claim.run >= run) {
@@ -126,7 +125,7 @@ impl Task {
         env.push(Action::FoundOnDisk { name: self.name.clone(), run, best });
     }
 
-    /// Keeps a found run from resuming below the newest of these checkpoints.
+    /// Keeps a found run from resuming from a state that lacks the newest of these checkpoints.
     pub(crate) fn raise_found_floor(&mut self, env: &Env, headers: &[Header]) {
         let needs_disks = self.was_found_without_store(env);
         let Some(found) = self.found_on_disk.as_deref_mut().filter(|_| needs_disks) else { return };
@@ -137,7 +136,7 @@ impl Task {
         found.floor = points.fold(found.floor.take(), higher_floor);
     }
 
-    /// A peer has a run on its disk. This node claims the run if the peer does not.
+    /// Records a run that a peer has on its disk, so that this node claims the run if the peer does not.
     pub(crate) fn on_found_elsewhere(
         &mut self,
         env: &mut Env,
@@ -154,7 +153,7 @@ impl Task {
         self.learn_spec(env, spec);
     }
 
-    /// A peer lists a run that it has found. It competes for the name only if the name was found here too.
+    /// Handles a run that a peer has found on its disk. The two nodes compete only if the name was found here too.
     pub(crate) fn on_found(
         &mut self,
         env: &mut Env,
@@ -163,7 +162,7 @@ impl Task {
         best: Option<Position>,
     ) {
         self.restore_end_of_run(env, run);
-        // The finder may be no witness of the name, and must still be asked before a new run starts.
+        // The peer may not be one of the name's witnesses, and must still be asked before a new run starts.
         if !self.is_in_use() && env.has_name_capacity(env.known.remembered) {
             self.rare.askers.insert(from.clone());
         }
@@ -172,7 +171,7 @@ impl Task {
         if let Some(found) = self.found_on_disk.as_mut().filter(|_| env.members.get(from).is_some())
         {
             found.finders.insert(from.clone(), (run, best));
-            // The peer's return ends the wait for it, and it may crash before it has claimed the run.
+            // Ask for the peer's newer checkpoints now, because it may crash before it claims the run.
             if !env.config.last_stop.successors.is_empty()
                 && run == found.spec.run
                 && best > found.best
@@ -182,7 +181,7 @@ impl Task {
         }
     }
 
-    /// Remembers a run if it is the newest that was found. Returns whether it is.
+    /// Remembers a run if it is newer than any found so far. Returns whether it is.
     fn note_found(&mut self, env: &mut Env, spec: &Spec, location: FoundAt) -> bool {
         if self.found_run() >= Some(spec.run) {
             return false;
@@ -243,7 +242,7 @@ impl Task {
         let purpose = match self.may_take(env, &spec, version) {
             true => Purpose::Run,
             false if env.boot.check == Check::Pending && !drains => return,
-            // Perhaps only this node knows the run, so take custody until some node can run it.
+            // Perhaps only this node knows the run, so claim and park it until some node can run it.
             false if drains || waited >= turn + timing.silence_floor => Purpose::Custody,
             // This node is full. Its peers can take the run only once it is claimed.
             false if rank == 0 && self.may_run_here(env, &spec, version) => Purpose::Custody,
@@ -272,7 +271,7 @@ impl Task {
     /// Whether some node has claimed or ended the found run, or has begun a later run. A later run that is still
     /// settling, or has withdrawn, does not count.
     fn has_continued(&self, found: &Spec) -> bool {
-        // An older disk may have a failure that was retried since.
+        // A failure does not count if the run was retried since: it may come from an older disk.
         let continues = |c: &Claim| {
             (c.run == found.run && !self.has_continued_past(c))
                 || (c.run > found.run && c.has_won())
@@ -287,7 +286,7 @@ impl Task {
         Some(&self.found_on_disk.as_ref()?.spec).filter(|spec| !self.has_continued(spec))
     }
 
-    /// Whether a found run outranks `claim`, because that is still settling, has withdrawn, or ended an earlier run.
+    /// Whether a found run outranks `claim`, which is then unsettled, withdrawn, or an earlier run's end.
     pub(crate) fn is_behind_found(&self, claim: &Claim) -> bool {
         self.unclaimed_found_run().is_some_and(|it| match claim.has_won() {
             true => claim.phase.is_terminal() && claim.run.number < it.run.number,
@@ -319,7 +318,6 @@ impl Machine {
             && self.env.members.live().next().is_some()
     }
 
-    /// Sends a peer the list of found runs, each with this node's best checkpoint.
     pub(crate) fn send_found_runs(&mut self, peer: &SessionId) {
         let listed = |task: &Task| {
             task.found_run().map(|run| (task.name.clone(), run, task.best_position(run)))

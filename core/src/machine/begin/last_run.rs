@@ -35,11 +35,11 @@ pub struct LastRun {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Intent {
-    /// Claim the name. Settling finds a live run, but can miss a retired one.
+    /// Claim the name. The peers that the claimant asks report a live run, but may not report a retired one.
     Claim,
     /// Promise a run that starts later, unless the name has one.
     Enqueue,
-    /// Join a live run, or follow one that is over.
+    /// Join a live run, or start the next one if the last is over.
     Again,
 }
 
@@ -69,7 +69,8 @@ impl Env {
 }
 
 impl Task {
-    /// Datagrams recover from a partition before links do, so a retraction can overtake its tombstone.
+    /// Notes that a tombstone may be on its way. After a partition, datagrams recover before links do, so a claim's
+    /// retraction can arrive first.
     pub(crate) fn expect_tombstone(&self, env: &mut Env, retracted: &Claim) {
         if self.claims.is_empty()
             && !retracted.expired
@@ -86,7 +87,7 @@ impl Task {
         let holder = self.claims.holder().filter(|claim| {
             claim.phase != Phase::Superseded && !env.is_forgotten(&claim.session)
         })?;
-        // The owner and the replicas have an end before it is published.
+        // The owner and the replicas know of a run's end before gossip does.
         let Claim { run, epoch, phase, .. } = self.end_covering(env, holder).unwrap_or(holder);
         let is_cancelled = self.command_of(*run).is_some_and(|it| it.command.is_cancel());
         Some(LastRun {
@@ -126,12 +127,12 @@ impl Machine {
             Some(holder) if reachable().any(|peer| *peer == holder.session) => {
                 peers.insert(&holder.session);
             }
-            // A replica may have the end.
+            // The owner is unreachable, but a replica may know that the run has ended.
             Some(_) => peers.extend(reachable()),
             None if last.is_some() => {}
             None => {
                 peers.extend(env.retired.gaps.names.get(name).map(|(peer, _)| peer));
-                // Two witnesses, because one of them may have joined since the start (Rule 13).
+                // Ask two of the name's witnesses, because one may have joined after the run began (Rule 13).
                 if intent != Intent::Claim && env.members.live().count() >= limits::ALWAYS_ASKED {
                     peers.extend(placement::rendezvous(name, reachable()).into_iter().take(2));
                 }

@@ -15,7 +15,6 @@ use crate::message::Message;
 use crate::mode::Mode;
 use crate::time::Time;
 
-/// The most names in [`UnmergedStates`].
 const MAX_NAMES_LISTED: usize = 3;
 
 /// The checkpoints that this node has brought too late to be reconciled.
@@ -52,7 +51,7 @@ impl Task {
             }
             return self.drop_found(env);
         };
-        // If this node is the owner, it reconciles its own branches anyway.
+        // No comparison is needed if this node is the owner, because an owner reconciles its own branches anyway.
         if self.checkpoint_ahead(env).is_none() || self.active_local().is_some() {
             self.report_fresh_start(env);
             return self.drop_found(env);
@@ -86,8 +85,8 @@ impl Task {
         has_started_afresh
     }
 
-    /// Reports the state on this disk as lost, if the cluster has continued without it. The run has
-    /// since ended or moved into a store, so no owner reconciles it.
+    /// Reports the state on this disk as lost if the cluster resumed without this node. The run has since ended or
+    /// moved into the external store, so no owner reconciles that state.
     pub(crate) fn report_late_state(&self, env: &mut Env) {
         let in_store = &env.config.last_stop.kinds_in_store;
         let had_state = |it: &FoundRun| it.best.is_some() && !in_store.contains(&it.spec.kind);
@@ -138,7 +137,7 @@ impl Task {
         self.drop_found(env);
     }
 
-    /// The checkpoint that the disk had at the start, unless a descendant has replaced it.
+    /// The found run's best checkpoint at startup, if it is still here and may be newer than the cluster's state.
     fn checkpoint_ahead(&self, env: &Env) -> Option<&Header> {
         let found = self.found_on_disk.as_deref().filter(|_| env.restart.may_be_ahead)?;
         self.checkpoints(found.spec.run).find(|header| Some(header.position) == found.best)

@@ -1,7 +1,7 @@
 //! Finds and fetches the checkpoint from which a claimed task resumes (Rule 20), and starts the task's loop.
 //!
-//! The search asks the replicas first, and then all peers. It accepts only a checkpoint at or above the *floor*: the
-//! last checkpoint that was confirmed as durable.
+//! The search asks the replicas first, and then all peers. It accepts only a checkpoint that descends from the *floor*:
+//! the last forced checkpoint that a replica or the disk has confirmed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -109,8 +109,8 @@ impl Task {
         env.agenda.dirty.insert(self.name.clone());
     }
 
-    /// Fetches the best checkpoint at or above the floor, once the answers are in. If there is none, asks all peers,
-    /// and finally treats the state as lost.
+    /// Once the answers are in, fetches the best checkpoint that descends from the floor. If there is none, asks all
+    /// peers, and finally treats the state as lost.
     pub(crate) fn evaluate_finding(&mut self, env: &mut Env) {
         if self.withdraw_if_beaten(env) {
             return;
@@ -165,7 +165,7 @@ impl Task {
                 _ => self.fetch_checkpoint(env, best),
             };
         }
-        // The store has the state (Rule 30).
+        // The external store has the state (Rule 30).
         if local.draft.terms.mode == Mode::External && !env.config.import.is_before_switch() {
             return self.start_loop(env, io::Origin::Initial);
         }
@@ -214,7 +214,7 @@ impl Task {
         env.set_alarm(&self.name, until);
     }
 
-    /// Applies `on_lost_state`, because no checkpoint at or above the floor was found.
+    /// Applies the setting `on_lost_state`, because no checkpoint that descends from the floor was found.
     fn on_state_lost(&mut self, env: &mut Env, older: Option<Header>) {
         // A task that stays paused or parked needs no state yet. The search is repeated when it is to run.
         if self.keep_if_not_to_run(env) {
@@ -261,7 +261,7 @@ impl Task {
         self.start_loop(env, io::Origin::Initial);
     }
 
-    /// Requests a checkpoint's state from the local store, or else from a peer that has it.
+    /// Requests a checkpoint's state from this node's checkpoint store, or else from a peer that has it.
     pub(crate) fn fetch_checkpoint(&mut self, env: &mut Env, header: Header) {
         let here = self.has_checkpoint(&header);
         let Some(local) = &mut self.local else { return };
@@ -275,7 +275,7 @@ impl Task {
             _ => (local.arrival.from.clone(), BTreeSet::new()),
         };
         let from = if here { None } else { from };
-        // The local store always answers eventually, so it gets the longest timeout.
+        // The checkpoint store always answers eventually, so it gets the longest timeout.
         let timeout = from.as_ref().map_or(Timing::LONGEST, |from| {
             transfer_time(header.len) + env.members.extra_timeout(from)
         });
@@ -320,7 +320,6 @@ impl Task {
         }
     }
 
-    /// Removes and returns the peers that wait for this checkpoint.
     fn take_readers(&mut self, header: &Header) -> Vec<SessionId> {
         let readers = std::mem::take(&mut self.rare.readers).into_iter();
         let (these, others): (BTreeSet<_>, _) =
@@ -404,7 +403,6 @@ impl Task {
         self.recover_state(env);
     }
 
-    /// Checks whether a fetch has timed out, or its peer is gone.
     pub(crate) fn evaluate_fetching(&mut self, env: &mut Env) {
         if self.withdraw_if_beaten(env) {
             return;
@@ -426,10 +424,10 @@ impl Task {
         }
     }
 
-    /// Starts the task's loop, unless the task must be cancelled, kept or voted on first. The claim is published before
-    /// the loop starts (L6).
+    /// Starts the task's loop, unless the task must be cancelled, paused, parked or voted on first. The claim is
+    /// published before the loop starts.
     pub(crate) fn start_loop(&mut self, env: &mut Env, mut from: io::Origin) {
-        // A retry ends every earlier wait, even in a checkpoint from a node that did not know of the retry.
+        // Retrying a failed run ends every earlier wait, even in a checkpoint whose writer did not know of the retry.
         if let io::Origin::Checkpoint { header, .. } = &mut from
             && self.claims.retried_epoch(header.run) >= Some(header.position.epoch)
         {
@@ -437,7 +435,7 @@ impl Task {
         }
         let header = from.header().cloned();
         let Some(local) = &self.local else { return };
-        // The checkpoint may be from a later owner than was known at the claim. Commits need a higher epoch (L3).
+        // The checkpoint may be from a later owner than was known at the claim. New commits need a higher epoch.
         if header.as_ref().is_some_and(|header| header.position.epoch >= local.draft.epoch) {
             self.raise_epoch(env);
         }
@@ -456,7 +454,7 @@ impl Task {
         if self.isolate_if_needed(env) {
             return;
         }
-        // Votes come last, because they block other claimants.
+        // Ask for votes last, because granted votes block other claimants.
         let may_run = |local: &Local| env.has_votes(local) && env.would_count_crash(local);
         if !self.local.as_deref().is_some_and(may_run) {
             return self.ask_for_votes(env, from);

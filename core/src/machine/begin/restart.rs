@@ -20,9 +20,11 @@ use crate::time::Time;
 pub(crate) struct Restart {
     pub own: RestartStatus,
     pub peers: BTreeMap<SessionId, RestartStatus>,
-    /// The peers that were sent the current value of `own`.
+    /// The peers that were sent the current value of `Restart::own`.
     pub sent_to: BTreeSet<SessionId>,
+    /// Absent nodes that stopped later than the present ones, and so may have newer states.
     missing_successors: BTreeSet<NodeId>,
+    /// Absent nodes that stopped last together, and may have all copies of a task.
     missing_companions: BTreeSet<NodeId>,
     /// Found runs may be claimed from this time on, when the wait for absent nodes is over.
     pub waited_until: Time,
@@ -34,7 +36,7 @@ pub(crate) struct Restart {
     pub was_skipped: bool,
     pub unmerged: Option<UnmergedStates>,
     has_warned: bool,
-    /// The last value of [`Action::Resuming`].
+    /// The last value sent in [`Action::Resuming`]: lookups may lack runs that are still only on disks.
     is_resuming: bool,
 }
 
@@ -85,7 +87,7 @@ impl Env {
         self.restart.missing().cloned().collect()
     }
 
-    /// Whether an absent node may have a run of any name. A store knows its own names.
+    /// Whether a new run must wait for an absent node that may have its name. The external store knows its names.
     pub(crate) fn delays_new_run(&self, kind: &Kind) -> bool {
         self.restart.missing().next().is_some() && !self.config.is_in_store(kind)
     }
@@ -97,7 +99,7 @@ impl Env {
             || (left_early && !self.restart.missing_companions.is_empty())
     }
 
-    /// Whether this node left before others, whose runs have yet to be claimed.
+    /// Whether this node stopped before other nodes, and the runs on their disks have yet to be claimed.
     pub(crate) fn awaits_later_disks(&self) -> bool {
         self.restart.is_resuming && !self.config.last_stop.successors.is_empty()
     }
@@ -111,7 +113,7 @@ impl Env {
             self.spread_to_newcomer();
         }
         self.join_spreading(status.spreading_time_left);
-        // The peer may leave before this node is current, and must then recognize this node's directory.
+        // Adopt the cluster's origin now: the peer may leave early, and must recognize this node's directory on return.
         if status.is_current {
             let own = &mut self.restart.own.record;
             own.origin = own.origin.or(status.record.origin);
@@ -181,14 +183,13 @@ impl Env {
         }
     }
 
-    /// The error for a call that must wait for absent nodes.
     pub(crate) fn awaits_nodes_error(&self) -> CallError {
         let nodes = join_ids(self.restart.missing());
         CallError::AwaitsNodes { nodes, here: self.config.me.node.clone() }
     }
 
     fn present_nodes(&self) -> Present<'_> {
-        // The record of a joining node counts at once, but its files count only when it is up.
+        // A joining node's stop record counts at once. If its files are awaited, it counts only once it is up.
         let is_present = |session: &SessionId| {
             let is_awaited = || self.restart.missing().any(|node| *node == session.node);
             self.members
@@ -221,7 +222,7 @@ impl Env {
         (self.restart.missing_successors, self.restart.missing_companions) = missing;
     }
 
-    /// Marks this node as current, and copies its peers' stop record. Call this only when no successor is missing.
+    /// Marks this node as part of the running cluster once a peer is, or the wait is over. No successor may be missing.
     fn follow_cluster(&mut self) {
         let own = &self.restart.own;
         if own.is_current || self.present_nodes().values().any(|it| it.continues(&own.record)) {
@@ -274,7 +275,7 @@ impl Env {
 }
 
 impl Task {
-    /// Whether the run is on a disk, and an absent node may have advanced it.
+    /// Whether the run was found on a disk, and an absent node may have a newer state of it.
     pub(crate) fn may_be_stale(&self, env: &Env) -> bool {
         env.has_stale_files() && self.was_found_without_store(env)
     }

@@ -1,8 +1,9 @@
 //! Settling: before a task starts, its claimant makes sure that no peer runs or claims it too (Rule 13).
 //!
-//! `Task::claim` publishes a claim, and asks all live peers in parallel. `Task::evaluate_settling` withdraws the claim if a
-//! better one appears. Otherwise the claim is settled when all peers have answered, or after `R_eta`, the time that
-//! gossip needs to reach all nodes. For a new name, the [`witnesses`] may answer for all peers.
+//! `Task::claim` publishes a claim, and asks all live peers in parallel. `Task::evaluate_settling` withdraws the claim
+//! if a better one appears. Otherwise the claim is settled when all peers have answered, or normally once gossip has
+//! had time to reach all nodes. Slow peers extend that wait up to `alone_after`, and a takeover by an isolated node
+//! waits longer still. For a new name, the [`witnesses`] may answer for all peers.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +30,7 @@ impl Task {
         self.claim_quietly(env, spec, (cause, purpose), None);
     }
 
-    /// Like [`Self::claim`], but with `quiet_until` the claim is neither published nor asked about (Rule 30).
+    /// Like [`Self::claim`], but with `quiet_until` the claim is kept from the peers for a short time (Rule 30).
     pub(super) fn claim_quietly(
         &mut self,
         env: &mut Env,
@@ -128,7 +129,7 @@ impl Task {
         }
     }
 
-    /// Replaces this node's claim by a new one, and publishes that. Waiting callers move to the new claim.
+    /// Replaces this node's claim by `local`, and publishes it. Waiting callers move to the new claim.
     pub(crate) fn replace_local(&mut self, env: &mut Env, mut local: Local) {
         if let Some(old) = self.local.take() {
             env.own_claims.held.remove(old.draft.number);
@@ -146,7 +147,7 @@ impl Task {
     fn arrival(&self, env: &Env, run: RunId, cause: Cause, purpose: Purpose) -> Arrival {
         let top = self.claims.top_of(run).filter(|_| cause != Cause::Unparked);
         let keep = top.and_then(|top| StoppedPhase::until_resumed(&top.phase));
-        // If this claim follows an accepted offer, that offer supplies the previous owner and the phase.
+        // If this claim follows an accepted handover offer, the offer supplies the previous owner and the phase.
         let accepted =
             self.local.as_deref().filter(|old| matches!(old.activity, Activity::Incoming { .. }));
         let offer = accepted.map(|old| &old.arrival);
@@ -191,7 +192,6 @@ impl Task {
         Some(last.session.clone()).filter(|last| *last != env.config.me)
     }
 
-    /// Collects what is known about the checkpoints of a run that is being claimed.
     fn prior_state(&self, run: RunId, top: Option<&Claim>) -> PriorState {
         let Some(top) = top else {
             let held = self.branches.get(&run);
@@ -227,7 +227,6 @@ impl Task {
         }
     }
 
-    /// Asks those of `sessions` that were not asked yet.
     fn ask_peers(&mut self, env: &mut Env, sessions: impl IntoIterator<Item = SessionId>) {
         let Some(local) = &mut self.local else { return };
         let Activity::Settling(settling) = &mut local.activity else { return };
@@ -270,7 +269,7 @@ impl Task {
         }
     }
 
-    /// Repeats the question while callers wait, because `run` returns only once a live peer, if any, knows the spec.
+    /// Asks all peers again while callers wait, because `run` returns only once a live peer, if any, has the spec.
     pub(crate) fn evaluate_callers(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         if local.callers.is_empty() {
@@ -335,7 +334,7 @@ impl Task {
             Verdict::Found(found, best) => {
                 return self.withdraw_for_found_run(env, from, (**found).clone(), *best);
             }
-            // Withdraw for now. The claim is repeated after a short delay.
+            // A newer build's unknown verdict counts as an objection. The claim is repeated after a short delay.
             Verdict::Later => {
                 let mine = local.claim();
                 return self.withdraw_claim(env, mine);
@@ -425,7 +424,7 @@ impl Task {
         if let Some(better) = self.winning_claim(env, &mine) {
             return self.withdraw_claim(env, better);
         }
-        // A higher claim that is released or void does not hold the name. Claim again with a higher epoch.
+        // A higher claim that is released, or whose session is gone, does not hold the name. Claim again above it.
         let above = self.claims.epoch().is_some_and(|seen| seen > mine.epoch);
         let is_beaten_by_inactive = self
             .claims
@@ -435,7 +434,7 @@ impl Task {
             return self.claim_again(env, local.arrival.cause, local.arrival.purpose);
         }
         let (until, unanswered) = (settling.until, !settling.awaited.is_empty());
-        // Only the peers know yet whether the name has ended (Rule 32).
+        // This node has yet to fetch the archive, so only its peers know whether the name's run has ended (Rule 32).
         let may_have_ended = !settling.has_answer && env.lacks_archive();
         if let Some(at) = settling.ask_all_at.filter(|_| unanswered) {
             match env.now.at < at {
@@ -483,7 +482,7 @@ impl Task {
     fn may_be_on_a_disk(&self, env: &Env, local: &Local, reported: NameHistory) -> bool {
         let past = env.boot.name_history(env.now.at, env.config.timing.boot_wait).max(reported);
         let begun = |claim: &Claim| claim.run == local.draft.run && claim.phase.has_begun();
-        // A ledger knows its own names.
+        // The external store's ledger would know of an existing run.
         let has_row = env.config.has_ledger && env.config.is_in_store(&local.spec.kind);
         ((past == NameHistory::Awaited && !has_row) || env.delays_new_run(&local.spec.kind))
             && !planted(Bug::FilesOfOthersIgnored)
@@ -506,7 +505,6 @@ impl Task {
         }
     }
 
-    /// Restarts the timeout for the peers' answers.
     pub(crate) fn restart_answer_timeout(&mut self, env: &mut Env) {
         let until = env.now.at + env.config.timing.convergence();
         match self.local.as_deref_mut().map(|local| &mut local.activity) {
@@ -541,7 +539,6 @@ impl Task {
         better.map(|better| self.withdraw_claim(env, better)).is_some()
     }
 
-    /// Continues once the claim is settled: answers the callers, and then recovers the state or keeps the task.
     fn on_settled(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         let Activity::Settling(settling) = &local.activity else { return };
@@ -602,7 +599,7 @@ impl Env {
         number
     }
 
-    /// Whether a missing answer is probably only late. It may say that the peer runs the task.
+    /// Whether a missing answer is probably only late, and worth waiting for: the peer may be running the task.
     fn expects_late_answer(&self, settling: &Settling, arrival: &Arrival) -> bool {
         let (now, timing) = (self.now.at, &self.config.timing);
         // Starts and crash takeovers have documented time limits. Other claims wait as long as the link is up.
@@ -618,14 +615,14 @@ impl Env {
                     || (self.members.is_slow(session) && now >= settling.until)
             })
         };
-        // A drain that only takes custody runs nothing, and has no time to wait.
+        // A draining node that claims a run only to pass it on runs nothing, and has no time to wait.
         (self.drain.is_none() || arrival.purpose != Purpose::Custody)
             && now.since(settling.since) < timing.alone_after
             && settling.awaited.iter().any(is_late)
     }
 
-    /// Whether a takeover must keep waiting for answers, because no peer echoes this node. It may be partitioned from
-    /// the task's current owner (S2).
+    /// Whether a takeover must keep waiting for answers, because no peer confirms receiving this node's datagrams. This
+    /// node may then be partitioned from an owner that is still running.
     pub(crate) fn is_isolated_taker(&self, local: &Local) -> bool {
         is_takeover(local.arrival.cause)
             && !self.members.may_settle_unanswered(self.now.at, local.draft.terms.mode)

@@ -1,4 +1,4 @@
-//! Decides how many new runs a node may claim for itself when it polls a store, without going through placement.
+//! Decides how many new runs a node may claim for itself, bypassing placement, when it polls the external store.
 
 use crate::compat::Feature;
 use crate::ids::Kind;
@@ -10,7 +10,7 @@ impl Machine {
     /// The runs of a kind that the next poll may claim for this node.
     pub fn share_of_poll(&self, kind: &Kind) -> Share {
         let env = &self.env;
-        // An older node's pause reaches a task only by gossip, or by the task's own claim.
+        // A pause issued on an older node reaches a task only by gossip, or through the task's published claim.
         if self.older_node(Feature::StoreCommands).is_some() {
             return Share::None;
         }
@@ -23,7 +23,7 @@ impl Machine {
         let all: Vec<Candidate<'_>> = peers.chain([me]).collect();
         match &of_newest_revision(&all)[..] {
             newest if newest.iter().all(|it| it.session != me.session) => Share::None,
-            // The function of `Strategy::Own` must see every start.
+            // The user's placement function must see every start.
             _ if matches!(env.config.strategy, Strategy::Own(_)) => Share::None,
             [_] => Share::All,
             newest if matches!(env.config.strategy, Strategy::LeastLoaded) => {

@@ -23,7 +23,7 @@ use crate::time::Time;
 pub(crate) struct Calls {
     /// The starts that another node was asked to make, by the id of the request.
     placing: BTreeMap<u64, Placing>,
-    /// Callers that wait until another node's claim is settled.
+    /// Callers of `run` that wait until another node's claim is settled.
     following: Option<Following>,
     pub command: Option<UnconfirmedCommand>,
 }
@@ -36,10 +36,10 @@ impl Calls {
 
 #[derive(Clone, Debug)]
 struct Following {
-    /// The run to start if the claim leads to no run with this number or a higher one.
+    /// The run to start if the awaited claim leads to no run with at least this spec's run number.
     spec: Spec,
     callers: Vec<Caller>,
-    /// When the followed claim was first seen withdrawn or void.
+    /// When the awaited claim was first seen withdrawn, or its session gone.
     stopped_at: Option<Time>,
 }
 
@@ -59,7 +59,6 @@ struct Placing {
 /// `Timing::convergence`.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Only a call for the same kind of task joins a run.
 pub(crate) fn same_kind(asked: &Kind, of: &Kind) -> Result<(), CallError> {
     if asked == of { Ok(()) } else { Err(CallError::OtherKind(of.clone())) }
 }
@@ -108,7 +107,7 @@ impl Task {
             let ended = standing.is_some_and(|claim| claim.phase.is_terminal());
             let superseded = self.claims.top().is_some_and(|c| c.phase == Phase::Superseded);
             let forgotten = ended && !self.is_retained(env);
-            // A node that joins or stalls as a run leaves for the store learns its spec, but no
+            // A node that joins or stalls while a run moves to the external store learns the run's spec, but gets no
             // tombstone. The store then hands out that run again, or a later one.
             let has_left =
                 standing.is_none() && run.uuid <= spec.run.uuid && self.is_in_ledger(env);
@@ -130,7 +129,6 @@ impl Task {
         env.is_void(claim) && others.any(|other| other.run.number > claim.run.number)
     }
 
-    /// The result for a call that joins `run`. It is an error if the run is of another kind than `asked`.
     fn join_run(&self, run: RunId, asked: &Kind) -> Result<RunId, CallError> {
         match self.spec_of(run) {
             Some(known) => same_kind(asked, &known.kind).map(|()| run),
@@ -138,7 +136,6 @@ impl Task {
         }
     }
 
-    /// The newest run that appears in a claim or a spec.
     fn last_run(&self) -> Option<RunId> {
         self.claims.last_run().max(self.spec.as_ref().map(|spec| spec.run))
     }
@@ -148,8 +145,8 @@ impl Task {
             return env.reply_to_all(callers, Err(env.awaits_nodes_error()));
         }
         let last = self.last_run().max(env.tombstone(&self.name).map(|retired| retired.run));
-        // Gossip shows a departed node's pause long after the run was resumed and left for the
-        // store. A higher number keeps that command from applying again.
+        // Gossip may show a departed node's pause long after the run was resumed and moved to the external store. A
+        // higher run number keeps that command from applying again.
         let commanded = self.command.as_deref().map(|desired| desired.run);
         let returns = |run: &RunId| env.config.has_ledger && run.uuid == spec.run.uuid;
         let last = last.max(commanded.filter(returns));
@@ -163,8 +160,8 @@ impl Task {
         self.place(env, spec, callers);
     }
 
-    /// A peer's claim of a new run whose outcome is still open. A settling claim may withdraw for a run unknown here. A
-    /// released claim has withdrawn or ended, and only a header has said so yet. A dead node's claim may be taken over.
+    /// A peer's claim of a new run whose outcome is still open: the claim is settling, so it may withdraw for a run
+    /// unknown here, or it was given up and gossip has yet to say why. A dead node's claim may be taken over.
     fn unsettled_peer_claim(&self, env: &Env) -> Option<&Claim> {
         let owner = self.claims.owner()?;
         let unsettled = match &owner.phase {
@@ -175,7 +172,6 @@ impl Task {
         (unsettled && owner.session != env.config.me).then_some(owner)
     }
 
-    /// Answers the callers that wait for a peer's claim, once its outcome is known.
     pub(crate) fn evaluate_following(&mut self, env: &mut Env) {
         let Some(following) = self.calls.as_ref().and_then(|calls| calls.following.as_ref()) else {
             return;
@@ -188,7 +184,7 @@ impl Task {
         if found.is_none_or(|claim| !claim.has_won())
             && let Some(claimed) = self.unsettled_peer_claim(env)
         {
-            // If the claim has stopped, allow gossip the time to bring its outcome.
+            // If the claim was given up or its session is gone, allow gossip the time to bring its outcome.
             let stopped = claimed.phase != Phase::Claimed || env.is_void(claimed);
             let stopped = stopped.then(|| since.unwrap_or(env.now.at));
             let due = stopped.map(|at| at + env.config.timing.convergence());
@@ -213,7 +209,6 @@ impl Task {
         }
     }
 
-    /// Makes `callers` wait for the outcome of a peer's claim of the run `claimed`.
     pub(crate) fn follow_claim(
         &mut self,
         env: &mut Env,
@@ -230,7 +225,6 @@ impl Task {
         env.agenda.dirty.insert(self.name.clone());
     }
 
-    /// Finds a node for a new run.
     pub(crate) fn place(&mut self, env: &mut Env, spec: Spec, callers: Vec<Caller>) {
         if matches!(callers[..], [Caller::Claimed { .. }]) {
             env.balance.placed.add(env.now.at, env.config.timing.convergence());
@@ -273,7 +267,7 @@ impl Task {
         env.agenda.starts.insert(id, self.name.clone());
     }
 
-    /// Handles a target's answer to a start request, or its timeout. Requests that fail the predicate are left alone.
+    /// Handles a target's answer to a start request, or its timeout. Does nothing unless `is_from_target` holds.
     fn on_placement_result(
         &mut self,
         env: &mut Env,
@@ -321,14 +315,13 @@ impl Task {
         }
     }
 
-    /// Whether a sleeper from the store may wait for a slot here, as one in memory would.
+    /// Whether a task that wakes from the external store may wait for a slot here, as a sleeper in memory would.
     fn may_wake_here(&self, env: &Env, spec: &Spec, callers: &[Caller]) -> bool {
         callers.iter().any(|caller| matches!(caller, Caller::Waking(_)))
             && env.health.blocked_by.is_none()
             && self.may_run_here(env, spec, None)
     }
 
-    /// Why this node may not take a task.
     pub(crate) fn refusal_here(&self, env: &Env, spec: &Spec, version: Option<u32>) -> Refusal {
         if env.status.state == NodeState::Up && self.is_full_here(env, spec) {
             return Refusal::Full;
@@ -337,7 +330,6 @@ impl Task {
         self.expected_refusal(env, &env.config.me, spec, version).unwrap_or(Refusal::NotUp)
     }
 
-    /// Chooses the node that starts or receives a task, excluding the nodes in `tried`.
     pub(crate) fn choose_node(
         &mut self,
         env: &mut Env,
@@ -363,7 +355,6 @@ impl Task {
         Some(chosen)
     }
 
-    /// The nodes that can take the task, excluding the nodes in `tried`.
     pub(crate) fn candidates<'a>(
         &self,
         env: &'a Env,
@@ -474,7 +465,6 @@ impl Task {
         env.reply_to_all(callers, result);
     }
 
-    /// Replies to all calls of `run` that wait for this node's claim.
     pub(crate) fn answer_callers(&mut self, env: &mut Env, result: Result<RunId, CallError>) {
         self.edit_local(|local| env.reply_to_all(std::mem::take(&mut local.callers), result));
     }
@@ -522,7 +512,6 @@ impl Env {
         !self.unresponsive.contains(node.session)
     }
 
-    /// Why no node can start the task.
     pub(crate) fn why_no_candidate(&self, spec: &Spec, version: Option<u32>) -> Refusal {
         let suits = |session, record| {
             Candidate { session, record, load: Load::default() }.can_run(spec, version)
@@ -531,7 +520,7 @@ impl Env {
             true => NodeState::Fencing,
             false => self.status.state,
         };
-        // An unchecked node has refused for another reason than its capacity (Rule 45).
+        // If this node has not passed its readiness check, report that, not a lack of capacity (Rule 45).
         let state = if self.boot.check == Check::Passed { state } else { NodeState::Joining };
         let me = suits(&self.config.me, &self.config.record).then_some(state);
         let peers = || self.members.iter().filter(|(_, peer)| peer.gone.is_none());
@@ -549,7 +538,6 @@ impl Env {
         }
     }
 
-    /// Why no live node suits a task.
     fn why_unsuited(&self, spec: &Spec, version: Option<u32>) -> Refusal {
         let live = self.members.iter().filter(|(_, peer)| peer.gone.is_none());
         let mut records =

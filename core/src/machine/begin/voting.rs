@@ -1,4 +1,4 @@
-//! In `quorum`, a session runs a task only if a majority of the voters has granted it the name (Rule 25).
+//! In the mode `quorum`, a session runs a task only if a majority of the voters has granted it the name (Rule 25).
 //!
 //! A claimant asks for votes last, after it has settled the claim and fetched the state. This file has both sides.
 
@@ -29,7 +29,7 @@ use crate::votes::{Ballot, Denial, Echoes, RivalClaims, Voter};
 pub(crate) struct Voting {
     pub phase: HeldPhase,
     origin: io::Origin,
-    /// When to give up, so that other claimants can try.
+    /// At this time the claim is released if it has no majority, so that other claimants can try.
     until: Time,
 }
 
@@ -41,7 +41,6 @@ pub(crate) struct Ballots {
     out: BTreeMap<SessionId, ToVoter>,
 }
 
-/// The contents of one [`Message::Vote`].
 #[derive(Clone, Debug, Default)]
 struct ToVoter {
     ballots: Vec<Ballot>,
@@ -52,12 +51,10 @@ struct ToVoter {
 const VOTE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Ballots {
-    /// See [`Voter::forget`].
     pub(crate) fn forget(&mut self, name: &Name) {
         self.voter.forget(name);
     }
 
-    /// See [`Voter::votes_from`].
     pub(crate) fn begins(&self) -> Time {
         self.voter.votes_from()
     }
@@ -74,7 +71,7 @@ impl Ballots {
 }
 
 impl Task {
-    /// Enters the state `Voting`. The task starts from `from` once it has the votes, and the start is on disk.
+    /// Enters the state `Voting`. The task starts from the state `from` once it has the votes and its start is on disk.
     pub(crate) fn ask_for_votes(&mut self, env: &mut Env, from: io::Origin) {
         let until = env.now.at + VOTE_TIMEOUT;
         // Store a new run now: `run` has returned, voting can take long, and no checkpoint has put the run on a disk.
@@ -162,14 +159,12 @@ impl Task {
         }
     }
 
-    /// The sessions and epochs of the claims that no longer hold the name.
     fn known_to_have_stopped(&self, env: &Env) -> Vec<(SessionId, Epoch)> {
         let left = |claim: &Claim| env.members.has_left(&claim.session);
         let over = self.claims.iter().filter(|claim| !claim.phase.holds_name() || left(claim));
         over.map(|claim| (claim.session.clone(), claim.epoch)).take(limits::OF_ONE - 1).collect()
     }
 
-    /// Casts this node's vote on a ballot from the session `to`.
     fn vote(&mut self, env: &mut Env, to: &SessionId, mut ballot: Ballot) -> Vote {
         let name = ballot.name.clone();
         ballot.stopped.extend(self.known_to_have_stopped(env));
@@ -238,7 +233,6 @@ impl Task {
 }
 
 impl Machine {
-    /// The session to which this node has granted a name, as a voter.
     #[cfg(test)]
     pub(crate) fn voted_for(&self, name: &Name) -> Option<&SessionId> {
         self.env.ballots.voter.granted(name).map(|(to, _)| to)
@@ -288,8 +282,8 @@ impl Env {
             || echoed_at().is_some_and(|at| self.now.at.since(at) < self.config.timing.fence_after)
     }
 
-    /// Returns s* for a claim in `quorum`: the send time of the newest datagram that a majority has echoed, counting
-    /// only voters that granted the name. `None` without such a majority.
+    /// The send time of the newest datagram whose receipt a majority of the voters has confirmed, counting only voters
+    /// that granted the name. `None` without such a majority.
     pub(crate) fn majority_echoed_at(&self, local: &Local) -> Option<Time> {
         local.votes.quorum_echoed_at(self.config.voters.quorum(), |voter| self.echoes_of(voter))
     }
@@ -328,7 +322,6 @@ impl Env {
         }
     }
 
-    /// Sends the batched ballots and releases.
     pub(crate) fn send_ballots(&mut self) {
         for (to, mut out) in std::mem::take(&mut self.ballots.out) {
             let ToVoter { ballots, stopped } = &mut out;
@@ -351,7 +344,6 @@ impl Env {
     }
 }
 
-/// The time of a session's last sign of life (Rule 4). For this node, that is `now`.
 fn last_sign_of_life(
     members: &crate::members::Members,
     me: &SessionId,

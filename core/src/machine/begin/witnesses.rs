@@ -26,14 +26,14 @@ pub(crate) const WITNESS_TIMEOUT: Duration = Duration::from_millis(250);
 impl Task {
     /// The peers to ask about a new run, or `None` if all peers must be asked.
     pub(crate) fn witnesses(&self, env: &Env, spec: &Spec) -> Option<BTreeSet<SessionId>> {
-        // Other nodes would answer with the previous run until gossip arrives, unless they read a ledger.
+        // If the name had a run, unasked nodes would return that run until gossip arrives, unless they read the ledger.
         let is_new = || {
             !self.is_in_use()
                 && self.rare.askers.is_empty()
                 && !self.may_miss_previous_run(env, spec)
                 && env.tombstone(&self.name).is_none_or(|tombstone| tombstone.in_ledger)
         };
-        // Nodes conclude from a missing queue or inbox that nothing waits there.
+        // All peers must know of an internal task, or they would take its queue or inbox to be empty.
         if spec.kind.is_internal() || !env.is_stable() || !is_new() {
             return None;
         }
@@ -45,7 +45,7 @@ impl Task {
             })
             .is_some_and(|candidate| candidate.is_eligible(spec))
         };
-        // The first taker needs the spec, in case this node dies before its next push.
+        // The node that would take over first needs the spec, in case this node dies before it next gossips.
         let taker = order.iter().find(could_take_over);
         let asked: Vec<&SessionId> = order.iter().take(WITNESSES).chain(taker).copied().collect();
         // The spec must also survive the loss of this node's zone.
@@ -67,7 +67,6 @@ impl Answer {
 }
 
 impl Env {
-    /// Restarts the time for which the cluster has been stable.
     pub(crate) const fn note_instability(&mut self) {
         self.evidence.stable_since = self.now.at;
     }
@@ -87,7 +86,7 @@ impl Env {
             && self.members.iter().all(|(_, peer)| peer.gone.is_some() || is_reached(peer))
     }
 
-    /// After a restart of all nodes, any peer's disk may list a member that has not returned (Rule 14).
+    /// Whether a restart of all nodes may be under way, so that a peer's disk may list an absent member (Rule 14).
     pub(super) fn may_miss_a_disk(&self) -> bool {
         self.boot.name_history(self.now.at, self.config.timing.boot_wait) != NameHistory::Known
             && self.members.iter().any(|(session, _)| self.has_disk(session) == Some(true))
@@ -101,7 +100,7 @@ impl Env {
             && self.reaches_all_peers()
             && !self.may_miss_a_disk()
             && !self.lacks_archive()
-            // The handles of older releases do not wait for a name that has just started.
+            // Older releases expect every node to know a name as soon as it has started.
             && self.config.record.supports(Feature::Witnesses)
             && self.members.all_support(Feature::Witnesses)
             // A witness at its limit of names remembers no claimant.

@@ -1,13 +1,14 @@
 //! Conflict: two nodes run the same task, usually after a partition, and exactly one must stop (Rules 9, 21 and 22).
 //!
-//! Each node decides by itself, from the claims that gossip brings. `Claim::order` ranks them alike everywhere: by run,
-//! then an end above a live claim, then by epoch and session. So a taker normally outranks the owner that it replaced.
+//! Each node decides by itself, from the *claims* that gossip brings: each session's record that it holds the name.
+//! `Claim::order` ranks them alike everywhere: by run, then cancelled above finished above all else, then by *epoch*
+//! (which rises with each new owner) and session. So a taker normally outranks the owner that it replaced.
 //!
-//! 1. **Compare.** `Env::compare_claims` compares this node's claim with each other claim. A higher claim in the phase `Running`
-//!    is a *rival*. If a higher claim of the same run has a gone session, or is not running, this node instead raises
-//!    its own epoch above that claim, and keeps running.
-//! 2. **Probe.** The lower copy keeps running until the rival proves that it is alive, by echoing a datagram that was
-//!    sent after its claim was seen. Otherwise a dead node's claim could stop the only live copy.
+//! 1. **Compare.** `Env::compare_claims` compares this node's claim with each other claim. A higher claim in the phase
+//!    `Running` is a *rival*. If a higher claim of the same run has a gone session, or is not running, this node
+//!    instead raises its own epoch above that claim, and keeps running.
+//! 2. **Probe.** The lower copy keeps running until the rival proves that it is alive, by echoing (acknowledging) a
+//!    datagram sent after its claim was seen. Otherwise a dead node's claim could stop the only live copy.
 //! 3. **Yield.** The loser stops when its step ends, or after `stop_grace`, and releases its claim. Its last checkpoint
 //!    is the tip of its own *branch* of the task's history. The loser sends that checkpoint to the winner, and keeps
 //!    it.
@@ -41,9 +42,9 @@ use crate::time::Time;
 
 /// What another session's claim means for a task that runs here.
 enum Verdict {
-    /// No conflict: the other claim is lower, or does not compete for the task.
+    /// The other claim is lower, or does not compete for the task.
     None,
-    /// Stop without asking for proof of life: the run has ended, or another run of the name has won.
+    /// Stop without asking for proof of life: the run has ended, or a higher run has ended or lost its node.
     Lost,
     /// The other claim is higher and active. Stop once its session proves that it is alive.
     Rival,
@@ -59,7 +60,6 @@ pub(crate) struct PendingBranch {
     pub delivery: ForwardedCheckpoint,
     /// The released claim under which the branch was written.
     pub claim: Claim,
-    /// How often the branch was sent again to the current winner.
     resends: u32,
 }
 
@@ -70,12 +70,10 @@ impl PendingBranch {
     }
 }
 
-/// The conflicts with one session.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PeerConflicts {
     /// The contested names. The set may still include some that have been resolved.
     names: BTreeSet<Name>,
-    /// When the session was last probed for proof of life.
     probed_at: Option<Time>,
 }
 
@@ -166,7 +164,7 @@ impl Task {
     }
 
     /// Raises the claim's epoch above all epochs seen, without stopping the task. At the maximum epoch this does
-    /// nothing, and the order of sessions decides. Otherwise two nodes would outbid each other forever.
+    /// nothing, or two nodes would outbid each other forever. The order of sessions then decides.
     pub(crate) fn raise_epoch(&mut self, env: &mut Env) {
         let epoch = self.next_epoch(env);
         if self.local.as_deref().is_none_or(|local| local.draft.epoch >= epoch) {
@@ -174,7 +172,7 @@ impl Task {
         }
         let Some(local) = &mut self.local else { return };
         let runs = local.continues();
-        // Keep the claim's number, or the next header would release the old claim before peers see the new one.
+        // Keep the claim's number, or the next datagram header would release it before peers see the new epoch.
         local.draft.epoch = epoch;
         let lease = local.draft.lease();
         self.withdraw_offer(env);
@@ -186,7 +184,7 @@ impl Task {
     }
 
     /// Stops the task if `rival` has proved to be alive since its claim was first seen, and otherwise probes it. The
-    /// proof is an echo of a later datagram or, without a direct path, a heartbeat that still advances `R_eta` later.
+    /// proof is an echo of a later datagram, or a heartbeat that is too recent to be old gossip.
     fn yield_if_rival_alive(&mut self, env: &mut Env, rival: &SessionId) {
         let Some(local) = &self.local else { return };
         let Some(seen) = local.rivals.get(rival).copied() else { return };
@@ -292,7 +290,7 @@ impl Task {
 }
 
 impl Machine {
-    /// Re-evaluates the conflicts with `session` after a sign of life, which may be the proof that they wait for.
+    /// Re-evaluates the conflicts with `session` after a sign of life, which may prove that this rival is alive.
     pub(crate) fn recheck_conflicts(&mut self, session: &SessionId) {
         let Some(rivalry) = self.env.evidence.conflicts.get(session) else { return };
         let is_rival = |name: &Name| {
@@ -312,7 +310,7 @@ impl Machine {
 }
 
 impl Env {
-    /// Decides what `other` means for this node's claim `mine`. `kept` is true if the task is kept here without a loop.
+    /// Decides what `other` means for this node's claim `mine`. A *kept* task is owned here, but has no loop.
     fn compare_claims(&self, mine: &Claim, kept: bool, other: &Claim) -> Verdict {
         if other.run > mine.run {
             // A higher run wins only once it runs or has ended, and not while its claim is still settling.
@@ -324,7 +322,7 @@ impl Env {
             };
         }
         if other.run < mine.run {
-            // This run wins regardless of epochs, but needs the higher epoch, or a store would refuse its token.
+            // This run wins regardless of epochs, but needs the higher one, or storage would refuse its fencing token.
             let above = other.epoch >= mine.epoch && other.has_won();
             return if above && !kept { Verdict::RaiseEpoch } else { Verdict::None };
         }
@@ -332,8 +330,8 @@ impl Env {
             return Verdict::Lost;
         }
         if !other.beats(mine) && !planted(Bug::BothStop) {
-            // A store may already have seen the other copy's token with this epoch, so go above it. A kept task has
-            // used no token, and raising its epoch would only make the other node do the same.
+            // Storage may already have seen the other copy's fencing token with this epoch, so go above it. A kept task
+            // has used no token, and raising its epoch would only make the other node do the same.
             let tie = !kept && other.epoch == mine.epoch && other.phase == Phase::Running;
             return if tie { Verdict::RaiseEpoch } else { Verdict::None };
         }

@@ -1,8 +1,8 @@
 //! The winner of a conflict merges the task's branches into one state (Rule 22).
 //!
-//! `Task::evaluate_branches` stops the task at the end of a step, once the other branches' writers have stopped. The winner
-//! loads all branches, and the task's `reconcile` hook chooses the state. `Task::resume_from_chosen` saves that state as a
-//! checkpoint that descends from all branches, and restarts the loop under a higher epoch.
+//! `Task::evaluate_branches` stops the task at the end of a step, once the other branches' writers have stopped. The
+//! winner loads all branches, and the task's `reconcile` hook chooses the state. `Task::resume_from_chosen` saves that
+//! state as a checkpoint that descends from all branches, and restarts the loop under a higher epoch.
 
 use std::collections::BTreeSet;
 
@@ -30,13 +30,12 @@ pub(crate) struct Reconciling {
     /// The checkpoints to merge: first the winner's own, if it has one, and then the other branches.
     wanted: Vec<Header>,
     loaded: Vec<(Header, Bytes)>,
-    /// When to stop waiting for the store or for the hook, and apply the default choice.
+    /// When to stop waiting for the checkpoint store or for the hook, and apply the default choice.
     until: Time,
     hook_called: bool,
 }
 
 impl Reconciling {
-    /// The branches that have been loaded, in the order of `wanted`.
     fn branches(&self) -> Vec<(Header, Bytes)> {
         let loaded = |header: &Header| self.loaded.iter().find(|(of, _)| of == header).cloned();
         self.wanted.iter().filter_map(loaded).collect()
@@ -126,8 +125,8 @@ impl Task {
         let held = self.branches.get(&local.draft.run);
         let is_mine = |h: &&Header| {
             local.latest.as_deref().is_some_and(|mine| {
-                // A lineage lists only recent ancestors. A checkpoint too old to be listed counts as one, unless it has
-                // more steps.
+                // A lineage lists only recent ancestors. A checkpoint too old to be listed counts as an ancestor,
+                // unless it has more steps than the running copy.
                 let behind = mine.position.seq >= h.position.seq;
                 mine.descends_from(h) || behind && mine.contains(&h.as_ancestor())
             })
@@ -161,7 +160,7 @@ impl Task {
             local.latest.as_deref().cloned().into_iter().chain(foreign).collect();
         let longest = wanted.iter().map(|header| header.len).max().unwrap_or_default();
         let until = env.now.at + transfer_time(longest);
-        // Use the final checkpoint from memory, because the store may have refused to write it.
+        // Use the final checkpoint from memory, because the checkpoint store may have refused to write it.
         let loaded: Vec<(Header, Bytes)> =
             local.latest.as_deref().cloned().zip(local.latest_bytes.take()).into_iter().collect();
         let missing = wanted.iter().filter(|header| loaded.iter().all(|(of, _)| of != *header));
@@ -194,7 +193,6 @@ impl Task {
         self.call_reconcile_hook(env);
     }
 
-    /// Calls the task's `reconcile` hook, once all branches are loaded.
     fn call_reconcile_hook(&mut self, env: &mut Env) {
         let until = env.now.at + env.config.timing.stop_grace;
         let Some(local) = &mut self.local else { return };
@@ -215,7 +213,7 @@ impl Task {
         if env.now.at < reconciling.until {
             return env.set_alarm(&self.name, reconciling.until);
         }
-        // A store that does not answer, or a hook that does not return, must not stall the task.
+        // A checkpoint store that does not answer, or a hook that does not return, must not stall the task.
         let chosen = reconcile(reconciling.branches(), |_, _| Choice::MoreProgress);
         self.resume_from_chosen(env, chosen);
     }
@@ -279,7 +277,7 @@ impl Task {
             lineage: lineage_of(&branches),
             state_version: chosen.version,
             revision: env.config.record.revision.clone(),
-            // A wait counts from this time.
+            // If the task is in a wait, keep the old time, from which that wait counts.
             wall_ms: chosen.header.wait.map_or(env.now.wall_ms, |_| chosen.header.wall_ms),
             len: state.len() as u64,
             hash: Header::hash_of(&state),
@@ -348,7 +346,7 @@ impl Task {
     }
 
     /// Drops the merged branches that the result's lineage is too short to list, or they would be reconciled again. The
-    /// store deletes them once it has the result.
+    /// checkpoint store deletes them once it has the result.
     fn drop_merged_branches(&mut self, merged: &Header, branches: Vec<Header>) {
         let held = self.branches.get_mut(&merged.run);
         let (Some(held), Some(before)) = (held, self.rare.writing.get_mut(&checkpoint_id(merged)))

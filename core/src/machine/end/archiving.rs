@@ -23,7 +23,7 @@ use crate::time::Time;
 const CACHE_BYTES: usize = 4 << 20;
 /// The buckets swept in one tick, so that a pass over all of them takes under a minute.
 const BUCKETS_PER_TICK: usize = 32;
-/// The most entries in [`Retired::kinds`].
+/// The most entries in [`Retirement::kinds`].
 const MAX_KINDS: usize = 4096;
 /// A batch of tombstones is sent when its outputs and records have this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
@@ -47,11 +47,11 @@ pub(crate) struct Retirement {
     pub reminders: Reminders,
     /// The number of the last [`Action::Archive`], and of the last one that was answered.
     pub write_numbers: (u64, u64),
-    /// The kinds of archived runs, for callers that borrow a kind.
+    /// The kinds of archived runs, so that `Machine::archived_kind` can return a reference.
     kinds: BTreeSet<Kind>,
     /// The next batch of tombstones for the peers, each with the time of its end, and the batch's size in bytes.
     unsent: (Vec<(Time, Tombstone)>, usize),
-    /// When that batch is due, if it has a quiet run. Any other batch waits for the next tick.
+    /// Set if the batch has a run that was never in gossip. Any other batch waits for the next tick.
     pub send_at: Option<Time>,
     sent_at: Time,
     has_warned: bool,
@@ -85,7 +85,7 @@ impl Env {
         self.retired.archives.get(name)
     }
 
-    /// Adds a tombstone to its archive. Returns whether it is new.
+    /// Returns whether the tombstone is new.
     pub(crate) fn archive(&mut self, tombstone: &Tombstone) -> bool {
         if self.retired.kinds.len() < MAX_KINDS {
             self.retired.kinds.insert(tombstone.kind.clone());
@@ -109,7 +109,7 @@ impl Env {
         cached.remove(name);
     }
 
-    /// Reports the changes of the archives to the node.
+    /// Writes the archives' changes to the disk, if there is one, and reports the removed names.
     pub(crate) fn store_archive(&mut self) {
         let (mut changes, cached) = {
             let mut archives = self.retired.archives.write();
@@ -130,7 +130,6 @@ impl Env {
         }
     }
 
-    /// Sends a tombstone to all peers, with the next batch.
     pub(crate) fn announce_retired(&mut self, tombstone: Tombstone) {
         if tombstone.was_quiet {
             self.retired.send_at = Some(self.retired.sent_at + BATCH_INTERVAL);
@@ -150,7 +149,6 @@ impl Env {
         }
     }
 
-    /// Sends the tombstones that wait for a batch to fill.
     pub(crate) fn send_retired(&mut self) {
         let (unsent, _) = std::mem::take(&mut self.retired.unsent);
         if unsent.is_empty() {
@@ -187,12 +185,10 @@ impl Machine {
         failure.dismissal(self.env.config.me.clone(), retention)
     }
 
-    /// The kind of a retired run.
     pub(crate) fn archived_kind(&self, name: &Name, run: RunId) -> Option<&Kind> {
         self.env.retired.kinds.get(&self.env.tombstone(name).filter(|it| it.run == run)?.kind)
     }
 
-    /// Frees what has expired, and warns once if the budget is too small.
     pub(crate) fn tick_archive(&mut self) {
         self.env.send_retired();
         let (pinned, evicted, budget) = {

@@ -53,7 +53,6 @@ impl Machine {
 }
 
 impl Task {
-    /// The end and the spec of a run, if it is the name's last and has failed.
     fn failure_of(&self, env: &Env, run: RunId) -> Option<(Claim, Spec)> {
         let (end, spec) = match self.last_tombstone(env) {
             Some(retired) => (retired.claim(), retired.spec()),

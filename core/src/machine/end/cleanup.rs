@@ -37,7 +37,7 @@ impl Env {
 }
 
 impl Task {
-    /// How long the output of a run is kept: while its parent lives (Rule 29), while it has undos (Rule 39), or as its kind says.
+    /// How long a run's output is kept. It does not expire while the parent lives (Rule 29) or undos remain (Rule 39).
     pub(crate) fn retention(&self, env: &Env) -> Duration {
         if env.has_living_parent(&self.name)
             || (self.is_failed_with_undos() && !self.is_in_ledger(env))
@@ -90,7 +90,7 @@ impl Task {
         if has_publisher || newer || self.has_live_publisher(env, &end) {
             return;
         }
-        // If the run's spec is forgotten, another run's spec is good enough, because the run never starts again.
+        // If the run's spec is forgotten, another run's spec will do, because an ended run never starts again.
         let other = || self.spec.clone().map(|spec| Spec { run: end.run, ..spec });
         if let Some(spec) = self.spec_of(end.run).cloned().or_else(other) {
             self.adopt_end(env, end, spec);
@@ -146,15 +146,14 @@ impl Task {
         self.publish(env);
     }
 
-    /// Stores an end that is known only from gossip, in place of the run's checkpoints.
     fn store_gossiped_end(&mut self, env: &mut Env, end: &Claim, spec: &Spec) {
         self.set_end(env, End::new(end.clone(), env.now.at, true));
         self.forget_runs(env, end.run);
         self.store_end(env, spec.clone(), None, None);
     }
 
-    /// This node's copy of the end, if it ends `claim`. A very old end does not end a later run, because nodes that
-    /// have forgotten the name restart its run numbers.
+    /// This node's copy of the end, if that end applies to `claim`. An end past all retention does not apply to a later
+    /// run, because nodes that have forgotten the name restart its run numbers.
     pub(crate) fn end_covering(&self, env: &Env, claim: &Claim) -> Option<&Claim> {
         let End { claim: end, at, .. } = self.end.as_deref()?;
         let keep_for = self.retention(env) + env.config.timing.tombstone_retention;
@@ -162,7 +161,6 @@ impl Task {
         (end.ends(claim) && !(over && claim.run.uuid > end.run.uuid)).then_some(end)
     }
 
-    /// Replaces the task's end, and discards the stored data of the old end if that was of another run.
     pub(crate) fn set_end(&mut self, env: &mut Env, mut end: End) {
         match self.end.take() {
             Some(old) if old.claim.run == end.claim.run => {
@@ -182,7 +180,6 @@ impl Task {
         env.agenda.copies_due.remove(&self.name);
     }
 
-    /// Tells the checkpoint store to delete all that it has of a run.
     pub(crate) fn discard_run(&mut self, env: &mut Env, run: RunId) {
         env.push(Action::Discard { name: self.name.clone(), run, headers: Vec::new() });
     }
@@ -195,7 +192,6 @@ impl Task {
             && (self.has_continued_past(end) || self.claims.iter().any(above))
     }
 
-    /// Whether a failure was retried, or this node has a checkpoint with a higher epoch.
     pub(crate) fn has_continued_past(&self, end: &Claim) -> bool {
         let held = self.branches.get(&end.run);
         let above = |header: &Header| header.position.epoch > end.epoch;
@@ -231,7 +227,7 @@ impl Task {
         }
     }
 
-    /// Drops the end if it is a revoked failure, regardless of this node's own claim.
+    /// Drops the end if it is a revoked failure. The failure's last state is kept as a checkpoint if it may be needed.
     pub(crate) fn revoke_failure(&mut self, env: &mut Env) {
         let is_revoked = |end: &&End| self.is_revoked(env, &end.claim);
         let Some(end) = self.end.as_deref().filter(is_revoked) else { return };
@@ -278,7 +274,6 @@ impl Task {
         older.into_iter().for_each(|run| self.discard_run(env, run));
     }
 
-    /// Removes this node's outdated claim, and expired ends and checkpoints (Rule 12).
     pub(crate) fn evaluate_cleanup(&mut self, env: &mut Env) {
         self.clean_own_claim(env);
         self.clean_end(env);
@@ -357,7 +352,7 @@ impl Task {
         if env.now.at.since(at) < retention {
             return env.set_alarm(&self.name, at + retention);
         }
-        // A node that has just started may still meet a copy that was resumed without knowing of the end (Rule 14).
+        // A node that has just started may still meet a peer that resumed the run without knowing its end (Rule 14).
         let boot_ends = env.boot.up_since().unwrap_or(env.now.at) + timing.boot_wait;
         let forget_at = (at + retention + keep_for).max(boot_ends);
         let lower = self.claims.iter().any(|other| {

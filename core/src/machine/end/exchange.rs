@@ -14,12 +14,11 @@ use crate::message::Message;
 use crate::record::NodeState;
 use crate::time::Time;
 
-/// A page is complete when it has this many bytes.
+/// A page ends with the bucket that brings it to this many bytes.
 const PAGE_BYTES: usize = 128 << 10;
 /// Offers are repeated this often, since a link can drop a [`Message::Retired`].
 const OFFER_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The progress of the archive exchange with each peer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Exchange {
     /// When each peer last got an offer or a page.
@@ -27,11 +26,10 @@ pub(crate) struct Exchange {
     /// The next bucket to pull from each peer that has made an offer.
     cursors: BTreeMap<SessionId, u32>,
     state: PullState,
-    /// Whether this node has ever pulled a whole archive.
     has_pulled: bool,
     /// The peers that have pulled from the first bucket on since the drain began.
     pulling: BTreeSet<SessionId>,
-    /// The pulling peers that have reached the last bucket.
+    /// The peers in `Exchange::pulling` that have gone on to reach the last bucket.
     complete: BTreeSet<SessionId>,
 }
 
@@ -46,7 +44,6 @@ enum PullState {
 }
 
 impl Exchange {
-    /// The peers whose offered archives this node has yet to pull completely.
     pub(crate) fn unpulled(&self) -> impl Iterator<Item = &SessionId> {
         self.cursors.keys()
     }
@@ -58,7 +55,6 @@ impl Exchange {
 }
 
 impl Env {
-    /// Offers the archive to the peers that are due, and continues this node's own pull.
     pub(crate) fn tick_exchange(&mut self) {
         let (now, members, exchange) = (self.now.at, &self.members, &mut self.retired.exchange);
         let is_linked = |session: &SessionId| {

@@ -1,7 +1,7 @@
 //! A task's loop stops, or its run ends (Rules 12 and 15).
 //!
-//! A run's *end* is its terminal claim with its output. It is stored and replicated in `Activity::Ending`, and only then
-//! published and reported, in `Activity::Closed`. Start at `Task::stop_for` and `Task::end`.
+//! A run's *end* is its terminal claim with its output. It is stored and replicated in `Activity::Ending`, and only
+//! then published and reported. Start at `Task::stop_for` and `Task::end`.
 //!
 //! `outputs.rs` maintains the end's copies, `retry.rs` continues a failed run, and `cleanup.rs` removes expired
 //! records. `retire.rs` replaces the end with a tombstone, which `archiving.rs` keeps, `exchange.rs` sends to new
@@ -51,7 +51,7 @@ impl Task {
                 env.push(Action::Stop { name: self.name.clone(), how: Stop::Boundary { grace } });
             }
             Activity::Stopping(current) => {
-                // Any reason replaces a transfer or a reconciliation. Otherwise the more serious one wins.
+                // Any reason replaces a transfer or a reconciliation, and `Lost` and `Cancel` replace any reason.
                 let hurry = matches!(current, StopReason::Transfer | StopReason::Reconcile);
                 if hurry || matches!(why, StopReason::Lost | StopReason::Cancel) {
                     *current = why;
@@ -160,7 +160,7 @@ impl Task {
         }
         match &local.activity {
             Activity::Stopping(StopReason::Lost) => return self.close_as_superseded(env),
-            // Ignore the failure of a yielding copy, because the winner may be past the failed step (Rule 9).
+            // Ignore a failure while yielding to a duplicate of the run, which may be past the failed step (Rule 9).
             Activity::Stopping(why @ StopReason::Yield { .. })
                 if matches!(outcome, Outcome::Failed(_)) =>
             {
@@ -177,7 +177,7 @@ impl Task {
             Outcome::Failed(error) => (Phase::Failed, last, error),
             Outcome::Cancelled => (Phase::Cancelled, None, String::new()),
         };
-        // Each build is to try the args again after a retry.
+        // Forget which builds could not read the args, so that each tries them again after a retry.
         self.edit_local(|local| drop(local.draft.unreadable_by.take_if(|unread| unread.only_args)));
         self.end(env, phase, output, note);
     }
@@ -229,7 +229,6 @@ impl Task {
         }
     }
 
-    /// Stores the final checkpoint of a stopped loop as the task's newest state.
     fn keep_final_checkpoint(&mut self, env: &mut Env, final_checkpoint: Option<(Header, Bytes)>) {
         if let Some((header, state)) = final_checkpoint.filter(|_| !planted(Bug::Unsealed))
             && let Some(local) = &mut self.local
@@ -274,7 +273,6 @@ impl Task {
         self.send_end_to_replicas(env, waiting);
     }
 
-    /// Whether the run has ended here, and the end is not published yet.
     pub(crate) fn is_ending(&self) -> bool {
         self.local.as_deref().is_some_and(|local| matches!(local.activity, Activity::Ending { .. }))
     }
@@ -318,7 +316,6 @@ impl Task {
         env.set_alarm_in(&self.name, retention);
     }
 
-    /// Writes the task's end and its time to the checkpoint store.
     pub(crate) fn store_end(
         &mut self,
         env: &mut Env,
@@ -333,7 +330,6 @@ impl Task {
         env.push(Action::StoreEnd { end, spec, output, from });
     }
 
-    /// Writes the end of this node's own run to the checkpoint store.
     fn store_own_end(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         if let Activity::Ending { output, .. } = &local.activity {
@@ -341,7 +337,6 @@ impl Task {
         }
     }
 
-    /// Sends the end of this node's own run to the peers that should keep it.
     fn send_end_to_replicas(&mut self, env: &mut Env, ask: impl IntoIterator<Item = SessionId>) {
         let (Some(local), Some(end)) = (self.local.as_deref_mut(), self.end.as_deref()) else {
             return;
@@ -423,7 +418,6 @@ impl Task {
         }
     }
 
-    /// Stores an end that a peer has sent to this replica, and acknowledges it.
     pub(crate) fn on_ended_elsewhere(
         &mut self,
         env: &mut Env,
@@ -486,7 +480,6 @@ impl Task {
         env.agenda.dirty.insert(name);
     }
 
-    /// Whether the task's result is still within its retention.
     pub(crate) fn is_retained(&self, env: &Env) -> bool {
         // A node without a copy of the end does not know its age, and relies on the claim's `expired` flag.
         let ended = self.claims.ended();
@@ -512,7 +505,6 @@ impl Task {
         }
     }
 
-    /// The command for this node's run, or the newest command if this node has no run. Defaults to `RunCommand::Run`.
     pub(crate) fn current_command(&self) -> RunCommand {
         let run = self.local.as_deref().map(|local| local.draft.run);
         self.command

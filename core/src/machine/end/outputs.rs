@@ -16,7 +16,7 @@ use crate::message::Message;
 use crate::record::NodeState;
 use crate::time::Time;
 
-/// This node's copy of a run's end.
+/// This node's copy of a run's end: its terminal claim, and what is known about its output.
 #[derive(Clone, Debug)]
 pub(crate) struct End {
     pub claim: Claim,
@@ -30,7 +30,6 @@ pub(crate) struct End {
     pub copies: Option<Copies>,
     /// The publisher, if it knows of this node's copy.
     pub informed_publisher: Option<SessionId>,
-    /// The encoded record of a flow.
     pub record: Option<Bytes>,
 }
 
@@ -48,11 +47,11 @@ impl End {
     }
 }
 
-/// The most ends checked in one tick. Their copies are not urgent, and there may be very many.
+/// Copies of ends are not urgent, and there may be very many.
 const ENDS_PER_TICK: usize = 64;
 
 impl Task {
-    /// Makes this node responsible for replicating the end. `copies` lists the peers that have it already.
+    /// `copies` lists the peers that have the end already.
     pub(crate) fn take_on_end_replication(&mut self, env: &mut Env, copies: Copies) {
         if let Some(end) = self.end.as_deref_mut() {
             end.copies = Some(copies);
@@ -65,7 +64,6 @@ impl Task {
         self.end.as_deref()?.copies.as_ref()
     }
 
-    /// Reads the output of an end that too few peers hold.
     fn copy_end(&mut self, env: &mut Env) {
         let Some(run) = self.run_with_output(env) else {
             // A node that has the output sends it to the publisher, which is responsible for the copies from then on.
@@ -82,7 +80,6 @@ impl Task {
         env.set_alarm_in(&self.name, env.config.timing.convergence());
     }
 
-    /// Schedules the replication of the end if a peer still needs a copy.
     pub(crate) fn evaluate_copies(&mut self, env: &mut Env) {
         if self.run_with_output(env).is_some() && !self.peers_lacking_end(env).is_empty() {
             env.agenda.copies_due.insert(self.name.clone());
@@ -98,7 +95,6 @@ impl Task {
         (is_retained && over && !end.lacks_output).then_some(end.claim.run)
     }
 
-    /// The peers that still need a copy of the end.
     fn peers_lacking_end(&self, env: &Env) -> Vec<SessionId> {
         self.uninformed_publisher(env).into_iter().chain(self.new_end_holders(env)).collect()
     }
@@ -164,7 +160,7 @@ impl Task {
 }
 
 impl Machine {
-    /// Schedules the ends with too few copies, because the set of possible replicas has changed.
+    /// Called when the set of possible replicas has changed.
     pub(crate) fn schedule_end_copies(&mut self) {
         let underreplicated =
             self.tasks.iter().filter(|task| !task.new_end_holders(&self.env).is_empty());
@@ -172,7 +168,6 @@ impl Machine {
         self.env.agenda.copies_due.extend(underreplicated);
     }
 
-    /// Replicates the scheduled ends, a batch in each tick.
     pub(crate) fn tick_copies(&mut self) {
         if !matches!(
             self.env.status.state,

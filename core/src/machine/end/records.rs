@@ -33,7 +33,7 @@ impl Task {
         record.encode()
     }
 
-    /// The commands of a run so far. A failed run that was retired has them in its tombstone.
+    /// The commands that a run has been given so far. For a retried run, its tombstone may have the longer log.
     pub(crate) fn commands(&self, env: &Env, run: RunId) -> CommandLog {
         let logged = self.command_of(run).map(|desired| desired.log.clone());
         let retired = env.retired_record(&self.name, run).map(|record| record.commands);

@@ -1,9 +1,8 @@
-//! Tombstones of the ledger that new peers need (Rule 30).
+//! Relays tombstones to new peers, for tasks that the external store's ledger records (Rule 30).
 //!
-//! Gossip shows the claims of a departed node to each node that joins, for `dead_node_grace`. If
-//! such a task has since gone to sleep in the store, the new node would wait for the task, or take
-//! it over. So every node that drops such a claim keeps the tombstone that long, and sends it over
-//! each new link.
+//! Gossip shows the claims of a departed node to each node that joins, for `dead_node_grace`. If such a task has since
+//! gone to sleep in the external store, the new node would wait for the task, or take it over. So every node that drops
+//! such a claim keeps the tombstone that long, and sends it over each new link.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -19,12 +18,10 @@ use crate::members::Peer;
 use crate::message::Message;
 use crate::time::Time;
 
-/// The most messages to one peer in a tick.
+/// The limit for each peer.
 const MESSAGES_PER_TICK: usize = 4;
-/// The ticks for which a new node waits for these tombstones.
 const AWAITED_TICKS: u32 = 5;
 
-/// The tombstones to send over each new link.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reminders {
     all: BTreeMap<Name, Reminder>,
@@ -36,9 +33,8 @@ pub(crate) struct Reminders {
 #[derive(Clone, Debug)]
 struct Reminder {
     tombstone: Tombstone,
-    /// The time at which the tombstone's `age` was measured.
     at: Time,
-    /// The reminder expires at this time, when gossip has forgotten the claim.
+    /// By this time, gossip has forgotten the claim.
     until: Time,
 }
 
@@ -71,7 +67,7 @@ impl Task {
 }
 
 impl Env {
-    /// Notes that a tombstone has replaced a claim, which its session may never retract.
+    /// Keeps a tombstone for new peers if it has replaced a claim that its session may never retract.
     pub(crate) fn add_reminder(&mut self, tombstone: &Tombstone, claim: &Claim) {
         let is_retracted = claim.session == tombstone.session || claim.session == self.config.me;
         if !tombstone.in_ledger || is_retracted || claim.phase == Phase::Superseded {
@@ -88,7 +84,6 @@ impl Env {
         }
     }
 
-    /// Sends new peers their next batches of tombstones, and forgets the expired ones.
     pub(crate) fn tick_reminders(&mut self) {
         let (now, reminders) = (self.now.at, &mut self.retired.reminders);
         if !reminders.all.is_empty()

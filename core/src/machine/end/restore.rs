@@ -41,7 +41,7 @@ impl Task {
         if (&claim.session, claim.run) == (&tombstone.session, tombstone.run) {
             return;
         }
-        // The peer may have taken the row without knowing the tombstone, so let the store decide.
+        // The peer may have been granted the task without knowing the tombstone, so let the external store decide.
         if tombstone.in_ledger {
             env.unarchive(&self.name);
         } else {
@@ -71,7 +71,7 @@ impl Task {
         }
     }
 
-    /// Rebuilds the end from a tombstone, and publishes it unless this node has a claim to stop.
+    /// Rebuilds the end from a tombstone, and publishes it unless this node has an active claim on the task.
     pub(crate) fn restore_end(&mut self, env: &mut Env, tombstone: &Tombstone) {
         if self.end.as_deref().is_some_and(|end| end.claim.run >= tombstone.run) {
             return;
@@ -108,7 +108,7 @@ impl Task {
 }
 
 impl Env {
-    /// Whether a tombstone replaces a run on the disk. The process may have died before it deleted the run.
+    /// Whether a tombstone supersedes a run that is still on the disk, as after a crash before the run's deletion.
     pub(crate) fn is_archived(&self, stored: &StoredRun) -> bool {
         self.tombstone(&stored.spec.name).is_some_and(|tombstone| {
             let was_retried = tombstone.phase == Phase::Failed

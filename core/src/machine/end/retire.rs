@@ -1,4 +1,4 @@
-//! A run leaves gossip, and every node replaces all that it has of the run by a tombstone (Rule 32).
+//! Retirement (Rule 32): a run leaves gossip, and each node keeps only a tombstone, a compact record of the run.
 
 use std::time::Duration;
 
@@ -28,7 +28,6 @@ const MAX_UNRETIRED_ENDS: usize = 256;
 /// The most ends that begin to retire in one tick. Each costs every node a write.
 const RETIREMENTS_PER_TICK: usize = 512;
 
-/// The publisher's progress in retiring an end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Retiring {
     /// The end has been due for retirement since this time, because too many newer ones exist.
@@ -39,7 +38,7 @@ pub(crate) enum Retiring {
     TooLarge,
 }
 
-/// A task's entries in [`Env`], which [`Task::count_end`] keeps current.
+/// What this task last added to the counts and lists in [`Env`], so that [`Task::count_end`] can correct them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EndAccounting {
     is_ended: bool,
@@ -47,7 +46,7 @@ pub(crate) struct EndAccounting {
 }
 
 impl Task {
-    /// Whether the store's ledger records the task once it has left gossip.
+    /// Whether the external store's ledger records the task once it has left gossip.
     pub(crate) fn is_in_ledger(&self, env: &Env) -> bool {
         let is_external = match (self.local.as_deref(), &self.spec) {
             (Some(local), _) if local.draft.terms.mode == Mode::External => true,
@@ -59,7 +58,6 @@ impl Task {
         env.config.uses_ledger() && is_external
     }
 
-    /// Updates the count of ended tasks, and the list of ends that this node has yet to retire.
     pub(crate) fn count_end(&mut self, env: &mut Env) {
         let has_end = self.claims.ended().is_some() || self.claims.is_empty() && self.end.is_some();
         let is_unretired = self.end_copies().is_some()
@@ -81,14 +79,12 @@ impl Task {
         }
     }
 
-    /// The time of the end that this node publishes.
     pub(crate) fn published_end(&self) -> Option<Time> {
         let (local, end) = (self.local.as_deref()?, self.end.as_deref()?);
         let publishes = local.is_closed() && local.phase().is_terminal();
         (publishes && local.draft.run == end.claim.run).then_some(end.at)
     }
 
-    /// Retires the end that this node publishes, when its time has come.
     pub(crate) fn evaluate_retire(&mut self, env: &mut Env) {
         let Some(at) = self.published_end() else { return self.rare.retiring = None };
         let in_ledger = self.is_in_ledger(env);
@@ -150,7 +146,6 @@ impl Task {
             && self.claims.iter().all(is_settled)
     }
 
-    /// Continues a retirement with the output that the checkpoint store has read.
     pub(crate) fn on_loaded_for_retirement(
         &mut self,
         env: &mut Env,
@@ -222,7 +217,7 @@ impl Task {
         })
     }
 
-    /// Makes all nodes forget a run, and leaves a tombstone. This node's claim must be over.
+    /// Makes all nodes replace a run by its tombstone. This node must have no active claim on the task.
     pub(crate) fn retire(&mut self, env: &mut Env, tombstone: Tombstone) {
         debug_assert!(self.active_local().is_none() && tombstone.is_valid());
         env.archive(&tombstone);
@@ -231,7 +226,6 @@ impl Task {
         env.announce_retired(tombstone);
     }
 
-    /// Applies the tombstone that a peer has sent.
     fn on_retired(&mut self, env: &mut Env, tombstone: &Tombstone) {
         let is_stale = |session| self.claims.get(session).is_some_and(|it| tombstone.covers(it));
         if self.active_local().is_none() || !is_stale(&env.config.me) {
@@ -240,14 +234,14 @@ impl Task {
         if self.is_hidden_by_sleep(env) {
             env.agenda.dirty.insert(self.name.clone());
         }
-        // With a ledger, the store itself stops a stale copy.
+        // With a ledger, the external store itself stops this node's outdated run of the task.
         if !tombstone.in_ledger {
             self.restore_end(env, tombstone);
             self.purge_when_stopped = true;
         }
     }
 
-    /// Completes [`Task::on_retired`] once this node's stale copy has stopped.
+    /// Completes [`Task::on_retired`] once this node has stopped running the retired run.
     pub(crate) fn evaluate_stale_copy(&mut self, env: &mut Env) {
         if self.active_local().is_none()
             && std::mem::take(&mut self.purge_when_stopped)
@@ -262,7 +256,6 @@ impl Task {
         self.claims.iter().any(|claim| claim.has_won() && !tombstone.covers(claim))
     }
 
-    /// Drops everything of a retired run and of the runs before it.
     fn purge(&mut self, env: &mut Env, tombstone: &Tombstone) {
         let covered = self.claims.iter().filter(|claim| tombstone.covers(claim));
         for session in covered.map(|claim| claim.session.clone()).collect::<Vec<_>>() {
@@ -272,7 +265,7 @@ impl Task {
             }
             if let Some(local) = self.local.take_if(|_| session == env.config.me) {
                 env.own_claims.held.remove(local.draft.number);
-                // A run that sleeps needs the retraction even if it was quiet, because the retraction frees its slot.
+                // A sleeping run needs the retraction, which frees its slot, even if its claim was never published.
                 if !(local.is_quiet() && local.phase().is_terminal()) {
                     env.retract_later(&self.name);
                 }
@@ -314,7 +307,6 @@ impl Task {
         env.agenda.dirty.insert(self.name.clone());
     }
 
-    /// Whether a tombstone replaces what this node holds of a run.
     fn is_retired(&self, tombstone: &Tombstone, run: RunId) -> bool {
         let is_above = |epoch| epoch > tombstone.epoch;
         let end = self.end.as_deref().filter(|end| end.claim.run == run);
@@ -346,7 +338,7 @@ impl Task {
 }
 
 impl MachineConfig {
-    /// The number of ended names that a node keeps beyond `max_names`, until they are retired.
+    /// Ended names that are not retired yet may exceed `max_names` by this many.
     pub(crate) fn ended_allowance(&self) -> usize {
         if self.record.supports(Feature::Retirement) {
             self.max_names.max(MAX_UNRETIRED_ENDS * 16)
@@ -382,7 +374,6 @@ impl Env {
         count < limit || count < limit.saturating_add(self.uncounted_names())
     }
 
-    /// The ended names that do not count against `max_names`.
     pub(crate) fn uncounted_names(&self) -> usize {
         let has_older_peer = self.members.lacking(Feature::Retirement).is_some();
         if has_older_peer { 0 } else { self.known.ended.min(self.config.ended_allowance()) }
@@ -397,7 +388,6 @@ impl Env {
 }
 
 impl Machine {
-    /// Archives the tombstones that a peer has sent, and applies them to the known tasks.
     pub(crate) fn on_tombstones(&mut self, tombstones: Vec<Tombstone>) {
         let mut known = Vec::new();
         for tombstone in tombstones.into_iter().filter(Tombstone::is_valid) {
@@ -418,14 +408,13 @@ impl Machine {
                 self.env.agenda.dirty.insert(tombstone.name);
             }
         }
-        // The disk gets the tombstones before it loses the rows that they replace.
+        // Write the tombstones to the disk before deleting the runs that they replace.
         self.env.store_archive();
         for tombstone in known {
             self.update(&tombstone.name, |task, env| task.on_retired(env, &tombstone));
         }
     }
 
-    /// Chooses the ends to retire, and retracts the claims of retired ones.
     pub(crate) fn tick_retire(&mut self) {
         let (now, drains) = (self.env.now.at, self.env.drain.is_some());
         while self.env.retired.retractions.front().is_some_and(|(due, _)| *due <= now || drains)

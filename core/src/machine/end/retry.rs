@@ -13,8 +13,8 @@ use crate::machine::task::Task;
 use crate::record::NodeState;
 
 impl Task {
-    /// Claims the run above its failure, which revokes the failure (Rule 9), and keeps its last state. The run
-    /// continues here, or is offered if this node cannot take it. If `run_command` is a cancel, the run only ends again.
+    /// Claims the run at an epoch above its failure, which revokes the failure (Rule 9). The run continues here from
+    /// `last`, or is offered to a peer. If `run_command` is a cancel, the run only ends again.
     pub(crate) fn on_retry(
         &mut self,
         env: &mut Env,
@@ -80,8 +80,8 @@ impl Task {
             true => Purpose::Run,
             false => Purpose::Custody,
         };
-        // A failed run accepts neither pause nor resume, so this pause is from before the failure.
-        // A retired run has forgotten its commands, but a departed node's gossip can bring one back.
+        // A failed run accepts no pause, so any pause is from before the failure, and is overridden. A retired run has
+        // forgotten its commands, but a departed node's gossip can bring one back.
         let was_retired =
             env.tombstone(&self.name).is_some_and(|it| it.run == run && !it.in_ledger);
         // A flow's record shows each retry.
@@ -102,7 +102,7 @@ impl Task {
             local.callers.push(caller);
         }
         if was_retired || is_logged {
-            // That command must not count as the consent to continue without a state.
+            // The retry's command must not count as an operator's consent to continue without a state.
             self.record_command_version();
         }
         self.publish(env);

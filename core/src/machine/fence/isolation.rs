@@ -9,12 +9,11 @@ use crate::members::Peer;
 use crate::record::NodeState;
 use crate::time::Time;
 
-/// The state of the check for isolation.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Isolation {
     /// Missing echoes count only from this time. Until then this node had no peers, was not up, or was stalled.
     counts_from: Time,
-    /// The peers that do not answer. The set is empty unless this node is isolated.
+    /// The set is empty unless this node is cut off from all peers.
     missed: BTreeSet<SessionId>,
 }
 
@@ -26,7 +25,7 @@ impl Isolation {
 }
 
 impl Env {
-    /// Reports `Isolated` after F without an echo, and `IsolationEnded` afterwards. `last` is the time of the previous tick.
+    /// Reports `Isolated` after `fence_after` without an echo, and later its end. `last` is the previous tick's time.
     pub(crate) fn tick_isolation(&mut self, last: Time) {
         let timing = &self.config.timing;
         // Echoes arrive with gossip, so allow at least four gossip intervals.

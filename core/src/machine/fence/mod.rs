@@ -1,12 +1,13 @@
 //! Self-fencing: in the modes `lonely` and `quorum`, a node that loses contact with its peers stops its own tasks,
 //! because those peers may take them over (Rules 3, 7 and 15 to 17).
 //!
-//! The node probes its peers, which echo the probes. s* is the send time of the newest datagram that enough peers have
-//! echoed: one peer in `lonely`, and a majority of the voters in `quorum`. Each mode is in one of two states:
+//! The node probes its peers, which *echo* (acknowledge) the probes. The *echo time* is when this node sent the newest
+//! datagram that enough peers have echoed: one peer in `lonely`, and a majority of the voters in `quorum`. Each mode is
+//! in one of two states:
 //!
-//! - **Unfenced**, until s* is older than F (`fence_after`).
-//! - **Fenced.** The mode's tasks must stop by s* + F + S (`stop_grace`), and are released. The node accepts no task in
-//!   this mode until s* is younger than F/2.
+//! - **Unfenced**, until the echo time is older than `fence_after`.
+//! - **Fenced.** The mode's tasks must stop within a further `stop_grace`, and are released. The node accepts no task
+//!   in this mode until the echo time is younger than half of `fence_after`.
 //!
 //! If all of its modes are fenced, the node publishes `Fencing`, and then `Fenced` once no task runs. Start reading at
 //! `Machine::tick_fence`. `isolation.rs` and `stall.rs` only report to the operator, in every mode.
@@ -29,18 +30,14 @@ use crate::record::NodeState;
 use crate::time::Time;
 use crate::timing::Timing;
 
-/// The state of self-fencing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fencing {
     /// The modes in which tasks can run here.
     modes: BTreeSet<Mode>,
-    /// The modes that are fenced, and whose tasks were therefore stopped.
     fenced: BTreeSet<Mode>,
-    /// The state to which the node returns when it is no longer fenced.
     state_before: NodeState,
     /// A newer process has proved that it replaces this one. This fence is permanent (Rule 6).
     is_superseded: bool,
-    /// When the peers were last probed for an echo.
     probed_at: Time,
     next_peer: usize,
     /// After a fence, takeovers wait until this time, so that gossip can bring the claims that peers made meanwhile.
@@ -51,7 +48,7 @@ pub(crate) struct Fencing {
     pub permit_until: Time,
 }
 
-/// How many rounds of probes are sent within F.
+/// How many rounds of probes are sent within `fence_after`.
 const PROBES_PER_TIMEOUT: u32 = 10;
 /// How many peers are probed in turn in each round, in `lonely`.
 const PEERS_PER_PROBE: usize = 3;
@@ -75,19 +72,18 @@ impl Fencing {
         self.state_before = if on { NodeState::Cordoned } else { NodeState::Up };
     }
 
-    /// The earliest time for a takeover after a fence.
     pub(crate) fn takeovers_from(&self) -> Time {
         self.takeovers_from
     }
 
-    /// Whether this node may run while isolated, because at least one of its modes does not self-fence.
+    /// Whether this node may run while cut off from its peers, because at least one of its modes does not self-fence.
     pub(crate) fn may_run_alone(&self) -> bool {
         self.modes.iter().any(|mode| !mode.fences())
     }
 }
 
 impl Task {
-    /// Stops the task by s* + F + S, and releases it. The parameter is s*.
+    /// Stops the task within `fence_after` plus `stop_grace` from `echoed_at`, and releases it.
     fn fence_task(&mut self, env: &mut Env, echoed_at: Time) {
         // A task that waits for `resume` runs no code. If released, it would run elsewhere without that command.
         if self.local.as_deref().is_some_and(Local::waits_for_resume) {
@@ -113,7 +109,7 @@ impl Task {
         self.stop_for(env, StopReason::Release, grace);
     }
 
-    /// Stops a task that was claimed, started or parked after the fence began. A fenced node holds no tasks (F4).
+    /// Stops a task that was claimed, started or parked after the fence began: a fenced node holds none (invariant F4).
     pub(crate) fn evaluate_fenced(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let echoed_at = env.claim_confirmed_at(local);
@@ -139,12 +135,12 @@ impl Task {
 }
 
 impl Machine {
-    /// Whether any kind of task may run here while this node is isolated.
+    /// Whether any kind of task may run here while this node is cut off from its peers.
     pub fn may_run_alone(&self) -> bool {
         self.env.fencing.may_run_alone()
     }
 
-    /// Fences or unfences each mode, by the age of its echoes. After a stall, this must be the first decision (F5).
+    /// Fences or unfences each mode, by the age of its echoes. After a stall, this must come first (invariant F5).
     pub(crate) fn tick_fence(&mut self, last: Time) {
         if self.env.fencing.is_superseded {
             return self.end_process_if_overdue();
@@ -239,7 +235,7 @@ impl Machine {
         if !self.env.fencing.modes.contains(&Mode::Quorum) {
             return;
         }
-        // The other half of the allowed lag is left for carrying out the action.
+        // Wait half of the allowed scheduling lag. The other half is left for terminating the process.
         let is_late = |by: Time| self.env.now.at >= by + Timing::LAG / 2;
         let mut running = Vec::new();
         for local in self.tasks.locals().filter(|local| local.runs()) {
@@ -254,7 +250,7 @@ impl Machine {
     }
 
     /// Ends the fence of `mode`, because echoes have returned. Any node may claim the stopped tasks again: a fenced
-    /// lease is never resumed (A7).
+    /// lease is never resumed (invariant A7).
     fn unfence(&mut self, mode: Mode) {
         self.env.fencing.fenced.remove(&mode);
         self.env.fencing.takeovers_from = self.env.now.at + self.env.config.timing.convergence();
@@ -272,7 +268,7 @@ impl Machine {
 }
 
 impl Env {
-    /// Returns s*: the send time of the newest datagram that enough peers for `mode` have echoed (F3).
+    /// When this node sent the newest datagram that enough peers for `mode` have echoed (invariant F3).
     fn reachable_at(&self, mode: Mode) -> Time {
         let now = self.now.at;
         match mode {
@@ -294,7 +290,7 @@ impl Env {
         }
     }
 
-    /// Returns s* for one claim. In `quorum` only the claim's own voters count, so it can be older than the node's.
+    /// Like `Env::reachable_at`, but in `quorum` only the claim's own voters count, so the time can be earlier.
     fn claim_confirmed_at(&self, local: &Local) -> Time {
         match local.draft.terms.mode {
             Mode::Quorum => self.majority_echoed_at(local).unwrap_or_default(),
@@ -302,7 +298,6 @@ impl Env {
         }
     }
 
-    /// Whether the task's mode is fenced, so that the task must stop or must not start.
     pub(crate) fn is_mode_fenced(&self, local: &Local) -> bool {
         self.fencing.is_fenced(local.draft.terms.mode)
     }

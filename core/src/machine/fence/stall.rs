@@ -31,7 +31,6 @@ impl ProcessHealth {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stall {
     lasted: Duration,
-    /// The tasks that were running here when the stall began.
     ran: BTreeSet<Name>,
     report_at: Time,
 }

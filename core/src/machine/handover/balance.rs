@@ -19,7 +19,6 @@ use crate::time::Time;
 
 /// Loads travel by gossip, so comparing them more often would show nothing new.
 const BALANCE_INTERVAL: Duration = Duration::from_secs(1);
-/// The most tasks that one round tries to move.
 const TASKS_PER_ROUND: usize = 256;
 
 #[derive(Clone, Debug, Default)]
@@ -27,9 +26,8 @@ pub(crate) struct Balance {
     checked_at: Time,
     /// A one-time rebalance. It lasts until this node's load is even with the others, or no peer takes a task.
     one_time: Option<Rebalancing>,
-    /// The earliest end of the one-time rebalance: by then its tasks have stayed long enough, and gossip has the loads.
+    /// The earliest end of the one-time rebalance: by then all tasks have run for `min_stay`, and gossip has the loads.
     earliest_end: Time,
-    /// The number of tasks checked since the last move.
     checked_since_move: usize,
     /// The next round continues after this task.
     cursor: Option<Name>,
@@ -38,7 +36,7 @@ pub(crate) struct Balance {
 }
 
 impl Task {
-    /// Handles a request to move the task to a node. The reply says only whether the move is attempted.
+    /// The reply says only whether the move is attempted.
     pub(crate) fn on_move(&mut self, env: &mut Env, call: u64, run: Option<RunId>, node: &NodeId) {
         let result = self.move_to(env, run, node);
         env.reply_to(Caller::Here(call), result);
@@ -82,14 +80,13 @@ impl Task {
         Ok(current_run)
     }
 
-    /// Handles a move that was requested on a peer. There is no reply: the caller watches where the task runs.
+    /// There is no reply: the peer that got the request watches where the task runs.
     pub(crate) fn on_move_asked(&mut self, env: &mut Env, run: RunId, to: SessionId) {
         if self.local.as_deref().is_some_and(|local| local.draft.run == run) {
             let _ = self.offer_only_to(env, to);
         }
     }
 
-    /// Offers the running task to one node, with no fallback to others.
     fn offer_only_to(&mut self, env: &mut Env, to: SessionId) -> Result<(), CallError> {
         let Some(local) =
             self.local.as_deref().filter(|local| matches!(local.activity, Activity::Running))
@@ -110,7 +107,6 @@ impl Task {
         Ok(())
     }
 
-    /// Why a node would refuse the task, as far as this node knows.
     pub(crate) fn expected_refusal(
         &self,
         env: &Env,
@@ -212,7 +208,6 @@ impl Machine {
 }
 
 impl Env {
-    /// Begins a one-time rebalance, which moves this node's surplus of tasks to its peers.
     pub(crate) fn on_rebalance(&mut self, settings: Rebalancing) {
         let until = self.now.at + settings.min_stay + self.config.timing.convergence();
         self.balance =

@@ -25,7 +25,7 @@ use crate::time::Time;
 pub(crate) struct Drain {
     began: Time,
     deadline: Time,
-    /// Until then, tasks of kinds that are to be finished here may end by themselves.
+    /// Until this time, tasks of the kinds in `finish_here` keep running here, so that they can finish.
     finish_until: Time,
     /// When the drain stopped waiting for steps to end.
     hurried_at: Option<Time>,
@@ -38,17 +38,16 @@ pub(crate) struct Drain {
     needed_copy: Option<Name>,
     /// The earliest time of the next search for unfinished tasks.
     next_search: Time,
-    /// When a node of another revision last took a task from this node.
+    /// When a node that runs another revision of the application last took a task from this node.
     pub(crate) moved_to_other_revision_at: Option<Time>,
-    /// The peers that have answered a checkpoint since the drain began, and the time of their last answer.
+    /// When each peer last answered a checkpoint that this node sent during the drain.
     pub(crate) answered_at: BTreeMap<SessionId, Time>,
     /// The released tasks whose last state no other node has received, with the position of that state.
     pub(crate) unsaved: BTreeMap<Name, Position>,
     /// The peers that have not answered in time, and may be dead.
     pub(crate) silent: BTreeSet<SessionId>,
-    /// The library's own tasks that keep running for the last steps of other tasks.
+    /// The library's own tasks, which keep running until the users' tasks have ended their last steps.
     pub(super) serving: BTreeSet<Name>,
-    /// The log says that the drain waits for a successor.
     pub(super) has_reported_wait: bool,
     pub(crate) copy_replacement: CopyReplacement,
     pub(crate) pacing: Pacing,
@@ -75,7 +74,7 @@ const MANY_NAMES: usize = 500;
 pub const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Drain {
-    /// Whether a step that is told to stop later would still have time to end.
+    /// Whether the drain can still afford to wait before it stops running tasks.
     pub(crate) fn has_time(&self, now: Time) -> bool {
         !self.is_hurried() && now < self.finish_until
     }
@@ -84,7 +83,6 @@ impl Drain {
         self.deadline.since(now)
     }
 
-    /// Whether the end of the drain has been reported.
     pub(crate) const fn is_over(&self) -> bool {
         self.is_reported
     }
@@ -138,7 +136,7 @@ impl Task {
     fn withdraw_acceptance(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let (source, epoch) = (local.arrival.from.clone(), local.draft.epoch);
-        // Not `release`, which would report the task as released. The source still has the task.
+        // Do not call `release`, which would report the task as released. The source still has the task.
         self.close(env, FinalPhase::RELEASED);
         if let Some(source) = source {
             self.answer_offer(env, &source, epoch, Err(Refusal::NotUp));
@@ -180,7 +178,7 @@ impl Task {
         }
     }
 
-    /// Whether the drain must still wait for this task. With `late`, it no longer waits for peers or the disk.
+    /// With `late`, the drain no longer waits for peers or the disk.
     fn delays_drain(&self, env: &Env, late: bool) -> bool {
         let Some(local) = &self.local else { return false };
         match &local.activity {
@@ -273,8 +271,7 @@ impl Machine {
         self.env.commit_for_drain();
     }
 
-    /// Stops waiting for step boundaries: what runs is told to stop now, what has stopped is
-    /// released.
+    /// Stops waiting for steps to end: running tasks are told to stop now, and stopped tasks are released.
     pub(crate) fn on_drain_now(&mut self) {
         let now = self.env.now.at;
         let Some(drain) = &mut self.env.drain else { return };
@@ -311,14 +308,13 @@ impl Machine {
         }
     }
 
-    /// Reports the end of the drain once no task and no copy needs this node.
     pub(crate) fn finish_drain_if_done(&mut self) {
         let Some(drain) = &self.env.drain else { return };
         if drain.is_reported || self.env.now.at < drain.next_search {
             return;
         }
-        // An unacknowledged transfer to a live target is safe, because the target has the state. Replicas that still
-        // acknowledge last states get more time, which the node bounds.
+        // A hurried drain gives up once replicas have stopped acknowledging last states. An unacknowledged transfer to
+        // a live target is safe then, because the target has the state.
         let active =
             drain.hurried_at.map(|at| drain.answered_at.values().copied().fold(at, Time::max));
         let members = &self.env.members;
@@ -460,26 +456,24 @@ impl Env {
         self.drain.iter_mut().for_each(|drain| drain.next_search = self.now.at + pause);
     }
 
-    /// How long a step may take to end if no other node takes its task: the rest of the drain's budget.
+    /// How long a step may take to end if no node takes its task: the rest of the budget, and at least `stop_grace`.
     pub(crate) fn last_grace(&self) -> Duration {
         let left = self.drain.as_ref().map(|drain| drain.deadline.since(self.now.at));
         left.unwrap_or_default().max(self.config.timing.stop_grace)
     }
 
-    /// Whether a running task should finish on this node rather than move, while the drain has time.
     pub(crate) fn finishes_here(&self, local: &Local) -> bool {
         matches!(local.activity, Activity::Running)
             && self.config.finish_here.contains(&local.spec.kind)
             && self.has_time_to_drain()
     }
 
-    /// Whether this node drains, and a task that is stopped later would still have time to move.
     pub(crate) fn has_time_to_drain(&self) -> bool {
         self.drain.as_ref().is_some_and(|drain| drain.has_time(self.now.at))
     }
 
-    /// Whether to stay a moment because only diskless nodes of other revisions remain, and have just taken tasks. If
-    /// their build crashes, this node has the only states.
+    /// Whether this diskless node stays a moment longer, because only diskless nodes of other revisions remain and have
+    /// just taken tasks. If their build crashes, this node has the only states.
     fn waits_for_new_revision(&self) -> bool {
         let revision = &self.config.record.revision;
         let outlasts = |peer: &Peer| {
@@ -523,13 +517,13 @@ impl Env {
         !is_not_alone && self.members.iter().any(|(_, peer)| may_return(peer))
     }
 
-    /// The timeout for an answer: `wait`, or less once the drain has stopped waiting for steps.
+    /// Shortens `wait` once the drain has stopped waiting for steps.
     pub(crate) fn answer_timeout(&self, wait: Duration) -> Duration {
         let hurried = self.drain.as_ref().is_some_and(Drain::is_hurried);
         if hurried { wait.min(HURRIED_ANSWER_TIMEOUT) } else { wait }
     }
 
-    /// The extra time for a slow peer's answer. A drain keeps the time to ask another peer.
+    /// The extra time for a slow peer's answer. A drain caps it at 40% of its budget, to have time to ask another peer.
     pub(crate) fn slack_in_drain(&self, peer: &SessionId) -> Duration {
         let most = self.drain.as_ref().map(|drain| drain.deadline.since(drain.began) / 5 * 2);
         self.members.extra_timeout(peer).min(most.unwrap_or(Duration::MAX))
@@ -589,14 +583,12 @@ impl Env {
         })
     }
 
-    /// Whether this node drains, and the peer has timed out or is unreachable.
     pub(crate) fn may_be_dead(&self, peer: &SessionId) -> bool {
         self.drain.as_ref().is_some_and(|drain| {
             drain.silent.contains(peer) || !self.members.is_reachable(self.now.at, peer)
         })
     }
 
-    /// Whether a target has accepted the task, and is not gone.
     pub(crate) fn has_live_target(&self, local: &Local) -> bool {
         local.target().is_some_and(|to| !self.members.is_gone(to))
     }

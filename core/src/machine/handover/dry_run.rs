@@ -14,7 +14,7 @@ use crate::mode::Mode;
 use crate::placement::Candidate;
 use crate::record::NodeState;
 
-/// The outcome of a drain that began now.
+/// The predicted outcome of a drain that would begin now.
 #[derive(Clone, Debug, Default)]
 pub struct DrainForecast {
     /// Each task that this node owns, with the node that would get it.
@@ -58,7 +58,7 @@ struct Targets<'a> {
 }
 
 impl Machine {
-    /// Predicts the outcome of a drain. The time is linear in this node's tasks, or with [`ForecastDetail::Full`] in all tasks.
+    /// Takes time linear in this node's tasks, or with [`ForecastDetail::Full`] in all tasks.
     pub fn forecast_drain(&self, depth: ForecastDetail) -> DrainForecast {
         let env = &self.env;
         let nodes = |which: &dyn Fn(&Peer) -> bool| -> Vec<NodeId> {
@@ -140,7 +140,6 @@ impl Machine {
 }
 
 impl<'a> Targets<'a> {
-    /// Assigns a task to a node with a free slot, and counts it there.
     fn assign(
         &mut self,
         env: &Env,
@@ -177,7 +176,6 @@ impl<'a> Targets<'a> {
         Some(to.node.clone())
     }
 
-    /// Why no other node takes a task.
     fn why_no_target(
         &self,
         env: &Env,

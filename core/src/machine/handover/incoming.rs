@@ -24,7 +24,7 @@ pub(crate) struct OfferDetails {
     pub epoch: Epoch,
     /// The task is not running at the source.
     pub idle: bool,
-    /// The version of the newest state, if there is one.
+    /// The format version of the task's newest state, if it has one.
     pub version: Option<u32>,
     pub cause: Cause,
 }
@@ -87,7 +87,7 @@ impl Task {
         if env.status.state != NodeState::Up {
             return Some(Refusal::NotUp);
         }
-        // Only the outline of the claim may be known here, without the floor of its state.
+        // Only an outline of a newer release's claim is known here, which lacks the checkpoint to start from.
         if claim.terms.mode == Mode::Unknown {
             return Some(Refusal::Incompatible);
         }
@@ -126,7 +126,7 @@ impl Task {
         terms: &OfferDetails,
     ) {
         let &OfferDetails { epoch, idle, cause, .. } = terms;
-        // A count without a backoff names no step, so it may be outdated.
+        // A count of failed attempts without a backoff names no step, so it may be outdated. Only a move keeps it.
         let failed =
             source.failed_attempts.clone().filter(|it| it.delay.is_some() || cause == Cause::Moved);
         let keep = StoppedPhase::until_resumed(&source.phase);
@@ -228,7 +228,6 @@ impl Task {
         }
     }
 
-    /// Takes ownership after the source's decision, and starts the task from the final checkpoint.
     fn take_ownership(&mut self, env: &mut Env, final_checkpoint: Option<Header>) {
         if let Some(local) = &mut self.local {
             if final_checkpoint.is_some() {
@@ -256,7 +255,6 @@ impl Task {
         }
     }
 
-    /// Checks an accepted offer: the source may have released the task, or may be gone.
     pub(crate) fn evaluate_incoming(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         let Activity::Incoming { transferred: transferred @ false, confirmed_at, .. } =
@@ -291,8 +289,8 @@ impl Task {
             // The source is gone without a decision, so this is an ordinary takeover, with this node first in line.
             return self.claim_again(env, Cause::Crash, Purpose::Run);
         }
-        // The transfer was decided, but the final checkpoint may be missing. Recover the best checkpoint at or above
-        // the floor (the one exception to invariant H4).
+        // The transfer was decided, but the final checkpoint may be missing. This is the one case in which a handover
+        // may continue from an earlier checkpoint (invariant H4).
         if self.checkpoints(run).next().is_none() {
             let what = "the previous owner is gone: continued from the best available checkpoint"
                 .to_owned();

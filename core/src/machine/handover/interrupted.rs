@@ -26,7 +26,6 @@ impl Task {
         self.store_run_record(env);
     }
 
-    /// The last step of a run that a drain has interrupted, according to all known claims and the disk.
     pub(crate) fn last_interrupted_step(&self, run: RunId) -> Option<InterruptedStep> {
         let stored = self
             .blame

@@ -18,11 +18,11 @@ use crate::restart::{StopRecord, bounded};
 const MIN_DRAIN_TIME: Duration = Duration::from_millis(100);
 
 impl Machine {
-    /// The data directory's record if the process ended now.
+    /// What the data directory should record about this stop, if the process ended now.
     pub fn stop_record(&self) -> StopRecord {
         let env = &self.env;
         let mut record = env.restart.own.record.clone();
-        // A node that still waits has learned nothing since its last stop.
+        // A node that still waits for its former peers has learned nothing since its last stop.
         let Some(drain) = env.drain.as_ref().filter(|_| env.restart.own.is_current) else {
             return record;
         };
@@ -70,7 +70,7 @@ fn takes_final_states(peer: &Peer) -> bool {
 }
 
 impl Env {
-    /// Whether data directories, and no store, keep the states of some kind.
+    /// Whether the data directory, rather than an external store, keeps the states of some kind.
     fn relies_on_disk(&self) -> bool {
         let has_other_mode = || self.config.modes().iter().any(|mode| *mode != Mode::External);
         self.config.durable

@@ -12,7 +12,7 @@ use crate::record::NodeState;
 const BUDGET_RESERVE: Duration = Duration::from_secs(2);
 
 impl Task {
-    /// Whether this is an internal task that keeps running until [`Env::resume_drain_of_internal_tasks`].
+    /// Keeps an internal task running until [`Env::resume_drain_of_internal_tasks`]. Returns whether it does.
     pub(super) fn serves_last_steps(&self, env: &mut Env) -> bool {
         let can_serve = |local: &Local| {
             local.spec.kind.is_internal() && matches!(local.activity, Activity::Running)
@@ -26,7 +26,7 @@ impl Task {
 }
 
 impl Env {
-    /// Whether a draining node still runs users' tasks, and this node's drain has time left.
+    /// Whether this or another draining node still runs users' tasks, and this node's drain has time left.
     fn waits_for_last_steps(&self) -> bool {
         let now = self.now.at;
         self.drain

@@ -1,9 +1,8 @@
 //! Handovers: the owner moves a task to another node (Rule 18).
 //!
 //! `drain.rs`, `balance.rs` or `spreading.rs` decides to move a task. Start at `transfer.rs`, the source's side, where
-//! the task goes from `Activity::Running` through `Activity::Stopping` and `Activity::SendingCheckpoint` to `Activity::Transferring`. On the
-//! target's side, `incoming.rs`, it is `Activity::Incoming`. A task that no node takes is released through
-//! `Activity::Releasing` (`release.rs`).
+//! the task's `Activity` goes from `Running` through `Stopping` and `SendingCheckpoint` to `Transferring`. On the
+//! target's side, `incoming.rs`, it is `Incoming`. A task that no node takes is released (`release.rs`).
 //!
 //! The other files mostly refine the drain: `pacing.rs` limits its offers, `replace_copies.rs` replaces the node's
 //! copies, `successor.rs` is the last node's wait for another, and `dry_run.rs` predicts the outcome.

@@ -24,8 +24,8 @@ pub enum NewerBuild {
 }
 
 impl Env {
-    /// Orders the present builds by their rollout numbers, and then by their first nodes. Unlike in
-    /// placement, a late node of an old build does not make that build new.
+    /// Ranks the live builds by rollout number, and then by the start time of their oldest node, so that a node of an
+    /// old build that starts late does not make that build look new.
     fn build_ranks(&self) -> BTreeMap<&str, (Option<u64>, u64)> {
         let peers = self.members.iter().filter(|(_, peer)| peer.gone.is_none());
         let mut ranks = BTreeMap::new();

@@ -25,13 +25,11 @@ const CONGESTION_THRESHOLD: Duration = Duration::from_secs(1);
 /// A shorter time without unanswered offers, as between two batches, does not count as a break.
 const MIN_BREAK: Duration = Duration::from_millis(250);
 
-/// The offers of a draining node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pacing {
     /// The tasks that wait for their target's answer.
     in_flight: BTreeSet<Name>,
     deferred: BTreeSet<DeferredOffer>,
-    /// The greatest length that `deferred` has had.
     most_deferred: usize,
     /// The time of each target's last answer.
     answered_at: BTreeMap<SessionId, Time>,
@@ -43,7 +41,7 @@ pub(crate) struct Pacing {
     has_committed: bool,
 }
 
-/// A task that is not offered yet. Working tasks go first, and then those that were active last.
+/// A task whose offer must wait. Working tasks sort first, and within each group the most recently active.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct DeferredOffer {
     waits: bool,
@@ -79,7 +77,7 @@ impl Local {
 }
 
 impl Task {
-    /// Defers the task's offer if too many are in flight. Returns whether it did.
+    /// Returns whether the offer was deferred, because too many are in flight.
     pub(crate) fn defer_offer(&self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return false };
         let (waits, active) =
@@ -93,7 +91,7 @@ impl Task {
         defers
     }
 
-    /// Updates the set of offers in flight. Call it after each change to the task.
+    /// Must be called after each change to the task.
     pub(crate) fn count_in_flight(&self, env: &mut Env) {
         let Some(drain) = &mut env.drain else { return };
         if self.local.as_deref().is_some_and(Local::awaits_target) {
@@ -110,8 +108,8 @@ impl Env {
         self.drain.as_ref().is_some_and(|drain| drain.pacing.congestion == Congestion::ShortOfTime)
     }
 
-    /// Whether last states wait for a replica that responds. They go ahead of further offers,
-    /// because a handover takes several times as much work as a checkpoint.
+    /// Whether a drain that is short of time has last states queued for a responsive replica. Those go ahead of further
+    /// offers, because a handover takes several times as much work as a checkpoint.
     fn is_saving_states(&self) -> bool {
         let Some(drain) = self.drain.as_ref().filter(|_| self.is_short_of_time()) else {
             return false;
@@ -128,7 +126,7 @@ impl Env {
         }
         let is_wide = waits || pacing.congestion != Congestion::None;
         pacing.in_flight.len() < if is_wide { MAX_IN_FLIGHT } else { MAX_WORKING_IN_FLIGHT }
-            // No time is left to let one batch after the other time out.
+            // No time is left to wait for each batch of offers to time out.
             || (!pacing.timed_out.is_empty() && !self.has_time_to_drain())
     }
 
@@ -156,8 +154,8 @@ impl Env {
         answered.map_or(sent, |at| sent.max(*at)) + self.slack_in_drain(target)
     }
 
-    /// Saves the states of a drain's tasks, in case the process is killed. If offers queue, most
-    /// tasks leave within a moment, and their commits would only delay them.
+    /// Tells all tasks to commit, once per drain, in case the process is killed. If offers queue, this waits a moment:
+    /// most tasks leave by then, and commits would only delay them.
     pub(crate) fn commit_for_drain(&mut self) {
         let Some(drain) = &mut self.drain else { return };
         let elapsed = drain.elapsed(self.now.at);

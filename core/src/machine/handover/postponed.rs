@@ -14,7 +14,6 @@ use crate::time::Time;
 /// A drain that has moved no task for this long waits for steps, which leaves time for the copies.
 const STALL_THRESHOLD: Duration = Duration::from_secs(2);
 
-/// The changes of replicas that wait for a drain's handovers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PostponedCopies {
     /// The tasks that need other replicas.
@@ -24,7 +23,7 @@ pub(crate) struct PostponedCopies {
 }
 
 impl Task {
-    /// Postpones the copies for new replicas, if that is safe. Returns whether it did.
+    /// Returns whether the copies for the new replicas, `targets`, were postponed.
     pub(crate) fn postpone_copies(&self, env: &mut Env, targets: &[SessionId]) -> bool {
         let postpones = env.has_queued_handovers() && self.has_equivalent_holders(env, targets);
         if postpones {
@@ -33,7 +32,7 @@ impl Task {
         postpones
     }
 
-    /// Whether the newest commit has as many holders as `targets`, and the holders that stay cover each target.
+    /// Whether the newest commit has as many holders as `targets`, and those that stay protect it equally well.
     fn has_equivalent_holders(&self, env: &Env, targets: &[SessionId]) -> bool {
         let Some(local) = self.local.as_deref().filter(|it| it.replicas.forced.is_none()) else {
             return false;

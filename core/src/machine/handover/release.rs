@@ -104,7 +104,6 @@ impl Task {
         self.end_covering(env, &mine).is_some() || self.claims.iter().any(|other| other.ends(&mine))
     }
 
-    /// Whether another node could take the task now.
     fn has_candidate(&self, env: &Env) -> bool {
         let me = BTreeSet::from([env.config.me.clone()]);
         self.local.as_deref().is_some_and(|local| {
@@ -112,8 +111,8 @@ impl Task {
         })
     }
 
-    /// Before a drain releases the task: names only the replicas that have its last state, so that
-    /// a replica that drains next does not count on older copies. Records if there is none.
+    /// Before a drain releases the task: lists in the claim only the replicas that have the last state, so that a
+    /// replica that drains next does not count on older copies. Without any, marks the task as unsaved.
     pub(crate) fn note_last_state(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref().filter(|_| env.drain.is_some()) else { return };
         let Some(position) = self.newest_here(local).map(|header| header.position) else { return };
@@ -139,7 +138,6 @@ impl Task {
         }
     }
 
-    /// After a replica's answer, releases the task if a replica has its last commit, or all have refused it.
     pub(crate) fn release_if_replicated(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let refused = || local.replicas.accepting_count() == 0;

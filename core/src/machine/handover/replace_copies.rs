@@ -27,18 +27,16 @@ use crate::time::Time;
 pub(crate) struct CopyReplacement {
     /// When this node began to wait for the owners to replace its copies.
     waiting_since: Option<Time>,
-    /// The tasks whose copy is in flight.
     in_flight: BTreeSet<Name>,
-    /// The most copies in flight.
     max_in_flight: usize,
     refused: BTreeSet<SessionId>,
     /// The position of the pass over this node's copies, if one is under way.
     cursor: Option<Bound<Name>>,
-    /// When the last pass began. Passes are spaced out, because there may be very many tasks.
+    /// When the last pass over this node's copies began. Passes are spaced out, because there may be very many tasks.
     pass_began_at: Option<Time>,
 }
 
-/// The most copies in flight. Each is read into memory whole.
+/// Limits memory, because each copy is read whole.
 const MAX_COPIES_IN_FLIGHT: usize = 64;
 const MAX_COPIES_IN_OVERLOAD: usize = 8;
 /// The time between two passes over this node's tasks.
@@ -55,8 +53,8 @@ impl Drain {
 }
 
 impl Task {
-    /// The owner's claim, or a later release that involves this node. A node can leave before gossip has spread its
-    /// last claims, and its outdated claim then hides all later releases.
+    /// The owner's claim, or a later release by this node or naming it as a replica. An owner can leave before gossip
+    /// has spread its last claims, and its outdated claim would then hide that release.
     fn current_claim(&self, env: &Env) -> Option<&Claim> {
         let (owner, me) = (self.claims.owner()?, &env.config.me);
         let is_absent = |peer: &Peer| peer.has_ended() || !peer.was_met();
@@ -79,8 +77,8 @@ impl Task {
         if replicas == 0 || peer_count == 0 {
             return false;
         }
-        // The owner may have died before it published the end. Outputs are many, and a lost one makes nothing run
-        // twice. So once the publisher and this node have had time to send copies, one live copy is enough.
+        // The owner may have died before it published the end. A lost output makes nothing run twice, so once there has
+        // been time to send copies, one live copy is enough.
         if self.run_with_output(env) == Some(owner.run) {
             let time = env.config.timing.convergence() * 2;
             let fresh = env
@@ -91,7 +89,7 @@ impl Task {
             return self.live_end_holder_count(env, owner.run) < wanted;
         }
         if owner.phase.holds_name() && owner.session != env.config.me {
-            // A checkpoint below the floor is useless, so it needs no replacement.
+            // A checkpoint that does not descend from the claim's `floor` is unusable, and needs no replacement.
             return self.usable_checkpoint(owner).is_some_and(|best| {
                 env.staying_copy_count(owner) + self.replacement_holders(env, owner, best).count()
                     < (replicas + 1).min(peer_count)
@@ -167,14 +165,12 @@ impl Task {
         }
     }
 
-    /// Calls `Task::claim_for_drain` if the task has been released.
     pub(crate) fn claim_for_drain_if_released(&mut self, env: &mut Env) {
         if self.current_claim(env).is_some_and(|owner| owner.phase == Phase::Released) {
             self.claim_for_drain(env);
         }
     }
 
-    /// Sends this node's copy to as many peers as the task lacks replicas, if there are such peers.
     fn send_replacement_copy(&mut self, env: &mut Env) {
         let Some(owner) = self.current_claim(env) else { return };
         let Some(best) = self.usable_checkpoint(owner) else { return };
@@ -212,7 +208,6 @@ impl Task {
         })
     }
 
-    /// The peers that stay and have acknowledged this copy from this node.
     fn replacement_holders<'a>(
         &'a self,
         env: &'a Env,
@@ -226,7 +221,6 @@ impl Task {
         })
     }
 
-    /// Gives up on peers that have not answered in time: they may be dead.
     fn evaluate_relief(&mut self, env: &mut Env) {
         if let Some(ForwardedCheckpoint { header, copies }) = self.rare.drain_copy.as_deref() {
             let slack =
@@ -248,7 +242,6 @@ impl Task {
         }
     }
 
-    /// Handles a peer's reply to a copy that this draining node has sent.
     pub(crate) fn on_replacement_reply(
         &mut self,
         env: &mut Env,
@@ -338,7 +331,6 @@ impl Machine {
         self.continue_copy_replacement();
     }
 
-    /// Continues the pass over this node's copies, up to the limit of copies in flight.
     pub(crate) fn continue_copy_replacement(&mut self) {
         while let Some(replacement) = self.env.drain.as_ref().map(|drain| &drain.copy_replacement)
             && let Some(from) = &replacement.cursor
@@ -371,7 +363,6 @@ impl Machine {
 }
 
 impl Env {
-    /// Whether a copy at a peer would be one more: the peer stays, and the owner's claim does not count it already.
     fn may_add_copy(&self, owner: &Claim, session: &SessionId, peer: &Peer) -> bool {
         self.may_hold_copies(peer)
             && *session != owner.session
@@ -389,7 +380,7 @@ impl Env {
         replicas.count() + usize::from(has && stays(&owner.session))
     }
 
-    /// Whether a replica that the claim names is present, even if it drains.
+    /// A replica that drains counts too.
     fn has_present_replica(&self, owner: &Claim) -> bool {
         owner.replicas.iter().any(|node| self.members.session_of(node).is_some())
     }

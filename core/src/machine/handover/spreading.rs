@@ -19,7 +19,6 @@ use crate::time::Time;
 
 /// A node that returns within this time gets its share.
 const SPREADING_WINDOW: Duration = Duration::from_secs(600);
-/// The most moves that are under way at a time.
 const MAX_CONCURRENT_MOVES: usize = 64;
 
 #[derive(Clone, Debug, Default)]
@@ -28,7 +27,6 @@ pub(crate) struct Spreading {
     /// Passes stop at this time. A node that joins or a task that moves away extends it.
     active_until: Time,
     next_pass: Time,
-    /// The number of tasks that this node had in the last pass.
     last_count: u32,
 }
 
@@ -36,7 +34,7 @@ pub(crate) struct Spreading {
 type TaskCounts = BTreeMap<SessionId, u32>;
 
 impl Env {
-    /// Opens the window for spreading, because this node resumes a run from a disk.
+    /// Called when this node resumes a run from its disk.
     pub(crate) fn begin_spreading(&mut self) {
         if self.config.record.supports(Feature::Restarts) && self.spreading_time_left().is_zero() {
             self.join_spreading(SPREADING_WINDOW);
@@ -111,7 +109,7 @@ impl Task {
         })
     }
 
-    /// Offers the task to a node that has clearly fewer tasks. Returns false if there is none.
+    /// Returns false if no node has clearly fewer tasks, or the placement strategy keeps the task here.
     fn offer_to_emptier_node(&mut self, env: &mut Env, counts: &mut TaskCounts) -> bool {
         let Some(local) = &self.local else { return false };
         let (spec, version) = (local.spec.clone(), self.state_version(local));

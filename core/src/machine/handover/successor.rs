@@ -46,7 +46,6 @@ impl Env {
             && !self.members.iter().map(|(_, peer)| peer).any(self.replica_filter())
     }
 
-    /// Whether the drain waits because this task would be lost.
     pub(super) fn awaits_successor_for(&mut self, local: &Local) -> bool {
         let progress = local.latest.as_deref().and_then(|header| header.progress.as_ref());
         let is_empty_queue =

@@ -31,7 +31,7 @@ use crate::planted::{Bug, planted};
 pub(crate) const RESEND_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Task {
-    /// Offers the task to the best node that was not tried yet. Returns false if there is none.
+    /// Returns false if all suitable nodes have been tried.
     pub(crate) fn offer_to_best(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return false };
         let mut tried =
@@ -47,7 +47,7 @@ impl Task {
         self.offer_to(env, to, tried)
     }
 
-    /// Offers the task to `to`. Returns false if the epochs are exhausted.
+    /// Returns false if the epochs are exhausted.
     pub(crate) fn offer_to(
         &mut self,
         env: &mut Env,
@@ -90,8 +90,6 @@ impl Task {
         );
     }
 
-    /// Whether to repeat an unanswered offer rather than give it up: the target is reachable, there is no other, and
-    /// the step still has time to end. A task that has already stopped does not wait.
     fn is_worth_waiting(&self, env: &Env, local: &Local, handover: &Handover) -> bool {
         let version = local.state_version();
         local.runs()
@@ -113,7 +111,6 @@ impl Task {
         }
     }
 
-    /// Withdraws an open offer, unless the transfer is decided.
     pub(crate) fn withdraw_offer(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         let decided = matches!(local.activity, Activity::Transferring { .. });
@@ -182,7 +179,6 @@ impl Task {
         }
     }
 
-    /// Gives up on the present target, and offers the task to the next one, if there is one.
     pub(crate) fn try_next_target(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         match &local.activity {
@@ -221,7 +217,7 @@ impl Task {
                 let grace = env.last_grace();
                 self.stop_for(env, StopReason::Release, grace);
             }
-            // The task stopped for a failed move, so restart it. One that is still stopping gets here later.
+            // The task stopped for a move that failed, so restart it. A task that is still stopping gets here later.
             Activity::Kept(_) if !local.phase().is_suspended() => {
                 self.claim_again(env, Cause::Unparked, Purpose::Run);
             }
@@ -254,7 +250,6 @@ impl Task {
         expects
     }
 
-    /// Sends the final checkpoint of the stopped task to the target, unless the target has it already.
     pub(crate) fn send_final_checkpoint(&mut self, env: &mut Env) {
         let now = env.now.at;
         let Some(local) = &mut self.local else { return };
@@ -282,7 +277,6 @@ impl Task {
         self.deliver(env, latest);
     }
 
-    /// Decides the transfer if the acknowledgement is the target's, and is for the final checkpoint.
     pub(crate) fn on_final_checkpoint_stored(
         &mut self,
         env: &mut Env,
@@ -308,7 +302,6 @@ impl Task {
         }
     }
 
-    /// Tells the target that the offer is over, and looks for the next one.
     fn drop_target(&mut self, env: &mut Env) {
         if let Some(handover) = self.local.as_ref().and_then(|local| local.handover.as_deref()) {
             env.send(
@@ -398,7 +391,6 @@ impl Task {
         }
     }
 
-    /// Checks a handover in progress for a timeout, or for a target that is gone.
     pub(crate) fn evaluate_handover(&mut self, env: &mut Env) {
         let now = env.now.at;
         let Some(local) = &self.local else { return };
@@ -410,8 +402,8 @@ impl Task {
             Activity::Transferring { sent_at: sent, .. } => {
                 let sent = env.timeout_start(&to, *sent);
                 let theirs = self.claims.get(&to).filter(|c| c.epoch >= epoch);
-                // If the target released the task before it got the decision, try the next node. A gossip header cannot
-                // tell such a release from a later claim, so if only a header shows it, ask the target.
+                // If the target released the task before it got the decision, try the next node. If only a datagram
+                // header implies the release, ask the target: it may have made a later claim.
                 let has_released = |c: &Claim| c.phase.is_free();
                 if let Some(theirs) = theirs.filter(|theirs| has_released(theirs)) {
                     if !env.known.claims.is_covered(theirs) {
@@ -499,7 +491,7 @@ impl Task {
             local.handover = None;
             local.activity = Activity::closed(phase);
             let (number, run) = (local.draft.number, local.draft.run);
-            // In a drain, the header would overtake gossip, and peers would think that the task has no owner.
+            // Not in a drain: the datagram header would overtake gossip, and peers would see a task without an owner.
             if env.drain.is_none() && env.own_claims.held.remove(number) {
                 env.note_released(number);
             }

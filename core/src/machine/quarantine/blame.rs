@@ -45,7 +45,7 @@ impl Task {
             return self.deaths_after(env, top, cause);
         }
         let mut deaths = self.deaths_on_disk(spec.run);
-        // A quiet run has no claim in gossip, so only its row shows that its process died.
+        // A short run may never have been in gossip. Then only the external store shows that its process died.
         let dead = spec.context.as_ref().and_then(|it| it.abandoned_by.as_deref());
         if let Some(dead) = dead.filter(|_| cause == Cause::Start && deaths.is_empty()) {
             deaths.add(Death {
@@ -60,7 +60,7 @@ impl Task {
         (deaths.strikes(), deaths)
     }
 
-    /// Returns the crash count and the crash record for the next claim above `top`.
+    /// Returns the crash count and the crash record for the claim that follows `top`, the run's highest claim.
     pub(crate) fn deaths_after(&self, env: &Env, top: &Claim, cause: Cause) -> (u8, Deaths) {
         // In an undecided handover, the source was the node that ran the task.
         let source = match &top.phase {
@@ -69,7 +69,7 @@ impl Task {
         };
         let top = source.unwrap_or(top);
         let mut deaths = Deaths::default();
-        // Join all claims, because an older release drops the list of crashes from its own.
+        // Merge the records of all claims, because an older release drops the list of crashes from its own claim.
         let same = self.claims.iter().filter(|claim| claim.run == top.run);
         same.for_each(|claim| deaths.merge(&claim.deaths));
         if top.strikes == 0 && deaths.count() > 0 {
@@ -154,7 +154,7 @@ impl Task {
         }
     }
 
-    /// Builds the record for the crash of a claim's session. `longest` is the longest earlier lifetime, in ms.
+    /// `longest` is the task's longest lifetime in earlier crashes, in milliseconds.
     fn death_record(&self, env: &Env, Claim { session, epoch, .. }: &Claim, longest: u64) -> Death {
         let now = env.now.at;
         let lived =
@@ -211,7 +211,6 @@ impl Env {
         (run.end.is_none() && !run.checkpoints.iter().any(later)).then_some(running)
     }
 
-    /// Returns the task that was in an isolated retry when this node's previous process died.
     pub(crate) fn died_in_isolated_retry(&self, runs: &[StoredRun]) -> Option<Name> {
         let tried = |run: &&StoredRun| {
             run.deaths.known.is_in_isolated_retry() && self.previous_process_of(run).is_some()
@@ -219,7 +218,6 @@ impl Env {
         runs.iter().find(tried).map(|run| run.spec.name.clone())
     }
 
-    /// Returns the crash record to write to the disk, for this node's next process.
     pub(crate) fn deaths_to_store(&self, local: &Local) -> StoredDeaths {
         let is_stopped =
             self.drain.as_ref().is_some_and(|drain| drain.elapsed(self.now.at) >= MIN_KILL_DELAY);
@@ -262,7 +260,6 @@ impl Env {
         !self.config.durable || local.loop_state.is_recorded || known_elsewhere
     }
 
-    /// Whether the death of a session counts against a task that it claimed.
     fn blames(&self, claim: &Claim) -> bool {
         let Claim { session, name, .. } = claim;
         let retries_other_task =

@@ -11,7 +11,6 @@ use crate::machine::{Env, Machine};
 use crate::time::Time;
 
 impl Machine {
-    /// Compares the crashes of this node's suspects and quarantined tasks with those of all confirmed poison tasks.
     pub(super) fn review_suspects(&mut self) {
         let found = self.confirmed_poison_tasks();
         for name in self.env.isolated_retries.quarantined.clone().into_keys() {
@@ -36,7 +35,6 @@ impl Machine {
         all.iter().filter(|(deaths, _)| !is_doubted(deaths)).cloned().collect()
     }
 
-    /// Resumes the suspects whose crashes the poison tasks explain.
     fn clear_suspects(&mut self, poison_tasks: &[&Deaths]) {
         // A second poison task among the suspects would crash two more processes. Without a disk, a third must survive.
         let is_safe = self.env.config.durable
@@ -77,7 +75,6 @@ impl Task {
         }
     }
 
-    /// Lets a suspect that is parked here resume without an isolated retry.
     fn clear_suspect(&mut self, env: &mut Env, poison_tasks: &[&Deaths]) {
         let is_suspect = self.is_suspect(env);
         let Some(local) = self.local.as_deref_mut() else { return };

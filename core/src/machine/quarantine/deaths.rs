@@ -1,9 +1,9 @@
 //! The record of the processes that died while a task was in a step (Rule 28).
 //!
-//! A node that takes a task over from a dead process cannot tell whether the task crashed that process or was a
-//! bystander. So each death counts against every task that was not known to wait. A task with [`SUSPECT_THRESHOLD`] deaths gets
-//! an isolated retry. If that process dies too, the retried task is quarantined. That death also counts against the
-//! tasks that ran beside the retry: if one of them is quarantined later, the first task is retried again.
+//! A node that takes a task over from a dead process cannot tell whether the task crashed that process. So each death
+//! counts against every task that was not known to wait. A task with [`SUSPECT_THRESHOLD`] deaths gets an isolated
+//! retry. If that process dies too, the retried task is quarantined. That death also counts against the tasks that ran
+//! beside the retry: if one of them is quarantined later, the first task is retried again.
 
 use std::time::Duration;
 
@@ -42,10 +42,10 @@ pub struct Death {
     /// How long the step had run, in milliseconds, as other nodes observed it.
     #[serde(rename = "l", default)]
     pub lifetime_ms: u64,
-    /// The hash of the process's revision, from [`revision`]; 0 if unknown.
+    /// The hash of the process's revision, from [`revision_hash`]; 0 if unknown.
     #[serde(rename = "r", default, skip_serializing_if = "is_default")]
     pub revision: u64,
-    /// The hash of the process, from [`process`]; 0 if unknown.
+    /// The hash of the process, from [`process_hash`]; 0 if unknown.
     #[serde(rename = "i", default, skip_serializing_if = "is_default")]
     pub process: u32,
     /// The task was in an isolated retry in that process.
@@ -57,7 +57,7 @@ pub struct Death {
 /// not show that the first revision is safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevisionCrashes {
-    /// The hash of the revision, from [`revision`].
+    /// The hash of the revision, from [`revision_hash`].
     #[serde(rename = "r")]
     revision: u64,
     /// The epoch of the last crash under this revision.
@@ -66,7 +66,7 @@ pub struct RevisionCrashes {
     /// The longest time that the step had run before such a crash, in milliseconds.
     #[serde(rename = "l")]
     lifetime_ms: u64,
-    /// The epoch under which the task got past those crashes on this same revision.
+    /// Crashes below this epoch are forgiven: the task then made progress on this revision, or was resumed.
     #[serde(rename = "p")]
     passed_epoch: Epoch,
 }
@@ -103,13 +103,13 @@ pub enum CrashStatus {
 /// Builds without this record still count crashes (the claim's field `x`), and quarantine a task at its fourth start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deaths {
-    /// The task has got past all crashes under lower epochs, so they are dropped.
+    /// Deaths under epochs below this one are dropped: the task has since made progress, or was resumed.
     #[serde(rename = "p", default, skip_serializing_if = "is_default")]
     passed_epoch: Epoch,
-    /// Deaths under lower epochs no longer count, and are listed only to explain the deaths of other tasks.
+    /// Deaths under epochs below this one no longer count, and are listed only to explain the deaths of other tasks.
     #[serde(rename = "r", default, skip_serializing_if = "is_default")]
     reopened_epoch: Epoch,
-    /// The task has had or skipped its isolated retry for the deaths under lower epochs. They still count.
+    /// Deaths under epochs below this one still count, but the task has had or skipped its isolated retry for them.
     #[serde(rename = "c", default, skip_serializing_if = "is_default")]
     cleared_epoch: Epoch,
     /// Sorted by epoch, oldest first.
@@ -128,10 +128,9 @@ pub struct Deaths {
         deserialize_with = "limits::list::<_, _, { Deaths::MAX_REVISIONS }>"
     )]
     by_revision: Vec<RevisionCrashes>,
-    /// The session that claims the task runs it as an isolated retry.
     #[serde(rename = "t", default, skip_serializing_if = "is_default")]
     in_isolated_retry: bool,
-    /// The number of deaths since the run began, including those that the task has got past.
+    /// The number of deaths since the run began, including forgiven ones.
     #[serde(rename = "a", default, skip_serializing_if = "is_default")]
     total: u16,
 }
@@ -161,8 +160,8 @@ impl Deaths {
         u8::try_from(self.counted_deaths().count()).unwrap_or(u8::MAX)
     }
 
-    /// The crash count for a claim whose record comes from a disk, which stores no count. A task that awaits a retry
-    /// after its quarantine stays a suspect.
+    /// The crash count for a record that was read from a disk, which stores no count. A task that awaits an isolated
+    /// retry after its quarantine stays a suspect.
     pub fn strikes(&self) -> u8 {
         if self.is_reopened() { SUSPECT_THRESHOLD } else { self.count() }
     }
@@ -181,7 +180,7 @@ impl Deaths {
         self.list.iter().filter(|death| death.epoch >= self.reopened_epoch)
     }
 
-    /// The number of deaths since the run began, including those that the task has got past.
+    /// The number of deaths since the run began, including forgiven ones.
     pub const fn total(&self) -> u16 {
         self.total
     }
@@ -220,8 +219,7 @@ impl Deaths {
         self.is_reopened() || self.list.iter().any(|death| death.in_isolated_retry)
     }
 
-    /// Whether all processes lived for about the same time with the task, as they do with a poison task that restarts from
-    /// its checkpoint.
+    /// Whether all crashes came after about the same time in the step, as they do with a poison task.
     pub fn have_similar_lifetimes(&self) -> bool {
         let shortest = self.list.iter().map(|death| death.lifetime_ms).min().unwrap_or_default();
         self.longest_lifetime_ms() <= shortest.saturating_mul(2).saturating_add(1000)
@@ -251,7 +249,7 @@ impl Deaths {
         self.merge(&Self { list: vec![death], ..Self::default() });
     }
 
-    /// Merges another node's record. `Deaths::in_isolated_retry` is not merged, because only the claimant sets it.
+    /// Merges another node's record, except `in_isolated_retry`, which only the claimant sets.
     pub fn merge(&mut self, other: &Self) {
         self.passed_epoch = self.passed_epoch.max(other.passed_epoch);
         self.reopened_epoch = self.reopened_epoch.max(other.reopened_epoch);

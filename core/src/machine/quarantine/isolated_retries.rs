@@ -18,21 +18,19 @@ use crate::time::Time;
 
 /// At this many deaths in a run's life, and at each doubling, the log names the tasks with the most deaths.
 const DEATHS_BEFORE_WARNING: u16 = 5;
-/// That warning is left out if it would name more tasks than this.
+/// The warning about frequent deaths is left out if it would name more tasks than this.
 const MAX_TASKS_IN_WARNING: usize = 3;
 
-/// The isolated retries on this node and its peers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct IsolatedRetries {
     /// The task that each peer is retrying in isolation, or was retrying when it died, with the number of its claim.
     pub(super) on_peers: BTreeMap<SessionId, (u64, Name)>,
-    /// An isolated retry has ended, so the next one can start.
     pub(super) is_next_due: bool,
     /// The task in the isolated retry on this node, as of the last tick.
     pub(super) current: Option<Name>,
-    /// When the suspect that started last would crash this process, if the next suspect may overlap with it.
+    /// When the suspect that started last is expected to crash this process. `None` if no other may overlap with it.
     pub(super) expected_crash_at: Option<Time>,
-    /// Suspects that started before the present retry ended, and when each takes the isolated retry over.
+    /// Suspects that started during another's isolated retry, each with the time at which its own begins.
     pub(super) started_early: VecDeque<(Name, Time)>,
     /// The suspects that are parked here until their isolated retry.
     pub(super) queued: BTreeSet<Name>,
@@ -45,7 +43,6 @@ pub(crate) struct IsolatedRetries {
 }
 
 impl IsolatedRetries {
-    /// Records whether a peer's newest claim is quarantined or in an isolated retry.
     fn observe_claim(&mut self, claim: &Claim, now: Time) {
         let Claim { name, session, number, .. } = claim;
         if claim.phase == Phase::Quarantined {
@@ -61,7 +58,6 @@ impl IsolatedRetries {
         }
     }
 
-    /// Records that this node has begun an isolated retry.
     pub(super) fn begin(&mut self, name: &Name, expected: Option<Time>) {
         (self.current, self.expected_crash_at) = (Some(name.clone()), expected);
     }
@@ -136,7 +132,7 @@ impl Task {
     /// Parks a suspect that is ready to run, unless it is its turn or too late for a retry. Returns whether it waits.
     pub(super) fn park_until_retry(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return true };
-        // Nodes may begin retries at the same moment. If all nodes did, the highest session backs off.
+        // Nodes may begin isolated retries at the same moment. If all did, the node with the highest session backs off.
         let before =
             env.peers_in_isolated_retry().filter(|session| **session < env.config.me).count();
         if local.draft.deaths.is_in_isolated_retry()
@@ -173,9 +169,9 @@ impl Task {
         true
     }
 
-    /// On a task's start, checks its total of deaths: it may advance a few steps in each process and still crash it.
+    /// Checks a starting task's total of deaths: a task may advance a few steps in each process and still crash it.
     pub(super) fn check_total_deaths(&mut self, env: &mut Env) {
-        // The isolated retry on this node may have become pointless.
+        // Check whether this node's isolated retry is still needed.
         env.agenda.dirty.extend(env.isolated_retries.current.clone());
         let all = self.local.as_deref().map_or(0, |local| local.draft.deaths.total());
         // Warn at each doubling, because the process that warns next does not know of earlier warnings.
@@ -215,7 +211,6 @@ impl Task {
         }
     }
 
-    /// Ends the isolated retry once the process has survived it for long enough.
     pub(super) fn evaluate_isolated_retry(&mut self, env: &mut Env) {
         env.schedule_retry_turn(&self.name);
         let Some(local) = &self.local else { return };
@@ -226,7 +221,7 @@ impl Task {
         }
         let until = local.loop_state.woke_at + local.draft.deaths.retry_duration();
         let until = self.blame.retry_deadline.map_or(until, |deadline| until.min(deadline));
-        // The task was a suspect only while this was the last node. Tasks with the same count now start beside it.
+        // The task was a suspect only for lack of peers. Tasks with the same crash count now start beside it.
         let is_pointless = local.draft.strikes > 0
             && !local.draft.deaths.is_retry_waived()
             && self.crash_status(env) == CrashStatus::Normal;
@@ -260,7 +255,6 @@ impl Task {
         tries
     }
 
-    /// Tells an operator why the task is quarantined, and what to do.
     pub(crate) fn why_quarantined(&self, local: &Local) -> String {
         let step = self.newest_here(local).map_or(0, |newest| newest.position.seq) + 1;
         format!(
@@ -294,7 +288,6 @@ impl Machine {
         )));
     }
 
-    /// Starts the next isolated retry, if a crash would lose no other task's state.
     pub(super) fn start_next_retry(&mut self) {
         self.review_suspects();
         self.pass_isolated_retry_on();
@@ -349,7 +342,6 @@ impl Machine {
         self.env.isolated_retries.queued.iter().min_by_key(lived).cloned()
     }
 
-    /// Ends the isolated retry on this node early.
     pub(super) fn end_current_retry(&mut self) {
         if let Some(name) =
             self.env.isolated_retries.current.clone().filter(|_| self.has_isolated_retry())
@@ -383,7 +375,6 @@ impl Env {
             && self.crashed_nodes().iter().filter(just_now).count() > usize::from(SUSPECT_THRESHOLD)
     }
 
-    /// Whether all states would be lost with this process.
     fn is_alone_without_disk(&self) -> bool {
         !self.config.durable && self.staying_peer_count() == 0
     }
@@ -412,7 +403,6 @@ impl Env {
         self.isolated_retries.on_peers.keys().filter(|session| self.is_staying(session))
     }
 
-    /// The number of live peers that are not draining.
     pub(super) fn staying_peer_count(&self) -> usize {
         self.members.iter().filter(|(_, peer)| peer.can_be_replica()).count()
     }

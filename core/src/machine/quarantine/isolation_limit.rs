@@ -37,7 +37,6 @@ impl Task {
         now >= last_start
     }
 
-    /// Whether a task that wakes from a wait needs an isolated retry, as it would after a start.
     pub(super) fn needs_retry_when_awake(&self) -> bool {
         self.local.as_deref().is_some_and(|local| {
             let claim = &local.draft;
@@ -56,7 +55,6 @@ impl Env {
             && self.lost_nodes().len() > 1
     }
 
-    /// Whether the states on this node survive a crash of its process.
     pub(super) fn states_survive_crash(&self) -> bool {
         self.config.durable || self.config.mode == Mode::External
     }

@@ -1,9 +1,9 @@
 //! Poison tasks: tasks that crash their process (Rule 28).
 //!
 //! A crash counts against each task that was in a step (`blame.rs`, `waits.rs`). A task with repeated crashes is a
-//! suspect, and gets an isolated retry (`isolated_retries.rs`, `overlap.rs`, `isolation_limit.rs`). If the process
-//! crashes during that retry, the task is quarantined, and the other suspects resume (`clear_suspects.rs`). `CrashStatus`
-//! lists these states, and `Deaths` is the crash record that travels in a claim.
+//! suspect, and gets an *isolated retry*: a node tests one suspect at a time (`isolated_retries.rs`, `overlap.rs`). If
+//! the process crashes then, the task is quarantined, and the other suspects resume (`clear_suspects.rs`).
+//! `CrashStatus` lists these states, and `Deaths` is the crash record in a claim.
 //!
 //! Start at `Task::isolate_if_needed`. The rule's state is private to this folder: other rules use the methods below,
 //! count crashes through `blame.rs`, and report waits to `waits.rs`.
@@ -51,8 +51,8 @@ impl Task {
         false
     }
 
-    /// Quarantines a task that the store has found to be a poison task. The task counts as having
-    /// crashed this revision in an isolated retry, so `resume` or another revision tries it again.
+    /// Quarantines a task that the external store has found to be a poison task. The task counts as having crashed this
+    /// revision in an isolated retry, so `resume` or another revision tries it again.
     pub(super) fn quarantine_for_store(&mut self, env: &mut Env, why: String) {
         let (node, revision) =
             (env.config.me.node.clone(), revision_hash(&env.config.record.revision));
@@ -74,18 +74,17 @@ impl Task {
         env.notify(Notice::Quarantined { name: self.name.clone(), why });
     }
 
-    /// Restarts the task's running time, because the wait for the store's grant does not show that it is harmless.
+    /// Restarts the task's running time: time spent waiting for the external store does not show that it is harmless.
     pub(super) fn on_granted(&mut self, env: &Env) {
         self.edit_local(|local| local.loop_state.started_at = env.now.at);
     }
 
-    /// Ends an isolated retry that has passed, and retries a quarantined task on a new revision.
     pub(super) fn evaluate_quarantine(&mut self, env: &mut Env) {
         self.evaluate_isolated_retry(env);
         self.evaluate_quarantined(env);
     }
 
-    /// Returns whether a parked task has to wait for its isolated retry, and queues the task if so.
+    /// Returns whether the parked task has to wait for its isolated retry.
     pub(super) fn waits_for_retry(&mut self, env: &mut Env) -> bool {
         let waits = self.is_suspect(env) && !self.is_too_late_for_retry(env);
         if waits {
@@ -94,7 +93,7 @@ impl Task {
         waits
     }
 
-    /// Takes a resuming task off the queue of suspects. A suspect that skips its retry needs none until its next crash.
+    /// A suspect that resumes without its isolated retry needs none until its next crash.
     pub(super) fn stop_waiting_for_retry(&mut self, env: &mut Env, purpose: Purpose) {
         env.isolated_retries.queued.remove(&self.name);
         if purpose == Purpose::Run && self.is_suspect(env) {
@@ -115,7 +114,7 @@ impl Machine {
         self.warn_of_frequent_deaths();
     }
 
-    /// Starts the next isolated retry if the last one has ended. Returns whether one had ended.
+    /// Returns whether an isolated retry had ended.
     pub(super) fn start_due_retry(&mut self) -> bool {
         let is_due = std::mem::take(&mut self.env.isolated_retries.is_next_due);
         if is_due {
@@ -126,14 +125,14 @@ impl Machine {
 }
 
 impl Blame {
-    /// Records when the present step began, on a commit from the owner on another node.
+    /// Called when a commit arrives from the owner on another node.
     pub(super) const fn on_commit(&mut self, step_began: Time) {
         self.step_began_at = Some(step_began);
     }
 }
 
 impl IsolatedRetries {
-    /// Lets the next suspect start, because the task in the isolated retry on this node has committed.
+    /// Called when the task in this node's isolated retry has committed.
     pub(super) const fn on_passed(&mut self) {
         self.is_next_due = true;
     }

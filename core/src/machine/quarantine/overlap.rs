@@ -47,7 +47,6 @@ impl Machine {
         }
     }
 
-    /// Passes the isolated retry to the suspect that started early, when its turn has come.
     pub(super) fn pass_isolated_retry_on(&mut self) {
         while let Some((name, turn)) = self.env.isolated_retries.started_early.front().cloned() {
             if self.env.now.at < turn {

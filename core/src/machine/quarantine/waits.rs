@@ -1,8 +1,8 @@
 //! Tasks that wait are not blamed for a crash (Rule 28).
 //!
 //! A task can wake and crash its process before gossip says that it woke. So a claim says `resting` only if the task
-//! notifies a replica before it leaves its wait. That costs a round trip, and only tasks with a crash against them pay it:
-//! the first crash counts against every task, and delays none.
+//! notifies a replica before it leaves its wait. That costs a round trip, which only tasks with a crash against them
+//! pay: the first crash counts against every task, and delays none.
 
 use crate::io::Action;
 use crate::lease::Epoch;
@@ -11,7 +11,7 @@ use crate::machine::task::Task;
 use crate::planted::{Bug, planted};
 
 impl Task {
-    /// Handles a task that begins to wait (`resting`), or asks to leave its wait.
+    /// `resting` is true when the task begins to wait, and false when it asks to leave its wait.
     pub(crate) fn on_resting(&mut self, env: &mut Env, epoch: Epoch, resting: bool) {
         let Some(local) = self.local.as_deref_mut().filter(|it| it.is_loop_epoch(epoch)) else {
             return;
@@ -70,7 +70,6 @@ impl Task {
         }
     }
 
-    /// Lets the task leave its wait, if it has asked to.
     pub(crate) fn wake(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref_mut() else { return };
         if std::mem::take(&mut local.loop_state.is_waking) {

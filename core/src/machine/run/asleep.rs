@@ -1,4 +1,4 @@
-//! A task that sleeps for long leaves the cluster, and the store keeps it until it is due (Rule 30).
+//! A task that sleeps for long leaves the cluster, and the external store keeps it until it is due (Rule 30).
 
 use bytes::Bytes;
 
@@ -11,8 +11,8 @@ use crate::machine::phases::FinalPhase;
 use crate::machine::task::Task;
 
 impl Task {
-    /// Whether no other live node claims the task. Such a node may not know yet that its handover has succeeded. The
-    /// claims of nodes that are gone do not matter, because the tombstone covers them.
+    /// Whether no other live node claims the task, as a handover's source does until it learns of the success. Claims
+    /// of nodes that are gone do not matter, because the task's tombstone will override them.
     pub(crate) fn has_sole_claim(&self, env: &Env) -> bool {
         let run = self.local.as_deref().map(|local| local.draft.run);
         let is_harmless = |claim: &Claim| {
@@ -24,8 +24,8 @@ impl Task {
         self.claims.iter().all(is_harmless)
     }
 
-    /// Whether the tombstone of an earlier sleep covers the claim of the loop that runs here, as can happen after a
-    /// stall. The store grants the row to such a loop, but the peers drop its claim as late gossip.
+    /// Whether the tombstone of an earlier sleep overrides the claim of the task that runs here, as can happen after a
+    /// stall. The external store lets such a task run, but the peers drop its claim as late gossip.
     pub(crate) fn is_hidden_by_sleep(&self, env: &Env) -> bool {
         let running =
             self.local.as_deref().filter(|local| matches!(local.activity, Activity::Running));
@@ -38,8 +38,8 @@ impl Task {
         })
     }
 
-    /// Retires a task that has gone to sleep in the store. If anything else has happened to the task meanwhile, this is
-    /// an ordinary stop, and the next claim takes the task from the store again.
+    /// Retires a task that has gone to sleep in the external store. If anything else has happened to the task
+    /// meanwhile, this is an ordinary stop, and the next claim takes the task from the store again.
     pub(crate) fn on_slept(
         &mut self,
         env: &mut Env,
@@ -67,7 +67,7 @@ impl Task {
         let Some(mut tombstone) = self.tombstone(env) else { return };
         tombstone.body.iter_mut().for_each(|body| body.progress.clone_from(&progress));
         self.retire(env, tombstone);
-        // Send the tombstone at once, or peers would see the stopped claim in the next header and take the task over.
+        // Send the tombstone at once, or peers would see the stopped claim in the next datagram and take the task over.
         env.send_retired();
     }
 }

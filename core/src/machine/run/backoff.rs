@@ -47,7 +47,7 @@ impl Task {
         self.edit_local(|local| {
             let known = local.draft.failed_attempts.take();
             local.draft.failed_attempts = match last.filter(|failed| !failed.is_before(seq)) {
-                // An older release has passed its count on, without a backoff.
+                // Keep a higher failure count that an older release has passed on without a backoff.
                 Some(last)
                     if known
                         .as_ref()

@@ -33,7 +33,6 @@ struct SendQueue {
     sent: VecDeque<SentCheckpoint>,
     sent_bytes: u64,
     narrowed_by: usize,
-    /// The unsent checkpoints: at most one for each task.
     unsent: BTreeMap<Name, (Header, Bytes)>,
     order: VecDeque<Name>,
 }
@@ -44,7 +43,7 @@ struct SentCheckpoint {
     position: Position,
     len: u64,
     at: Time,
-    /// A lost checkpoint leaves the window at this time.
+    /// At this time an unanswered checkpoint counts as lost, and leaves the window.
     expires: Time,
 }
 
@@ -58,7 +57,7 @@ impl SendQueue {
         self.unsent.remove(&name)
     }
 
-    /// Takes the first checkpoint that matches out of the window. Returns whether there was one.
+    /// Takes the first matching checkpoint out of the window, and adapts the window's size. False if none matches.
     fn release(&mut self, now: Time, matches: impl Fn(&SentCheckpoint) -> bool) -> bool {
         let sent = self.sent.iter().position(matches).and_then(|at| self.sent.remove(at));
         let Some(sent) = sent else { return false };
@@ -72,7 +71,7 @@ impl SendQueue {
 }
 
 impl Backpressure {
-    /// Returns whether the checkpoint may be sent now. Otherwise it waits.
+    /// Returns true if the checkpoint may be sent now. Otherwise queues it.
     pub(crate) fn admit(
         &mut self,
         now: Time,
@@ -100,7 +99,6 @@ impl Backpressure {
         is_open
     }
 
-    /// Frees a checkpoint's space in the window, because the peer has answered it.
     pub(crate) fn on_answer(&mut self, now: Time, by: &SessionId, name: &Name, position: Position) {
         let mut queues = self.0.get_mut(by).into_iter().flatten();
         _ = queues.any(|queue| {
@@ -115,13 +113,11 @@ impl Backpressure {
         })
     }
 
-    /// Whether this checkpoint is on its way to the peer.
     fn is_sent(&self, to: &SessionId, header: &Header) -> bool {
         let mut sent = self.0.get(to).into_iter().flatten().flat_map(|queue| &queue.sent);
         sent.any(|sent| sent.position == header.position && sent.name == header.name)
     }
 
-    /// The peers for which checkpoints wait.
     pub(crate) fn peers_with_backlog(&self) -> impl Iterator<Item = &SessionId> {
         let has_backlog =
             |queues: &[SendQueue; 2]| queues.iter().any(|queue| !queue.unsent.is_empty());
@@ -139,7 +135,7 @@ impl Backpressure {
 }
 
 impl Task {
-    /// Whether a replica that covers the peer (Rule 35) has a checkpoint, or is about to get it.
+    /// Whether a replica that protects the task as well as `peer` would (Rule 35) has the checkpoint, or soon will.
     fn has_other_copy(&self, env: &Env, header: &Header, peer: &SessionId) -> bool {
         let Some(local) = &self.local else { return false };
         let copies = &local.replicas.copies;
@@ -152,11 +148,10 @@ impl Task {
 }
 
 impl Machine {
-    /// Sends as many of the waiting checkpoints as the peer's window allows.
     pub(crate) fn send_waiting_checkpoints(&mut self, to: &SessionId) {
         while let Some((header, state)) = self.env.backpressure.next(to) {
             self.update(&header.name, |task, env| {
-                // One copy of every state is worth more than two copies of half of them.
+                // In a hurried drain, one copy of every state is worth more than two copies of half of them.
                 if !(env.is_short_of_time() && task.has_other_copy(env, &header, to)) {
                     task.deliver_to(env, &header, &state, |it| it == to);
                 }
@@ -170,7 +165,7 @@ impl Machine {
             let now = self.env.now.at.back(self.env.members.extra_timeout(peer));
             for queue in queues.iter_mut() {
                 while queue.release(now, |sent| sent.expires <= now) {}
-                // The window is narrowed to favour offers, but a drain that is short of time puts checkpoints first.
+                // A narrow window favours handover offers, but a drain that is short of time puts checkpoints first.
                 if is_short_of_time {
                     queue.narrowed_by = 0;
                 }

@@ -10,7 +10,7 @@ use crate::machine::Env;
 use crate::machine::task::Task;
 use crate::time::Time;
 
-/// The known children, by parent. The parent's record writes its state here, and the children's records read it.
+/// The known children, by parent. The parent's `Task` writes its state here, and the children's `Task`s read it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Families(BTreeMap<Parent, Family>);
 
@@ -21,11 +21,10 @@ struct Family {
     is_cancelled: bool,
     /// The parent's children, and the further descendants that its cancel reaches.
     descendants: BTreeSet<Name>,
-    /// The parent has failed, and is recorded under a second name (Rule 33).
+    /// The parent has failed, and was moved to a second name to free its own for the next run (Rule 33).
     is_set_aside: bool,
 }
 
-/// The state of a parent's run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ParentState {
     /// The parent has been unknown here since this time. Gossip or a disk may still bring it.
@@ -51,7 +50,6 @@ fn families_of(name: &Name) -> impl Iterator<Item = Parent> {
 }
 
 impl Env {
-    /// Adds a newly known task to its ancestors' families, if it is a child.
     pub(crate) fn add_child(&mut self, name: &Name) {
         for parent in families_of(name) {
             let family = self.families.0.entry(parent.clone()).or_insert_with(|| {
@@ -68,7 +66,6 @@ impl Env {
         }
     }
 
-    /// Removes a task from its ancestors' families.
     pub(crate) fn remove_child(&mut self, name: &Name) {
         for parent in families_of(name) {
             let Some(family) = self.families.0.get_mut(&parent) else { continue };
@@ -79,7 +76,6 @@ impl Env {
         }
     }
 
-    /// The children of a run that are known here.
     pub(crate) fn children_of(&self, spec: &crate::claim::Spec) -> impl Iterator<Item = &Name> {
         let parent = Parent::of(&spec.name, family::tag(spec.run));
         let all = self.families.0.get(&parent).into_iter().flat_map(|family| &family.descendants);
@@ -105,7 +101,7 @@ impl Env {
 }
 
 impl Task {
-    /// Updates the families of this task's runs, and has the descendants evaluated if their parent's state has changed.
+    /// Records this task's state as a parent, and schedules an evaluation of its descendants if that state has changed.
     pub(crate) fn evaluate_children(&mut self, env: &mut Env) {
         if env.families.0.is_empty() {
             return;
@@ -127,7 +123,7 @@ impl Task {
         }
     }
 
-    /// Returns the parent's recorded state, or `None` if the parent's other name (Rule 33) decides the next state.
+    /// The parent's recorded state. A failed run can have two names (Rule 33): `None` if the other one tracks this run.
     fn recorded_parent_state(&self, env: &mut Env, parent: &Parent) -> Option<ParentState> {
         let run = self.claims.owner().map(|claim| claim.run);
         let run = run.or_else(|| Some(env.tombstone(&self.name)?.run));

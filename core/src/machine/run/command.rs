@@ -11,7 +11,7 @@ use crate::message::Message;
 use crate::pauses::RunPauses;
 use crate::record::NodeState;
 
-/// The number of commands whose repetition an owner recognises.
+/// How many answered commands an owner remembers, to recognize one that is sent again.
 const MAX_ANSWERED: usize = 8;
 
 /// The run that a command is for, as far as this node knows.
@@ -94,12 +94,11 @@ impl Task {
         }
     }
 
-    /// Whether this node knows of a command to cancel the run.
     pub(crate) fn is_cancelled(&self, run: RunId) -> bool {
         self.command_of(run).is_some_and(|command| command.command.is_cancel())
     }
 
-    /// Writes a command above the newest that this node knows.
+    /// Writes a command with a version above the newest that this node knows.
     pub(crate) fn write_command(
         &mut self,
         env: &mut Env,
@@ -153,9 +152,9 @@ impl Task {
         let (run, version, run_command) = (command.run, command.version, command.command);
         let is_repeated = self.rare.answered_commands.contains(&command);
         self.merge_command(env, command.clone());
-        // A command that loses to one that its sender had not seen is in fact the later one, and is rewritten above it.
-        // Only the owner can tell, because it answers all commands: on other nodes the message may just be late. The
-        // target of a move is not the owner until the transfer.
+        // If the command loses to one that its sender had not seen, it was in fact issued later, and gets a higher
+        // version. Only the owner can tell, because it answers all commands: on other nodes the message may just be
+        // late. The target of a handover is not the owner until the transfer.
         let local =
             self.local.as_deref().filter(|it| !matches!(it.activity, Activity::Incoming { .. }));
         let is_owner =
@@ -176,15 +175,14 @@ impl Task {
         {
             self.write_command(env, run, run_command);
         }
-        // The sender may still take this node for the owner.
+        // Send this node's released claim, because the sender may still believe that this node is the owner.
         env.send_claims(from, self.claims.get(&env.config.me).filter(|it| !it.phase.holds_name()));
         if let Some(command) = self.command.as_deref().cloned() {
             env.send(from, Message::CommandReply { desired: command });
         }
     }
 
-    /// Tells a node that is about to own a run of its pause or cancellation. Gossip would come only
-    /// after further steps.
+    /// Sends a run's pause or cancel to its next owner, which might otherwise run further steps before gossip arrives.
     pub(crate) fn send_command_to_next_owner(&self, env: &mut Env, to: &SessionId, run: RunId) {
         if let Some(command) =
             self.command_of(run).filter(|it| it.command != RunCommand::Run).cloned()
@@ -193,7 +191,6 @@ impl Task {
         }
     }
 
-    /// The newest command, if it is for this run.
     pub(crate) fn command_of(&self, run: RunId) -> Option<&DesiredState> {
         self.command.as_deref().filter(|command| command.run == run)
     }
@@ -202,7 +199,6 @@ impl Task {
         self.command_of(run).map(|command| command.pauses).unwrap_or_default()
     }
 
-    /// Merges a command: it replaces the known one if it is newer.
     pub(crate) fn merge_command(&mut self, env: &mut Env, command: DesiredState) {
         let name = command.name.clone();
         let newer = match self.command.as_deref() {
@@ -210,7 +206,7 @@ impl Task {
             None => self.is_known() || env.has_name_capacity(env.known.remembered),
         };
         if newer {
-            // The name's home node publishes the command too, in case the caller's node exits.
+            // The first node in the name's rendezvous order publishes it too, in case the caller's node exits.
             if env.is_home_of(&name) {
                 env.push(Action::PublishDesired(command.clone()));
             }
@@ -250,7 +246,6 @@ impl Task {
         env.push(Action::StoreRun { spec, desired: command, deaths });
     }
 
-    /// Makes the task on this node obey its newest command.
     pub(crate) fn evaluate_command(&mut self, env: &mut Env) {
         self.convert_cancel_to_undo(env);
         let Some(command) = self.command.as_deref() else { return };
@@ -267,7 +262,7 @@ impl Task {
         let grace = env.config.timing.stop_grace;
         let kept = matches!(local.activity, Activity::Kept(_));
         match run_command {
-            // A task that is recovering its state pauses later: that may be the last copy, and needs replicas.
+            // A task that is still recovering pauses later, because its state may be the last copy and needs replicas.
             RunCommand::Pause if matches!(local.activity, Activity::Running) => {
                 self.withdraw_offer(env);
                 self.stop_for(env, StopReason::Pause, grace);
@@ -315,7 +310,7 @@ impl Task {
             // Only a command given after the task was parked ends a quarantine, or accepts the loss of its state.
             Phase::Quarantined | Phase::Parked { until_resumed: true } => has_newer_command(),
             // `resume` lets a build that could not read the state try again, or drop the fields that it does not know.
-            // It also lets a suspect skip its isolated retry.
+            // It also lets a task that is suspected of crashing its process skip its isolated retry.
             Phase::Parked { until_resumed: false } => {
                 let unread = local.draft.unreadable_by.is_some();
                 (unread && self.is_resumed(&local.spec, local.draft.parked_at_version))
@@ -326,7 +321,7 @@ impl Task {
         waits && local.handover.is_none()
     }
 
-    /// Records the present command's version in the claim, so that any later owner can tell a newer `resume` from it.
+    /// Records the present command's version in the claim, so that any later owner can recognize a newer `resume`.
     pub(crate) fn record_command_version(&mut self) {
         let known = self.command.as_deref();
         if let Some(local) = &mut self.local {

@@ -26,11 +26,9 @@ pub(crate) struct UnconfirmedCommand {
     sent_to: BTreeSet<SessionId>,
     /// The nodes that have acknowledged the command.
     holders: BTreeSet<SessionId>,
-    /// An owner has acknowledged the command.
     has_reached_owner: bool,
     /// This node's disk has the command.
     is_stored: bool,
-    /// The number of rounds that have ended without a confirmation.
     rounds: u32,
     next_round: Time,
 }
@@ -49,7 +47,7 @@ impl UnconfirmedCommand {
         }
     }
 
-    /// Sends the command to the owner and to one more node, or to all nodes after the first round.
+    /// Sends the command to the owner and, until a second node has it, to one peer (to all after the first round).
     fn send(&mut self, env: &mut Env, owner: Option<&SessionId>) {
         let has_second = self.holders.iter().any(|it| Some(it) != owner && env.is_live_peer(it));
         let extra_peers = match (has_second, self.rounds) {
@@ -65,7 +63,6 @@ impl UnconfirmedCommand {
         env.send_all(&to, &Message::Command { desired: self.command.clone() });
     }
 
-    /// Whether the command survives the crash of any one node.
     fn is_safe(&self, env: &Env, owner: &SessionId, needs_disk: bool) -> bool {
         if !self.holders.contains(owner) || env.members.is_gone(owner) {
             return false;
@@ -110,7 +107,7 @@ impl Task {
             Some(last) => last.answer(env, &Err(CallError::Superseded)),
             None => {}
         }
-        // Long enough for the takeover from an owner that has just fallen silent.
+        // The deadline allows for a takeover from an owner that has just fallen silent.
         command.callers.push((call, env.now.at + env.config.timing.silence_floor * 5 / 2));
         self.advance_confirmation(env, command);
     }
@@ -154,7 +151,6 @@ impl Task {
         self.advance_confirmation(env, command);
     }
 
-    /// Notes that the run's record, which includes the command, is on disk.
     pub(crate) fn on_command_stored(&mut self, env: &mut Env) {
         if let Some(command) = self.take_unconfirmed() {
             self.advance_confirmation(env, UnconfirmedCommand { is_stored: true, ..command });
@@ -232,7 +228,7 @@ impl Task {
                 command.send(env, owner.as_ref());
                 return None;
             }
-            // The cancellation keeps a failed run from being retried.
+            // A cancel of a failed run succeeds, because it keeps the run from being retried.
             CommandTarget::Ended(_, Phase::Cancelled | Phase::Failed)
                 if run_command.is_cancel() =>
             {

@@ -16,8 +16,8 @@ use crate::machine::task::Task;
 use crate::message::Message;
 use crate::time::Time;
 
-/// A checkpoint that this node forwards although it does not own the task: a loser's branch for the winner (Rule 21),
-/// or a copy that others rely on while this node drains (Rule 18).
+/// A checkpoint that this node forwards although it does not own the task: the state of a conflict's loser, for the
+/// winner (Rule 21), or a replica's copy that must move because this node drains (Rule 18).
 #[derive(Clone, Debug)]
 pub(crate) struct ForwardedCheckpoint {
     pub header: Header,
@@ -31,7 +31,6 @@ impl ForwardedCheckpoint {
 }
 
 impl Task {
-    /// Each checkpoint to forward, with the claim that is sent along.
     fn forwarded_checkpoints(&self) -> impl Iterator<Item = (&ForwardedCheckpoint, &Claim)> {
         let drain_copy = self.rare.drain_copy.as_deref().and_then(|forwarded| {
             Some((
@@ -62,12 +61,10 @@ impl Task {
         }
     }
 
-    /// Sends a checkpoint whose bytes are in memory to all its receivers.
     pub(crate) fn deliver_loaded(&mut self, env: &mut Env, header: &Header, state: &Bytes) {
         self.deliver_to(env, header, state, |_| true);
     }
 
-    /// Sends a checkpoint whose bytes are in memory to the receivers that pass `test`.
     pub(crate) fn deliver_to(
         &mut self,
         env: &mut Env,
@@ -123,7 +120,7 @@ impl Task {
             {
                 local.replicas.copies.lacking(header.position).for_each(add);
             }
-            // Checkpoints that a rollback may need, and other branches, go along with the newest (Rules 19 and 22).
+            // Checkpoints for a rollback, and unreconciled branches, go along with the newest (Rules 19 and 22).
             _ if self.is_extra_checkpoint(header) => {
                 local.replicas.copies.to.iter().chain(local.target()).for_each(add);
             }

@@ -16,7 +16,6 @@ use crate::machine::activity::{Activity, StopReason};
 use crate::machine::task::Task;
 use crate::message::{Message, Rejection};
 
-/// The most runs of one name whose checkpoints a node keeps.
 pub(crate) const MAX_RUNS: usize = 4;
 
 impl Task {
@@ -72,7 +71,6 @@ impl Task {
         let is_first = !self.branches.contains_key(&run);
         let kept = self.keep_checkpoint(env, &spec, header, state, Some(from.clone()));
         if is_first {
-            // Store the run's spec and command with its first checkpoint.
             self.store_run_record(env);
         }
         match kept {
@@ -101,7 +99,6 @@ impl Task {
             .cloned()
     }
 
-    /// Admits a checkpoint to its run's branches and stores it.
     pub(crate) fn keep_checkpoint(
         &mut self,
         env: &mut Env,
@@ -111,7 +108,7 @@ impl Task {
         from: Option<SessionId>,
     ) -> Admission {
         let header = header.into();
-        // A second copy may commit one more step after the run has ended. That commit must not replace the stored end.
+        // A duplicate of the task may commit a step after the run has ended. That must not replace the stored end.
         let over = |end: &Claim| {
             let above = end.phase == Phase::Failed && header.position.epoch > end.epoch;
             end.run == header.run && !above
@@ -161,7 +158,6 @@ impl Task {
         true
     }
 
-    /// Whether this node's checkpoint store has finished writing a checkpoint.
     pub(crate) fn is_stored(&self, header: &Header) -> bool {
         // A failed write has removed the checkpoint from `Task::branches`.
         self.has_checkpoint(header) && !self.rare.writing.contains_key(&checkpoint_id(header))
@@ -177,7 +173,7 @@ impl Task {
         let (name, run, position) = (header.name.clone(), header.run, header.position);
         let superseded = self.rare.writing.remove(&checkpoint_id(&header)).unwrap_or_default();
         if error.is_none() {
-            // The store has dropped the checkpoint's ancestors, but not the merged branches that its ancestry omits.
+            // The checkpoint store has dropped only the ancestors, which do not include merged branches.
             let is_left = |old: &Header| !header.descends_from(old);
             let headers: Vec<Header> = superseded.iter().filter(|h| is_left(h)).cloned().collect();
             if !headers.is_empty() {
@@ -195,8 +191,8 @@ impl Task {
         }
         if from.is_some() && self.rare.reconcile_at.is_some() {
             env.agenda.dirty.insert(name.clone());
-            // Replicate the branch, because its writer and this node may both die before it is reconciled. A yielding
-            // node does not reconcile.
+            // Replicate the peer's branch, because its writer and this node may both die before it is reconciled. A
+            // node that is giving up the task does not reconcile.
             let doing = self.local.as_deref().map(|local| &local.activity);
             if !matches!(
                 doing,
@@ -227,7 +223,6 @@ impl Task {
         }
     }
 
-    /// Replaces a branch's damaged checkpoint with the one before it.
     pub(crate) fn on_fell_back(&mut self, damaged: &Header, to: Header) {
         self.claims.raise_epoch(to.position.epoch);
         if self.branches.is_empty() {
@@ -239,7 +234,7 @@ impl Task {
         branches.admit(to);
     }
 
-    /// Drops the checkpoints that `header` contains, because other replicas have taken this node's place.
+    /// Drops `header`'s checkpoint and those that it contains, because this node is no longer a replica.
     pub(crate) fn on_obsolete(&mut self, env: &mut Env, header: &Header) {
         if self.needs_own_checkpoints(header) || env.is_draining_last_disk() {
             return;
@@ -260,8 +255,8 @@ impl Task {
         }
     }
 
-    /// Whether this node has the task at the checkpoint's epoch or above. The loser of a conflict may not know that
-    /// yet, and may tell the winner to drop the loser's branch as if it were a former replica.
+    /// Whether this node has the task at the checkpoint's epoch or above. The loser of a conflict may not know that it
+    /// has lost, and may ask the winner, like a former replica, to drop the loser's checkpoints.
     fn needs_own_checkpoints(&self, header: &Header) -> bool {
         self.local.as_deref().is_some_and(|local| {
             let is_live = !local.is_closed();

@@ -52,7 +52,7 @@ impl fmt::Display for Needs {
 }
 
 impl Task {
-    /// Tells an operator why no node runs the task, and what to do.
+    /// Explains to an operator why no node runs the task, and what to do.
     pub(crate) fn why_no_node(&self, env: &Env, spec: &Spec, version: Option<u32>) -> String {
         let mut what = format!("the kind {}", spec.kind);
         if let Some(version) = version {
@@ -95,7 +95,7 @@ impl Task {
     pub(crate) fn needs(&self, env: &Env) -> Option<Needs> {
         let local =
             self.local.as_deref().filter(|local| matches!(local.activity, Activity::Kept(_)))?;
-        // A suspect that cannot run here waits for a node, not for its isolated retry.
+        // A task that is suspected of crashes and cannot run here waits for a node, not for its isolated retry.
         let may_run = || self.may_take(env, &local.spec, self.state_version(local));
         match *local.phase() {
             _ if self.is_suspect(env) && may_run() => Some(Needs::IsolatedRetry),
@@ -111,7 +111,6 @@ impl Task {
         }
     }
 
-    /// The version of the task's newest state on this node, if there is one.
     pub(crate) fn state_version(&self, local: &Local) -> Option<u32> {
         local.state_version().or_else(|| self.best_state_version(local.draft.run))
     }

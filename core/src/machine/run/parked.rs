@@ -49,7 +49,7 @@ impl Task {
         true
     }
 
-    /// Keeps the task in `phase` without running it, and reports a parking or quarantine.
+    /// Like `Task::set_kept`, and also reports a parking or quarantine.
     pub(crate) fn keep_as(&mut self, env: &mut Env, phase: StoppedPhase, note: String) {
         let note = match self.local.as_deref() {
             Some(local) if *phase == Phase::Quarantined => self.why_quarantined(local),
@@ -97,7 +97,7 @@ impl Task {
         let Some(local) = &self.local else { return };
         let (spec, version) = (local.spec.clone(), self.state_version(local));
         if self.may_take(env, &spec, version) {
-            // The claim's question tells peers of the isolated retry, because a crash can be faster than gossip.
+            // Peers learn of an isolated retry when asked about the claim, because a crash can be faster than gossip.
             let purpose =
                 if local.needs_isolated_retry() { Purpose::IsolatedRetry } else { Purpose::Run };
             // Claim a new epoch, because a task never starts twice under one.
@@ -115,14 +115,14 @@ impl Task {
         self.park(env, false, &why);
     }
 
-    /// Claims a parked task again. A suspect starts even if `purpose` is not an isolated retry.
+    /// Claims a parked task again. A task that is suspected of crashes starts even if `purpose` is no isolated retry.
     pub(crate) fn unpark_for(&mut self, env: &mut Env, spec: Spec, purpose: Purpose) {
         self.stop_waiting_for_retry(env, purpose);
         self.claim_kept(env, spec, purpose);
     }
 
-    /// Claims a kept task again. If it has had no loop here, the session that handed it over may still
-    /// have the store's grant, though gossip has long dropped that session's claim (Rule 30).
+    /// Claims a paused or parked task again. If it never ran here, the session that handed it over is remembered,
+    /// because that session may still have the external store's grant long after gossip dropped its claim (Rule 30).
     fn claim_kept(&mut self, env: &mut Env, spec: Spec, purpose: Purpose) {
         let handed_over = self.local.as_deref().filter(|local| {
             env.config.is_in_store(&spec.kind)
@@ -168,7 +168,7 @@ impl Task {
         env.set_alarm_in(&self.name, every);
     }
 
-    /// Unparks a task whose state was lost, if a peer reports a checkpoint at or above the floor.
+    /// Unparks a task whose state was lost, if a peer reports a checkpoint that descends from the last confirmed one.
     pub(crate) fn on_lost_state_found(&mut self, env: &mut Env, headers: &[Header]) {
         if !self.is_state_lost(env) {
             return;
@@ -211,8 +211,8 @@ impl Task {
         }
     }
 
-    /// Falls back to the best checkpoint of an older version at or above the floor, once no live node has read the
-    /// newest version for a failure timeout. The newest state stays as a branch.
+    /// Falls back to a checkpoint of an older state version, once no live node could read the newest for a failure
+    /// timeout. That checkpoint must descend from the last confirmed one. The newest state stays as a branch.
     fn evaluate_older(&mut self, env: &mut Env) {
         let timeout = env.config.timing.silence_floor;
         let Some(local) = &self.local else { return };
@@ -250,7 +250,6 @@ impl Task {
 }
 
 impl Machine {
-    /// Schedules an evaluation of all paused, parked and running tasks of this node.
     pub(crate) fn schedule_kept_and_running(&mut self) {
         let kept = self
             .tasks

@@ -25,13 +25,13 @@ use crate::mode::Mode;
 use crate::time::Time;
 use crate::undo::UndoStage;
 
-/// The number of failure timeouts after which a failed replica is tried again, if no other covers it.
+/// After this many failure timeouts, a failed replica is tried again, unless a working one protects the task as well.
 const RETRY_AFTER_TIMEOUTS: u32 = 6;
 
 /// The replicas of a task that this node owns.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Replicas {
-    /// Includes the target of a handover, once the target has a commit.
+    /// Which peers have which commit. Includes the target of a handover, once the target has a commit.
     pub copies: Copies,
     /// The peers that could not store a commit.
     refused: BTreeSet<SessionId>,
@@ -39,8 +39,8 @@ pub(crate) struct Replicas {
     slow: BTreeSet<SessionId>,
     /// When a replica last refused a commit, or was found slow.
     failed_at: Time,
-    /// The newest commit that replicas have, but that is not reported as replicated yet: a better placed replica lacks
-    /// it, or a later owner runs the task.
+    /// The newest commit that replicas have, but that is not reported as replicated yet: a replica that protects the
+    /// task better (by zone or disk) lacks it, or a later owner runs the task.
     withheld: Option<Position>,
     /// The replicas that were asked to store the run before its first commit.
     asked_to_record: Vec<SessionId>,
@@ -57,7 +57,7 @@ impl Replicas {
         self.copies.to.iter().filter(|to| !self.refused.contains(*to)).count()
     }
 
-    /// Whether the task waits for a better placed replica than those that have its commit.
+    /// Whether a forced commit has reached a replica, but is not yet reported as replicated.
     pub(crate) fn delays_forced_commit(&self) -> bool {
         self.forced.is_some() && self.withheld >= self.forced
     }
@@ -66,9 +66,9 @@ impl Replicas {
         self.refused.contains(peer) || self.slow.contains(peer)
     }
 
-    /// Adds this task's experience with a peer to the general doubts.
+    /// Adds this task's failures with a peer to the node's `general` reasons for avoiding that peer as a replica.
     fn doubts(&self, peer: &SessionId, general: Doubts) -> Doubts {
-        // Moving all copies at each short stall would add load to an overloaded cluster.
+        // Keep an unresponsive replica for now: moving all copies at each short stall would add to an overload.
         let may_replace = || self.delays_forced_commit() || !self.copies.to.contains(peer);
         Doubts {
             refused: self.refused.contains(peer),
@@ -160,7 +160,7 @@ impl Task {
         let waited_for = local.replicas.forced == Some(header.position);
         local.latest_bytes = (alone || waited_for).then(|| state.clone());
         if local.replicas.copies.to != targets {
-            // A clone has no spare capacity.
+            // Clone rather than move, because a clone has no spare capacity and so saves memory.
             local.replicas.copies.to = targets.clone();
         }
         self.deliver_loaded(env, header, state);
@@ -212,7 +212,7 @@ impl Task {
             // The reply is for another branch that was sent along, not for this node's commits.
             Ok(()) if local.latest.as_deref().is_none_or(|latest| position > latest.position) => {}
             Ok(()) => {
-                // Count only replicas and the target. Any other peer may have been told to drop its copy.
+                // Count only replicas and the handover's target. Any other peer may have been told to drop its copy.
                 let target = local.is_offered_to(from);
                 local.replicas.restore_late_replica(from, position);
                 if target || local.replicas.copies.to.contains(from) {
@@ -278,7 +278,7 @@ impl Task {
         local.latest.as_deref().or_else(held)
     }
 
-    /// A replica that lacks a commit, and is better placed than the commit's holders (Rule 35).
+    /// A replica that lacks a commit, and would protect it better (by zone or disk) than its holders do (Rule 35).
     fn awaited_replica(&self, env: &Env, position: Position) -> Option<&SessionId> {
         let (replicas, spread) = (&self.local.as_deref()?.replicas, self.spread(env));
         let holders = || replicas.copies.to.iter().filter(|to| replicas.copies.has(to, position));
@@ -287,8 +287,8 @@ impl Task {
         lacking.find(|to| !replicas.has_failed(to) && !spread.covers(holders(), to))
     }
 
-    /// Whether a later owner runs the task that still has a loop here. Replicas store this copy's
-    /// commits only as a branch, which may be dropped, so the loop must not rely on them (Rule 42).
+    /// Whether a later owner runs the task while it still has a loop here. Replicas then store this node's commits only
+    /// as a branch that may be dropped, so the loop must not rely on them (Rule 42).
     fn is_outranked(&self, env: &Env) -> bool {
         let Some(local) = self.local.as_deref() else { return false };
         let is_later = |other: &Claim| {
@@ -351,7 +351,7 @@ impl Task {
             changed = true;
             forgiven = true;
         }
-        // The task has continued without the floor's checkpoint, so this commit becomes the floor (Rule 20).
+        // The task has continued without its last confirmed checkpoint, so this commit replaces that (Rule 20).
         let lost = |floor: &Ancestor| latest.as_ref().is_some_and(|mine| !mine.contains(floor));
         if done_here && local.draft.floor.as_ref().is_some_and(lost) {
             let writer = env.config.me.clone();
@@ -423,7 +423,6 @@ impl Task {
         }
     }
 
-    /// Adjusts the replicas after changes of the members, and after failures of replicas.
     pub(crate) fn evaluate_replicas(&mut self, env: &mut Env) {
         self.retry_failed_replicas(env);
         self.renew_replicas(env);
@@ -459,8 +458,7 @@ impl Task {
         env.set_alarm_in(&self.name, env.config.timing.silence_floor);
     }
 
-    /// Has the replicas with disks store a diskless node's run before its first commit. A replica does that when it is
-    /// asked about the settled claim.
+    /// Makes replicas with disks store a diskless node's run before its first commit, by asking about the claim.
     fn record_on_disks(&mut self, env: &mut Env, mut targets: Vec<SessionId>) {
         let Some(local) = &mut self.local else { return };
         if env.config.durable || local.draft.terms.mode == Mode::External {

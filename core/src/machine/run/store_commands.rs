@@ -1,4 +1,4 @@
-//! Commands from the store. Gossip carries a copy under the version that the row has (Rule 23).
+//! Commands from the external store. Gossip carries a copy, with the version from the run's row (Rule 23).
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::message::Message;
 use crate::pauses::RunPauses;
 
 impl Task {
-    /// Copies a command from the store into gossip. A run without an owner is skipped: its next claim obeys the row.
+    /// Copies a row's command into gossip. A run without an owner is skipped, because its next owner reads the row.
     pub(crate) fn on_store_command(
         &mut self,
         env: &mut Env,
@@ -40,7 +40,7 @@ impl Task {
             return;
         }
         let writer = env.config.me.clone();
-        // With a store, the row counts the pauses.
+        // The run's row tracks the time spent paused.
         let pauses = RunPauses::default();
         let command = DesiredState {
             name: self.name.clone(),

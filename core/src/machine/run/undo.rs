@@ -39,7 +39,7 @@ impl Task {
         self.known_states(run).find_map(Header::undo)
     }
 
-    /// The error after which this or another copy of the run has begun to undo its work.
+    /// The error that made the run begin to undo its work, on this node or another.
     pub(crate) fn final_failure(&self, run: RunId) -> Option<FinalFailure> {
         let commanded = self.command_of(run).and_then(|it| it.failure.clone());
         commanded.or_else(|| self.known_states(run).find_map(|it| it.failure.clone()))
@@ -58,7 +58,7 @@ impl Task {
         }
     }
 
-    /// Ends a cancelled run that has just become this node's, unless it may have undos.
+    /// Ends a cancelled run that has just become this node's, unless it may have undos. Returns whether it ended.
     pub(crate) fn cancel_on_arrival(&mut self, env: &mut Env) -> bool {
         if self.ends_at_once(env, |_| false) {
             self.end(env, Phase::Cancelled, None, String::new());
@@ -74,7 +74,7 @@ impl Task {
         false
     }
 
-    /// Ends a cancelled run whose state is found, unless it has undos. With a store, only the task's loop can tell.
+    /// Ends a cancelled run whose state is found, unless it has undos. In the mode `external`, only its loop can tell.
     pub(crate) fn cancel_before_start(&mut self, env: &mut Env) -> bool {
         let ends = self.ends_at_once(env, |local| local.draft.terms.mode != Mode::External);
         if ends {
@@ -124,7 +124,6 @@ impl Task {
         }
     }
 
-    /// The version of the last command for this node's run, or 0.
     pub(crate) fn command_version(&self) -> u64 {
         let command = self.local.as_deref().and_then(|local| self.command_of(local.draft.run));
         command.map_or(0, |it| it.version)
@@ -138,7 +137,7 @@ impl Task {
             && self.command_version() > local.loop_state.command_version;
         let stops = match local.activity {
             Activity::Stopping(StopReason::Cancel) => false,
-            // Another copy has the state to undo.
+            // Another node's copy of the task has won, and runs any undos.
             Activity::Stopping(StopReason::Lost | StopReason::Yield { .. }) => {
                 self.ends_at_once(env, has_state)
             }
@@ -175,8 +174,8 @@ impl Task {
         }
     }
 
-    /// Whether the name's run has failed with work that is not undone. Such an end neither expires
-    /// nor leaves gossip, unless a ledger has it.
+    /// Whether the name's run has failed with work that is not undone. Such an end neither expires nor leaves gossip,
+    /// unless the external store's ledger has it.
     pub(crate) fn is_failed_with_undos(&self) -> bool {
         self.claims.ended().or(self.end.as_deref().map(|end| &end.claim)).is_some_and(has_undos)
     }
@@ -198,7 +197,7 @@ impl Task {
         }
     }
 
-    /// The failure with undos that this node publishes.
+    /// The run, if it has failed with pending undos and this node publishes that failure.
     pub(super) fn own_failure_with_undos(&self, env: &Env) -> Option<RunId> {
         let run = self.published_end().and(self.local.as_deref())?.draft.run;
         let stands = self.claims.owner().is_some_and(|end| end.run == run && has_undos(end));
@@ -210,7 +209,7 @@ impl Task {
         self.own_failure_with_undos(env).filter(|run| is_up && self.is_cancelled(*run))
     }
 
-    /// Loads the last state of a failed run that was cancelled, so that its publisher can run the undos.
+    /// Loads the last state of a failed run that was then cancelled, so that this node can run the undos.
     pub(crate) fn evaluate_cancelled_failure(&mut self, env: &mut Env) {
         if let Some(run) = self.failure_to_undo(env) {
             env.push(Action::LoadLastState { name: self.name.clone(), run });
@@ -218,7 +217,7 @@ impl Task {
         }
     }
 
-    /// Continues a cancelled failure from its last state, as a retry does. False for any other run.
+    /// Runs the undos of a failed and then cancelled run, from its last state. False for any other run.
     pub(crate) fn undo_failure(&mut self, env: &mut Env, header: &Header, state: &Bytes) -> bool {
         let Some(run) = self.failure_to_undo(env) else { return false };
         // The call number 0 marks a call that needs no answer.
@@ -227,7 +226,7 @@ impl Task {
     }
 
     /// Whether the name's next run has to wait until this run has undone its work or ended. If this run has failed with
-    /// pending undos, cancels it. A ledger does both itself.
+    /// pending undos, cancels it. The external store's ledger does both itself.
     pub(crate) fn delays_next_run(&mut self, env: &mut Env) -> bool {
         let Some(last) = self.claims.holder().filter(|_| !self.is_in_ledger(env)) else {
             return false;
@@ -251,7 +250,7 @@ fn has_undos(end: &Claim) -> bool {
     end.phase == Phase::Failed && undo::is_pending(&end.note)
 }
 
-/// False if the loop has stopped before the store gave it the state.
+/// False if the loop has stopped before the external store gave it the state.
 fn has_state(local: &Local) -> bool {
     local.latest.is_some() || local.draft.terms.mode != Mode::External
 }

@@ -25,8 +25,8 @@ impl Task {
             && self.unreadable_by(spec).is_none_or(|by| !by.contains(node.revision()))
     }
 
-    /// Whether this process remembers that it could not read a run: an owner of an older release does not
-    /// pass on which builds could not, and would offer the run again and again.
+    /// Whether this process remembers that it could not read a run. An owner of an older release does not pass on the
+    /// list of such builds, and would offer the run here again and again.
     pub(crate) fn has_failed_to_read(&self, spec: &Spec) -> bool {
         let here = self.rare.unreadable_run.as_deref();
         here.is_some_and(|(run, seen_version)| {
@@ -44,8 +44,7 @@ impl Task {
         })
     }
 
-    /// Records that this build could not read the run. Returns the reason for parking it, which is always that of the
-    /// first build that failed.
+    /// Records that this build could not read the run. Returns the reason for parking, as the first such build gave it.
     pub(crate) fn record_unreadable(
         &mut self,
         env: &mut Env,
@@ -107,7 +106,6 @@ impl Task {
         tries_again && matches!(self.current_command(), RunCommand::Run | RunCommand::RetryUndo)
     }
 
-    /// Tells an operator why the task is parked for another node or build.
     pub(crate) fn why_kept(&self, env: &Env, local: &Local) -> String {
         match &local.draft.unreadable_by {
             Some(unread) => unread.why.clone(),

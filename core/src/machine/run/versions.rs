@@ -19,7 +19,6 @@ use crate::time::Time;
 const READER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The most kinds whose readers are tracked, including kinds that only peers run.
 const MAX_KINDS: usize = 1_000;
-/// The most version ranges that are tracked for one kind.
 const MAX_RANGES: usize = 32;
 
 /// The builds in the cluster, and the state versions that they read.
@@ -30,13 +29,13 @@ pub(crate) struct Revisions {
     pub revisions: BTreeMap<String, u64>,
 }
 
-/// The state versions that peers read, by kind, and when a peer with each range was last seen.
+/// For each kind, the ranges of state versions that peers read, and when a peer with each range was last seen.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Readers {
     seen: BTreeMap<Kind, BTreeMap<(u32, u32), Time>>,
     /// The version that each kind was last told to write.
     written_versions: BTreeMap<Kind, u32>,
-    /// Names with a pinned checkpoint here.
+    /// The names of the tasks for which this node keeps an older checkpoint for a rollback.
     pinned: BTreeSet<Name>,
     checked_at: Option<Time>,
 }
@@ -132,7 +131,6 @@ impl Task {
         }
     }
 
-    /// Whether a checkpoint is pinned or of another branch, and so is sent along with the newest one.
     pub(crate) fn is_extra_checkpoint(&self, header: &Header) -> bool {
         self.extra_checkpoints().contains(header)
     }
@@ -167,7 +165,7 @@ impl Machine {
         }
     }
 
-    /// The kinds this node runs, the versions of their states it reads, and the one it writes now.
+    /// Each kind that this node runs, with the state versions that it reads and the one that it currently writes.
     pub fn kinds(&self) -> impl Iterator<Item = (&Kind, Versions, u32)> {
         self.env.config.record.kinds.iter().map(|(kind, own)| {
             let own = own.without_undo();

@@ -79,7 +79,7 @@ impl Env {
     }
 }
 
-/// Whether peers are told of this kind of departure. Silence is not reported, because each node must observe it itself.
+/// Silence is not reported, because each node must observe it itself.
 const fn is_reported(why: Gone) -> bool {
     matches!(why, Gone::Left | Gone::Superseded | Gone::Dead)
 }

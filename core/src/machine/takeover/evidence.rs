@@ -76,7 +76,6 @@ impl Machine {
         }
     }
 
-    /// Restores the saved record of a forgotten session that has returned.
     fn restore_record(&mut self, session: &SessionId) {
         if !self.env.is_forgotten(session)
             && let Some(record) = self.env.forgotten.records.remove(session)
@@ -88,7 +87,7 @@ impl Machine {
     }
 
     pub(crate) fn on_record(&mut self, of: &SessionId, record: NodeRecord) {
-        // The new process has proved that it replaces its predecessor (Rule 6).
+        // `succeeds` names an earlier process of the same node, which the new process has proved to replace (Rule 6).
         if let Some(old) = record.succeeds {
             let old = SessionId::new(of.node.clone(), old);
             if old == self.env.config.me {
@@ -138,7 +137,7 @@ impl Machine {
 
     pub(crate) fn on_link_up(&mut self, with: &SessionId) {
         self.env.note_instability();
-        // A handshake proves life as well as an echo does, so it removes the session's tombstone.
+        // A handshake proves that the session is alive, so it no longer counts as forgotten.
         if self.env.forgotten.sessions.remove(with).is_some() {
             self.env.mark_claims_dirty(with);
         }
@@ -199,7 +198,6 @@ impl Machine {
         self.retry_starts_sent_to(with);
     }
 
-    /// Marks a session as gone, and calls [`Self::on_gone`] if that is news.
     pub(crate) fn declare_gone(&mut self, session: &SessionId, why: Gone) {
         if self.env.members.mark_gone(self.env.now.at, session, why) {
             self.on_gone(session, why);
@@ -244,7 +242,6 @@ impl Task {
         self.local.is_some() || self.end.is_some() || !self.rare.askers.is_empty()
     }
 
-    /// Stops waiting for a gone session's answers, and stops counting its copies.
     pub(crate) fn on_peer_gone(&mut self, env: &mut Env, session: &SessionId) {
         self.ask_beyond_witnesses(env);
         let mut is_awaited = self.rare.askers.remove(session);

@@ -1,14 +1,15 @@
 //! Takeover: a task's owner is gone or has released it, and another node resumes the task (Rules 5 to 7, 13 and 24).
 //!
-//! No node coordinates a takeover. Every node goes through these stages by itself:
+//! A *claim* is a session's gossiped record that it holds a name, and its *epoch* rises with each new owner. No node
+//! coordinates a takeover. Every node goes through these stages by itself:
 //!
-//! 1. **Gone.** `Members` declares the owner gone: it was silent for the failure timeout T, its port refuses
+//! 1. **Gone.** `Members` declares the owner gone: it was silent for the failure timeout, its port refuses
 //!    connections (to two observers, if there are two), a new process has replaced it, or it has left. Its claims are
 //!    then void, and `Machine::on_gone` in `evidence.rs` schedules their names for evaluation.
 //! 2. **Vacant.** `Task::vacant_claim` confirms that the run has not ended, and that no live session holds it.
 //! 3. **Waiting for its turn.** `Task::takeover_rank` orders the eligible nodes: the task's replicas first, then the
-//!    others in rendezvous order. Rank 0 claims at once, and each further rank waits one more `takeover_delay`, so
-//!    normally one node claims. A node that may itself be isolated holds off.
+//!    others in rendezvous order. Rank 0 waits only as long as the owner's mode requires, and each further rank one
+//!    more `takeover_delay`, so normally one node claims. A node that may itself be cut off does not claim.
 //! 4. **Claimed.** The taker publishes a claim with a higher epoch, and asks all live peers (`begin/settle.rs`). It
 //!    withdraws if a peer holds the name, or has a higher claim.
 //! 5. **Running.** The taker fetches the best checkpoint, gets the votes in `quorum`, and starts the loop
@@ -17,7 +18,7 @@
 //! If no node can run the task, one node takes *custody*: it claims the task and keeps it parked. A gone session is
 //! *forgotten* after `dead_node_grace`, once its claims have been replaced.
 //!
-//! A silent owner may be alive behind a partition. In `quorum`, and in `lonely` if it is isolated, it stops its own
+//! A silent owner may be alive behind a partition. In `quorum`, and in `lonely` if it reaches no peer, it stops its own
 //! tasks first (`fence/`). Otherwise two copies can run until the nodes reconnect (`conflict/`).
 //!
 //! Start reading at `Task::evaluate_takeover`.
@@ -42,14 +43,14 @@ use crate::placement;
 use crate::record::{Check, NodeRecord, NodeState};
 use crate::time::Time;
 
-/// The tombstones of forgotten sessions, whose claims are void on this node (Rule 24).
+/// The dead sessions that were removed from `Members`. Their claims are void on this node (Rule 24).
 #[derive(Clone, Debug)]
 pub(crate) struct ForgottenSessions {
     /// When each session was forgotten.
     pub sessions: BTreeMap<SessionId, Time>,
     /// The last records of those sessions. Gossip delivers a record only once, and a partitioned session may return.
     pub records: BTreeMap<SessionId, NodeRecord>,
-    /// When `Machine::tick_forgetting` last ran.
+    /// When the gone sessions were last scanned.
     pub checked_at: Time,
 }
 
@@ -113,7 +114,7 @@ impl Task {
             let until = *until;
             return env.set_alarm(&self.name, until);
         }
-        // If no peer echoes this node, then this node may be the isolated one, and the owner alive (S2).
+        // If no peer acknowledges this node's datagrams, then this node may be cut off, and the owner alive (S2).
         if !env.members.may_take_over(env.now.at, self.takeover_mode(env, &top)) {
             return env.set_alarm_in(&self.name, TICK_INTERVAL * 5);
         }
@@ -164,8 +165,8 @@ impl Task {
             claims.filter(|c| c.phase != Phase::Superseded && !env.is_forgotten(&c.session))
         };
         let top = claims().max_by(|a, b| a.order(b))?;
-        // A run that is only claimed, or is released, ranks below another run that has begun. The exception is an
-        // earlier job, whose dead node's claim only looks active.
+        // If the highest claim is unsettled or released, take over another run that has really begun instead. But skip
+        // a run that a later job with a checkpoint has replaced: its dead node's claim only looks active.
         let has_begun = |c: &&Claim| c.run != top.run && c.phase.has_begun() && !top.succeeds(c);
         let has_begun = claims().filter(|c| !top.has_won() && has_begun(c));
         let top = has_begun.max_by(|a, b| a.order(b)).unwrap_or(top);
@@ -318,7 +319,7 @@ impl Task {
         let all = up.map(|(session, _)| session).chain([me]);
         let rank =
             placement::rendezvous(&self.name, all).iter().position(|session| *session == me)?;
-        // Custody also passes on a parked task whose holder has released it and left.
+        // This node would only keep the task parked. That also applies to a parked task whose holder has left.
         Some((u32::try_from(before + rank).ok()?, Purpose::Custody))
     }
 
@@ -356,7 +357,7 @@ impl Env {
         self.forgotten.sessions.contains_key(session)
     }
 
-    /// Replaces a dead session's entry in `members` by a tombstone, which voids its claims (Rule 24).
+    /// Moves a dead session from `members` to the forgotten sessions, which voids its claims (Rule 24).
     pub(crate) fn mark_forgotten(&mut self, session: &SessionId) {
         self.forgotten.sessions.insert(session.clone(), self.now.at);
         if let Some(record) = self.members.get(session).and_then(|peer| peer.record.clone()) {
@@ -369,7 +370,7 @@ impl Env {
 }
 
 impl Machine {
-    /// Drops a session that was known only from second-hand reports. It leaves no tombstone.
+    /// Drops a session that was known only from second-hand reports, without listing it as forgotten.
     pub(crate) fn drop_session(&mut self, session: &SessionId) {
         self.env.members.forget(session);
         self.env.evidence.refused.remove(session);
@@ -387,7 +388,7 @@ impl Machine {
         self.env.isolated_retries.forget_session(session);
     }
 
-    /// Forgets the gone sessions whose claims have all been replaced, and drops expired session tombstones.
+    /// Forgets the gone sessions whose claims have all been replaced, and drops those that were forgotten long ago.
     pub(crate) fn tick_forgetting(&mut self) {
         let timing = &self.env.config.timing;
         let (grace, retention) = (timing.dead_node_grace, timing.tombstone_retention);
@@ -427,7 +428,7 @@ impl Machine {
             .collect();
         for (session, is_second_hand) in due {
             if is_second_hand {
-                // No tombstone is needed, because gossip does not list this session.
+                // Gossip does not list this session, so it need not be listed as forgotten.
                 self.drop_session(&session);
                 continue;
             } else if self.env.forgotten.sessions.len() < MAX_FORGOTTEN {

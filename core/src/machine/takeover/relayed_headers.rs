@@ -15,12 +15,10 @@ use crate::time::Time;
 
 /// How many peers are asked at a time about a session without a known relay.
 const PEERS_PER_ROUND: usize = 3;
-/// The most sessions in one request or answer.
 const MAX_SESSIONS: usize = 64;
-/// The most released claim numbers that an answer lists for one session.
 const MAX_RELEASED: usize = limits::OF_ONE;
 
-/// The position in the rotation of requests for headers.
+/// The position in the rotation of requests for datagram headers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HeaderRequests {
     asked_at: Time,
@@ -30,7 +28,7 @@ pub(crate) struct HeaderRequests {
 }
 
 impl Machine {
-    /// Answers a peer that cannot reach `sessions` with their newest headers, or with the news that they are gone.
+    /// Answers a peer that cannot reach `sessions` with their newest datagram headers, or the news that they are gone.
     pub(crate) fn on_header_request(&mut self, from: &SessionId, sessions: &[SessionId]) {
         let cutoff = self.env.now.at.back(self.env.config.timing.silence_floor);
         let known =
@@ -60,7 +58,7 @@ impl Machine {
         }
     }
 
-    /// Applies the headers that a peer has relayed. A relayed header is not a sign of life.
+    /// Applies the datagram headers that a peer has relayed. They do not count as signs of life.
     pub(crate) fn on_relayed_headers(&mut self, from: &SessionId, said: Vec<RelayedHeader>) {
         for mut said in said.into_iter().take(MAX_SESSIONS) {
             let session = said.session;
@@ -83,7 +81,6 @@ impl Machine {
 }
 
 impl Env {
-    /// Asks peers for the headers of the unreachable sessions, once per gossip interval.
     pub(crate) fn tick_header_requests(&mut self) {
         let now = self.now.at;
         if now.since(self.evidence.header_requests.asked_at) < self.config.timing.gossip_interval {

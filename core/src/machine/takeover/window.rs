@@ -1,4 +1,4 @@
-//! After a crash, a node claims a few tasks at first, and the rest once one has started (Rule 13).
+//! After a crash, a node claims a few tasks at first, and the rest once one of those claims has completed (Rule 13).
 //! Otherwise the first answers would wait behind all other claims.
 
 use std::collections::BTreeSet;
@@ -9,13 +9,13 @@ use crate::machine::local::Local;
 use crate::machine::task::Task;
 use crate::time::Time;
 
-/// The most claims that may be open until the first task starts. A limit that grew slowly would delay most tasks.
+/// The most open claims until the first one starts or withdraws. A limit that grew slowly would delay most tasks.
 const MAX_OPEN_CLAIMS: usize = 8;
 
 /// Limits the number of open claims at the beginning of a large takeover.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClaimWindow {
-    /// When the limit expires. Otherwise a silent peer could delay the claims until the second takers step in.
+    /// When the limit expires. Otherwise a silent peer could delay the claims until other nodes take the tasks over.
     pub until: Time,
     open: BTreeSet<Name>,
 }
@@ -25,14 +25,13 @@ impl ClaimWindow {
         Self { until, ..Self::default() }
     }
 
-    /// How many further names may be claimed now.
     pub(crate) fn free_capacity(&self, now: Time) -> usize {
         if now < self.until { MAX_OPEN_CLAIMS.saturating_sub(self.open.len()) } else { usize::MAX }
     }
 }
 
 impl Task {
-    /// Counts the task's open claim, and lifts the limit once a claim completes. Call after each change to the task.
+    /// Counts the task's open claim, and lifts the limit once a claim starts or withdraws. Call after each change.
     pub(crate) fn count_open_claim(&self, env: &mut Env) {
         let window = &mut env.agenda.window;
         if env.now.at >= window.until {

@@ -15,7 +15,7 @@ const BATCH_LIMIT: u64 = 256;
 const PEERS_PER_ROUND: usize = 3;
 
 impl Registrar {
-    /// Sends each peer the entries of this node's table that it lacks, as far as its window allows.
+    /// Sends each peer the entries of this node's table that it lacks, unless too many deltas are unacknowledged.
     pub(super) fn push(&mut self) {
         let head = self.own_table.head;
         // Skip the delay for batching while a caller waits for peers to receive the table.
@@ -85,8 +85,8 @@ impl Registrar {
         self.awaiting_names.retain(|call| waits(*call));
     }
 
-    /// Runs one anti-entropy round: reports this node's position to the next few linked peers, and asks a relay for the
-    /// tables of the unlinked ones.
+    /// Runs one anti-entropy round: reports this node's position in their tables to the next few linked peers, and asks
+    /// one of the linked peers to relay the tables of the unlinked ones.
     pub(super) fn report_positions(&mut self) {
         let linked = self.peers.iter().filter(|(_, peer)| peer.is_linked);
         let linked: Vec<SessionId> = linked.map(|(session, _)| session.clone()).collect();
