@@ -4,11 +4,14 @@
 
 #![allow(clippy::unwrap_used)]
 
+use std::collections::BTreeMap;
 use std::env;
 use std::io::{self, Write};
 use std::process::{Command, ExitCode};
 
 use crate::planted::tests::program;
+use crate::report;
+use crate::verdict::{Excuse, Excused};
 
 /// Runs a command of the program that must succeed, and returns its output.
 fn assert_passes(command: &str) -> String {
@@ -56,7 +59,33 @@ short_runs! {
 #[test]
 #[ignore = "slow unless optimised: .ci/full simulations"]
 fn every_scenario_passes() {
-    assert_passes("run --seeds 1..2 --details");
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("report.json");
+    assert_passes(&format!("run --seeds 1..2 --details --json {}", path.display()));
+    let excused = report::load(&path).unwrap().into_iter().flat_map(|report| report.excused);
+    assert_eq!(over_cap(excused), [], "excuses that cover more than `Excuse::cap`");
+}
+
+/// Adds up the cases of each excuse, and returns the totals that exceed their cap.
+fn over_cap(excused: impl IntoIterator<Item = (Excuse, Excused)>) -> Vec<(Excuse, Excused)> {
+    let mut totals = BTreeMap::<Excuse, Excused>::new();
+    for (excuse, cases) in excused {
+        *totals.entry(excuse).or_default() += cases;
+    }
+    totals.retain(|excuse, total| {
+        total.cases > excuse.cap().cases || total.broken > excuse.cap().broken
+    });
+    totals.into_iter().collect()
+}
+
+#[test]
+fn an_excuse_exceeds_its_cap_by_its_cases_or_by_the_broken_ones_among_them() {
+    let (excuse, cap) = (Excuse::NodeFull, Excuse::NodeFull.cap());
+    assert_eq!(over_cap([(excuse, cap), (Excuse::NotCalm, cap)]), []);
+    let one_more = Excused { cases: 1, broken: 0 };
+    assert_eq!(over_cap([(excuse, cap), (excuse, one_more)]).len(), 1);
+    let all_broken = Excused { cases: cap.cases, broken: cap.cases };
+    assert_eq!(over_cap([(excuse, all_broken)]), [(excuse, all_broken)]);
 }
 
 #[test]

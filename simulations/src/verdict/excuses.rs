@@ -34,6 +34,33 @@ impl Excuse {
     pub(crate) fn when(self, applies: bool) -> Option<Self> {
         applies.then_some(self)
     }
+
+    /// The most that this excuse may cover in all scenarios together, under two seeds. Most changes draw other runs,
+    /// so a cap is about 1.5 times the usual count, and allows for a few tasks where an excuse is rare.
+    #[cfg(test)]
+    pub(crate) const fn cap(self) -> Excused {
+        let (cases, broken) = match self {
+            Self::NotCalm => (30_000, 8_500),
+            Self::CastInFault => (5_500, 330),
+            Self::AcceptedInFault | Self::DiscardedState => (3_300, 15),
+            Self::StartedInFault => (2_500, 15),
+            Self::SecondCopy | Self::NodeFull => (2_000, 20),
+            Self::RetriedChildWaits => (200, 5),
+            Self::NodeCloses => (120, 100),
+            Self::EndOutOfReach
+            | Self::RunLostInFailover
+            | Self::WriteLostInFailover
+            | Self::WriteLostToRival => (30, 10),
+            Self::RoomHasEnded
+            | Self::CommandAwaitsStore
+            | Self::LatePause
+            | Self::LostRequest
+            | Self::Importing
+            | Self::SpreadAfterRestart
+            | Self::NapResumed => (10, 8),
+        };
+        Excused { cases, broken }
+    }
 }
 
 impl fmt::Display for Excuse {
