@@ -78,7 +78,9 @@ pub enum Message {
     #[serde(rename = "LeaveHeard")]
     LeaveAck,
     /// Reports that the sender's link to `session` broke, and that its address refuses connections (Rule 5).
-    Dead { session: SessionId },
+    Dead {
+        session: SessionId,
+    },
     /// Lists sessions that have left or were superseded, for a node that may have missed that.
     Gone {
         #[serde(deserialize_with = "gone")]
@@ -140,7 +142,11 @@ pub enum Message {
         result: Result<(), Refusal>,
     },
     /// Asks a task's owner to hand the task over to the session `to`.
-    Move { name: Name, run: RunId, to: SessionId },
+    Move {
+        name: Name,
+        run: RunId,
+        to: SessionId,
+    },
     Withdraw {
         name: Name,
         epoch: Epoch,
@@ -183,9 +189,15 @@ pub enum Message {
         holders: Vec<SessionId>,
     },
     /// Confirms that the target of a handover runs the task, so the source may forget it.
-    Taken { name: Name, epoch: Epoch },
+    Taken {
+        name: Name,
+        epoch: Epoch,
+    },
     /// Asks which checkpoints of a run the recipient has.
-    FindState { name: Name, run: RunId },
+    FindState {
+        name: Name,
+        run: RunId,
+    },
     /// Answers [`Message::FindState`].
     States {
         name: Name,
@@ -195,7 +207,12 @@ pub enum Message {
         headers: Vec<Header>,
     },
     /// Asks for the state of one checkpoint.
-    GetState { name: Name, run: RunId, position: Position, writer: SessionId },
+    GetState {
+        name: Name,
+        run: RunId,
+        position: Position,
+        writer: SessionId,
+    },
     /// Answers [`Message::GetState`]. The state is `None` if it is missing or unreadable.
     StateData {
         header: Header,
@@ -228,10 +245,15 @@ pub enum Message {
         )]
         record: Option<Bytes>,
     },
-    EndedReply { name: Name, run: RunId },
+    EndedReply {
+        name: Name,
+        run: RunId,
+    },
     /// Delivers a pause, resume or cancel (Rule 23).
     #[serde(rename = "Desire")]
-    Command { desired: DesiredState },
+    Command {
+        desired: DesiredState,
+    },
     #[serde(rename = "Desired")]
     CommandReply {
         /// The desired state that the sender has after applying the command.

@@ -49,13 +49,24 @@ pub enum Event {
     /// This node is overloaded, and handles events this late. Zero ends the overload (Rule 37).
     Lag(Duration),
     /// Gossip brought a newer heartbeat of a session, directly or through other nodes.
-    Heartbeat { of: SessionId },
+    Heartbeat {
+        of: SessionId,
+    },
     /// The phi-accrual failure detector began or ceased to suspect a session. It can only delay a takeover.
-    Suspicion { of: SessionId, suspected: bool },
+    Suspicion {
+        of: SessionId,
+        suspected: bool,
+    },
     /// Gossip brought a session's static record.
-    PeerRecord { of: SessionId, record: NodeRecord },
+    PeerRecord {
+        of: SessionId,
+        record: NodeRecord,
+    },
     /// Gossip brought a session's load.
-    PeerLoad { of: SessionId, load: Load },
+    PeerLoad {
+        of: SessionId,
+        load: Load,
+    },
     /// Gossip brought the claims of a session that are new, changed or retracted.
     Claims {
         of: SessionId,
@@ -63,12 +74,20 @@ pub enum Event {
         changes: Vec<(Name, Option<Claim>)>,
     },
     /// Gossip brought new or changed specs.
-    Specs { specs: Vec<Spec> },
+    Specs {
+        specs: Vec<Spec>,
+    },
     /// Gossip brought new or changed desired states.
-    DesiredStates { desires: Vec<DesiredState> },
+    DesiredStates {
+        desires: Vec<DesiredState>,
+    },
     /// This node has a session's gossip records up to the version that the session's first reply announced (Rule 14).
-    CaughtUp { of: SessionId },
-    LinkUp { with: SessionId },
+    CaughtUp {
+        of: SessionId,
+    },
+    LinkUp {
+        with: SessionId,
+    },
     LinkDown {
         with: SessionId,
         /// A new connection was refused, and so was a datagram on platforms that report such refusals (Rule 5).
@@ -88,7 +107,10 @@ pub enum Event {
         is_rerun: bool,
     },
     /// A task that slept in the external store is due. If all nodes are full, it waits for a slot here.
-    Wake { call: u64, spec: Spec },
+    Wake {
+        call: u64,
+        spec: Spec,
+    },
     /// A poll of the external store has claimed a new run for this node. The run starts here, or is refused.
     RunHere {
         call: u64,
@@ -166,7 +188,9 @@ pub enum Event {
     CheckPassed,
     /// The code of these tasks does not yield, and blocks the async runtime. `None` means that it runs again.
     RuntimeBlocked(Option<Vec<Name>>),
-    Drain { deadline: Time },
+    Drain {
+        deadline: Time,
+    },
     /// The drain stops waiting for steps to end, because its time is up or a second stop signal came.
     DrainNow,
     /// All tasks have stopped, so this node can tell its peers that it leaves.
@@ -194,8 +218,13 @@ pub enum Event {
         final_checkpoint: Option<(Header, Bytes)>,
     },
     /// A task did not stop within its grace period, and some of its code still runs (Rule 15).
-    Unstoppable { name: Name, epoch: Epoch },
-    Warning { text: String },
+    Unstoppable {
+        name: Name,
+        epoch: Epoch,
+    },
+    Warning {
+        text: String,
+    },
     /// A task that is blamed for a crash has begun to wait, or asks to leave its wait (answered by `Action::Wake`).
     Resting {
         name: Name,
@@ -212,7 +241,9 @@ pub enum Event {
         waits: bool,
     },
     /// The external store has granted this node a task that is blamed for a crash. None of its code has run here yet.
-    Granted { name: Name },
+    Granted {
+        name: Name,
+    },
     /// A task waits for its next attempt. The loop reports long delays at once, and the last one when it stops.
     RetryDelay {
         name: Name,
@@ -251,7 +282,9 @@ pub enum Event {
         error: Option<String>,
     },
     /// The answer to `Action::StoreRun`, even if the write has failed.
-    StoredRun { name: Name },
+    StoredRun {
+        name: Name,
+    },
     /// The checkpoint store has written a run's end, or has failed with `error`.
     StoredEnd {
         name: Name,
@@ -273,11 +306,22 @@ pub enum Event {
         /// `None` if the output is missing or unreadable.
         output: Option<Bytes>,
     },
-    LoadedLastState { header: Header, state: Bytes },
+    LoadedLastState {
+        header: Header,
+        state: Bytes,
+    },
     /// A flow's record of its steps, sent just before `Ended` or `Stopped`, because no checkpoint has the last step.
-    FlowRecorded { name: Name, epoch: Epoch, record: Box<FlowRecord> },
+    FlowRecorded {
+        name: Name,
+        epoch: Epoch,
+        record: Box<FlowRecord>,
+    },
     /// The last progress of a run whose end this node publishes, for the run's tombstone.
-    LastProgress { name: Name, run: RunId, progress: Progress },
+    LastProgress {
+        name: Name,
+        run: RunId,
+        progress: Progress,
+    },
     /// An operator has dismissed a failure: see [`Failure`](crate::archive::Failure).
     Dismissed(Tombstone),
     /// A peer has sent this tombstone of a retired run, in answer to a lookup of its name.
@@ -287,7 +331,10 @@ pub enum Event {
         number: u64,
     },
     /// The checkpoint store found a checkpoint damaged, and loaded an older one of the same branch instead.
-    FellBack { damaged: Header, to: Header },
+    FellBack {
+        damaged: Header,
+        to: Header,
+    },
     Reconciled {
         name: Name,
         epoch: Epoch,

@@ -57,11 +57,20 @@ pub(crate) enum Activity {
     /// This node owns the task but does not run it, because the task is paused, parked or quarantined.
     Kept(StoppedPhase),
     /// The task has stopped for a handover, and its final checkpoint is being sent to the target.
-    SendingCheckpoint { phase: HandoverPhase, since: Time },
+    SendingCheckpoint {
+        phase: HandoverPhase,
+        since: Time,
+    },
     /// The task has stopped, and is released as soon as a replica has its last commit.
-    Releasing { phase: OpenPhase, until: Time },
+    Releasing {
+        phase: OpenPhase,
+        until: Time,
+    },
     /// The phase `Transferred` is published, so this epoch never runs again. The target has yet to take the task.
-    Transferring { phase: TransferredPhase, sent_at: Time },
+    Transferring {
+        phase: TransferredPhase,
+        sent_at: Time,
+    },
     /// The run has ended. Its end record is replicated before the end is published (Rule 12).
     Ending {
         phase: HeldPhase,
@@ -70,7 +79,10 @@ pub(crate) enum Activity {
         asked_non_replicas: bool,
     },
     /// This node has finished with the task, and only its last claim remains.
-    Closed { phase: FinalPhase, outranked_since: Option<Time> },
+    Closed {
+        phase: FinalPhase,
+        outranked_since: Option<Time>,
+    },
 }
 
 impl Activity {
@@ -124,7 +136,9 @@ pub(crate) enum StopReason {
     /// A release, after which any node may take the task.
     Release,
     /// The claim of session `to` has won a conflict over the same run.
-    Yield { to: SessionId },
+    Yield {
+        to: SessionId,
+    },
     /// Another run won, or this run has ended elsewhere.
     Lost,
     Reconcile,

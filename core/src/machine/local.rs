@@ -180,7 +180,10 @@ pub(crate) enum Caller {
     /// A call on this node for a task that has slept in the external store.
     Waking(u64),
     /// A call on this node for a run that this node has claimed by polling the external store.
-    Claimed { call: u64, is_short: bool },
+    Claimed {
+        call: u64,
+        is_short: bool,
+    },
     Remote(SessionId, u64),
 }
 

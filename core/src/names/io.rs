@@ -39,37 +39,67 @@ pub enum Refusal {
 
 #[derive(Debug)]
 pub enum Event {
-    Register { call: u64, names: Vec<(Name, Meta)>, consent: Consent },
+    Register {
+        call: u64,
+        names: Vec<(Name, Meta)>,
+        consent: Consent,
+    },
     /// Replaces a name's metadata, unless the name was released or registered anew since `registered_at`.
-    Update { name: Name, registered_at: u64, meta: Meta },
+    Update {
+        name: Name,
+        registered_at: u64,
+        meta: Meta,
+    },
     /// Releases these registrations, each given by its name and its registration time.
-    Release { names: Vec<(Name, u64)> },
+    Release {
+        names: Vec<(Name, u64)>,
+    },
     /// A caller waits until this many peers have received all of this node's present registrations.
-    AwaitPeers { call: u64, peers: usize },
+    AwaitPeers {
+        call: u64,
+        peers: usize,
+    },
     /// A caller waits until this node has received the whole table of every reachable peer.
-    AwaitAllNames { call: u64 },
+    AwaitAllNames {
+        call: u64,
+    },
     /// A peer has joined the scope.
     PeerUp(SessionId),
     Linked(SessionId),
     Unlinked(SessionId),
     /// A peer has left, or was declared dead.
     Gone(SessionId, Gone),
-    Message { from: SessionId, message: Message },
+    Message {
+        from: SessionId,
+        message: Message,
+    },
 }
 
 /// An output of the registrar, for the node to carry out.
 #[derive(Debug)]
 pub enum Action {
-    Send { to: Vec<SessionId>, message: Box<Message> },
+    Send {
+        to: Vec<SessionId>,
+        message: Box<Message>,
+    },
     /// Answers `Event::Register`: this node holds all names of the call, except the refused ones.
-    Registered { call: u64, registered_at: u64, refused: Vec<(Name, Refusal)> },
+    Registered {
+        call: u64,
+        registered_at: u64,
+        refused: Vec<(Name, Refusal)>,
+    },
     /// Ends the wait of an `Event::AwaitPeers` or an `Event::AwaitAllNames`.
-    WaitEnded { call: u64 },
+    WaitEnded {
+        call: u64,
+    },
     Notify(Change),
     /// This node has released or lost a name. If other sessions hold the name too, watchers may see no change.
     Released(Name),
     /// A peer holds more names than this node's limit for one session, so this many were ignored.
-    OverLimit { of: SessionId, names: usize },
+    OverLimit {
+        of: SessionId,
+        names: usize,
+    },
 }
 
 /// A change of a name's winning record, as this node sees it. At least one of the two records is present.

@@ -29,10 +29,15 @@ pub struct ClaimContext {
 pub enum Input {
     /// The task loop has started, or its standby is over.
     Ready,
-    Heartbeat { has_stopped: bool },
+    Heartbeat {
+        has_stopped: bool,
+    },
     Granted,
     /// The store has refused the claim, because `holder` has the grant. `is_reachable`: gossip reaches that session.
-    HeldBy { holder: String, is_reachable: bool },
+    HeldBy {
+        holder: String,
+        is_reachable: bool,
+    },
     /// The store has refused the claim, because the run is paused.
     Paused,
     /// The store has refused the claim, because the run has ended.
@@ -59,7 +64,10 @@ pub enum Step {
     /// Watch this session's heartbeat counter until it is clear whether the session has stopped.
     WatchHeartbeat(String),
     /// Claim the row, even if the session `take_from` has its grant.
-    Claim { take_from: Option<String>, revives: bool },
+    Claim {
+        take_from: Option<String>,
+        revives: bool,
+    },
     ReadPause,
     /// Report the news to the cluster, if there is any, and wait for the node's next beat.
     Standby(Option<RowNews>),

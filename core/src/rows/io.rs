@@ -20,7 +20,10 @@ pub enum Input {
     /// The poll has failed or timed out. It may have reached the store, or may still do so.
     PollFailed,
     /// The answer to [`Output::ExchangeCommands`].
-    CommandsExchanged { fetched: Fetched, has_stored_pause: bool },
+    CommandsExchanged {
+        fetched: Fetched,
+        has_stored_pause: bool,
+    },
     Surveyed(Beat, ClusterSurvey),
     /// The placement that [`Output::Place`] began for this name has ended.
     Placed(Name, PlacementResult),
@@ -43,7 +46,13 @@ pub enum Output {
     /// Wait for [`delay_for_others`](super::delay_for_others), so that less busy workers poll first.
     DelayForOthers,
     /// Keep a poll's permission to write a row until the run's task takes it. The time is on the boot clock.
-    KeepGrant { name: Name, run: Uuid, kind: Kind, epoch: Epoch, sent: Time },
+    KeepGrant {
+        name: Name,
+        run: Uuid,
+        kind: Kind,
+        epoch: Epoch,
+        sent: Time,
+    },
     /// Release the grant that is kept for this run, if there is one.
     Release(Name, Uuid),
     /// Like [`Output::Release`], but reply with [`Input::Released`] if there was a grant.
@@ -60,7 +69,11 @@ pub enum Output {
     DropCancelled(Vec<(Name, Uuid)>),
     /// Pass the commands to the cluster. For each run in `unpaused` that gossip shows as paused, write a pause to its
     /// row, which answers with a later resume if it has one. Reply with [`Input::CommandsExchanged`].
-    ExchangeCommands { commands: Vec<Command>, unpaused: Vec<(Name, Uuid)>, fetched: Fetched },
+    ExchangeCommands {
+        commands: Vec<Command>,
+        unpaused: Vec<(Name, Uuid)>,
+        fetched: Fetched,
+    },
     Evicting(String),
     /// Compare the paused tasks with their rows, in the background.
     ReviewPauses,
@@ -69,7 +82,11 @@ pub enum Output {
     /// Ask the external store whether each local task may still write its row.
     CheckGrants,
     /// Tell the tasks that the external store has answered the heartbeat that was sent at this boot time.
-    AnnounceBeat { sent: Time, reachable: BTreeSet<String>, older_node: Option<NodeId> },
+    AnnounceBeat {
+        sent: Time,
+        reachable: BTreeSet<String>,
+        older_node: Option<NodeId>,
+    },
 }
 
 /// When the reconciler needs its next input. It always needs [`Input::Notified`].

@@ -50,10 +50,16 @@ pub enum Step {
     CancelEarlier,
     /// Write the end that gossip shows to the row. Offer the run instead if gossip has lost the result, or if
     /// `unless_undoing` is set and the row has undos left.
-    StoreEnd { unless_undoing: bool },
+    StoreEnd {
+        unless_undoing: bool,
+    },
     /// Ask for the next step when gossip changes. If nothing changes by `until`, drop the claim if `drops_claim` is
     /// set. Then end with `result`, or offer the run if that is `None`.
-    AwaitGossip { until: Time, drops_claim: bool, result: Option<PlacementResult> },
+    AwaitGossip {
+        until: Time,
+        drops_claim: bool,
+        result: Option<PlacementResult>,
+    },
 }
 
 /// Decides the steps for one assigned run, until a node of the cluster has taken it.

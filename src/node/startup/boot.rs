@@ -241,14 +241,14 @@ fn publish_record(
     Parts { config, kinds, .. }: &Parts,
     disk: &Disk,
     network: &Listening,
-    revision: String,
+    revision: &str,
     since_ms: u64,
     rollout: Option<u64>,
     location: Location,
 ) -> Result<NodeRecord, StartError> {
     let (settings, address) = (&config.settings, network.address);
     let record = NodeRecord {
-        revision: revision.clone(),
+        revision: revision.to_owned(),
         since_ms,
         rollout,
         kinds: kinds.versions(),
@@ -357,8 +357,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
     let since_ms = disk.has_had(&revision, wall_ms).await?;
     let mut network = listen::open(config, &me, &disk, &board.offices, client.clone()).await?;
     let address = network.address;
-    let record =
-        publish_record(&parts, &disk, &network, revision.clone(), since_ms, rollout, location)?;
+    let record = publish_record(&parts, &disk, &network, &revision, since_ms, rollout, location)?;
     // Not before it can be heard of: what nobody knows proves nothing to anybody.
     disk.is_of(me.nonce).await?;
     let recorded = disk.keep.import_stage();
