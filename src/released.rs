@@ -136,7 +136,7 @@ pub(crate) fn settings() -> Settings {
         ControlChange::SetRate(Name::new("geocoder").unwrap(), Some(Rate::per_minute(10))),
     ];
     for (unix_ms, change) in (1..).zip(changes) {
-        settings.change(&change, unix_ms);
+        settings.record_change(&change, unix_ms);
     }
     settings.set_long_steps(&Kind::new("k").unwrap(), Some(Duration::from_secs(40)), 5);
     settings
@@ -146,7 +146,7 @@ pub(crate) fn settings() -> Settings {
 pub(crate) fn failed_attempts() -> FailedAttempts {
     let backoff =
         RetryDelay { seq: 4, began_ms: 5, ms: 9000, is_requested: true, error: "why".into() };
-    FailedAttempts { times: 2, nodes: Vec::new(), delay: Some(backoff) }
+    FailedAttempts { count: 2, nodes: Vec::new(), delay: Some(backoff) }
 }
 
 /// The timeline in the recordings: a call of each kind, and a command.
@@ -163,7 +163,7 @@ pub(crate) fn flow_record() -> FlowRecord {
     let mut commands = CommandLog::default();
     commands.push("cancel", 6);
     commands.left_out = 2;
-    FlowRecord { trail: trail.into(), commands, results: "r".into(), evicted: None }
+    FlowRecord { trail: trail.into(), commands, results: "r".into(), evicted_steps: None }
 }
 
 /// The order of stops in the recordings, with every field.

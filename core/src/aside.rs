@@ -14,7 +14,7 @@ const CLIPPED_CHARS: usize = 59;
 const UNDONE_SUFFIX: &str = " (undone for the next run)";
 
 /// The name under which the run with this [tag](family::tag) is set aside.
-pub fn name(first: &Name, tag: u32) -> Name {
+pub fn new_name(first: &Name, tag: u32) -> Name {
     let named = |start: &str| Name::new(format!("{start}{INFIX}{tag:08x}"));
     named(first.as_str())
         .or_else(|_| {
@@ -23,34 +23,34 @@ pub fn name(first: &Name, tag: u32) -> Name {
         .unwrap_or_else(|_| first.clone())
 }
 
-fn split(name: &Name) -> Option<(&str, u32)> {
+fn split_tag(name: &Name) -> Option<(&str, u32)> {
     let (start, digits) = name.as_str().split_at_checked(name.as_str().len().checked_sub(8)?)?;
     Some((start.strip_suffix(INFIX)?, u32::from_str_radix(digits, 16).ok()?))
 }
 
-pub fn first_name(name: &Name, run: RunId) -> &str {
-    split(name).filter(|(_, tag)| *tag == family::tag(run)).map_or(name.as_str(), |it| it.0)
+pub fn original_name(name: &Name, run: RunId) -> &str {
+    split_tag(name).filter(|(_, tag)| *tag == family::tag(run)).map_or(name.as_str(), |it| it.0)
 }
 
 pub fn is_set_aside(name: &Name, run: RunId) -> bool {
-    first_name(name, run) != name.as_str()
+    original_name(name, run) != name.as_str()
 }
 
 /// The original name and the run's tag, by which children refer to a run that was set aside. `None` for other names.
 pub(crate) fn as_parent(name: &Name) -> Option<Parent> {
-    let (first, run) = split(name)?;
-    Some(Parent { name: Name::new(first).ok()?, run })
+    let (first, run) = split_tag(name)?;
+    Some(Parent { name: Name::new(first).ok()?, run_tag: run })
 }
 
 /// The error that a failed run gets when it is set aside.
-pub fn error(original: &str) -> String {
+pub fn new_error(original: &str) -> String {
     let mark = if undo::is_pending(original) { UNDONE_SUFFIX } else { "" };
     format!("{}{mark}", undo::without_mark(original))
 }
 
 /// Why a run that was set aside cannot be retried. `None` if it can, or if it was not set aside.
 pub fn why_not_retryable(name: &Name, run: RunId, error: &str) -> Option<&'static str> {
-    let first = Some(first_name(name, run)).filter(|first| *first != name.as_str())?;
+    let first = Some(original_name(name, run)).filter(|first| *first != name.as_str())?;
     if first.strip_suffix("...").is_some_and(|start| start.chars().count() == CLIPPED_CHARS) {
         return Some("had a name of over 239 bytes, and has lost its keys with that name");
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::family::Handled;
+use super::family::HandledKeys;
 use super::ids::{Kind, Name, RunId, SessionId};
 use super::inbox::SignalMarks;
 use super::lease::Epoch;
@@ -71,13 +71,13 @@ pub struct RunStart {
     pub unix_ms: u64,
     /// The run has been retried after a failure, which lifts its time limit.
     #[serde(rename = "r", default, skip_serializing_if = "std::ops::Not::not")]
-    pub retried: bool,
+    pub was_retried: bool,
 }
 
 impl RunStart {
     /// For how long the run has counted against its time limit; none if the limit is lifted.
     pub fn elapsed(self, wall_ms: u64) -> Option<Duration> {
-        (!self.retried).then(|| Duration::from_millis(wall_ms.saturating_sub(self.unix_ms)))
+        (!self.was_retried).then(|| Duration::from_millis(wall_ms.saturating_sub(self.unix_ms)))
     }
 }
 
@@ -88,11 +88,11 @@ pub struct Wait {
     pub ms: u64,
     /// The step that began the wait has checked for messages, so a call can end a long wait.
     #[serde(rename = "l", default, skip_serializing_if = "std::ops::Not::not")]
-    pub listens: bool,
+    pub reads_messages: bool,
     /// The failed attempts in a row, if the wait is a backoff.
     #[serde(rename = "f", default, skip_serializing_if = "is_zero")]
-    pub failed: u32,
-    /// The wait follows an error. Releases before 0.3.0 set only `failed`.
+    pub failures: u32,
+    /// The wait follows an error. Releases before 0.3.0 set only `failures`.
     #[serde(rename = "b", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_backoff: bool,
 }
@@ -110,7 +110,7 @@ impl Wait {
     /// The record of a `Step::Wait`, whose length is rounded up to whole milliseconds.
     pub fn new(length: Duration, listens: bool) -> Self {
         let ms = u64::try_from(length.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
-        Self { ms, listens, failed: 0, is_backoff: false }
+        Self { ms, reads_messages: listens, failures: 0, is_backoff: false }
     }
 
     /// The rest of a wait that began at `began_ms`: at most the whole wait, whatever the clocks say.
@@ -125,7 +125,7 @@ impl Wait {
     }
 
     pub fn ends_on_call(self) -> bool {
-        self.listens && self.is_long()
+        self.reads_messages && self.is_long()
     }
 }
 
@@ -141,7 +141,7 @@ impl Trail {
     /// The length in bytes to which a step's name is truncated.
     pub const MAX_NAME: usize = 200;
 
-    pub fn current(&self) -> Option<&str> {
+    pub fn current_step(&self) -> Option<&str> {
         self.0.iter().rfind(|step| step.took_ms.is_none()).map(|step| step.name.as_str())
     }
 }
@@ -187,15 +187,15 @@ pub struct TrailStep {
     )]
     pub signal: String,
     #[serde(rename = "o", skip_serializing_if = "is_zero")]
-    pub skipped: u64,
+    pub omitted_before: u64,
     /// Only in a trail's first step: the steps that are kept from before it. They stay encoded,
-    /// because they seldom change and every commit copies them. Read them with [`Trail::kept`].
+    /// because they seldom change and every commit copies them. Read them with [`Trail::kept_steps`].
     #[serde(
         rename = "p",
         skip_serializing_if = "Bytes::is_empty",
         deserialize_with = "limits::bytes::<_, _, { Trail::MAX_EARLIER_BYTES }>"
     )]
-    pub earlier: Bytes,
+    pub earlier_steps: Bytes,
 }
 
 /// A checkpoint's metadata: everything except the state's bytes.
@@ -239,13 +239,13 @@ pub struct Header {
     /// The children whose failures the task has handled. Set once the run has started a child. A node of 0.2.0 or older
     /// drops it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub children: Option<Arc<Handled>>,
+    pub children: Option<Arc<HandledKeys>>,
     /// Four bytes of the hash of each key that does not fit into `children`. Without this field, a full list counts as
     /// having every key. A node of 0.3.0 or older drops it.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
-        deserialize_with = "limits::optional_bytes::<_, { Handled::MAX_MORE }>"
+        deserialize_with = "limits::optional_bytes::<_, { HandledKeys::MAX_MORE_BYTES }>"
     )]
     pub more_handled: Option<Bytes>,
     /// The error after which the run undoes its work. A node of 0.2.0 or older drops it.
@@ -308,12 +308,12 @@ impl Header {
 
     /// The start of the run. For a header of an older release, this is the time in the run's id.
     pub fn run_start(&self) -> Option<RunStart> {
-        let asked = || Some(RunStart { unix_ms: self.run.started_unix_ms()?, retried: false });
+        let asked = || Some(RunStart { unix_ms: self.run.started_unix_ms()?, was_retried: false });
         self.start.or_else(asked)
     }
 
     /// When the checkpoint's wait ends, in Unix milliseconds.
-    pub fn wakes_ms(&self) -> Option<u64> {
+    pub fn wakes_at_ms(&self) -> Option<u64> {
         self.wait.map(|wait| self.wall_ms.saturating_add(wait.ms))
     }
 
@@ -321,7 +321,7 @@ impl Header {
         self.wait.map_or(Duration::ZERO, |wait| wait.remaining(self.wall_ms, wall_ms))
     }
 
-    pub fn describes(&self, state: &[u8]) -> bool {
+    pub fn matches_state(&self, state: &[u8]) -> bool {
         self.len == state.len() as u64 && self.hash == Self::hash_of(state)
     }
 
@@ -352,14 +352,14 @@ impl Header {
     /// also reads it. So the last checkpoint of an older state version stays, *pinned*, for a rollback to resume from.
     pub fn replaces(&self, other: &Self) -> bool {
         // An older state lacks the undos, so no rollback may continue from it.
-        (self.state_version <= other.state_version || self.undo().is_some())
+        (self.state_version <= other.state_version || self.undo_stage().is_some())
             && self.descends_from(other)
             || planted(Bug::BranchDropped) && self.position.epoch > other.position.epoch
     }
 
     /// Whether this checkpoint descends from `point`. Also true if the lineage is full and begins after `point`, which
     /// may then have been forgotten.
-    pub fn contains(&self, point: &Ancestor) -> bool {
+    pub fn has_ancestor(&self, point: &Ancestor) -> bool {
         let own = self.position.epoch == point.epoch
             && self.writer == point.writer
             && self.position.seq >= point.seq;
@@ -378,7 +378,7 @@ impl Header {
     }
 
     /// The lineage of a checkpoint that continues this one under another lease.
-    pub fn lineage_after(&self) -> Vec<Ancestor> {
+    pub fn next_lineage(&self) -> Vec<Ancestor> {
         let mut lineage = self.lineage.clone();
         lineage.push(self.as_ancestor());
         let surplus = lineage.len().saturating_sub(Self::MAX_LINEAGE);
@@ -401,7 +401,7 @@ pub enum Admission {
         superseded: Vec<Header>,
     },
     /// A checkpoint that is already kept replaces the offered one.
-    Known,
+    Redundant,
     /// There are [`Branches::MAX`] unrelated branches already.
     Full,
 }
@@ -414,7 +414,7 @@ impl Branches {
         self.0.iter().map(Arc::as_ref)
     }
 
-    pub fn only(&self) -> Option<&Header> {
+    pub fn single(&self) -> Option<&Header> {
         match self.0.as_slice() {
             [only] => Some(only),
             _ => None,
@@ -432,14 +432,14 @@ impl Branches {
             kept.replaces(&header) || planted(Bug::OlderCheckpoint) && header.replaces(kept)
         };
         if self.iter().any(stays) {
-            return Admission::Known;
+            return Admission::Redundant;
         }
         let mut superseded: Vec<Header> =
             self.0.extract_if(.., |kept| header.replaces(kept)).map(Arc::unwrap_or_clone).collect();
         // At the limit, drop a pinned checkpoint rather than refuse new work.
         if self.0.len() >= Self::MAX
             && let Some(pin) =
-                self.0.iter().position(|old| header.descends_from(old) || self.is_continued(old))
+                self.0.iter().position(|old| header.descends_from(old) || self.has_descendant(old))
         {
             superseded.push(Arc::unwrap_or_clone(self.0.remove(pin)));
         }
@@ -455,10 +455,10 @@ impl Branches {
 
     /// The checkpoints of older state versions that are kept beside a newer descendant.
     pub fn pinned(&self) -> impl Iterator<Item = &Header> {
-        self.iter().filter(|old| self.is_continued(old))
+        self.iter().filter(|old| self.has_descendant(old))
     }
 
-    fn is_continued(&self, old: &Header) -> bool {
+    fn has_descendant(&self, old: &Header) -> bool {
         self.iter().any(|other| other != old && other.descends_from(old))
     }
 
@@ -471,7 +471,7 @@ impl Branches {
     /// number of commits, then position and writer. Only the last checkpoint of each branch competes, because a task
     /// may reset its progress.
     pub fn best(&self) -> Option<&Header> {
-        let newest = || self.iter().filter(|header| !self.is_continued(header));
+        let newest = || self.iter().filter(|header| !self.has_descendant(header));
         let all_report_progress = newest().all(|header| header.progress.is_some());
         newest().max_by(|a, b| {
             let done = |header: &Header| match (&header.progress, all_report_progress) {
@@ -498,7 +498,7 @@ impl Branches {
         reads: impl Fn(u32) -> bool,
     ) -> Option<&Header> {
         let fits = |header: &&Arc<Header>| {
-            floor.is_none_or(|floor| header.contains(floor)) && reads(header.state_version)
+            floor.is_none_or(|floor| header.has_ancestor(floor)) && reads(header.state_version)
         };
         let best = Self(self.0.iter().filter(fits).cloned().collect()).best().cloned()?;
         self.iter().find(|header| **header == best)

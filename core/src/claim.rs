@@ -83,7 +83,7 @@ impl Phase {
     }
 
     /// Whether the claimant holds the name, and no longer waits for its peers' answers or for a handover.
-    pub const fn has_begun(&self) -> bool {
+    pub const fn is_settled_owner(&self) -> bool {
         self.holds_name() && !matches!(self, Self::Claimed | Self::Incoming { .. })
     }
 
@@ -136,7 +136,7 @@ pub struct Claim<P = Phase> {
         rename = "k",
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>"
+        deserialize_with = "limits::list::<_, _, { limits::PER_NAME }>"
     )]
     pub replicas: Vec<NodeId>,
     /// The last forced checkpoint that a replica or the disk has confirmed. The task may resume only from a checkpoint
@@ -165,10 +165,10 @@ pub struct Claim<P = Phase> {
     #[serde(rename = "h", default, skip_serializing_if = "is_default")]
     pub parked_at_version: u64,
     #[serde(rename = "g", default, skip_serializing_if = "is_default")]
-    pub expired: bool,
+    pub output_expired: bool,
     /// The task is in a wait, so a crash of its process does not count against it (Rule 28).
     #[serde(rename = "w", default, skip_serializing_if = "is_default")]
-    pub resting: bool,
+    pub is_waiting: bool,
     /// The task has waited recently, so it needs no free slot to move (Rule 29). The hint stays set during short steps.
     #[serde(rename = "id", default, skip_serializing_if = "is_default")]
     pub mostly_waits: bool,
@@ -200,9 +200,9 @@ pub struct Claim<P = Phase> {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedAttempts {
     #[serde(rename = "t")]
-    pub times: u32,
+    pub count: u32,
     /// The nodes on which the task failed, and which should not try it again.
-    #[serde(rename = "n", deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>")]
+    #[serde(rename = "n", deserialize_with = "limits::list::<_, _, { limits::PER_NAME }>")]
     pub nodes: Vec<NodeId>,
     /// The delay before the next attempt. Releases before 0.3.0 drop it.
     #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
@@ -246,7 +246,7 @@ pub struct UnreadableBy {
     pub revisions: Vec<Revision>,
     /// The first build's error, for operators.
     #[serde(rename = "o", deserialize_with = "limits::text::<_, { Claim::MAX_NOTE }>")]
-    pub why: String,
+    pub error: String,
     /// The args are unreadable. The run has no state to be parked with, so it fails once no other build is left to try.
     #[serde(rename = "a", default, skip_serializing_if = "is_default")]
     pub only_args: bool,
@@ -296,8 +296,8 @@ impl<P> Claim<P> {
             deaths: self.deaths,
             note: self.note,
             parked_at_version: self.parked_at_version,
-            expired: self.expired,
-            resting: self.resting,
+            output_expired: self.output_expired,
+            is_waiting: self.is_waiting,
             mostly_waits: self.mostly_waits,
             state_lost: self.state_lost,
             release_reported: self.release_reported,
@@ -313,7 +313,7 @@ impl<P> Claim<P> {
     }
 
     /// Whether the task's crashes restrict how it may run on nodes of this revision (Rule 28).
-    pub fn crash_standing(&self, revision: &str) -> CrashStatus {
+    pub fn crash_status(&self, revision: &str) -> CrashStatus {
         if self.strikes == 0 {
             CrashStatus::Normal
         } else {
@@ -323,7 +323,7 @@ impl<P> Claim<P> {
 
     /// Whether the task is suspected of crashing its process. Its next commit ends the suspicion (Rule 28).
     pub fn is_blamed(&self) -> bool {
-        self.strikes > 0 || self.deaths.is_reopened()
+        self.strikes > 0 || self.deaths.is_quarantine_lifted()
     }
 
     /// Whether the task must have an isolated retry, however long it has to wait for one (Rule 28).
@@ -331,10 +331,10 @@ impl<P> Claim<P> {
         self.strikes >= deaths::LIKELY_POISON_THRESHOLD || self.deaths.has_failed_isolated_retry()
     }
 
-    /// Lets a quarantined task be tried again: see [`Deaths::reopen`].
+    /// Lets a quarantined task be tried again: see [`Deaths::lift_quarantine`].
     pub fn lift_quarantine(&mut self) {
         self.strikes = 0;
-        self.deaths.reopen(self.epoch);
+        self.deaths.lift_quarantine(self.epoch);
     }
 
     /// Forgives the task's crashes, because it has completed the step that caused them. `revision` is the hash of the
@@ -366,10 +366,10 @@ impl Claim {
 
     /// Whether this claim records an end that makes `other` obsolete: it ends the same run or a higher one, or `other`
     /// only requests the same job again. A failure ends only the claims that do not outrank it.
-    pub fn ends(&self, other: &Self) -> bool {
+    pub fn ends_run_of(&self, other: &Self) -> bool {
         match self.phase {
             Phase::Finished | Phase::Cancelled => {
-                self.run >= other.run || other.never_began(self.run)
+                self.run >= other.run || other.only_requests(self.run)
             }
             Phase::Failed => self.order(other).is_ge(),
             _ => false,
@@ -378,31 +378,31 @@ impl Claim {
 
     /// Whether this claim only requests the same job as `run`, and is not known to have run anything. Nodes that start
     /// a name without knowing of each other create such runs (Rule 8).
-    const fn never_began(&self, run: RunId) -> bool {
+    const fn only_requests(&self, run: RunId) -> bool {
         let asked = matches!(self.phase, Phase::Claimed | Phase::Released);
         asked && !self.checkpointed && self.run.number == run.number
     }
 
     /// Whether `higher` is a higher run with the same number: the same job, started on nodes that did not know of each
     /// other.
-    pub fn is_same_job(&self, higher: &Self) -> bool {
+    pub fn is_lower_duplicate(&self, higher: &Self) -> bool {
         let Self { run: RunId { number, .. }, .. } = *self;
         higher.run > self.run && higher.run.number == number && number < u64::MAX
     }
 
     /// Whether this claim's run has a checkpoint, and a higher number than the run of `other` (Rule 8).
-    pub const fn succeeds(&self, other: &Self) -> bool {
+    pub const fn is_later_job(&self, other: &Self) -> bool {
         self.checkpointed && self.run.number > other.run.number
     }
 
     /// Whether this claim only requests a job of which `other` has a checkpoint from before a restart (Rule 14).
     pub fn yields_to(&self, other: &Self) -> bool {
-        other.checkpointed && self.run != other.run && self.never_began(other.run)
+        other.checkpointed && self.run != other.run && self.only_requests(other.run)
     }
 
     /// Whether the claim is past the phase `Claimed`, and neither released nor superseded. Only such a claim replaces
     /// other runs.
-    pub const fn has_won(&self) -> bool {
+    pub const fn is_established(&self) -> bool {
         !matches!(self.phase, Phase::Claimed) && !self.phase.is_free()
     }
 
@@ -412,12 +412,12 @@ impl Claim {
         let stands = if self.run == other.run {
             self.phase != Phase::Superseded || other.phase == Phase::Superseded
         } else {
-            self.has_won()
+            self.is_established()
         };
-        stands && self.beats(other)
+        stands && self.outranks(other)
     }
 
-    pub fn beats(&self, other: &Self) -> bool {
+    pub fn outranks(&self, other: &Self) -> bool {
         self.order(other) == Ordering::Greater
     }
 }
@@ -468,8 +468,8 @@ impl From<ClaimOutline> for Claim {
             deaths: Deaths::default(),
             note: String::new(),
             parked_at_version: 0,
-            expired: false,
-            resting: false,
+            output_expired: false,
+            is_waiting: false,
             mostly_waits: false,
             state_lost: false,
             release_reported: false,
@@ -512,19 +512,19 @@ pub struct RunContext {
     pub trace: Option<TraceContext>,
     /// The concurrency limit of the key, for a retry through the nodes' queue. 0.2.0 drops it.
     #[serde(rename = "m", default, skip_serializing_if = "Option::is_none")]
-    pub max: Option<u32>,
+    pub key_limit: Option<u32>,
     /// The priority with which the run left the nodes' queue, for its row after an import. 0.3.0 drops it.
     #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<i32>,
     /// The most children of this run's fan-out that may run at once, kept for a retry. 0.3.0 drops it.
     #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
-    pub bound: Option<u32>,
+    pub fan_out_limit: Option<u32>,
     /// The session that was granted the run's row, and that the external store then evicted. 0.3.0 drops it.
     #[serde(rename = "d", default, skip_serializing_if = "Option::is_none")]
     pub abandoned_by: Option<Box<SessionId>>,
     /// The run that this one has replaced in a ledger's row. 0.3.0 drops it.
     #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
-    pub replaced: Option<Uuid>,
+    pub replaced_run: Option<Uuid>,
 }
 
 impl RunContext {
@@ -546,18 +546,19 @@ impl Spec {
     /// Sets the key. Keeps the trace and the fan-out's limit, and drops the rest of the context.
     #[must_use]
     pub fn with_key(self, key: Option<Name>) -> Self {
-        let bound = self.bound();
-        Self { context: RunContext::boxed(key, self.trace().cloned()), ..self }.with_bound(bound)
+        let bound = self.fan_out_limit();
+        Self { context: RunContext::boxed(key, self.trace().cloned()), ..self }
+            .with_fan_out_limit(bound)
     }
 
-    pub fn bound(&self) -> Option<u32> {
-        self.context.as_ref()?.bound
+    pub fn fan_out_limit(&self) -> Option<u32> {
+        self.context.as_ref()?.fan_out_limit
     }
 
     #[must_use]
-    pub fn with_bound(mut self, bound: Option<u32>) -> Self {
+    pub fn with_fan_out_limit(mut self, bound: Option<u32>) -> Self {
         if bound.is_some() {
-            self.context.get_or_insert_default().bound = bound;
+            self.context.get_or_insert_default().fan_out_limit = bound;
         }
         self
     }
@@ -566,7 +567,7 @@ impl Spec {
     pub fn with_limit(self, limit: Option<(Name, u32)>) -> Self {
         let (key, max) = limit.unzip();
         let mut spec = self.with_key(key);
-        spec.context.iter_mut().for_each(|context| context.max = max);
+        spec.context.iter_mut().for_each(|context| context.key_limit = max);
         spec
     }
 
@@ -585,7 +586,7 @@ impl Spec {
     /// The key and its concurrency limit, which is `u32::MAX` if the spec has none.
     pub fn limit(&self) -> Option<(Name, u32)> {
         let context = self.context.as_ref()?;
-        Some((context.key.clone()?, context.max.unwrap_or(u32::MAX)))
+        Some((context.key.clone()?, context.key_limit.unwrap_or(u32::MAX)))
     }
 
     /// Whether the task counts against `max_running`. Internal kinds do not: they start other tasks, even on full

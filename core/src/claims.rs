@@ -11,7 +11,7 @@ use super::lease::Epoch;
 pub struct Claims {
     list: Vec<Claim>,
     /// The highest epoch ever seen. It outlives the claims that carried it, so that new claims can exceed it.
-    epoch: Option<Epoch>,
+    highest_epoch: Option<Epoch>,
 }
 
 impl Claims {
@@ -23,22 +23,22 @@ impl Claims {
         self.list.is_empty()
     }
 
-    fn find(&self, session: &SessionId) -> Result<usize, usize> {
+    fn index_of(&self, session: &SessionId) -> Result<usize, usize> {
         self.list.binary_search_by(|claim| claim.session.cmp(session))
     }
 
     pub fn get(&self, session: &SessionId) -> Option<&Claim> {
-        self.find(session).ok().and_then(|at| self.list.get(at))
+        self.index_of(session).ok().and_then(|at| self.list.get(at))
     }
 
     fn get_mut(&mut self, session: &SessionId) -> Option<&mut Claim> {
-        self.find(session).ok().and_then(|at| self.list.get_mut(at))
+        self.index_of(session).ok().and_then(|at| self.list.get_mut(at))
     }
 
     /// Adds a session's claim, unless a later claim of that session is known (by number, then version). Returns whether
     /// anything changed, and the claim that was replaced.
     pub(super) fn merge(&mut self, claim: Claim) -> (bool, Option<Claim>) {
-        match self.find(&claim.session) {
+        match self.index_of(&claim.session) {
             Ok(at) => match self.list.get_mut(at).filter(|known| replaces(&claim, known)) {
                 Some(known) => (true, Some(std::mem::replace(known, claim))),
                 None => (false, None),
@@ -53,7 +53,7 @@ impl Claims {
 
     /// Drops a session's claim. The highest epoch stays remembered.
     pub(super) fn remove(&mut self, session: &SessionId) -> Option<Claim> {
-        self.find(session).ok().map(|at| self.list.remove(at))
+        self.index_of(session).ok().map(|at| self.list.remove(at))
     }
 
     /// Marks a session's active claim as released, because its datagram header says so. Returns whether anything
@@ -77,11 +77,11 @@ impl Claims {
     }
 
     /// The highest claim (Rule 9). A superseded claim is returned only if there is no other.
-    pub fn top(&self) -> Option<&Claim> {
+    pub fn highest(&self) -> Option<&Claim> {
         highest(self.iter())
     }
 
-    pub fn top_of(&self, run: RunId) -> Option<&Claim> {
+    pub fn highest_of(&self, run: RunId) -> Option<&Claim> {
         highest(self.iter().filter(|claim| claim.run == run))
     }
 
@@ -89,10 +89,11 @@ impl Claims {
     /// all. A withdrawn claim never hides a running one below it, even of another run.
     pub fn owner(&self) -> Option<&Claim> {
         // Ignore superseded runs, and runs that were only requested although the same job has already ended.
-        let over = |claim: &Claim| self.iter().any(|end| end.run < claim.run && end.ends(claim));
+        let over =
+            |claim: &Claim| self.iter().any(|end| end.run < claim.run && end.ends_run_of(claim));
         let standing = self.iter().filter(|claim| claim.phase != Phase::Superseded && !over(claim));
         let Some(newest) = standing.map(|claim| claim.run).max() else {
-            return self.top();
+            return self.highest();
         };
         self.iter()
             .filter(|claim| {
@@ -101,9 +102,9 @@ impl Claims {
             .filter(|claim| !self.is_failure_below_release(claim))
             .max_by(|a, b| a.order(b))
             .or_else(|| {
-                let top = self.top()?;
+                let top = self.highest()?;
                 self.iter()
-                    .filter(|claim| claim.phase.has_begun() && !top.succeeds(claim))
+                    .filter(|claim| claim.phase.is_settled_owner() && !top.is_later_job(claim))
                     .max_by(|a, b| a.order(b))
                     .or(Some(top))
             })
@@ -122,11 +123,11 @@ impl Claims {
 
     /// The highest claim, apart from those that are unsettled, released or superseded.
     pub fn established(&self) -> Option<&Claim> {
-        self.iter().filter(|claim| claim.has_won()).max_by(|a, b| a.order(b))
+        self.iter().filter(|claim| claim.is_established()).max_by(|a, b| a.order(b))
     }
 
     /// The claim that lookups and commands address: the owner's, or the source's until a handover is complete.
-    pub fn holder(&self) -> Option<&Claim> {
+    pub fn addressee(&self) -> Option<&Claim> {
         let owner = self.owner()?;
         let source = match &owner.phase {
             Phase::Incoming { from } => self.get(from),
@@ -144,16 +145,16 @@ impl Claims {
         self.owner().filter(|claim| claim.phase.is_terminal())
     }
 
-    pub fn last_run(&self) -> Option<RunId> {
+    pub fn highest_run(&self) -> Option<RunId> {
         self.iter().map(|claim| claim.run).max()
     }
 
-    pub const fn epoch(&self) -> Option<Epoch> {
-        self.epoch
+    pub const fn highest_epoch(&self) -> Option<Epoch> {
+        self.highest_epoch
     }
 
     pub fn raise_epoch(&mut self, epoch: Epoch) {
-        self.epoch = self.epoch.max(Some(epoch));
+        self.highest_epoch = self.highest_epoch.max(Some(epoch));
     }
 }
 

@@ -60,9 +60,9 @@ impl NodeRecord {
             rollout: None,
             kinds: Default::default(),
             max_running: 0,
-            succeeds: None,
+            predecessor: None,
             durable: None,
-            voters: None,
+            voters_digest: None,
             labels: Vec::new(),
             location: Default::default(),
             retention: Default::default(),
@@ -115,11 +115,11 @@ impl Members {
 
     /// Whether every peer that is not gone is known to have a feature.
     pub fn all_support(&self, feature: Feature) -> bool {
-        self.without(feature).next().is_none()
+        self.peers_without(feature).next().is_none()
     }
 
     /// For each peer whose record has arrived, whether it has a feature. Omits gone peers that lack the feature.
-    pub fn support(&self, feature: Feature) -> impl Iterator<Item = (&SessionId, bool)> {
+    pub fn support_by_peer(&self, feature: Feature) -> impl Iterator<Item = (&SessionId, bool)> {
         let known = self.iter().filter(move |(_, peer)| {
             peer.supports(feature) || (peer.gone.is_none() && peer.record.is_some())
         });
@@ -127,11 +127,13 @@ impl Members {
     }
 
     /// A peer that is not gone, and whose record shows that it lacks a feature.
-    pub fn lacking(&self, feature: Feature) -> Option<&SessionId> {
-        self.without(feature).find(|(_, peer)| peer.record.is_some()).map(|(session, _)| session)
+    pub fn peer_lacking(&self, feature: Feature) -> Option<&SessionId> {
+        self.peers_without(feature)
+            .find(|(_, peer)| peer.record.is_some())
+            .map(|(session, _)| session)
     }
 
-    fn without(&self, feature: Feature) -> impl Iterator<Item = (&SessionId, &Peer)> {
+    fn peers_without(&self, feature: Feature) -> impl Iterator<Item = (&SessionId, &Peer)> {
         let present = self.iter().filter(|(_, peer)| peer.gone.is_none() && !peer.is_second_hand());
         present.filter(move |(_, peer)| !peer.supports(feature))
     }

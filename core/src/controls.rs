@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{InvalidName, Kind, Name};
 use crate::limits;
-use crate::pauses::{EndedPauses, Span, covered};
+use crate::pauses::{EndedPauses, Span, covered_ms};
 use crate::rates::Rate;
 
 /// The tasks that a pause applies to.
@@ -82,7 +82,7 @@ pub struct Controls {
     /// The keys whose rate was set with `Node::set_rate`.
     pub rates: BTreeMap<Name, Rate>,
     #[serde(skip)]
-    ended: EndedPauses,
+    ended_pauses: EndedPauses,
 }
 
 impl Controls {
@@ -99,7 +99,7 @@ impl Controls {
                 Target::Key(key) => self.paused_keys.get(key),
             };
             if let Some(last) = last {
-                self.ended.push(target.clone(), (last.since_unix_ms, unix_ms));
+                self.ended_pauses.push(target.clone(), (last.since_unix_ms, unix_ms));
             }
         }
         let pause = |reason| Pause { since_unix_ms: unix_ms, reason };
@@ -134,7 +134,7 @@ impl Controls {
     pub fn drop_known(&mut self, newer: &Self) {
         let has_ended = |target: Target, pause: &Pause| {
             newer
-                .ended
+                .ended_pauses
                 .iter()
                 .any(|(of, (_, until))| *of == target && *until >= pause.since_unix_ms)
         };
@@ -150,7 +150,10 @@ impl Controls {
     /// Adds the ended pauses of `other`, and with `whole` also its present pauses and its rates.
     #[doc(hidden)]
     pub fn include(&mut self, other: &Self, whole: bool) {
-        other.ended.iter().for_each(|(target, span)| self.ended.push(target.clone(), *span));
+        other
+            .ended_pauses
+            .iter()
+            .for_each(|(target, span)| self.ended_pauses.push(target.clone(), *span));
         if whole {
             self.paused_kinds.extend(other.paused_kinds.clone());
             self.paused_keys.extend(other.paused_keys.clone());
@@ -169,14 +172,14 @@ impl Controls {
     /// For how long the kind or the key was paused between two times, in Unix milliseconds.
     #[doc(hidden)]
     pub fn paused_for(&self, kind: &Kind, key: Option<&Name>, between: (u64, u64)) -> Duration {
-        let ended = self.ended.iter().filter(|(target, _)| match target {
+        let ended = self.ended_pauses.iter().filter(|(target, _)| match target {
             Target::Kind(paused) => paused == kind,
             Target::Key(paused) => Some(paused) == key,
         });
         let present = [self.paused_kinds.get(kind), key.and_then(|key| self.paused_keys.get(key))];
         let present = present.into_iter().flatten().map(|pause| (pause.since_unix_ms, u64::MAX));
         let spans = ended.map(|(_, span)| *span).chain(present).collect();
-        Duration::from_millis(covered(spans, between))
+        Duration::from_millis(covered_ms(spans, between))
     }
 
     /// Returns the pause that applies to a task with this kind and key.
@@ -254,7 +257,7 @@ impl Settings {
         std::mem::replace(&mut self.entries, all) != self.entries
     }
 
-    pub fn change(&mut self, change: &ControlChange, unix_ms: u64) {
+    pub fn record_change(&mut self, change: &ControlChange, unix_ms: u64) {
         let (target, value) = match change {
             ControlChange::Pause(target, reason) => (target, Some(reason.clone())),
             ControlChange::Resume(target) => (target, None),
@@ -286,7 +289,7 @@ impl Settings {
         let mut controls = Controls::default();
         // Add the oldest pauses first, because the list forgets its first entries when it is full.
         for (target, span) in self.entries.iter().rev().filter_map(Setting::ended_pause) {
-            controls.ended.push(target, span);
+            controls.ended_pauses.push(target, span);
         }
         for setting in self.entries.iter().filter(|it| it.is_set) {
             change(setting).into_iter().for_each(|it| controls.apply(it, setting.unix_ms));
@@ -355,7 +358,7 @@ mod tests {
     fn settings() -> impl Strategy<Value = Settings> {
         prop::collection::vec((change(), 0..9u64), 0..12).prop_map(|changes| {
             let mut settings = Settings::default();
-            changes.iter().for_each(|(change, at)| settings.change(change, *at));
+            changes.iter().for_each(|(change, at)| settings.record_change(change, *at));
             settings
         })
     }
@@ -377,7 +380,7 @@ mod tests {
         #[test]
         fn a_change_wins_over_known_changes_although_its_clock_is_behind(old in settings(), change in change()) {
             let (mut new, mut expected) = (old.clone(), old.controls());
-            new.change(&change, 0);
+            new.record_change(&change, 0);
             expected.apply(change, 0);
             let timeless = |mut it: Controls| {
                 let pauses = it.paused_kinds.values_mut().chain(it.paused_keys.values_mut());
@@ -391,7 +394,10 @@ mod tests {
     #[test]
     fn a_pause_outlasts_any_number_of_later_removals() {
         let mut settings = Settings::default();
-        settings.change(&ControlChange::Pause(Target::kind("import").unwrap(), String::new()), 0);
+        settings.record_change(
+            &ControlChange::Pause(Target::kind("import").unwrap(), String::new()),
+            0,
+        );
         let removal = |n| Setting {
             name: format!("{n}"),
             unix_ms: n,

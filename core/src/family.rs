@@ -18,28 +18,28 @@ pub enum Bond {
 pub struct Parent {
     pub name: Name,
     /// The [`tag`] of the parent's run.
-    pub run: u32,
+    pub run_tag: u32,
 }
 
 impl Parent {
     /// The parent that a run's children refer to. A run that was set aside counts under its original name.
     pub fn of(name: &Name, run: u32) -> Self {
-        let set_aside = aside::as_parent(name).filter(|it| it.run == run);
-        set_aside.unwrap_or_else(|| Self { name: name.clone(), run })
+        let set_aside = aside::as_parent(name).filter(|it| it.run_tag == run);
+        set_aside.unwrap_or_else(|| Self { name: name.clone(), run_tag: run })
     }
 }
 
 /// The children whose failures a task has handled, and which a retry of that task leaves alone.
 /// Each item is a child's key, or the key of a fan-out with a closing slash.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Handled(
-    #[serde(deserialize_with = "limits::list::<_, _, { Handled::MAX }>")] pub Vec<Name>,
+pub struct HandledKeys(
+    #[serde(deserialize_with = "limits::list::<_, _, { HandledKeys::MAX }>")] pub Vec<Name>,
 );
 
-impl Handled {
+impl HandledKeys {
     /// The most keys in the list. [`Header::more_handled`](crate::branch::Header::more_handled) has any further keys.
     pub const MAX: usize = 16;
-    pub const MAX_MORE: usize = 16 << 10;
+    pub const MAX_MORE_BYTES: usize = 16 << 10;
 }
 
 /// The number of hexadecimal digits of a [`tag`].
@@ -52,7 +52,7 @@ pub const fn tag(run: RunId) -> u32 {
 }
 
 /// The name of a run's child. `None` if the key would make the name look like another parent's child.
-pub fn child(
+pub fn child_name(
     parent: &Name,
     run: RunId,
     bond: Bond,
@@ -73,14 +73,14 @@ pub fn parent_of(name: &Name) -> Option<(Parent, Bond)> {
         let run =
             u32::from_str_radix(digits, 16).ok().filter(|_| is_tag && rest.starts_with('/'))?;
         let bond = if mark == "~" { Bond::Attached } else { Bond::Detached };
-        Some((Parent { name: Name::new(&text[..at]).ok()?, run }, bond))
+        Some((Parent { name: Name::new(&text[..at]).ok()?, run_tag: run }, bond))
     })
 }
 
 /// The key of a child of this run, attached or detached.
 pub fn key_of<'a>(child: &'a Name, parent: &Name, run: RunId) -> Option<&'a str> {
     let parent = &Parent::of(parent, tag(run)).name;
-    parent_of(child).filter(|(found, _)| found.name == *parent && found.run == tag(run))?;
+    parent_of(child).filter(|(found, _)| found.name == *parent && found.run_tag == tag(run))?;
     child.as_str().get(parent.as_str().len() + DIGITS + 2..)
 }
 
@@ -118,10 +118,10 @@ mod tests {
         ) {
             let (name, run) = (Name::new(parent).unwrap(), RunId { number: 1, uuid: Uuid::from_u128(uuid) });
             let bond = if attached { Bond::Attached } else { Bond::Detached };
-            match child(&name, run, bond, &key).unwrap() {
+            match child_name(&name, run, bond, &key).unwrap() {
                 Some(child) => {
                     prop_assert_eq!(key_of(&child, &name, run), Some(key.as_str()));
-                    prop_assert_eq!(parent_of(&child), Some((Parent { name, run: tag(run) }, bond)));
+                    prop_assert_eq!(parent_of(&child), Some((Parent { name, run_tag: tag(run) }, bond)));
                 }
                 None => prop_assert!(key.contains("0badf00d/")),
             }

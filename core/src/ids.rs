@@ -46,7 +46,7 @@ pub enum InvalidName {
     },
 }
 
-fn checked(text: &str, what: &'static str, limit: usize) -> Result<SmolStr, InvalidName> {
+fn validated(text: &str, what: &'static str, limit: usize) -> Result<SmolStr, InvalidName> {
     if text.is_empty() {
         return Err(InvalidName::Empty { what });
     }
@@ -65,7 +65,7 @@ fn checked(text: &str, what: &'static str, limit: usize) -> Result<SmolStr, Inva
 
 /// Checks the name of a cluster by the rules for a node id.
 pub fn check_cluster(cluster: &str) -> Result<(), InvalidName> {
-    checked(cluster, "cluster", NodeId::MAX_LEN).map(drop)
+    validated(cluster, "cluster", NodeId::MAX_LEN).map(drop)
 }
 
 /// Implements the methods and traits of a string identifier, which must have a field `text`.
@@ -81,7 +81,7 @@ macro_rules! text_id {
             /// The text is empty, is longer than [`Self::MAX_LEN`], or contains a control
             /// character.
             pub fn new(text: impl AsRef<str>) -> Result<Self, InvalidName> {
-                checked(text.as_ref(), $what, $limit).map(Self::of)
+                validated(text.as_ref(), $what, $limit).map(Self::of)
             }
 
             /// Returns the identifier as a string.
@@ -261,12 +261,12 @@ pub struct SessionId {
 
 impl Serialize for SessionId {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        pair(serializer, ("n", "node", &self.node), ("p", "nonce", &self.nonce))
+        serialize_pair(serializer, ("n", "node", &self.node), ("p", "nonce", &self.nonce))
     }
 }
 
 /// Serializes two fields. Binary formats get the short field names, because every claim carries these ids.
-fn pair<S: Serializer>(
+fn serialize_pair<S: Serializer>(
     serializer: S,
     (short, long, first): (&'static str, &'static str, &impl Serialize),
     (second_short, second_long, second): (&'static str, &'static str, &impl Serialize),
@@ -316,17 +316,18 @@ impl Hash for SessionId {
 }
 
 /// Whether a character can steer a terminal, break a line, or reorder the text around it.
-fn is_unsafe(c: char) -> bool {
+fn needs_escaping(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Escapes the characters that could make a line of a log look like another.
 pub fn escaped(text: &str) -> std::borrow::Cow<'_, str> {
-    if !text.contains(is_unsafe) {
+    if !text.contains(needs_escaping) {
         return text.into();
     }
-    let escape = |c: char| if is_unsafe(c) { c.escape_default().to_string() } else { c.into() };
+    let escape =
+        |c: char| if needs_escaping(c) { c.escape_default().to_string() } else { c.into() };
     text.chars().map(escape).collect()
 }
 
@@ -374,7 +375,7 @@ impl RunId {
 
 impl Serialize for RunId {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        pair(serializer, ("n", "number", &self.number), ("u", "uuid", &self.uuid))
+        serialize_pair(serializer, ("n", "number", &self.number), ("u", "uuid", &self.uuid))
     }
 }
 

@@ -19,12 +19,12 @@ pub const MAX_INBOX_BYTES: usize = 4 << 20;
 pub const MAX_AWAITED: usize = 64;
 
 /// The count and the bytes by which a signal with a new name may exceed a full inbox's limits.
-const RESERVE: (usize, usize) = (64, 1 << 20);
+const NEW_NAME_RESERVE: (usize, usize) = (64, 1 << 20);
 /// The number of read signals whose values are kept, for a branch of the task that has not read them.
 const MAX_RETAINED: usize = 32;
 /// The number of consumed signals that a checkpoint still lists. It exceeds [`MAX_RETAINED`], so that
 /// no branch asks again for a signal that it has read.
-const LISTED: usize = 2 * MAX_RETAINED;
+const MAX_LISTED: usize = 2 * MAX_RETAINED;
 
 /// A signal in an inbox.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,11 +92,11 @@ impl Inbox {
         &'a self,
         filter: &'a SignalFilter,
     ) -> impl Iterator<Item = &'a StoredSignal> {
-        let again = self.retained.iter().filter(|signal| filter.again.contains(&signal.id));
+        let again = self.retained.iter().filter(|signal| filter.redeliver.contains(&signal.id));
         again.chain(&self.unread).filter(|signal| !filter.known.contains(&signal.id))
     }
 
-    pub fn has_any(&self, names: &[Name]) -> bool {
+    pub fn has_unread(&self, names: &[Name]) -> bool {
         self.unread.iter().any(|signal| names.contains(&signal.name))
     }
 
@@ -135,7 +135,7 @@ pub fn has_capacity<'a>(
     unread: impl IntoIterator<Item = &'a StoredSignal>,
     new: &StoredSignal,
 ) -> bool {
-    let (mut count, mut bytes, mut reserve) = (0, new.value.len(), RESERVE);
+    let (mut count, mut bytes, mut reserve) = (0, new.value.len(), NEW_NAME_RESERVE);
     for signal in unread {
         (count, bytes) = (count + 1, bytes + signal.value.len());
         reserve = if signal.name == new.name { (0, 0) } else { reserve };
@@ -150,7 +150,8 @@ pub struct SignalFilter {
     /// The signals that the reader has already.
     pub known: BTreeSet<i64>,
     /// See [`SignalMarks::redeliver`].
-    pub again: Vec<i64>,
+    #[serde(rename = "again")]
+    pub redeliver: Vec<i64>,
 }
 
 /// A checkpoint's record of signals.
@@ -161,7 +162,7 @@ pub struct SignalMarks {
     #[serde(rename = "r", deserialize_with = "limits::list::<_, _, { SignalMarks::MAX_READ }>")]
     pub read: Vec<i64>,
     /// The signals that only a discarded branch has read. They are delivered again.
-    #[serde(rename = "a", deserialize_with = "limits::list::<_, _, LISTED>")]
+    #[serde(rename = "a", deserialize_with = "limits::list::<_, _, MAX_LISTED>")]
     pub redeliver: Vec<i64>,
     /// The names of the signals that end the checkpoint's wait.
     #[serde(rename = "w", deserialize_with = "limits::list::<_, _, MAX_AWAITED>")]
@@ -173,10 +174,10 @@ impl SignalMarks {
     const MAX_READ: usize = 3500;
 
     /// Records a read. Forgets old reads, except those that the inbox has not consumed.
-    pub fn note_read(&mut self, id: i64, is_unconsumed: impl Fn(i64) -> bool) {
+    pub fn record_read(&mut self, id: i64, is_unconsumed: impl Fn(i64) -> bool) {
         self.redeliver.retain(|other| *other != id);
         self.read.push(id);
-        let old = &self.read[..self.read.len().saturating_sub(LISTED)];
+        let old = &self.read[..self.read.len().saturating_sub(MAX_LISTED)];
         let consumed = old.iter().take_while(|id| !is_unconsumed(**id)).count();
         self.read.drain(..consumed);
         keep_last(&mut self.read, Self::MAX_READ);
@@ -192,7 +193,7 @@ impl SignalMarks {
         add_missing(&mut self.redeliver, &other.read);
         self.redeliver.retain(|id| !self.read.contains(id));
         keep_last(&mut self.read, Self::MAX_READ);
-        keep_last(&mut self.redeliver, LISTED);
+        keep_last(&mut self.redeliver, MAX_LISTED);
         keep_last(&mut self.awaited, MAX_AWAITED);
     }
 }
@@ -236,11 +237,11 @@ mod tests {
 
         fn read(&mut self, most: usize) {
             let known = self.marks.read.iter().copied().collect();
-            let filter = SignalFilter { known, again: self.marks.redeliver.clone() };
+            let filter = SignalFilter { known, redeliver: self.marks.redeliver.clone() };
             for id in
                 self.inbox.missing_signals(&filter).take(most).map(|it| it.id).collect::<Vec<_>>()
             {
-                self.marks.note_read(id, |_| false);
+                self.marks.record_read(id, |_| false);
                 self.inbox.consume(&[id]);
                 self.seen.push(id);
             }
@@ -268,7 +269,10 @@ mod tests {
             ..signal(id, 1)
         };
         assert!(inbox.push(named(-1, 0)) && !inbox.push(named(-2, 0)));
-        assert_eq!((2000..3000).filter(|id| inbox.push(named(*id, *id))).count(), RESERVE.0 - 1);
+        assert_eq!(
+            (2000..3000).filter(|id| inbox.push(named(*id, *id))).count(),
+            NEW_NAME_RESERVE.0 - 1
+        );
     }
 
     #[test]
@@ -282,7 +286,7 @@ mod tests {
             (side.inbox.ids().count(), side.inbox.retained.len()),
             (MAX_SIGNALS, MAX_RETAINED)
         );
-        assert_eq!(side.marks.read.len(), LISTED);
+        assert_eq!(side.marks.read.len(), MAX_LISTED);
     }
 
     proptest! {

@@ -54,9 +54,9 @@ pub fn known<'de, D: Deserializer<'de>, T: Public>(deserializer: D) -> Result<T,
 
 /// Applies [`known`] to an element of a tuple.
 #[derive(Debug)]
-pub struct Known<T>(pub T);
+pub struct OrFallback<T>(pub T);
 
-impl<'de, T: Public> Deserialize<'de> for Known<T> {
+impl<'de, T: Public> Deserialize<'de> for OrFallback<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         known(deserializer).map(Self)
     }
@@ -64,9 +64,9 @@ impl<'de, T: Public> Deserialize<'de> for Known<T> {
 
 /// A tuple to which later builds may add elements.
 #[derive(Debug)]
-pub struct Row<T>(pub T);
+pub struct GrowingTuple<T>(pub T);
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Row<T> {
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for GrowingTuple<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         T::deserialize(Growing { deserializer, unknown: "" }).map(Self)
     }
@@ -193,7 +193,7 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for VariantVisitor<V> {
             return Err(Error::custom("a variant has no name"));
         };
         if variant.1 {
-            return self.visitor.visit_enum(ChosenVariant { variant, value: Value(map) });
+            return self.visitor.visit_enum(ChosenVariant { variant, value: KnownValue(map) });
         }
         map.next_value::<IgnoredAny>()?;
         self.visitor.visit_enum(ChosenVariant { variant, value: NoValue(PhantomData) })
@@ -244,9 +244,9 @@ impl<'de, E: Error> VariantAccess<'de> for NoValue<E> {
     }
 }
 
-struct Value<A>(A);
+struct KnownValue<A>(A);
 
-impl<'de, A: MapAccess<'de>> VariantAccess<'de> for Value<A> {
+impl<'de, A: MapAccess<'de>> VariantAccess<'de> for KnownValue<A> {
     type Error = A::Error;
 
     fn unit_variant(mut self) -> Result<(), A::Error> {

@@ -6,7 +6,7 @@ use std::marker::PhantomData;
 use bytes::Bytes;
 use serde::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
 
-use super::later::Row;
+use super::later::GrowingTuple;
 
 /// The maximum size of a task's args, in bytes.
 pub const ARGS: usize = 4 << 10;
@@ -17,19 +17,19 @@ pub const OUTPUT: usize = 64 << 10;
 /// The maximum length of a human-readable line or a label, in bytes.
 pub const TEXT: usize = 1 << 10;
 /// The most names or sessions in one message.
-pub const LISTED: usize = 256;
-pub const FOUND: usize = 1000;
+pub const PER_MESSAGE: usize = 256;
+pub const FOUND_RUNS: usize = 1000;
 /// The most tombstones in one `Message::ArchivePage`.
-pub const PAGE: usize = 1 << 16;
+pub const ARCHIVE_PAGE: usize = 1 << 16;
 /// The most entries in a list that belongs to one name or session, such as its releases, askers or claims.
-pub const OF_ONE: usize = 64;
+pub const PER_NAME: usize = 64;
 /// With up to this many peers, a node asks all of them before it starts a task (Rule 13).
-pub const ALWAYS_ASKED: usize = 6;
+pub const ASK_ALL_UP_TO: usize = 6;
 
 /// The highest time or epoch that is accepted from a peer, so that counting up from it never overflows.
-pub const COUNT: u64 = 1 << 62;
+pub const MAX_COUNTER: u64 = 1 << 62;
 /// The most labels or node ids in a placement filter.
-pub const CHOSEN: usize = 16;
+pub const FILTER_ITEMS: usize = 16;
 
 /// The prefix of every error that a limit causes.
 pub const ERROR_PREFIX: &str = "over the limit: ";
@@ -73,12 +73,19 @@ where
     D: Deserializer<'de>,
     T: Deserialize<'de>,
 {
-    Ok(list::<D, Row<T>, MAX>(deserializer)?.into_iter().map(|Row(row)| row).collect())
+    Ok(list::<D, GrowingTuple<T>, MAX>(deserializer)?
+        .into_iter()
+        .map(|GrowingTuple(row)| row)
+        .collect())
 }
 
 pub fn count<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     let count = u64::deserialize(deserializer)?;
-    if count > COUNT { Err(D::Error::custom(format!("{ERROR_PREFIX}{count}"))) } else { Ok(count) }
+    if count > MAX_COUNTER {
+        Err(D::Error::custom(format!("{ERROR_PREFIX}{count}")))
+    } else {
+        Ok(count)
+    }
 }
 
 pub fn text<'de, D: Deserializer<'de>, const MAX: usize>(
@@ -128,9 +135,9 @@ struct BoundedBytes<B, const MAX: usize>(B);
 
 impl<'de, B: Copied, const MAX: usize> Deserialize<'de> for BoundedBytes<B, MAX> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Blob<B, const MAX: usize>(PhantomData<B>);
+        struct BytesVisitor<B, const MAX: usize>(PhantomData<B>);
 
-        impl<'de, B: Copied, const MAX: usize> Visitor<'de> for Blob<B, MAX> {
+        impl<'de, B: Copied, const MAX: usize> Visitor<'de> for BytesVisitor<B, MAX> {
             type Value = B;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -156,7 +163,7 @@ impl<'de, B: Copied, const MAX: usize> Deserialize<'de> for BoundedBytes<B, MAX>
             }
         }
 
-        deserializer.deserialize_bytes(Blob::<B, MAX>(PhantomData)).map(Self)
+        deserializer.deserialize_bytes(BytesVisitor::<B, MAX>(PhantomData)).map(Self)
     }
 }
 

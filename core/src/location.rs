@@ -40,10 +40,10 @@ impl NodeRecord {
     pub(crate) fn distance_to(&self, other: &Self) -> Distance {
         let (a, b) = (&self.location, &other.location);
         let shares_host = || {
-            (same(&a.host, &b.host).or_else(|| same(&a.kernel, &b.kernel)))
+            (known_equal(&a.host, &b.host).or_else(|| known_equal(&a.kernel, &b.kernel)))
                 .unwrap_or_else(|| self.address.ip() == other.address.ip())
         };
-        match same(&a.zone, &b.zone) {
+        match known_equal(&a.zone, &b.zone) {
             Some(false) => Distance::OtherZone,
             _ if shares_host() => Distance::SameHost,
             Some(true) => Distance::SameZone,
@@ -52,6 +52,6 @@ impl NodeRecord {
     }
 }
 
-fn same<T: PartialEq>(a: &Option<T>, b: &Option<T>) -> Option<bool> {
+fn known_equal<T: PartialEq>(a: &Option<T>, b: &Option<T>) -> Option<bool> {
     Some(a.as_ref()? == b.as_ref()?)
 }

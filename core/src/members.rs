@@ -32,7 +32,7 @@ pub struct Members {
     /// The second-hand sessions that were dropped to stay within the bounds.
     evicted: Vec<SessionId>,
     /// When this node sent the newest datagram that any peer has echoed.
-    last_echoed: Option<Time>,
+    last_echoed_at: Option<Time>,
     /// Since when peers have echoed this node without interruption.
     connected_since: Time,
     /// This process, or an earlier one, has forgotten a peer that never said goodbye, and no echo has come since.
@@ -42,17 +42,17 @@ pub struct Members {
     /// Since when no peer has echoed this node.
     alone_since: Time,
     brake_until: Option<Time>,
-    last_tick: Time,
+    last_tick_at: Time,
     /// When this process last woke from a stall. Cleared when a peer echoes a datagram that was sent afterwards.
-    stall_ended: Option<Time>,
+    stall_ended_at: Option<Time>,
     /// The time by which gossip should have delivered what peers published during the stall.
-    informed_at: Time,
+    catch_up_until: Time,
     lag: Duration,
 }
 
 #[derive(Debug, Default)]
 pub struct TickOutcome {
-    pub silent: Vec<SessionId>,
+    pub newly_silent: Vec<SessionId>,
     /// Set if so many peers have just fallen silent that takeovers pause until this time.
     pub brake_until: Option<Time>,
 }
@@ -84,15 +84,15 @@ impl Members {
             only_other_node: pair,
             peers: BTreeMap::new(),
             evicted: Vec::new(),
-            last_echoed: None,
+            last_echoed_at: None,
             connected_since: now,
             has_lost_peer: !others.is_empty(),
             no_peers_until: now,
             alone_since: now,
             brake_until: None,
-            last_tick: now,
-            stall_ended: None,
-            informed_at: Time::ZERO,
+            last_tick_at: now,
+            stall_ended_at: None,
+            catch_up_until: Time::ZERO,
             lag: Duration::ZERO,
         }
     }
@@ -149,7 +149,7 @@ impl Members {
             let second_hand = self.peers.iter().filter(|(_, peer)| peer.is_second_hand());
             let full = self.peers.len() >= Self::MAX
                 || second_hand.clone().count() >= Self::MAX_SECOND_HAND;
-            let oldest = second_hand.min_by_key(|(_, peer)| peer.last_datagram);
+            let oldest = second_hand.min_by_key(|(_, peer)| peer.datagram_at);
             if let Some(oldest) = oldest.map(|(session, _)| session.clone()).filter(|_| full) {
                 self.peers.remove(&oldest);
                 self.evicted.push(oldest);
@@ -201,7 +201,7 @@ impl Members {
 
     /// Whether a peer has echoed a recent datagram of this node (Rule 4).
     pub fn is_connected(&self, now: Time) -> bool {
-        self.last_echoed.is_some_and(|sent| now.since(sent) < self.timing.evidence_window())
+        self.last_echoed_at.is_some_and(|sent| now.since(sent) < self.timing.echo_validity())
             || planted(Bug::TakeoverUnheard)
     }
 
@@ -220,7 +220,7 @@ impl Members {
     /// peer must have echoed a datagram from within that time, unless this node may act alone.
     pub fn may_settle_unanswered(&self, now: Time, mode: Mode) -> bool {
         let asked = self.timing.convergence();
-        self.last_echoed.is_some_and(|sent| now.since(sent) <= asked)
+        self.last_echoed_at.is_some_and(|sent| now.since(sent) <= asked)
             || self.may_act_alone(now, mode)
     }
 
@@ -236,22 +236,22 @@ impl Members {
         self.has_lost_peer || self.peers.values().any(Peer::may_echo)
     }
 
-    pub fn last_echoed(&self) -> Time {
-        self.last_echoed.unwrap_or_default()
+    pub fn last_echoed_at(&self) -> Time {
+        self.last_echoed_at.unwrap_or_default()
     }
 
     /// The last time at which this node is known to have been reachable. Returns `now` if no peer could echo it,
     /// because all have left or none was ever known (Rule 7).
     pub fn reachable_at(&self, now: Time) -> Time {
         match self.expects_echoes() {
-            true => self.last_echoed().max(self.no_peers_until),
+            true => self.last_echoed_at().max(self.no_peers_until),
             false => now,
         }
     }
 
     /// The last time at which `nodes` different nodes that pass `counts` could all reach this node, judged by their
     /// echoes. `None` if `nodes` is zero.
-    pub fn echoed_by(
+    pub fn echoed_by_at(
         &self,
         nodes: usize,
         counts: impl Fn(&SessionId, &Peer) -> bool,
@@ -259,7 +259,7 @@ impl Members {
         let mut echoed: BTreeMap<&NodeId, Time> = BTreeMap::new();
         for (session, peer) in self.peers.iter().filter(|(session, peer)| counts(session, peer)) {
             let newest = echoed.entry(&session.node).or_default();
-            *newest = peer.echoed.unwrap_or_default().max(*newest);
+            *newest = peer.last_echoed_at.unwrap_or_default().max(*newest);
         }
         let mut echoed: Vec<Time> = echoed.into_values().collect();
         echoed.sort_unstable_by(|a, b| b.cmp(a));
@@ -277,9 +277,9 @@ impl Members {
     /// Whether steps may start (Rule 17). After a stall, they wait for a fresh echo and one more gossip interval,
     /// because an echo carries no claims, or else for `alone_after`. A node without peers waits one gossip interval, in
     /// which its store or a new peer can report a takeover.
-    pub fn may_step(&self, now: Time) -> bool {
-        now >= self.informed_at
-            && self.stall_ended.is_none_or(|gap| {
+    pub fn may_start_steps(&self, now: Time) -> bool {
+        now >= self.catch_up_until
+            && self.stall_ended_at.is_none_or(|gap| {
                 now.since(gap) >= self.timing.alone_after
                     || (now.since(gap) >= self.timing.gossip_interval
                         && self.peers.values().all(Peer::is_surely_gone))
@@ -300,31 +300,33 @@ impl Members {
             return false;
         };
         peer.apply_header(now, state, version);
-        peer.last_datagram = now;
+        peer.datagram_at = now;
         peer.header_at = now;
         peer.has_sent_datagram = true;
         // Even a fenced sender's datagram disproves its death: it may still be stopping its tasks (Rule 5).
         let mut has_returned = peer.is_known_dead() && peer.revive();
         // The peer's own datagram outweighs reports that it is gone, if an echo shows that it is no replay.
-        has_returned |= echoed.is_some() && peer.state != NodeState::Leaving && peer.refute();
+        has_returned |=
+            echoed.is_some() && peer.state != NodeState::Leaving && peer.undo_gone_report();
         peer.death_observers.clear();
         if !peer.state.is_fenced() {
             peer.last_seen = now;
             has_returned |= peer.revive();
         }
         if let Some(sent) = echoed {
-            let echoes = Echoes::updated(peer.echoes(), now, sent, fence_after);
-            (peer.echoed, peer.echoing_since) = (Some(echoes.newest), echoes.unbroken_since);
+            let echoes = Echoes::updated(peer.echo_times(), now, sent, fence_after);
+            (peer.last_echoed_at, peer.echoing_since) =
+                (Some(echoes.echoed_at), echoes.unbroken_since);
             peer.link_broke_at.take_if(|broke| sent > *broke);
-            if self.stall_ended.is_some_and(|gap| sent > gap) {
-                self.stall_ended = None;
-                self.informed_at = now + self.timing.gossip_interval;
+            if self.stall_ended_at.is_some_and(|gap| sent > gap) {
+                self.stall_ended_at = None;
+                self.catch_up_until = now + self.timing.gossip_interval;
             }
             // A new period of connectivity begins. `is_connected` decides whether this echo is recent enough to count.
             if !connected {
                 self.connected_since = now;
             }
-            self.last_echoed = self.last_echoed.max(Some(sent));
+            self.last_echoed_at = self.last_echoed_at.max(Some(sent));
             self.has_lost_peer = false;
         }
         has_returned
@@ -355,7 +357,7 @@ impl Members {
     pub fn unreachable(&self, now: Time) -> impl Iterator<Item = &SessionId> {
         let timeout = self.timing.unreachable_after();
         let is_unreachable = move |peer: &Peer| {
-            peer.gone.is_none() && (!peer.linked || now.since(peer.last_datagram) > timeout)
+            peer.gone.is_none() && (!peer.linked || now.since(peer.datagram_at) > timeout)
         };
         self.peers.iter().filter(move |(_, peer)| is_unreachable(peer)).map(|(session, _)| session)
     }
@@ -367,7 +369,9 @@ impl Members {
     }
 
     pub fn has_echoed_since(&self, session: &SessionId, since: Time) -> bool {
-        self.peers.get(session).is_some_and(|peer| peer.echoed.is_some_and(|sent| sent > since))
+        self.peers
+            .get(session)
+            .is_some_and(|peer| peer.last_echoed_at.is_some_and(|sent| sent > since))
     }
 
     /// Records a newer heartbeat from gossip. Returns whether the session had counted as silent.
@@ -376,7 +380,7 @@ impl Members {
             return false;
         };
         peer.last_seen = now;
-        peer.last_heartbeat = now;
+        peer.heartbeat_at = now;
         // Gossip can still carry old heartbeats of a dead process, so only its own datagram revives it (Rule 5).
         if matches!(peer.gone, Some((Gone::Silent, _))) { peer.revive() } else { false }
     }
@@ -426,7 +430,7 @@ impl Members {
             let closing = peer.state == NodeState::Leaving;
             !closing
                 && (peer.linked
-                    || (peer.has_sent_datagram && now.since(peer.last_datagram) <= window))
+                    || (peer.has_sent_datagram && now.since(peer.datagram_at) <= window))
         });
         let is_new = !is_reachable && self.mark_gone(now, session, why);
         if is_new && let Some(peer) = self.peers.get_mut(session) {
@@ -436,12 +440,12 @@ impl Members {
     }
 
     /// Records a new link. Returns whether the session had counted as gone because of a peer's report.
-    pub fn link_up(&mut self, now: Time, with: &SessionId) -> bool {
+    pub fn on_link_up(&mut self, now: Time, with: &SessionId) -> bool {
         let Some(peer) = self.entry_first_hand(with, now) else {
             return false;
         };
         // A handshake cannot be replayed, so it disproves a report that the session is gone.
-        let has_returned = peer.refute();
+        let has_returned = peer.undo_gone_report();
         peer.linked = true;
         peer.link_broke_at = None;
         has_returned
@@ -451,7 +455,7 @@ impl Members {
     /// gone, or appeared only recently and only in gossip, which also lists dead sessions.
     pub fn may_be_forgotten(&self, now: Time, session: &SessionId) -> bool {
         self.peers.get(session).is_none_or(|peer| {
-            let hardly_known = now.since(peer.last_datagram) <= self.timing.silence_floor;
+            let hardly_known = now.since(peer.datagram_at) <= self.timing.silence_floor;
             let gone = peer.gone.is_some() && !self.seen_within_grace(now, session);
             gone || (!peer.has_sent_datagram && !peer.linked && hardly_known)
         })
@@ -490,7 +494,7 @@ impl Members {
     }
 
     /// Marks one more session as dead, if another session's death has lowered the number of observers that it needs.
-    pub fn next_dead(&mut self, now: Time) -> Option<SessionId> {
+    pub fn mark_next_dead(&mut self, now: Time) -> Option<SessionId> {
         let refused = self
             .peers
             .iter()
@@ -501,7 +505,7 @@ impl Members {
 
     /// Records that this node's link to a session broke. Returns whether the session has become known dead: reports of
     /// other observers do not count while the link is up.
-    pub fn link_broke(&mut self, now: Time, with: &SessionId) -> bool {
+    pub fn on_link_broke(&mut self, now: Time, with: &SessionId) -> bool {
         if let Some(peer) = self.entry(with, now) {
             peer.unlink(now);
         }
@@ -525,13 +529,13 @@ impl Members {
 
     /// Advances the time, and marks the sessions that have been silent for too long (Rules 4 and 7).
     pub fn tick(&mut self, now: Time) -> TickOutcome {
-        if now.since(self.last_tick) > self.timing.stall_threshold() {
+        if now.since(self.last_tick_at) > self.timing.stall_threshold() {
             // This process stalled and could receive nothing, so restart the timeouts for silence (Rule 4).
-            self.stall_ended = Some(now);
+            self.stall_ended_at = Some(now);
             self.connected_since = now;
             self.alone_since = now;
         }
-        self.last_tick = now;
+        self.last_tick_at = now;
         if !self.expects_echoes() {
             self.no_peers_until = now;
         }
@@ -558,13 +562,13 @@ impl Members {
             };
             if silent && !planted(Bug::NeverSilent) {
                 peer.gone = Some((Gone::Silent, now));
-                ticked.silent.push(session.clone());
+                ticked.newly_silent.push(session.clone());
             }
         }
         if self.brake_until.is_some_and(|until| now >= until) {
             self.brake_until = None;
         }
-        if !ticked.silent.is_empty() && self.brake_until.is_none() {
+        if !ticked.newly_silent.is_empty() && self.brake_until.is_none() {
             ticked.brake_until = self.engage_brake(now);
         }
         ticked
@@ -577,7 +581,7 @@ impl Members {
         let fell_silent =
             |peer: &Peer| matches!(peer.gone, Some((Gone::Silent, at)) if now.since(at) <= floor);
         // A session that only gossip lists may be long dead, so it does not count as having just fallen silent.
-        let met = || self.peers.values().filter(|p| p.was_met() && !p.may_be_replayed());
+        let met = || self.peers.values().filter(|p| p.was_met() && !p.may_be_replay());
         let silent = met().filter(|peer| fell_silent(peer)).count();
         let known = 1 + met().filter(|peer| peer.gone.is_none() || fell_silent(peer)).count();
         if silent >= 3 && 2 * silent > known {

@@ -14,7 +14,7 @@ use super::compat::Feature;
 use super::deaths::Deaths;
 use super::ids::{Kind, Name, RunId, SessionId};
 use super::io::{Cause, Gone};
-use super::later::{self, Known, grows};
+use super::later::{self, OrFallback, grows};
 use super::lease::Epoch;
 use super::limits;
 use super::record::NodeState;
@@ -45,7 +45,7 @@ pub enum Message {
         #[serde(
             default,
             skip_serializing_if = "Vec::is_empty",
-            deserialize_with = "limits::rows::<_, _, { limits::LISTED }>"
+            deserialize_with = "limits::rows::<_, _, { limits::PER_MESSAGE }>"
         )]
         unstoppable: Vec<(Name, Epoch)>,
         /// The sender's tasks that block its runtime. If the process dies, its other tasks are not blamed. Older builds
@@ -53,7 +53,7 @@ pub enum Message {
         #[serde(
             default,
             skip_serializing_if = "Vec::is_empty",
-            deserialize_with = "limits::list::<_, _, { limits::LISTED }>"
+            deserialize_with = "limits::list::<_, _, { limits::PER_MESSAGE }>"
         )]
         blocking: Vec<Name>,
         /// The sender is overloaded, and answers late (Rule 37). Releases before 0.3.0 ignore this.
@@ -63,13 +63,13 @@ pub enum Message {
     /// Asks a peer for the latest datagram headers of sessions that the sender cannot reach (Rule 2).
     #[serde(rename = "Unheard")]
     AskHeaders {
-        #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
+        #[serde(deserialize_with = "limits::list::<_, _, { limits::PER_MESSAGE }>")]
         sessions: Vec<SessionId>,
     },
     #[serde(rename = "Hearsay")]
     RelayedHeaders {
         /// The requested headers that the sender has received recently, directly or through other nodes.
-        #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
+        #[serde(deserialize_with = "limits::list::<_, _, { limits::PER_MESSAGE }>")]
         #[serde(rename = "said")]
         headers: Vec<RelayedHeader>,
     },
@@ -90,7 +90,7 @@ pub enum Message {
     #[serde(rename = "Buried")]
     Forgotten {
         /// The claims of these sessions are void.
-        #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
+        #[serde(deserialize_with = "limits::list::<_, _, { limits::PER_MESSAGE }>")]
         sessions: Vec<SessionId>,
     },
     /// Tells a replica to drop its copy, because a newer checkpoint descends from it and has other replicas.
@@ -111,12 +111,12 @@ pub enum Message {
     },
     /// Asks whether the sender may start these tasks (Rule 13).
     Ask {
-        #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
+        #[serde(deserialize_with = "limits::list::<_, _, { limits::PER_MESSAGE }>")]
         asks: Vec<Question>,
     },
     /// Answers [`Message::Ask`], with one entry for each question.
     Answers {
-        #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
+        #[serde(deserialize_with = "limits::list::<_, _, { limits::PER_MESSAGE }>")]
         answers: Vec<Answer>,
     },
     /// Asks the recipient to accept the handover of a task (Rule 18).
@@ -131,7 +131,8 @@ pub enum Message {
         idle: bool,
         /// The format version of the task's newest state, if it has a state.
         #[serde(default)]
-        version: Option<u32>,
+        #[serde(rename = "version")]
+        state_version: Option<u32>,
         #[serde(default, deserialize_with = "later::known")]
         cause: Cause,
     },
@@ -162,7 +163,8 @@ pub enum Message {
         state: Bytes,
         /// In a repeated message, how long the task has been in its current step. Older builds omit this field.
         #[serde(default, skip_serializing_if = "Duration::is_zero")]
-        in_step: Duration,
+        #[serde(rename = "in_step")]
+        time_in_step: Duration,
     },
     CheckpointReply {
         name: Name,
@@ -184,7 +186,7 @@ pub enum Message {
         #[serde(
             default,
             skip_serializing_if = "Vec::is_empty",
-            deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>"
+            deserialize_with = "limits::list::<_, _, { limits::PER_NAME }>"
         )]
         holders: Vec<SessionId>,
     },
@@ -203,7 +205,7 @@ pub enum Message {
         name: Name,
         run: RunId,
         /// The sender's newest checkpoint of each branch.
-        #[serde(deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>")]
+        #[serde(deserialize_with = "limits::list::<_, _, { limits::PER_NAME }>")]
         headers: Vec<Header>,
     },
     /// Asks for the state of one checkpoint.
@@ -241,7 +243,7 @@ pub enum Message {
         #[serde(
             default,
             skip_serializing_if = "Option::is_none",
-            deserialize_with = "limits::optional_bytes::<_, { FlowRecord::MAX }>"
+            deserialize_with = "limits::optional_bytes::<_, { FlowRecord::MAX_BYTES }>"
         )]
         record: Option<Bytes>,
     },
@@ -263,23 +265,24 @@ pub enum Message {
     /// build without voting.
     Vote {
         /// The names for which the sender requests a vote.
-        #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
+        #[serde(deserialize_with = "limits::list::<_, _, { limits::PER_MESSAGE }>")]
         ballots: Vec<Ballot>,
         /// The names that the sender no longer runs, under this epoch or any lower one.
-        #[serde(deserialize_with = "limits::rows::<_, _, { limits::LISTED }>")]
+        #[serde(deserialize_with = "limits::rows::<_, _, { limits::PER_MESSAGE }>")]
         stopped: Vec<(Name, Epoch)>,
     },
     /// Answers [`Message::Vote`], with one entry for each ballot.
     Votes {
-        #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
+        #[serde(deserialize_with = "limits::list::<_, _, { limits::PER_MESSAGE }>")]
         votes: Vec<Vote>,
     },
     /// Lists the runs that a starting node has found in its data directory (Rule 14).
     #[serde(rename = "Found")]
     FoundOnDisk {
         /// For each run, the position of its best checkpoint, if it has one.
-        #[serde(deserialize_with = "limits::rows::<_, _, { limits::FOUND }>")]
-        offers: Vec<(Name, RunId, Option<Position>)>,
+        #[serde(deserialize_with = "limits::rows::<_, _, { limits::FOUND_RUNS }>")]
+        #[serde(rename = "offers")]
+        runs: Vec<(Name, RunId, Option<Position>)>,
     },
     /// The sender's part in a full stop or restart (Rule 14). Goes only to nodes with `Feature::Restarts`.
     Restart {
@@ -289,7 +292,7 @@ pub enum Message {
     /// Asks the recipient to keep only a short record (a tombstone) of each of these runs (Rule 32). This message and
     /// the next three go only to nodes that support `Feature::Retirement`.
     Retired {
-        #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
+        #[serde(deserialize_with = "limits::list::<_, _, { limits::PER_MESSAGE }>")]
         tombstones: Vec<Tombstone>,
     },
     /// Announces that the sender's archive may have tombstones that the recipient lacks.
@@ -300,10 +303,11 @@ pub enum Message {
         /// The first bucket.
         from: u32,
         /// The sender's digests of that bucket and the following ones.
-        #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
+        #[serde(deserialize_with = "limits::list::<_, _, { limits::PER_MESSAGE }>")]
         digests: Vec<u32>,
         /// The digests leave out tombstones of this age or older.
-        up_to: Option<Duration>,
+        #[serde(rename = "up_to")]
+        max_age: Option<Duration>,
     },
     /// Answers [`Message::ArchivePull`].
     ArchivePage {
@@ -312,7 +316,7 @@ pub enum Message {
         /// The bucket to continue with.
         next: u32,
         /// The contents of the buckets that differ.
-        #[serde(deserialize_with = "limits::list::<_, _, { limits::PAGE }>")]
+        #[serde(deserialize_with = "limits::list::<_, _, { limits::ARCHIVE_PAGE }>")]
         tombstones: Vec<Tombstone>,
     },
 }
@@ -346,12 +350,12 @@ impl Message {
         Err(InvalidMessage::LengthMismatch { declared: header.len, found: state.len() })
     }
 
-    pub const fn may_reroute(&self) -> bool {
+    pub const fn may_reveal_route(&self) -> bool {
         matches!(self, Self::Relay { .. } | Self::RelayedHeaders { .. })
     }
 
     /// The feature that a node needs to decode the message, also as its relay.
-    pub(crate) const fn feature(&self) -> Option<Feature> {
+    pub(crate) const fn needed_feature(&self) -> Option<Feature> {
         match self {
             Self::Restart { .. } => Some(Feature::Restarts),
             Self::Retired { .. }
@@ -381,8 +385,9 @@ impl Message {
 }
 
 fn gone<'de, D: Deserializer<'de>>(reader: D) -> Result<Vec<(SessionId, Gone)>, D::Error> {
-    let sessions = limits::rows::<_, (SessionId, Known<Gone>), { limits::LISTED }>(reader)?;
-    Ok(sessions.into_iter().map(|(session, Known(why))| (session, why)).collect())
+    let sessions =
+        limits::rows::<_, (SessionId, OrFallback<Gone>), { limits::PER_MESSAGE }>(reader)?;
+    Ok(sessions.into_iter().map(|(session, OrFallback(why))| (session, why)).collect())
 }
 
 /// A session's datagram header, passed on by another node (Rule 2).
@@ -396,7 +401,7 @@ pub struct RelayedHeader {
     /// The session's claims whose `Claim::number` is at most this value have stopped.
     pub watermark: u64,
     /// The numbers of stopped claims above the watermark.
-    #[serde(deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>")]
+    #[serde(deserialize_with = "limits::list::<_, _, { limits::PER_NAME }>")]
     pub released: Vec<u64>,
     /// The node that passes the header on has a link to the session, and can relay messages to it.
     pub linked: bool,
@@ -408,7 +413,8 @@ pub struct Vote {
     pub name: Name,
     pub epoch: Epoch,
     /// When the ballot was sent, copied from the ballot.
-    pub sent: Time,
+    #[serde(rename = "sent")]
+    pub sent_at: Time,
     /// `Ok` if the voter grants the name to the requester.
     pub result: Result<(), Denial>,
 }
@@ -421,7 +427,8 @@ pub struct Question {
     pub spec: Spec,
     /// For a takeover, the previous owner, which the claimant considers gone.
     #[serde(default)]
-    pub from: Option<SessionId>,
+    #[serde(rename = "from")]
+    pub previous_owner: Option<SessionId>,
     /// The claimant has not seen the task run on the previous owner, and asks for a [`Testimony`] about its crashes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "unseen")]
@@ -436,11 +443,12 @@ pub struct Answer {
     pub epoch: Epoch,
     pub verdict: Verdict,
     /// Other sessions that asked this peer about the name. The claimant must ask them too.
-    #[serde(deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>")]
+    #[serde(deserialize_with = "limits::list::<_, _, { limits::PER_NAME }>")]
     pub askers: Vec<SessionId>,
     /// Known claims that do not block the start, but whose epochs the claimant must exceed.
-    #[serde(deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>")]
-    pub known: Vec<Claim>,
+    #[serde(deserialize_with = "limits::list::<_, _, { limits::PER_NAME }>")]
+    #[serde(rename = "known")]
+    pub known_claims: Vec<Claim>,
     /// The position of the peer's newest checkpoint of the run. The owner may have died before its claim mentioned that
     /// checkpoint.
     #[serde(default)]
@@ -469,7 +477,7 @@ impl Answer {
             epoch,
             verdict: Verdict::Ok,
             askers: Vec::new(),
-            known: Vec::new(),
+            known_claims: Vec::new(),
             newest_copy: None,
             only_copy_hash: None,
             testimony: None,

@@ -16,21 +16,21 @@ pub struct Nodes {
         rename = "l",
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "limits::list::<_, _, { limits::CHOSEN }>"
+        deserialize_with = "limits::list::<_, _, { limits::FILTER_ITEMS }>"
     )]
     labels: Vec<Label>,
     #[serde(
         rename = "o",
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "limits::list::<_, _, { limits::CHOSEN }>"
+        deserialize_with = "limits::list::<_, _, { limits::FILTER_ITEMS }>"
     )]
     only: Vec<NodeId>,
     #[serde(
         rename = "e",
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "limits::list::<_, _, { limits::CHOSEN }>"
+        deserialize_with = "limits::list::<_, _, { limits::FILTER_ITEMS }>"
     )]
     except: Vec<NodeId>,
 }
@@ -51,7 +51,7 @@ impl Nodes {
         labels: impl IntoIterator<Item = L>,
     ) -> Result<Self, InvalidNodes> {
         for label in labels {
-            add(&mut self.labels, Label::new(label)?)?;
+            add_unique(&mut self.labels, Label::new(label)?)?;
         }
         Ok(self)
     }
@@ -65,7 +65,7 @@ impl Nodes {
         nodes: impl IntoIterator<Item = N>,
     ) -> Result<Self, InvalidNodes> {
         for node in nodes {
-            add(&mut self.only, NodeId::new(node)?)?;
+            add_unique(&mut self.only, NodeId::new(node)?)?;
         }
         Ok(self)
     }
@@ -79,7 +79,7 @@ impl Nodes {
         nodes: impl IntoIterator<Item = N>,
     ) -> Result<Self, InvalidNodes> {
         for node in nodes {
-            add(&mut self.except, NodeId::new(node)?)?;
+            add_unique(&mut self.except, NodeId::new(node)?)?;
         }
         Ok(self)
     }
@@ -99,7 +99,7 @@ impl Nodes {
         parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
     }
 
-    pub(crate) fn admit(&self, node: &NodeId, labels: &[Label]) -> bool {
+    pub(crate) fn allows(&self, node: &NodeId, labels: &[Label]) -> bool {
         self.labels.iter().all(|label| labels.contains(label))
             && (self.only.is_empty() || self.only.contains(node))
             && !self.except.contains(node)
@@ -124,12 +124,12 @@ pub enum InvalidNodes {
     },
 }
 
-fn add<T: PartialEq>(to: &mut Vec<T>, new: T) -> Result<(), InvalidNodes> {
+fn add_unique<T: PartialEq>(to: &mut Vec<T>, new: T) -> Result<(), InvalidNodes> {
     if to.contains(&new) {
         return Ok(());
     }
-    if to.len() == limits::CHOSEN {
-        return Err(InvalidNodes::TooMany { limit: limits::CHOSEN });
+    if to.len() == limits::FILTER_ITEMS {
+        return Err(InvalidNodes::TooMany { limit: limits::FILTER_ITEMS });
     }
     to.push(new);
     Ok(())
@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn a_node_must_satisfy_every_condition() {
         let labels = ["gpu", "eu"].map(|label| Label::new(label).unwrap());
-        let admits = |nodes: Nodes, node: &str| nodes.admit(&NodeId::new(node).unwrap(), &labels);
+        let admits = |nodes: Nodes, node: &str| nodes.allows(&NodeId::new(node).unwrap(), &labels);
         assert!(admits(Nodes::all(), "a"));
         assert!(admits(Nodes::all().labelled(["eu", "gpu"]).unwrap(), "a"));
         assert!(!admits(Nodes::all().labelled(["eu", "ssd"]).unwrap(), "a"));
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn a_filter_that_would_not_be_gossiped_is_refused_where_it_is_made() {
         let many = |count| Nodes::all().only((0..count).map(|i| format!("n{i}")));
-        assert!(many(limits::CHOSEN).is_ok());
+        assert!(many(limits::FILTER_ITEMS).is_ok());
         assert_eq!(many(17), Err(InvalidNodes::TooMany { limit: 16 }));
         assert!(Nodes::all().labelled([""]).is_err());
         assert!(many(16).unwrap().only(["n3"]).is_ok(), "it is there already");

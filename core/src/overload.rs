@@ -9,9 +9,9 @@ const LAG_THRESHOLD: Duration = Duration::from_millis(25);
 /// A period is bad if the loop was late for half of it.
 const SAMPLE_PERIOD: Duration = Duration::from_secs(1);
 /// This many late periods in a row begin an overload. One stall, however long, makes at most two periods late.
-const BEGINS_AFTER: u8 = 3;
+const BAD_PERIODS: u8 = 3;
 /// This many good periods in a row end an overload.
-const ENDS_AFTER: u8 = 5;
+const GOOD_PERIODS: u8 = 5;
 
 /// An overloaded node is behind from this lag on. A CPU limit stops a process for up to 100 ms
 /// even if its control loop keeps up.
@@ -24,7 +24,7 @@ const ADMIT_INTERVAL: Duration = Duration::from_millis(100);
 /// The rate at which steps are admitted is adjusted at this interval.
 const ADJUST_INTERVAL: Duration = Duration::from_millis(500);
 /// Tasks always advance: the rate of steps falls at most by this factor, and never below `MIN_RATE` per second.
-const SLOWEST: usize = 32;
+const MAX_SLOWDOWN: usize = 32;
 const MIN_RATE: usize = 10;
 
 /// The health of one node's control loop, judged by its *lag*: the time from when work is ready
@@ -33,9 +33,9 @@ const MIN_RATE: usize = 10;
 pub struct Overload {
     period: Period,
     /// The longest lag of the last complete period.
-    longest: Duration,
-    latest: Duration,
-    recorded: Time,
+    longest_lag: Duration,
+    latest_lag: Duration,
+    recorded_at: Time,
     is_overloaded: bool,
     /// Periods in a row that contradict `is_overloaded`.
     streak: u8,
@@ -44,40 +44,40 @@ pub struct Overload {
 
 #[derive(Clone, Debug, Default)]
 struct Period {
-    began: Time,
-    late: Duration,
-    longest: Duration,
+    began_at: Time,
+    late_for: Duration,
+    longest_lag: Duration,
 }
 
 impl Overload {
     /// Records the lag at the end of one iteration of the loop.
     pub fn record(&mut self, now: Time, lag: Duration) {
-        self.latest = lag;
-        self.period.longest = self.period.longest.max(lag);
+        self.latest_lag = lag;
+        self.period.longest_lag = self.period.longest_lag.max(lag);
         if lag > LAG_THRESHOLD {
-            self.period.late += lag.min(now.since(self.recorded));
+            self.period.late_for += lag.min(now.since(self.recorded_at));
         }
-        self.recorded = now;
-        let length = now.since(self.period.began);
+        self.recorded_at = now;
+        let length = now.since(self.period.began_at);
         if length < SAMPLE_PERIOD {
             return;
         }
-        let is_bad = self.period.late >= length / 2;
+        let is_bad = self.period.late_for >= length / 2;
         self.streak = if is_bad == self.is_overloaded { 0 } else { self.streak + 1 };
-        if self.streak >= if is_bad { BEGINS_AFTER } else { ENDS_AFTER } {
+        if self.streak >= if is_bad { BAD_PERIODS } else { GOOD_PERIODS } {
             (self.is_overloaded, self.streak) = (is_bad, 0);
         }
-        self.longest = self.period.longest;
-        self.period = Period { began: now, ..Period::default() };
+        self.longest_lag = self.period.longest_lag;
+        self.period = Period { began_at: now, ..Period::default() };
     }
 
     /// The longest lag of the last one to two seconds.
     pub fn lag(&self) -> Duration {
-        self.longest.max(self.period.longest)
+        self.longest_lag.max(self.period.longest_lag)
     }
 
     /// Returns `Overload::lag` only if the node is overloaded: its loop was late for most of the last seconds.
-    pub fn lasting_lag(&self) -> Option<Duration> {
+    pub fn overload_lag(&self) -> Option<Duration> {
         self.is_overloaded.then(|| self.lag())
     }
 
@@ -88,7 +88,7 @@ impl Overload {
 
     /// Whether steps and starts must yield to other work.
     pub fn is_behind(&self, now: Time) -> bool {
-        self.is_overloaded && (self.latest >= BEHIND_THRESHOLD || now < self.handovers_until)
+        self.is_overloaded && (self.latest_lag >= BEHIND_THRESHOLD || now < self.handovers_until)
     }
 }
 
@@ -106,10 +106,10 @@ pub enum Admission {
 #[derive(Clone, Debug, Default)]
 pub struct StepRate {
     limit: Option<Limit>,
-    admitted: Time,
-    adjusted: Time,
+    admitted_at: Time,
+    adjusted_at: Time,
     /// The steps that have begun since the last adjustment.
-    begun: usize,
+    steps_begun: usize,
     was_behind: bool,
 }
 
@@ -117,20 +117,20 @@ pub struct StepRate {
 #[derive(Clone, Copy, Debug)]
 struct Limit {
     rate: usize,
-    min: usize,
+    min_rate: usize,
 }
 
 impl StepRate {
     /// Counts the steps that have `begun` since the last call. Returns an admission when one is due.
     pub fn admit(&mut self, now: Time, begun: usize, is_behind: bool) -> Option<Admission> {
-        self.begun += begun;
+        self.steps_begun += begun;
         self.was_behind |= is_behind;
-        let passed = now.since(self.admitted).min(ADJUST_INTERVAL);
+        let passed = now.since(self.admitted_at).min(ADJUST_INTERVAL);
         if passed < ADMIT_INTERVAL {
             return None;
         }
-        self.admitted = now;
-        if now.since(self.adjusted) >= ADJUST_INTERVAL {
+        self.admitted_at = now;
+        if now.since(self.adjusted_at) >= ADJUST_INTERVAL {
             self.adjust(now);
         }
         let steps = |limit: Limit| limit.rate.saturating_mul(passed.as_millis() as usize) / 1000;
@@ -138,11 +138,11 @@ impl StepRate {
     }
 
     fn adjust(&mut self, now: Time) {
-        let millis = now.since(std::mem::replace(&mut self.adjusted, now)).as_millis();
-        let used = (std::mem::take(&mut self.begun) as u128 * 1000 / millis) as usize;
+        let millis = now.since(std::mem::replace(&mut self.adjusted_at, now)).as_millis();
+        let used = (std::mem::take(&mut self.steps_begun) as u128 * 1000 / millis) as usize;
         self.limit = if std::mem::take(&mut self.was_behind) {
-            let min = self.limit.map_or(MIN_RATE.max(used / SLOWEST), |limit| limit.min);
-            Some(Limit { rate: min.max(used / 2), min })
+            let min = self.limit.map_or(MIN_RATE.max(used / MAX_SLOWDOWN), |limit| limit.min_rate);
+            Some(Limit { rate: min.max(used / 2), min_rate: min })
         } else {
             let needed = self.limit.filter(|limit| used >= limit.rate / 4);
             needed.map(|limit| Limit { rate: limit.rate + limit.rate / 2, ..limit })
@@ -188,7 +188,7 @@ mod tests {
         let mut node = Node::default();
         for (count, lag) in [(30, MS), (1, MS * 60_000), (4, MS * 300), (30, MS)] {
             assert_eq!(node.run(count, lag), Some(Admission::All));
-            assert_eq!(node.overload.lasting_lag(), None);
+            assert_eq!(node.overload.overload_lag(), None);
         }
     }
 
@@ -196,7 +196,7 @@ mod tests {
     fn throttled_node_that_keeps_up_delays_steps_only_for_handovers() {
         let mut node = Node::default();
         assert_eq!(node.run(50, MS * 90), Some(Admission::All));
-        assert_eq!(node.overload.lasting_lag(), Some(MS * 90));
+        assert_eq!(node.overload.overload_lag(), Some(MS * 90));
         node.overload.note_handover(node.now);
         assert_eq!(node.run(5, MS * 90), Some(Admission::Steps(WANTED / 2)));
     }
@@ -204,8 +204,8 @@ mod tests {
     #[test]
     fn lasting_lag_slows_steps_to_a_minimum_until_the_node_has_caught_up() {
         let mut node = Node::default();
-        assert_eq!(node.run(100, MS * 500), Some(Admission::Steps(WANTED / SLOWEST)));
+        assert_eq!(node.run(100, MS * 500), Some(Admission::Steps(WANTED / MAX_SLOWDOWN)));
         assert_eq!(node.run(100, MS), Some(Admission::All));
-        assert_eq!(node.overload.lasting_lag(), None);
+        assert_eq!(node.overload.overload_lag(), None);
     }
 }

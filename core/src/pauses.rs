@@ -15,7 +15,7 @@ use crate::controls::Target;
 #[serde(default)]
 pub struct RunPauses {
     #[serde(rename = "e")]
-    pub ended_ms: u64,
+    pub ended_total_ms: u64,
     /// When the present pause began, in Unix milliseconds.
     #[serde(rename = "s", skip_serializing_if = "Option::is_none")]
     since_ms: Option<u64>,
@@ -23,10 +23,10 @@ pub struct RunPauses {
 
 impl RunPauses {
     #[must_use]
-    pub fn after(self, command: RunCommand, unix_ms: u64) -> Self {
+    pub fn after_command(self, command: RunCommand, unix_ms: u64) -> Self {
         let last = self.since_ms.map_or(0, |since| unix_ms.saturating_sub(since));
         let since_ms = (command == RunCommand::Pause).then_some(unix_ms);
-        Self { ended_ms: self.ended_ms.saturating_add(last), since_ms }
+        Self { ended_total_ms: self.ended_total_ms.saturating_add(last), since_ms }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -65,7 +65,7 @@ impl PartialEq for EndedPauses {
 impl Eq for EndedPauses {}
 
 /// The milliseconds within `window` that at least one of the spans covers.
-pub(crate) fn covered(mut spans: Vec<Span>, (mut from, until): Span) -> u64 {
+pub(crate) fn covered_ms(mut spans: Vec<Span>, (mut from, until): Span) -> u64 {
     spans.sort_unstable();
     let mut total = 0;
     for (first, last) in spans {
@@ -90,7 +90,7 @@ mod tests {
         ) {
             let is_covered = |ms: &u64| spans.iter().any(|(first, last)| (first..last).contains(&ms));
             let expected = (window.0..window.1).filter(is_covered).count() as u64;
-            prop_assert_eq!(covered(spans.clone(), window), expected);
+            prop_assert_eq!(covered_ms(spans.clone(), window), expected);
         }
     }
 
@@ -102,7 +102,7 @@ mod tests {
             (RunCommand::Run, 30),
             (RunCommand::Run, 50),
         ];
-        let after = |it: RunPauses, (command, at)| it.after(command, at);
-        assert_eq!(commands.into_iter().fold(RunPauses::default(), after).ended_ms, 20);
+        let after = |it: RunPauses, (command, at)| it.after_command(command, at);
+        assert_eq!(commands.into_iter().fold(RunPauses::default(), after).ended_total_ms, 20);
     }
 }

@@ -50,7 +50,7 @@ impl Candidate<'_> {
 
     /// Whether the node has the task's kind, and passes the task's placement filter.
     pub(crate) fn is_eligible(&self, spec: &Spec) -> bool {
-        let admitted = |nodes: &Nodes| nodes.admit(self.node(), self.labels());
+        let admitted = |nodes: &Nodes| nodes.allows(self.node(), self.labels());
         self.record.kinds.contains_key(&spec.kind) && spec.nodes.as_deref().is_none_or(admitted)
     }
 
@@ -64,7 +64,7 @@ impl Candidate<'_> {
 
     /// Whether this node, with a tenth fewer tasks (at least one), is still fuller than `other` with one more. A
     /// smaller difference is not worth a move: loads are known late, and other nodes move tasks too.
-    pub(crate) fn has_clearly_more_than(&self, other: &Self) -> bool {
+    pub(crate) fn is_clearly_fuller(&self, other: &Self) -> bool {
         let part = |running: u32, of: &Self| {
             u64::from(running) * (1 << 20) / u64::from(of.max_running().max(1))
         };
@@ -89,13 +89,13 @@ impl Candidate<'_> {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RecentPlacements {
     count: u32,
-    since: Time,
+    counting_since: Time,
 }
 
 impl RecentPlacements {
     /// The count, or zero once `report_delay` has passed, because the node's report includes the tasks by then.
     pub fn unreported(&self, now: Time, report_delay: Duration) -> u32 {
-        if now.since(self.since) < report_delay { self.count } else { 0 }
+        if now.since(self.counting_since) < report_delay { self.count } else { 0 }
     }
 
     /// Subtracts the growth in the node's reported load, from `before` to `now`. The report predates the starts that
@@ -108,14 +108,14 @@ impl RecentPlacements {
 
     pub fn add(&mut self, now: Time, report_delay: Duration) {
         let count = self.unreported(now, report_delay).saturating_add(1);
-        let since = if count > 1 { self.since } else { now };
-        *self = Self { count, since };
+        let since = if count > 1 { self.counting_since } else { now };
+        *self = Self { count, counting_since: since };
     }
 }
 
 /// A node's weight for a name (highest random weight; Thaler and Ravishankar, 1996). Stable across
 /// builds and machines: nodes of different revisions must agree.
-pub(crate) fn weight(name: &Name, node: &NodeId) -> u64 {
+pub(crate) fn rendezvous_weight(name: &Name, node: &NodeId) -> u64 {
     let seed = xxh3_64_with_seed(node.as_str().as_bytes(), 0x68_61_6e_64_6f_76_65_72);
     xxh3_64_with_seed(name.as_str().as_bytes(), seed)
 }
@@ -126,7 +126,7 @@ pub fn rendezvous<'a>(
     sessions: impl IntoIterator<Item = &'a SessionId>,
 ) -> Vec<&'a SessionId> {
     let mut order: Vec<&SessionId> = sessions.into_iter().collect();
-    order.sort_by_cached_key(|session| Reverse((weight(name, &session.node), *session)));
+    order.sort_by_cached_key(|session| Reverse((rendezvous_weight(name, &session.node), *session)));
     order
 }
 
@@ -152,9 +152,9 @@ pub enum Strategy {
 
 /// A function that chooses the node for a task. [`Strategy::own`] creates it.
 #[derive(Clone)]
-pub struct Chooser(Arc<Choose>);
+pub struct Chooser(Arc<ChooseFn>);
 
-type Choose = dyn Fn(&Name, &[Candidate<'_>]) -> Option<usize> + Send + Sync;
+type ChooseFn = dyn Fn(&Name, &[Candidate<'_>]) -> Option<usize> + Send + Sync;
 
 impl fmt::Debug for Chooser {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -189,7 +189,7 @@ impl Strategy {
         let chosen = match self {
             Self::LeastLoaded => least(),
             Self::Rendezvous => {
-                newest.iter().max_by_key(|c| (weight(&spec.name, c.node()), c.session))
+                newest.iter().max_by_key(|c| (rendezvous_weight(&spec.name, c.node()), c.session))
             }
             // Derived from the run's random id, so that a replay makes the same choice.
             Self::Random => {
@@ -216,7 +216,9 @@ pub(crate) fn of_newest_revision<'a>(candidates: &[Candidate<'a>]) -> Vec<Candid
 
 /// The least loaded candidate. Rendezvous order breaks ties, so that nodes that drain at the same time agree.
 fn least_loaded<'c, 'a>(name: &Name, among: &'c [Candidate<'a>]) -> Option<&'c Candidate<'a>> {
-    among.iter().min_by_key(|c| (c.load_class(), Reverse(weight(name, c.node())), c.session))
+    among
+        .iter()
+        .min_by_key(|c| (c.load_class(), Reverse(rendezvous_weight(name, c.node())), c.session))
 }
 
 #[cfg(test)]
@@ -276,8 +278,9 @@ mod tests {
     /// If two builds computed different weights, both nodes could take a name, or both leave it to the other.
     #[test]
     fn a_name_weighs_the_same_in_every_build() {
-        let weights = [("job/1", "n1"), ("job/1", "n2"), ("é", "n1")]
-            .map(|(name, node)| weight(&Name::new(name).unwrap(), &NodeId::new(node).unwrap()));
+        let weights = [("job/1", "n1"), ("job/1", "n2"), ("é", "n1")].map(|(name, node)| {
+            rendezvous_weight(&Name::new(name).unwrap(), &NodeId::new(node).unwrap())
+        });
         assert_eq!(weights, [2083512186971374737, 14202639523198705983, 17156971160301406797]);
     }
 

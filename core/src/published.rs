@@ -10,7 +10,7 @@ use super::ids::{Name, SessionId};
 pub struct ClaimIndex {
     by_session: BTreeMap<SessionId, NamesByNumber>,
     /// The stopped claims that each session has announced in its datagram headers.
-    released: BTreeMap<SessionId, Released>,
+    releases: BTreeMap<SessionId, Released>,
 }
 
 /// The names that a session claims, each with its claim's number. Only a faulty session gives two names one number.
@@ -21,12 +21,12 @@ type NamesByNumber = BTreeSet<(u64, Option<Name>)>;
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Released {
     watermark: u64,
-    listed: BTreeSet<u64>,
+    above_watermark: BTreeSet<u64>,
 }
 
 impl Released {
     fn covers(&self, number: u64) -> bool {
-        number <= self.watermark || self.listed.contains(&number)
+        number <= self.watermark || self.above_watermark.contains(&number)
     }
 }
 
@@ -41,7 +41,7 @@ impl ClaimIndex {
             claims.raise_epoch(epoch);
         }
         // The datagram header that releases a claim can arrive before the claim does.
-        if claim.phase.holds_name() && self.is_covered(&claim) {
+        if claim.phase.holds_name() && self.is_released(&claim) {
             mark_released(&mut claim);
         }
         let (session, name, number) = (claim.session.clone(), claim.name.clone(), claim.number);
@@ -81,7 +81,7 @@ impl ClaimIndex {
     /// Records that a session's claims up to `watermark`, and those `listed`, have stopped (Rule 2). Returns the names
     /// whose claims may be affected. A call without new releases is cheap.
     pub fn release(&mut self, session: &SessionId, watermark: u64, listed: &[u64]) -> Vec<Name> {
-        let known = self.released.entry(session.clone()).or_default();
+        let known = self.releases.entry(session.clone()).or_default();
         let newly_listed: Vec<u64> =
             listed.iter().copied().filter(|n| !known.covers(*n)).take(Self::MAX_LISTED).collect();
         if watermark <= known.watermark && newly_listed.is_empty() {
@@ -90,10 +90,10 @@ impl ClaimIndex {
         // Datagrams can arrive out of order, so never lower the watermark.
         let risen = known.watermark..watermark.max(known.watermark);
         known.watermark = risen.end;
-        known.listed.extend(&newly_listed);
-        known.listed.retain(|number| *number > risen.end);
-        while known.listed.len() > Self::MAX_LISTED {
-            known.listed.pop_first();
+        known.above_watermark.extend(&newly_listed);
+        known.above_watermark.retain(|number| *number > risen.end);
+        while known.above_watermark.len() > Self::MAX_LISTED {
+            known.above_watermark.pop_first();
         }
         let Some(published) = self.by_session.get(session) else {
             return Vec::new();
@@ -108,23 +108,23 @@ impl ClaimIndex {
     }
 
     /// The number up to which all of a session's claims have stopped, and the numbers of stopped claims above it.
-    pub fn released(&self, session: &SessionId) -> (u64, Vec<u64>) {
-        self.released.get(session).map_or((0, Vec::new()), |known| {
-            (known.watermark, known.listed.iter().copied().collect())
+    pub fn releases(&self, session: &SessionId) -> (u64, Vec<u64>) {
+        self.releases.get(session).map_or((0, Vec::new()), |known| {
+            (known.watermark, known.above_watermark.iter().copied().collect())
         })
     }
 
     /// Whether a datagram header has announced that this claim has stopped. Its phase may then be inferred.
-    pub fn is_covered(&self, claim: &Claim) -> bool {
-        self.released.get(&claim.session).is_some_and(|known| known.covers(claim.number))
+    pub fn is_released(&self, claim: &Claim) -> bool {
+        self.releases.get(&claim.session).is_some_and(|known| known.covers(claim.number))
     }
 
     /// Forgets the releases that a session has announced.
     pub fn forget_session(&mut self, session: &SessionId) {
-        self.released.remove(session);
+        self.releases.remove(session);
     }
 
-    pub fn has_any_of(&self, session: &SessionId) -> bool {
+    pub fn has_claims_of(&self, session: &SessionId) -> bool {
         self.by_session.contains_key(session)
     }
 
@@ -138,6 +138,6 @@ impl ClaimIndex {
     /// The number of sessions with claims, and of sessions with releases.
     #[cfg(test)]
     pub fn sizes(&self) -> [usize; 2] {
-        [self.by_session.len(), self.released.len()]
+        [self.by_session.len(), self.releases.len()]
     }
 }

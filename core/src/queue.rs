@@ -90,7 +90,7 @@ impl ObservedRun {
 
 /// A run that has left the queue and not ended. Only runs with a limit or a priority are tracked.
 #[derive(Clone, Debug)]
-struct Started {
+struct StartedRun {
     run: Uuid,
     key: Option<Name>,
     /// The priority that the run's children inherit.
@@ -103,8 +103,8 @@ pub struct Queue {
     /// The queued tasks, each with its number of arrival.
     queued: BTreeMap<Name, (u64, QueuedTask)>,
     arrivals: u64,
-    bytes: usize,
-    started: BTreeMap<Name, Started>,
+    args_bytes: usize,
+    started: BTreeMap<Name, StartedRun>,
     /// The queued tasks that wait for the end of their name's live run. Each has the run whose cancellation also
     /// cancels the task, or the nil uuid.
     follow_ups: BTreeMap<Name, Uuid>,
@@ -164,13 +164,13 @@ impl Queue {
         self.cancelled.iter().map(|(name, run, kind)| (name, *run, kind))
     }
 
-    pub fn is_blocked(&self, task: &QueuedTask) -> bool {
-        task.limit.as_ref().is_some_and(|(key, max)| self.is_full(key, *max))
+    pub fn is_limited(&self, task: &QueuedTask) -> bool {
+        task.limit.as_ref().is_some_and(|(key, max)| self.is_at_limit(key, *max))
     }
 
     /// Whether at least `max` runs count against a key's concurrency limit.
-    pub fn is_full(&self, key: &Name, max: u32) -> bool {
-        self.turns.taken(key) >= max as usize
+    pub fn is_at_limit(&self, key: &Name, max: u32) -> bool {
+        self.turns.used_slots(key) >= max as usize
     }
 
     /// Whether a run counts against its key's concurrency limit.
@@ -179,21 +179,21 @@ impl Queue {
     }
 
     /// Counts a retried run against its key again, until the run ends.
-    pub fn readmit(&mut self, name: Name, run: Uuid, key: Name) {
-        self.track(name, Started { run, key: Some(key), priority: 0 });
+    pub fn count_retry(&mut self, name: Name, run: Uuid, key: Name) {
+        self.track(name, StartedRun { run, key: Some(key), priority: 0 });
     }
 
     pub fn has_capacity_for(&self, task: &QueuedTask) -> bool {
         let (tasks, bytes) = if task.joins_any_run() { CHILD_RESERVE } else { (0, 0) };
-        self.queued.len() < CAPACITY.0 + tasks && self.bytes < CAPACITY.1 + bytes
+        self.queued.len() < CAPACITY.0 + tasks && self.args_bytes < CAPACITY.1 + bytes
     }
 
     /// Builds the queue's entry for a child: without a limit, and with the priority of its nearest ancestor that has
     /// one.
-    pub fn child(&self, mut spec: Spec) -> QueuedTask {
+    pub fn child_task(&self, mut spec: Spec) -> QueuedTask {
         let priority = family::ancestors(&spec.name).find_map(|(parent, _)| {
             let started = self.started.get(&parent.name)?;
-            (tag(started.run) == parent.run).then_some(started.priority)
+            (tag(started.run) == parent.run_tag).then_some(started.priority)
         });
         spec.run.number = 1;
         QueuedTask { spec, priority: priority.unwrap_or(0), not_before_ms: 0, limit: None }
@@ -212,7 +212,7 @@ impl Queue {
     ///
     /// A queued follow-up keeps its id and its position, and takes the new arguments and options. Any other queued task
     /// becomes the follow-up unchanged.
-    pub fn follow_up(&mut self, mut task: QueuedTask, dropped_with: Option<Uuid>) {
+    pub fn add_follow_up(&mut self, mut task: QueuedTask, dropped_with: Option<Uuid>) {
         let name = task.spec.name.clone();
         let replaces = self.is_follow_up(&name)
             && self.get(&name).is_some_and(|old| old.spec.kind == task.spec.kind);
@@ -229,14 +229,15 @@ impl Queue {
     pub fn cancel(&mut self, name: &Name, run: Uuid) {
         if let Some(QueuedTask { spec, .. }) = self.remove_run(name, run) {
             self.cancelled.push_back((spec.name, run, spec.kind));
-            self.forget_cancelled();
+            self.trim_cancelled();
         }
     }
 
     /// Cancels the queued, attached children of those runs of a task whose [tags](family::tag) match.
     pub fn cancel_children(&mut self, name: &Name, matches: impl Fn(u32) -> bool) {
-        let of = |run| Parent { name: name.clone(), run };
-        let families = self.children.range(of(0)..=of(u32::MAX)).filter(|(of, _)| matches(of.run));
+        let of = |run| Parent { name: name.clone(), run_tag: run };
+        let families =
+            self.children.range(of(0)..=of(u32::MAX)).filter(|(of, _)| matches(of.run_tag));
         let children = families.flat_map(|(_, children)| children);
         let runs = children.filter_map(|child| Some((child.clone(), self.get(child)?.spec.run)));
         for (child, run) in runs.collect::<Vec<_>>() {
@@ -250,7 +251,7 @@ impl Queue {
         let size = |queue: &Self| (queue.queued.len(), queue.started.len());
         let before = size(self);
         if self.started.get(name).is_some_and(|it| seen != Some(ObservedRun::Live(it.run))) {
-            self.release(name);
+            self.untrack(name);
         }
         if let Some(ObservedRun::Cancelled(run)) = seen {
             self.cancel_children(name, |of| of == tag(run));
@@ -258,16 +259,16 @@ impl Queue {
         if let Some((arrival, task)) = self.queued.get(name) {
             let (own, follows) = (task.spec.run.uuid, self.follow_ups.get(name));
             match (seen, follows) {
-                (Some(seen), _) if seen.run() == own => self.start(name, seen),
+                (Some(seen), _) if seen.run() == own => self.mark_started(name, seen),
                 (Some(ObservedRun::Cancelled(run)), Some(of)) if run == *of => {
                     self.cancel(name, own)
                 }
                 (Some(ObservedRun::Live(_)), Some(_)) => self.turns.remove(*arrival, task),
                 (_, Some(_)) => self.turns.insert(*arrival, task),
-                (Some(seen @ ObservedRun::Live(_)), None) => self.start(name, seen),
-                (Some(seen), None) if task.joins_any_run() => self.start(name, seen),
+                (Some(seen @ ObservedRun::Live(_)), None) => self.mark_started(name, seen),
+                (Some(seen), None) if task.joins_any_run() => self.mark_started(name, seen),
                 (Some(seen @ ObservedRun::Ended(_)), None) if task.joins_retained_run() => {
-                    self.start(name, seen);
+                    self.mark_started(name, seen);
                 }
                 (_, None) => {}
             }
@@ -291,34 +292,34 @@ impl Queue {
     }
 
     /// Makes the tasks whose start time has come eligible to start. Returns the next start time.
-    pub fn advance(&mut self, now_ms: u64) -> Option<u64> {
+    pub fn release_due(&mut self, now_ms: u64) -> Option<u64> {
         while let Some(name) = self.turns.pop_due(now_ms) {
             if let Some((arrival, task)) = self.queued.get(&name) {
                 self.turns.insert(*arrival, task);
             }
         }
-        self.turns.next_time()
+        self.turns.next_due_ms()
     }
 
     /// Blocks or unblocks the start of all tasks with a key. The mark is not saved in checkpoints.
-    pub fn set_closed(&mut self, key: &Name, is_closed: bool) {
+    pub fn set_key_closed(&mut self, key: &Name, is_closed: bool) {
         self.turns.set_closed(key, is_closed);
     }
 
-    /// Like [`Self::set_closed`], for the tasks of one kind with the key.
+    /// Like [`Self::set_key_closed`], for the tasks of one kind with the key.
     pub fn set_deferred(&mut self, kind: &Kind, key: &Name, is_deferred: bool) {
         self.turns.set_deferred(kind, key, is_deferred);
     }
 
     /// Returns the task that starts next, apart from tasks of the `refused` kinds.
     pub fn next(&self, refused: &BTreeSet<Kind>) -> Option<&QueuedTask> {
-        self.get(self.turns.first(refused)?.1)
+        self.get(self.turns.first_ready(refused)?.1)
     }
 
     /// Whether a task that arrives now would be the next to start.
     pub fn would_be_next(&self, task: &QueuedTask) -> bool {
         let turn = Turn::of(u64::MAX, task);
-        self.turns.first(&BTreeSet::new()).is_none_or(|(first, _)| turn < first)
+        self.turns.first_ready(&BTreeSet::new()).is_none_or(|(first, _)| turn < first)
     }
 
     /// Merges the other side's copy after a partition. Keeps the tasks and the cancellations of both.
@@ -333,38 +334,38 @@ impl Queue {
         for (name, run) in seen {
             self.remove_run(&name, run);
         }
-        self.forget_cancelled();
+        self.trim_cancelled();
         other.started.into_iter().for_each(|(name, started)| self.track(name, started));
     }
 
-    fn start(&mut self, name: &Name, seen: ObservedRun) {
+    fn mark_started(&mut self, name: &Name, seen: ObservedRun) {
         if let (Some((_, task)), ObservedRun::Live(run)) = (self.remove(name), seen) {
             let (key, priority) = (task.limit.map(|(key, _)| key), task.priority);
             if key.is_some() || priority != 0 {
-                self.track(name.clone(), Started { run, key, priority });
+                self.track(name.clone(), StartedRun { run, key, priority });
             }
         }
     }
 
-    fn track(&mut self, name: Name, started: Started) {
-        self.release(&name);
+    fn track(&mut self, name: Name, started: StartedRun) {
+        self.untrack(&name);
         started.key.iter().for_each(|key| self.turns.take_slot(key));
         self.started.insert(name, started);
     }
 
-    fn release(&mut self, name: &Name) {
+    fn untrack(&mut self, name: &Name) {
         if let Some(key) = self.started.remove(name).and_then(|started| started.key) {
             self.turns.free_slot(&key);
         }
     }
 
-    fn forget_cancelled(&mut self) {
+    fn trim_cancelled(&mut self) {
         self.cancelled.drain(..self.cancelled.len().saturating_sub(MAX_CANCELLED));
     }
 
     fn insert(&mut self, arrival: u64, task: QueuedTask) {
         let name = task.spec.name.clone();
-        self.bytes += task.spec.args.len();
+        self.args_bytes += task.spec.args.len();
         self.turns.insert(arrival, &task);
         if let Some((parent, Bond::Attached)) = family::parent_of(&name) {
             self.children.entry(parent).or_default().insert(name.clone());
@@ -379,7 +380,7 @@ impl Queue {
 
     fn remove(&mut self, name: &Name) -> Option<(u64, QueuedTask)> {
         let (arrival, task) = self.queued.remove(name)?;
-        self.bytes -= task.spec.args.len();
+        self.args_bytes -= task.spec.args.len();
         self.turns.remove(arrival, &task);
         self.follow_ups.remove(name);
         if let Some((parent, _)) = family::parent_of(name)

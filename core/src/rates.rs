@@ -140,8 +140,8 @@ impl Permits {
 #[derive(Clone, Debug, Default)]
 pub struct Pacer {
     /// The last turn, and the time after which that turn delays nothing.
-    turns: BTreeMap<Name, (Time, Time)>,
-    swept: usize,
+    last_turns: BTreeMap<Name, (Time, Time)>,
+    len_after_sweep: usize,
 }
 
 impl Pacer {
@@ -161,20 +161,20 @@ impl Pacer {
     }
 
     /// Uses a turn that is due. A use that is late by less than [`TOLERANCE`] does not delay the following turns.
-    pub fn take(&mut self, key: &Name, rate: Rate, now: Time) {
+    pub fn take_turn(&mut self, key: &Name, rate: Rate, now: Time) {
         let turn = self.next_turn(key, rate).filter(|turn| now.since(*turn) < PERMIT_TTL);
         self.record_turn(key, rate, turn.unwrap_or(now), now);
     }
 
     fn next_turn(&self, key: &Name, rate: Rate) -> Option<Time> {
-        self.turns.get(key).map(|(last, _)| *last + rate.interval())
+        self.last_turns.get(key).map(|(last, _)| *last + rate.interval())
     }
 
     fn record_turn(&mut self, key: &Name, rate: Rate, turn: Time, now: Time) {
-        self.turns.insert(key.clone(), (turn, turn + rate.interval() + PERMIT_TTL));
-        if self.turns.len() > 2 * self.swept.max(64) {
-            self.turns.retain(|_, (_, expires)| *expires > now);
-            self.swept = self.turns.len();
+        self.last_turns.insert(key.clone(), (turn, turn + rate.interval() + PERMIT_TTL));
+        if self.last_turns.len() > 2 * self.len_after_sweep.max(64) {
+            self.last_turns.retain(|_, (_, expires)| *expires > now);
+            self.len_after_sweep = self.last_turns.len();
         }
     }
 }
@@ -204,13 +204,13 @@ mod tests {
     fn forgets_keys_that_are_no_longer_used() {
         let mut pacer = Pacer::default();
         for n in 0..10_000 {
-            pacer.take(
+            pacer.take_turn(
                 &Name::new(format!("{n}")).unwrap(),
                 Rate::per_second(1),
                 Time::from_micros(n * 100_000),
             );
         }
-        assert!(pacer.turns.len() <= 128);
+        assert!(pacer.last_turns.len() <= 128);
     }
 
     proptest! {

@@ -17,7 +17,7 @@ pub struct Side {
     /// The reported progress. `None` for a merged side.
     pub progress: Option<Progress>,
     /// The version of the state's format.
-    pub version: u32,
+    pub state_version: u32,
     pub state: Bytes,
 }
 
@@ -39,13 +39,13 @@ impl Side {
         Self {
             seq: header.position.seq,
             progress: header.progress.clone(),
-            version: header.state_version,
+            state_version: header.state_version,
             header,
             state,
         }
     }
 
-    fn absorbing(mut self, other: &Self, is_merged: bool) -> Self {
+    fn with_reads_of(mut self, other: &Self, is_merged: bool) -> Self {
         if let Some(theirs) = &other.header.signals {
             Arc::make_mut(self.header.signals.get_or_insert_default()).absorb(theirs, is_merged);
         }
@@ -71,27 +71,28 @@ pub fn reconcile(
     let mut sides = branches.into_iter().map(Side::new);
     let first = sides.next()?;
     Some(sides.fold(first, |mine, theirs| match choose(&mine, &theirs) {
-        Choice::MoreProgress if theirs.is_ahead_of(&mine) => theirs.absorbing(&mine, false),
-        Choice::MoreProgress | Choice::Mine => mine.absorbing(&theirs, false),
-        Choice::Theirs => theirs.absorbing(&mine, false),
+        Choice::MoreProgress if theirs.is_ahead_of(&mine) => theirs.with_reads_of(&mine, false),
+        Choice::MoreProgress | Choice::Mine => mine.with_reads_of(&theirs, false),
+        Choice::Theirs => theirs.with_reads_of(&mine, false),
         Choice::Merged(version, state) => {
             let seq = mine.seq.max(theirs.seq).saturating_add(1);
             let header = Header { wait: earlier_wait(&mine.header, &theirs.header), ..mine.header };
-            Side { header, seq, progress: None, version, state }.absorbing(&theirs, true)
+            Side { header, seq, progress: None, state_version: version, state }
+                .with_reads_of(&theirs, true)
         }
     }))
 }
 
 /// The wait of a merged state, counted from the time of `mine`: it ends when either side's would.
 fn earlier_wait(mine: &Header, theirs: &Header) -> Option<Wait> {
-    let (wait, wakes_ms) = (mine.wait?, theirs.wakes_ms()?);
+    let (wait, wakes_ms) = (mine.wait?, theirs.wakes_at_ms()?);
     Some(Wait { ms: wait.ms.min(wakes_ms.saturating_sub(mine.wall_ms)), ..wait })
 }
 
 /// The lineage of a state that was reconciled from these branches, so that it descends from all of them.
 pub fn lineage_of<'a>(branches: impl IntoIterator<Item = &'a Header>) -> Vec<Ancestor> {
     let mut lineage: Vec<Ancestor> = Vec::new();
-    for point in branches.into_iter().flat_map(Header::lineage_after) {
+    for point in branches.into_iter().flat_map(Header::next_lineage) {
         let known = lineage
             .iter_mut()
             .find(|known| (known.epoch, &known.writer) == (point.epoch, &point.writer));

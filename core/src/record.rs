@@ -112,17 +112,19 @@ pub struct NodeRecord {
     pub kinds: BTreeMap<Kind, Versions>,
     pub max_running: u32,
     /// The nonce of this node's earlier session that this one replaces, as the data directory's lock proves (Rule 6).
-    pub succeeds: Option<Uuid>,
+    #[serde(rename = "succeeds")]
+    pub predecessor: Option<Uuid>,
     /// Whether the node saves its checkpoints on a disk. `None` for builds that do not publish this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub durable: Option<bool>,
     /// The digest of the node's configured voters. A node with a different digest does not count as a voter (Rule 11).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub voters: Option<u64>,
+    #[serde(rename = "voters")]
+    pub voters_digest: Option<u64>,
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>"
+        deserialize_with = "limits::list::<_, _, { limits::PER_NAME }>"
     )]
     pub labels: Vec<Label>,
     #[serde(default, skip_serializing_if = "Location::is_unknown")]
@@ -173,13 +175,13 @@ pub struct Load {
     pub import_left: u32,
     /// The state of the service's own readiness check (Rule 45).
     #[serde(default, skip_serializing_if = "is_default")]
-    pub check: Check,
+    pub check: CheckState,
 }
 
 /// The state of a service's own readiness check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self", rename_all = "snake_case")]
-pub enum Check {
+pub enum CheckState {
     /// The check has passed, or the service has none.
     #[default]
     Passed,
@@ -189,4 +191,4 @@ pub enum Check {
     Overdue,
 }
 
-later::grows!(Check, "pending");
+later::grows!(CheckState, "pending");

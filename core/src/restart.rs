@@ -69,7 +69,7 @@ pub struct RestartStatus {
 
 impl RestartStatus {
     /// Whether this node runs in the cluster in which `record` was written.
-    pub(crate) fn continues(&self, record: &StopRecord) -> bool {
+    pub(crate) fn continues_cluster(&self, record: &StopRecord) -> bool {
         self.is_current && !self.is_drained && self.shares_past_with(record)
     }
 
@@ -84,10 +84,10 @@ impl RestartStatus {
 }
 
 /// The status of each node that is up, including this node.
-pub(crate) type Present<'a> = BTreeMap<&'a NodeId, &'a RestartStatus>;
+pub(crate) type PresentNodes<'a> = BTreeMap<&'a NodeId, &'a RestartStatus>;
 
 /// The nodes that may have newer states than all present nodes, and are absent or lack their directories.
-pub(crate) fn missing_successors(present: &Present<'_>) -> BTreeSet<NodeId> {
+pub(crate) fn missing_successors(present: &PresentNodes<'_>) -> BTreeSet<NodeId> {
     let of_node = |(node, status): (&NodeId, &RestartStatus)| {
         let record = &status.record;
         // A successor that has returned has newer information about which nodes ran after it.
@@ -98,37 +98,37 @@ pub(crate) fn missing_successors(present: &Present<'_>) -> BTreeSet<NodeId> {
         let missing = absent.filter(|it| later.clone().all(|later| later.may_precede(it)));
         missing.cloned().collect::<Vec<_>>()
     };
-    bounded(not_superseded(present).flat_map(of_node))
+    truncated_set(not_superseded(present).flat_map(of_node))
 }
 
 /// The absent nodes that stopped last together, if they may have all copies of a task.
-pub(crate) fn missing_companions(present: &Present<'_>, replicas: usize) -> BTreeSet<NodeId> {
+pub(crate) fn missing_companions(present: &PresentNodes<'_>, replicas: usize) -> BTreeSet<NodeId> {
     let of_node = |(_, status): (&NodeId, &RestartStatus)| {
-        let current = present.values().filter(|it| it.continues(&status.record));
+        let current = present.values().filter(|it| it.continues_cluster(&status.record));
         let absent = status.record.companions.iter().filter(|it| !present.contains_key(it));
         let missing =
             absent.filter(|it| current.clone().all(|peer| peer.record.companions.contains(it)));
         missing.cloned().collect::<Vec<_>>()
     };
-    bounded(not_superseded(present).map(of_node).filter(|it| it.len() > replicas).flatten())
+    truncated_set(not_superseded(present).map(of_node).filter(|it| it.len() > replicas).flatten())
 }
 
 /// Leaves out the nodes that return to a running cluster, whose records are out of date.
 fn not_superseded<'a>(
-    present: &'a Present<'_>,
+    present: &'a PresentNodes<'_>,
 ) -> impl Iterator<Item = (&'a NodeId, &'a RestartStatus)> {
     present.iter().map(|(node, status)| (*node, *status)).filter(|(_, status)| {
-        status.is_current || !present.values().any(|peer| peer.continues(&status.record))
+        status.is_current || !present.values().any(|peer| peer.continues_cluster(&status.record))
     })
 }
 
 /// Truncates a set to the number of items that a record may list.
-pub(crate) fn bounded<T: Ord>(items: impl IntoIterator<Item = T>) -> BTreeSet<T> {
-    BTreeSet::from_iter(items).into_iter().take(limits::LISTED).collect()
+pub(crate) fn truncated_set<T: Ord>(items: impl IntoIterator<Item = T>) -> BTreeSet<T> {
+    BTreeSet::from_iter(items).into_iter().take(limits::PER_MESSAGE).collect()
 }
 
 fn set<'de, D: Deserializer<'de>, T: Deserialize<'de> + Ord>(
     reader: D,
 ) -> Result<BTreeSet<T>, D::Error> {
-    Ok(limits::list::<_, T, { limits::LISTED }>(reader)?.into_iter().collect())
+    Ok(limits::list::<_, T, { limits::PER_MESSAGE }>(reader)?.into_iter().collect())
 }

@@ -7,11 +7,11 @@ use crate::ids::SessionId;
 /// The result of a handshake with one address that the seeds list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SeedAnswer {
-    Own,
+    OwnAddress,
     /// A node with this cluster's name and key has answered.
     Node(SessionId),
     /// The connection was accepted, and the handshake failed.
-    Stranger,
+    BadHandshake,
     Refused,
     /// Nothing answered in time.
     Silent,
@@ -21,15 +21,18 @@ pub enum SeedAnswer {
 
 /// Whether this node and the nodes that it `has_met` by gossip are a majority of those listed, and
 /// no answer points to a cluster that is running already.
-pub(crate) fn may_found(answers: &[SeedAnswer], has_met: impl Fn(&SessionId) -> bool) -> bool {
+pub(crate) fn may_found_cluster(
+    answers: &[SeedAnswer],
+    has_met: impl Fn(&SessionId) -> bool,
+) -> bool {
     let (mut met, mut absent) = (BTreeSet::new(), 0);
     for answer in answers {
         match answer {
-            SeedAnswer::Own => {}
+            SeedAnswer::OwnAddress => {}
             SeedAnswer::Node(session) if has_met(session) => drop(met.insert(session)),
             // Either answer may come from a cluster that already runs the tasks, so a majority of new nodes is not
             // enough.
-            SeedAnswer::Node(_) | SeedAnswer::Stranger => return false,
+            SeedAnswer::Node(_) | SeedAnswer::BadHandshake => return false,
             SeedAnswer::Refused | SeedAnswer::Silent | SeedAnswer::Unresolved => absent += 1,
         }
     }
@@ -42,7 +45,7 @@ mod tests {
 
     use uuid::Uuid;
 
-    use super::SeedAnswer::{Own, Refused, Silent, Stranger, Unresolved};
+    use super::SeedAnswer::{BadHandshake, OwnAddress, Refused, Silent, Unresolved};
     use super::*;
     use crate::ids::NodeId;
 
@@ -54,16 +57,24 @@ mod tests {
     fn founding_needs_a_majority_and_no_stranger() {
         for (answers, expected, case) in [
             (vec![], false, "nothing is known yet"),
-            (vec![Own], true, "a single replica"),
+            (vec![OwnAddress], true, "a single replica"),
             (vec![Unresolved], false, "DNS is away"),
-            (vec![Own, Refused], false, "half is no majority"),
-            (vec![Own, node("b"), Silent], true, "two of three"),
+            (vec![OwnAddress, Refused], false, "half is no majority"),
+            (vec![OwnAddress, node("b"), Silent], true, "two of three"),
             (vec![node("b")], true, "a list without this node"),
-            (vec![Own, node("b"), node("b"), Silent, Silent], false, "two addresses of one node"),
-            (vec![Own, node("b"), node("c"), Stranger], false, "a surge with a new key"),
-            (vec![Own, node("b"), node("c"), node("unmet")], false, "gossip is blocked"),
+            (
+                vec![OwnAddress, node("b"), node("b"), Silent, Silent],
+                false,
+                "two addresses of one node",
+            ),
+            (vec![OwnAddress, node("b"), node("c"), BadHandshake], false, "a surge with a new key"),
+            (vec![OwnAddress, node("b"), node("c"), node("unmet")], false, "gossip is blocked"),
         ] {
-            assert_eq!(may_found(&answers, |it| it.node.as_str() != "unmet"), expected, "{case}");
+            assert_eq!(
+                may_found_cluster(&answers, |it| it.node.as_str() != "unmet"),
+                expected,
+                "{case}"
+            );
         }
     }
 }

@@ -19,7 +19,7 @@ pub struct StoredRun {
     pub spec: Spec,
     /// The newest valid checkpoint of each branch.
     pub checkpoints: Vec<Header>,
-    pub damaged: bool,
+    pub has_damaged: bool,
     pub desired: Option<DesiredState>,
     pub deaths: StoredDeaths,
     /// The run's end, and whether its output is still stored.
@@ -31,11 +31,12 @@ pub struct StoredRun {
 pub struct StoredEnd {
     pub claim: Claim,
     /// The time of the end in Unix seconds, because the boot clock means nothing to the next process.
-    pub at: u64,
+    #[serde(rename = "at")]
+    pub at_unix_secs: u64,
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
-        deserialize_with = "limits::optional_bytes::<_, { FlowRecord::MAX }>"
+        deserialize_with = "limits::optional_bytes::<_, { FlowRecord::MAX_BYTES }>"
     )]
     pub record: Option<Bytes>,
 }
@@ -45,10 +46,10 @@ pub struct StoredEnd {
 pub struct StoredDeaths {
     /// The crashes of processes before the one that wrote this record.
     #[serde(rename = "d", default, skip_serializing_if = "Deaths::is_empty")]
-    pub known: Deaths,
+    pub earlier: Deaths,
     /// Set while the writing process runs the task, or is about to.
     #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
-    pub running: Option<Running>,
+    pub running: Option<RunningProcess>,
     #[serde(rename = "c", default, skip_serializing_if = "Option::is_none")]
     pub interrupted_step: Option<InterruptedStep>,
     /// The failed attempts, if the task waits for its next attempt.
@@ -58,31 +59,32 @@ pub struct StoredDeaths {
 
 /// The process that was running a task when the record was written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Running {
+pub struct RunningProcess {
     /// The nonce of the process's session.
     #[serde(rename = "n")]
     pub nonce: Uuid,
     #[serde(rename = "e")]
     pub epoch: Epoch,
     #[serde(rename = "v")]
-    pub revision: u64,
+    pub revision_hash: u64,
     /// When the process began to run the task, in Unix seconds.
     #[serde(rename = "s")]
-    pub since: u64,
+    pub since_secs: u64,
     /// The milliseconds to add to `since`. A process that sets this also records regularly that it is alive.
     #[serde(rename = "m", default, skip_serializing_if = "Option::is_none")]
-    pub millis: Option<u16>,
+    pub subsec_ms: Option<u16>,
 }
 
 /// A process with tasks writes the time to its disk at this interval.
 pub const SIGN_OF_LIFE_INTERVAL: Duration = Duration::from_millis(100);
 
-impl Running {
+impl RunningProcess {
     /// An upper bound on how long the process ran the task, in milliseconds. `alive` is its last recorded sign of life,
     /// and `now` the time of reading, both in Unix milliseconds. The node may have been down for long between the two.
     pub fn ran_for_ms(&self, alive: Option<u64>, now: u64) -> u64 {
-        let since = self.since.saturating_mul(1000).saturating_add(self.millis.unwrap_or(0).into());
-        let until = alive.filter(|_| self.millis.is_some()).map_or(now, |alive| {
+        let since =
+            self.since_secs.saturating_mul(1000).saturating_add(self.subsec_ms.unwrap_or(0).into());
+        let until = alive.filter(|_| self.subsec_ms.is_some()).map_or(now, |alive| {
             let next = alive.max(since).saturating_add(SIGN_OF_LIFE_INTERVAL.as_millis() as u64);
             next.min(now)
         });

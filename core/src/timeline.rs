@@ -18,7 +18,7 @@ use crate::limits;
 /// The number of steps at the beginning of a run that are always kept. Every commit carries them.
 const KEPT_FIRST: usize = 8;
 /// The most steps that a trail keeps in addition to its last [`Trail::MAX`].
-const EARLIER: usize = 32;
+const MAX_EARLIER: usize = 32;
 /// The byte budget for the errors of the last steps. The earlier steps have a second budget of the same size.
 const ERROR_BYTES: usize = 1536;
 
@@ -56,11 +56,13 @@ impl CallKind {
     }
 }
 
-/// The steps before the last [`Trail::MAX`], as [`TrailStep::earlier`] holds them.
+/// The steps before the last [`Trail::MAX`], as [`TrailStep::earlier_steps`] holds them.
 #[derive(Default, Serialize, Deserialize)]
-struct Earlier(#[serde(deserialize_with = "limits::list::<_, _, EARLIER>")] Vec<TrailStep>);
+struct EarlierSteps(
+    #[serde(deserialize_with = "limits::list::<_, _, MAX_EARLIER>")] Vec<TrailStep>,
+);
 
-impl Earlier {
+impl EarlierSteps {
     /// Returns no steps if the bytes are damaged, so that the rest of the trail stays readable.
     fn decode(bytes: &[u8]) -> Vec<TrailStep> {
         decode::<Self>(bytes).unwrap_or_default().0
@@ -78,8 +80,9 @@ impl TrailStep {
     }
 
     /// Counts `dropped`, the step right before this one, as left out.
-    const fn skip(&mut self, dropped: &Self) {
-        self.skipped = self.skipped.saturating_add(dropped.skipped).saturating_add(1);
+    const fn count_omitted(&mut self, dropped: &Self) {
+        self.omitted_before =
+            self.omitted_before.saturating_add(dropped.omitted_before).saturating_add(1);
     }
 }
 
@@ -88,19 +91,20 @@ impl Trail {
     pub const MAX_ERROR: usize = 240;
     /// The length in bytes to which a signal's name is truncated.
     pub const MAX_SIGNAL: usize = 64;
-    /// The maximum size of [`TrailStep::earlier`]. Each step takes less than 512 bytes without its error.
-    pub(crate) const MAX_EARLIER_BYTES: usize = EARLIER * 512 + ERROR_BYTES;
+    /// The maximum size of [`TrailStep::earlier_steps`]. Each step takes less than 512 bytes without its error.
+    pub(crate) const MAX_EARLIER_BYTES: usize = MAX_EARLIER * 512 + ERROR_BYTES;
 
     /// All kept steps, the oldest first.
-    pub fn kept(&self) -> impl Iterator<Item = TrailStep> {
-        let earlier = self.0.first().map(|first| Earlier::decode(&first.earlier));
+    pub fn kept_steps(&self) -> impl Iterator<Item = TrailStep> {
+        let earlier = self.0.first().map(|first| EarlierSteps::decode(&first.earlier_steps));
         let all = earlier.into_iter().flatten().chain(self.0.iter().cloned());
-        all.map(|step| TrailStep { earlier: Bytes::new(), ..step })
+        all.map(|step| TrailStep { earlier_steps: Bytes::new(), ..step })
     }
 
     /// The number of steps, kept or not.
-    pub fn total(&self) -> u64 {
-        self.kept().fold(0, |sum, step| step.skipped.saturating_add(1).saturating_add(sum))
+    pub fn total_steps(&self) -> u64 {
+        self.kept_steps()
+            .fold(0, |sum, step| step.omitted_before.saturating_add(1).saturating_add(sum))
     }
 
     /// Adds a step. The step that drops out of the last [`Trail::MAX`] is still kept if it is among the first of the
@@ -112,23 +116,26 @@ impl Trail {
         }
         let mut oldest = self.0.remove(0);
         let next = &mut self.0[0];
-        next.earlier = std::mem::take(&mut oldest.earlier);
+        next.earlier_steps = std::mem::take(&mut oldest.earlier_steps);
         // Fast path without decoding, because a run can have millions of successful steps.
-        if oldest.skipped > 0 && oldest.importance() == 0 {
-            return next.skip(&oldest);
+        if oldest.omitted_before > 0 && oldest.importance() == 0 {
+            return next.count_omitted(&oldest);
         }
-        let mut earlier = Earlier::decode(&next.earlier);
+        let mut earlier = EarlierSteps::decode(&next.earlier_steps);
         earlier.push(oldest);
         // Among equally important steps, drop the later one: the first failure often causes the others.
         let later = earlier.iter().enumerate().skip(KEPT_FIRST).rev();
         let least =
             later.map(|(at, step)| (step.importance(), at)).min_by_key(|(weight, _)| *weight);
-        if let Some((_, at)) = least.filter(|(weight, _)| *weight == 0 || earlier.len() > EARLIER) {
+        if let Some((_, at)) =
+            least.filter(|(weight, _)| *weight == 0 || earlier.len() > MAX_EARLIER)
+        {
             let dropped = earlier.remove(at);
-            earlier.get_mut(at).unwrap_or(next).skip(&dropped);
+            earlier.get_mut(at).unwrap_or(next).count_omitted(&dropped);
         }
         shorten_errors(&mut earlier);
-        next.earlier = rmp_serde::to_vec_named(&Earlier(earlier)).unwrap_or_default().into();
+        next.earlier_steps =
+            rmp_serde::to_vec_named(&EarlierSteps(earlier)).unwrap_or_default().into();
     }
 
     /// Adds the error that fails the run, unless the trail already shows it, as a step's error or by an undo.
@@ -167,9 +174,9 @@ fn shorten_errors(steps: &mut [TrailStep]) {
 }
 
 fn shortened(text: String, most: usize) -> String {
-    const MARK: &str = "…";
+    const ELLIPSIS: &str = "…";
     match text.len() > most {
-        true => limits::clipped(text, most.saturating_sub(MARK.len())) + MARK,
+        true => limits::clipped(text, most.saturating_sub(ELLIPSIS.len())) + ELLIPSIS,
         false => text,
     }
 }
@@ -192,7 +199,7 @@ pub struct CommandLog {
 #[non_exhaustive]
 pub struct LoggedCommand {
     /// The command, such as `pause`, `resume`, `retry` or `cancel`.
-    #[serde(rename = "n", deserialize_with = "limits::text::<_, { limits::OF_ONE }>")]
+    #[serde(rename = "n", deserialize_with = "limits::text::<_, { limits::PER_NAME }>")]
     pub name: String,
     /// When it was given, in Unix milliseconds.
     #[serde(rename = "t")]
@@ -213,7 +220,7 @@ impl CommandLog {
             self.last.remove(0);
             self.left_out = self.left_out.saturating_add(1);
         }
-        let name = limits::clipped(name.to_owned(), limits::OF_ONE);
+        let name = limits::clipped(name.to_owned(), limits::PER_NAME);
         self.last.push(LoggedCommand { name, at_unix_ms });
     }
 
@@ -242,26 +249,26 @@ pub struct FlowRecord {
     pub results: Bytes,
     /// Set if the record was evicted to save memory: only this number of steps remains.
     #[serde(rename = "d", skip_serializing_if = "Option::is_none")]
-    pub evicted: Option<u64>,
+    pub evicted_steps: Option<u64>,
 }
 
 impl FlowRecord {
     /// The maximum size of [`FlowRecord::results`]. The SQL function `handover.remains` has the same limit.
     pub const MAX_RESULTS: usize = 16 << 10;
-    pub const MAX: usize = 60 << 10;
+    pub const MAX_BYTES: usize = 60 << 10;
     /// The maximum size of the result of [`FlowRecord::evict`], in bytes.
     pub(crate) const MAX_EVICTED: usize = 16;
 
     /// The record of a run that ends at this checkpoint. `None` unless the task is a flow.
-    pub fn at(header: &Header, state: Option<&Bytes>) -> Option<Self> {
+    pub fn from_checkpoint(header: &Header, state: Option<&Bytes>) -> Option<Self> {
         let trail = header.trail.clone()?;
         let results = state.filter(|state| state.len() <= Self::MAX_RESULTS).cloned();
         Some(Self { trail, results: results.unwrap_or_default(), ..Self::default() })
     }
 
-    /// Returns `None` if a peer's oversized trail makes the record exceed [`FlowRecord::MAX`].
+    /// Returns `None` if a peer's oversized trail makes the record exceed [`FlowRecord::MAX_BYTES`].
     pub fn encode(&self) -> Option<Bytes> {
-        let bytes = rmp_serde::to_vec_named(self).ok().filter(|it| it.len() <= Self::MAX)?;
+        let bytes = rmp_serde::to_vec_named(self).ok().filter(|it| it.len() <= Self::MAX_BYTES)?;
         Some(bytes.into_boxed_slice().into())
     }
 
@@ -271,8 +278,8 @@ impl FlowRecord {
 
     /// Reduces an encoded record to the number of its steps.
     pub(crate) fn evict(bytes: &[u8]) -> Option<Bytes> {
-        let steps = Self::decode(bytes)?.trail.total();
-        Self { evicted: Some(steps), ..Self::default() }.encode()
+        let steps = Self::decode(bytes)?.trail.total_steps();
+        Self { evicted_steps: Some(steps), ..Self::default() }.encode()
     }
 }
 

@@ -157,7 +157,7 @@ impl Timing {
     pub const SHORTEST: Duration = Duration::from_millis(1);
 
     /// An echo proves connectivity for this long after the echoed datagram was sent (Rule 4).
-    pub(crate) fn evidence_window(&self) -> Duration {
+    pub(crate) fn echo_validity(&self) -> Duration {
         self.fence_after.min(self.silence_floor / 2)
     }
 

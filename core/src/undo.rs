@@ -65,7 +65,7 @@ impl From<FinalFailure> for String {
 
 impl Header {
     /// The run's undo stage. `None` if the run has never had anything to undo.
-    pub fn undo(&self) -> Option<UndoStage> {
+    pub fn undo_stage(&self) -> Option<UndoStage> {
         UndoStage::of_version(self.state_version)
     }
 }
@@ -86,7 +86,7 @@ pub const FAILED_PREFIX: &str = "an undo has failed: ";
 
 impl<P> Claim<P> {
     /// The note if it reports an undo that has given up, or else an empty string. The next owner keeps such a note.
-    pub(crate) fn failed_undo(&self) -> String {
+    pub(crate) fn failed_undo_note(&self) -> String {
         if self.note.starts_with(FAILED_PREFIX) { self.note.clone() } else { String::new() }
     }
 }
@@ -153,18 +153,18 @@ const LEGACY_ENCODINGS: [(RunCommand, u64, RunCommand); 3] = [
 impl DesiredState {
     /// The form in which the command is sent and stored, if older releases lack the command.
     fn to_legacy(&self) -> Option<Self> {
-        let (_, mark, want) = LEGACY_ENCODINGS.into_iter().find(|it| it.0 == self.command)?;
+        let (_, mark, command) = LEGACY_ENCODINGS.into_iter().find(|it| it.0 == self.command)?;
         let version = (mark << VERSION_BITS) | self.version.min((1 << VERSION_BITS) - 1);
         let mut run = self.run;
         run.uuid = Uuid::from_u128(run.uuid.as_u128().wrapping_sub(self.command.is_undo().into()));
-        Some(Self { run, version, command: want, ..self.clone() })
+        Some(Self { run, version, command, ..self.clone() })
     }
 
     fn decode_legacy(mut self) -> Self {
         let read = (self.version >> VERSION_BITS, self.command);
-        if let Some((want, ..)) = LEGACY_ENCODINGS.into_iter().find(|it| (it.1, it.2) == read) {
-            let uuid = self.run.uuid.as_u128().wrapping_add(want.is_undo().into());
-            (self.command, self.run.uuid) = (want, Uuid::from_u128(uuid));
+        if let Some((command, ..)) = LEGACY_ENCODINGS.into_iter().find(|it| (it.1, it.2) == read) {
+            let uuid = self.run.uuid.as_u128().wrapping_add(command.is_undo().into());
+            (self.command, self.run.uuid) = (command, Uuid::from_u128(uuid));
             self.version &= (1 << VERSION_BITS) - 1;
         }
         self
@@ -191,7 +191,7 @@ mod tests {
     use super::*;
     use crate::ids::{Name, NodeId, RunId, SessionId};
 
-    fn desired(uuid: u128, version: u64, want: RunCommand) -> DesiredState {
+    fn desired(uuid: u128, version: u64, command: RunCommand) -> DesiredState {
         let writer = SessionId::new(NodeId::new("a").unwrap(), Uuid::nil());
         let run = RunId { number: 1, uuid: Uuid::from_u128(uuid) };
         DesiredState {
@@ -199,7 +199,7 @@ mod tests {
             run,
             version,
             writer,
-            command: want,
+            command,
             log: Default::default(),
             pauses: Default::default(),
             failure: None,

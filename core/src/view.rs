@@ -44,10 +44,10 @@ impl View {
     }
 
     pub fn top(&self, name: &Name) -> Option<&Claim> {
-        self.names.get(name)?.top()
+        self.names.get(name)?.highest()
     }
 
     pub fn epoch(&self, name: &Name) -> Option<Epoch> {
-        self.names.get(name)?.epoch()
+        self.names.get(name)?.highest_epoch()
     }
 }

@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use super::ids::Name;
 
 /// A transfer begins only while fewer bytes are in transfer, so that one more state still fits into a link's queue.
-pub const BYTES: usize = 16 << 20;
+pub const WINDOW_BYTES: usize = 16 << 20;
 
 /// How many small states are in transfer at once by default. A lower number shortens the longest downtime, but tasks
 /// whose steps end together must then queue.
-pub const SLOTS: usize = 16;
+pub const DEFAULT_TRANSFERS: usize = 16;
 
-/// Replaces [`SLOTS`] in a congested drain. Between nodes with CPU limits, a round trip takes hundreds of milliseconds.
-pub const WIDE_SLOTS: usize = 128;
+/// Replaces [`DEFAULT_TRANSFERS`] in a congested drain. Between nodes with CPU limits, a round trip takes hundreds of milliseconds.
+pub const WIDE_TRANSFERS: usize = 128;
 
 /// The transfers in progress, with the bytes that each is charged.
 ///
@@ -23,28 +23,32 @@ pub const WIDE_SLOTS: usize = 128;
 pub struct TransferWindow {
     /// The bytes that a transfer is charged beside its state, for its messages and claims.
     overhead: usize,
-    charged: BTreeMap<Name, usize>,
-    used: usize,
+    charges: BTreeMap<Name, usize>,
+    used_bytes: usize,
 }
 
 impl TransferWindow {
     /// A window that holds `slots` small states.
     pub fn new(slots: usize) -> Self {
-        Self { overhead: BYTES.div_ceil(slots.max(1)), charged: BTreeMap::new(), used: 0 }
+        Self {
+            overhead: WINDOW_BYTES.div_ceil(slots.max(1)),
+            charges: BTreeMap::new(),
+            used_bytes: 0,
+        }
     }
 
-    /// Lets at least [`WIDE_SLOTS`] small states be in transfer from now on.
+    /// Lets at least [`WIDE_TRANSFERS`] small states be in transfer from now on.
     pub fn widen(&mut self) {
-        self.overhead = self.overhead.min(BYTES / WIDE_SLOTS);
+        self.overhead = self.overhead.min(WINDOW_BYTES / WIDE_TRANSFERS);
     }
 
     /// Whether the other transfers leave capacity for this task's.
     pub fn admits(&self, name: &Name) -> bool {
-        self.used - self.charged.get(name).unwrap_or(&0) < BYTES
+        self.used_bytes - self.charges.get(name).unwrap_or(&0) < WINDOW_BYTES
     }
 
     pub fn contains(&self, name: &Name) -> bool {
-        self.charged.contains_key(name)
+        self.charges.contains_key(name)
     }
 
     /// Gives the task a slot for a state of `len` bytes, or corrects the size of its slot.
@@ -54,20 +58,20 @@ impl TransferWindow {
 
     /// Like [`TransferWindow::charge`], but eight such transfers share one slot.
     pub fn charge_lightly(&mut self, name: &Name, len: usize) {
-        self.set(name, self.overhead.div_ceil(WIDE_SLOTS / SLOTS) + len);
+        self.set(name, self.overhead.div_ceil(WIDE_TRANSFERS / DEFAULT_TRANSFERS) + len);
     }
 
     fn set(&mut self, name: &Name, charge: usize) {
-        self.used += charge;
-        self.used -= self.charged.insert(name.clone(), charge).unwrap_or(0);
+        self.used_bytes += charge;
+        self.used_bytes -= self.charges.insert(name.clone(), charge).unwrap_or(0);
     }
 
     pub fn free(&mut self, name: &Name) {
-        self.used -= self.charged.remove(name).unwrap_or(0);
+        self.used_bytes -= self.charges.remove(name).unwrap_or(0);
     }
 
     pub fn clear(&mut self) {
-        self.charged.clear();
-        self.used = 0;
+        self.charges.clear();
+        self.used_bytes = 0;
     }
 }

@@ -154,7 +154,7 @@ impl Catalog {
             .map(|run| StoredRun {
                 spec: run.spec.clone(),
                 checkpoints: run.heads.iter().cloned().collect(),
-                damaged: run.damaged,
+                has_damaged: run.damaged,
                 desired: run.command.as_deref().cloned(),
                 deaths: run.deaths(),
                 end: run.end.clone().map(|(end, output)| (*end, output)),
@@ -205,7 +205,7 @@ impl Catalog {
         let mut plan = Plan { insert: true, record, ..Plan::default() };
         let run = self.runs.entry(run_key).or_insert_with(|| Box::new(Run::new(spec.clone())));
         match run.heads.admit(Arc::clone(header)) {
-            Admission::Known => return Ok(Plan::default()),
+            Admission::Redundant => return Ok(Plan::default()),
             Admission::Full => return Err(StoreError::TooManyBranches(Branches::MAX)),
             Admission::Kept { mut superseded } => {
                 for old in &superseded {
@@ -251,7 +251,7 @@ impl Catalog {
         let brought = |end: &StoredEnd| end.claim.phase == claim.phase;
         let kept = run.end.as_ref().is_some_and(|(known, output)| *output && brought(known));
         if let Some((known, has)) = &mut run.end
-            && known.claim.beats(claim)
+            && known.claim.outranks(claim)
         {
             let missing = output && !*has && brought(known);
             *has |= missing;

@@ -67,7 +67,7 @@ fn what_was_put_is_read_back(fresh: Fresh<'_>) {
         StoredRun {
             spec: spec("empty", 1),
             checkpoints: vec![header("empty", 3, 1, "w", b"")],
-            damaged: false,
+            has_damaged: false,
             desired: None,
             deaths: StoredDeaths::default(),
             end: None,
@@ -180,7 +180,7 @@ fn an_end_replaces_the_checkpoints(fresh: Fresh<'_>) {
         [StoredRun {
             spec: spec("a", 1),
             checkpoints: vec![],
-            damaged: false,
+            has_damaged: false,
             desired: None,
             deaths: StoredDeaths::default(),
             end: Some((end("a", 5, Phase::Finished), true)),

@@ -24,7 +24,7 @@ pub(crate) fn check(header: &Header, state: &[u8]) -> Result<(), FrameError> {
             limit: limits::STATE as u64,
         });
     }
-    if !header.describes(state) {
+    if !header.matches_state(state) {
         return Err(FrameError::Corrupt("its state does not match its header"));
     }
     Ok(())

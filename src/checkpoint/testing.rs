@@ -61,7 +61,7 @@ pub(crate) fn header(task: &str, epoch: u64, seq: u64, writer: &str, state: &[u8
 /// `parent` continued under another lease.
 pub(crate) fn forked(parent: &Header, epoch: u64, seq: u64, writer: &str, state: &[u8]) -> Header {
     Header {
-        lineage: parent.lineage_after(),
+        lineage: parent.next_lineage(),
         ..header(parent.name.as_str(), epoch, seq, writer, state)
     }
 }
@@ -78,7 +78,7 @@ pub(crate) fn spec(task: &str, number: u64) -> Spec {
 }
 
 pub(crate) fn end(task: &str, epoch: u64, phase: Phase) -> StoredEnd {
-    StoredEnd { claim: claim(task, epoch, phase), at: 1_700_000_000, record: None }
+    StoredEnd { claim: claim(task, epoch, phase), at_unix_secs: 1_700_000_000, record: None }
 }
 
 pub(crate) fn claim(task: &str, epoch: u64, phase: Phase) -> Claim {
@@ -98,9 +98,9 @@ pub(crate) fn claim(task: &str, epoch: u64, phase: Phase) -> Claim {
         deaths: Deaths::default(),
         note: String::new(),
         parked_at_version: 0,
-        expired: false,
+        output_expired: false,
         release_reported: false,
-        resting: false,
+        is_waiting: false,
         mostly_waits: false,
         state_lost: false,
         interrupted_step: None,

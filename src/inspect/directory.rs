@@ -11,7 +11,7 @@ use crate::rules::branch::{Branches, Header, Progress};
 use crate::rules::claim::{Phase, RunCommand};
 use crate::rules::deaths::{self, CrashStatus, Death};
 use crate::rules::ids::{Kind, Name, NodeId, RunId};
-use crate::rules::stored::{Running, StoredEnd, StoredRun};
+use crate::rules::stored::{RunningProcess, StoredEnd, StoredRun};
 
 /// Reads the data directory of a stopped node without modifying it.
 ///
@@ -40,7 +40,7 @@ pub fn read_directory(path: impl AsRef<Path>) -> Result<Directory, ReadDirectory
     let found = peek(path.as_ref())?;
     let is_set_aside = found.died_opening >= 2;
     let in_isolated_retry = |run: &StoredRun| {
-        run.deaths.known.is_in_isolated_retry() && died_with(&found, run).is_some()
+        run.deaths.earlier.is_in_isolated_retry() && died_with(&found, run).is_some()
     };
     let runs = found.runs.iter().enumerate().map(|(at, run)| {
         // The runs of a name are in ascending order.
@@ -205,7 +205,7 @@ fn kept(run: &StoredRun, is_replaced: bool, standing: CrashStatus) -> KeptRun {
         (_, command, _) if command.is_cancel() => {
             (AtStart::Cancelled, "is cancelled, as requested".into())
         }
-        _ if run.damaged && best.is_none() => (
+        _ if run.has_damaged && best.is_none() => (
             AtStart::Lost,
             "has no usable checkpoint here, and needs a checkpoint from a replica".into(),
         ),
@@ -237,14 +237,14 @@ fn kept(run: &StoredRun, is_replaced: bool, standing: CrashStatus) -> KeptRun {
         pause: command == RunCommand::Pause,
         cancel: command.is_cancel(),
         ended: end.map(|end| TaskState::of(&end.claim.phase)),
-        ended_unix_ms: end.map(|end| end.at.saturating_mul(1000)),
+        ended_unix_ms: end.map(|end| end.at_unix_secs.saturating_mul(1000)),
         at_start,
         text,
     }
 }
 
 /// The last process, if it died while it had the run in hand.
-fn died_with<'a>(found: &Peeked, run: &'a StoredRun) -> Option<&'a Running> {
+fn died_with<'a>(found: &Peeked, run: &'a StoredRun) -> Option<&'a RunningProcess> {
     let running = run.deaths.running.as_ref().filter(|running| running.nonce == found.nonce)?;
     let later = |header: &Header| header.position.epoch > running.epoch;
     (run.end.is_none() && !run.checkpoints.iter().any(later)).then_some(running)
@@ -252,13 +252,13 @@ fn died_with<'a>(found: &Peeked, run: &'a StoredRun) -> Option<&'a Running> {
 
 /// Counts deaths as the next process does in `Task::load_deaths` (Rule 28).
 fn standing(found: &Peeked, run: &StoredRun, tried: bool) -> CrashStatus {
-    let mut known = run.deaths.known.clone();
+    let mut known = run.deaths.earlier.clone();
     if let Some(running) = died_with(found, run) {
         known.add(Death {
             epoch: running.epoch,
             node: found.node.clone(),
             lifetime_ms: 0,
-            revision: running.revision,
+            revision: running.revision_hash,
             process: deaths::process_hash(running.nonce),
             in_isolated_retry: tried,
         });

@@ -71,7 +71,7 @@ struct Horizon {
     /// The start of the first process whose copy went into this one.
     began_ms: u64,
     /// For each class, the time of the newest evicted entry.
-    #[serde(deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>")]
+    #[serde(deserialize_with = "limits::list::<_, _, { limits::PER_NAME }>")]
     evicted_ms: Vec<u64>,
 }
 

@@ -53,5 +53,5 @@ pub(crate) fn time_of(run: RunId, ended_ms: Option<u64>) -> u64 {
 
 /// The beginning of the names of a run's attached children.
 pub(crate) fn children_prefix(name: &Name, run: RunId) -> Option<String> {
-    Some(family::child(name, run, Bond::Attached, "").ok()??.as_str().to_owned())
+    Some(family::child_name(name, run, Bond::Attached, "").ok()??.as_str().to_owned())
 }

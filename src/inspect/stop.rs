@@ -18,7 +18,7 @@ pub struct StopCheck {
     /// The verdict and its main reason, such as "yes" or "wait: shop-1 is still draining".
     pub text: String,
     /// The reasons not to stop the node, most severe first.
-    #[serde(deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>")]
+    #[serde(deserialize_with = "limits::list::<_, _, { limits::PER_NAME }>")]
     pub obstacles: Vec<Obstacle>,
     /// How many tasks the node holds.
     pub tasks: usize,

@@ -104,7 +104,7 @@ const fn is_zero(number: &usize) -> bool {
 }
 
 fn unanswered<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Unanswered>, D::Error> {
-    Ok(Option::<later::Known<Unanswered>>::deserialize(from)?.map(|known| known.0))
+    Ok(Option::<later::OrFallback<Unanswered>>::deserialize(from)?.map(|known| known.0))
 }
 
 /// Details about a task that only its owner knows.

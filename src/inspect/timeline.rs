@@ -43,7 +43,7 @@ use crate::rules::{later, limits};
 #[non_exhaustive]
 pub struct Timeline {
     /// The steps in the order in which they began, with the commands among them.
-    #[serde(deserialize_with = "limits::list::<_, _, { limits::LISTED }>")]
+    #[serde(deserialize_with = "limits::list::<_, _, { limits::PER_MESSAGE }>")]
     pub entries: Vec<TimelineEntry>,
     /// The number of steps that are not among the entries. That is all of them if the nodes have dropped the record to
     /// make space for newer ones.
@@ -131,9 +131,9 @@ impl later::Public for TimelineOutcome {
 
 impl Timeline {
     pub(crate) fn of(record: &FlowRecord, task: &TaskInfo) -> Self {
-        let mut entries: Vec<_> = record.trail.kept().map(TimelineEntry::of_step).collect();
+        let mut entries: Vec<_> = record.trail.kept_steps().map(TimelineEntry::of_step).collect();
         let left_out = entries.iter().map(|entry| entry.left_out_before);
-        let steps_left_out = left_out.fold(record.evicted.unwrap_or(0), u64::saturating_add);
+        let steps_left_out = left_out.fold(record.evicted_steps.unwrap_or(0), u64::saturating_add);
         for entry in &mut entries {
             if task.state.is_ended() && entry.outcome == TimelineOutcome::Open {
                 entry.outcome = TimelineOutcome::Interrupted;
@@ -197,7 +197,7 @@ impl TimelineEntry {
             attempts: if is_call { step.retries.saturating_add(1) } else { 0 },
             error: Some(step.error).filter(|it| !it.is_empty()),
             signal: Some(step.signal).filter(|it| !it.is_empty()),
-            left_out_before: step.skipped,
+            left_out_before: step.omitted_before,
         }
     }
 }

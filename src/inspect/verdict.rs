@@ -75,7 +75,7 @@ impl Prospect {
         if self.drain.is_none_or(|drain| !drain.over) {
             self.obstacles().into_iter().flatten().for_each(|obstacle| check.object(obstacle));
         }
-        let DrainForecast { mut moves, mut only_here, voters, .. } = self.rehearsal;
+        let DrainForecast { mut moves, only_copies: mut only_here, voters, .. } = self.rehearsal;
         let mut takers = BTreeMap::<NodeId, usize>::new();
         for to in moves.iter().filter_map(|(_, to)| to.clone()) {
             *takers.entry(to).or_default() += 1;
@@ -131,11 +131,11 @@ impl Prospect {
             nodes => (Verdict::Wait, format!("; {} has yet to join", list(nodes))),
         };
         let (held, one, many) = match rehearsal.moves.len() {
-            0 => (rehearsal.only_here.len(), "result or checkpoint", "results or checkpoints"),
+            0 => (rehearsal.only_copies.len(), "result or checkpoint", "results or checkpoints"),
             tasks => (tasks, "task", "tasks"),
         };
         let last = (!rehearsal.has_remaining_peer && held > 0).then(|| {
-            let fate = match rehearsal.durable {
+            let fate = match rehearsal.has_disk {
                 _ if rehearsal.is_all_in_store => {
                     "would wait in the store until another node starts"
                 }

@@ -440,38 +440,40 @@ impl Facts<'_> {
                 "bring back a node that holds the checkpoint; or resume the task, which then \
                  restarts from an older checkpoint or from the beginning",
             ),
-            Blocker::LastNodes(nodes) => super::restart::waits_for_nodes(nodes, self.me),
-            Blocker::IsolatedRetry { since, needs_node } => {
+            Blocker::AwaitsLastNodes(nodes) => super::restart::waits_for_nodes(nodes, self.me),
+            Blocker::AwaitsIsolatedRetry { since, needs_node } => {
                 suspect(name, self.now.since(*since), *needs_node)
             }
-            Blocker::Answers(nodes) if nodes.is_empty() => {
+            Blocker::AwaitsAnswers(nodes) if nodes.is_empty() => {
                 Why::calm("starting", "is about to start")
             }
-            Blocker::Answers(nodes) => Why::calm(
+            Blocker::AwaitsAnswers(nodes) => Why::calm(
                 "starting",
                 format!("waits for an answer from {} before it starts", list(nodes)),
             ),
-            Blocker::Checkpoint => Why::calm("starting", "starts once its checkpoint has arrived"),
-            Blocker::Votes => Why::urgent(
+            Blocker::AwaitsCheckpoint => {
+                Why::calm("starting", "starts once its checkpoint has arrived")
+            }
+            Blocker::AwaitsVotes => Why::urgent(
                 "no_votes",
                 "waits for the votes of a majority of the voters",
                 "check that the voters are up and reachable, and that all nodes have the same `voters`",
             ),
-            Blocker::Stops(Stopping::Move(to)) => {
+            Blocker::AwaitsStop(Stopping::Move(to)) => {
                 let to = to.as_ref().map_or_else(|| "another node".to_owned(), ToString::to_string);
                 Why::calm("moving", format!("moves to {to} at the end of {step}"))
             }
-            Blocker::Stops(Stopping::Pause) => {
+            Blocker::AwaitsStop(Stopping::Pause) => {
                 Why::calm("pausing", format!("pauses at the end of {step}"))
             }
-            Blocker::Stops(Stopping::Restart) => Why::calm(
+            Blocker::AwaitsStop(Stopping::Restart) => Why::calm(
                 "resuming",
                 format!("was paused and resumed, and continues from its last state after {step}"),
             ),
-            Blocker::Stops(Stopping::Cancel) => {
+            Blocker::AwaitsStop(Stopping::Cancel) => {
                 Why::calm("cancelling", format!("is cancelled, and stops at the end of {step}"))
             }
-            Blocker::Stops(Stopping::Conflict) => Why::calm(
+            Blocker::AwaitsStop(Stopping::Conflict) => Why::calm(
                 "conflict",
                 format!("conflicts with another copy of the task, and stops at the end of {step}"),
             )
@@ -516,7 +518,7 @@ impl Facts<'_> {
                 "check that the other nodes are up and reachable; the task then resumes automatically",
             ),
             Some(TakeoverObstacle::Alone) => self.alone(&lead),
-            Some(TakeoverObstacle::Brake(until)) => Why::calm(
+            Some(TakeoverObstacle::PausedUntil(until)) => Why::calm(
                 "brake",
                 format!(
                     "{lead}; many nodes became unreachable at once, so takeovers pause for another {}",

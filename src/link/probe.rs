@@ -30,18 +30,18 @@ impl Prober {
         let Shared { local, network, .. } = &*self.0;
         // Behind NAT, a node may be unable to reach its own address.
         if address == local.address {
-            return SeedAnswer::Own;
+            return SeedAnswer::OwnAddress;
         }
         let dial =
             async { handshake::dial(network.connect(address).await?, local, &local.session).await };
         match timeout(self.0.handshake_timeout(), dial).await {
-            Ok(Ok(_)) => SeedAnswer::Own,
+            Ok(Ok(_)) => SeedAnswer::OwnAddress,
             Ok(Err(DialError::WrongPeer { found })) => SeedAnswer::Node(found),
             Ok(Err(DialError::Refused)) => SeedAnswer::Refused,
             Ok(Err(DialError::Io(error))) if error.kind() != ErrorKind::InvalidData => {
                 SeedAnswer::Silent
             }
-            Ok(Err(_)) => SeedAnswer::Stranger,
+            Ok(Err(_)) => SeedAnswer::BadHandshake,
             Err(_) => SeedAnswer::Silent,
         }
     }

@@ -357,7 +357,7 @@ impl NameEvent {
         Some(match (before, after, why) {
             (None, None, _) => return None,
             (None, Some(new), _) => Self::Registered(new),
-            (Some(old), None, ChangeCause::Gone(why)) => Self::HolderGone { was: old, why },
+            (Some(old), None, ChangeCause::HolderGone(why)) => Self::HolderGone { was: old, why },
             (Some(old), None, _) => Self::Released(old),
             (Some(old), Some(new), _) if old.session() == new.session() => Self::Updated(new),
             (Some(lost), Some(kept), ChangeCause::Conflict) => Self::Conflict { kept, lost },

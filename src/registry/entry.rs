@@ -89,7 +89,7 @@ impl Entry {
             TaskState::Failed => GossipedState::Failed,
             TaskState::Cancelled => GossipedState::Cancelled,
         };
-        GossipedRun { run: self.run.uuid, state, has_row: self.in_store, expired: self.expired }
+        GossipedRun { run: self.run.uuid, state, has_row: self.in_store, is_expired: self.expired }
     }
 
     /// Whether the run has failed with work that a cancel would undo.
@@ -152,7 +152,7 @@ impl Entry {
             revision,
             note: claim.note.clone(),
             replicas,
-            expired: claim.expired,
+            expired: claim.output_expired,
             ran_on,
             retired: None,
             waits: claim.mostly_waits && state == TaskState::Running,

@@ -138,7 +138,7 @@ impl Registry {
                 let buckets = from..from + SCANNED;
                 from = archive.next_bucket(buckets.end);
                 (
-                    archive.read(buckets).filter(|it| !it.is_expired()).collect(),
+                    archive.read_buckets(buckets).filter(|it| !it.is_expired()).collect(),
                     self.retired.wall_ms_of(archive),
                 )
             };

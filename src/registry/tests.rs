@@ -36,9 +36,9 @@ fn claim(name: &str, node: &str, epoch: u64, phase: Phase) -> Claim {
         deaths: Deaths::default(),
         note: String::new(),
         parked_at_version: 0,
-        expired: false,
+        output_expired: false,
         release_reported: false,
-        resting: false,
+        is_waiting: false,
         mostly_waits: false,
         state_lost: false,
         interrupted_step: None,
@@ -253,7 +253,7 @@ async fn a_slow_watcher_of_names_sees_the_successor_of_a_dead_holder() {
     registrar.handle(now, says("c", 0, &["a", "b"]));
     registrar.handle(now, says("h", 0, &["x"]));
     tell(&mut registrar);
-    registrar.handle(now, Event::Gone(session("h"), Gone::Dead));
+    registrar.handle(now, Event::PeerGone(session("h"), Gone::Dead));
     assert!(matches!(watch.next().await, Some(NameEvent::Registered(_))));
     match watch.next().await {
         Some(NameEvent::Lagged { names, .. }) => assert_eq!(names.len(), 2),

@@ -47,7 +47,7 @@ impl Assigned {
             if let (Ok(spec), Some((_, previous))) =
                 (&mut spec, self.replaced.iter().find(|it| it.0 == name))
             {
-                spec.context.get_or_insert_default().replaced = Some(*previous);
+                spec.context.get_or_insert_default().replaced_run = Some(*previous);
             }
             Assignment {
                 kind,
@@ -67,7 +67,7 @@ impl Assigned {
             Some(rows::Command { name, run, command: command_of(&action)?, version: version? })
         };
         rows::Answer {
-            received: receipt.received,
+            received_at: receipt.received,
             generation: self.polled.generation,
             counters: self.polled.beats,
             runs: runs.collect(),

@@ -201,7 +201,7 @@ impl Account {
 
     /// The quoted name of a flow's step, or else the step's number.
     pub(crate) fn step_name(&self) -> String {
-        let name = self.trail.as_deref().and_then(Trail::current);
+        let name = self.trail.as_deref().and_then(Trail::current_step);
         name.map_or_else(|| self.step.to_string(), |name| format!("\"{name}\""))
     }
 

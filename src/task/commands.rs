@@ -97,7 +97,7 @@ impl Gate {
     }
 
     fn is_open(&self) -> bool {
-        let (now, fence) = (self.clock.boot(), self.permit.borrow().fences.of(self.mode));
+        let (now, fence) = (self.clock.boot(), self.permit.borrow().fences.for_mode(self.mode));
         // A drain may give a step more time than others do.
         let stops = matches!(self.commands.borrow().halt, Some(Halt::By(at)) if now < at);
         now < fence || (stops && now < fence + self.grace)
@@ -158,7 +158,7 @@ impl Wires {
     /// Whether steps and commits are permitted now (Rule 17).
     pub(crate) fn is_permitted(&self) -> bool {
         let (now, permit) = (self.now(), *self.permit.borrow());
-        let is_open = |gate: &Gate| now < permit.fences.of(gate.mode);
+        let is_open = |gate: &Gate| now < permit.fences.for_mode(gate.mode);
         now < permit.until && self.gate.as_ref().is_none_or(is_open)
     }
 

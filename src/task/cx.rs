@@ -429,7 +429,7 @@ impl Cx {
 impl Cx {
     /// Returns the name under which the task was started.
     pub fn name(&self) -> &str {
-        aside::first_name(&self.shared.spec.name, self.run())
+        aside::original_name(&self.shared.spec.name, self.run())
     }
 
     /// Returns this node's wall-clock time, in whole milliseconds. Unlike [`SystemTime::now`], it

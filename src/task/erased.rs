@@ -332,7 +332,7 @@ impl<T: Task> AnyKind for Stepped<T> {
         writing: Writing,
     ) -> Result<Choice> {
         let branch = |side: &Side| {
-            let state = Some((side.version, &side.state));
+            let state = Some((side.state_version, &side.state));
             let upgrade = |from, bytes: &[u8]| self.0.upgrade(from, bytes);
             let (args, state) = decode(args, state, &writing.limits, self.versions(), upgrade)
                 .map_err(|Unreadable(why)| Error::fatal(why))?;

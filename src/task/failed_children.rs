@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::Cx;
 use crate::rules::branch::Header;
-use crate::rules::family::{self, Handled};
+use crate::rules::family::{self, HandledKeys};
 use crate::rules::ids::Name;
 
 /// The failures that a task has been given, beyond those in the header of its kept state.
@@ -33,7 +33,7 @@ impl ChildKeys {
     /// The handled failures in a header. `None` if it tells of no children.
     pub(crate) fn of(header: &Header) -> Option<Self> {
         let first = header.children.as_ref()?.0.clone();
-        let is_incomplete = first.len() >= Handled::MAX && header.more_handled.is_none();
+        let is_incomplete = first.len() >= HandledKeys::MAX && header.more_handled.is_none();
         let more = header.more_handled.as_deref().unwrap_or_default();
         let hashes = more.chunks_exact(4).filter_map(|it| it.try_into().ok()).collect();
         Some(Self { first, hashes, is_incomplete })
@@ -41,9 +41,9 @@ impl ChildKeys {
 
     pub(super) fn write_to(self, header: &mut Header) {
         let more = Vec::from_iter(self.hashes.into_iter().flatten());
-        let has_more = self.first.len() >= Handled::MAX && !self.is_incomplete;
+        let has_more = self.first.len() >= HandledKeys::MAX && !self.is_incomplete;
         header.more_handled = has_more.then(|| more.into());
-        header.children = Some(Arc::new(Handled(self.first)));
+        header.children = Some(Arc::new(HandledKeys(self.first)));
     }
 
     /// Whether the child with this key may belong to the set.
@@ -61,7 +61,7 @@ impl ChildKeys {
     fn add(&mut self, item: &str) {
         match self.first.len() {
             _ if self.has(item) => {}
-            ..Handled::MAX => self.first.extend(Name::new(item).ok()),
+            ..HandledKeys::MAX => self.first.extend(Name::new(item).ok()),
             _ => self.add_hashes([hash(item)]),
         }
     }
@@ -74,7 +74,7 @@ impl ChildKeys {
 
     fn add_hashes(&mut self, hashes: impl IntoIterator<Item = [u8; 4]>) {
         self.hashes.extend(hashes);
-        if self.hashes.len() * 4 > Handled::MAX_MORE {
+        if self.hashes.len() * 4 > HandledKeys::MAX_MORE_BYTES {
             (self.is_incomplete, self.hashes) = (true, BTreeSet::new());
         }
     }

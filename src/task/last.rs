@@ -51,7 +51,7 @@ impl Ending {
     pub(crate) fn read(prefix: &Bytes) -> Option<Self> {
         let Some(header) = envelope::peek(prefix) else { return msgpack::decode(prefix).ok() };
         let state = envelope::decode(prefix).ok().map(|(_, state)| own_state(&state));
-        let record = FlowRecord::at(&header, state.as_ref()).map(Box::new);
+        let record = FlowRecord::from_checkpoint(&header, state.as_ref()).map(Box::new);
         Some(Self { progress: Some(header.progress.unwrap_or_default()), record })
     }
 }

@@ -141,7 +141,7 @@ impl Line {
         if let Some((header, _)) = &mut self.kept
             && let Some(wait) = header.wait.take()
         {
-            header.ended_wait = (!wait.is_backoff && wait.failed == 0).then_some(wait);
+            header.ended_wait = (!wait.is_backoff && wait.failures == 0).then_some(wait);
         }
     }
 
@@ -280,8 +280,8 @@ impl Line {
     /// else `wall_ms`.
     pub(crate) fn start_run(&mut self, wall_ms: u64, retried: bool) -> RunStart {
         let known = self.kept().and_then(|(header, _)| header.run_start());
-        let mut start = known.unwrap_or(RunStart { unix_ms: wall_ms, retried });
-        start.retried |= retried;
+        let mut start = known.unwrap_or(RunStart { unix_ms: wall_ms, was_retried: retried });
+        start.was_retried |= retried;
         *self.start.insert(start)
     }
 
@@ -294,7 +294,7 @@ impl Line {
 
     /// Makes the kept state an uncommitted one of this lease, if its header lacks the run's retry.
     pub(crate) fn record_retry(&mut self) {
-        let is_retried = |start: Option<RunStart>| start.is_some_and(|start| start.retried);
+        let is_retried = |start: Option<RunStart>| start.is_some_and(|start| start.was_retried);
         let is_retried_now = is_retried(self.start);
         let outdated = self.kept.take_if(|(header, _)| is_retried_now && !is_retried(header.start));
         if let Some((header, state)) = outdated {
@@ -511,7 +511,7 @@ mod tests {
     #[test]
     fn an_epoch_under_which_nothing_was_committed_leaves_no_ancestor() {
         let (header, state) = begun().into_final_checkpoint().unwrap();
-        let lineage = header.lineage_after();
+        let lineage = header.next_lineage();
         let from = Origin::Checkpoint { header, state };
         let mut line = line(2, from, lineage.clone(), 1);
         line.reepoch(&lease(3));

@@ -62,13 +62,13 @@ impl Overdue {
                 Deposit::Waiting { deadline, checkpoint } if *deadline <= now => &**checkpoint,
                 _ => continue,
             };
-            if now < permit.until.min(permit.fences.of(mode))
+            if now < permit.until.min(permit.fences.for_mode(mode))
                 && let Ok(reserved) = events.try_reserve()
             {
                 let (position, mut header, mut state) =
                     (header.position, header.clone(), state.clone());
                 desk.attach_to(&mut header, &mut state);
-                reserved.send(Event::Committed { header, state, forced: false });
+                reserved.send(Event::Committed { header, state, is_forced: false });
                 *deposit = Deposit::Committed(position, now);
             } else {
                 deadlines.insert((now + COMMIT_GRACE, name), (mode, weak));

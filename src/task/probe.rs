@@ -61,7 +61,7 @@ pub(super) async fn replay(
     (args, limits): (&[u8], Limits),
     (header, state): (&Header, &Bytes),
 ) -> Verdict {
-    if !kind.is_flow() || header.wait.is_none_or(|wait| wait.is_backoff || wait.failed > 0) {
+    if !kind.is_flow() || header.wait.is_none_or(|wait| wait.is_backoff || wait.failures > 0) {
         return Verdict::Agrees;
     }
     let probing = async { kind.probe(args, (header.state_version, state), limits, cx).await };

@@ -348,7 +348,7 @@ impl Runner {
         if let Event::Stopped { name, .. }
         | Event::Ended { name, .. }
         | Event::Stuck { name, .. }
-        | Event::Slept { name, .. } = event
+        | Event::FellAsleep { name, .. } = event
             && let Some(entry) = self.tasks.get_mut(name)
         {
             entry.is_handled = entry.is_over();
@@ -443,12 +443,12 @@ impl Runner {
         };
         let now = self.config.clock.boot();
         let halt = match how {
-            Stop::WithSlot => {
+            Stop::WhenSlotFree => {
                 // The other half is for a step that takes longer than expected, and for the queue.
                 let left = self.drain.borrow().map(|deadline| deadline.since(now));
                 Halt::WithSlot(now + left.unwrap_or(self.config.drain_budget) / 2)
             }
-            Stop::Boundary { grace } => Halt::By(now + grace),
+            Stop::AtStepEnd { grace } => Halt::By(now + grace),
         };
         entry.shared.stopping.cancel();
         entry.commands.send_modify(|commands| commands.stop(halt));
@@ -691,7 +691,7 @@ impl Runner {
             name: spec.name.clone(),
             epoch: lease.epoch,
             final_checkpoint: None,
-            why: Stuck::Unreadable(why),
+            why: Stuck::UnreadableState(why),
         };
         self.config.handle.spawn(async move {
             let _ = events.send(unreadable).await;

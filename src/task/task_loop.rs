@@ -233,7 +233,7 @@ impl TaskLoop {
         let mut asleep = match self.resume_wait() {
             Ok(Some(sleep)) => Box::pin(self.check_wait(sleep)).await,
             Ok(None) => None,
-            Err(why) => return Box::pin(self.stuck(Stuck::Unreadable(why))).await,
+            Err(why) => return Box::pin(self.stuck(Stuck::UnreadableState(why))).await,
         };
         loop {
             // A step that never waits must not keep its worker from the other tasks.
@@ -332,7 +332,7 @@ impl TaskLoop {
         let times = self.failures.in_a_row;
         if times.is_multiple_of(self.retry().of_one_node()) {
             let (name, epoch) = (self.spec.name.clone(), self.line.lease().epoch);
-            Box::pin(self.wires.send(Event::Failing { name, epoch, times })).await;
+            Box::pin(self.wires.send(Event::Failing { name, epoch, failures: times })).await;
         }
     }
 
@@ -657,5 +657,5 @@ fn committed(line: &mut Line, meters: &Meters, now: Time, forced: bool) -> Optio
     if let Some(age) = age {
         meters.age.record(age);
     }
-    Some(Event::Committed { header, state, forced: forced || line.desk().is_waited_for() })
+    Some(Event::Committed { header, state, is_forced: forced || line.desk().is_waited_for() })
 }

@@ -231,14 +231,14 @@ impl Bench {
         let grace = self.setup.drain_budget;
         if let Some((_, runner)) = self.tasks.get_mut(name).and_then(|task| task.copy.as_mut()) {
             runner.draining(Some(self.clock.boot() + grace));
-            runner.stop(name, Stop::Boundary { grace });
+            runner.stop(name, Stop::AtStepEnd { grace });
         }
     }
 
     pub(super) fn drop_step(&mut self, name: &Name, release: oneshot::Sender<()>) {
         if let Some(BenchTask { copy: Some((_, runner)), dropping, .. }) = self.tasks.get_mut(name)
         {
-            runner.stop(name, Stop::Boundary { grace: Duration::ZERO });
+            runner.stop(name, Stop::AtStepEnd { grace: Duration::ZERO });
             *dropping = Some(release);
         }
     }
@@ -304,14 +304,15 @@ impl Bench {
         runner.permit(Permit { until, fences: FenceDeadlines { lonely: until, quorum: until } });
         let (from, lineage, seq) = match task.commits.last().map(|it| it.checkpoint.clone()) {
             Some((header, state)) => {
-                let (lineage, seq) = (header.lineage_after(), header.position.seq);
+                let (lineage, seq) = (header.next_lineage(), header.position.seq);
                 (Origin::Checkpoint { header, state }, lineage, seq)
             }
             None => (Origin::Initial, Vec::new(), 0),
         };
         if task.epoch > Epoch(1) {
-            let step =
-                from.header().and_then(|it| Some(format!("{:?}", it.trail.as_ref()?.current()?)));
+            let step = from
+                .header()
+                .and_then(|it| Some(format!("{:?}", it.trail.as_ref()?.current_step()?)));
             let step = step.unwrap_or_else(|| (seq + 1).to_string());
             self.probe
                 .lock()
@@ -343,7 +344,7 @@ impl Bench {
             Some((_, Timed::Signal(name, signal))) => _ = self.signal(&name, signal),
             Some((_, Timed::StopOldCopy(name, _released))) => {
                 self.old_copy.iter_mut().for_each(|it| {
-                    it.stop(&name, Stop::Boundary { grace: Timing::default().stop_grace })
+                    it.stop(&name, Stop::AtStepEnd { grace: Timing::default().stop_grace })
                 });
             }
             None => {}
@@ -363,7 +364,9 @@ impl Bench {
             return self.on_old_copy(event);
         };
         match event {
-            Event::Committed { header, state, forced } => self.commit((header, state), forced),
+            Event::Committed { header, state, is_forced: forced } => {
+                self.commit((header, state), forced)
+            }
             Event::Stopped { lost_work: Some(_), .. }
                 if task.dropping.is_none() && !task.is_cancelled =>
             {
@@ -400,7 +403,7 @@ impl Bench {
             }
             Event::Stuck {
                 why:
-                    Stuck::Unreadable(why)
+                    Stuck::UnreadableState(why)
                     | Stuck::UnreadableArgs(why)
                     | Stuck::Unsavable(why)
                     | Stuck::Quarantined(why),

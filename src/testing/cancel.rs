@@ -12,7 +12,7 @@ use crate::task::Past;
 
 impl BenchTask {
     fn undo_stage(&self) -> Option<UndoStage> {
-        self.commits.last()?.checkpoint.0.undo()
+        self.commits.last()?.checkpoint.0.undo_stage()
     }
 
     /// Whether a cancel has work to undo.
@@ -32,7 +32,7 @@ impl Bench {
         name: &Name,
         grace: Duration,
     ) -> Result<RunId, CallError> {
-        let task = self.tasks.get_mut(name).ok_or(CallError::Unknown)?;
+        let task = self.tasks.get_mut(name).ok_or(CallError::UnknownName)?;
         match task.end {
             Some((TaskState::Finished, _)) => return Err(CallError::Ended),
             Some((TaskState::Failed, _)) if !task.owes_undos() => return Err(CallError::Ended),
@@ -44,7 +44,7 @@ impl Bench {
         }
         match (&mut task.copy, stage) {
             (Some((_, runner)), Some(UndoStage::Pending)) => {
-                runner.stop(name, Stop::Boundary { grace });
+                runner.stop(name, Stop::AtStepEnd { grace });
             }
             // The flow is undoing its work already.
             (Some(_), Some(_)) => task.dropping = None,

@@ -86,7 +86,7 @@ impl Played {
         let mut commits = self.bench.tasks.values().flat_map(|task| &task.commits);
         // No cancel of an actor reaches the flows that it has started.
         !self.bench.setup.is_actor(&self.bench.setup.root.kind)
-            && commits.any(|it| it.checkpoint.0.undo().is_some())
+            && commits.any(|it| it.checkpoint.0.undo_stage().is_some())
     }
 
     pub(super) fn outcome<O: serde::de::DeserializeOwned>(&self) -> Outcome<O> {

@@ -93,7 +93,7 @@ impl Setup {
     pub(super) fn name_of(&self, child: Option<&str>) -> Name {
         let root = &self.root.name;
         let Some(key) = child else { return root.clone() };
-        let name = required(family::child(root, run_id(root, 1), Bond::Attached, key));
+        let name = required(family::child_name(root, run_id(root, 1), Bond::Attached, key));
         required(name.ok_or("the key looks like the name of a child"))
     }
 }

@@ -46,7 +46,7 @@ impl TriedUndos {
 impl Played {
     /// Whether the trial's task has turned to its undos.
     pub(super) fn has_undone(&self) -> bool {
-        let stage = self.bench.root().commits.last().and_then(|it| it.checkpoint.0.undo());
+        let stage = self.bench.root().commits.last().and_then(|it| it.checkpoint.0.undo_stage());
         stage.is_some_and(|it| it != UndoStage::Pending)
     }
 

@@ -33,7 +33,7 @@ impl Failure<'_> {
         let hash = xxh3_128(&[self.name.as_str().as_bytes(), run.as_bytes(), &epoch].concat());
         let own = format!("{KIND}/{hash:032x}");
         let sibling = family::parent_of(self.name)
-            .and_then(|(it, _)| Name::new(format!("{}+{:08x}/{own}", it.name, it.run)).ok());
+            .and_then(|(it, _)| Name::new(format!("{}+{:08x}/{own}", it.name, it.run_tag)).ok());
         sibling.or_else(|| Name::new(own).ok())
     }
 

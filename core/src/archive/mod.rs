@@ -19,7 +19,7 @@ use std::time::Duration;
 pub use dismissal::Failure;
 pub(crate) use dismissal::is_dismissal;
 use packed::Packed;
-use records::Records;
+use records::RecordUsage;
 pub use shared::{Archives, SharedArchives};
 pub use tombstone::{Body, Tombstone};
 
@@ -32,7 +32,7 @@ pub const BUCKETS: u32 = 1 << 14;
 /// The default memory limit of an archive, in bytes.
 pub const DEFAULT_BUDGET: usize = 256 << 20;
 /// The number of tombstones that are sampled to choose the end time up to which to evict.
-const SAMPLE: usize = 1024;
+const SAMPLE_SIZE: usize = 1024;
 
 /// A change to an archive, for the disk and for watchers.
 #[derive(Clone, Debug, PartialEq)]
@@ -55,13 +55,13 @@ pub struct Archive {
     /// How long a tombstone is kept without its body, once its retention has expired.
     extra_retention: Duration,
     now: Time,
-    cursor: u32,
+    sweep_cursor: u32,
     /// The tombstones of runs that ended up to this time are evicted, to stay within the budget.
-    horizon: Option<Time>,
+    evict_horizon: Option<Time>,
     /// The number of buckets to sweep until all tombstones up to the horizon are evicted.
-    unswept: usize,
-    evicted: u64,
-    records: Records,
+    buckets_left: usize,
+    evicted_count: u64,
+    records: RecordUsage,
     changes: Vec<Change>,
 }
 
@@ -81,11 +81,11 @@ impl Archive {
             budget,
             extra_retention,
             now,
-            cursor: 0,
-            horizon: None,
-            unswept: 0,
-            evicted: 0,
-            records: Records::NONE,
+            sweep_cursor: 0,
+            evict_horizon: None,
+            buckets_left: 0,
+            evicted_count: 0,
+            records: RecordUsage::NONE,
             changes: Vec::new(),
         }
     }
@@ -104,8 +104,8 @@ impl Archive {
     }
 
     /// The number of tombstones that were forgotten early, for lack of memory.
-    pub const fn evicted(&self) -> u64 {
-        self.evicted
+    pub const fn evicted_count(&self) -> u64 {
+        self.evicted_count
     }
 
     /// The number of tombstones of each kind and phase, without those that a sweep has found expired.
@@ -121,24 +121,24 @@ impl Archive {
         (!self.has_expired(packed)).then_some(tombstone)
     }
 
-    pub fn read(&self, buckets: Range<u32>) -> impl Iterator<Item = Tombstone> {
-        let all = self.buckets.range(buckets).flat_map(|(_, bucket)| packed::each(bucket));
+    pub fn read_buckets(&self, buckets: Range<u32>) -> impl Iterator<Item = Tombstone> {
+        let all = self.buckets.range(buckets).flat_map(|(_, bucket)| packed::entries(bucket));
         all.filter(|(_, it)| !self.has_expired(*it)).filter_map(|(_, it)| it.unpack(self.now))
     }
 
     fn find(&self, name: &Name) -> Option<(usize, Packed<'_>, Tombstone)> {
         let bucket = self.buckets.get(&bucket_of(name))?;
-        packed::each(bucket).filter(|(_, it)| it.may_match(name)).find_map(|(offset, it)| {
+        packed::entries(bucket).filter(|(_, it)| it.may_match(name)).find_map(|(offset, it)| {
             Some((offset, it, it.unpack(self.now).filter(|found| found.name == *name)?))
         })
     }
 
     fn has_expired(&self, it: Packed<'_>) -> bool {
-        !it.is_pinned() && it.is_past(self.extra_retention, self.now)
+        !it.is_pinned() && it.has_outlived(self.extra_retention, self.now)
     }
 
     fn is_evicted(&self, it: Packed<'_>) -> bool {
-        self.horizon.is_some_and(|horizon| it.ended_at() <= horizon)
+        self.evict_horizon.is_some_and(|horizon| it.ended_at() <= horizon)
     }
 
     /// The time from which the ages of tombstones are counted back.
@@ -162,7 +162,7 @@ impl Archive {
         self.put(tombstone, &bytes);
         self.trim_records();
         while self.bytes - self.records.bytes > self.budget {
-            if self.unswept == 0 {
+            if self.buckets_left == 0 {
                 self.raise_horizon();
             }
             self.sweep_next();
@@ -172,7 +172,7 @@ impl Archive {
 
     fn put(&mut self, tombstone: &Tombstone, bytes: &[u8]) {
         self.take(&tombstone.name);
-        self.edit(bucket_of(&tombstone.name), |bucket| {
+        self.edit_bucket(bucket_of(&tombstone.name), |bucket| {
             if bucket.capacity() < bucket.len() + bytes.len() {
                 // Doubling would waste a third of the memory.
                 bucket.reserve_exact(bytes.len() + bucket.len() / 8);
@@ -180,7 +180,7 @@ impl Archive {
             bucket.extend_from_slice(bytes);
         });
         self.records.bytes += Packed(bytes).record_len();
-        self.count(tombstone, isize::from(!tombstone.is_expired()));
+        self.adjust_count(tombstone, isize::from(!tombstone.is_expired()));
         self.changes.push(Change::Put(tombstone.clone()));
     }
 
@@ -194,11 +194,11 @@ impl Archive {
         let Some((offset, packed, old)) = self.find(name) else { return false };
         let (range, was_counted) = (offset..offset + packed.0.len(), packed.has_body());
         self.records.bytes -= packed.record_len();
-        self.edit(bucket_of(name), |bucket| {
+        self.edit_bucket(bucket_of(name), |bucket| {
             bucket.drain(range);
             bucket.shrink_to(bucket.len() + bucket.len() / 8);
         });
-        self.count(&old, -isize::from(was_counted));
+        self.adjust_count(&old, -isize::from(was_counted));
         true
     }
 
@@ -211,7 +211,7 @@ impl Archive {
         }
     }
 
-    fn edit(&mut self, number: u32, change: impl FnOnce(&mut Vec<u8>)) {
+    fn edit_bucket(&mut self, number: u32, change: impl FnOnce(&mut Vec<u8>)) {
         let bucket = self.buckets.entry(number).or_default();
         self.bytes -= bucket.capacity();
         change(bucket);
@@ -222,7 +222,7 @@ impl Archive {
         }
     }
 
-    fn count(&mut self, tombstone: &Tombstone, by: isize) {
+    fn adjust_count(&mut self, tombstone: &Tombstone, by: isize) {
         let counts = self.counts.entry(tombstone.kind.clone()).or_default();
         for (count, _) in counts.iter_mut().zip(PHASES).filter(|(_, of)| *of == tombstone.phase) {
             *count = count.saturating_add_signed(by);
@@ -234,11 +234,11 @@ impl Archive {
 
     /// Marks the oldest sixteenth of the tombstones for eviction. Names are hashed, so any buckets are a fair sample.
     fn raise_horizon(&mut self) {
-        let all = self.buckets.values().flat_map(|bucket| packed::each(bucket));
-        let mut times: Vec<Time> = all.take(SAMPLE).map(|(_, it)| it.ended_at()).collect();
+        let all = self.buckets.values().flat_map(|bucket| packed::entries(bucket));
+        let mut times: Vec<Time> = all.take(SAMPLE_SIZE).map(|(_, it)| it.ended_at()).collect();
         times.sort_unstable();
-        self.horizon = self.horizon.max(times.get(times.len() / 16).copied());
-        self.unswept = self.buckets.len();
+        self.evict_horizon = self.evict_horizon.max(times.get(times.len() / 16).copied());
+        self.buckets_left = self.buckets.len();
     }
 
     /// Frees what has expired in the next `buckets` buckets. Returns their children that only a pin keeps from expiry.
@@ -246,8 +246,9 @@ impl Archive {
         let mut pinned = Vec::new();
         for _ in 0..buckets.min(self.buckets.len()) {
             let swept = self.sweep_next().and_then(|number| self.buckets.get(&number));
-            let all = swept.into_iter().flat_map(|bucket| packed::each(bucket));
-            let due = all.filter(|(_, it)| it.is_pinned() && it.is_past(Duration::ZERO, self.now));
+            let all = swept.into_iter().flat_map(|bucket| packed::entries(bucket));
+            let due =
+                all.filter(|(_, it)| it.is_pinned() && it.has_outlived(Duration::ZERO, self.now));
             pinned.extend(due.filter_map(|(_, it)| Some(it.unpack(self.now)?.name)));
         }
         pinned
@@ -255,42 +256,42 @@ impl Archive {
 
     /// Sweeps one bucket, and returns its number.
     fn sweep_next(&mut self) -> Option<u32> {
-        self.unswept = self.unswept.saturating_sub(1);
-        let next = self.buckets.range(self.cursor..).next();
+        self.buckets_left = self.buckets_left.saturating_sub(1);
+        let next = self.buckets.range(self.sweep_cursor..).next();
         let (&number, bucket) = next.or_else(|| self.buckets.first_key_value())?;
-        self.cursor = number + 1;
-        if !packed::each(bucket).any(|(_, it)| self.needs_sweep(it)) {
+        self.sweep_cursor = number + 1;
+        if !packed::entries(bucket).any(|(_, it)| self.needs_sweep(it)) {
             return Some(number);
         }
         let (old, mut kept) = (bucket.clone(), Vec::new());
-        for (_, it) in packed::each(&old) {
+        for (_, it) in packed::entries(&old) {
             if !self.needs_sweep(it) {
                 kept.extend_from_slice(it.0);
                 continue;
             }
             self.records.bytes -= it.record_len();
             if let Some(mut tombstone) = it.unpack(self.now) {
-                self.count(&tombstone, -isize::from(it.has_body()));
+                self.adjust_count(&tombstone, -isize::from(it.has_body()));
                 if self.has_expired(it) || self.is_evicted(it) {
-                    self.evicted += u64::from(!self.has_expired(it));
+                    self.evicted_count += u64::from(!self.has_expired(it));
                     self.changes.push(Change::Removed(tombstone.name));
                 } else {
                     // Either the body has expired, or only the flow's record is being evicted.
                     tombstone.evict_record();
-                    self.count(&tombstone, isize::from(!tombstone.is_expired()));
+                    self.adjust_count(&tombstone, isize::from(!tombstone.is_expired()));
                     kept.extend(packed::pack(&tombstone, self.now));
                     self.changes.push(Change::Put(tombstone));
                 }
             }
         }
         kept.shrink_to_fit();
-        self.edit(number, |bucket| *bucket = kept);
+        self.edit_bucket(number, |bucket| *bucket = kept);
         Some(number)
     }
 
     /// Whether a sweep would free all or part of this tombstone.
     fn needs_sweep(&self, it: Packed<'_>) -> bool {
-        let expires = it.has_body() && !it.is_pinned() && it.is_past(Duration::ZERO, self.now);
+        let expires = it.has_body() && !it.is_pinned() && it.has_outlived(Duration::ZERO, self.now);
         expires || self.has_expired(it) || self.is_evicted(it) || self.records.evicts(it)
     }
 
@@ -299,20 +300,20 @@ impl Archive {
     }
 
     /// The age up to which to compare this archive with a peer's: two full archives never agree on the oldest entries.
-    pub fn compared_age(&self) -> Option<Duration> {
-        self.horizon.map(|horizon| self.now.since(horizon) / 4 * 3)
+    pub fn max_compared_age(&self) -> Option<Duration> {
+        self.evict_horizon.map(|horizon| self.now.since(horizon) / 4 * 3)
     }
 
     /// A digest of a bucket's tombstones up to an age. Zero if there are none.
     pub fn digest(&self, bucket: u32, up_to: Option<Duration>) -> u32 {
-        let all = self.buckets.get(&bucket).into_iter().flat_map(|bucket| packed::each(bucket));
+        let all = self.buckets.get(&bucket).into_iter().flat_map(|bucket| packed::entries(bucket));
         let is_young = |it: Packed<'_>| up_to.is_none_or(|age| self.now.since(it.ended_at()) < age);
         let compared = all.filter(|(_, it)| is_young(*it) && !self.has_expired(*it));
         compared.fold(0, |digest, (_, it)| digest.wrapping_add(it.identity_hash()))
     }
 
     /// The size of a bucket in bytes.
-    pub fn size_of(&self, bucket: u32) -> usize {
+    pub fn bucket_size(&self, bucket: u32) -> usize {
         self.buckets.get(&bucket).map_or(0, Vec::len)
     }
 

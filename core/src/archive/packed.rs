@@ -13,7 +13,7 @@ use crate::lease::Epoch;
 use crate::time::Time;
 
 /// The head's fields: total length, name hash, identity hash, end time, retention and flags.
-const HEAD: usize = 4 + 4 + 4 + 8 + 8 + 1;
+const HEAD_LEN: usize = 4 + 4 + 4 + 8 + 8 + 1;
 
 const HAS_BODY: u8 = 1;
 const PINNED: u8 = 2;
@@ -30,13 +30,13 @@ type Tail = (Name, u64, Uuid, Kind, Phase, Epoch, NodeId, Uuid, Option<Body>);
 pub(super) struct Packed<'a>(pub &'a [u8]);
 
 /// The tombstones of a bucket, each with its offset.
-pub(super) fn each(bucket: &[u8]) -> impl Iterator<Item = (usize, Packed<'_>)> {
+pub(super) fn entries(bucket: &[u8]) -> impl Iterator<Item = (usize, Packed<'_>)> {
     let mut offset = 0;
     std::iter::from_fn(move || {
         let rest = bucket.get(offset..)?;
         let len = u32::from_le_bytes(*rest.first_chunk()?) as usize;
-        let found = (offset, Packed(rest.get(..len.max(HEAD))?));
-        offset += len.max(HEAD);
+        let found = (offset, Packed(rest.get(..len.max(HEAD_LEN))?));
+        offset += len.max(HEAD_LEN);
         Some(found)
     })
 }
@@ -44,7 +44,7 @@ pub(super) fn each(bucket: &[u8]) -> impl Iterator<Item = (usize, Packed<'_>)> {
 /// Packs a tombstone whose age was taken at `now`.
 pub(super) fn pack(it: &Tombstone, now: Time) -> Vec<u8> {
     let (run, SessionId { node, nonce }) = (it.run, &it.session);
-    let mut bytes = vec![0; HEAD];
+    let mut bytes = vec![0; HEAD_LEN];
     let tail =
         (&it.name, run.number, run.uuid, &it.kind, &it.phase, it.epoch, node, nonce, &it.body);
     // Writing these types to memory cannot fail.
@@ -72,7 +72,7 @@ pub(super) fn pack(it: &Tombstone, now: Time) -> Vec<u8> {
         &retention.to_le_bytes(),
         &[flags.into_iter().map(|(is_set, flag)| u8::from(is_set) * flag).sum()],
     ];
-    bytes.splice(..HEAD, head.concat());
+    bytes.splice(..HEAD_LEN, head.concat());
     bytes
 }
 
@@ -81,7 +81,7 @@ impl Packed<'_> {
         self.0.get(at..).and_then(<[u8]>::first_chunk).copied().unwrap_or([0; N])
     }
 
-    fn has(self, flag: u8) -> bool {
+    fn has_flag(self, flag: u8) -> bool {
         u8::from_le_bytes(self.field(28)) & flag != 0
     }
 
@@ -106,27 +106,27 @@ impl Packed<'_> {
     }
 
     pub(super) fn has_body(self) -> bool {
-        self.has(HAS_BODY)
+        self.has_flag(HAS_BODY)
     }
 
     /// The bytes that an eviction of the flow record would free.
     pub(super) fn record_len(self) -> usize {
-        let last = self.0.last_chunk().filter(|_| self.has(HAS_RECORD));
+        let last = self.0.last_chunk().filter(|_| self.has_flag(HAS_RECORD));
         last.map_or(0, |len| u32::from_le_bytes(*len) as usize)
     }
 
     pub(super) fn is_pinned(self) -> bool {
-        self.has(PINNED)
+        self.has_flag(PINNED)
     }
 
     /// Whether the retention and a further `extra` have passed.
-    pub(super) fn is_past(self, extra: Duration, now: Time) -> bool {
+    pub(super) fn has_outlived(self, extra: Duration, now: Time) -> bool {
         now.since(self.ended_at()) >= self.retention().saturating_add(extra)
     }
 
     /// The tombstone as it is at `now`: without its body if that has expired.
     pub(super) fn unpack(self, now: Time) -> Option<Tombstone> {
-        let tail: Tail = rmp_serde::from_slice(self.0.get(HEAD..)?).ok()?;
+        let tail: Tail = rmp_serde::from_slice(self.0.get(HEAD_LEN..)?).ok()?;
         let (name, number, uuid, kind, phase, epoch, node, nonce, body) = tail;
         Some(Tombstone {
             name,
@@ -137,11 +137,11 @@ impl Packed<'_> {
             session: SessionId::new(node, nonce),
             age: now.since(self.ended_at()),
             retention: self.retention(),
-            checkpointed: self.has(CHECKPOINTED),
+            checkpointed: self.has_flag(CHECKPOINTED),
             pinned: self.is_pinned(),
-            in_ledger: self.has(IN_LEDGER),
-            was_quiet: self.has(WAS_QUIET),
-            body: body.filter(|_| self.is_pinned() || !self.is_past(Duration::ZERO, now)),
+            in_ledger: self.has_flag(IN_LEDGER),
+            was_quiet: self.has_flag(WAS_QUIET),
+            body: body.filter(|_| self.is_pinned() || !self.has_outlived(Duration::ZERO, now)),
         })
     }
 }

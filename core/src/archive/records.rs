@@ -1,47 +1,47 @@
 //! The step records of flows in an archive. They have their own budget, so they never cause a tombstone's eviction.
 
 use super::packed::{self, Packed};
-use super::{Archive, SAMPLE, Tombstone};
+use super::{Archive, SAMPLE_SIZE, Tombstone};
 use crate::time::Time;
 use crate::timeline::FlowRecord;
 
 /// Flow records may take the archive's budget divided by this, on top of that budget.
-const SHARE: usize = 8;
+const BUDGET_DIVISOR: usize = 8;
 
 /// The memory use of the flow records in an archive, and the state of their eviction.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Records {
+pub(super) struct RecordUsage {
     pub(super) bytes: usize,
     /// The records of runs that ended up to this time are evicted.
-    horizon: Option<Time>,
+    evict_horizon: Option<Time>,
     /// The number of buckets to sweep until all records up to the horizon are evicted.
-    unswept: usize,
+    buckets_left: usize,
 }
 
-impl Records {
-    pub(super) const NONE: Self = Self { bytes: 0, horizon: None, unswept: 0 };
+impl RecordUsage {
+    pub(super) const NONE: Self = Self { bytes: 0, evict_horizon: None, buckets_left: 0 };
 
     pub(super) fn evicts(&self, it: Packed<'_>) -> bool {
-        it.record_len() > 0 && self.horizon.is_some_and(|horizon| it.ended_at() <= horizon)
+        it.record_len() > 0 && self.evict_horizon.is_some_and(|horizon| it.ended_at() <= horizon)
     }
 }
 
 impl Archive {
     /// Evicts the oldest records until the others fit.
     pub(super) fn trim_records(&mut self) {
-        while self.records.bytes > self.budget / SHARE {
-            if self.records.unswept == 0 {
+        while self.records.bytes > self.budget / BUDGET_DIVISOR {
+            if self.records.buckets_left == 0 {
                 // Evict a quarter at a time, because the search may have to scan all tombstones.
-                let all = self.buckets.values().flat_map(|bucket| packed::each(bucket));
+                let all = self.buckets.values().flat_map(|bucket| packed::entries(bucket));
                 let recorded = all.filter(|(_, it)| it.record_len() > 0);
                 let mut times: Vec<Time> =
-                    recorded.take(SAMPLE).map(|(_, it)| it.ended_at()).collect();
+                    recorded.take(SAMPLE_SIZE).map(|(_, it)| it.ended_at()).collect();
                 times.sort_unstable();
                 let Some(&oldest) = times.get(times.len() / 4) else { return };
-                self.records.horizon = self.records.horizon.max(Some(oldest));
-                self.records.unswept = self.buckets.len();
+                self.records.evict_horizon = self.records.evict_horizon.max(Some(oldest));
+                self.records.buckets_left = self.buckets.len();
             }
-            self.records.unswept -= 1;
+            self.records.buckets_left -= 1;
             self.sweep_next();
         }
     }

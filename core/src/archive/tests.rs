@@ -59,7 +59,7 @@ fn short_task_takes_under_150_bytes_and_expiry_frees_them() {
     assert_eq!(archive.get(&tombstone(7).name), None);
     archive.sweep(usize::MAX);
     assert!(archive.bytes() < 150, "a long retention keeps only its own tombstones");
-    assert_eq!((archive.get(&long.name).unwrap().body, archive.evicted()), (long.body, 0));
+    assert_eq!((archive.get(&long.name).unwrap().body, archive.evicted_count()), (long.body, 0));
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn full_archive_evicts_the_oldest_and_does_not_take_them_back() {
         assert!(archive.bytes() <= 100_000);
     }
     assert!((4_400..5_000).all(|index| archive.get(&tombstone(index).name).is_some()));
-    assert_eq!(archive.evicted() as usize + counted(&archive), 5_000);
+    assert_eq!(archive.evicted_count() as usize + counted(&archive), 5_000);
     assert!(!archive.insert(&Tombstone { age: S, ..tombstone(0) }));
 }
 
@@ -98,7 +98,7 @@ fn expired_tombstone_spares_a_later_run_whose_numbers_started_again() {
     for (began, is_later) in [(S * 2, false), (S * 2 + RETENTION, true)] {
         let new = Tombstone { run: run(1, began), ..tombstone(1) };
         let running = crate::claim::Claim { phase: Phase::Running, ..new.claim() };
-        assert_eq!((old.covers(&running), old.includes(new.run)), (!is_later, !is_later));
+        assert_eq!((old.covers_claim(&running), old.includes_run(new.run)), (!is_later, !is_later));
         assert_eq!((new.replaces(&old), old.replaces(&new)), (is_later, !is_later));
     }
 }
@@ -124,7 +124,7 @@ proptest! {
             let bucket = bucket_of(&it.name);
             prop_assert_eq!(one.digest(bucket, None), other.digest(bucket, None));
         }
-        prop_assert_eq!(counted(&one), one.read(0..BUCKETS).count());
+        prop_assert_eq!(counted(&one), one.read_buckets(0..BUCKETS).count());
     }
 
     #[test]
@@ -145,7 +145,7 @@ proptest! {
 
     #[test]
     fn any_bytes_in_a_bucket_are_read_without_a_panic(bytes in prop::collection::vec(0..40u8, 0..200)) {
-        for (_, it) in packed::each(&bytes) {
+        for (_, it) in packed::entries(&bytes) {
             drop(it.unpack(Time::ZERO));
         }
     }
@@ -172,9 +172,9 @@ fn flow_records_evict_each_other_and_never_a_tombstone() {
         assert!(body.output.is_some());
         FlowRecord::decode(&body.record.unwrap()).unwrap()
     };
-    assert!((0..flows - 50).all(|index| read(index).evicted == Some(3)));
+    assert!((0..flows - 50).all(|index| read(index).evicted_steps == Some(3)));
     assert!((flows - 10..flows).all(|index| read(index) == record));
-    assert_eq!((archive.evicted(), archive.counts().map(|it| it.2).sum()), (0, flows));
+    assert_eq!((archive.evicted_count(), archive.counts().map(|it| it.2).sum()), (0, flows));
 
     archive.set_time(archive.time() + RETENTION);
     archive.sweep(BUCKETS as usize);
@@ -185,7 +185,7 @@ fn flow_records_evict_each_other_and_never_a_tombstone() {
 fn quiet_run_does_not_hide_the_next_run_of_a_node_that_lacked_its_tombstone() {
     let first = Tombstone { in_ledger: true, was_quiet: true, ..tombstone(1) };
     let second = Tombstone { run: tombstone(2).run, ..first.clone() };
-    assert!(!first.covers(&second.claim()) && !first.includes(second.run));
+    assert!(!first.covers_claim(&second.claim()) && !first.includes_run(second.run));
     for order in [[&first, &second], [&second, &first]] {
         let mut archive = archive(DEFAULT_BUDGET);
         for it in order {

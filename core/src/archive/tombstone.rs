@@ -97,13 +97,13 @@ pub struct Body {
         rename = "h",
         default,
         skip_serializing_if = "Option::is_none",
-        deserialize_with = "limits::optional_bytes::<_, { FlowRecord::MAX }>"
+        deserialize_with = "limits::optional_bytes::<_, { FlowRecord::MAX_BYTES }>"
     )]
     pub record: Option<Bytes>,
 }
 
 impl Tombstone {
-    pub fn is_valid(&self) -> bool {
+    pub fn has_valid_phase(&self) -> bool {
         self.phase.is_terminal() || (self.in_ledger && self.phase == Phase::Released)
     }
 
@@ -120,7 +120,7 @@ impl Tombstone {
             terms: TakeoverTerms::available(Duration::ZERO),
             checkpointed: self.checkpointed,
             note: self.body.as_ref().map(|body| body.note.clone()).unwrap_or_default(),
-            expired: self.is_expired(),
+            output_expired: self.is_expired(),
             ..outline.into()
         }
     }
@@ -158,12 +158,12 @@ impl Tombstone {
     }
 
     /// Whether a run is the retired one, or an earlier one.
-    pub fn includes(&self, run: RunId) -> bool {
+    pub fn includes_run(&self, run: RunId) -> bool {
         run <= self.run && !self.predates(run)
     }
 
     /// Whether a claim is obsolete: it is of the retired run or an earlier one, and adds nothing to this tombstone.
-    pub fn covers(&self, claim: &Claim) -> bool {
+    pub fn covers_claim(&self, claim: &Claim) -> bool {
         if self.predates(claim.run) {
             return false;
         }
@@ -180,8 +180,8 @@ impl Tombstone {
             true if claim.phase == self.phase => {
                 self.phase != Phase::Failed || claim.epoch <= self.epoch
             }
-            true => end.beats(claim),
-            false => end.ends(claim),
+            true => end.outranks(claim),
+            false => end.ends_run_of(claim),
         }
     }
 
@@ -199,7 +199,7 @@ impl Tombstone {
             return if self.in_ledger {
                 self.epoch >= old.epoch
             } else {
-                self.claim().beats(&old.claim())
+                self.claim().outranks(&old.claim())
             };
         }
         let has_output = |it: &Self| it.body.as_ref().map(|body| body.output.is_some());

@@ -40,7 +40,7 @@ fn first(epoch: u64, by: u8, seq: u64) -> Header {
 
 /// `parent` continued under another lease, up to `seq`.
 fn forked(parent: &Header, epoch: u64, by: u8, seq: u64) -> Header {
-    Header { lineage: parent.lineage_after(), ..first(epoch, by, seq) }
+    Header { lineage: parent.next_lineage(), ..first(epoch, by, seq) }
 }
 
 fn kept(branches: &Branches) -> Vec<(u64, u64)> {
@@ -63,7 +63,7 @@ fn the_checkpoint_that_a_new_owner_resumed_from_is_superseded() {
     branches.admit(old.clone());
     let taker = forked(&first(10, 1, 500), 11, 2, 503);
     assert_eq!(branches.admit(taker), Admission::Kept { superseded: vec![old.clone()] });
-    assert_eq!(branches.admit(old), Admission::Known, "a late copy changes nothing");
+    assert_eq!(branches.admit(old), Admission::Redundant, "a late copy changes nothing");
     assert_eq!(kept(&branches), [(11, 503)]);
 }
 
@@ -102,7 +102,7 @@ fn the_last_checkpoint_of_an_older_version_stays_until_its_own_version_replaces_
         "below the floor"
     );
     // A late copy of what it replaced changes nothing.
-    assert_eq!(branches.admit(of(1, 1)), Admission::Known);
+    assert_eq!(branches.admit(of(1, 1)), Admission::Redundant);
     // Back at the older version, which every build reads, nothing needs to stay pinned.
     branches.admit(of(1, 5));
     assert_eq!(kept(&branches), [(10, 5)]);
@@ -285,7 +285,7 @@ proptest! {
                     }
                     prop_assert_eq!(branches.iter().count(), had.len() + 1 - superseded.len());
                 }
-                Admission::Known => {
+                Admission::Redundant => {
                     prop_assert!(had.iter().any(|kept| kept.replaces(header)));
                 }
                 // The set can be temporarily full, although the final branches would fit.
@@ -305,12 +305,12 @@ fn merged_state_wakes_when_the_first_side_would() {
     use crate::reconcile::{Choice, reconcile};
 
     let side = |by, wall_ms, ms: Option<u64>| {
-        let wait = ms.map(|ms| Wait { ms, listens: false, failed: 0, is_backoff: false });
+        let wait = ms.map(|ms| Wait { ms, reads_messages: false, failures: 0, is_backoff: false });
         (Header { wall_ms, wait, ..first(10, by, 3) }, Bytes::new())
     };
     for (theirs, wakes_ms) in [(Some(100), Some(2_100)), (Some(9_000), Some(6_000)), (None, None)] {
         let sides = vec![side(1, 1_000, Some(5_000)), side(2, 2_000, theirs)];
         let merged = reconcile(sides, |_, _| Choice::Merged(1, Bytes::new()));
-        assert_eq!(merged.and_then(|side| side.header.wakes_ms()), wakes_ms);
+        assert_eq!(merged.and_then(|side| side.header.wakes_at_ms()), wakes_ms);
     }
 }

@@ -11,20 +11,20 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Delta, MAX_LEN, MAX_PIECES, Piece};
 
-/// The bounds of a chunk's length. With [`CUT_BITS`], a chunk has 112 bytes on average.
+/// The bounds of a chunk's length. With [`BOUNDARY_BITS`], a chunk has 112 bytes on average.
 const MIN_CHUNK: usize = 48;
 const MAX_CHUNK: usize = 1024;
 /// A chunk ends where this many of the rolling hash's high bits are zero.
-const CUT_BITS: u32 = 6;
+const BOUNDARY_BITS: u32 = 6;
 /// The number of bytes on which the rolling hash depends.
-const WINDOW: usize = u32::BITS as usize;
+const HASH_WINDOW: usize = u32::BITS as usize;
 
 /// After this many versions in a row without a useful delta, only every [`PROBE_EVERY`]th is tried.
 const MAX_MISSES: u32 = 4;
 const PROBE_EVERY: u32 = 16;
 
 /// A random number for each byte value, for the rolling "gear" hash. The generator is SplitMix64.
-static GEAR: [u32; 256] = {
+static GEAR_TABLE: [u32; 256] = {
     let (mut table, mut byte) = ([0; 256], 0);
     while byte < table.len() {
         let mut x = (byte as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -42,7 +42,7 @@ pub struct Signature {
     seed: u64,
     /// The hash of each chunk, and below its end offset.
     hashes: Vec<u64>,
-    ends: Vec<u32>,
+    chunk_ends: Vec<u32>,
     /// The number of versions in a row, up to this one, that had no useful delta.
     misses: u32,
 }
@@ -75,7 +75,7 @@ impl Signature {
     }
 
     const fn empty(seed: u64, misses: u32) -> Self {
-        Self { seed, hashes: Vec::new(), ends: Vec::new(), misses }
+        Self { seed, hashes: Vec::new(), chunk_ends: Vec::new(), misses }
     }
 
     /// Returns the pieces of `bytes`, and adds their chunks to `next`.
@@ -95,7 +95,7 @@ impl Signature {
             } else {
                 let len = chunk_len(rest);
                 let hash = hash_of(&rest[..len]);
-                let found = index.get_or_insert_with(|| self.index()).get(&hash).copied();
+                let found = index.get_or_insert_with(|| self.by_hash()).get(&hash).copied();
                 (len, hash, found.filter(|chunk| self.range(*chunk).len() == len))
             };
             expected = found.map_or(expected, |chunk| chunk + 1);
@@ -103,27 +103,27 @@ impl Signature {
             append(&mut pieces, Piece { from, len: len as u32 });
             at += len;
             next.hashes.push(hash);
-            next.ends.push(at as u32);
+            next.chunk_ends.push(at as u32);
         }
         next.hashes.shrink_to_fit();
-        next.ends.shrink_to_fit();
+        next.chunk_ends.shrink_to_fit();
         pieces
     }
 
     fn range(&self, chunk: usize) -> Range<usize> {
-        let start = chunk.checked_sub(1).map_or(0, |before| self.ends[before]);
-        start as usize..self.ends[chunk] as usize
+        let start = chunk.checked_sub(1).map_or(0, |before| self.chunk_ends[before]);
+        start as usize..self.chunk_ends[chunk] as usize
     }
 
     /// The first chunk with each hash.
-    fn index(&self) -> HashMap<u64, usize, FixedState> {
+    fn by_hash(&self) -> HashMap<u64, usize, FixedState> {
         self.hashes.iter().copied().enumerate().rev().map(|(chunk, hash)| (hash, chunk)).collect()
     }
 
     /// The signature's heap size in bytes.
     #[cfg(test)]
     pub(super) const fn size(&self) -> usize {
-        self.hashes.capacity() * 8 + self.ends.capacity() * 4
+        self.hashes.capacity() * 8 + self.chunk_ends.capacity() * 4
     }
 }
 
@@ -131,10 +131,10 @@ fn chunk_len(bytes: &[u8]) -> usize {
     let (end, mut hash) = (bytes.len().min(MAX_CHUNK), 0_u32);
     // A short repeating pattern may have no boundary. Its lowest hash still marks the same position each time.
     let (mut lowest, mut fallback) = (u32::MAX, end);
-    for (at, byte) in bytes[..end].iter().enumerate().skip(MIN_CHUNK - WINDOW) {
-        hash = (hash << 1).wrapping_add(GEAR[usize::from(*byte)]);
+    for (at, byte) in bytes[..end].iter().enumerate().skip(MIN_CHUNK - HASH_WINDOW) {
+        hash = (hash << 1).wrapping_add(GEAR_TABLE[usize::from(*byte)]);
         if hash <= lowest && at >= MIN_CHUNK {
-            if hash >> (u32::BITS - CUT_BITS) == 0 {
+            if hash >> (u32::BITS - BOUNDARY_BITS) == 0 {
                 return at + 1;
             }
             (lowest, fallback) = (hash, at + 1);

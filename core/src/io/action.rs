@@ -29,8 +29,8 @@ pub enum Action {
     },
     /// Send a session a datagram that it must answer at once.
     Probe(SessionId),
-    Publish(Claim),
-    Retract(Name),
+    PublishClaim(Claim),
+    RetractClaim(Name),
     PublishSpec(Spec),
     RetractSpec(Name),
     PublishDesired(DesiredState),
@@ -49,7 +49,7 @@ pub enum Action {
     /// This node's import has entered a stage (Rule 43).
     ImportStage(crate::import::ImportStage),
     /// Set whether lookups may still lack runs that exist only on some node's disk, after a restart (Rule 14).
-    Resuming(bool),
+    SetResuming(bool),
     /// Start a task's loop on this node.
     Start {
         spec: Spec,
@@ -66,7 +66,7 @@ pub enum Action {
         /// For this long, every state is committed, so that a crash can be traced to one step.
         commit_all_for: Duration,
         /// The first state after this long is committed at once, as proof that the task did not crash the last process.
-        prove_after: Duration,
+        survival_time: Duration,
     },
     /// Let a task continue under a higher epoch from its next step on, without stopping it (Rule 9).
     RaiseEpoch {
@@ -89,14 +89,14 @@ pub enum Action {
     /// Commit every task's state at the end of its current step, even if no checkpoint is due.
     CommitAll,
     /// Let another task begin its handover, because this task's has succeeded or failed.
-    FreeSlot(Name),
+    FreeTransferSlot(Name),
     /// Let a task leave its wait, because a replica or the disk has recorded that it wakes (Rule 28).
-    Wake {
+    EndWait {
         name: Name,
         /// The task is still blamed for a crash, and must report its next wait too.
         is_blamed: bool,
     },
-    Congestion(Congestion),
+    SetCongestion(Congestion),
     /// Report how many replicas have a copy of a task's commit.
     Replicated {
         name: Name,
@@ -106,12 +106,12 @@ pub enum Action {
         wanted: usize,
     },
     /// From now on, write a kind's states in this format version if possible: the newest that all nodes read.
-    WriteVersion {
+    SetWriteVersion {
         kind: Kind,
         version: u32,
     },
     /// Renew or end the permit without which no task begins a step (Rule 17).
-    Permit {
+    PermitSteps {
         /// No step starts after this time.
         until: Time,
         /// After these times, the code of a self-fencing task runs only if the task was told to stop.
@@ -121,8 +121,8 @@ pub enum Action {
     EndProcess {
         running: Vec<Name>,
     },
-    /// Write a checkpoint and its spec to the checkpoint store; answered by `Event::Stored`.
-    Store {
+    /// Write a checkpoint and its spec to the checkpoint store; answered by `Event::StoredState`.
+    StoreState {
         spec: Spec,
         header: Arc<Header>,
         state: Bytes,
@@ -144,8 +144,8 @@ pub enum Action {
         /// The peer that sent the end. Repeated in the answer.
         from: Option<SessionId>,
     },
-    /// Read a checkpoint from the checkpoint store; answered by `Event::Loaded`.
-    Load {
+    /// Read a checkpoint from the checkpoint store; answered by `Event::LoadedState`.
+    LoadState {
         header: Header,
     },
     /// Read the output of an ended run; answered by `LoadedEnd`.
@@ -158,7 +158,7 @@ pub enum Action {
         name: Name,
         run: RunId,
     },
-    Discard {
+    DiscardStates {
         name: Name,
         run: RunId,
         /// The checkpoints to delete. If empty, everything of the run is deleted, including the record of its end.
@@ -169,16 +169,16 @@ pub enum Action {
         name: Name,
         run: RunId,
     },
-    /// Write changes of the retired runs' tombstones to the disk; answered by `Event::Archived`.
-    Archive {
+    /// Write changes of the retired runs' tombstones to the disk; answered by `Event::ArchiveWritten`.
+    WriteArchive {
         /// Rises with each write, and is repeated in the answer.
         number: u64,
         /// In the order in which they must be applied.
         changes: Vec<Change>,
     },
     /// A peer has started and retired this run, which was never in gossip.
-    RanQuietly(Box<Tombstone>),
-    Unarchived {
+    QuietRunRetired(Box<Tombstone>),
+    TombstonesRemoved {
         /// Some of these names may have a later run by now.
         names: Vec<Name>,
     },
@@ -236,9 +236,9 @@ impl Origin {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
     /// Stop at the first end of a step at which a transfer slot is free. Steps continue until then (Rule 18).
-    WithSlot,
+    WhenSlotFree,
     /// Stop when the current step ends, or interrupt the step after `grace`.
-    Boundary { grace: Duration },
+    AtStepEnd { grace: Duration },
 }
 
 /// For each self-fencing mode, the time from which its tasks' code is no longer polled, unless echoes arrive.
@@ -250,7 +250,7 @@ pub struct FenceDeadlines {
 
 impl FenceDeadlines {
     /// The deadline of a mode. It never arrives for a mode without self-fencing.
-    pub const fn of(&self, mode: Mode) -> Time {
+    pub const fn for_mode(&self, mode: Mode) -> Time {
         match mode {
             Mode::Lonely => self.lonely,
             Mode::Quorum => self.quorum,

@@ -38,10 +38,10 @@ pub enum Event {
         /// The numbers of stopped claims above the watermark.
         released: Vec<u64>,
         /// When this node sent the newest datagram that the sender echoes.
-        echoed: Option<Time>,
+        echoed_at: Option<Time>,
     },
     /// The `watermark` and `released` of an [`Event::Datagram`] that was handled earlier without them (Rule 37).
-    Releases {
+    StoppedClaims {
         of: SessionId,
         watermark: u64,
         released: Vec<u64>,
@@ -79,7 +79,7 @@ pub enum Event {
     },
     /// Gossip brought new or changed desired states.
     DesiredStates {
-        desires: Vec<DesiredState>,
+        states: Vec<DesiredState>,
     },
     /// This node has a session's gossip records up to the version that the session's first reply announced (Rule 14).
     CaughtUp {
@@ -91,7 +91,7 @@ pub enum Event {
     LinkDown {
         with: SessionId,
         /// A new connection was refused, and so was a datagram on platforms that report such refusals (Rule 5).
-        refused: bool,
+        port_refused: bool,
     },
     Message {
         /// The authenticated session at the other end of the link.
@@ -107,7 +107,7 @@ pub enum Event {
         is_rerun: bool,
     },
     /// A task that slept in the external store is due. If all nodes are full, it waits for a slot here.
-    Wake {
+    WakeSleeper {
         call: u64,
         spec: Spec,
     },
@@ -131,14 +131,14 @@ pub enum Event {
     /// The node reports on its stage of an import (Rule 43).
     ImportProgress {
         /// The number of things that the stage still waits for on this node.
-        left: usize,
+        remaining: usize,
     },
     /// An import has written the row of this claim's run, which has no task loop, to the external store (Rule 43).
-    Imported(Box<Claim>),
+    ClaimImported(Box<Claim>),
     /// The external store contradicts this claim of a peer. The claim is dropped unless it has changed since (Rule 32).
     ClaimOverruled(Box<Claim>),
     /// A pause, resume or cancel was read from the task's row in the external store.
-    StoreCommand {
+    RowCommand {
         name: Name,
         /// Only the run's uuid, because the external store does not know run numbers.
         run: uuid::Uuid,
@@ -183,9 +183,9 @@ pub enum Event {
     /// The user stops waiting for the nodes that are absent after a full restart (Rule 14) or at a start (Rule 44).
     StopWaiting,
     /// The latest answer from each seed address (Rule 44).
-    Seeds(Vec<SeedAnswer>),
+    SeedAnswers(Vec<SeedAnswer>),
     /// The service's own readiness check has passed (Rule 45).
-    CheckPassed,
+    ReadyCheckPassed,
     /// The code of these tasks does not yield, and blocks the async runtime. `None` means that it runs again.
     RuntimeBlocked(Option<Vec<Name>>),
     Drain {
@@ -199,7 +199,7 @@ pub enum Event {
         header: Header,
         state: Bytes,
         /// The task waits until the checkpoint is replicated (`checkpoint_now`).
-        forced: bool,
+        is_forced: bool,
     },
     /// A task's loop has obeyed `Action::Stop`. No code of the task runs any more.
     Stopped {
@@ -211,7 +211,7 @@ pub enum Event {
         lost_work: Option<Duration>,
     },
     /// A task's loop has ended, because the task sleeps in the external store (Rule 30).
-    Slept {
+    FellAsleep {
         name: Name,
         epoch: Epoch,
         /// The state that the external store has.
@@ -225,23 +225,23 @@ pub enum Event {
     Warning {
         text: String,
     },
-    /// A task that is blamed for a crash has begun to wait, or asks to leave its wait (answered by `Action::Wake`).
-    Resting {
+    /// A task that is blamed for a crash has begun to wait, or asks to leave its wait (answered by `Action::EndWait`).
+    BlamedWait {
         name: Name,
         epoch: Epoch,
         /// `false` if the task asks to leave its wait.
-        resting: bool,
+        is_waiting: bool,
     },
     /// The number of task loops of each kind that neither hold nor want a slot (Rule 29).
-    Idle(BTreeMap<Kind, usize>),
+    IdleCounts(BTreeMap<Kind, usize>),
     /// A task has begun, or ceased, to spend most of its time waiting (Rule 29).
     MostlyWaiting {
         name: Name,
         epoch: Epoch,
-        waits: bool,
+        is_waiting: bool,
     },
     /// The external store has granted this node a task that is blamed for a crash. None of its code has run here yet.
-    Granted {
+    RowGranted {
         name: Name,
     },
     /// A task waits for its next attempt. The loop reports long delays at once, and the last one when it stops.
@@ -249,7 +249,7 @@ pub enum Event {
         name: Name,
         epoch: Epoch,
         /// The number of consecutive failed attempts, including those on other nodes.
-        times: u32,
+        failures: u32,
         delay: Box<crate::claim::RetryDelay>,
     },
     /// A task has failed so often in a row that another node should try it.
@@ -257,7 +257,7 @@ pub enum Event {
         name: Name,
         epoch: Epoch,
         /// The number of consecutive failed attempts, including those on other nodes.
-        times: u32,
+        failures: u32,
     },
     Ended {
         name: Name,
@@ -275,7 +275,7 @@ pub enum Event {
         why: Stuck,
     },
     /// The checkpoint store has written a checkpoint, or has failed with `error`.
-    Stored {
+    StoredState {
         header: Header,
         /// The peer that waits for an acknowledgement. `None` for this node's own checkpoint.
         from: Option<SessionId>,
@@ -293,12 +293,12 @@ pub enum Event {
         from: Option<SessionId>,
         error: Option<String>,
     },
-    Loaded {
+    LoadedState {
         header: Header,
         /// `None` if the state is missing or unreadable.
         state: Option<Bytes>,
         /// The read failed, so the state may still exist.
-        failed: bool,
+        read_failed: bool,
     },
     LoadedEnd {
         name: Name,
@@ -323,17 +323,17 @@ pub enum Event {
         progress: Progress,
     },
     /// An operator has dismissed a failure: see [`Failure`](crate::archive::Failure).
-    Dismissed(Tombstone),
+    FailureDismissed(Tombstone),
     /// A peer has sent this tombstone of a retired run, in answer to a lookup of its name.
     FetchedTombstone(Tombstone),
-    /// The answer to [`Action::Archive`](super::Action::Archive), also if the write has failed.
-    Archived {
+    /// The answer to [`Action::WriteArchive`](super::Action::WriteArchive), also if the write has failed.
+    ArchiveWritten {
         number: u64,
     },
     /// The checkpoint store found a checkpoint damaged, and loaded an older one of the same branch instead.
-    FellBack {
+    StateDamaged {
         damaged: Header,
-        to: Header,
+        fallback: Header,
     },
     Reconciled {
         name: Name,
@@ -357,7 +357,7 @@ pub enum Outcome {
 /// Why this build cannot continue a run. Each text explains the reason to operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stuck {
-    Unreadable(String),
+    UnreadableState(String),
     /// This build cannot read the args of a run that has no state yet. Another build may be able to.
     UnreadableArgs(String),
     /// The run's next state or its output cannot be saved: it exceeds a limit, or cannot be encoded.

@@ -20,7 +20,7 @@ pub struct Now {
 }
 
 impl Now {
-    pub const fn unix(&self) -> u64 {
+    pub const fn unix_secs(&self) -> u64 {
         self.wall_ms / 1000
     }
 }

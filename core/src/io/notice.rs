@@ -17,7 +17,7 @@ use crate::time::Time;
 /// A fact for the user's events, the metrics and the log.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Notice {
-    State(NodeState),
+    StateChanged(NodeState),
     /// Too few peers echo this node's datagrams, so it stops its tasks of this mode.
     Fenced(Mode),
     /// Enough peers echo this node again, so it may run tasks of this mode.
@@ -25,7 +25,7 @@ pub enum Notice {
     /// No peer has echoed this node's datagrams for `fence_after`. Reported in every mode.
     Isolated {
         /// The peers that do not answer, and may be alive.
-        missed: Vec<NodeId>,
+        silent_peers: Vec<NodeId>,
     },
     /// A peer echoes this node again, or no peer is left that could.
     IsolationEnded,
@@ -33,7 +33,7 @@ pub enum Notice {
     Stalled {
         lasted: Duration,
         /// This node's tasks that other nodes took over meanwhile.
-        elsewhere: Vec<Name>,
+        taken_over: Vec<Name>,
     },
     /// A peer was seen for the first time.
     PeerUp(SessionId),
@@ -41,7 +41,7 @@ pub enum Notice {
         session: SessionId,
         why: Gone,
         /// A [`Notice::PeerUp`] was reported. False for a session that ended before this node began, but is in gossip.
-        announced: bool,
+        was_announced: bool,
     },
     /// A task has started on this node.
     Started {
@@ -52,7 +52,7 @@ pub enum Notice {
         /// The task's previous owner, if any.
         from: Option<SessionId>,
         /// When this node learned that the task was released, if it was.
-        freed: Option<Time>,
+        freed_at: Option<Time>,
     },
     Moved {
         name: Name,
@@ -101,7 +101,7 @@ pub enum Notice {
     /// A task's newest state could not be recovered. The text says what was done instead.
     StateLost {
         name: Name,
-        what: String,
+        fallback: String,
     },
     /// A finished run had been started again, and that copy was stopped.
     EndedRunRestarted {
@@ -115,7 +115,7 @@ pub enum Notice {
     WriteFailed {
         /// The write that failed, and the error.
         text: String,
-        elsewhere: bool,
+        on_peer: bool,
     },
     Warning(String),
 }
@@ -211,7 +211,7 @@ pub enum CallError {
     #[error("no node accepted the task: {0}; start a node that registers its kind, or try again")]
     NoNode(Refusal),
     #[error("this node knows no task with this name: check the name, or wait for gossip")]
-    Unknown,
+    UnknownName,
     #[error("the task has ended already")]
     Ended,
     /// No later command reverses a cancellation (Rule 23).

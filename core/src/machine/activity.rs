@@ -8,7 +8,7 @@ use super::begin::voting::Voting;
 use super::conflict::reconcile::Reconciling;
 use super::copies::Copies;
 use super::phases::{
-    FinalPhase, HandoverPhase, HeldPhase, IncomingPhase, OpenPhase, StoppedPhase, Subset,
+    FinalPhase, HandoverPhase, HeldPhase, IncomingPhase, OpenPhase, PhaseSubset, StoppedPhase,
     TransferredPhase,
 };
 use crate::branch::Header;
@@ -36,7 +36,7 @@ pub(crate) enum Activity {
         from: Option<SessionId>,
         until: Time,
         /// The peers that failed to deliver a checkpoint. Other holders are asked first.
-        failed: BTreeSet<SessionId>,
+        failed_peers: BTreeSet<SessionId>,
     },
     /// The task is ready to start, but waits for votes (Rule 25), or for the disk to record the start (Rule 28).
     Voting(Box<Voting>),
@@ -47,10 +47,10 @@ pub(crate) enum Activity {
     Incoming {
         phase: IncomingPhase,
         /// The source has published the phase `Transferred`.
-        transferred: bool,
+        is_transferred: bool,
         /// The source was running the task when it made the offer, so the claim needs no settling (Rule 13).
-        from_runner: bool,
-        confirmed_at: Time,
+        was_running: bool,
+        accept_sent_at: Time,
     },
     /// The task has stopped to merge the branches that other copies of it have written (Rule 22).
     Reconciling(Reconciling),
@@ -109,7 +109,7 @@ impl Activity {
     }
 
     /// The current phase, converted for a next state that keeps publishing it. `None` means an illegal transition.
-    pub(crate) fn same_phase<S: Subset>(&self) -> Option<S> {
+    pub(crate) fn phase_as<S: PhaseSubset>(&self) -> Option<S> {
         let same = S::of(self.phase());
         debug_assert!(same.is_some(), "{self:?} is not {}", std::any::type_name::<S>());
         same
@@ -158,8 +158,8 @@ pub(crate) struct Settling {
     /// An answer has shown another claimant, past or present.
     pub has_rival: bool,
     /// Whether the peers that have answered know all names from before a restart (Rule 14).
-    pub past: NameHistory,
-    pub since: Time,
+    pub name_history: NameHistory,
+    pub claimed_at: Time,
     pub until: Time,
 }
 
@@ -168,13 +168,13 @@ pub(crate) struct Settling {
 pub(crate) struct Finding {
     pub phase: HeldPhase,
     pub awaited: BTreeSet<SessionId>,
-    pub found: Vec<(SessionId, Header)>,
+    pub reported: Vec<(SessionId, Header)>,
     /// When to stop waiting for the missing answers.
     pub until: Time,
     /// When to treat the state as lost.
     pub give_up_at: Time,
     /// Every live peer has been asked, not only the replicas.
-    pub asked_all: bool,
+    pub has_asked_all: bool,
     /// The peers that failed to deliver a checkpoint. Other holders are asked first.
-    pub failed: BTreeSet<SessionId>,
+    pub failed_peers: BTreeSet<SessionId>,
 }

@@ -30,18 +30,18 @@ pub(crate) struct Agenda {
     pub deferred: BTreeSet<Name>,
     /// During a takeover of many tasks, `Agenda::deferred` waits until this time.
     pub takeover_until: Time,
-    pub window: ClaimWindow,
+    pub claim_window: ClaimWindow,
     pub postponed: PostponedCopies,
     pub alarms: BTreeSet<(Time, Name)>,
     pub alarm_of: BTreeMap<Name, Time>,
     /// After a change of membership, the earliest and the latest time to review this node's own tasks and copies.
-    pub review: Option<(Time, Time)>,
+    pub review_window: Option<(Time, Time)>,
     /// Vacant names that this node could not take over for lack of a slot.
     pub waiting_for_slot: BTreeSet<Name>,
-    pub copies_due: BTreeSet<Name>,
-    pub found: BTreeSet<Name>,
+    pub end_copies_due: BTreeSet<Name>,
+    pub found_on_disk: BTreeSet<Name>,
     /// The tasks that another node was asked to start, by the id of the request.
-    pub starts: BTreeMap<u64, Name>,
+    pub remote_starts: BTreeMap<u64, Name>,
     pub next_start_id: u64,
     /// Tasks with a command whose callers wait for its confirmation.
     pub unconfirmed_commands: BTreeSet<Name>,
@@ -51,28 +51,28 @@ impl Task {
     /// Applies every rule to the current knowledge about this task.
     fn evaluate(&mut self, env: &mut Env) {
         if self.runs_safely_elsewhere(env) {
-            self.evaluate_children(env);
+            self.update_families(env);
             return self.report_owner(env);
         }
         self.evaluate_conflict(env);
         self.evaluate_interrupted_step(env);
         self.evaluate_activity(env);
-        self.evaluate_stale_copy(env);
+        self.purge_if_stopped(env);
         self.evaluate_branches(env);
-        self.evaluate_parent(env);
+        self.follow_parent_cancel(env);
         self.evaluate_command(env);
-        self.evaluate_free(env);
+        self.track_release_time(env);
         self.evaluate_takeover(env);
-        self.evaluate_end(env);
-        self.evaluate_failure(env);
+        self.republish_end(env);
+        self.release_failed_claim(env);
         self.evaluate_cancelled_failure(env);
-        self.evaluate_copies(env);
+        self.evaluate_end_copies(env);
         self.evaluate_pending_branch(env);
         self.evaluate_cleanup(env);
-        self.evaluate_retire(env);
-        self.evaluate_idle(env);
-        self.evaluate_following(env);
-        self.evaluate_children(env);
+        self.retire_if_due(env);
+        self.forget_if_unused(env);
+        self.evaluate_claim_waiters(env);
+        self.update_families(env);
         self.report_owner(env);
     }
 
@@ -97,7 +97,7 @@ impl Task {
             let has_stopped = env.is_void(claim) || claim.phase == Phase::Released;
             has_stopped
                 && claim.run == owner.run
-                && owner.beats(claim)
+                && owner.outranks(claim)
                 && !claim.phase.is_terminal()
         };
         env.members.get(&owner.session).is_some_and(Peer::is_live)
@@ -136,7 +136,7 @@ impl Task {
                     self.evaluate_replicas(env);
                     self.evaluate_callers(env);
                 }
-                self.drain_one(env);
+                self.begin_drain(env);
             }
             Activity::Running | Activity::Kept(_) => {
                 self.evaluate_quarantine(env);
@@ -162,13 +162,13 @@ impl Machine {
     /// Evaluates all dirty names, and then sends the batched messages and replies.
     pub(crate) fn evaluate_and_flush(&mut self) {
         self.evaluate_dirty();
-        while self.start_due_retry()
+        while self.start_suspect_if_due()
             || self.env.resume_deferred_offer()
-            || self.env.resume_drain_of_internal_tasks()
+            || self.env.drain_internal_tasks()
         {
             self.evaluate_dirty();
         }
-        self.env.send_questions(limits::LISTED);
+        self.env.send_questions(limits::PER_MESSAGE);
         self.env.send_ballots();
         self.env.publish_header();
         if std::mem::take(&mut self.env.status.must_announce) {
@@ -193,7 +193,7 @@ impl Machine {
             self.env.agenda.deferred.extend(of_peers);
             let duration = TICK_INTERVAL.min(self.env.config.timing.takeover_delay);
             self.env.agenda.takeover_until = self.env.now.at + duration;
-            self.env.agenda.window = ClaimWindow::new(self.env.now.at + duration / 2);
+            self.env.agenda.claim_window = ClaimWindow::new(self.env.now.at + duration / 2);
         }
         self.env.agenda.vacant.extend(names);
         self.env.mark_batch_dirty();
@@ -221,7 +221,7 @@ impl Machine {
 
     /// Marks the names of at most `max` due alarms as dirty.
     pub(crate) fn fire_alarms(&mut self, max: usize) {
-        if let Some((at, latest)) = self.env.agenda.review {
+        if let Some((at, latest)) = self.env.agenda.review_window {
             self.review_if_due(at, latest);
         }
         for _ in 0..max {
@@ -241,9 +241,9 @@ impl Machine {
             return;
         }
         let starting = self.tasks.locals().any(|task| task.is_starting());
-        self.env.agenda.review = (starting && now < latest)
+        self.env.agenda.review_window = (starting && now < latest)
             .then(|| (now + TICK_INTERVAL + self.env.members.lag(), latest));
-        if self.env.agenda.review.is_none() {
+        if self.env.agenda.review_window.is_none() {
             self.schedule_kept_and_running();
             self.schedule_end_copies();
         }
@@ -300,15 +300,16 @@ impl Env {
     pub(crate) fn schedule_review(&mut self) {
         let now = self.now.at;
         self.agenda
-            .review
+            .review_window
             .get_or_insert((now + TICK_INTERVAL, now + self.config.timing.convergence()));
     }
 
     pub(crate) fn mark_batch_dirty(&mut self) {
-        let Agenda { vacant, deferred: later, dirty, takeover_until, window, .. } =
+        let Agenda { vacant, deferred, dirty, takeover_until, claim_window: window, .. } =
             &mut self.agenda;
-        let mut next_later = || (self.now.at >= *takeover_until).then(|| later.pop_first())?;
-        let next = std::iter::from_fn(|| vacant.pop_first().or_else(&mut next_later));
+        let mut next_deferred =
+            || (self.now.at >= *takeover_until).then(|| deferred.pop_first())?;
+        let next = std::iter::from_fn(|| vacant.pop_first().or_else(&mut next_deferred));
         dirty.extend(next.take(BATCH_SIZE.min(window.free_capacity(self.now.at))));
     }
 }

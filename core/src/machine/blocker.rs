@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::activity::{Activity, StopReason};
 use super::local::Local;
 use super::task::Task;
-use super::{Env, Machine, Needs};
+use super::{Env, Machine, ParkedFor};
 use crate::claim::{Phase, RunCommand, Spec};
 use crate::ids::{Kind, Name, NodeId, RunId, SessionId};
 use crate::io::Gone;
@@ -26,20 +26,20 @@ pub enum Blocker {
     /// The task's newest state cannot be found. `resume` continues without that state.
     StateLost,
     /// These nodes stopped after this one, and have not returned (Rule 14).
-    LastNodes(Vec<NodeId>),
+    AwaitsLastNodes(Vec<NodeId>),
     /// The task waits for its isolated retry (Rule 28).
-    IsolatedRetry {
+    AwaitsIsolatedRetry {
         /// When the task was parked.
         since: Time,
         /// The retry cannot begin before another node has joined.
         needs_node: bool,
     },
     /// These nodes have not answered yet whether the task may start, or which checkpoints they have.
-    Answers(Vec<NodeId>),
-    Checkpoint,
-    Votes,
+    AwaitsAnswers(Vec<NodeId>),
+    AwaitsCheckpoint,
+    AwaitsVotes,
     /// The task was asked to stop, and its step has not ended.
-    Stops(Stopping),
+    AwaitsStop(Stopping),
     /// The task's code did not stop within its grace period.
     Unstoppable,
     /// No live node holds the task.
@@ -84,7 +84,7 @@ pub enum TakeoverObstacle {
     /// No peer acknowledges this node's datagrams, so this node may be the one that is cut off.
     Alone,
     /// Too many nodes fell silent at once, so takeovers after a crash or silence are paused (Rule 7).
-    Brake(Time),
+    PausedUntil(Time),
     NoNode(MissingNode),
 }
 
@@ -94,13 +94,15 @@ impl Machine {
         let task = self.tasks.get(name)?;
         match task.active_local() {
             Some(local) => task.own_blocker(&self.env, local),
-            None if task.may_be_stale(&self.env) => Some(Blocker::LastNodes(self.awaited_nodes())),
+            None if task.may_be_stale(&self.env) => {
+                Some(Blocker::AwaitsLastNodes(self.awaited_nodes()))
+            }
             None => task.vacancy_blocker(&self.env),
         }
     }
 
     /// The nodes that could run a task if they were not cordoned.
-    pub fn cordoned_for(&self, name: &Name, run: RunId) -> Vec<NodeId> {
+    pub fn cordoned_candidates(&self, name: &Name, run: RunId) -> Vec<NodeId> {
         let Some(task) = self.tasks.get(name) else { return Vec::new() };
         let Some(spec) = task.spec_of(run) else { return Vec::new() };
         let (Env { config, members, .. }, version) = (&self.env, task.best_state_version(run));
@@ -122,7 +124,7 @@ impl Machine {
         match *local.phase() {
             Phase::Running => Some(local.loop_state.started_at),
             ref phase if phase.is_suspended() => local.parking.as_ref()?.since,
-            ref phase if phase.is_terminal() => Some(task.end.as_ref()?.at),
+            ref phase if phase.is_terminal() => Some(task.end.as_ref()?.ended_at),
             _ => None,
         }
     }
@@ -132,14 +134,14 @@ impl Task {
     fn own_blocker(&self, env: &Env, local: &Local) -> Option<Blocker> {
         let nodes = |of: &BTreeSet<SessionId>| of.iter().map(|of| of.node.clone()).collect();
         Some(match &local.activity {
-            Activity::Settling(settling) => Blocker::Answers(nodes(&settling.awaited)),
-            Activity::Finding(finding) => Blocker::Answers(nodes(&finding.awaited)),
-            Activity::Fetching { .. } | Activity::Incoming { .. } => Blocker::Checkpoint,
-            Activity::Voting(_) if !env.has_votes(local) => Blocker::Votes,
-            Activity::Stopping(_) if local.loop_state.unstoppable => Blocker::Unstoppable,
-            Activity::Stopping(why) => Blocker::Stops(match why {
+            Activity::Settling(settling) => Blocker::AwaitsAnswers(nodes(&settling.awaited)),
+            Activity::Finding(finding) => Blocker::AwaitsAnswers(nodes(&finding.awaited)),
+            Activity::Fetching { .. } | Activity::Incoming { .. } => Blocker::AwaitsCheckpoint,
+            Activity::Voting(_) if !env.has_votes(local) => Blocker::AwaitsVotes,
+            Activity::Stopping(_) if local.loop_state.is_unstoppable => Blocker::Unstoppable,
+            Activity::Stopping(why) => Blocker::AwaitsStop(match why {
                 StopReason::Transfer | StopReason::Release => {
-                    Stopping::Move(local.target().map(|to| to.node.clone()))
+                    Stopping::Move(local.accepted_target().map(|to| to.node.clone()))
                 }
                 StopReason::Pause
                     if self.command.as_deref().is_some_and(|it| it.command == RunCommand::Run) =>
@@ -153,17 +155,17 @@ impl Task {
                 }
             }),
             _ => match self.needs(env)? {
-                Needs::Node(_, version) => {
+                ParkedFor::Node(_, version) => {
                     Blocker::NoNode(self.missing_node(env, &local.spec, version))
                 }
-                Needs::Build(_) => Blocker::Unreadable(self.why_kept(env, local)),
-                Needs::IsolatedRetry => Blocker::IsolatedRetry {
+                ParkedFor::Build(_) => Blocker::Unreadable(self.why_parked(env, local)),
+                ParkedFor::IsolatedRetry => Blocker::AwaitsIsolatedRetry {
                     since: local.parking.as_ref().and_then(|it| it.since).unwrap_or(env.now.at),
                     needs_node: self.needs_node_for_retry(env),
                 },
-                Needs::State if local.draft.state_lost => Blocker::StateLost,
+                ParkedFor::State if local.draft.state_lost => Blocker::StateLost,
                 // The claim's note explains these cases on every node.
-                Needs::State | Needs::Quarantine => return None,
+                ParkedFor::State | ParkedFor::Quarantine => return None,
             },
         })
     }
@@ -176,7 +178,7 @@ impl Task {
             |spec: &&Spec| self.candidates(env, spec, version, &BTreeSet::new()).is_empty();
         let obstacle = match env.members.brake_until().filter(|until| now < *until) {
             _ if env.fencing.is_fenced(mode) => Some(TakeoverObstacle::Fenced(mode)),
-            Some(until) => Some(TakeoverObstacle::Brake(until)),
+            Some(until) => Some(TakeoverObstacle::PausedUntil(until)),
             None if !env.members.may_take_over(now, mode) => Some(TakeoverObstacle::Alone),
             None => (self.spec_of(top.run).filter(lacking))
                 .map(|spec| TakeoverObstacle::NoNode(self.missing_node(env, spec, version))),

@@ -32,7 +32,7 @@ pub struct RolloutRules {
     /// The node is not up until it has met its cluster (Rule 44).
     pub waits_for_cluster: bool,
     /// The service has a readiness check of its own (Rule 45).
-    pub has_check: bool,
+    pub has_ready_check: bool,
     /// A drain that would lose tasks waits for another node (Rule 46).
     pub waits_for_successor: bool,
 }
@@ -53,17 +53,17 @@ pub struct MachineConfig {
     pub voters: Voters,
     /// How many other nodes get each checkpoint.
     pub replicas: usize,
-    pub seeds: bool,
+    pub has_seeds: bool,
     pub rollout: RolloutRules,
     /// The sessions that the data directory lists as members.
     pub members: Vec<SessionId>,
     /// The data directory's record of the last stop.
     pub last_stop: StopRecord,
-    pub boot: Vec<StoredRun>,
+    pub stored_runs: Vec<StoredRun>,
     /// The tombstones of retired runs that the data directory holds, and their budget.
     pub archive: Archive,
     /// The previous process's last sign of life on the disk, in Unix milliseconds.
-    pub alive_ms: Option<u64>,
+    pub last_alive_ms: Option<u64>,
     /// Whether checkpoints survive this process.
     pub durable: bool,
     /// Whether the external store has a ledger, which keeps the tasks that have ended or sleep.
@@ -71,11 +71,11 @@ pub struct MachineConfig {
     /// The stage of this node's import into the ledger (Rule 43). The machine advances it.
     pub import: ImportStage,
     /// Whether a refused reconnect proves death (Rule 5).
-    pub known_dead: bool,
+    pub trusts_refusals: bool,
     /// The most tasks of each kind that this node runs. A kind without an entry has no limit.
     pub kind_limits: BTreeMap<Kind, usize>,
     /// The kinds whose tasks a draining node finishes itself if it can.
-    pub finish_here: BTreeSet<Kind>,
+    pub finish_on_drain: BTreeSet<Kind>,
     /// The most task names that this node tracks.
     pub max_names: usize,
     pub on_lost_state: OnLostState,
@@ -120,7 +120,7 @@ impl MachineConfig {
     }
 
     /// The mode and timeouts that this node's claims publish for tasks of a kind (Rule 11).
-    pub fn terms_of(&self, kind: &Kind) -> TakeoverTerms {
+    pub fn takeover_terms(&self, kind: &Kind) -> TakeoverTerms {
         let (mode, timing) = (self.mode_of(kind), &self.timing);
         match mode.fences() {
             false => TakeoverTerms { mode, ..TakeoverTerms::available(timing.silence_floor) },

@@ -30,12 +30,12 @@ impl Copies {
     pub(crate) fn new(
         to: impl IntoIterator<Item = SessionId>,
         awaited: Position,
-        sent: Time,
+        sent_at: Time,
     ) -> Self {
-        Self { to: to.into_iter().collect(), awaited, sent_at: sent, acked: LiteMap::new() }
+        Self { to: to.into_iter().collect(), awaited, sent_at, acked: LiteMap::new() }
     }
 
-    pub(crate) const fn expect(&mut self, awaited: Position, now: Time) {
+    pub(crate) const fn await_position(&mut self, awaited: Position, now: Time) {
         (self.awaited, self.sent_at) = (awaited, now);
     }
 
@@ -49,16 +49,16 @@ impl Copies {
     }
 
     /// Drops the acknowledgement of a peer that may have lost its copy. Returns whether there was one.
-    pub(crate) fn forget(&mut self, peer: &SessionId) -> bool {
+    pub(crate) fn forget_ack(&mut self, peer: &SessionId) -> bool {
         self.acked.remove(peer).is_some()
     }
 
-    pub(crate) fn forget_all(&mut self) {
+    pub(crate) fn forget_acks(&mut self) {
         self.acked.clear();
     }
 
     /// Whether a peer has acknowledged a position, or one after it.
-    pub(crate) fn has(&self, peer: &SessionId, position: Position) -> bool {
+    pub(crate) fn has_acked(&self, peer: &SessionId, position: Position) -> bool {
         self.acked.get(peer).is_some_and(|held| *held >= position)
     }
 
@@ -67,12 +67,12 @@ impl Copies {
         self.acked.iter().filter(move |(_, held)| **held >= position).map(|(peer, _)| peer)
     }
 
-    pub(crate) fn lacking(&self, position: Position) -> impl Iterator<Item = &SessionId> {
-        self.to.iter().filter(move |to| !self.has(to, position))
+    pub(crate) fn peers_lacking(&self, position: Position) -> impl Iterator<Item = &SessionId> {
+        self.to.iter().filter(move |to| !self.has_acked(to, position))
     }
 
     pub(crate) fn awaited_peers(&self) -> impl Iterator<Item = &SessionId> {
-        self.lacking(self.awaited)
+        self.peers_lacking(self.awaited)
     }
 
     pub(crate) fn is_complete(&self) -> bool {

@@ -7,7 +7,7 @@ use crate::claim::RunCommand;
 use crate::ids::SessionId;
 use crate::io::{Action, Event, Gone, Notice};
 use crate::message::Message;
-use crate::record::Check;
+use crate::record::CheckState;
 
 impl Machine {
     pub(crate) fn dispatch(&mut self, event: Event) {
@@ -15,11 +15,11 @@ impl Machine {
             return;
         }
         match event {
-            Event::Datagram { from, state, version, watermark, released, echoed } => {
+            Event::Datagram { from, state, version, watermark, released, echoed_at: echoed } => {
                 self.env.note_response(&from);
                 self.on_datagram(&from, (state, version), watermark, &released, echoed);
             }
-            Event::Releases { of, watermark, released } => {
+            Event::StoppedClaims { of, watermark, released } => {
                 self.on_releases(&of, watermark, &released)
             }
             Event::Lag(lag) => {
@@ -35,12 +35,16 @@ impl Machine {
             Event::Suspicion { of, suspected } => {
                 self.env.members.set_suspected(self.env.now.at, &of, suspected);
             }
-            Event::PeerRecord { of, record } => self.on_record(&of, record),
+            Event::PeerRecord { of, record } => self.on_peer_record(&of, record),
             Event::PeerLoad { of, load } => {
                 if let Some(peer) = self.env.members.entry_from_gossip(&of, self.env.now.at) {
-                    peer.placed.subtract_reported(peer.load, load, self.env.agenda.starts.len());
+                    peer.placements.subtract_reported(
+                        peer.load,
+                        load,
+                        self.env.agenda.remote_starts.len(),
+                    );
                     if peer.draining_since.is_some() && load.running < peer.load.running {
-                        self.env.agenda.postponed.moved_at = self.env.now.at;
+                        self.env.agenda.postponed.last_move_at = self.env.now.at;
                     }
                     let before = std::mem::replace(&mut peer.load, load);
                     if (before.full, before.check) != (load.full, load.check) {
@@ -52,7 +56,7 @@ impl Machine {
             Event::Specs { specs } => specs.into_iter().for_each(|spec| {
                 self.update(&spec.name.clone(), |task, env| task.learn_spec(env, spec));
             }),
-            Event::DesiredStates { desires: commands } => {
+            Event::DesiredStates { states: commands } => {
                 commands.into_iter().for_each(|desired| {
                     self.update(&desired.name.clone(), |task, env| {
                         task.merge_command(env, desired)
@@ -61,38 +65,40 @@ impl Machine {
             }
             Event::CaughtUp { of } => {
                 if let Some(peer) = self.env.members.entry_from_gossip(&of, self.env.now.at) {
-                    peer.caught_up = true;
+                    peer.has_synced = true;
                 }
             }
             Event::LinkUp { with } => self.on_link_up(&with),
-            Event::LinkDown { with, refused } => self.on_link_down(&with, refused),
+            Event::LinkDown { with, port_refused: refused } => self.on_link_down(&with, refused),
             Event::Message { from, message } => self.on_message(&from, message),
-            Event::Run { call, spec, is_rerun: again } => {
+            Event::Run { call, spec, is_rerun } => {
                 let caller = Caller::Here(call);
-                self.update(&spec.name.clone(), |task, env| task.on_run(env, caller, spec, again));
+                self.update(&spec.name.clone(), |task, env| {
+                    task.on_run(env, caller, spec, is_rerun)
+                });
             }
-            Event::Wake { call, spec } => {
+            Event::WakeSleeper { call, spec } => {
                 let caller = Caller::Waking(call);
                 self.update(&spec.name.clone(), |task, env| task.on_run(env, caller, spec, true));
             }
-            Event::RevealQuiet(name) => self.on_reveal(name.as_ref()),
+            Event::RevealQuiet(name) => self.reveal_quiet_runs(name.as_ref()),
             Event::RunHere { call, spec, is_short } => {
-                let caller = Caller::Claimed { call, is_short };
+                let caller = Caller::Polled { call, is_short };
                 self.update(&spec.name.clone(), |task, env| task.on_run(env, caller, spec, true));
             }
             Event::Command { call, name, run, command } => {
                 self.update(&name, |task, env| task.on_local_command(env, call, run, command));
             }
-            Event::ImportProgress { left } => self.on_import_progress(left),
-            Event::Imported(claim) => {
+            Event::ImportProgress { remaining: left } => self.on_import_progress(left),
+            Event::ClaimImported(claim) => {
                 self.update(&claim.name, |task, env| task.on_imported(env, &claim));
             }
-            Event::ClaimOverruled(claim) => self.on_overruled(&claim),
-            Event::StoreCommand { name, run, command, version } => {
+            Event::ClaimOverruled(claim) => self.on_claim_overruled(&claim),
+            Event::RowCommand { name, run, command, version } => {
                 self.update(&name, |task, env| task.on_store_command(env, run, command, version));
             }
             Event::SetAside { call, name, run, payload: last } => {
-                self.set_aside(call, &name, run, last)
+                self.set_failure_aside(call, &name, run, last)
             }
             Event::Retry { call, name, run, last_state: last } => {
                 self.update(&name, |task, env| {
@@ -105,14 +111,14 @@ impl Machine {
                 });
             }
             Event::Move { call, name, run, node } => {
-                self.update(&name, |task, env| task.on_move(env, call, run, &node));
+                self.update(&name, |task, env| task.on_move_request(env, call, run, &node));
             }
             Event::Rebalance(how) => self.env.on_rebalance(how),
             Event::Cordon(on) => self.on_cordon(on),
             Event::StopWaiting if self.awaits_cluster() => self.start_without_cluster(),
-            Event::StopWaiting => self.env.stop_waiting(),
-            Event::Seeds(answers) => self.env.boot.seeds = answers,
-            Event::CheckPassed => self.set_check(Check::Passed),
+            Event::StopWaiting => self.env.skip_awaited_nodes(),
+            Event::SeedAnswers(answers) => self.env.boot.seed_answers = answers,
+            Event::ReadyCheckPassed => self.set_check(CheckState::Passed),
             Event::RuntimeBlocked(by) => {
                 self.env.health.blocked_by = by;
                 // The process may terminate next, so peers must learn now which tasks block it.
@@ -122,34 +128,36 @@ impl Machine {
             Event::Drain { deadline } => self.on_drain(deadline),
             Event::DrainNow => self.on_drain_now(),
             Event::Leave => self.on_leave(),
-            Event::Committed { header, state, forced } => {
+            Event::Committed { header, state, is_forced: forced } => {
                 self.update(&header.name.clone(), |task, env| {
                     task.on_committed(env, header, state, forced);
                 });
             }
-            Event::Stopped { name, epoch, final_checkpoint, lost_work: lost } => {
-                self.update(&name, |task, env| task.on_stopped(env, epoch, final_checkpoint, lost));
+            Event::Stopped { name, epoch, final_checkpoint, lost_work } => {
+                self.update(&name, |task, env| {
+                    task.on_stopped(env, epoch, final_checkpoint, lost_work)
+                });
             }
-            Event::Slept { name, epoch, final_checkpoint } => {
+            Event::FellAsleep { name, epoch, final_checkpoint } => {
                 self.update(&name, |task, env| task.on_slept(env, epoch, final_checkpoint));
             }
             Event::Unstoppable { name, epoch } => {
                 self.update(&name, |task, env| task.on_unstoppable(env, epoch));
             }
             Event::Warning { text } => self.env.notify(Notice::Warning(text)),
-            Event::RetryDelay { name, epoch, times, delay: backoff } => {
-                self.update(&name, |task, env| task.on_backoff(env, epoch, times, *backoff));
+            Event::RetryDelay { name, epoch, failures: times, delay } => {
+                self.update(&name, |task, env| task.on_backoff(env, epoch, times, *delay));
             }
-            Event::Failing { name, epoch, times } => {
-                self.update(&name, |task, env| task.on_failing(env, epoch, times));
+            Event::Failing { name, epoch, failures: times } => {
+                self.update(&name, |task, env| task.move_failing_task(env, epoch, times));
             }
-            Event::Granted { name } => self.update(&name, |task, env| task.on_granted(env)),
-            Event::Idle(idle) => self.env.on_idle(idle),
-            Event::MostlyWaiting { name, epoch, waits } => {
-                self.update(&name, |task, env| task.on_waiting(env, epoch, waits));
+            Event::RowGranted { name } => self.update(&name, |task, env| task.on_row_granted(env)),
+            Event::IdleCounts(idle) => self.env.on_idle_counts(idle),
+            Event::MostlyWaiting { name, epoch, is_waiting: waits } => {
+                self.update(&name, |task, env| task.on_mostly_waiting(env, epoch, waits));
             }
-            Event::Resting { name, epoch, resting } => {
-                self.update(&name, |task, env| task.on_resting(env, epoch, resting));
+            Event::BlamedWait { name, epoch, is_waiting: resting } => {
+                self.update(&name, |task, env| task.on_wait_changed(env, epoch, resting));
             }
             Event::Ended { name, epoch, outcome, last_state: last } => {
                 self.update(&name, |task, env| task.on_ended(env, epoch, outcome, last));
@@ -157,22 +165,22 @@ impl Machine {
             Event::Stuck { name, epoch, final_checkpoint, why } => {
                 self.update(&name, |task, env| task.on_stuck(env, epoch, final_checkpoint, why));
             }
-            Event::Stored { header, from, error } => {
+            Event::StoredState { header, from, error } => {
                 self.update(&header.name.clone(), |task, env| {
                     task.on_stored(env, header, from, error)
                 });
             }
             Event::StoredRun { name } => self.update(&name, |task, env| {
                 task.on_command_stored(env);
-                task.on_run_recorded(env);
+                task.on_run_record_stored(env);
             }),
             Event::StoredEnd { name, run, from, error } => {
                 self.update(&name, |task, env| task.on_stored_end(env, run, from, error));
             }
-            Event::Loaded { header, failed: true, .. } => {
+            Event::LoadedState { header, read_failed: true, .. } => {
                 self.update(&header.name.clone(), |task, env| task.on_load_failed(env, &header));
             }
-            Event::Loaded { header, state, .. } => {
+            Event::LoadedState { header, state, .. } => {
                 self.update(&header.name.clone(), |task, env| task.on_loaded(env, header, state));
             }
             Event::LoadedEnd { name, run, output } => self.update(&name, |task, env| {
@@ -184,20 +192,24 @@ impl Machine {
                 self.update(&name, |task, env| task.on_loaded_last_state(env, header, state));
             }
             Event::FlowRecorded { name, epoch, record } => {
-                self.update(&name, |task, _| task.on_recorded(epoch, record));
+                self.update(&name, |task, _| task.on_flow_record(epoch, record));
             }
             Event::LastProgress { name, run, progress } => {
                 self.update(&name, |task, _| {
                     task.rare.last_progress = Some(Box::new((run, progress)))
                 });
             }
-            Event::Dismissed(it) | Event::FetchedTombstone(it) => self.on_tombstones(vec![it]),
-            Event::Archived { number } => {
-                self.env.retired.write_numbers.1 = number;
+            Event::FailureDismissed(it) | Event::FetchedTombstone(it) => {
+                self.on_tombstones(vec![it])
+            }
+            Event::ArchiveWritten { number } => {
+                self.env.retired.archive_writes.1 = number;
                 self.env.pull_archive();
             }
-            Event::FellBack { damaged, to } => {
-                self.update(&to.name.clone(), |task, _| task.on_fell_back(&damaged, to));
+            Event::StateDamaged { damaged, fallback: to } => {
+                self.update(&to.name.clone(), |task, _| {
+                    task.replace_damaged_checkpoint(&damaged, to)
+                });
             }
             Event::Reconciled { name, epoch, chosen } => {
                 self.update(&name, |task, env| task.on_reconciled(env, epoch, chosen));
@@ -243,9 +255,9 @@ impl Machine {
                 self.env.send(from, Message::LeaveAck);
                 self.declare_gone(from, Gone::Left);
                 // A peer that leaves will not acknowledge this node's own goodbye, so stop waiting for it.
-                self.env.on_goodbye_acknowledged(from);
+                self.env.on_goodbye_acked(from);
             }
-            Message::LeaveAck => self.env.on_goodbye_acknowledged(from),
+            Message::LeaveAck => self.env.on_goodbye_acked(from),
             Message::Dead { session } => {
                 if self.env.members.on_death_observed(self.env.now.at, &session, from) {
                     self.on_gone(&session, Gone::Dead);
@@ -254,7 +266,9 @@ impl Machine {
             Message::Gone { sessions } => self.on_reported_gone(sessions),
             Message::Forgotten { sessions } => self.on_reported_forgotten(sessions),
             Message::Start { call, spec } => {
-                self.update(&spec.name.clone(), |task, env| task.on_start(env, from, call, spec));
+                self.update(&spec.name.clone(), |task, env| {
+                    task.on_start_request(env, from, call, spec)
+                });
             }
             Message::StartReply { call, result } => self.on_start_reply(from, call, result),
             Message::Ask { asks } => self.on_ask(from, asks),
@@ -265,22 +279,22 @@ impl Machine {
                     });
                 });
             }
-            Message::Offer { claim, epoch, spec, desired, idle, version, cause } => {
-                let terms = OfferDetails { epoch, idle, version, cause };
+            Message::Offer { claim, epoch, spec, desired, idle, state_version: version, cause } => {
+                let details = OfferDetails { epoch, is_idle: idle, state_version: version, cause };
                 self.update(&spec.name.clone(), |task, env| {
-                    task.on_offer(env, from, claim, spec, desired, terms);
+                    task.on_offer(env, from, claim, spec, desired, details);
                 });
             }
             Message::OfferReply { name, epoch, result } => {
                 self.update(&name, |task, env| task.on_offer_reply(env, from, epoch, result));
             }
             Message::Move { name, run, to } => {
-                self.update(&name, |task, env| task.on_move_asked(env, run, to));
+                self.update(&name, |task, env| task.on_forwarded_move(env, run, to));
             }
             Message::Withdraw { name, epoch } => {
                 self.update(&name, |task, env| task.on_withdraw(env, from, epoch));
             }
-            Message::Checkpoint { claim, spec, header, state, in_step } => {
+            Message::Checkpoint { claim, spec, header, state, time_in_step: in_step } => {
                 self.update(&header.name.clone(), |task, env| {
                     task.on_checkpoint(env, from, (claim, in_step), spec, header, state);
                 });
@@ -295,7 +309,9 @@ impl Machine {
                 self.continue_copy_replacement();
             }
             Message::Obsolete { header } => {
-                self.update(&header.name.clone(), |task, env| task.on_obsolete(env, &header));
+                self.update(&header.name.clone(), |task, env| {
+                    task.drop_obsolete_copies(env, &header)
+                });
             }
             Message::Transferred { name, run, epoch, final_checkpoint, holders } => {
                 self.update(&name, |task, env| {
@@ -318,14 +334,14 @@ impl Machine {
             }
             Message::StateData { header, state } => {
                 // A state that does not match its checkpoint header counts as missing (invariant H4).
-                let state = state.filter(|state| header.describes(state));
+                let state = state.filter(|state| header.matches_state(state));
                 self.update(&header.name.clone(), |task, env| {
                     task.on_state_data(env, header, state)
                 });
             }
             Message::Ended { claim, spec, output, last_state: last, age, record } => {
                 self.update(&claim.name.clone(), |task, env| {
-                    task.on_ended_elsewhere(env, from, claim, spec, (output.or(last), record), age);
+                    task.on_end_from_peer(env, from, claim, spec, (output.or(last), record), age);
                 });
             }
             Message::EndedReply { name, run } => {
@@ -348,20 +364,22 @@ impl Machine {
             Message::Restart { status } => self.env.on_restart_status(from, *status),
             Message::Retired { tombstones } => self.on_tombstones(tombstones),
             Message::ArchiveOffer => self.env.on_archive_offer(from),
-            Message::ArchivePull { from: bucket, digests, up_to } => {
+            Message::ArchivePull { from: bucket, digests, max_age: up_to } => {
                 self.env.on_archive_pull(from, bucket, &digests, up_to);
             }
             Message::ArchivePage { from: bucket, next, tombstones } => {
                 self.on_archive_page(from, (bucket, next), tombstones);
             }
-            Message::FoundOnDisk { offers } => offers.into_iter().for_each(|(name, run, best)| {
-                self.update(&name, |task, env| task.on_found(env, from, run, best));
-            }),
+            Message::FoundOnDisk { runs: offers } => {
+                offers.into_iter().for_each(|(name, run, best)| {
+                    self.update(&name, |task, env| task.on_peer_found_run(env, from, run, best));
+                })
+            }
         }
     }
 
     fn on_relayed(&mut self, by: &SessionId, writer: &SessionId, message: Message) {
-        self.relayed(writer, by);
+        self.note_relay(writer, by);
         if !matches!(message, Message::Leave) {
             return self.on_message(writer, message);
         }
@@ -385,9 +403,9 @@ impl Env {
             self.forgotten.records.insert(of.clone(), record.clone());
         }
         match event {
-            Event::Datagram { from, echoed: None, .. } => self.is_forgotten(from),
+            Event::Datagram { from, echoed_at: None, .. } => self.is_forgotten(from),
             Event::Heartbeat { of }
-            | Event::Releases { of, .. }
+            | Event::StoppedClaims { of, .. }
             | Event::Suspicion { of, .. }
             | Event::PeerRecord { of, .. }
             | Event::PeerLoad { of, .. }

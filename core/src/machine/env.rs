@@ -6,7 +6,7 @@ use super::begin::restart::Restart;
 use super::config::MachineConfig;
 use super::handover::spreading::Spreading;
 use super::local::Local;
-use super::unresponsive::Unresponsive;
+use super::unresponsive::PeerWatches;
 use super::{
     agenda, begin::boot, begin::voting, end::archiving, fence, fence::stall, handover::balance,
     handover::drain, knowledge, own_claims, publish, quarantine, run::backpressure, run::children,
@@ -25,11 +25,11 @@ pub(crate) struct Env {
     pub config: MachineConfig,
     pub now: Now,
     pub members: Members,
-    pub unresponsive: Unresponsive,
+    pub unresponsive: PeerWatches,
     pub forgotten: takeover::ForgottenSessions,
-    pub evidence: evidence::Evidence,
+    pub evidence: evidence::PeerEvidence,
     pub status: publish::OwnStatus,
-    pub known: knowledge::Known,
+    pub known: knowledge::KnownNames,
     pub own_claims: own_claims::OwnClaims,
     pub versions: versions::Revisions,
     pub boot: boot::Boot,
@@ -64,16 +64,16 @@ pub(crate) struct Outbox {
 impl Outbox {
     /// Asks a peer about this node's claim (Rule 13).
     pub(crate) fn ask(&mut self, to: SessionId, local: &Local) {
-        self.questions.entry(to).or_default().push(local.question());
+        self.questions.entry(to).or_default().push(local.settling_question());
     }
 }
 
 impl Env {
     pub(crate) fn new(now: Now, mut config: MachineConfig) -> Self {
-        config.replicas = config.replicas.min(limits::OF_ONE);
+        config.replicas = config.replicas.min(limits::PER_NAME);
         let modes = config.modes();
         // If every mode in use self-fences, a refused connection does not count as proof of death (Rule 5).
-        let known_dead = config.known_dead && modes.iter().any(|mode| !mode.fences());
+        let known_dead = config.trusts_refusals && modes.iter().any(|mode| !mode.fences());
         let members = Members::new(
             now.at,
             config.me.clone(),
@@ -81,15 +81,15 @@ impl Env {
             known_dead,
             &config.members,
         );
-        let votes = config.max_names.saturating_add(config.ended_allowance());
+        let votes = config.max_names.saturating_add(config.max_ended_names());
         Self {
             now,
             members,
-            unresponsive: Unresponsive::default(),
+            unresponsive: PeerWatches::default(),
             forgotten: takeover::ForgottenSessions::new(now.at),
-            evidence: evidence::Evidence::default(),
+            evidence: evidence::PeerEvidence::default(),
             status: publish::OwnStatus::new(config.record.since_ms),
-            known: knowledge::Known::default(),
+            known: knowledge::KnownNames::default(),
             own_claims: own_claims::OwnClaims::default(),
             versions: versions::Revisions::default(),
             boot: boot::Boot::default(),

@@ -21,16 +21,16 @@ use crate::mode::Mode;
 use crate::record::NodeState;
 use crate::time::Time;
 
-const BUCKETS_AT_ONCE: u32 = 512;
+const BUCKETS_PER_SEARCH: u32 = 512;
 
 /// This node's progress within its stage, which is [`MachineConfig::import`](super::MachineConfig::import).
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Import {
     /// The amount of work that remains in this stage. `None` before the first report.
     work_left: Option<u32>,
-    stage_began: Time,
+    stage_began_at: Time,
     /// A peer had switched to the ledger before this stage began, so the cluster does not wait for this node.
-    is_late: bool,
+    is_catching_up: bool,
     /// This node has had no work left at some moment in this stage.
     was_done: bool,
     /// Since when all nodes have been done with this stage.
@@ -66,16 +66,16 @@ impl From<Tombstone> for ImportedRun {
 pub struct ImportWork {
     pub runs: Vec<ImportedRun>,
     /// The number of tasks that the stage still waits for, including `runs`.
-    pub left: usize,
-    /// How many of the tasks in `ImportWork::left` this node has to write.
-    pub unwritten: usize,
-    pub example: Option<Name>,
+    pub tasks_left: usize,
+    /// How many of the tasks in `ImportWork::tasks_left` this node has to write.
+    pub rows_to_write: usize,
+    pub example_task: Option<Name>,
 }
 
 impl Env {
     /// Whether this node writes ledger rows for the runs of a kind. For a kind that it does not register, it cannot
     /// know the mode, and assumes its default mode only during an import.
-    fn imports(&self, kind: &Kind) -> bool {
+    fn imports_kind(&self, kind: &Kind) -> bool {
         let config = &self.config;
         config.import >= ImportStage::Claiming
             && config.mode_of(kind) == Mode::External
@@ -103,11 +103,11 @@ impl Env {
         peers.map(|(session, _)| &session.node)
     }
 
-    fn has_time_for_stage(&self) -> bool {
-        self.now.at.since(self.import.stage_began) < self.config.timing.silence_floor * 2
+    fn stage_has_time_left(&self) -> bool {
+        self.now.at.since(self.import.stage_began_at) < self.config.timing.silence_floor * 2
     }
 
-    fn has_peer_past(&self, stage: ImportStage) -> bool {
+    fn has_peer_past_stage(&self, stage: ImportStage) -> bool {
         self.members.iter().any(|(_, peer)| is_member(peer) && peer.load.import > stage)
     }
 
@@ -125,7 +125,8 @@ impl Task {
     /// Makes sure that a claim without a loop names the mode `external` only if its run has a row.
     /// Call this before the claim is published.
     pub(crate) fn mark_if_without_row(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref_mut().filter(|it| env.imports(&it.spec.kind)) else {
+        let Some(local) = self.local.as_deref_mut().filter(|it| env.imports_kind(&it.spec.kind))
+        else {
             return;
         };
         let came_without_row = || {
@@ -149,9 +150,9 @@ impl Task {
     fn local_without_row(&self, env: &Env) -> Option<&Local> {
         self.local.as_deref().filter(|local| {
             local.draft.terms.mode != Mode::External
-                && env.imports(&local.spec.kind)
+                && env.imports_kind(&local.spec.kind)
                 && (local.phase().holds_name()
-                    || local.phase().is_terminal() && !local.draft.expired)
+                    || local.phase().is_terminal() && !local.draft.output_expired)
         })
     }
 
@@ -159,9 +160,9 @@ impl Task {
     fn delays_import_stage(&self, env: &Env) -> bool {
         let stage = env.config.import;
         // A run that the stage stops waiting for gets its row later, when it has an owner.
-        let has_time = env.has_time_for_stage();
+        let has_time = env.stage_has_time_left();
         let is_awaited = match stage {
-            _ if env.import.is_late && stage.is_before_switch() => {
+            _ if env.import.is_catching_up && stage.is_before_switch() => {
                 has_time && self.found_on_disk.is_some()
             }
             ImportStage::Claiming => true,
@@ -178,12 +179,13 @@ impl Task {
             && match self.claims.owner() {
                 None => {
                     self.found_on_disk.is_some()
-                        || (has_time && self.end.as_deref().is_some_and(|it| !it.claim.expired))
+                        || (has_time
+                            && self.end.as_deref().is_some_and(|it| !it.claim.output_expired))
                 }
                 Some(owner) => match &owner.phase {
                     Phase::Superseded => false,
                     phase if phase.is_terminal() => {
-                        has_time && !owner.expired && !self.claims.iter().any(is_published)
+                        has_time && !owner.output_expired && !self.claims.iter().any(is_published)
                     }
                     _ if env.is_void(owner) || owner.state_lost => true,
                     // Under traffic, some task is always starting or stopping until calls are blocked.
@@ -195,13 +197,14 @@ impl Task {
             }
     }
 
-    fn to_import(&self, env: &Env, local: &Local) -> Option<ImportedRun> {
-        let elapsed = match self.published_end() {
+    fn run_to_import(&self, env: &Env, local: &Local) -> Option<ImportedRun> {
+        let elapsed = match self.published_end_at() {
             Some(at) => env.now.at.since(at),
             None if local.is_kept_unoffered() && local.phase().is_suspended() => {
                 let pauses = self.command_of(local.draft.run).map(|it| it.pauses);
-                let pauses = pauses.unwrap_or_default().after(RunCommand::Run, env.now.wall_ms);
-                Duration::from_millis(pauses.ended_ms)
+                let pauses =
+                    pauses.unwrap_or_default().after_command(RunCommand::Run, env.now.wall_ms);
+                Duration::from_millis(pauses.ended_total_ms)
             }
             None => return None,
         };
@@ -232,7 +235,7 @@ impl Task {
 
 /// The first stage in which a run in this phase gets its row. Cancelled runs come last, because the ledger passes their
 /// cancel on to their children.
-const fn stage_of(phase: &Phase) -> ImportStage {
+const fn import_stage_of(phase: &Phase) -> ImportStage {
     match phase {
         Phase::Paused | Phase::Parked { .. } | Phase::Quarantined => ImportStage::Copying,
         Phase::Failed | Phase::Finished => ImportStage::Copying,
@@ -258,14 +261,14 @@ impl Machine {
         for task in self.tasks.iter() {
             let due = task
                 .local_without_row(env)
-                .filter(|it| stage_of(it.phase()) <= stage && !it.draft.state_lost);
-            work.unwritten += usize::from(due.is_some());
+                .filter(|it| import_stage_of(it.phase()) <= stage && !it.draft.state_lost);
+            work.rows_to_write += usize::from(due.is_some());
             if due.is_some() || task.delays_import_stage(env) {
-                work.left += 1;
-                work.example.get_or_insert_with(|| task.name.clone());
+                work.tasks_left += 1;
+                work.example_task.get_or_insert_with(|| task.name.clone());
             }
             let due = due.filter(|_| work.runs.len() < limit);
-            work.runs.extend(due.and_then(|local| task.to_import(env, local)));
+            work.runs.extend(due.and_then(|local| task.run_to_import(env, local)));
         }
         work
     }
@@ -290,10 +293,11 @@ impl Machine {
         };
         let mut due = Vec::from_iter(archives.replicated.counts());
         due.retain(|(kind, phase, _)| {
-            phases.contains(phase) && env.imports(kind) && !is_left_to_peers(kind)
+            phases.contains(phase) && env.imports_kind(kind) && !is_left_to_peers(kind)
         });
         let count = due.iter().map(|(.., count)| count).sum::<usize>();
-        (work.left, work.unwritten) = (work.left + count, work.unwritten + count);
+        (work.tasks_left, work.rows_to_write) =
+            (work.tasks_left + count, work.rows_to_write + count);
         if due.iter().any(|(_, phase, _)| *phase != Phase::Cancelled) {
             due.retain(|(_, phase, _)| *phase != Phase::Cancelled);
         }
@@ -301,7 +305,7 @@ impl Machine {
             !it.is_expired()
                 && due.iter().any(|(kind, phase, _)| (*kind, phase) == (&it.kind, &it.phase))
         };
-        for _ in 0..BUCKETS_AT_ONCE {
+        for _ in 0..BUCKETS_PER_SEARCH {
             if due.is_empty() || work.runs.len() >= limit {
                 return;
             }
@@ -310,14 +314,15 @@ impl Machine {
                 return *bucket = 0;
             }
             *bucket = next + 1;
-            work.runs
-                .extend(archives.replicated.read(next..next + 1).filter(is_due).map(Into::into));
+            work.runs.extend(
+                archives.replicated.read_buckets(next..next + 1).filter(is_due).map(Into::into),
+            );
         }
     }
 
     pub fn archived_to_import(&self, name: &Name) -> Option<ImportedRun> {
         let is_due =
-            |it: &Tombstone| !it.in_ledger && !it.is_expired() && self.env.imports(&it.kind);
+            |it: &Tombstone| !it.in_ledger && !it.is_expired() && self.env.imports_kind(&it.kind);
         self.env.tombstone(name).filter(is_due).map(Into::into)
     }
 
@@ -327,12 +332,13 @@ impl Machine {
         let open = children.filter(|it| {
             match it.claims.owner().or(it.end.as_deref().map(|it| &it.claim)) {
                 Some(claim) => {
-                    !claim.expired && !matches!(claim.phase, Phase::Finished | Phase::Cancelled)
+                    !claim.output_expired
+                        && !matches!(claim.phase, Phase::Finished | Phase::Cancelled)
                 }
                 None => it.found_on_disk.is_some(),
             }
         });
-        open.filter_map(|it| it.spec.clone()).filter(|it| self.env.imports(&it.kind)).collect()
+        open.filter_map(|it| it.spec.clone()).filter(|it| self.env.imports_kind(&it.kind)).collect()
     }
 
     /// Chooses the stage of a node that has just joined.
@@ -378,12 +384,12 @@ impl Machine {
         let advances = match stage {
             ImportStage::Waiting | ImportStage::Finishing => has_lasted,
             _ if !stage.is_importing() => false,
-            _ if env.import.is_late => is_complete,
+            _ if env.import.is_catching_up => is_complete,
             // A draining node waits, or the tasks that it has released would get no rows before the switch to the
             // ledger.
-            _ if env.drain.is_some() && !env.has_peer_past(stage) => false,
+            _ if env.drain.is_some() && !env.has_peer_past_stage(stage) => false,
             // A peer in a later stage has seen this stage complete. New work must not keep this node's calls blocked.
-            _ => has_lasted || (env.import.was_done && env.has_peer_past(stage)),
+            _ => has_lasted || (env.import.was_done && env.has_peer_past_stage(stage)),
         };
         if advances {
             self.enter_stage(stage.next());
@@ -402,16 +408,20 @@ impl Machine {
             self.update(&name, |task, _| {
                 task.edit_local(|it| it.activity = Activity::Stopping(StopReason::Transfer))
             });
-            self.env.push(Action::Stop { name, how: Stop::WithSlot });
+            self.env.push(Action::Stop { name, how: Stop::WhenSlotFree });
         }
     }
 
     fn enter_stage(&mut self, stage: ImportStage) {
         let env = &mut self.env;
         env.config.import = stage;
-        let is_late = env.has_peer_past(stage.max(ImportStage::Copying));
-        env.import =
-            Import { is_late, stage_began: env.now.at, may_lack_rows: true, ..Import::default() };
+        let is_late = env.has_peer_past_stage(stage.max(ImportStage::Copying));
+        env.import = Import {
+            is_catching_up: is_late,
+            stage_began_at: env.now.at,
+            may_lack_rows: true,
+            ..Import::default()
+        };
         env.push(Action::ImportStage(stage));
         if stage == ImportStage::Finishing {
             // The imported ends can retire now.

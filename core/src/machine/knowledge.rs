@@ -8,14 +8,14 @@ use crate::io::Notice;
 use crate::published::ClaimIndex;
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Known {
+pub(crate) struct KnownNames {
     /// Which session claims which names.
     pub claims: ClaimIndex,
     /// How many names count as known, against [`super::MachineConfig::max_names`].
-    pub names: usize,
-    pub ended: usize,
+    pub name_count: usize,
+    pub ended_count: usize,
     /// The number of all task records, including those that hold only an epoch, a spec or a command.
-    pub remembered: usize,
+    pub record_count: usize,
     /// A warning was logged that a name was refused because of `max_names`.
     pub warned_of_limit: bool,
     /// A warning was logged that no node takes vacant tasks, because all are cordoned.
@@ -35,7 +35,7 @@ impl Task {
     /// Adds a claim to the record, within the limits. The silence of an unknown session counts from now (Rule 4).
     pub(crate) fn merge_claim(&mut self, env: &mut Env, claim: Claim) {
         let name = claim.name.clone();
-        if self.is_late_gossip(env, &claim) || !self.admit_name(env) {
+        if self.absorb_late_gossip(env, &claim) || !self.admit_name(env) {
             return;
         }
         if !env.is_forgotten(&claim.session)
@@ -54,11 +54,11 @@ impl Task {
     pub(crate) fn admit_name(&mut self, env: &mut Env) -> bool {
         let limit = env.config.max_names;
         let known = !self.claims.is_empty() || self.local.is_some();
-        if known || env.has_name_capacity(env.known.names) {
+        if known || env.has_name_capacity(env.known.name_count) {
             return true;
         }
         if !std::mem::replace(&mut env.known.warned_of_limit, true) {
-            let or = match env.known.ended > env.uncounted_names() {
+            let or = match env.known.ended_count > env.exempt_name_count() {
                 true => ", or shorten `retention` and `tombstone_retention`",
                 false => "",
             };
@@ -76,7 +76,7 @@ impl Task {
         env.agenda.dirty.insert(self.name.clone());
         self.expect_tombstone(env, &dropped);
         // Only the publisher of an end record knows its true age, so this node's copy goes when the expired claim does.
-        let is_expired = dropped.expired && self.claims.is_empty();
+        let is_expired = dropped.output_expired && self.claims.is_empty();
         // Likewise drop an end that is in the ledger, in case its tombstone was lost. Otherwise this node would refuse
         // every takeover of a released claim, and its peers would ask forever.
         let is_retired = dropped.phase.is_terminal()
@@ -123,7 +123,7 @@ impl Task {
     pub(crate) fn learn_spec(&mut self, env: &mut Env, spec: Spec) {
         let newer = match self.spec.as_ref() {
             Some(known) => spec.run > known.run,
-            None => self.is_known() || env.has_name_capacity(env.known.remembered),
+            None => self.counts_as_name() || env.has_name_capacity(env.known.record_count),
         };
         if newer {
             env.agenda.dirty.insert(spec.name.clone());
@@ -143,11 +143,11 @@ impl Task {
     }
 
     fn keep_other_spec(&mut self, spec: Spec) {
-        let stands = self.current_run();
+        let current = self.current_run();
         let others = &mut self.rare.other_specs;
         others.insert(spec.run, spec);
         if others.len() > MAX_OTHER_SPECS
-            && let Some(least) = others.keys().copied().find(|run| Some(*run) != stands)
+            && let Some(least) = others.keys().copied().find(|run| Some(*run) != current)
         {
             others.remove(&least);
         }

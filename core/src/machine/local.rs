@@ -36,7 +36,7 @@ pub(crate) struct Local {
     /// The last commit under this lease, or else the checkpoint with which the task started or was parked.
     pub latest: Option<Arc<Header>>,
     /// The state in `latest`, kept in memory while it is sent to a replica or a handover's target.
-    pub latest_bytes: Option<Bytes>,
+    pub latest_state: Option<Bytes>,
     /// A flow's record, as last reported by its loop on this node.
     pub flow_record: Option<Box<FlowRecord>>,
     pub replicas: Replicas,
@@ -62,7 +62,7 @@ pub(crate) struct Arrival {
     /// The session of the previous owner.
     pub from: Option<SessionId>,
     /// When this node first saw the task released, if it took over a released task.
-    pub free_since: Option<Time>,
+    pub released_at: Option<Time>,
     /// The phase in which to keep the task, such as paused, instead of running it.
     pub keep_as: Option<StoppedPhase>,
     /// Set if a user's `resume` caused this claim.
@@ -71,7 +71,7 @@ pub(crate) struct Arrival {
 
 impl Arrival {
     pub(crate) const fn new(cause: Cause, purpose: Purpose) -> Self {
-        Self { cause, purpose, from: None, free_since: None, keep_as: None, resumed: None }
+        Self { cause, purpose, from: None, released_at: None, keep_as: None, resumed: None }
     }
 }
 
@@ -98,15 +98,15 @@ pub(crate) struct LoopState {
     /// The first commit after the loop ran long enough to show that it no longer crashes its process (Rule 28).
     pub survival_commit: Option<Position>,
     /// The disk has recorded that the task runs here, or the wait for that write has timed out (Rule 28).
-    pub is_recorded: bool,
+    pub is_start_recorded: bool,
     /// The task has completed no step under the revision of its last crash, so a deploy may have broken it.
-    pub is_untried: bool,
+    pub is_revision_untried: bool,
     /// The loop undoes the run's work, so a cancel does not stop it (Rule 39).
     pub is_undoing: bool,
     /// The version of the run's command when the loop began. A later resume restarts an undo (Rule 39).
     pub command_version: u64,
     /// The loop did not stop within its grace period (Rule 15).
-    pub unstoppable: bool,
+    pub is_unstoppable: bool,
     /// In `quorum`, the deadline for a requested stop. The process terminates if the loop still runs then (Rule 15).
     pub stop_by: Option<Time>,
 }
@@ -142,13 +142,13 @@ pub(crate) struct PriorState {
 pub(crate) struct PeerCopy {
     pub position: Position,
     /// The checkpoint's [`Header::short_hash`], if the peer has no other checkpoint of the run.
-    pub only_mark: Option<u64>,
+    pub only_copy_hash: Option<u64>,
 }
 
 impl PeerCopy {
     /// Whether the peer has exactly this checkpoint, and no other.
-    pub(crate) fn matches(&self, header: &Header) -> bool {
-        (self.position, self.only_mark) == (header.position, Some(header.short_hash()))
+    pub(crate) fn is_only_copy_of(&self, header: &Header) -> bool {
+        (self.position, self.only_copy_hash) == (header.position, Some(header.short_hash()))
     }
 }
 
@@ -160,7 +160,7 @@ pub(crate) struct Parking {
     /// When the peers were last asked again for the lost state.
     pub asked_at: Option<Time>,
     /// Includes the checkpoints on peers.
-    pub found: Branches,
+    pub found_checkpoints: Branches,
 }
 
 /// An open offer to hand the task over to the session `to`, which would run it under `epoch`.
@@ -168,9 +168,9 @@ pub(crate) struct Parking {
 pub(crate) struct Handover {
     pub to: SessionId,
     pub epoch: Epoch,
-    pub accepted: bool,
+    pub is_accepted: bool,
     pub since: Time,
-    pub tried: BTreeSet<SessionId>,
+    pub tried_peers: BTreeSet<SessionId>,
 }
 
 /// A call that waits for `run` to return.
@@ -180,7 +180,7 @@ pub(crate) enum Caller {
     /// A call on this node for a task that has slept in the external store.
     Waking(u64),
     /// A call on this node for a run that this node has claimed by polling the external store.
-    Claimed {
+    Polled {
         call: u64,
         is_short: bool,
     },
@@ -198,7 +198,7 @@ impl Local {
             callers: Vec::new(),
             prior: PriorState::default(),
             latest: None,
-            latest_bytes: None,
+            latest_state: None,
             flow_record: None,
             replicas: Replicas::default(),
             parking: None,
@@ -220,12 +220,12 @@ impl Local {
         self.draft.clone().with_phase(self.phase().clone())
     }
 
-    pub(crate) fn question(&self) -> Question {
+    pub(crate) fn settling_question(&self) -> Question {
         let is_takeover = self.arrival.cause == Cause::Crash;
         Question {
             claim: self.claim(),
             spec: self.spec.clone(),
-            from: self.prior.session.clone().filter(|_| is_takeover),
+            previous_owner: self.prior.session.clone().filter(|_| is_takeover),
             needs_testimony: self.prior.needs_crash_report,
         }
     }
@@ -277,7 +277,8 @@ impl Local {
 
     /// Whether the task is quarantined, or has left quarantine and waits for a new isolated retry (Rule 28).
     pub(crate) fn needs_isolated_retry(&self) -> bool {
-        *self.phase() == Phase::Quarantined || self.is_parked() && self.draft.deaths.is_reopened()
+        *self.phase() == Phase::Quarantined
+            || self.is_parked() && self.draft.deaths.is_quarantine_lifted()
     }
 
     /// Turns a quarantined task back into a suspect. The claim records this, so the new isolated retry happens on any
@@ -334,7 +335,7 @@ impl Local {
     }
 
     /// Whether the loop runs, and the task is to continue here or on a handover's target.
-    pub(crate) const fn continues(&self) -> bool {
+    pub(crate) const fn keeps_running(&self) -> bool {
         matches!(self.activity, Activity::Running | Activity::Stopping(StopReason::Transfer))
     }
 
@@ -352,8 +353,8 @@ impl Local {
         self.handover.as_deref().is_some_and(|hand| hand.to == *session)
     }
 
-    pub(crate) fn target(&self) -> Option<&SessionId> {
-        self.handover.as_deref().filter(|hand| hand.accepted).map(|hand| &hand.to)
+    pub(crate) fn accepted_target(&self) -> Option<&SessionId> {
+        self.handover.as_deref().filter(|hand| hand.is_accepted).map(|hand| &hand.to)
     }
 
     pub(crate) fn state_version(&self) -> Option<u32> {

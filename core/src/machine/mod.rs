@@ -59,7 +59,7 @@ pub use import::{ImportWork, ImportedRun};
 use local::Local;
 pub use quarantine::deaths;
 pub use quiet::QUIET_PERIOD;
-pub use run::needs::Needs;
+pub use run::needs::ParkedFor;
 pub use status::OwnTask;
 use task::Task;
 use tasks::Tasks;
@@ -163,30 +163,37 @@ impl Machine {
     /// The latest time at which to call `handle` with [`Event::Tick`]. It is the present time if a batch of names still
     /// awaits evaluation: the caller can carry out actions and deliver events between batches.
     pub fn next_timeout(&self) -> Time {
-        let has_later = !self.env.agenda.deferred.is_empty();
-        let (has_vacant, window) = (!self.env.agenda.vacant.is_empty(), &self.env.agenda.window);
+        let has_deferred = !self.env.agenda.deferred.is_empty();
+        let (has_vacant, window) =
+            (!self.env.agenda.vacant.is_empty(), &self.env.agenda.claim_window);
         if has_vacant && window.free_capacity(self.env.now.at) > 0
-            || has_later && !self.is_taking_over()
+            || has_deferred && !self.is_taking_over()
         {
             return self.env.now.at;
         }
         let tick = self.env.next_tick();
         let alarm = self.env.agenda.alarms.first().map(|(at, _)| *at);
-        let later = has_later.then_some(self.env.agenda.takeover_until);
+        let later = has_deferred.then_some(self.env.agenda.takeover_until);
         let vacant = has_vacant.then_some(window.until);
-        [alarm, later, vacant, self.env.retired.send_at, self.env.agenda.review.map(|(at, _)| at)]
-            .into_iter()
-            .flatten()
-            .fold(tick, Time::min)
+        [
+            alarm,
+            later,
+            vacant,
+            self.env.retired.batch_due_at,
+            self.env.agenda.review_window.map(|(at, _)| at),
+        ]
+        .into_iter()
+        .flatten()
+        .fold(tick, Time::min)
     }
 
     /// A live node whose release lacks a feature, if there is one.
-    pub fn older_node(&self, feature: Feature) -> Option<NodeId> {
-        self.env.members.lacking(feature).map(|session| session.node.clone())
+    pub fn node_lacking(&self, feature: Feature) -> Option<NodeId> {
+        self.env.members.peer_lacking(feature).map(|session| session.node.clone())
     }
 
     /// Records that `by` has relayed a message from `writer`, so that replies take the same route.
-    pub fn relayed(&mut self, writer: &SessionId, by: &SessionId) {
+    pub fn note_relay(&mut self, writer: &SessionId, by: &SessionId) {
         if let Some(peer) = self.env.members.entry(writer, self.env.now.at) {
             peer.relay = Some((by.clone(), self.env.now.at));
         }
@@ -205,49 +212,49 @@ impl Machine {
         if let Some(until) = ticked.brake_until {
             self.env.notify(Notice::TakeoversPaused { until });
         }
-        for session in ticked.silent {
+        for session in ticked.newly_silent {
             self.on_gone(&session, Gone::Silent);
         }
         self.tick_stall(last);
         self.env.known.warned_of_limit &= self.name_count() >= self.env.config.max_names / 10 * 9;
         self.tick_join();
-        self.tick_check();
+        self.mark_check_overdue();
         self.env.tick_stability();
         self.tick_unresponsive();
-        self.report_unclaimed();
+        self.update_has_unclaimed();
         self.env.tick_restart();
-        self.tick_boot();
+        self.tick_found_runs();
         self.tick_drain();
         self.env.tick_pacing();
-        self.env.tick_postponed();
+        self.env.resume_postponed_copies();
         self.tick_backpressure();
         self.tick_balance();
         self.tick_spreading();
         self.tick_copy_replacement();
-        self.tick_copies();
-        self.tick_retire();
+        self.tick_end_copies();
+        self.tick_retirement();
         self.tick_archive();
-        self.env.tick_exchange();
-        self.env.tick_missed_ends();
-        self.env.tick_reminders();
-        self.tick_forgetting();
+        self.env.tick_archive_exchange();
+        self.env.expire_missed_ends();
+        self.env.tick_tombstone_relay();
+        self.forget_gone_sessions();
         self.env.tick_header_requests();
         self.tick_versions();
-        self.tick_votes();
+        self.renew_votes();
         self.tick_quarantine();
         self.tick_starts();
-        self.tick_commands();
+        self.tick_unconfirmed_commands();
         let permit = self.env.now.at + self.env.config.timing.permit_duration();
         if !self.env.status.state.is_fenced()
-            && self.env.members.may_step(self.env.now.at)
+            && self.env.members.may_start_steps(self.env.now.at)
             && permit.since(self.env.fencing.permit_until) >= TICK_INTERVAL * 2
         {
             self.env.fencing.permit_until = permit;
             let fences = FenceDeadlines {
-                lonely: self.fence_at(Mode::Lonely),
-                quorum: self.fence_at(Mode::Quorum),
+                lonely: self.fence_deadline(Mode::Lonely),
+                quorum: self.fence_deadline(Mode::Quorum),
             };
-            self.env.push(Action::Permit { until: permit, fences });
+            self.env.push(Action::PermitSteps { until: permit, fences });
         }
         let has_stopped = |local: &Local| local.is_closed() || local.waits_for_resume();
         if self.env.status.state == NodeState::Fencing && self.tasks.locals().all(has_stopped) {
@@ -297,7 +304,7 @@ impl Env {
             false => {
                 let others = self.members.live().filter(|v| *v != to && self.is_linked(v));
                 let reads = |via: &&SessionId| {
-                    message.feature().is_none_or(|it| self.members.supports(via, it))
+                    message.needed_feature().is_none_or(|it| self.members.supports(via, it))
                 };
                 self.relay_to(to).into_iter().chain(others).find(reads).cloned()
             }

@@ -22,21 +22,21 @@ impl Default for OwnClaims {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SlotUse {
     /// The task is kept without a loop, or is one of the library's own.
-    None,
+    Uncounted,
     /// The task has no loop here, and is expected to wait: it adds to the load, and takes no slot.
-    Waits,
+    LoadOnly,
     /// The task takes a slot, unless its loop is idle.
-    Slot,
+    TakesSlot,
 }
 
 /// The claims that currently hold their names, by number.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HeldClaims {
     by_number: BTreeMap<u64, (Kind, SlotUse)>,
-    running: usize,
+    running_count: usize,
     slots_by_kind: BTreeMap<Kind, usize>,
     /// For each kind, the number of loops that neither hold nor need a slot.
-    idle: BTreeMap<Kind, usize>,
+    idle_counts: BTreeMap<Kind, usize>,
     /// Claims that are transferred or ended, but not confirmed by a peer. Datagram headers must not release them yet.
     unconfirmed: BTreeSet<u64>,
 }
@@ -46,15 +46,16 @@ impl HeldClaims {
         if let Some((_, before)) = self.by_number.insert(number, (kind.clone(), used)) {
             self.uncount(kind, before);
         }
-        self.running += usize::from(used != SlotUse::None);
-        if used == SlotUse::Slot {
+        self.running_count += usize::from(used != SlotUse::Uncounted);
+        if used == SlotUse::TakesSlot {
             *self.slots_by_kind.entry(kind.clone()).or_default() += 1;
         }
     }
 
     fn uncount(&mut self, kind: &Kind, used: SlotUse) {
-        self.running -= usize::from(used != SlotUse::None);
-        if let Some(count) = self.slots_by_kind.get_mut(kind).filter(|_| used == SlotUse::Slot) {
+        self.running_count -= usize::from(used != SlotUse::Uncounted);
+        if let Some(count) = self.slots_by_kind.get_mut(kind).filter(|_| used == SlotUse::TakesSlot)
+        {
             *count -= 1;
         }
     }
@@ -75,14 +76,14 @@ impl HeldClaims {
 
     /// Removes a claim. Returns whether it was held or unconfirmed.
     pub(crate) fn remove(&mut self, number: u64) -> bool {
-        let decided = self.unconfirmed.remove(&number);
-        let Some((kind, used)) = self.by_number.remove(&number) else { return decided };
+        let was_unconfirmed = self.unconfirmed.remove(&number);
+        let Some((kind, used)) = self.by_number.remove(&number) else { return was_unconfirmed };
         self.uncount(&kind, used);
         true
     }
 
     /// All claims below this number have stopped.
-    pub(crate) fn lowest_number(&self) -> Option<u64> {
+    pub(crate) fn lowest_unreleased(&self) -> Option<u64> {
         let held = self.by_number.keys().next();
         held.into_iter().chain(self.unconfirmed.first()).min().copied()
     }
@@ -93,30 +94,30 @@ impl HeldClaims {
     }
 
     /// The number of tasks that run, or are about to.
-    pub(crate) const fn running(&self) -> usize {
-        self.running
+    pub(crate) const fn running_count(&self) -> usize {
+        self.running_count
     }
 
     /// The number of tasks that hold a slot, wait for one, or are about to need one.
-    pub(crate) fn busy(&self) -> usize {
+    pub(crate) fn busy_count(&self) -> usize {
         self.slots_by_kind.keys().map(|kind| self.busy_of(kind)).sum()
     }
 
     pub(crate) fn busy_of(&self, kind: &Kind) -> usize {
         let count = |counts: &BTreeMap<Kind, usize>| counts.get(kind).copied().unwrap_or_default();
-        count(&self.slots_by_kind).saturating_sub(count(&self.idle))
+        count(&self.slots_by_kind).saturating_sub(count(&self.idle_counts))
     }
 
-    pub(crate) const fn idle(&self) -> &BTreeMap<Kind, usize> {
-        &self.idle
+    pub(crate) const fn idle_counts(&self) -> &BTreeMap<Kind, usize> {
+        &self.idle_counts
     }
 
-    pub(crate) fn set_idle(&mut self, idle: BTreeMap<Kind, usize>) {
-        self.idle = idle;
+    pub(crate) fn set_idle_counts(&mut self, idle: BTreeMap<Kind, usize>) {
+        self.idle_counts = idle;
     }
 
     /// Counts a loop that starts idle, until the task runner's next report of idle counts includes it.
     pub(crate) fn add_idle(&mut self, kind: &Kind) {
-        *self.idle.entry(kind.clone()).or_default() += 1;
+        *self.idle_counts.entry(kind.clone()).or_default() += 1;
     }
 }

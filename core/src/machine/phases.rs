@@ -8,7 +8,7 @@ use crate::ids::SessionId;
 use crate::lease::Epoch;
 
 /// A `Phase` that is restricted to some of its variants. The wrapped value is private, so the restriction always holds.
-pub(crate) trait Subset: Sized {
+pub(crate) trait PhaseSubset: Sized {
     fn of(phase: &Phase) -> Option<Self>;
 }
 
@@ -18,7 +18,7 @@ macro_rules! subset {
         #[derive(Clone, Debug)]
         pub(crate) struct $name(Phase);
 
-        impl Subset for $name {
+        impl PhaseSubset for $name {
             fn of($phase: &Phase) -> Option<Self> {
                 ($test).then(|| Self($phase.clone()))
             }
@@ -88,7 +88,7 @@ impl StoppedPhase {
     }
 
     /// Returns the phase if it lasts until a `resume`, so that the next owner must preserve it.
-    pub(crate) fn until_resumed(phase: &Phase) -> Option<Self> {
+    pub(crate) fn if_awaiting_resume(phase: &Phase) -> Option<Self> {
         Self::of(phase).filter(|still| still.waits_for_resume())
     }
 }

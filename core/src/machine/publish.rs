@@ -18,7 +18,7 @@ use crate::record::{Load, NodeState};
 use crate::votes::Votes;
 
 /// The most claim numbers that a datagram header lists as released individually.
-const MAX_RELEASED: usize = 32;
+const MAX_RELEASED_CLAIMS: usize = 32;
 /// A message of this many claims is small, so later messages do not overtake it.
 pub(super) const CLAIMS_PER_MESSAGE: usize = 12;
 
@@ -27,7 +27,7 @@ pub(super) const CLAIMS_PER_MESSAGE: usize = 12;
 pub(crate) struct OwnStatus {
     pub state: NodeState,
     /// When this node started with its revision, before any correction from its predecessor's record.
-    pub since_ms: u64,
+    pub revision_since_ms: u64,
     /// The last published datagram header: state, watermark and released numbers. Each change increments `version`.
     pub header: Option<(NodeState, u64, Vec<u64>)>,
     pub version: u64,
@@ -38,7 +38,7 @@ pub(crate) struct OwnStatus {
 
 impl OwnStatus {
     pub(crate) fn new(since_ms: u64) -> Self {
-        Self { since_ms, ..Self::default() }
+        Self { revision_since_ms: since_ms, ..Self::default() }
     }
 }
 
@@ -69,7 +69,7 @@ impl Task {
         self.mark_if_without_row(env);
         let Some(local) = &mut self.local else { return };
         local.draft.version = local.draft.version.saturating_add(1);
-        let (claim, busy) = (local.claim(), env.own_claims.held.busy());
+        let (claim, busy) = (local.claim(), env.own_claims.held.busy_count());
         let votes =
             if claim.phase.holds_name() { Votes::default() } else { take(&mut local.votes) };
         if claim.phase.holds_name() {
@@ -83,30 +83,30 @@ impl Task {
         } else if env.own_claims.held.remove(claim.number) && claim.phase.is_free() {
             env.note_released(claim.number);
         }
-        if env.own_claims.held.busy() < busy {
+        if env.own_claims.held.busy_count() < busy {
             env.agenda.dirty.append(&mut env.agenda.waiting_for_slot);
         }
         env.known.claims.merge(&mut self.claims, claim.clone());
         env.release_votes(&claim, votes.voters().cloned());
         if !local.is_quiet() {
-            env.push(Action::Publish(claim));
+            env.push(Action::PublishClaim(claim));
         }
         env.agenda.dirty.insert(self.name.clone());
     }
 
     /// Closes this node's claim with a last phase. From then on, peers act only on that published claim.
-    pub(crate) fn close(&mut self, env: &mut Env, phase: FinalPhase) {
+    pub(crate) fn close_claim(&mut self, env: &mut Env, phase: FinalPhase) {
         self.edit_local(|local| local.activity = Activity::closed(phase));
         self.publish(env);
     }
 
     /// Lets the datagram header release a failed claim once gossip has spread the failure (Rule 2). A peer that saw the
     /// release first would take the task over, and its higher claim would revoke the failure.
-    pub(crate) fn evaluate_failure(&self, env: &mut Env) {
+    pub(crate) fn release_failed_claim(&self, env: &mut Env) {
         let is_replicated_failure =
             |local: &&Local| *local.phase() == Phase::Failed && !local.draft.replicas.is_empty();
         let Some(local) = self.local.as_deref().filter(is_replicated_failure) else { return };
-        match self.published_end().map(|at| at + env.config.timing.silence_floor) {
+        match self.published_end_at().map(|at| at + env.config.timing.silence_floor) {
             Some(due) if env.now.at < due => env.set_alarm(&self.name, due),
             _ => _ = env.own_claims.held.remove(local.draft.number),
         }
@@ -114,16 +114,16 @@ impl Task {
 
     /// Reports a change of the task's owner to the registry, which answers lookups. An owner in doubt is not reported.
     pub(crate) fn report_owner(&mut self, env: &mut Env) {
-        let owner = self.claims.holder();
+        let owner = self.claims.addressee();
         if owner.is_some_and(|owner| {
-            self.is_contested(env, owner)
+            self.is_failure_contested(env, owner)
                 || self.may_keep_reported_owner(env, owner)
-                || self.is_behind_found(owner)
+                || self.found_run_outranks(owner)
         }) {
             return;
         }
-        let show = owner.map(ClaimKey::of);
-        if self.reported_owner.as_ref() == show.as_ref() {
+        let key = owner.map(ClaimKey::of);
+        if self.reported_owner.as_ref() == key.as_ref() {
             return;
         }
         let owner = owner.cloned();
@@ -133,8 +133,8 @@ impl Task {
         {
             env.unarchive(&self.name);
         }
-        match show {
-            Some(show) => self.reported_owner.replace(show),
+        match key {
+            Some(key) => self.reported_owner.replace(key),
             None => self.reported_owner.take(),
         };
         env.push(Action::OwnerChanged { name: self.name.clone(), claim: owner });
@@ -143,10 +143,10 @@ impl Task {
     /// Whether the last reported owner still runs a duplicate of `owner`'s job. That run may yet win (Rule 8), so its
     /// waiters must not be told that it was replaced.
     fn may_keep_reported_owner(&self, env: &Env, owner: &Claim) -> bool {
-        let shown = self.reported_owner.as_ref();
-        let shown = shown.and_then(|shown| self.claims.get(&shown.session));
-        shown.is_some_and(|claim| {
-            claim.is_same_job(owner) && claim.phase == Phase::Running && !env.is_void(claim)
+        let reported = self.reported_owner.as_ref();
+        let reported = reported.and_then(|reported| self.claims.get(&reported.session));
+        reported.is_some_and(|claim| {
+            claim.is_lower_duplicate(owner) && claim.phase == Phase::Running && !env.is_void(claim)
         })
     }
 }
@@ -162,10 +162,10 @@ impl Machine {
     pub(crate) fn announce_state_to(&mut self, to: SessionId) {
         let (state, version) = (self.env.status.state, self.env.status.version);
         let unstoppable =
-            self.tasks.locals().filter(|local| local.loop_state.unstoppable && local.runs());
+            self.tasks.locals().filter(|local| local.loop_state.is_unstoppable && local.runs());
         let unstoppable = unstoppable.map(|local| (local.draft.name.clone(), local.draft.epoch));
-        let unstoppable = unstoppable.take(limits::LISTED).collect();
-        let blocking = self.env.health.blocked_by.iter().flatten().take(limits::LISTED);
+        let unstoppable = unstoppable.take(limits::PER_MESSAGE).collect();
+        let blocking = self.env.health.blocked_by.iter().flatten().take(limits::PER_MESSAGE);
         let blocking = blocking.cloned().collect();
         let overloaded = !self.env.members.lag().is_zero();
         let message = Message::State { state, version, unstoppable, blocking, overloaded };
@@ -180,10 +180,10 @@ impl Machine {
             self.join_import();
         }
         self.env.status.state = state;
-        self.env.notify(Notice::State(state));
+        self.env.notify(Notice::StateChanged(state));
         self.env.publish_header();
         self.announce_state();
-        self.env.agenda.deferred.extend(self.tasks.claimed().cloned());
+        self.env.agenda.deferred.extend(self.tasks.claimed_names().cloned());
     }
 }
 
@@ -196,7 +196,7 @@ impl Env {
     ) {
         // The claims travel as answers. Epoch 0 ensures that they match no open question.
         let wrap = |claim: &Claim| Answer {
-            known: vec![claim.clone()],
+            known_claims: vec![claim.clone()],
             ..Answer::ok(claim.name.clone(), Epoch(0))
         };
         let mut answers = claims.into_iter().map(wrap).peekable();
@@ -210,7 +210,7 @@ impl Env {
     /// watermark (the number up to which all claims are released) passes it.
     pub(crate) fn note_released(&mut self, number: u64) {
         self.own_claims.released.push_back(number);
-        if self.own_claims.released.len() > MAX_RELEASED {
+        if self.own_claims.released.len() > MAX_RELEASED_CLAIMS {
             self.own_claims.released.pop_front();
         }
     }
@@ -220,7 +220,7 @@ impl Env {
         let watermark = self
             .own_claims
             .held
-            .lowest_number()
+            .lowest_unreleased()
             .unwrap_or(self.own_claims.next_number)
             .saturating_sub(1);
         self.own_claims.released.retain(|number| *number > watermark);
@@ -239,7 +239,7 @@ impl Env {
         let load = self.load_now();
         if load != self.status.load {
             self.status.load = load;
-            self.balance.placed = RecentPlacements::default();
+            self.balance.own_placements = RecentPlacements::default();
             self.push(Action::PublishLoad(load));
         }
     }

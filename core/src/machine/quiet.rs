@@ -46,7 +46,7 @@ impl Task {
     /// Whether the run before this one may still be quiet on a peer. If that peer revealed it later,
     /// both runs would have one number, and the older would win (Rule 8).
     pub(crate) fn may_miss_previous_run(&self, env: &Env, spec: &Spec) -> bool {
-        let replaced = spec.context.as_ref().and_then(|it| it.replaced);
+        let replaced = spec.context.as_ref().and_then(|it| it.replaced_run);
         replaced.is_some_and(|run| env.tombstone(&self.name).is_none_or(|it| it.run.uuid != run))
     }
 
@@ -71,13 +71,13 @@ impl Task {
             && !local.draft.mostly_waits;
         match only_runs && env.now.at < until && self.is_undisturbed(env) {
             true => env.set_alarm(&self.name, until),
-            false => self.reveal(env),
+            false => self.reveal_quiet_run(env),
         }
     }
 
     /// Publishes a quiet run, and sends each peer a question about it. The question arrives before gossip, and makes
     /// the peer drop any tombstone that would hide the run.
-    fn reveal(&mut self, env: &mut Env) {
+    fn reveal_quiet_run(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref_mut().filter(|local| local.is_quiet()) else {
             return;
         };
@@ -91,10 +91,10 @@ impl Task {
 
     /// Replaces a quiet run by its tombstone. The external store has the end, so no replica needs it.
     pub(crate) fn finish_quietly(&mut self, env: &mut Env, output: Bytes) {
-        self.close(env, FinalPhase::FINISHED);
+        self.close_claim(env, FinalPhase::FINISHED);
         self.report_owner(env);
         env.notify(Notice::Ended { name: self.name.clone(), phase: Phase::Finished });
-        let Some(mut tombstone) = self.tombstone(env) else { return };
+        let Some(mut tombstone) = self.make_tombstone(env) else { return };
         if let Some(body) = &mut tombstone.body {
             body.output = Some(output);
         }
@@ -111,11 +111,11 @@ impl Env {
 
 impl Machine {
     /// Publishes the quiet run of `name`, or all quiet runs, ahead of any later message.
-    pub(crate) fn on_reveal(&mut self, name: Option<&Name>) {
+    pub(crate) fn reveal_quiet_runs(&mut self, name: Option<&Name>) {
         let is_quiet = |task: &Task| task.local.as_deref().is_some_and(Local::is_quiet);
         match name {
-            Some(name) => self.update(name, Task::reveal),
-            None => self.tasks.update_matching(&mut self.env, is_quiet, Task::reveal),
+            Some(name) => self.update(name, Task::reveal_quiet_run),
+            None => self.tasks.update_matching(&mut self.env, is_quiet, Task::reveal_quiet_run),
         }
         self.env.send_questions(CLAIMS_PER_MESSAGE);
     }

@@ -7,7 +7,7 @@ use std::ops::{Deref, DerefMut};
 use litemap::LiteMap;
 
 use super::conflict::PendingBranch;
-use super::end::retire::Retiring;
+use super::end::retire::RetireStage;
 use super::run::deliver::ForwardedCheckpoint;
 use super::run::keep::CheckpointId;
 use crate::branch::{Header, Progress};
@@ -29,15 +29,15 @@ pub(crate) struct RareFacts {
     pub answered_commands: Vec<DesiredState>,
     /// The checkpoints that are being written, each with the older ones that it replaces in the checkpoint store. A
     /// checkpoint counts as a copy only once it is stored (invariant C5).
-    pub writing: LiteMap<CheckpointId, Vec<Header>>,
+    pub pending_writes: LiteMap<CheckpointId, Vec<Header>>,
     /// Peers that wait for a checkpoint to be read from the checkpoint store.
-    pub readers: BTreeSet<(CheckpointId, SessionId)>,
+    pub pending_reads: BTreeSet<(CheckpointId, SessionId)>,
     /// This node publishes the end, and is about to retire it (Rule 32).
-    pub retiring: Option<Retiring>,
+    pub retiring: Option<RetireStage>,
     /// The last progress of a run whose end this node publishes, for the run's tombstone.
     pub last_progress: Option<Box<(RunId, Progress)>>,
     /// The runs stored here that another run has replaced, and when that happened (Rule 8).
-    pub outdated: LiteMap<RunId, Time>,
+    pub replaced_runs: LiteMap<RunId, Time>,
     /// The branch that this node must deliver to the winner of a conflict (Rule 21).
     pub pending_branch: Option<Box<PendingBranch>>,
     /// The checkpoint that this node passes on to peers while it drains (Rule 18).
@@ -63,11 +63,11 @@ impl RareFacts {
         Self {
             other_specs: BTreeMap::new(),
             answered_commands: Vec::new(),
-            writing: LiteMap::new(),
-            readers: BTreeSet::new(),
+            pending_writes: LiteMap::new(),
+            pending_reads: BTreeSet::new(),
             retiring: None,
             last_progress: None,
-            outdated: LiteMap::new(),
+            replaced_runs: LiteMap::new(),
             pending_branch: None,
             drain_copy: None,
             reconcile_at: None,
@@ -83,37 +83,37 @@ impl RareFacts {
     fn is_empty(&self) -> bool {
         let Self {
             other_specs,
-            answered_commands: answered,
-            writing,
-            readers,
+            answered_commands,
+            pending_writes: writing,
+            pending_reads: readers,
             retiring,
             last_progress,
-            outdated,
-            pending_branch: owed,
-            drain_copy: relief,
-            reconcile_at: forked,
-            reconciled_writers: reconciled,
-            unused_since: idle,
+            replaced_runs: outdated,
+            pending_branch,
+            drain_copy,
+            reconcile_at,
+            reconciled_writers,
+            unused_since,
             askers,
-            unreadable_run: unread_here,
-            claim_again_at: left_to_others,
+            unreadable_run,
+            claim_again_at,
             free_since,
         } = self;
         other_specs.is_empty()
-            && answered.is_empty()
+            && answered_commands.is_empty()
             && writing.is_empty()
             && readers.is_empty()
             && retiring.is_none()
             && last_progress.is_none()
             && outdated.is_empty()
-            && owed.is_none()
-            && relief.is_none()
-            && forked.is_none()
-            && reconciled.is_none()
-            && idle.is_none()
+            && pending_branch.is_none()
+            && drain_copy.is_none()
+            && reconcile_at.is_none()
+            && reconciled_writers.is_none()
+            && unused_since.is_none()
             && askers.is_empty()
-            && unread_here.is_none()
-            && left_to_others.is_none()
+            && unreadable_run.is_none()
+            && claim_again_at.is_none()
             && free_since.is_none()
     }
 }

@@ -16,7 +16,7 @@ use crate::record::Load;
 impl Task {
     /// Whether a run spends most of its time waiting, according to its claim or to a local checkpoint.
     pub(crate) fn mostly_waits(&self, run: RunId) -> bool {
-        let top = self.claims.top_of(run);
+        let top = self.claims.highest_of(run);
         let is_long = |header: &Header| header.wait.is_some_and(Wait::is_long);
         !top.is_some_and(|top| top.phase.is_terminal())
             && (top.is_some_and(|top| top.mostly_waits) || self.checkpoints(run).any(is_long))
@@ -33,12 +33,12 @@ impl Task {
                 && self.needs_slot(spec)
     }
 
-    pub(crate) fn is_full_at(&self, peer: &Peer, spec: &Spec) -> bool {
+    pub(crate) fn is_peer_full(&self, peer: &Peer, spec: &Spec) -> bool {
         let is_blocked = spec.needs_slot() && !peer.blocking.is_empty();
         peer.load.full && (is_blocked || self.needs_slot(spec))
     }
 
-    pub(crate) fn on_waiting(&mut self, env: &mut Env, epoch: Epoch, waits: bool) {
+    pub(crate) fn on_mostly_waiting(&mut self, env: &mut Env, epoch: Epoch, waits: bool) {
         let Some(local) = self.local.as_deref_mut().filter(|local| local.is_loop_epoch(epoch))
         else {
             return;
@@ -54,32 +54,32 @@ impl Task {
 impl Local {
     pub(crate) fn slot_use(&self) -> SlotUse {
         match () {
-            () if !self.spec.needs_slot() || self.phase().is_suspended() => SlotUse::None,
+            () if !self.spec.needs_slot() || self.phase().is_suspended() => SlotUse::Uncounted,
             // Once the task has a loop, the idle counts say whether it holds a slot.
-            () if self.draft.mostly_waits && !self.runs() => SlotUse::Waits,
-            () => SlotUse::Slot,
+            () if self.draft.mostly_waits && !self.runs() => SlotUse::LoadOnly,
+            () => SlotUse::TakesSlot,
         }
     }
 }
 
 impl Env {
-    pub(crate) fn on_idle(&mut self, idle: BTreeMap<Kind, usize>) {
+    pub(crate) fn on_idle_counts(&mut self, idle: BTreeMap<Kind, usize>) {
         let reached = self.limits_reached();
-        self.own_claims.held.set_idle(idle);
+        self.own_claims.held.set_idle_counts(idle);
         if self.limits_reached() < reached {
             self.agenda.dirty.append(&mut self.agenda.waiting_for_slot);
         }
     }
 
     pub(crate) fn load_now(&self) -> Load {
-        let running = u32::try_from(self.own_claims.held.running()).unwrap_or(u32::MAX);
+        let running = u32::try_from(self.own_claims.held.running_count()).unwrap_or(u32::MAX);
         let full = self.health.blocked_by.is_some() || self.free_slots() == 0;
         let (import, import_left) = (self.config.import, self.import_left());
         Load { running, full, import, import_left, check: self.boot.check }
     }
 
     pub(crate) fn free_slots(&self) -> usize {
-        (self.config.record.max_running as usize).saturating_sub(self.own_claims.held.busy())
+        (self.config.record.max_running as usize).saturating_sub(self.own_claims.held.busy_count())
     }
 
     /// The free slots under the kind's own limit, ignoring `max_running`.
@@ -100,7 +100,7 @@ impl Machine {
         self.env.limits_reached()
     }
 
-    pub const fn idle(&self) -> &BTreeMap<Kind, usize> {
-        self.env.own_claims.held.idle()
+    pub const fn idle_counts(&self) -> &BTreeMap<Kind, usize> {
+        self.env.own_claims.held.idle_counts()
     }
 }

@@ -13,7 +13,7 @@ use crate::placement::{self, Candidate};
 use crate::record::NodeRecord;
 
 /// Compares peers as holders of one task's copies.
-pub(crate) struct Spread<'a> {
+pub(crate) struct ReplicaPicker<'a> {
     env: &'a Env,
     name: &'a Name,
     spec: Option<&'a Spec>,
@@ -24,19 +24,19 @@ pub(crate) struct Spread<'a> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Doubts {
     /// The peer's checkpoint store has failed.
-    pub refused: bool,
+    pub has_store_error: bool,
     /// This node drains, and has no recent proof that the peer is alive.
     pub may_be_dead: bool,
     /// The peer has left a commit unanswered for the failure timeout.
-    pub slow: bool,
+    pub is_slow: bool,
     /// The peer has stopped answering recently (Rule 36).
-    pub unresponsive: bool,
+    pub is_unresponsive: bool,
 }
 
 impl Doubts {
     /// Unresponsiveness does not count: a short silence is no reason to give up the only other zone or disk.
     const fn are_serious(self) -> bool {
-        self.refused || self.may_be_dead || self.slow
+        self.has_store_error || self.may_be_dead || self.is_slow
     }
 }
 
@@ -57,26 +57,26 @@ impl Protection {
     }
 }
 
-struct Choice<'a> {
+struct ReplicaChoice<'a> {
     session: &'a SessionId,
     peer: &'a Peer,
     doubts: Doubts,
     protection: Protection,
-    neighbours: Neighbours,
+    nearby: NearbyCopies,
     /// A peer that has a copy already protects the task at least as well as this peer would.
     is_covered: bool,
-    weight: u64,
+    rendezvous_weight: u64,
 }
 
 /// The numbers of copies, including the owner's, that could fail together with a peer.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Neighbours {
+struct NearbyCopies {
     in_zone: u32,
     perhaps_in_zone: u32,
     on_host: u32,
 }
 
-impl Neighbours {
+impl NearbyCopies {
     fn add(mut self, distance: Distance) -> Self {
         self.in_zone += u32::from(distance <= Distance::SameZone);
         self.perhaps_in_zone += u32::from(distance == Distance::UnknownZone);
@@ -85,38 +85,43 @@ impl Neighbours {
     }
 }
 
-impl Choice<'_> {
+impl ReplicaChoice<'_> {
     /// The lowest rank gets the next copy.
     fn rank(&self) -> impl Ord {
         let Protection { can_run, has_disk, distance } = self.protection;
-        let tie =
-            (distance, self.peer.is_up(), self.peer.can_be_replica(), self.weight, self.session);
-        (self.doubts, !can_run, !has_disk, self.neighbours, Reverse(tie))
+        let tie = (
+            distance,
+            self.peer.is_up(),
+            self.peer.can_be_replica(),
+            self.rendezvous_weight,
+            self.session,
+        );
+        (self.doubts, !can_run, !has_disk, self.nearby, Reverse(tie))
     }
 
     fn note_holder(&mut self, holder: &Peer, protection: Protection) {
         self.is_covered |= protection.covers(self.protection);
         let records = self.peer.record.as_ref().zip(holder.record.as_ref());
         let distance = records.map(|(own, holder)| own.distance_to(holder));
-        self.neighbours = self.neighbours.add(distance.unwrap_or_default());
+        self.nearby = self.nearby.add(distance.unwrap_or_default());
     }
 }
 
 impl Task {
     /// Prepares the choice of replicas with this node as the owner, for the run that it claims or else the newest run.
-    pub(crate) fn spread<'a>(&'a self, env: &'a Env) -> Spread<'a> {
+    pub(crate) fn replica_picker<'a>(&'a self, env: &'a Env) -> ReplicaPicker<'a> {
         let spec = self.local.as_deref().map(|local| &local.spec).or(self.spec.as_ref());
-        Spread { env, name: &self.name, spec, owner: &env.config.record }
+        ReplicaPicker { env, name: &self.name, spec, owner: &env.config.record }
     }
 }
 
-impl<'a> Spread<'a> {
+impl<'a> ReplicaPicker<'a> {
     pub(crate) const fn with_spec(self, spec: &'a Spec) -> Self {
         Self { spec: Some(spec), ..self }
     }
 
     /// Measures distances from the peer `owner` instead of from this node.
-    pub(crate) fn around(self, owner: &SessionId) -> Self {
+    pub(crate) fn with_owner(self, owner: &SessionId) -> Self {
         let owner = self.env.members.get(owner).and_then(|peer| peer.record.as_ref());
         Self { owner: owner.unwrap_or(self.owner), ..self }
     }
@@ -133,9 +138,9 @@ impl<'a> Spread<'a> {
             return Vec::new();
         }
         let others = self.env.members.iter().filter(|(session, _)| !holders.contains(session));
-        let mut choices: Vec<Choice<'_>> = others
+        let mut choices: Vec<ReplicaChoice<'_>> = others
             .filter_map(|(session, peer)| {
-                Some(self.choice(session, peer, doubts_of(session, peer)?))
+                Some(self.assess_peer(session, peer, doubts_of(session, peer)?))
             })
             .collect();
         for holder in holders {
@@ -144,7 +149,7 @@ impl<'a> Spread<'a> {
             choices.iter_mut().for_each(|choice| choice.note_holder(peer, protection));
         }
         let mut chosen = Vec::with_capacity(wanted.min(choices.len()));
-        while chosen.len() < limits::OF_ONE {
+        while chosen.len() < limits::PER_NAME {
             if chosen.len() >= wanted {
                 choices.retain(|choice| !choice.is_covered && !choice.doubts.are_serious());
             }
@@ -167,11 +172,24 @@ impl<'a> Spread<'a> {
         holders.filter_map(of).any(|given| given.covers(needed))
     }
 
-    fn choice(&self, session: &'a SessionId, peer: &'a Peer, doubts: Doubts) -> Choice<'a> {
+    fn assess_peer(
+        &self,
+        session: &'a SessionId,
+        peer: &'a Peer,
+        doubts: Doubts,
+    ) -> ReplicaChoice<'a> {
         let protection = self.protection(session, peer);
-        let neighbours = Neighbours::default().add(protection.distance);
-        let weight = placement::weight(self.name, &session.node);
-        Choice { session, peer, doubts, protection, neighbours, is_covered: false, weight }
+        let nearby = NearbyCopies::default().add(protection.distance);
+        let weight = placement::rendezvous_weight(self.name, &session.node);
+        ReplicaChoice {
+            session,
+            peer,
+            doubts,
+            protection,
+            nearby,
+            is_covered: false,
+            rendezvous_weight: weight,
+        }
     }
 
     /// Ignores load and state versions, which change too often to move copies for them.
@@ -188,9 +206,9 @@ impl<'a> Spread<'a> {
 
 impl Env {
     /// The reasons to avoid a peer as a replica that apply to all tasks.
-    pub(crate) fn doubts(&self, peer: &SessionId) -> Doubts {
+    pub(crate) fn doubts_about(&self, peer: &SessionId) -> Doubts {
         let (may_be_dead, unresponsive) =
-            (self.may_be_dead(peer), self.unresponsive.contains(peer));
-        Doubts { may_be_dead, unresponsive, ..Doubts::default() }
+            (self.may_be_dead(peer), self.unresponsive.is_unresponsive(peer));
+        Doubts { may_be_dead, is_unresponsive: unresponsive, ..Doubts::default() }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::task::Task;
-use super::{Env, Machine, MachineConfig, Needs};
+use super::{Env, Machine, MachineConfig, ParkedFor};
 use crate::branch::{Header, Position};
 use crate::claim::Phase;
 use crate::claim::{Claim, Spec};
@@ -37,7 +37,7 @@ impl<'a> OwnTask<'a> {
     }
 
     /// What a task that is kept here needs in order to run. `None` if it needs nothing, or only a user's command.
-    pub fn needs(self) -> Option<Needs> {
+    pub fn needs(self) -> Option<ParkedFor> {
         self.task.needs(self.env)
     }
 
@@ -46,20 +46,20 @@ impl<'a> OwnTask<'a> {
         self.task.is_runnable_elsewhere(self.env)
     }
 
-    pub fn latest(self) -> Option<&'a Header> {
+    pub fn latest_header(self) -> Option<&'a Header> {
         self.task.local.as_deref()?.latest.as_deref()
     }
 
     pub fn ended_at(self) -> Option<crate::time::Time> {
-        self.task.published_end()
+        self.task.published_end_at()
     }
 
     /// The last steps of a flow, by the newest checkpoint that this node has.
     pub fn trail(self) -> Option<std::sync::Arc<crate::branch::Trail>> {
-        self.latest()?.trail.clone()
+        self.latest_header()?.trail.clone()
     }
 
-    pub fn is_retried(self) -> bool {
+    pub fn was_retried(self) -> bool {
         self.task.claims.retried_epoch(self.claim.run).is_some()
     }
 
@@ -92,7 +92,7 @@ impl<'a> OwnTask<'a> {
     }
 
     /// Whether the task was taken over because its owner's port refused connections. A firewall can cause that too.
-    pub fn follows_refusal(self) -> bool {
+    pub fn owner_port_refused(self) -> bool {
         let gone = self.stopped_predecessor().and_then(|from| self.env.members.get(from)?.gone);
         self.cause() == Some(Cause::Crash) && matches!(gone, Some((Gone::Dead, _)))
     }
@@ -114,17 +114,17 @@ impl<'a> OwnTask<'a> {
 }
 
 impl Machine {
-    pub fn own(&self, name: &Name) -> Option<OwnTask<'_>> {
+    pub fn own_task(&self, name: &Name) -> Option<OwnTask<'_>> {
         OwnTask::of(self.tasks.get(name)?, &self.env)
     }
 
-    pub fn all_own(&self) -> impl Iterator<Item = OwnTask<'_>> {
+    pub fn own_tasks(&self) -> impl Iterator<Item = OwnTask<'_>> {
         let names = self.env.known.claims.names_of(&self.env.config.me);
-        names.into_iter().filter_map(|name| self.own(&name))
+        names.into_iter().filter_map(|name| self.own_task(&name))
     }
 
-    pub fn claims_any(&self) -> bool {
-        self.env.known.claims.has_any_of(&self.env.config.me)
+    pub fn has_own_claims(&self) -> bool {
+        self.env.known.claims.has_claims_of(&self.env.config.me)
     }
 
     /// Whether a session is known to be gone, or has been forgotten.
@@ -133,7 +133,7 @@ impl Machine {
     }
 
     /// Whether a session has left, was superseded or is forgotten, so that there is no point in dialling it.
-    pub fn has_ended(&self, session: &SessionId) -> bool {
+    pub fn has_session_ended(&self, session: &SessionId) -> bool {
         self.env
             .members
             .get(session)
@@ -142,7 +142,7 @@ impl Machine {
 
     /// Whether the peer was announced to users, and has neither left nor been superseded.
     pub fn is_listed(&self, session: &SessionId) -> bool {
-        self.env.members.get(session).is_some_and(Peer::is_listed)
+        self.env.members.get(session).is_some_and(Peer::is_shown_to_users)
     }
 
     pub fn state(&self) -> NodeState {
@@ -177,7 +177,7 @@ impl Machine {
     /// False while this node is a voter that is too new to vote. Stopping another voter then would stall tasks.
     pub fn may_vote(&self) -> bool {
         let is_voter = self.env.config.voters.contains(&self.env.config.me.node);
-        !is_voter || self.env.now.at >= self.env.ballots.begins()
+        !is_voter || self.env.now.at >= self.env.ballots.votes_from()
     }
 
     /// Whether this node's tasks could continue after this process ends, from its disk or on a peer that stays.
@@ -195,7 +195,7 @@ impl Machine {
     }
 
     /// Whether this node takes a task that wakes in the external store. No free slot is needed.
-    pub fn takes_sleepers(&self) -> bool {
+    pub fn accepts_waking_tasks(&self) -> bool {
         let env = &self.env;
         self.state() == NodeState::Up
             && env.drain.is_none()
@@ -230,7 +230,7 @@ impl Machine {
 
     /// How many names count against [`MachineConfig::max_names`].
     pub fn name_count(&self) -> usize {
-        self.env.known.names - self.env.uncounted_names()
+        self.env.known.name_count - self.env.exempt_name_count()
     }
 
     pub fn kind_of(&self, name: &Name, run: RunId) -> Option<&Kind> {
@@ -239,7 +239,7 @@ impl Machine {
 
     /// Whether this node has seeds, and has met no peer yet.
     pub fn awaits_seeds(&self) -> bool {
-        self.env.config.seeds && self.env.members.peers_to_ask().next().is_none()
+        self.env.config.has_seeds && self.env.members.peers_to_ask().next().is_none()
     }
 
     /// The run of a name that has a cancel command. The run may not have ended yet.
@@ -255,7 +255,7 @@ impl Machine {
 
     /// Whether a task is parked only until a node can take it. A `resume` then does not accept a loss of state.
     pub fn waits_for_node(&self, name: &Name) -> bool {
-        let owner = self.tasks.get(name).and_then(|task| task.claims.holder());
+        let owner = self.tasks.get(name).and_then(|task| task.claims.addressee());
         owner.is_some_and(|it| {
             it.phase == (Phase::Parked { until_resumed: false })
                 && it.unreadable_by.is_none()
@@ -278,7 +278,7 @@ impl Machine {
     }
 
     /// The sessions that are not gone but have no link to this node, each with its recently confirmed relay.
-    pub fn unlinked(&self) -> BTreeMap<SessionId, Option<SessionId>> {
+    pub fn unlinked_peers(&self) -> BTreeMap<SessionId, Option<SessionId>> {
         let (now, timeout) = (self.env.now.at, self.env.config.timing.unreachable_after());
         let is_recent =
             |peer: &Peer| peer.relay.as_ref().is_some_and(|(_, at)| now.since(*at) <= timeout);

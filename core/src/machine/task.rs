@@ -6,7 +6,7 @@ use litemap::LiteMap;
 
 use super::Env;
 use super::begin::found::FoundRun;
-use super::begin::start::Calls;
+use super::begin::start::WaitingCalls;
 use super::end::outputs::End;
 use super::end::retire::EndAccounting;
 use super::local::Local;
@@ -36,13 +36,13 @@ pub(crate) struct Task {
     pub branches: LiteMap<RunId, Branches>,
     /// A run that was found on a disk after a restart, and that no node has claimed yet (Rule 14).
     pub found_on_disk: Option<Box<FoundRun>>,
-    pub calls: Option<Box<Calls>>,
+    pub calls: Option<Box<WaitingCalls>>,
     pub blame: Blame,
     /// This node's copy of the end record, if a run has ended.
     pub end: Option<Box<End>>,
     /// The run was retired while a stale copy was active here. Its data is deleted once that copy has stopped.
     pub purge_when_stopped: bool,
-    pub counted: EndAccounting,
+    pub end_accounting: EndAccounting,
     /// The task needs a takeover, but this build does not support its last owner's mode. A warning was logged.
     pub has_unsupported_mode: bool,
     /// The owner's claim that was last reported to the registry, which answers lookups.
@@ -64,7 +64,7 @@ impl Task {
             blame: Blame::default(),
             end: None,
             purge_when_stopped: false,
-            counted: EndAccounting::default(),
+            end_accounting: EndAccounting::default(),
             has_unsupported_mode: false,
             reported_owner: None,
             rare: Rare::default(),
@@ -99,13 +99,13 @@ impl Task {
     }
 
     /// Whether the name counts against [`super::MachineConfig::max_names`].
-    pub(crate) fn is_known(&self) -> bool {
+    pub(crate) fn counts_as_name(&self) -> bool {
         !self.claims.is_empty() || self.has_copies()
     }
 
     /// Whether the task has a claim, or data on this node. Otherwise only its epoch, spec and command remain.
     pub(crate) fn is_in_use(&self) -> bool {
-        self.is_known() || self.local.is_some() || self.found_on_disk.is_some()
+        self.counts_as_name() || self.local.is_some() || self.found_on_disk.is_some()
     }
 
     /// Whether this node has a checkpoint or an end record of the task, on which peers may rely.
@@ -120,7 +120,7 @@ impl Task {
         let key_of_local = |local: &Local| {
             (local.draft.number, local.draft.version, local.draft.epoch, local.phase().clone())
         };
-        let is_seen = |epoch| self.claims.epoch() >= Some(epoch);
+        let is_seen = |epoch| self.claims.highest_epoch() >= Some(epoch);
         let is_consistent = |run: &RunId, header: &Header| {
             header.name == self.name && header.run == *run && is_seen(header.position.epoch)
         };
@@ -144,7 +144,7 @@ impl Task {
             (self.end.iter().all(|end| end.claim.phase.is_terminal()), "its end is none"),
             (!self.is_ending() || self.end.is_some(), "it ends without an end"),
             (
-                self.found_on_disk.is_some() == env.agenda.found.contains(&self.name),
+                self.found_on_disk.is_some() == env.agenda.found_on_disk.contains(&self.name),
                 "a run that was found is not on the agenda",
             ),
         ];
@@ -162,12 +162,12 @@ impl Task {
 
     pub(crate) fn is_blank(&self) -> bool {
         !self.is_in_use()
-            && self.claims.epoch().is_none()
+            && self.claims.highest_epoch().is_none()
             && self.spec.is_none()
             && self.rare.other_specs.is_empty()
             && self.command.is_none()
-            && self.rare.writing.is_empty()
-            && self.rare.readers.is_empty()
+            && self.rare.pending_writes.is_empty()
+            && self.rare.pending_reads.is_empty()
             && self.calls.is_none()
             && self.rare.pending_branch.is_none()
             && self.rare.askers.is_empty()

@@ -42,7 +42,7 @@ impl Tasks {
             }
             _ => return result,
         }
-        env.known.remembered = self.by_name.len();
+        env.known.record_count = self.by_name.len();
         result
     }
 
@@ -67,7 +67,7 @@ impl Tasks {
             }
             !task.is_blank()
         });
-        env.known.remembered = self.by_name.len();
+        env.known.record_count = self.by_name.len();
     }
 
     pub(crate) fn get(&self, name: &Name) -> Option<&Task> {
@@ -106,7 +106,7 @@ impl Tasks {
         self.locals().filter(|local| test(local)).map(|local| local.draft.name.clone()).collect()
     }
 
-    pub(crate) fn claimed(&self) -> impl Iterator<Item = &Name> {
+    pub(crate) fn claimed_names(&self) -> impl Iterator<Item = &Name> {
         self.iter().filter(|task| !task.claims.is_empty()).map(|task| &task.name)
     }
 }
@@ -116,14 +116,15 @@ fn apply_change<R>(
     env: &mut Env,
     change: impl FnOnce(&mut Task, &mut Env) -> R,
 ) -> R {
-    let was_known = task.is_known();
+    let was_known = task.counts_as_name();
     let result = change(task, env);
     task.reveal_if_due(env);
     task.shrink();
-    task.count_end(env);
-    task.count_in_flight(env);
+    task.update_end_counts(env);
+    task.track_offer_in_flight(env);
     task.count_open_claim(env);
     debug_assert_eq!(task.check_invariants(env), Ok(()), "{task:#?}");
-    env.known.names = env.known.names + usize::from(task.is_known()) - usize::from(was_known);
+    env.known.name_count =
+        env.known.name_count + usize::from(task.counts_as_name()) - usize::from(was_known);
     result
 }

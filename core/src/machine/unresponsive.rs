@@ -12,43 +12,43 @@ use crate::io::Action;
 use crate::time::Time;
 
 /// The unanswered probes that make a peer unresponsive. Each takes a tick, so this node's own stall does not count.
-const PROBES: u8 = 3;
+const MAX_PROBES: u8 = 3;
 
 /// The peers from which this node expects a sign of life.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Unresponsive {
+pub(crate) struct PeerWatches {
     watches: BTreeMap<SessionId, Watch>,
     /// When each peer resumed answering. An entry lasts as long as gossip takes to reach every node.
-    woken: BTreeMap<SessionId, Time>,
+    recovered_at: BTreeMap<SessionId, Time>,
 }
 
 #[derive(Clone, Debug)]
 struct Watch {
     since: Time,
-    probes: u8,
+    probes_sent: u8,
     is_unresponsive: bool,
 }
 
-impl Unresponsive {
-    pub(crate) fn contains(&self, peer: &SessionId) -> bool {
+impl PeerWatches {
+    pub(crate) fn is_unresponsive(&self, peer: &SessionId) -> bool {
         self.watches.get(peer).is_some_and(|watch| watch.is_unresponsive)
     }
 
     /// Whether the peer has just resumed answering. It may stall again, yet its low load would attract all new tasks.
-    pub(crate) fn has_just_woken(&self, peer: &SessionId) -> bool {
-        self.woken.contains_key(peer)
+    pub(crate) fn has_just_recovered(&self, peer: &SessionId) -> bool {
+        self.recovered_at.contains_key(peer)
     }
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.watches.len() + self.woken.len()
+        self.watches.len() + self.recovered_at.len()
     }
 
     /// Expects a sign of life, for example because the peer was sent a request.
     pub(crate) fn watch(&mut self, peer: &SessionId, now: Time) {
         if !self.watches.contains_key(peer) {
             self.watches
-                .insert(peer.clone(), Watch { since: now, probes: 0, is_unresponsive: false });
+                .insert(peer.clone(), Watch { since: now, probes_sent: 0, is_unresponsive: false });
         }
     }
 }
@@ -56,7 +56,7 @@ impl Unresponsive {
 impl Env {
     pub(crate) fn note_response(&mut self, from: &SessionId) {
         if self.unresponsive.watches.remove(from).is_some_and(|watch| watch.is_unresponsive) {
-            self.unresponsive.woken.insert(from.clone(), self.now.at);
+            self.unresponsive.recovered_at.insert(from.clone(), self.now.at);
             self.schedule_review();
         }
     }
@@ -70,24 +70,25 @@ impl Env {
             self.unresponsive.watch(unreachable, now);
         }
         let mut has_found = false;
-        self.unresponsive.woken.retain(|_, at| now.since(*at) < self.config.timing.convergence());
+        self.unresponsive
+            .recovered_at
+            .retain(|_, at| now.since(*at) < self.config.timing.convergence());
         self.unresponsive.watches.retain(|session, watch| {
             let Some(peer) = self.members.get(session).filter(|peer| peer.gone.is_none()) else {
                 return false;
             };
             let is_overdue = now.since(watch.since) >= round / 2;
             // Other nodes relay a peer's last heartbeats for a while, so at first those prove nothing.
-            let may_be_stale = is_overdue && now.since(peer.last_datagram) < round * 3;
-            let quiet_for =
-                now.since(if may_be_stale { peer.last_datagram } else { peer.last_seen });
-            let is_unresponsive = watch.probes == PROBES
+            let may_be_stale = is_overdue && now.since(peer.datagram_at) < round * 3;
+            let quiet_for = now.since(if may_be_stale { peer.datagram_at } else { peer.last_seen });
+            let is_unresponsive = watch.probes_sent == MAX_PROBES
                 && is_overdue
-                && now.since(peer.last_datagram) >= round * 3 / 2
+                && now.since(peer.datagram_at) >= round * 3 / 2
                 && quiet_for >= round;
             has_found |= is_unresponsive && !watch.is_unresponsive;
             watch.is_unresponsive = is_unresponsive;
-            if watch.probes < PROBES && quiet_for >= round / 2 {
-                watch.probes += 1;
+            if watch.probes_sent < MAX_PROBES && quiet_for >= round / 2 {
+                watch.probes_sent += 1;
                 self.out.actions.push_back(Action::Probe(session.clone()));
             }
             true

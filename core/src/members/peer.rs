@@ -6,7 +6,7 @@ use crate::ids::{Name, SessionId};
 use crate::io::Gone;
 use crate::lease::Epoch;
 use crate::placement::RecentPlacements;
-use crate::record::{Check, Load, NodeRecord, NodeState};
+use crate::record::{CheckState, Load, NodeRecord, NodeState};
 use crate::time::Time;
 use crate::votes::Echoes;
 
@@ -16,33 +16,33 @@ pub struct Peer {
     /// The state in the peer's newest known datagram header, direct or relayed.
     pub state: NodeState,
     /// The version of the newest known datagram header, or 0 before the first one.
-    pub version: u64,
+    pub header_version: u64,
     /// When the last direct datagram header, or the last new relayed one, arrived.
     pub header_at: Time,
     /// The node through which messages to the peer are relayed, and when it last reported a link to the peer.
     pub relay: Option<(SessionId, Time)>,
     /// `Notice::PeerUp` was reported for the peer.
-    pub announced: bool,
+    pub is_announced: bool,
     /// The peer's static record, once gossip has delivered it.
     pub record: Option<NodeRecord>,
     pub load: Load,
     /// The tasks that this node has placed on the peer, and that `load` does not count yet.
-    pub placed: RecentPlacements,
+    pub placements: RecentPlacements,
     /// The last sign of life: a heartbeat, or a datagram or frame while the peer was not fenced (Rule 4).
     pub last_seen: Time,
     /// When the peer's last datagram arrived. Before the first one, when the session became known.
-    pub last_datagram: Time,
+    pub datagram_at: Time,
     pub has_sent_datagram: bool,
     /// When the last heartbeat arrived, directly or through other nodes.
-    pub last_heartbeat: Time,
+    pub heartbeat_at: Time,
     /// Gossip lists the peer, so the failure detector knows it.
     pub in_gossip: bool,
     /// When this node sent the newest datagram that the peer has echoed.
-    pub echoed: Option<Time>,
+    pub last_echoed_at: Option<Time>,
     /// Since when the peer's echoes have had no gap as long as `fence_after`.
     pub(super) echoing_since: Time,
     /// This node has the peer's gossip records up to the version that its first reply announced (Rule 14).
-    pub caught_up: bool,
+    pub has_synced: bool,
     pub linked: bool,
     /// When the last link to the peer broke. Cleared when the peer echoes a datagram that was sent later.
     pub(super) link_broke_at: Option<Time>,
@@ -68,21 +68,21 @@ impl Peer {
     pub(super) fn new(now: Time) -> Self {
         Self {
             state: NodeState::Joining,
-            version: 0,
+            header_version: 0,
             header_at: now,
             relay: None,
-            announced: false,
+            is_announced: false,
             record: None,
             load: Load::default(),
-            placed: RecentPlacements::default(),
+            placements: RecentPlacements::default(),
             last_seen: now,
-            last_datagram: now,
+            datagram_at: now,
             has_sent_datagram: false,
-            last_heartbeat: now,
+            heartbeat_at: now,
             in_gossip: false,
-            echoed: None,
+            last_echoed_at: None,
             echoing_since: now,
-            caught_up: false,
+            has_synced: false,
             linked: false,
             link_broke_at: None,
             gone: None,
@@ -100,7 +100,7 @@ impl Peer {
     /// Whether the peer can own tasks: it is up, cordoned or draining, and not gone.
     pub fn is_live(&self) -> bool {
         let holds = matches!(self.state, NodeState::Up | NodeState::Cordoned | NodeState::Draining);
-        holds && self.gone.is_none() && !self.may_be_replayed()
+        holds && self.gone.is_none() && !self.may_be_replay()
     }
 
     /// Whether the peer must be asked before a claim is settled (Rule 13). A joining peer is asked, because it may be
@@ -110,15 +110,16 @@ impl Peer {
         self.is_live() || self.is_joining()
     }
 
-    pub fn echoes(&self) -> Option<Echoes> {
-        self.echoed.map(|newest| Echoes { newest, unbroken_since: self.echoing_since })
+    pub fn echo_times(&self) -> Option<Echoes> {
+        self.last_echoed_at
+            .map(|newest| Echoes { echoed_at: newest, unbroken_since: self.echoing_since })
     }
 
     /// Whether this node has met the peer, and the peer is still joining.
     pub fn is_joining(&self) -> bool {
         self.gone.is_none()
             && self.was_met()
-            && !self.may_be_replayed()
+            && !self.may_be_replay()
             && self.state == NodeState::Joining
     }
 
@@ -134,15 +135,15 @@ impl Peer {
 
     /// Whether the session's datagrams could be replays of recorded traffic: none of them answers this node, and there
     /// is no other evidence of the session.
-    pub(super) const fn may_be_replayed(&self) -> bool {
-        let answers = self.echoed.is_some() || self.linked || self.link_broke_at.is_some();
+    pub(super) const fn may_be_replay(&self) -> bool {
+        let answers = self.last_echoed_at.is_some() || self.linked || self.link_broke_at.is_some();
         self.has_sent_datagram && !answers && !self.in_gossip && self.relay.is_none()
     }
 
     /// Whether this node expects echoes from the peer: it has met the peer, whose session has not ended. In `lonely`
     /// and `quorum`, missing echoes lead to self-fencing.
     pub const fn may_echo(&self) -> bool {
-        self.was_met() && !self.may_be_replayed() && !self.has_ended()
+        self.was_met() && !self.may_be_replay() && !self.has_ended()
     }
 
     /// Whether the session has left or was superseded, so that no link to it can come up again.
@@ -151,13 +152,13 @@ impl Peer {
     }
 
     /// Whether the peer was announced to users, and its session has not ended.
-    pub const fn is_listed(&self) -> bool {
-        self.announced && !self.has_ended()
+    pub const fn is_shown_to_users(&self) -> bool {
+        self.is_announced && !self.has_ended()
     }
 
     /// Whether the peer was announced to users, and is not gone.
     pub const fn is_present(&self) -> bool {
-        self.announced && self.gone.is_none()
+        self.is_announced && self.gone.is_none()
     }
 
     pub fn is_up(&self) -> bool {
@@ -165,19 +166,19 @@ impl Peer {
     }
 
     /// Whether the peer's service has passed its own readiness check, or has none.
-    pub fn is_checked(&self) -> bool {
-        self.load.check == Check::Passed
+    pub fn passed_readiness(&self) -> bool {
+        self.load.check == CheckState::Passed
     }
 
     /// Whether this node has met the peer, which has finished joining, and is neither leaving nor gone.
-    pub(crate) fn is_established(&self) -> bool {
+    pub(crate) fn has_been_up(&self) -> bool {
         let was_up = match self.state {
             NodeState::Joining | NodeState::Leaving => false,
             // A node that is stopped while it joins also drains, but it runs nothing.
             NodeState::Draining => self.load.running > 0,
             _ => true,
         };
-        was_up && self.gone.is_none() && self.was_met() && !self.may_be_replayed()
+        was_up && self.gone.is_none() && self.was_met() && !self.may_be_replay()
     }
 
     /// Whether the peer may be given copies to keep. A cordoned node qualifies: it accepts no tasks, but it stays.
@@ -188,13 +189,13 @@ impl Peer {
     /// Applies the state from a datagram header, unless a newer one is known: datagrams can be reordered, and relayed
     /// headers are late. Returns whether the state has changed.
     pub(super) fn apply_header(&mut self, now: Time, state: NodeState, version: u64) -> bool {
-        if version < self.version {
+        if version < self.header_version {
             return false;
         }
-        if version > self.version {
+        if version > self.header_version {
             self.header_at = now;
         }
-        self.version = version;
+        self.header_version = version;
         self.fenced_since = state.is_fenced().then(|| self.fenced_since.unwrap_or(now));
         let drains = matches!(state, NodeState::Draining | NodeState::Leaving);
         self.draining_since = drains.then(|| self.draining_since.unwrap_or(now));
@@ -203,7 +204,7 @@ impl Peer {
 
     /// Applies the state from a `Message::State`. A build that does not number its headers sends version 0.
     pub fn apply_state_message(&mut self, now: Time, state: NodeState, version: u64) {
-        self.apply_header(now, state, if version == 0 { self.version } else { version });
+        self.apply_header(now, state, if version == 0 { self.header_version } else { version });
     }
 
     pub(super) fn unlink(&mut self, now: Time) {
@@ -222,7 +223,7 @@ impl Peer {
     }
 
     /// Reverses another node's report that the peer is gone. Returns whether there was such a report.
-    pub(super) fn refute(&mut self) -> bool {
+    pub(super) fn undo_gone_report(&mut self) -> bool {
         let wrong = std::mem::take(&mut self.gone_by_report) && self.gone.is_some();
         if wrong {
             self.gone = None;

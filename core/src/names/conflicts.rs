@@ -15,7 +15,7 @@ use crate::time::Time;
 
 impl Registrar {
     /// Records a registration, or an update of its metadata or epoch.
-    pub(super) fn put(&mut self, record: Arc<Record>, why: ChangeCause) {
+    pub(super) fn put_record(&mut self, record: Arc<Record>, why: ChangeCause) {
         let name = record.name.clone();
         self.requests.end_reservation(&record.holder.session, &name);
         let before = self.index.get_even_if_gone(&name);
@@ -104,7 +104,7 @@ impl Registrar {
 
     /// Returns the records of all holders of a name that are not gone.
     fn holders(&self, name: &Name) -> Vec<Arc<Record>> {
-        let others = self.rivals.get(name).into_iter().flat_map(|rivals| &rivals.others);
+        let others = self.rivals.get(name).into_iter().flat_map(|rivals| &rivals.losers);
         let all = self.index.get_even_if_gone(name).into_iter().chain(others.cloned());
         all.filter(|record| !record.holder.is_gone()).collect()
     }
@@ -120,8 +120,8 @@ impl Registrar {
         };
         let mut all = all.into_iter();
         let first = all.next();
-        let others: Vec<Arc<Record>> = all.collect();
-        if !others.is_empty() {
+        let losers: Vec<Arc<Record>> = all.collect();
+        if !losers.is_empty() {
             // Set this before the winner is replaced, so that `NameIndex::get_own` always finds this node's record.
             self.index.set_contested(name, mine.clone());
         }
@@ -129,17 +129,21 @@ impl Registrar {
             Some(first) => self.index.put(Arc::clone(first)),
             None => self.index.remove(name),
         }
-        if !others.is_empty() {
+        if !losers.is_empty() {
             if mine.is_some() {
                 let (since, defeated) = (self.now, BTreeSet::new());
-                let conflict =
-                    || OwnConflict { since, ask_at: since, may_have_won: false, defeated };
+                let conflict = || OwnConflict {
+                    waiting_since: since,
+                    ask_at: since,
+                    may_have_won: false,
+                    defeated,
+                };
                 self.contested.entry(name.clone()).or_insert_with(conflict);
             }
             let other =
                 first.filter(|first| reported.as_ref().is_none_or(|t| !Arc::ptr_eq(t, first)));
             let interim_winner = other.or(interim_winner);
-            self.rivals.insert(name.clone(), Rivals { others, reported, interim_winner });
+            self.rivals.insert(name.clone(), Rivals { losers, reported, interim_winner });
             return;
         }
         self.contested.remove(name);
@@ -162,7 +166,7 @@ impl Registrar {
         after: Option<Arc<Record>>,
         why: ChangeCause,
     ) {
-        self.act(Action::Notify(Change { before, after, cause: why }));
+        self.emit(Action::Notify(Change { before, after, cause: why }));
     }
 
     /// Returns one session's record of a name, whether or not it wins.
@@ -178,7 +182,7 @@ impl Registrar {
         name: &Name,
     ) -> Option<Arc<Record>> {
         let theirs = |record: &&Arc<Record>| Arc::ptr_eq(&record.holder, holder);
-        let others = || self.rivals.get(name)?.others.iter().find(theirs);
+        let others = || self.rivals.get(name)?.losers.iter().find(theirs);
         listed.filter(theirs).or_else(others).cloned()
     }
 
@@ -211,7 +215,7 @@ impl Registrar {
                 continue;
             };
             if Arc::ptr_eq(&winning.holder, &self.me) {
-                let rivals = self.rivals.get(name).into_iter().flat_map(|rivals| &rivals.others);
+                let rivals = self.rivals.get(name).into_iter().flat_map(|rivals| &rivals.losers);
                 let above = rivals.map(|record| record.epoch).max();
                 // `learn_time` ignores absurdly high epochs, so one above the clock cannot be exceeded.
                 if above.is_some_and(|above| above >= winning.epoch && above.0 <= clock) {
@@ -225,14 +229,17 @@ impl Registrar {
             if winning.holder.reachability() == Reachability::Linked {
                 concede.entry(winning.holder.session.clone()).or_default().push(name.clone());
                 // Repeat the message after a round without an answer.
-                (conflict.ask_at, conflict.since) = (self.now + self.timing.interval, self.now);
+                (conflict.ask_at, conflict.waiting_since) =
+                    (self.now + self.timing.interval, self.now);
                 conflict.may_have_won |= has_resolver;
                 continue;
             }
             // The winner is unlinked but not declared dead, so it keeps the name. If its resolver may have chosen this
             // node, wait longer, so that other peers can relay the winner's release.
             let timeout = self.timing.timeout * if conflict.may_have_won { 5 } else { 1 };
-            if self.now.since(conflict.since) >= timeout && (has_links || !conflict.may_have_won) {
+            if self.now.since(conflict.waiting_since) >= timeout
+                && (has_links || !conflict.may_have_won)
+            {
                 lost.push(name.clone());
             }
         }
@@ -266,7 +273,7 @@ impl Registrar {
                 kept.push(name);
                 continue;
             };
-            let rivals = self.rivals.get(&name).map(|rivals| &rivals.others);
+            let rivals = self.rivals.get(&name).map(|rivals| &rivals.losers);
             let theirs = rivals.into_iter().flatten().find(|theirs| theirs.holder.session == *from);
             // The rival's record has not arrived yet. The rival will ask again.
             let (Some(theirs), Some(conflict)) = (theirs, self.contested.get_mut(&name)) else {
@@ -303,7 +310,7 @@ impl Registrar {
 /// The state of a name that several sessions hold.
 #[derive(Debug)]
 pub(super) struct Rivals {
-    pub(super) others: Vec<Arc<Record>>,
+    pub(super) losers: Vec<Arc<Record>>,
     /// The winner that was last reported to watchers.
     reported: Option<Arc<Record>>,
     /// A different winner that lookups have returned since the last report to watchers.
@@ -314,7 +321,7 @@ pub(super) struct Rivals {
 #[derive(Debug)]
 pub(super) struct OwnConflict {
     /// When the conflict began, or the winner was last asked to confirm.
-    since: Time,
+    waiting_since: Time,
     /// When to ask the winner next.
     ask_at: Time,
     /// A winner was asked while a resolver was set, so that winner may have left the name to this node.

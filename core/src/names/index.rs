@@ -167,7 +167,7 @@ impl NameIndex {
             let mut members = self.groups.entry(group.into()).or_default();
             members.insert(record.name.clone(), Arc::clone(&record));
         }
-        record.holder.indexed.fetch_add(1, Ordering::Relaxed);
+        record.holder.indexed_count.fetch_add(1, Ordering::Relaxed);
         if !record.holder.is_gone() {
             self.held_count.fetch_add(1, Ordering::Relaxed);
         }
@@ -197,11 +197,11 @@ impl NameIndex {
 
     /// Stops counting the records of a holder that is gone. They stay in the map until the registrar sweeps them.
     pub(super) fn on_holder_gone(&self, holder: &Holder) {
-        self.held_count.fetch_sub(holder.indexed.load(Ordering::Relaxed), Ordering::Relaxed);
+        self.held_count.fetch_sub(holder.indexed_count.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
     fn uncount(&self, record: &Record) {
-        record.holder.indexed.fetch_sub(1, Ordering::Relaxed);
+        record.holder.indexed_count.fetch_sub(1, Ordering::Relaxed);
         if !record.holder.is_gone() {
             self.held_count.fetch_sub(1, Ordering::Relaxed);
         }

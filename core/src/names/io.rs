@@ -45,7 +45,7 @@ pub enum Event {
         consent: Consent,
     },
     /// Replaces a name's metadata, unless the name was released or registered anew since `registered_at`.
-    Update {
+    UpdateMeta {
         name: Name,
         registered_at: u64,
         meta: Meta,
@@ -68,7 +68,7 @@ pub enum Event {
     Linked(SessionId),
     Unlinked(SessionId),
     /// A peer has left, or was declared dead.
-    Gone(SessionId, Gone),
+    PeerGone(SessionId, Gone),
     Message {
         from: SessionId,
         message: Message,
@@ -98,7 +98,7 @@ pub enum Action {
     /// A peer holds more names than this node's limit for one session, so this many were ignored.
     OverLimit {
         of: SessionId,
-        names: usize,
+        ignored: usize,
     },
 }
 
@@ -117,5 +117,5 @@ pub enum ChangeCause {
     /// Two sessions held the name, and one of them has lost it.
     Conflict,
     /// The holder has left, or was declared dead.
-    Gone(Gone),
+    HolderGone(Gone),
 }

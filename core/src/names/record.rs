@@ -20,7 +20,7 @@ pub struct Holder {
     /// Since when this node's copy of the holder's table may be incomplete, in microseconds. 0 while it is complete.
     behind_since: AtomicU64,
     /// The number of the holder's records in the `NameIndex`.
-    pub(super) indexed: AtomicUsize,
+    pub(super) indexed_count: AtomicUsize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl Holder {
     /// Creates a holder that counts as linked and up to date, as this node itself always is.
     pub fn new(session: SessionId) -> Arc<Self> {
         let (reachability, behind_since, indexed) = Default::default();
-        Arc::new(Self { session, reachability, behind_since, indexed })
+        Arc::new(Self { session, reachability, behind_since, indexed_count: indexed })
     }
 
     pub(super) fn new_unlinked(session: SessionId, now: Time) -> Arc<Self> {

@@ -37,12 +37,12 @@ pub(super) struct Peer {
     /// `Registrar::departed_epoch` when the present link came up. The peer was sent that epoch if it lacked it.
     sent_departed_epoch: Epoch,
     /// The peer's records from before its table was restarted. They are removed when the new copy is complete.
-    stale: Vec<Arc<Record>>,
+    stale_records: Vec<Arc<Record>>,
     is_linked: bool,
     /// The peer's confirmed position in this node's table. `None` until it has reported one over the present link.
-    acked: Option<u64>,
+    acked_upto: Option<u64>,
     /// The position up to which the peer was sent this node's table, and that table's last position when it began.
-    sent: (u64, u64),
+    send_cursor: (u64, u64),
     /// When the peer's position last advanced, or entries were last resent to it.
     progressed_at: Time,
     /// The number of deltas that the peer has yet to acknowledge.
@@ -76,7 +76,7 @@ pub struct Registrar {
     /// The registration time that all registrations share until the next call of `Registrar::turn`.
     turn_time: Option<u64>,
     /// The epoch for new records. It is reused until this node releases a name, or learns of a time or epoch as high.
-    epoch: Option<u64>,
+    cached_epoch: Option<u64>,
     pub(super) index: Arc<NameIndex>,
     pub(super) own_table: Table,
     pub(super) peers: BTreeMap<SessionId, Peer>,
@@ -85,8 +85,8 @@ pub struct Registrar {
     /// The highest epoch of any name that a departed session held.
     departed_epoch: Epoch,
     /// This node has raised all its epochs above this one, because other sessions may have held its names unnoticed.
-    raised_above: Epoch,
-    must_exceed: Epoch,
+    exceeded_epoch: Epoch,
+    epoch_to_exceed: Epoch,
     /// The requests to relay a table: (reader, table's writer) to the reader's (position, `Table::start_head`).
     relay_requests: BTreeMap<(SessionId, SessionId), (u64, u64)>,
     /// For each name with several holders, the records that do not win.
@@ -101,14 +101,14 @@ pub struct Registrar {
     /// The calls that wait until this node has all peers' tables.
     awaiting_names: Vec<u64>,
     to_sweep: VecDeque<(Gone, std::vec::IntoIter<Arc<Record>>)>,
-    last_round: Time,
-    last_turn: Time,
+    last_round_at: Time,
+    last_turn_at: Time,
     /// Further changes are batched for a short time after each push.
-    last_push: Time,
+    last_push_at: Time,
     is_batching: bool,
-    last_asked: Option<SessionId>,
+    last_asked_peer: Option<SessionId>,
     /// The peer that was last asked for the tables of sessions to which this node has no link.
-    relay: Option<SessionId>,
+    last_relay: Option<SessionId>,
     actions: VecDeque<Action>,
 }
 
@@ -136,14 +136,14 @@ impl Registrar {
             clock,
             wall_offset: clock.saturating_sub(now.as_micros()),
             turn_time: None,
-            epoch: None,
+            cached_epoch: None,
             index,
             own_table,
             peers: BTreeMap::new(),
             departed: VecDeque::new(),
             departed_epoch: Epoch(0),
-            raised_above: Epoch(0),
-            must_exceed: Epoch(0),
+            exceeded_epoch: Epoch(0),
+            epoch_to_exceed: Epoch(0),
             relay_requests: BTreeMap::new(),
             rivals: BTreeMap::new(),
             contested: BTreeMap::new(),
@@ -152,12 +152,12 @@ impl Registrar {
             awaiting_peers: Vec::new(),
             awaiting_names: Vec::new(),
             to_sweep: VecDeque::new(),
-            last_round: Time::ZERO,
-            last_turn: Time::ZERO,
-            last_push: Time::ZERO,
+            last_round_at: Time::ZERO,
+            last_turn_at: Time::ZERO,
+            last_push_at: Time::ZERO,
             is_batching: false,
-            last_asked: None,
-            relay: None,
+            last_asked_peer: None,
+            last_relay: None,
             actions: VecDeque::new(),
         }
     }
@@ -172,7 +172,7 @@ impl Registrar {
         self.now = now;
         match event {
             Event::Register { call, names, consent } => self.register(call, names, consent),
-            Event::Update { name, registered_at, meta } => {
+            Event::UpdateMeta { name, registered_at, meta } => {
                 if let Some(old) = self.own_record(&name, registered_at) {
                     self.put_own(name, old.registered_at, old.epoch, meta);
                 }
@@ -193,11 +193,11 @@ impl Registrar {
             Event::Linked(session) => self.on_linked(&session),
             Event::Unlinked(session) => {
                 if let Some(peer) = self.peers.get_mut(&session) {
-                    (peer.is_linked, peer.acked) = (false, None);
+                    (peer.is_linked, peer.acked_upto) = (false, None);
                     peer.holder.mark_unreachable(Reachability::Unlinked, now);
                 }
             }
-            Event::Gone(session, why) => self.on_gone(&session, why),
+            Event::PeerGone(session, why) => self.on_gone(&session, why),
             Event::Message { from, message } => self.on_message(&from, message),
         }
     }
@@ -205,8 +205,8 @@ impl Registrar {
     /// Decides on the actions for all events since the last turn together, and for the timers that are due.
     pub fn turn(&mut self, now: Time) {
         let has_stalled =
-            now.since(self.last_turn) > MAX_TURN_INTERVAL.max(self.timing.timeout / 2);
-        (self.now, self.last_turn) = (now, now);
+            now.since(self.last_turn_at) > MAX_TURN_INTERVAL.max(self.timing.timeout / 2);
+        (self.now, self.last_turn_at) = (now, now);
         self.turn_time = None;
         self.sweep();
         self.raise_all_epochs();
@@ -214,12 +214,12 @@ impl Registrar {
             self.restart_requests();
         }
         self.advance_requests();
-        if now.since(self.last_round) >= self.timing.interval {
-            self.last_round = now;
+        if now.since(self.last_round_at) >= self.timing.interval {
+            self.last_round_at = now;
             self.report_positions();
         }
         self.advance_conflicts();
-        self.push();
+        self.push_changes();
         self.relay_tables();
         self.end_waits();
         // Later registrations must get a later time than those of this turn.
@@ -231,14 +231,14 @@ impl Registrar {
     }
 
     /// When the next turn is needed even without an event, apart from the regular turns.
-    pub fn next_turn(&self) -> Option<Time> {
+    pub fn next_turn_at(&self) -> Option<Time> {
         match self.to_sweep.is_empty() {
             false => Some(self.now),
-            true => self.is_batching.then_some(self.last_push + BATCH_DELAY),
+            true => self.is_batching.then_some(self.last_push_at + BATCH_DELAY),
         }
     }
 
-    pub(super) fn act(&mut self, action: Action) {
+    pub(super) fn emit(&mut self, action: Action) {
         self.actions.push_back(action);
     }
 
@@ -247,7 +247,7 @@ impl Registrar {
     }
 
     pub(super) fn send_all(&mut self, to: Vec<SessionId>, message: Message) {
-        self.act(Action::Send { to, message: Box::new(message) });
+        self.emit(Action::Send { to, message: Box::new(message) });
     }
 
     /// Returns the registration time for this turn, which is later than every registration of earlier turns.
@@ -260,15 +260,15 @@ impl Registrar {
 
     pub(super) fn learn_time(&mut self, time: u64) {
         // Ignore absurd times. Adopting one would push the clocks of all nodes to their limit.
-        if time < limits::COUNT / 2 {
+        if time < limits::MAX_COUNTER / 2 {
             self.clock = self.clock.max(time);
-            self.epoch = self.epoch.filter(|epoch| time < *epoch);
+            self.cached_epoch = self.cached_epoch.filter(|epoch| time < *epoch);
         }
     }
 
     /// Returns an epoch above every epoch that this node has learnt of.
     pub(super) fn next_epoch(&mut self) -> Epoch {
-        let next = *self.epoch.get_or_insert(self.clock + 1);
+        let next = *self.cached_epoch.get_or_insert(self.clock + 1);
         self.clock = self.clock.max(next);
         Epoch(next)
     }
@@ -291,10 +291,10 @@ impl Registrar {
             table: Table::default(),
             history: former(),
             sent_departed_epoch: Epoch(0),
-            stale: Vec::new(),
+            stale_records: Vec::new(),
             is_linked: false,
-            acked: None,
-            sent: (0, 0),
+            acked_upto: None,
+            send_cursor: (0, 0),
             progressed_at: now,
             in_flight: 0,
             wants_reply: false,
@@ -309,7 +309,7 @@ impl Registrar {
         let peer = self.peer(session);
         // A repeated event for a link that is up must not reset the peer's position.
         if !peer.is_linked {
-            (peer.is_linked, peer.acked, peer.in_flight) = (true, None, 0);
+            (peer.is_linked, peer.acked_upto, peer.in_flight) = (true, None, 0);
         }
         peer.holder.mark_linked();
         let (have, known_epoch) = (position_message(session, peer), peer.history.departed_epoch);
@@ -331,8 +331,8 @@ impl Registrar {
         if self.departed.len() > MAX_DEPARTED {
             self.departed.pop_front();
         }
-        peer.stale.extend(peer.table.take().into_values());
-        self.to_sweep.push_back((why, peer.stale.into_iter()));
+        peer.stale_records.extend(peer.table.take_records().into_values());
+        self.to_sweep.push_back((why, peer.stale_records.into_iter()));
         self.requests.on_gone(session);
     }
 
@@ -347,7 +347,7 @@ impl Registrar {
                 Some(record) => {
                     self.departed_epoch = self.departed_epoch.max(record.epoch);
                     let contested = self.contested.contains_key(&record.name);
-                    self.remove_record(&record, ChangeCause::Gone(why));
+                    self.remove_record(&record, ChangeCause::HolderGone(why));
                     if contested {
                         self.raise_epoch_above(&record.name, record.epoch);
                     }
@@ -416,7 +416,7 @@ impl Registrar {
             Message::Concede { names } => self.on_concede(from, names),
             Message::Kept { names } => self.on_kept(from, &names),
             Message::DepartedEpoch { epoch } => {
-                self.must_exceed = self.must_exceed.max(Epoch(epoch))
+                self.epoch_to_exceed = self.epoch_to_exceed.max(Epoch(epoch))
             }
         }
     }
@@ -428,21 +428,21 @@ impl Registrar {
             return;
         };
         // A second report over this link proves that the peer has received the link's initial `DepartedEpoch`.
-        if peer.acked.is_some() {
+        if peer.acked_upto.is_some() {
             peer.history.departed_epoch = peer.sent_departed_epoch;
         }
         peer.in_flight = peer.in_flight.saturating_sub(1);
         // Resend after the link's first report, if the peer has started over, or after a round without progress.
-        let must_resend = peer.acked.is_none_or(|before| {
+        let must_resend = peer.acked_upto.is_none_or(|before| {
             upto < before || (upto == before && now.since(peer.progressed_at) >= every)
         });
         if must_resend {
-            (peer.sent, peer.in_flight) = ((upto, start_head), 0);
+            (peer.send_cursor, peer.in_flight) = ((upto, start_head), 0);
         }
-        if must_resend || peer.acked.is_some_and(|before| upto > before) {
+        if must_resend || peer.acked_upto.is_some_and(|before| upto > before) {
             peer.progressed_at = now;
         }
-        (peer.acked, peer.wants_reply) = (Some(upto), wants_reply);
+        (peer.acked_upto, peer.wants_reply) = (Some(upto), wants_reply);
     }
 
     /// Plans to raise this node's epochs if it has missed releases that a peer has pruned. The peer may have held any
@@ -450,19 +450,19 @@ impl Registrar {
     fn note_pruned_releases(&mut self, of: &SessionId, pruned_upto: u64, epoch: Epoch) {
         let seen = self.peers.get(of).map(|peer| peer.history.position.max(peer.table.head));
         if seen.is_some_and(|seen| pruned_upto > seen) {
-            self.must_exceed = self.must_exceed.max(epoch);
+            self.epoch_to_exceed = self.epoch_to_exceed.max(epoch);
         }
     }
 
     /// Raises this node's epochs where that was planned. This may republish every name, so it runs once per turn.
     fn raise_all_epochs(&mut self) {
-        let epoch = std::mem::replace(&mut self.must_exceed, Epoch(0));
-        if epoch <= self.raised_above {
+        let epoch = std::mem::replace(&mut self.epoch_to_exceed, Epoch(0));
+        if epoch <= self.exceeded_epoch {
             return;
         }
-        self.raised_above = epoch;
+        self.exceeded_epoch = epoch;
         self.learn_time(epoch.0);
-        for name in self.own_table.names_upto(epoch) {
+        for name in self.own_table.names_upto_epoch(epoch) {
             self.raise_epoch_above(&name, epoch);
         }
     }
@@ -493,9 +493,9 @@ impl Registrar {
         let Some(peer) = self.peers.get_mut(of).filter(|peer| after <= peer.table.head) else {
             return;
         };
-        let mut stale = std::mem::take(&mut peer.stale);
+        let mut stale = std::mem::take(&mut peer.stale_records);
         if after == 0 {
-            stale.extend(peer.table.take().into_values());
+            stale.extend(peer.table.take_records().into_values());
             peer.table.start_copy(start_head, pruned_epoch);
             // Keep only the records in use, so that repeated restarts of the table do not pile up copies.
             let is_in_use = |old: &Arc<Record>| {
@@ -507,7 +507,7 @@ impl Registrar {
         let Some(peer) = self.peers.get_mut(of) else {
             return;
         };
-        peer.stale = stale;
+        peer.stale_records = stale;
         let (holder, mut head) = (Arc::clone(&peer.holder), peer.table.head);
         let mut left_out = 0;
         for Written(seq, name, WireRecord(registered_at, epoch, meta), dropped) in changes {
@@ -521,7 +521,7 @@ impl Registrar {
                 None if !self.has_capacity(&holder, &name) => left_out += 1,
                 None => {
                     let holder = Arc::clone(&holder);
-                    self.put(
+                    self.put_record(
                         Arc::new(Record { name, holder, registered_at, epoch, seq, meta }),
                         ChangeCause::ByHolder,
                     );
@@ -534,14 +534,14 @@ impl Registrar {
             }
         }
         if left_out > 0 {
-            self.act(Action::OverLimit { of: of.clone(), names: left_out });
+            self.emit(Action::OverLimit { of: of.clone(), ignored: left_out });
         }
         let Some(peer) = self.peers.get_mut(of) else {
             return;
         };
         peer.table.head = peer.table.head.max(upto);
         if !more {
-            for record in std::mem::take(&mut peer.stale) {
+            for record in std::mem::take(&mut peer.stale_records) {
                 self.remove_record(&record, ChangeCause::ByHolder);
             }
         }
@@ -559,7 +559,7 @@ impl Registrar {
     pub(super) fn put_own(&mut self, name: Name, registered_at: u64, epoch: Epoch, meta: Meta) {
         let (holder, seq) = (Arc::clone(&self.me), self.own_table.head + 1);
         let record = Record { name, holder, registered_at, epoch, seq, meta };
-        self.put(Arc::new(record), ChangeCause::ByHolder);
+        self.put_record(Arc::new(record), ChangeCause::ByHolder);
     }
 
     pub(super) fn release_own(&mut self, name: &Name, why: ChangeCause) {
@@ -567,16 +567,16 @@ impl Registrar {
         let epoch = self.record_of(&holder, name).map_or(Epoch(0), |record| record.epoch);
         self.record_release(&holder, name, (seq, epoch), why);
         // The name's next holder needs a higher epoch, even if that is this node.
-        self.epoch = None;
+        self.cached_epoch = None;
         self.contested.remove(name);
-        self.act(Action::Released(name.clone()));
+        self.emit(Action::Released(name.clone()));
     }
 
     fn own_record(&self, name: &Name, registered_at: u64) -> Option<Arc<Record>> {
         self.record_of(&self.me, name).filter(|record| record.registered_at == registered_at)
     }
 
-    pub fn knows(&self, session: &SessionId) -> bool {
+    pub fn has_peer(&self, session: &SessionId) -> bool {
         self.peers.contains_key(session)
     }
 
@@ -602,14 +602,14 @@ impl Registrar {
             clock: _,
             wall_offset: _,
             turn_time: _,
-            epoch: _,
+            cached_epoch: _,
             index,
             own_table,
             peers,
             departed: former,
             departed_epoch: _,
-            raised_above: _,
-            must_exceed: _,
+            exceeded_epoch: _,
+            epoch_to_exceed: _,
             relay_requests: wanted,
             rivals,
             contested,
@@ -618,19 +618,19 @@ impl Registrar {
             awaiting_peers: reaches,
             awaiting_names: knowing,
             to_sweep: swept,
-            last_round: _,
-            last_turn: _,
-            last_push: _,
+            last_round_at: _,
+            last_turn_at: _,
+            last_push_at: _,
             is_batching: _,
-            last_asked: _,
-            relay: _,
+            last_asked_peer: _,
+            last_relay: _,
             actions,
         } = self;
         let dropped = peers.values().map(|peer| peer.table.releases()).max();
         let mut sizes = vec![
             ("dropped", own_table.releases()),
             ("dropped by others", dropped.unwrap_or(0)),
-            ("stale", peers.values().map(|peer| peer.stale.len()).sum()),
+            ("stale", peers.values().map(|peer| peer.stale_records.len()).sum()),
             ("in the book", index.size() - self.record_count().min(index.size())),
             ("beside it", index.secondary_size()),
             ("former", former.len()),

@@ -17,7 +17,7 @@ pub(super) struct Requests {
     open: BTreeMap<u64, Request>,
     last_id: u64,
     /// For each requested name, the id of its request (`None` before that is sent) and its index there.
-    pending: BTreeMap<Name, (Option<u64>, usize)>,
+    by_name: BTreeMap<Name, (Option<u64>, usize)>,
     calls: BTreeMap<u64, Call>,
     /// The names that this node has allowed a peer to register, until the peer's record arrives.
     reservations: BTreeMap<Name, Reservation>,
@@ -73,14 +73,14 @@ impl Registrar {
         let registered_at = self.registration_time();
         let mut result = Call { registered_at, undecided: 0, refused: Vec::new() };
         for (name, meta) in names {
-            if let Some(refusal) = self.refusal(&name) {
+            if let Some(refusal) = self.local_refusal(&name) {
                 result.refused.push((name, refusal));
             } else if consent == Consent::Local || self.peers.is_empty() {
                 let epoch = self.next_epoch();
                 self.put_own(name, registered_at, epoch, meta);
             } else {
                 let index = (None, self.requests.unsent.len());
-                self.requests.pending.insert(name.clone(), index);
+                self.requests.by_name.insert(name.clone(), index);
                 self.requests.unsent.push(RequestedName {
                     call,
                     name,
@@ -93,16 +93,16 @@ impl Registrar {
         }
         if result.undecided == 0 {
             let refused = result.refused;
-            return self.act(Action::Registered { call, registered_at, refused });
+            return self.emit(Action::Registered { call, registered_at, refused });
         }
         self.requests.calls.insert(call, result);
     }
 
-    fn refusal(&self, name: &Name) -> Option<Refusal> {
-        if self.requests.pending.contains_key(name) {
+    fn local_refusal(&self, name: &Name) -> Option<Refusal> {
+        if self.requests.by_name.contains_key(name) {
             return Some(Refusal::Taken(self.me.session.clone()));
         }
-        if self.own_table.len() + self.requests.pending.len() >= self.max_names {
+        if self.own_table.len() + self.requests.by_name.len() >= self.max_names {
             return Some(Refusal::Full);
         }
         let winner = self.winner(name)?;
@@ -174,7 +174,7 @@ impl Registrar {
         self.requests.last_id += 1;
         let id = self.requests.last_id;
         for (index, requested) in names.iter().enumerate() {
-            self.requests.pending.insert(requested.name.clone(), (Some(id), index));
+            self.requests.by_name.insert(requested.name.clone(), (Some(id), index));
         }
         let (unanswered, answered) = (self.peer_sessions(), BTreeSet::new());
         let (resend_at, deadline) = (self.now, self.now + self.timing.timeout);
@@ -188,9 +188,9 @@ impl Registrar {
         for RequestedName { call, name, meta, refused_by: refused, reported_holder } in
             request.names
         {
-            self.requests.pending.remove(&name);
+            self.requests.by_name.remove(&name);
             let refused = refused.or(reported_holder.filter(|by| !request.answered.contains(by)));
-            let refused = refused.map(Refusal::Taken).or_else(|| self.refusal(&name));
+            let refused = refused.map(Refusal::Taken).or_else(|| self.local_refusal(&name));
             if refused.is_some() {
                 withdrawn.push(name.clone());
             } else {
@@ -206,7 +206,7 @@ impl Registrar {
             if result.undecided == 0
                 && let Some(Call { registered_at, refused, .. }) = self.requests.calls.remove(&call)
             {
-                self.act(Action::Registered { call, registered_at, refused });
+                self.emit(Action::Registered { call, registered_at, refused });
             }
         }
         if !withdrawn.is_empty() {
@@ -301,7 +301,7 @@ impl Requests {
             unsent,
             open: asks,
             last_id: _,
-            pending,
+            by_name: pending,
             calls,
             reservations: promised,
             expiries: ends,
@@ -318,7 +318,7 @@ impl Requests {
 
     /// Returns this node's own open request for a name, with its registration time.
     fn own_request(&mut self, name: &Name) -> Option<(u64, &mut RequestedName)> {
-        let (ask, index) = *self.pending.get(name)?;
+        let (ask, index) = *self.by_name.get(name)?;
         let Some(ask) = ask else {
             let requested = self.unsent.get_mut(index)?;
             return Some((self.calls.get(&requested.call)?.registered_at, requested));

@@ -35,7 +35,7 @@ struct Release {
     /// The last epoch under which the session held the name.
     epoch: Epoch,
     /// The session lost the name in a conflict, and did not release it voluntarily.
-    lost: bool,
+    was_lost: bool,
 }
 
 /// The entries that follow a position, as many as fit into one `Message::Delta`.
@@ -77,9 +77,9 @@ impl Table {
     }
 
     /// Adds a release, and prunes the oldest releases beyond the limit.
-    pub(super) fn add_release(&mut self, seq: u64, name: Name, epoch: Epoch, lost: bool) {
+    pub(super) fn add_release(&mut self, seq: u64, name: Name, epoch: Epoch, was_lost: bool) {
         self.head = self.head.max(seq);
-        self.releases.insert(seq, Release { name, epoch, lost });
+        self.releases.insert(seq, Release { name, epoch, was_lost });
         while self.releases.len() > MAX_RELEASES.max(self.held.len())
             && let Some((seq, dropped)) = self.releases.pop_first()
         {
@@ -94,7 +94,7 @@ impl Table {
         self.pruned_epoch = pruned_epoch;
     }
 
-    pub(super) fn names_upto(&self, epoch: Epoch) -> Vec<Name> {
+    pub(super) fn names_upto_epoch(&self, epoch: Epoch) -> Vec<Name> {
         let held = self.held.values().filter(|record| record.epoch <= epoch);
         held.map(|record| record.name.clone()).collect()
     }
@@ -112,8 +112,8 @@ impl Table {
         let dropped = dropped.map(|(seq, dropped)| (*seq, Entry::Released(dropped)));
         let changes = merge(held, dropped).map(|(seq, entry)| match entry {
             Entry::Held(record) => Change(seq, record.name.clone(), WireRecord::of(record), None),
-            Entry::Released(Release { name, epoch, lost }) => {
-                Change(seq, name.clone(), WireRecord(0, epoch.0, Meta::default()), Some(*lost))
+            Entry::Released(Release { name, epoch, was_lost }) => {
+                Change(seq, name.clone(), WireRecord(0, epoch.0, Meta::default()), Some(*was_lost))
             }
         });
         let mut rest = changes.peekable();
@@ -135,7 +135,7 @@ impl Table {
         }
     }
 
-    pub(super) fn take(&mut self) -> BTreeMap<u64, Arc<Record>> {
+    pub(super) fn take_records(&mut self) -> BTreeMap<u64, Arc<Record>> {
         std::mem::take(self).held
     }
 }

@@ -58,7 +58,7 @@ pub struct Pass {
 impl Pass {
     /// Lets the tasks whose time has come take turns. `now_ms` is in Unix milliseconds.
     pub fn begin(queue: &mut Queue, now_ms: u64) -> Self {
-        let until_due = queue.advance(now_ms).map(|at| Duration::from_millis(at - now_ms));
+        let until_due = queue.release_due(now_ms).map(|at| Duration::from_millis(at - now_ms));
         Self { queued_before: queue.queued(), until_due, ..Self::default() }
     }
 
@@ -104,7 +104,7 @@ impl Pass {
         if (!queue.is_follow_up(name) || queue.follow_up_of(name, failed).is_some())
             && let Some(waiter) = queue.get(name).cloned()
         {
-            queue.follow_up(waiter, None);
+            queue.add_follow_up(waiter, None);
             self.has_new_follow_up = true;
         }
     }

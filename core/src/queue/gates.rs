@@ -38,7 +38,7 @@ impl Gates {
         let mut next = Duration::MAX;
         for key in std::mem::take(&mut self.closed) {
             match self.delay(&key, controls, now) {
-                Duration::ZERO => queue.set_closed(&key, false),
+                Duration::ZERO => queue.set_key_closed(&key, false),
                 delay => {
                     next = next.min(delay);
                     self.closed.insert(key);
@@ -72,7 +72,7 @@ impl Gates {
     ) -> bool {
         let must_wait = !self.delay(key, controls, now).is_zero();
         if must_wait {
-            queue.set_closed(key, true);
+            queue.set_key_closed(key, true);
             self.closed.insert(key.clone());
         }
         must_wait
@@ -80,6 +80,6 @@ impl Gates {
 
     /// Counts a start against the key's rate.
     pub fn started(&mut self, key: &Name, controls: &Controls, now: Time) {
-        controls.rates.get(key).into_iter().for_each(|rate| self.pacer.take(key, *rate, now));
+        controls.rates.get(key).into_iter().for_each(|rate| self.pacer.take_turn(key, *rate, now));
     }
 }

@@ -11,13 +11,13 @@ use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use uuid::Uuid;
 
-use super::{Queue, QueuedTask, Started};
+use super::{Queue, QueuedTask, StartedRun};
 use crate::ids::{Kind, Name};
 
 /// The prefix of the reserved limit key that lists the started runs of one priority.
 const PRIORITY: &str = "handover.queue/priority/";
 /// The reserved limit key that lists [`Queue::follow_ups`].
-const FOLLOW_UPS: &str = "handover.queue/follow-ups";
+const FOLLOW_UPS_KEY: &str = "handover.queue/follow-ups";
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -34,17 +34,17 @@ impl Serialize for Queue {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let reserved = |key: &str| Name::new(key).map_err(S::Error::custom);
         let mut under_way = BTreeMap::<_, BTreeMap<_, _>>::new();
-        for (name, Started { run, key, priority }) in &self.started {
+        for (name, StartedRun { run, key, priority }) in &self.started {
             let ranked = (*priority != 0).then(|| reserved(&format!("{PRIORITY}{priority}")));
             for key in key.clone().into_iter().chain(ranked.transpose()?) {
                 under_way.entry(key).or_default().insert(name.clone(), *run);
             }
         }
         if !self.follow_ups.is_empty() {
-            under_way.insert(reserved(FOLLOW_UPS)?, self.follow_ups.clone());
+            under_way.insert(reserved(FOLLOW_UPS_KEY)?, self.follow_ups.clone());
         }
         let (waiting, cancelled) = (Cow::Borrowed(&self.queued), Cow::Borrowed(&self.cancelled));
-        Stored { waiting, arrivals: self.arrivals, bytes: self.bytes, under_way, cancelled }
+        Stored { waiting, arrivals: self.arrivals, bytes: self.args_bytes, under_way, cancelled }
             .serialize(serializer)
     }
 }
@@ -58,7 +58,7 @@ impl<'de> Deserialize<'de> for Queue {
             queue.insert(arrival, task);
         }
         for (key, mut runs) in under_way {
-            if key.as_str() == FOLLOW_UPS {
+            if key.as_str() == FOLLOW_UPS_KEY {
                 runs.retain(|name, _| queue.queued.contains_key(name));
                 queue.follow_ups = runs;
                 continue;
@@ -66,7 +66,7 @@ impl<'de> Deserialize<'de> for Queue {
             let priority = key.as_str().strip_prefix(PRIORITY).and_then(|it| it.parse().ok());
             for (name, run) in runs {
                 let known = queue.started.get(&name).filter(|it| it.run == run).cloned();
-                let mut started = known.unwrap_or(Started { run, key: None, priority: 0 });
+                let mut started = known.unwrap_or(StartedRun { run, key: None, priority: 0 });
                 match priority {
                     Some(priority) => started.priority = priority,
                     None => started.key = Some(key.clone()),

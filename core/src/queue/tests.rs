@@ -35,7 +35,7 @@ fn queue(waiters: impl IntoIterator<Item = QueuedTask>) -> Queue {
 }
 
 fn add_child(queue: &mut Queue, text: &str) {
-    queue.add(queue.child(waiter(text).spec));
+    queue.add(queue.child_task(waiter(text).spec));
 }
 
 /// The tasks that would start, in order, if none of them ended.
@@ -59,7 +59,7 @@ fn turns_go_by_priority_then_by_arrival_once_their_time_has_come() {
     let of =
         |(text, priority, not_before_ms)| QueuedTask { priority, not_before_ms, ..waiter(text) };
     let mut queue = queue(tasks.map(of));
-    assert_eq!(queue.advance(10), Some(11));
+    assert_eq!(queue.release_due(10), Some(11));
     assert_eq!(starts(&queue), ["high", "old", "young"]);
 }
 
@@ -69,7 +69,7 @@ fn a_start_that_the_checkpoint_lacks_takes_a_slot_until_it_ends() {
     let knows = |seen| move |of: &Name| (*of == name("a")).then_some(seen);
     assert!(!queue.catch_up(knows(ObservedRun::Ended(OTHER))), "the run before it");
     assert!(queue.catch_up(knows(ObservedRun::Live(RUN))));
-    assert!(queue.queued() == 1 && queue.is_blocked(queue.get(&name("b")).unwrap()));
+    assert!(queue.queued() == 1 && queue.is_limited(queue.get(&name("b")).unwrap()));
     assert!(queue.catch_up(knows(ObservedRun::Ended(RUN))));
     assert_eq!(starts(&queue), ["b"]);
 }
@@ -93,7 +93,7 @@ fn both_sides_of_a_partition_keep_their_tasks_and_cancellations() {
 fn queue_that_is_full_of_args_still_takes_children() {
     let mut full = queue((0..CAPACITY.1 / 4096).map(|number| waiter(&number.to_string())));
     assert!(!full.has_capacity_for(&waiter("x")));
-    assert!(full.has_capacity_for(&full.child(waiter("p~ffffffff/c").spec)));
+    assert!(full.has_capacity_for(&full.child_task(waiter("p~ffffffff/c").spec)));
     full.observe(&name("7"), Some(ObservedRun::Live(RUN)));
     assert!(full.has_capacity_for(&waiter("x")));
 }
@@ -109,8 +109,10 @@ fn child_has_its_parents_priority_but_not_its_limit_and_goes_before_new_parents(
     children.into_iter().for_each(|child| add_child(&mut queue, child));
     let expected = [children[2], children[1], "next", children[0], children[3], "bulk"];
     assert_eq!(starts(&queue), expected);
-    assert!(!queue.would_be_next(&queue.child(waiter("p~ffffffff/late").spec)));
-    assert!(queue.would_be_next(&queue.child(waiter("p~ffffffff/c~00000007/e~00000007/f").spec)));
+    assert!(!queue.would_be_next(&queue.child_task(waiter("p~ffffffff/late").spec)));
+    assert!(
+        queue.would_be_next(&queue.child_task(waiter("p~ffffffff/c~00000007/e~00000007/f").spec))
+    );
 }
 
 #[test]
@@ -136,10 +138,10 @@ fn cancelled_parent_takes_only_its_own_attached_children_along() {
 #[test]
 fn follow_up_waits_for_the_live_run_and_has_the_latest_options() {
     let (mut queue, task) = (Queue::default(), name("t"));
-    queue.follow_up(waiter("t"), Some(OTHER));
+    queue.add_follow_up(waiter("t"), Some(OTHER));
     let mut later = QueuedTask { priority: 3, ..waiter("t") };
     later.spec.run.uuid = Uuid::from_u128(8);
-    queue.follow_up(later, Some(OTHER));
+    queue.add_follow_up(later, Some(OTHER));
     let mut queue = restored(&queue);
     queue.catch_up(|_| Some(ObservedRun::Live(OTHER)));
     assert_eq!((queue.queued(), starts(&queue).len()), (1, 0));
@@ -173,7 +175,7 @@ proptest! {
                 _ => queue = restored(&queue),
             }
             now_ms += 1;
-            queue.advance(now_ms);
+            queue.release_due(now_ms);
             let refused = BTreeSet::from_iter((key == 0).then_some(kind));
             let taken = |key| queue.started.values().filter(|it| it.key.as_ref() == Some(key)).count();
             let expected = (queue.queued.values())
@@ -183,7 +185,7 @@ proptest! {
             prop_assert_eq!(queue.next(&refused), expected.map(|(_, waiter)| waiter));
         }
         queue.catch_up(|_| Some(ObservedRun::Ended(RUN)));
-        prop_assert!(queue.turns.is_empty() && queue.bytes == 0);
+        prop_assert!(queue.turns.is_empty() && queue.args_bytes == 0);
     }
 }
 

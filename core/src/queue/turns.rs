@@ -28,9 +28,9 @@ type OrderedTasks = BTreeMap<Turn, Name>;
 
 /// The tasks with one limit key, or with none.
 #[derive(Clone, Debug, Default)]
-struct Group {
+struct LimitGroup {
     /// The number of runs that count against the key.
-    taken: usize,
+    used_slots: usize,
     /// No task of the key may start, because the key is paused or its rate limit is used up.
     is_closed: bool,
     /// The kinds that start no task for now, because many of their started tasks already wait for the key's rate limit.
@@ -39,11 +39,11 @@ struct Group {
     subqueues: BTreeMap<(Kind, usize), OrderedTasks>,
 }
 
-impl Group {
+impl LimitGroup {
     /// The first task of each subqueue that is not blocked.
     fn heads(&self) -> impl Iterator<Item = (&Kind, &Turn, &Name)> {
         let open = self.subqueues.iter().filter(|((kind, max), _)| {
-            !self.is_closed && self.taken < *max && !self.deferred.contains(kind)
+            !self.is_closed && self.used_slots < *max && !self.deferred.contains(kind)
         });
         open.filter_map(|((kind, _), subqueue)| {
             subqueue.first_key_value().map(|it| (kind, it.0, it.1))
@@ -57,8 +57,8 @@ pub(super) struct Turns {
     /// Tasks with a start time up to this one are due.
     now_ms: u64,
     /// The tasks that are not due, by start time and arrival.
-    later: BTreeMap<(u64, u64), Name>,
-    groups: BTreeMap<Option<Name>, Group>,
+    not_yet_due: BTreeMap<(u64, u64), Name>,
+    groups: BTreeMap<Option<Name>, LimitGroup>,
     /// The first task of each unblocked subqueue of all groups, by kind.
     heads: BTreeMap<Kind, OrderedTasks>,
 }
@@ -69,36 +69,36 @@ impl Turns {
         self.remove(arrival, task);
         let name = task.spec.name.clone();
         if task.not_before_ms > self.now_ms {
-            self.later.insert((task.not_before_ms, arrival), name);
+            self.not_yet_due.insert((task.not_before_ms, arrival), name);
             return;
         }
         let (key, subqueue) = subqueue_of(task);
-        self.edit(key, |group| {
+        self.edit_group(key, |group| {
             group.subqueues.entry(subqueue).or_default().insert(Turn::of(arrival, task), name);
         });
     }
 
     pub(super) fn remove(&mut self, arrival: u64, task: &QueuedTask) {
-        self.later.remove(&(task.not_before_ms, arrival));
+        self.not_yet_due.remove(&(task.not_before_ms, arrival));
         let ((key, subqueue), turn) = (subqueue_of(task), Turn::of(arrival, task));
         let tasks = self.groups.get(&key).and_then(|group| group.subqueues.get(&subqueue));
         if tasks.is_some_and(|tasks| tasks.contains_key(&turn)) {
-            self.edit(key, |group| remove_from(&mut group.subqueues, &subqueue, &turn));
+            self.edit_group(key, |group| remove_from(&mut group.subqueues, &subqueue, &turn));
         }
     }
 
     /// Sets the time, and removes one task that has become due. The caller inserts it again.
     pub(super) fn pop_due(&mut self, now_ms: u64) -> Option<Name> {
         self.now_ms = now_ms;
-        self.later.first_entry().filter(|first| first.key().0 <= now_ms).map(|it| it.remove())
+        self.not_yet_due.first_entry().filter(|first| first.key().0 <= now_ms).map(|it| it.remove())
     }
 
-    pub(super) fn next_time(&self) -> Option<u64> {
-        self.later.first_key_value().map(|((at, _), _)| *at)
+    pub(super) fn next_due_ms(&self) -> Option<u64> {
+        self.not_yet_due.first_key_value().map(|((at, _), _)| *at)
     }
 
     /// The first task that is due, not blocked, and not of a `refused` kind.
-    pub(super) fn first(&self, refused: &BTreeSet<Kind>) -> Option<(Turn, &Name)> {
+    pub(super) fn first_ready(&self, refused: &BTreeSet<Kind>) -> Option<(Turn, &Name)> {
         let subqueues = self.heads.iter().filter(|(kind, _)| !refused.contains(*kind));
         subqueues
             .filter_map(|(_, subqueue)| subqueue.first_key_value())
@@ -106,38 +106,38 @@ impl Turns {
             .min()
     }
 
-    pub(super) fn taken(&self, key: &Name) -> usize {
-        self.groups.get(&Some(key.clone())).map_or(0, |group| group.taken)
+    pub(super) fn used_slots(&self, key: &Name) -> usize {
+        self.groups.get(&Some(key.clone())).map_or(0, |group| group.used_slots)
     }
 
     pub(super) fn take_slot(&mut self, key: &Name) {
-        self.edit(Some(key.clone()), |group| group.taken += 1);
+        self.edit_group(Some(key.clone()), |group| group.used_slots += 1);
     }
 
     pub(super) fn free_slot(&mut self, key: &Name) {
-        self.edit(Some(key.clone()), |group| group.taken -= 1);
+        self.edit_group(Some(key.clone()), |group| group.used_slots -= 1);
     }
 
     pub(super) fn set_closed(&mut self, key: &Name, is_closed: bool) {
-        self.edit(Some(key.clone()), |group| group.is_closed = is_closed);
+        self.edit_group(Some(key.clone()), |group| group.is_closed = is_closed);
     }
 
     pub(super) fn set_deferred(&mut self, kind: &Kind, key: &Name, is_deferred: bool) {
-        self.edit(Some(key.clone()), |group| match is_deferred {
+        self.edit_group(Some(key.clone()), |group| match is_deferred {
             true => _ = group.deferred.insert(kind.clone()),
             false => _ = group.deferred.remove(kind),
         });
     }
 
     /// Applies `change` to a group, and updates the index of heads.
-    fn edit(&mut self, key: Option<Name>, change: impl FnOnce(&mut Group)) {
+    fn edit_group(&mut self, key: Option<Name>, change: impl FnOnce(&mut LimitGroup)) {
         let group = self.groups.entry(key.clone()).or_default();
         group.heads().for_each(|(kind, turn, _)| remove_from(&mut self.heads, kind, turn));
         change(group);
         for (kind, turn, name) in group.heads() {
             self.heads.entry(kind.clone()).or_default().insert(*turn, name.clone());
         }
-        if group.taken == 0
+        if group.used_slots == 0
             && !group.is_closed
             && group.deferred.is_empty()
             && group.subqueues.is_empty()
@@ -148,7 +148,7 @@ impl Turns {
 
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
-        self.later.is_empty() && self.groups.is_empty() && self.heads.is_empty()
+        self.not_yet_due.is_empty() && self.groups.is_empty() && self.heads.is_empty()
     }
 }
 

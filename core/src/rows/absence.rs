@@ -24,8 +24,8 @@ const POLLS_AFTER_DEATH: u32 = 2;
 pub(super) struct HeartbeatCounters(BTreeMap<String, (u64, u32)>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Findings {
-    pub evict: Vec<String>,
+pub(super) struct PollFindings {
+    pub to_evict: Vec<String>,
     /// A session that gossip cannot reach still raises its heartbeat counter. It may also consider this node dead.
     pub is_partitioned: bool,
 }
@@ -37,8 +37,8 @@ impl HeartbeatCounters {
         beats: Vec<(String, u64)>,
         timeout_polls: u32,
         liveness: impl Fn(&str) -> Liveness,
-    ) -> Findings {
-        let (before, mut findings) = (std::mem::take(&mut self.0), Findings::default());
+    ) -> PollFindings {
+        let (before, mut findings) = (std::mem::take(&mut self.0), PollFindings::default());
         for (session, beat) in beats {
             let last = before.get(&session);
             let stalled =
@@ -46,10 +46,10 @@ impl HeartbeatCounters {
             match liveness(&session) {
                 Liveness::Reachable => {}
                 Liveness::Ended if stalled >= POLLS_AFTER_DEATH => {
-                    findings.evict.push(session.clone())
+                    findings.to_evict.push(session.clone())
                 }
                 Liveness::Silent if stalled >= timeout_polls => {
-                    findings.evict.push(session.clone())
+                    findings.to_evict.push(session.clone())
                 }
                 _ => findings.is_partitioned |= last.is_some() && stalled == 0,
             }
@@ -67,7 +67,10 @@ mod tests {
     fn evicted_at(liveness: Liveness, beat: impl Fn(u64) -> u64) -> Option<u64> {
         let mut absences = HeartbeatCounters::default();
         (0..100).find(|poll| {
-            !absences.evaluate(vec![("b".into(), beat(*poll))], 10, |_| liveness).evict.is_empty()
+            !absences
+                .evaluate(vec![("b".into(), beat(*poll))], 10, |_| liveness)
+                .to_evict
+                .is_empty()
         })
     }
 

@@ -21,10 +21,10 @@ const GRANT_CHECK_BEATS: u32 = 10;
 pub(super) struct Beats {
     counters: HeartbeatCounters,
     /// The send time of the last answered beat on the boot clock, and the store's generation in its answer.
-    last: Option<(Time, u64)>,
-    until_review: u32,
+    last_beat: Option<(Time, u64)>,
+    review_countdown: u32,
     /// For each recent failed write or lost task, the beats until its extra review.
-    until_extra_reviews: Vec<u32>,
+    extra_countdowns: Vec<u32>,
     /// A poll has failed since the last regular review.
     may_have_late_poll: bool,
     write_failed_at: Option<Time>,
@@ -34,14 +34,14 @@ pub(super) struct Beats {
     /// A pause in gossip may have been lifted in its row since the last review of the pauses.
     pub(super) must_review_pauses: bool,
     /// The number of beats since the runs on this node's disk were claimed or dropped.
-    since_disk_settled: u32,
+    settled_beats: u32,
     /// The peers whose claims await a review.
     relinked: BTreeSet<SessionId>,
 }
 
 pub(super) struct NextPoll {
-    pub(super) evict: Vec<String>,
-    pub(super) refetch: bool,
+    pub(super) to_evict: Vec<String>,
+    pub(super) must_refetch: bool,
 }
 
 impl Beats {
@@ -52,17 +52,17 @@ impl Beats {
 
     /// Schedules a review after a failed poll, which may reach the store at any time until that review.
     pub(super) const fn expect_late_poll(&mut self) {
-        (self.until_review, self.may_have_late_poll) = (EXTRA_REVIEW_BEATS, true);
+        (self.review_countdown, self.may_have_late_poll) = (EXTRA_REVIEW_BEATS, true);
     }
 
     /// Returns true once after a failed poll, at the first review by which that poll must have reached the store.
     pub(super) fn take_late_poll(&mut self) -> bool {
-        self.until_review == 0 && take(&mut self.may_have_late_poll)
+        self.review_countdown == 0 && take(&mut self.may_have_late_poll)
     }
 
-    pub(super) fn compare(
+    pub(super) fn evaluate(
         &mut self,
-        Beat { sent, generation, counters }: Beat,
+        Beat { sent_at, generation, counters }: Beat,
         mut cluster: ClusterSurvey,
         predecessors: &[String],
         out: &mut Vec<Output>,
@@ -79,14 +79,14 @@ impl Beats {
             false => sessions.get(session).copied().unwrap_or(Liveness::Silent),
         };
         let findings = self.counters.evaluate(counters, timeout_beats, liveness);
-        out.extend(findings.evict.iter().cloned().map(Output::Evicting));
+        out.extend(findings.to_evict.iter().cloned().map(Output::LogEviction));
         let has_unlinked = findings.is_partitioned;
         let reachable = sessions.iter().filter(|(_, liveness)| **liveness == Liveness::Reachable);
         let reachable: BTreeSet<_> = reachable.map(|(session, _)| session.clone()).collect();
 
-        let last = self.last.replace((sent, generation));
+        let last = self.last_beat.replace((sent_at, generation));
         let has_failed_over = last.is_some_and(|(_, before)| before != generation);
-        let was_absent = last.is_some_and(|(before, _)| sent.since(before) >= BEAT_INTERVAL * 2);
+        let was_absent = last.is_some_and(|(before, _)| sent_at.since(before) >= BEAT_INTERVAL * 2);
         let is_review_due = self.count_down(&cluster);
         // Only the store can pass a draining node's tasks to nodes without a link, so return the tasks to it at once.
         let drains_to_unlinked = cluster.is_draining && reachable.len() == 1 && has_unlinked;
@@ -96,37 +96,37 @@ impl Beats {
         self.must_review_pauses |= has_unlinked;
         // Nodes that have never met this node take its tasks only after `timeout_beats` polls without a beat.
         let may_be_replaced = has_unlinked
-            && (self.until_review.is_multiple_of(GRANT_CHECK_BEATS)
+            && (self.review_countdown.is_multiple_of(GRANT_CHECK_BEATS)
                 || reachable.len() < sessions.len());
         if has_failed_over || was_absent || may_be_replaced {
             // A task in a long step writes nothing, and would not learn that it has lost its grant.
             out.push(Output::CheckGrants);
         }
-        out.push(Output::AnnounceBeat { sent, reachable, older_node: cluster.older_node });
+        out.push(Output::AnnounceBeat { sent_at, reachable, older_node: cluster.older_node });
         NextPoll {
-            evict: findings.evict,
-            refetch: has_failed_over || is_review_due || drains_to_unlinked,
+            to_evict: findings.to_evict,
+            must_refetch: has_failed_over || is_review_due || drains_to_unlinked,
         }
     }
 
     /// Counts one beat, and returns whether a review of the runs without a grant is due.
     fn count_down(&mut self, cluster: &ClusterSurvey) -> bool {
-        self.until_review = self.until_review.checked_sub(1).unwrap_or(REVIEW_BEATS - 1);
-        self.until_extra_reviews.iter_mut().for_each(|beats| *beats -= 1);
-        let is_due = self.until_review == 0 || self.until_extra_reviews.contains(&0);
-        self.until_extra_reviews.retain(|beats| *beats > 0);
+        self.review_countdown = self.review_countdown.checked_sub(1).unwrap_or(REVIEW_BEATS - 1);
+        self.extra_countdowns.iter_mut().for_each(|beats| *beats -= 1);
+        let is_due = self.review_countdown == 0 || self.extra_countdowns.contains(&0);
+        self.extra_countdowns.retain(|beats| *beats > 0);
         let failed_at = cluster.write_failed_at;
         if replace(&mut self.write_failed_at, failed_at) != failed_at || cluster.has_lost_task {
-            self.until_extra_reviews.push(EXTRA_REVIEW_BEATS);
+            self.extra_countdowns.push(EXTRA_REVIEW_BEATS);
         }
         is_due
     }
 
     fn begin_reviews(&mut self, cluster: &mut ClusterSurvey, out: &mut Vec<Output>) {
         if cluster.has_settled_disk {
-            self.since_disk_settled = self.since_disk_settled.saturating_add(1);
+            self.settled_beats = self.settled_beats.saturating_add(1);
             // The store may have lifted a pause that the disk still had.
-            self.must_review_pauses |= self.since_disk_settled == EXTRA_REVIEW_BEATS;
+            self.must_review_pauses |= self.settled_beats == EXTRA_REVIEW_BEATS;
         }
         if !cluster.is_reviewing_pauses && take(&mut self.must_review_pauses) {
             out.push(Output::ReviewPauses);

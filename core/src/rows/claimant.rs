@@ -45,7 +45,7 @@ pub enum Input {
     /// The row belongs to another run.
     OtherRun,
     /// The result of [`Step::ReadPause`]. None if the run was resumed meanwhile, or the read failed.
-    Pause(Option<Pause>),
+    PauseRead(Option<Pause>),
 }
 
 #[derive(Clone, Debug)]
@@ -66,7 +66,7 @@ pub enum Step {
     /// Claim the row, even if the session `take_from` has its grant.
     Claim {
         take_from: Option<String>,
-        revives: bool,
+        reopens_failed_run: bool,
     },
     ReadPause,
     /// Report the news to the cluster, if there is any, and wait for the node's next beat.
@@ -123,14 +123,14 @@ impl Claimant {
             Input::HeldBy { holder, is_reachable } => self.stand_by(now, holder, is_reachable),
             Input::Paused if self.context.has_ledger => Step::ReadPause,
             Input::Paused => standby(RowNews::Paused { is_cause_known: false }),
-            Input::Pause(None) => Step::Standby(None),
-            Input::Pause(Some(Pause::Quarantined(why))) => Step::Park(Stuck::Quarantined(why)),
+            Input::PauseRead(None) => Step::Standby(None),
+            Input::PauseRead(Some(Pause::Quarantined(why))) => Step::Park(Stuck::Quarantined(why)),
             // Park the task again. If it were only paused, operators would no longer be alerted to it.
-            Input::Pause(Some(Pause::Parked(why))) => Step::Park(Stuck::Unsavable(why)),
-            Input::Pause(Some(Pause::Commanded { version: 0, .. })) => {
+            Input::PauseRead(Some(Pause::Parked(why))) => Step::Park(Stuck::Unsavable(why)),
+            Input::PauseRead(Some(Pause::Commanded { version: 0, .. })) => {
                 standby(RowNews::Paused { is_cause_known: true })
             }
-            Input::Pause(Some(Pause::Commanded { run, version })) => {
+            Input::PauseRead(Some(Pause::Commanded { run, version })) => {
                 standby(RowNews::Command { run, command: RunCommand::Pause, version })
             }
             // The cancel needs a version, because a node that also knows the run as retired ignores one without.
@@ -148,7 +148,10 @@ impl Claimant {
     }
 
     fn claim(&mut self) -> Step {
-        Step::Claim { take_from: self.take_from.take(), revives: take(&mut self.context.is_retry) }
+        Step::Claim {
+            take_from: self.take_from.take(),
+            reopens_failed_run: take(&mut self.context.is_retry),
+        }
     }
 
     fn stand_by(&mut self, now: Time, holder: String, is_reachable: bool) -> Step {

@@ -22,7 +22,7 @@ pub struct GossipedRun {
     /// The run's mode is `external`, so it has a row.
     pub has_row: bool,
     /// The run has ended, and its retention has expired.
-    pub expired: bool,
+    pub is_expired: bool,
 }
 
 /// A run's state in gossip: the library's `TaskState`, without the distinctions that no decision needs.

@@ -51,18 +51,18 @@ pub enum Output {
         run: Uuid,
         kind: Kind,
         epoch: Epoch,
-        sent: Time,
+        sent_at: Time,
     },
     /// Release the grant that is kept for this run, if there is one.
-    Release(Name, Uuid),
-    /// Like [`Output::Release`], but reply with [`Input::Released`] if there was a grant.
+    ReleaseGrant(Name, Uuid),
+    /// Like [`Output::ReleaseGrant`], but reply with [`Input::Released`] if there was a grant.
     ReleaseAndReport(Name, Uuid),
     /// Release those of these grants that are neither kept nor in use. If there are any, reply [`Input::Released`].
     ReleaseUnused(Vec<(Name, Uuid, Epoch)>),
     /// Carry out the placement's steps in the background, and reply with [`Input::Placed`].
     Place(Spec, Placement),
     /// End the run in the external store with this error.
-    Fail(Name, Uuid, String),
+    FailRun(Name, Uuid, String),
     /// Make these tasks read their inboxes. `None` means all tasks.
     RefreshSignals(Option<Vec<Name>>),
     /// End these runs in gossip, because their rows are cancelled.
@@ -74,7 +74,7 @@ pub enum Output {
         unpaused: Vec<(Name, Uuid)>,
         fetched: Fetched,
     },
-    Evicting(String),
+    LogEviction(String),
     /// Compare the paused tasks with their rows, in the background.
     ReviewPauses,
     /// Run a [`ClaimReview`](super::stale::ClaimReview) for each claim of these peers, in the background.
@@ -83,7 +83,7 @@ pub enum Output {
     CheckGrants,
     /// Tell the tasks that the external store has answered the heartbeat that was sent at this boot time.
     AnnounceBeat {
-        sent: Time,
+        sent_at: Time,
         reachable: BTreeSet<String>,
         older_node: Option<NodeId>,
     },
@@ -93,7 +93,7 @@ pub enum Output {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Wait {
     pub until: Time,
-    pub for_task: bool,
+    pub for_task_start: bool,
     /// Wake the reconciler when a task frees its slot, or a placement ends.
     pub for_slot: bool,
     /// Wake the reconciler when the node's state changes, which may let the node take tasks.
@@ -113,7 +113,7 @@ pub struct Capacity {
 
 /// Which runs of a kind a node may claim for itself when it fetches them, without placement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Share {
+pub enum PollShare {
     /// Every run needs a placement.
     None,
     /// The runs that are expected to be short. Without a backlog, `at_least` runs need no credits.
@@ -130,7 +130,7 @@ pub struct KindCapacity {
     /// The number of the kind's tasks on this node that wait for a slot.
     pub waiting_for_slot: usize,
     /// Which of the kind's runs a poll may claim for this node.
-    pub share: Share,
+    pub share: PollShare,
     /// The number of the kind's short runs that have ended on this node since the last [`Capacity`].
     pub new_short_ends: usize,
     /// The number of the kind's short runs that have recently ended on this node.
@@ -166,7 +166,7 @@ pub struct Poll {
 #[derive(Debug, Default)]
 pub struct Answer {
     /// When the answer arrived, on the clock of the runtime's timers.
-    pub received: Time,
+    pub received_at: Time,
     /// The external store's generation, which changes with each failover.
     pub generation: u64,
     /// Each session's heartbeat counter.
@@ -214,7 +214,7 @@ pub struct Command {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Fetched {
     pub(super) runs: Vec<Assignment>,
-    pub(super) sent: Time,
+    pub(super) sent_at: Time,
     pub(super) knows_controls: bool,
     pub(super) beat: Option<Beat>,
 }
@@ -222,7 +222,7 @@ pub struct Fetched {
 /// The answer to a regular heartbeat poll, which has yet to be compared with gossip.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Beat {
-    pub(super) sent: Time,
+    pub(super) sent_at: Time,
     pub(super) generation: u64,
     pub(super) counters: Vec<(String, u64)>,
 }

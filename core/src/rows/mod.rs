@@ -36,7 +36,7 @@ pub use self::absence::Liveness;
 pub use self::facts::{Clocks, GossipedRun, GossipedState, Row};
 pub use self::io::{
     Answer, Assignment, Beat, Capacity, ClusterSurvey, Command, Fetched, Input, KindCapacity,
-    Output, Poll, Share, Wait,
+    Output, Poll, PollShare, Wait,
 };
 pub use self::reconciler::{Reconciler, Settings};
 pub use self::sharing::delay_for_others;

@@ -14,14 +14,14 @@ pub enum Owner {
     /// The task is on its way to a node.
     NextNode,
     /// The task sleeps in the external store.
-    Store,
+    AsleepInStore,
     /// The run has ended on the node of the winning claim. If `may_be_outdated` is set, check [`row_overrules_end`].
     LastNode { may_be_outdated: bool },
     /// Another run has taken the name.
     Replaced,
     /// It is not yet decided which run gets the name.
     Contested,
-    /// Gossip has no answer: use [`Observer::by_row`].
+    /// Gossip has no answer: use [`Observer::match_row`].
     Unknown,
 }
 
@@ -37,7 +37,7 @@ pub enum RowMatch {
 /// Remembers where a subscriber has seen its run. In all methods, a `run` of `None` accepts any run of the name.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Observer {
-    seen: SeenIn,
+    seen_in: SeenIn,
 }
 
 /// Where the run was seen before its end.
@@ -52,18 +52,21 @@ enum SeenIn {
 impl Owner {
     /// Whether gossip shows the run, and the run has not ended.
     pub const fn has_open_run(self) -> bool {
-        matches!(self, Self::RunningOnNode | Self::HaltedOnNode | Self::NextNode | Self::Store)
+        matches!(
+            self,
+            Self::RunningOnNode | Self::HaltedOnNode | Self::NextNode | Self::AsleepInStore
+        )
     }
 }
 
 impl Observer {
-    pub fn by_gossip(&mut self, run: Option<Uuid>, gossiped: GossipedRun) -> Owner {
-        let was_in_gossip = self.seen == SeenIn::InGossip;
+    pub fn owner_by_gossip(&mut self, run: Option<Uuid>, gossiped: GossipedRun) -> Owner {
+        let was_in_gossip = self.seen_in == SeenIn::InGossip;
         let owner = match (run, gossiped.state) {
             // The observed run has not reached this node's gossip yet.
             (Some(run), _) if run > gossiped.run && !was_in_gossip => Owner::Unknown,
             (Some(run), _) if run != gossiped.run => Owner::Replaced,
-            (None, _) if gossiped.expired => Owner::Unknown,
+            (None, _) if gossiped.is_expired => Owner::Unknown,
             (None, state) if state.may_lose_its_name() => Owner::Contested,
             // One node's claim has lost, but the run itself has not ended, and may sleep in the store.
             (_, GossipedState::Superseded) => Owner::Unknown,
@@ -72,32 +75,32 @@ impl Observer {
             }
             (_, GossipedState::Running) => Owner::RunningOnNode,
             (_, GossipedState::Halted) => Owner::HaltedOnNode,
-            (_, GossipedState::Asleep) => Owner::Store,
+            (_, GossipedState::Asleep) => Owner::AsleepInStore,
             (_, GossipedState::Starting | GossipedState::InTransit | GossipedState::Released) => {
                 Owner::NextNode
             }
         };
         if owner.has_open_run() {
-            self.seen = SeenIn::InGossip;
+            self.seen_in = SeenIn::InGossip;
         }
         owner
     }
 
-    pub fn by_row(&self, run: Option<Uuid>, row: &Row) -> RowMatch {
+    pub fn match_row(&self, run: Option<Uuid>, row: &Row) -> RowMatch {
         match run {
-            Some(run) if row.run < run && !self.was_open() => RowMatch::EarlierRun,
+            Some(run) if row.run < run && !self.has_seen_open() => RowMatch::EarlierRun,
             Some(run) if row.run != run => RowMatch::OtherRun,
             _ => RowMatch::ThisRun,
         }
     }
 
-    pub fn saw_open_row(&mut self) {
-        self.seen = self.seen.max(SeenIn::InRow);
+    pub fn record_open_row(&mut self) {
+        self.seen_in = self.seen_in.max(SeenIn::InRow);
     }
 
     /// Whether gossip or the row has shown the run before its end.
-    pub fn was_open(&self) -> bool {
-        self.seen != SeenIn::Nowhere
+    pub fn has_seen_open(&self) -> bool {
+        self.seen_in != SeenIn::Nowhere
     }
 }
 

@@ -37,7 +37,7 @@ pub enum PlacementResult {
     /// their next free slots to tasks that are behind it in the queue.
     NoSlot,
     /// This node's view of the run may be out of date, and the store has to check that a node runs it.
-    Doubtful,
+    Unverified,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,8 +70,8 @@ pub struct Placement {
     has_ledger: bool,
     is_short: bool,
     /// The time of the last step on the boot clock, or of the poll before the first step.
-    last_step: Time,
-    first_step: Option<Time>,
+    last_step_at: Time,
+    first_step_at: Option<Time>,
     backoff: Backoff,
 }
 
@@ -82,8 +82,8 @@ impl Placement {
             origin,
             has_ledger,
             is_short: false,
-            last_step: polled,
-            first_step: None,
+            last_step_at: polled,
+            first_step_at: None,
             backoff: OFFER_BACKOFF,
         }
     }
@@ -104,15 +104,15 @@ impl Placement {
     /// Whether the run may start on this node under its poll's grant. Otherwise the node releases
     /// that grant before the first [`step`](Self::step).
     pub fn may_use_grant(&self, now: Clocks, gossiped: Option<GossipedRun>) -> bool {
-        now.boot.since(self.last_step) < POLL_GRANT_TIMEOUT
+        now.boot.since(self.last_step_at) < POLL_GRANT_TIMEOUT
             && gossiped.is_none_or(|it| it.run < self.run && it.state.is_ended())
     }
 
     /// Compares the assignment with what gossip shows under the run's name.
     pub fn step(&mut self, now: Clocks, gossiped: Option<GossipedRun>) -> Step {
-        let until = *self.first_step.get_or_insert(now.timer) + GOSSIP_UPDATE_TIMEOUT;
-        if now.boot.since(replace(&mut self.last_step, now.boot)) > MAX_POLL_GAP {
-            return Step::End(PlacementResult::Doubtful);
+        let until = *self.first_step_at.get_or_insert(now.timer) + GOSSIP_UPDATE_TIMEOUT;
+        if now.boot.since(replace(&mut self.last_step_at, now.boot)) > MAX_POLL_GAP {
+            return Step::End(PlacementResult::Unverified);
         }
         match gossiped {
             Some(it) if it.run == self.run => self.step_for_same_run(it, until),
@@ -124,7 +124,7 @@ impl Placement {
             }
             // Offering an outdated run for ever would keep the name's later runs waiting.
             Some(it) if it.run > self.run && now.timer >= until => {
-                Step::End(PlacementResult::Doubtful)
+                Step::End(PlacementResult::Unverified)
             }
             _ => Step::Offer,
         }
@@ -138,7 +138,7 @@ impl Placement {
         let is_retried = self.origin == Origin::Retried;
         let drops_claim = self.origin == Origin::Woken && state.is_on_node();
         let doubt =
-            Step::AwaitGossip { until, drops_claim, result: Some(PlacementResult::Doubtful) };
+            Step::AwaitGossip { until, drops_claim, result: Some(PlacementResult::Unverified) };
         match state {
             GossipedState::Running if self.has_ledger => doubt,
             // The attempt before the retry may have failed before gossip reported its start.
@@ -165,7 +165,7 @@ impl Placement {
     /// Whether a refused offer ends the placement with [`PlacementResult::NoSlot`] if this node is full. A
     /// node with a free slot keeps the run, because its next poll would only fetch the run again.
     pub fn is_overdue(&self, now: Clocks) -> bool {
-        self.first_step.is_some_and(|began| now.timer.since(began) >= BEAT_INTERVAL)
+        self.first_step_at.is_some_and(|began| now.timer.since(began) >= BEAT_INTERVAL)
     }
 
     /// Returns the pause after a refused offer.

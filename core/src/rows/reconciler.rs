@@ -12,7 +12,7 @@ use super::sharing::{ROUND_INTERVAL, Sharing};
 use super::short_runs::{FetchLimit, ShortRuns};
 use super::{
     Answer, Assignment, BEAT_INTERVAL, Beat, Capacity, Clocks, Fetched, Input, KindCapacity,
-    Output, Poll, QUICK_BEAT_INTERVAL, Share, Wait,
+    Output, Poll, PollShare, QUICK_BEAT_INTERVAL, Wait,
 };
 use crate::ids::{Kind, Name};
 use crate::time::Time;
@@ -54,28 +54,28 @@ pub struct Reconciler {
     /// The runs that are assigned to this session, and that the cluster does not have yet.
     placing: BTreeMap<Name, OpenPlacement>,
     /// Each poll repeats these evictions until a poll is answered.
-    evict: Vec<String>,
+    to_evict: Vec<String>,
     /// This session's runs without a grant must be fetched again. Each poll asks for that until one is answered.
-    refetch: bool,
+    must_refetch: bool,
     /// The store may have runs that this node has not asked for.
     may_have_runs: bool,
     /// The store may have commands or due sleeping runs, which need no free slot.
     may_have_commands: bool,
     is_full: bool,
     last_poll_failed: bool,
-    next_beat: Time,
-    next_quick_beat: Time,
+    next_beat_at: Time,
+    quick_beat_at: Time,
     /// The earliest time of a poll that only looks for commands.
-    next_command_poll: Time,
+    command_poll_at: Time,
     /// When the next run in the external store becomes due.
-    next_work: Option<Time>,
+    next_work_at: Option<Time>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct OpenPlacement {
     kind: Kind,
     run: Uuid,
-    since: Time,
+    began_at: Time,
     /// The store has assigned another run of the name meanwhile.
     has_successor: bool,
 }
@@ -84,7 +84,7 @@ impl Reconciler {
     /// Creates a reconciler whose first beat is due at once.
     pub fn new(settings: Settings) -> Self {
         Self {
-            evict: settings.predecessors.clone(),
+            to_evict: settings.predecessors.clone(),
             settings,
             may_have_runs: true,
             ..Self::default()
@@ -97,7 +97,7 @@ impl Reconciler {
             Input::Capacity(capacity) => out.extend(self.due_poll(now, capacity).map(Output::Poll)),
             Input::Answered(poll, answer) => self.on_answer(now.timer, &poll, answer, &mut out),
             Input::PollFailed => {
-                (self.refetch, self.last_poll_failed, self.next_work) = (true, true, None);
+                (self.must_refetch, self.last_poll_failed, self.next_work_at) = (true, true, None);
                 self.beats.expect_late_poll();
             }
             Input::CommandsExchanged { fetched, has_stored_pause } => {
@@ -105,20 +105,21 @@ impl Reconciler {
                 self.on_fetched(now.timer, fetched, &mut out);
             }
             Input::Surveyed(beat, cluster) => {
-                let next = self.beats.compare(beat, cluster, &self.settings.predecessors, &mut out);
-                self.evict = next.evict;
-                self.refetch |= next.refetch;
+                let next =
+                    self.beats.evaluate(beat, cluster, &self.settings.predecessors, &mut out);
+                self.to_evict = next.to_evict;
+                self.must_refetch |= next.must_refetch;
             }
             Input::Placed(name, placed) => {
                 let placing = self.placing.remove(&name);
                 debug_assert!(placing.is_some(), "{name} was not being placed");
-                self.refetch |=
+                self.must_refetch |=
                     placed != PlacementResult::Taken || placing.is_some_and(|it| it.has_successor);
             }
-            Input::Released => (self.refetch, self.may_have_runs) = (true, true),
+            Input::Released => (self.must_refetch, self.may_have_runs) = (true, true),
             Input::Notified => {
                 let is_idle = !self.may_have_runs
-                    && self.next_work.is_none_or(|at| at > now.timer + ROUND_INTERVAL);
+                    && self.next_work_at.is_none_or(|at| at > now.timer + ROUND_INTERVAL);
                 out.extend(
                     (is_idle && self.sharing.limits_any()).then_some(Output::DelayForOthers),
                 );
@@ -126,23 +127,24 @@ impl Reconciler {
             }
             Input::TaskStarted => self.beats.has_tasks = true,
             Input::Timeout => {
-                if self.next_work.take_if(|at| *at <= now.timer).is_some() {
+                if self.next_work_at.take_if(|at| *at <= now.timer).is_some() {
                     self.expect_work();
                 }
             }
         }
-        debug_assert!(self.refetch || !self.last_poll_failed, "a lost answer would stay lost");
-        debug_assert!(self.next_beat <= now.timer + BEAT_INTERVAL, "the heartbeat would stall");
+        debug_assert!(self.must_refetch || !self.last_poll_failed, "a lost answer would stay lost");
+        debug_assert!(self.next_beat_at <= now.timer + BEAT_INTERVAL, "the heartbeat would stall");
         out
     }
 
     pub fn wait(&self, now: Clocks, is_store_up: bool) -> Wait {
         let commands =
-            Some(self.next_command_poll).filter(|at| self.may_have_commands && *at > now.timer);
-        let times = [self.quick_beat(is_store_up), commands, self.next_work, self.postponed_until];
+            Some(self.command_poll_at).filter(|at| self.may_have_commands && *at > now.timer);
+        let times =
+            [self.quick_beat_due(is_store_up), commands, self.next_work_at, self.postponed_until];
         Wait {
-            until: times.into_iter().flatten().fold(self.next_beat, Time::min),
-            for_task: !self.beats.has_tasks,
+            until: times.into_iter().flatten().fold(self.next_beat_at, Time::min),
+            for_task_start: !self.beats.has_tasks,
             for_slot: self.may_have_runs,
             for_node_state: self.may_have_runs && self.is_full,
         }
@@ -152,15 +154,15 @@ impl Reconciler {
         (self.may_have_runs, self.may_have_commands) = (true, self.settings.has_ledger);
     }
 
-    fn quick_beat(&self, is_store_up: bool) -> Option<Time> {
-        (is_store_up && self.beats.needs_quick_beats()).then_some(self.next_quick_beat)
+    fn quick_beat_due(&self, is_store_up: bool) -> Option<Time> {
+        (is_store_up && self.beats.needs_quick_beats()).then_some(self.quick_beat_at)
     }
 
     fn due_poll(&mut self, clocks: Clocks, mut capacity: Capacity) -> Option<Poll> {
         let now = clocks.timer;
         self.subtract_placing(now, &mut capacity);
         let Capacity { slots, mut kinds, takes_sleepers, is_store_up } = capacity;
-        kinds.iter().for_each(|it| self.short_runs.earn(now, &it.kind, it.new_short_ends));
+        kinds.iter().for_each(|it| self.short_runs.earn_credits(now, &it.kind, it.new_short_ends));
         // A store that is a `Ledger` skips the paused kinds itself.
         kinds.retain(|it| self.settings.has_ledger || !it.is_paused);
         let unpaused = kinds.len();
@@ -170,29 +172,30 @@ impl Reconciler {
         let max_runs = slots.min(kinds.iter().map(|it| it.slots).sum());
         let mut claims: Vec<_> = kinds.iter().map(|it| self.max_claims(it).min(it.slots)).collect();
         // Do not limit a refetch: it unassigns the node's paused and parked runs, and has to get them all back.
-        self.sharing.limit(now, kinds.iter_mut().filter(|it| it.is_shared && !self.refetch));
+        self.sharing
+            .limit_slots(now, kinds.iter_mut().filter(|it| it.is_shared && !self.must_refetch));
         self.is_full = max_runs == 0;
 
-        let is_regular = now >= self.next_beat;
-        let beat = is_regular || self.quick_beat(is_store_up).is_some_and(|at| now >= at);
+        let is_regular = now >= self.next_beat_at;
+        let beat = is_regular || self.quick_beat_due(is_store_up).is_some_and(|at| now >= at);
         let max_runs = self.limit_for_short_runs(now, max_runs, beat);
         let is_due = (max_runs > 0 && self.may_have_runs)
-            || (self.may_have_commands && now >= self.next_command_poll);
+            || (self.may_have_commands && now >= self.command_poll_at);
         if !(beat || (is_due && is_store_up)) {
             return None;
         }
-        (self.may_have_commands, self.next_command_poll) = (false, now + COMMAND_POLL_INTERVAL);
+        (self.may_have_commands, self.command_poll_at) = (false, now + COMMAND_POLL_INTERVAL);
         if is_regular {
-            self.next_beat = now + BEAT_INTERVAL;
+            self.next_beat_at = now + BEAT_INTERVAL;
         }
         // Claiming runs waits for the store's disk and standby, which must not delay a heartbeat.
-        if beat || !self.evict.is_empty() {
+        if beat || !self.to_evict.is_empty() {
             claims.clear();
         }
         Some(Poll {
             beat,
-            evict: self.evict.clone(),
-            again: self.refetch,
+            evict: self.to_evict.clone(),
+            again: self.must_refetch,
             room: max_runs,
             omits_kinds: kinds.len() < unpaused,
             kinds: kinds.into_iter().map(|it| (it.kind, it.slots)).collect(),
@@ -204,13 +207,13 @@ impl Reconciler {
 
     fn max_claims(&self, KindCapacity { kind, share, slots, .. }: &KindCapacity) -> usize {
         match *share {
-            Share::None => 0,
+            PollShare::None => 0,
             // In a backlog, ignore `at_least`: the batch's other runs need a write anyway.
-            Share::Short { .. } if self.short_runs.has_backlog && *slots > 1 => {
+            PollShare::Short { .. } if self.short_runs.has_backlog && *slots > 1 => {
                 self.short_runs.credits(kind)
             }
-            Share::Short { at_least } => self.short_runs.credits(kind).max(at_least),
-            Share::All => usize::MAX,
+            PollShare::Short { at_least } => self.short_runs.credits(kind).max(at_least),
+            PollShare::All => usize::MAX,
         }
     }
 
@@ -218,7 +221,7 @@ impl Reconciler {
     fn limit_for_short_runs(&mut self, now: Time, max_runs: usize, is_beat: bool) -> usize {
         self.postponed_until = None;
         match self.short_runs.fetch_limit(now, is_beat) {
-            _ if max_runs == 0 || self.refetch || !self.evict.is_empty() => max_runs,
+            _ if max_runs == 0 || self.must_refetch || !self.to_evict.is_empty() => max_runs,
             FetchLimit::AtMost(most) => max_runs.min(most),
             FetchLimit::Wait(until) => {
                 self.postponed_until = Some(until);
@@ -229,7 +232,8 @@ impl Reconciler {
 
     fn subtract_placing(&self, now: Time, capacity: &mut Capacity) {
         // A run that is unplaced after a `BEAT` blocks only its own kind, because no node may be able to take it.
-        let recent = self.placing.values().filter(|it| now.since(it.since) < BEAT_INTERVAL).count();
+        let recent =
+            self.placing.values().filter(|it| now.since(it.began_at) < BEAT_INTERVAL).count();
         capacity.slots = capacity.slots.saturating_sub(recent).min(MAX_FETCHED);
         for KindCapacity { kind, slots, waiting_for_slot, .. } in &mut capacity.kinds {
             let placing = self.placing.values().filter(|it| it.kind == *kind).count();
@@ -258,21 +262,21 @@ impl Reconciler {
         };
         let unpaused =
             runs.iter().filter(lacks_command).map(|it| (it.name.clone(), it.run)).collect();
-        let beat = poll.is_regular.then_some(Beat { sent: poll.sent, generation, counters });
-        let fetched = Fetched { runs, sent: poll.sent, knows_controls, beat };
+        let beat = poll.is_regular.then_some(Beat { sent_at: poll.sent, generation, counters });
+        let fetched = Fetched { runs, sent_at: poll.sent, knows_controls, beat };
         out.push(Output::ExchangeCommands { commands, unpaused, fetched });
     }
 
     fn plan_next_poll(&mut self, now: Time, poll: &Poll, answer: &Answer) {
-        (self.refetch, self.evict) = (false, Vec::new());
+        (self.must_refetch, self.to_evict) = (false, Vec::new());
         if poll.beat {
-            self.next_quick_beat = answer.received + QUICK_BEAT_INTERVAL;
+            self.quick_beat_at = answer.received_at + QUICK_BEAT_INTERVAL;
         }
-        answer.runs.iter().for_each(|run| self.sharing.record(now, &run.kind));
+        answer.runs.iter().for_each(|run| self.sharing.record_run(now, &run.kind));
         self.may_have_commands = answer.has_more_sleepers;
         self.may_have_runs = poll.omits_kinds || answer.runs.len() >= poll.room;
         if poll.room > 0 {
-            self.short_runs.was_beat = poll.beat;
+            self.short_runs.last_was_beat = poll.beat;
             self.short_runs.has_backlog = answer.runs.len() >= poll.room;
         }
         let mut next = answer.next_work_in;
@@ -283,21 +287,21 @@ impl Reconciler {
                 false => self.may_have_runs = true,
             }
         }
-        self.next_work = next.map(|next| now + next.min(BEAT_INTERVAL));
+        self.next_work_at = next.map(|next| now + next.min(BEAT_INTERVAL));
     }
 
     fn on_fetched(&mut self, now: Time, fetched: Fetched, out: &mut Vec<Output>) {
-        let Fetched { runs, sent, knows_controls, beat } = fetched;
+        let Fetched { runs, sent_at, knows_controls, beat } = fetched;
 
-        let are_short = self.short_runs.spend(now, &runs);
+        let are_short = self.short_runs.spend_credits(now, &runs);
         for (assignment, is_short) in runs.into_iter().zip(are_short) {
             if let Assignment { ref name, run, ref kind, grant: Some(epoch), .. } = assignment {
                 let kind = kind.clone();
-                out.push(Output::KeepGrant { name: name.clone(), run, kind, epoch, sent });
+                out.push(Output::KeepGrant { name: name.clone(), run, kind, epoch, sent_at });
                 // The node may have missed a pause, so let the task claim the row itself, which checks (Rule 34).
-                out.extend((!knows_controls).then(|| Output::Release(name.clone(), run)));
+                out.extend((!knows_controls).then(|| Output::ReleaseGrant(name.clone(), run)));
             }
-            self.place(now, sent, assignment, is_short, out);
+            self.place(now, sent_at, assignment, is_short, out);
         }
         out.extend(beat.map(Output::Survey));
     }
@@ -318,12 +322,15 @@ impl Reconciler {
             }
             (None, Ok(spec)) => {
                 self.placing
-                    .insert(name, OpenPlacement { kind, run, since: now, has_successor: false });
+                    .insert(name, OpenPlacement { kind, run, began_at: now, has_successor: false });
                 let placement = Placement::new(run, origin, polled, self.settings.has_ledger);
                 out.push(Output::Place(spec, placement.with_short(is_short)));
             }
             (None, Err(why)) => {
-                out.extend([Output::Release(name.clone(), run), Output::Fail(name, run, why)]);
+                out.extend([
+                    Output::ReleaseGrant(name.clone(), run),
+                    Output::FailRun(name, run, why),
+                ]);
             }
         }
     }

@@ -24,17 +24,17 @@ pub(super) struct Sharing {
     /// For each kind, the start time of each recent round, and the number of runs taken in it.
     rounds: BTreeMap<Kind, VecDeque<(Time, usize)>>,
     /// The kinds for which the poll asks for fewer runs than the node could take.
-    limited: BTreeSet<Kind>,
+    limited_kinds: BTreeSet<Kind>,
 }
 
 impl Sharing {
     /// Lowers each given kind's slots to one round's share, but never to 0, which would mean that the node is full.
-    pub(super) fn limit<'a>(
+    pub(super) fn limit_slots<'a>(
         &mut self,
         now: Time,
         shared: impl Iterator<Item = &'a mut KindCapacity>,
     ) {
-        self.limited.clear();
+        self.limited_kinds.clear();
         for KindCapacity { kind, slots, short_ends, .. } in shared {
             let within = |age| -> usize {
                 let rounds = self.rounds.get(kind).into_iter().flatten();
@@ -45,12 +45,12 @@ impl Sharing {
             let most = 1 + left + *short_ends * RUNS_PER_SHORT_END;
             if most < *slots {
                 *slots = most;
-                self.limited.insert(kind.clone());
+                self.limited_kinds.insert(kind.clone());
             }
         }
     }
 
-    pub(super) fn record(&mut self, now: Time, kind: &Kind) {
+    pub(super) fn record_run(&mut self, now: Time, kind: &Kind) {
         let rounds = self.rounds.entry(kind.clone()).or_default();
         if let Some((_, runs)) =
             rounds.back_mut().filter(|(began, _)| now.since(*began) < ROUND_INTERVAL)
@@ -64,11 +64,11 @@ impl Sharing {
 
     /// Whether further runs of the kind have to wait for the next round.
     pub(super) fn is_limited(&self, kind: &Kind) -> bool {
-        self.limited.contains(kind)
+        self.limited_kinds.contains(kind)
     }
 
     pub(super) fn limits_any(&self) -> bool {
-        !self.limited.is_empty()
+        !self.limited_kinds.is_empty()
     }
 }
 

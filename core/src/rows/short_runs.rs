@@ -27,7 +27,7 @@ pub(super) struct ShortRuns {
     /// The last poll that asked for runs got as many as it asked for.
     pub(super) has_backlog: bool,
     /// The last poll that asked for runs was a heartbeat, which claims nothing, so its runs used no credits.
-    pub(super) was_beat: bool,
+    pub(super) last_was_beat: bool,
     /// The last fetched batch, if it was mostly short runs.
     last_batch: Option<Batch>,
 }
@@ -40,8 +40,8 @@ struct Credits {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Batch {
-    at: Time,
-    used: BTreeMap<Kind, usize>,
+    fetched_at: Time,
+    used_credits: BTreeMap<Kind, usize>,
 }
 
 pub(super) enum FetchLimit {
@@ -56,7 +56,7 @@ impl ShortRuns {
     }
 
     /// Counts the ends of short runs. In a backlog each earns two credits, so that batches grow.
-    pub(super) fn earn(&mut self, now: Time, kind: &Kind, ends: usize) {
+    pub(super) fn earn_credits(&mut self, now: Time, kind: &Kind, ends: usize) {
         let (each, most) = if self.has_backlog { (2, MAX_CREDITS) } else { (1, IDLE_CREDITS) };
         // After a lull the next runs may be long, so keep only one credit. One long run does not upset the balance.
         if let Some(old) = self.credits.get_mut(kind).filter(|it| now >= it.earned_at + BUSY_WINDOW)
@@ -69,15 +69,15 @@ impl ShortRuns {
             if !self.has_backlog {
                 // Expect more short runs even without a fetched batch: other nodes may have placed these here.
                 self.last_batch.get_or_insert_with(|| Batch {
-                    at: Time::ZERO,
-                    used: [(kind.clone(), 0)].into(),
+                    fetched_at: Time::ZERO,
+                    used_credits: [(kind.clone(), 0)].into(),
                 });
             }
         }
     }
 
     /// Returns for each fetched run whether it has used a credit.
-    pub(super) fn spend(&mut self, now: Time, runs: &[Assignment]) -> Vec<bool> {
+    pub(super) fn spend_credits(&mut self, now: Time, runs: &[Assignment]) -> Vec<bool> {
         let mut used = BTreeMap::new();
         let mut spend = |Assignment { kind, grant, .. }: &Assignment| {
             self.credits.get_mut(kind).filter(|it| grant.is_some() && it.count > 0)?.count -= 1;
@@ -88,10 +88,10 @@ impl ShortRuns {
         if !self.has_backlog {
             self.credits.values_mut().for_each(|it| it.count = it.count.min(IDLE_CREDITS));
         }
-        if !runs.is_empty() && !self.was_beat {
+        if !runs.is_empty() && !self.last_was_beat {
             let is_short =
                 runs.iter().filter(|run| used.contains_key(&run.kind)).count() * 2 > runs.len();
-            self.last_batch = is_short.then_some(Batch { at: now, used });
+            self.last_batch = is_short.then_some(Batch { fetched_at: now, used_credits: used });
         }
         are_short
     }
@@ -99,7 +99,7 @@ impl ShortRuns {
     /// Limits a poll to the runs that it can claim, because placing the others costs several times as much. The limit
     /// is for all kinds together, because a limit for one kind would give its slots to runs of a lower priority.
     pub(super) fn fetch_limit(&self, now: Time, is_beat: bool) -> FetchLimit {
-        let Some(Batch { at, used }) = &self.last_batch else {
+        let Some(Batch { fetched_at: at, used_credits: used }) = &self.last_batch else {
             return FetchLimit::AtMost(usize::MAX);
         };
         let credits: usize = used.keys().map(|kind| self.credits(kind)).sum();

@@ -23,7 +23,7 @@ const MAX_READS: u8 = 5;
 pub struct ClaimReview {
     run: Uuid,
     session: String,
-    reads: u8,
+    read_count: u8,
     /// The last read contradicted the claim.
     seemed_stale: bool,
 }
@@ -42,7 +42,7 @@ impl ClaimReview {
     /// Starts a review, unless the claim's phase is part of a handover, or outlasts the run's sleep or end.
     pub fn begin(run: Uuid, session: String, phase: &Phase) -> Option<Self> {
         matches!(phase, Phase::Claimed | Phase::Recovering | Phase::Running | Phase::Released)
-            .then_some(Self { run, session, reads: 0, seemed_stale: false })
+            .then_some(Self { run, session, read_count: 0, seemed_stale: false })
     }
 
     /// Takes one read of the name's row. `winner` is the session whose claim wins in this node's gossip.
@@ -54,10 +54,12 @@ impl ClaimReview {
             Some(row) if row.session.as_ref() == Some(&self.session) => return Verdict::Keep,
             Some(row) => winner.is_some() && row.session.as_deref() == winner,
         };
-        match self.reads + 1 {
+        match self.read_count + 1 {
             _ if seems_stale && self.seemed_stale => Verdict::Drop,
             MAX_READS => Verdict::Keep,
-            reads => Verdict::ReadAgain(Self { reads, seemed_stale: seems_stale, ..self }),
+            reads => {
+                Verdict::ReadAgain(Self { read_count: reads, seemed_stale: seems_stale, ..self })
+            }
         }
     }
 }

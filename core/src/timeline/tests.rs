@@ -9,7 +9,7 @@ fn step(number: usize) -> TrailStep {
 }
 
 fn numbers(trail: &Trail) -> Vec<usize> {
-    trail.kept().map(|step| step.name.parse().unwrap()).collect()
+    trail.kept_steps().map(|step| step.name.parse().unwrap()).collect()
 }
 
 #[test]
@@ -22,7 +22,7 @@ fn a_long_run_keeps_its_beginning_its_failures_its_undos_and_its_end() {
     }
     let expected = (0..8).chain(100..122).chain([500, 700]).chain(968..1000);
     assert_eq!(numbers(&trail), Vec::from_iter(expected));
-    assert_eq!(trail.total(), 1000);
+    assert_eq!(trail.total_steps(), 1000);
 }
 
 #[test]
@@ -63,8 +63,8 @@ proptest! {
             trail.set_error(trail.0.len() - 1, "é".repeat(*error));
         }
         let mut next = 0;
-        for (step, number) in trail.kept().zip(numbers(&trail)) {
-            prop_assert_eq!(number, next + step.skipped as usize);
+        for (step, number) in trail.kept_steps().zip(numbers(&trail)) {
+            prop_assert_eq!(number, next + step.omitted_before as usize);
             prop_assert_eq!(step.error.is_empty(), steps[number].1 == 0);
             next = number + 1;
         }
@@ -76,6 +76,6 @@ proptest! {
         prop_assert_eq!(FlowRecord::decode(&bytes), Some(record));
         let evicted = FlowRecord::evict(&bytes).unwrap();
         prop_assert!(evicted.len() <= FlowRecord::MAX_EVICTED);
-        prop_assert_eq!(FlowRecord::decode(&evicted).unwrap().evicted, Some(next as u64));
+        prop_assert_eq!(FlowRecord::decode(&evicted).unwrap().evicted_steps, Some(next as u64));
     }
 }

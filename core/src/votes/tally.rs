@@ -12,7 +12,7 @@ use crate::time::Time;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Echoes {
     /// The send time of the newest datagram that the peer has echoed.
-    pub newest: Time,
+    pub echoed_at: Time,
     /// Since when no gap between echoes has reached the self-fencing timeout, `fence_after`.
     pub unbroken_since: Time,
 }
@@ -23,10 +23,10 @@ impl Echoes {
     #[must_use]
     pub fn updated(before: Option<Self>, now: Time, sent: Time, fence_after: Duration) -> Self {
         match before {
-            Some(Self { newest, unbroken_since }) if now.since(newest) < fence_after => {
-                Self { newest: newest.max(sent), unbroken_since }
+            Some(Self { echoed_at, unbroken_since }) if now.since(echoed_at) < fence_after => {
+                Self { echoed_at: echoed_at.max(sent), unbroken_since }
             }
-            _ => Self { newest: sent, unbroken_since: now },
+            _ => Self { echoed_at: sent, unbroken_since: now },
         }
     }
 }
@@ -44,7 +44,7 @@ struct VoteRequest {
     /// When the voter was last asked.
     sent_at: Time,
     /// The send time of the latest request that the voter has granted.
-    granted: Option<Time>,
+    granted_at: Option<Time>,
 }
 
 impl Votes {
@@ -55,7 +55,7 @@ impl Votes {
         match self.by_voter.get_mut(voter) {
             Some(request) => request.sent_at = now,
             None => {
-                self.by_voter.insert(voter.clone(), VoteRequest { sent_at: now, granted: None });
+                self.by_voter.insert(voter.clone(), VoteRequest { sent_at: now, granted_at: None });
             }
         }
     }
@@ -65,11 +65,11 @@ impl Votes {
     pub fn record_grant(&mut self, voter: &SessionId, epoch: Epoch, sent: Time) {
         let request = self.by_voter.get_mut(voter).filter(|request| sent <= request.sent_at);
         if let Some(request) = request.filter(|_| epoch >= self.first_epoch) {
-            request.granted = request.granted.max(Some(sent));
+            request.granted_at = request.granted_at.max(Some(sent));
         }
     }
 
-    pub fn last_asked(&self, voter: &SessionId) -> Option<Time> {
+    pub fn last_asked_at(&self, voter: &SessionId) -> Option<Time> {
         self.by_voter.get(voter).map(|request| request.sent_at)
     }
 
@@ -79,7 +79,7 @@ impl Votes {
 
     /// Whether a voter has granted the claim, and its echoes have not lapsed since that request.
     pub fn is_vote_valid(&self, voter: &SessionId, echoes: Option<Echoes>) -> bool {
-        let granted = self.by_voter.get(voter).and_then(|request| request.granted);
+        let granted = self.by_voter.get(voter).and_then(|request| request.granted_at);
         granted.zip(echoes).is_some_and(|(granted, echoes)| echoes.unbroken_since <= granted)
     }
 
@@ -98,7 +98,7 @@ impl Votes {
             {
                 let node = voter.node.as_str();
                 let known = newest.get(node).copied();
-                newest.insert(node, echoes.newest.max(known.unwrap_or_default()));
+                newest.insert(node, echoes.echoed_at.max(known.unwrap_or_default()));
             }
         }
         let mut newest: Vec<Time> = newest.values().copied().collect();

@@ -146,7 +146,9 @@ impl Model {
     /// The echoes that node `of` has received from a voter.
     fn echoes(&self, of: usize, voter: &SessionId) -> Option<Echoes> {
         match self.sessions.iter().position(|session| session == voter) {
-            Some(at) if at == of => Some(Echoes { newest: self.now, unbroken_since: Time::ZERO }),
+            Some(at) if at == of => {
+                Some(Echoes { echoed_at: self.now, unbroken_since: Time::ZERO })
+            }
             at => self.nodes[of].echoes[at.unwrap_or(VOTERS)],
         }
     }
@@ -157,7 +159,8 @@ impl Model {
         let (to, id, now) = (&self.sessions[of], self.sessions[voter].clone(), self.now);
         self.nodes[of].votes.record_request(&id, epoch, now);
         let silence_floor = Duration::ZERO;
-        let ballot = Ballot { name: name(), epoch, silence_floor, stopped: Vec::new(), sent: now };
+        let ballot =
+            Ballot { name: name(), epoch, silence_floor, stopped: Vec::new(), sent_at: now };
         let (sessions, nodes) = (&self.sessions, &self.nodes);
         let seen_at = |of: &SessionId| {
             let of = sessions.iter().position(|session| session == of)?;
@@ -174,7 +177,7 @@ impl Model {
     fn echo(&mut self, of: usize, voter: usize) {
         let (now, sent) = (self.now, self.nodes[of].last_seen[voter]);
         let echoes = &mut self.nodes[of].echoes[voter];
-        if echoes.is_none_or(|known| sent > known.newest) {
+        if echoes.is_none_or(|known| sent > known.echoed_at) {
             let mut new = Echoes::updated(*echoes, now, sent, TICK * FENCE as u32);
             if self.case.without == OmittedRule::Unbroken {
                 new.unbroken_since = Time::ZERO;
@@ -212,7 +215,7 @@ impl Model {
         let evidence = match self.case.without {
             OmittedRule::Votes => {
                 let others = (0..VOTERS).filter(|voter| *voter != of);
-                others.filter_map(|voter| Some(self.nodes[of].echoes[voter]?.newest)).max()
+                others.filter_map(|voter| Some(self.nodes[of].echoes[voter]?.echoed_at)).max()
             }
             _ => self.nodes[of]
                 .votes
@@ -347,7 +350,7 @@ impl Model {
             key.extend(node.last_seen.map(|at| age(at, timeout)));
             for voter in self.sessions.iter().chain([&before]) {
                 let echoes = self.echoes(of, voter);
-                let newest = echoes.map_or(FENCE as u8, |echoes| age(echoes.newest, FENCE));
+                let newest = echoes.map_or(FENCE as u8, |echoes| age(echoes.echoed_at, FENCE));
                 let ends = u64::from(newest) >= FENCE && self.case.without != OmittedRule::Unbroken;
                 key.extend([newest, u8::from(!ends && node.votes.is_vote_valid(voter, echoes))]);
                 if let Some((of, epoch, sent)) = &node.late_answer
@@ -443,7 +446,7 @@ fn omitting_any_rule_lets_two_nodes_run_the_task() {
 
 fn ballot(epoch: u64, sent: Time) -> Ballot {
     let silence_floor = TICK * 10;
-    Ballot { name: name(), epoch: Epoch(epoch), silence_floor, stopped: Vec::new(), sent }
+    Ballot { name: name(), epoch: Epoch(epoch), silence_floor, stopped: Vec::new(), sent_at: sent }
 }
 
 /// Returns a voter that has granted the name to n0, and the time of that vote.
@@ -465,7 +468,7 @@ fn a_voter_grants_only_rising_epochs() {
     let none = RivalClaims::default();
     assert_eq!(ask(1, 5, &none), Err(Denial::Outbid(Epoch(5))));
     assert_eq!(ask(0, 5, &none), Err(Denial::Outbid(Epoch(5))), "what it let go of is over");
-    let seen = RivalClaims { epoch: Some(Epoch(7)), ..RivalClaims::default() };
+    let seen = RivalClaims { highest_epoch: Some(Epoch(7)), ..RivalClaims::default() };
     assert_eq!(ask(1, 7, &seen), Err(Denial::Outbid(Epoch(7))));
     assert_eq!(ask(1, 8, &seen), Ok(()));
 }

@@ -20,10 +20,11 @@ pub struct Ballot {
     /// The failure timeout of the session's claim.
     pub silence_floor: Duration,
     /// Claims of other sessions that the sender knows to have stopped. The voter may not know that yet.
-    #[serde(deserialize_with = "limits::rows::<_, _, { limits::OF_ONE }>")]
+    #[serde(deserialize_with = "limits::rows::<_, _, { limits::PER_NAME }>")]
     pub stopped: Vec<(SessionId, Epoch)>,
     /// The send time on the sender's clock, which the answer repeats.
-    pub sent: Time,
+    #[serde(rename = "sent")]
+    pub sent_at: Time,
 }
 
 /// Why a voter does not vote for a session.
@@ -45,7 +46,7 @@ grows!(Denial, "Full");
 /// What the voter's node knows of other sessions' claims to the name of a ballot.
 #[derive(Clone, Debug, Default)]
 pub struct RivalClaims {
-    pub epoch: Option<Epoch>,
+    pub highest_epoch: Option<Epoch>,
     /// The other sessions that own the task, each with its claim's epoch and failure timeout.
     pub owners: Vec<(SessionId, Epoch, Duration)>,
 }
@@ -58,7 +59,7 @@ pub struct Voter {
     started_at: Time,
     /// The most names for which votes are remembered.
     max_names: usize,
-    last_sweep: Time,
+    last_sweep_at: Time,
     granted: BTreeMap<Name, GrantedVote>,
 }
 
@@ -69,7 +70,7 @@ pub(super) struct GrantedVote {
     pub(super) epoch: Epoch,
     /// How long the holder must be silent before another session can get the vote.
     pub(super) failure_timeout: Duration,
-    pub(super) at: Time,
+    pub(super) granted_at: Time,
     /// The holder has released the name. The name is free, but this epoch cannot be granted again.
     pub(super) is_released: bool,
 }
@@ -80,13 +81,13 @@ impl Voter {
             failure_timeout,
             started_at,
             max_names,
-            last_sweep: started_at,
+            last_sweep_at: started_at,
             granted: BTreeMap::new(),
         }
     }
 
     /// When this voter begins to vote. Until then, the votes of its previous process may still count.
-    pub fn votes_from(&self) -> Time {
+    pub fn first_vote_at(&self) -> Time {
         self.started_at + self.failure_timeout
     }
 
@@ -126,14 +127,14 @@ impl Voter {
             if vote.to != *to
                 && !vote.is_released
                 && !stopped(&vote.to, vote.epoch)
-                && is_alive(&vote.to, vote.at, vote.failure_timeout)
+                && is_alive(&vote.to, vote.granted_at, vote.failure_timeout)
             {
                 return Err(Denial::Held(vote.to.clone()));
             }
         } else if self.granted.len() >= self.max_names {
             return Err(Denial::Full);
         }
-        if let Some(above) = rivals.epoch.filter(|epoch| *epoch >= ballot.epoch) {
+        if let Some(above) = rivals.highest_epoch.filter(|epoch| *epoch >= ballot.epoch) {
             return Err(Denial::Outbid(above));
         }
         let owner = rivals.owners.iter().find(|(owner, epoch, failure_timeout)| {
@@ -147,7 +148,7 @@ impl Voter {
             to,
             epoch,
             failure_timeout: ballot.silence_floor,
-            at: now,
+            granted_at: now,
             is_released: false,
         };
         self.granted.insert(ballot.name.clone(), vote);
@@ -181,13 +182,13 @@ impl Voter {
     /// for that long. No session counts on such a vote any more.
     pub fn sweep(&mut self, now: Time, last_seen: impl Fn(&SessionId) -> Option<Time>) {
         let failure_timeout = self.failure_timeout;
-        if now.since(self.last_sweep) < failure_timeout {
+        if now.since(self.last_sweep_at) < failure_timeout {
             return;
         }
-        self.last_sweep = now;
+        self.last_sweep_at = now;
         self.granted.retain(|_, vote| {
             let seen_at = last_seen(&vote.to).filter(|_| !vote.is_released);
-            let last = seen_at.map_or(vote.at, |last_seen| last_seen.max(vote.at));
+            let last = seen_at.map_or(vote.granted_at, |last_seen| last_seen.max(vote.granted_at));
             now.since(last) < vote.failure_timeout.max(failure_timeout) * 2
         });
     }

@@ -42,8 +42,8 @@ fn run_rows_of_the_second_release_keep_their_crashes() {
     assert_eq!(record.spec, spec("t", 1));
     assert_eq!(record.deaths.interrupted_step, Some(InterruptedStep { step: 4, times: 3 }));
     assert_eq!(record.deaths.running.map(|running| running.epoch), Some(Epoch(4)));
-    assert_eq!(record.deaths.known.total(), 2);
-    assert!(record.deaths.known.is_reopened());
+    assert_eq!(record.deaths.earlier.total(), 2);
+    assert!(record.deaths.earlier.is_quarantine_lifted());
 }
 
 /// A failed run keeps its last checkpoint in place of an output, under another key if it is long.

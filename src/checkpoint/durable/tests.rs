@@ -283,7 +283,7 @@ fn both_checkpoints_damaged_is_reported_and_the_run_stays_known() {
     }
     let runs = store.runs().unwrap();
     assert_eq!(newest(&runs, "a"), Some((None, false)));
-    assert!(runs.iter().all(|run| run.damaged));
+    assert!(runs.iter().all(|run| run.has_damaged));
 }
 
 #[test]

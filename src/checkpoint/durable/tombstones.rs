@@ -64,7 +64,7 @@ pub(super) fn read(
     for row in table.iter()? {
         let (key, value) = row?;
         let is_useful = match open(value.value(), now_ms) {
-            Ok(tombstone) => !tombstone.is_valid() || archive.insert(&tombstone),
+            Ok(tombstone) => !tombstone.has_valid_phase() || archive.insert(&tombstone),
             Err(FrameError::NewerFormat { .. }) => true,
             Err(_) => {
                 damaged += 1;

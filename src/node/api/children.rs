@@ -237,7 +237,7 @@ impl Cx {
     }
 
     pub(super) fn child_name(&self, bond: Bond, key: &str) -> Result<Name> {
-        match family::child(self.task(), self.run(), bond, key) {
+        match family::child_name(self.task(), self.run(), bond, key) {
             Ok(Some(name)) => Ok(name),
             Ok(None) => Err(Error::fatal(format!(
                 "the key {key:?} looks like the name of a child: choose another key"

@@ -118,7 +118,7 @@ impl dyn Backend {
     /// Returns the open, attached descendants of a run.
     pub(crate) async fn open_descendants(&self, name: &Name, run: RunId) -> Result<Open, RunError> {
         let root = Parent::of(name, family::tag(run));
-        let prefix = format!("{}~{:08x}/", root.name.as_str(), root.run);
+        let prefix = format!("{}~{:08x}/", root.name.as_str(), root.run_tag);
         let mut open = match self.row(name).await.is_none_or(|row| row.has_children) {
             true => self.open_in_backlog(&prefix).await?,
             false => Open::new(),
@@ -149,8 +149,9 @@ impl dyn Backend {
         let ancestors: BTreeSet<_> = open.flat_map(|it| family::attached_ancestors(&it)).collect();
         let failed = |parent: Parent| {
             let find =
-                |name: &Name| registry.get(name).filter(|it| family::tag(it.run) == parent.run);
-            let entry = find(&parent.name).or_else(|| find(&aside::name(&parent.name, parent.run)));
+                |name: &Name| registry.get(name).filter(|it| family::tag(it.run) == parent.run_tag);
+            let entry =
+                find(&parent.name).or_else(|| find(&aside::new_name(&parent.name, parent.run_tag)));
             entry.filter(|it| it.state == TaskState::Failed && !it.expired && !it.in_store)
         };
         Ok(ancestors.into_iter().filter_map(failed).map(|it| it.name).collect())

@@ -39,7 +39,7 @@ impl<'a> NewRun<'a> {
         Self { name, kind, args, bound: None }
     }
 
-    /// See [`RunContext::bound`].
+    /// See [`RunContext::fan_out_limit`].
     pub(crate) const fn with_bound(self, bound: Option<u32>) -> Self {
         Self { bound, ..self }
     }
@@ -121,7 +121,7 @@ impl dyn Backend {
         // A schedule lives for years, and all its runs would share one trace.
         let trace = crate::trace::current().filter(|_| !kind.is_internal() && !is_internal_step());
         let context = RunContext::boxed(None, trace);
-        Ok(Spec { name, run, kind, args, nodes: None, context }.with_bound(new.bound))
+        Ok(Spec { name, run, kind, args, nodes: None, context }.with_fan_out_limit(new.bound))
     }
 
     /// Enqueues a run. Returns the id of the run that the name has then.

@@ -142,7 +142,7 @@ async fn start_stored(
             // The store knows the later run by its id, whatever the clocks say.
             let after = RunId { number: 0, uuid: run }.started_unix_ms().map_or(0, |ms| ms + 1);
             spec.run.uuid = spec.run.uuid.max(fresh_uuid(after));
-            spec.context.get_or_insert_default().replaced = Some(run);
+            spec.context.get_or_insert_default().replaced_run = Some(run);
         }
         Some(summary) => return backend.join(spec, summary).await,
         None => {}

@@ -263,7 +263,7 @@ pub(crate) fn command_result(answer: Option<Result<RunId, CallError>>) -> Result
     match answer {
         None | Some(Err(CallError::Unconfirmed)) => Err(HandleError::TimedOut),
         Some(Ok(_)) => Ok(()),
-        Some(Err(CallError::Unknown)) => Err(HandleError::Unknown),
+        Some(Err(CallError::UnknownName)) => Err(HandleError::Unknown),
         Some(Err(CallError::Ended)) => Err(HandleError::Ended),
         Some(Err(CallError::Superseded)) => Err(HandleError::Superseded),
         Some(Err(CallError::Cancelled)) => Err(HandleError::Cancelled),

@@ -36,11 +36,11 @@ impl Control {
         let mut given_up = Vec::new();
         while let Some(action) = self.machine.poll() {
             match &action {
-                Action::Publish(claim) if !claim.phase.holds_name() => {
+                Action::PublishClaim(claim) if !claim.phase.holds_name() => {
                     given_up.push(claim.name.clone());
                 }
                 // A quiet run publishes no end.
-                Action::Retract(name)
+                Action::RetractClaim(name)
                 | Action::Notify(Notice::Ended { name, phase: Phase::Finished }) => {
                     given_up.push(name.clone());
                 }
@@ -52,7 +52,7 @@ impl Control {
         // proves nothing: a run that finishes here wins over a copy that has taken it over.
         for name in given_up {
             self.runner.release_slot(&name);
-            if !self.machine.own(&name).is_some_and(|own| own.claim().phase.holds_name()) {
+            if !self.machine.own_task(&name).is_some_and(|own| own.claim().phase.holds_name()) {
                 self.board.tasks.run_ended(&name, false);
             }
         }
@@ -66,8 +66,8 @@ impl Control {
                     self.gossip.probe(address);
                 }
             }
-            Action::Publish(claim) => self.put(Table::Claims, &claim.name, Some(&claim)),
-            Action::Retract(name) => self.put(Table::Claims, &name, None::<&()>),
+            Action::PublishClaim(claim) => self.put(Table::Claims, &claim.name, Some(&claim)),
+            Action::RetractClaim(name) => self.put(Table::Claims, &name, None::<&()>),
             Action::PublishSpec(spec) => self.put(Table::Specs, &spec.name, Some(&spec)),
             Action::RetractSpec(name) => self.put(Table::Specs, &name, None::<&()>),
             Action::PublishDesired(desired_state) => {
@@ -89,7 +89,7 @@ impl Control {
                 may_drop_fields: as_is,
                 failed_attempts: failed,
                 commit_all_for: closely,
-                prove_after: proof,
+                survival_time: proof,
             } => {
                 if let Origin::Checkpoint { header, .. } = &from {
                     self.note_progress(header);
@@ -98,7 +98,7 @@ impl Control {
                     metrics::checkpoint_age(&header.kind, Duration::from_millis(age));
                 }
                 self.telemetry.tally.begun(self.clock.boot(), &spec.name, spec.run, &from);
-                let own = self.machine.own(&spec.name);
+                let own = self.machine.own_task(&spec.name);
                 let attempts = own.and_then(|own| own.claim().failed_attempts.as_ref());
                 let past = Past {
                     as_is,
@@ -106,7 +106,7 @@ impl Control {
                     backoff: attempts.and_then(|it| it.delay.clone()).map(Box::new),
                     closely,
                     proof,
-                    retried: own.is_some_and(OwnTask::is_retried),
+                    retried: own.is_some_and(OwnTask::was_retried),
                     paused: self.machine.paused_for(&spec.name, spec.run),
                     is_cancelled: own.is_some_and(OwnTask::is_cancelled),
                     failure: own.and_then(OwnTask::final_failure),
@@ -130,22 +130,22 @@ impl Control {
             }
             Action::Stop { name, how } => self.runner.stop(&name, how),
             Action::CommitAll => self.runner.commit_all(),
-            Action::FreeSlot(name) => self.runner.free_slot(&name),
-            Action::Wake { name, is_blamed } => self.runner.wake(&name, is_blamed),
-            Action::Congestion(congestion) => self.on_congestion(congestion),
+            Action::FreeTransferSlot(name) => self.runner.free_slot(&name),
+            Action::EndWait { name, is_blamed } => self.runner.wake(&name, is_blamed),
+            Action::SetCongestion(congestion) => self.on_congestion(congestion),
             Action::Replicated { name, position, replicas, wanted } => {
                 self.runner.replicated(&name, position, replicas, wanted);
             }
-            Action::Permit { until, fences } => self.runner.permit(Permit { until, fences }),
+            Action::PermitSteps { until, fences } => self.runner.permit(Permit { until, fences }),
             Action::EndProcess { running } => {
                 tracing::error!(target: "handover::task", ?running, "a task's code did not stop, and another node is about to run the task: ending the process");
                 (self.abort)();
             }
-            Action::WriteVersion { kind, version } => {
+            Action::SetWriteVersion { kind, version } => {
                 tracing::info!(target: "handover::task", %kind, version, "states are written in this version from now on");
                 self.runner.write_version(&kind, version);
             }
-            Action::Store { spec, header, state, from } => {
+            Action::StoreState { spec, header, state, from } => {
                 self.note_progress(&header);
                 let answer = Written::Checkpoint { header: Box::new(Header::clone(&header)), from };
                 self.write_to_store(Write::Put { spec, header, state }, answer);
@@ -158,7 +158,7 @@ impl Control {
                 let answer = Written::End { name: spec.name.clone(), run: spec.run, from };
                 self.write_to_store(Write::End { end, spec, output }, answer);
             }
-            Action::Load { header } => {
+            Action::LoadState { header } => {
                 let request = Request::Load {
                     name: header.name.clone(),
                     run: header.run,
@@ -174,7 +174,7 @@ impl Control {
             Action::LoadLastState { name, run } => {
                 self.ask_store(Pending::LastState, Request::Output { name, run });
             }
-            Action::Discard { name, run, headers } => {
+            Action::DiscardStates { name, run, headers } => {
                 let headers =
                     headers.into_iter().map(|header| (header.position, header.writer)).collect();
                 let answer = Written::Deletion { name: name.clone() };
@@ -184,13 +184,13 @@ impl Control {
                 let answer = Written::Deletion { name: name.clone() };
                 self.write_to_store(Write::DropOutput { name, run }, answer);
             }
-            Action::Archive { number, changes } => {
+            Action::WriteArchive { number, changes } => {
                 let write = Write::Archive { changes, wall_ms: self.clock.wall_ms() };
                 self.write_to_store(write, Written::Archive { number });
             }
-            Action::RanQuietly(tombstone) => self.board.registry.ran_quietly(*tombstone),
-            Action::Unarchived { names } => self.board.registry.unarchived(names),
-            Action::Resuming(resuming) => self.board.update(|view| {
+            Action::QuietRunRetired(tombstone) => self.board.registry.ran_quietly(*tombstone),
+            Action::TombstonesRemoved { names } => self.board.registry.unarchived(names),
+            Action::SetResuming(resuming) => self.board.update(|view| {
                 tracing::debug!(target: "handover::node", resuming, "runs on data directories");
                 view.set_resuming(resuming);
                 true
@@ -330,7 +330,7 @@ impl Control {
 
     /// Tells the offices which peers read their newer letters.
     pub(crate) fn tell_offices_of_peers(&self) {
-        let peers = self.machine.members().support(Feature::Serving);
+        let peers = self.machine.members().support_by_peer(Feature::Serving);
         self.board.offices.set_peers(peers.map(|(peer, serves)| (peer.clone(), serves)).collect());
     }
 

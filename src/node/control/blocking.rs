@@ -76,7 +76,7 @@ impl Control {
                 self.board.tell(NodeEvent::Blocking { name: name.clone(), lasts });
             }
         }
-        self.runtime.told.retain(|name| self.machine.own(name).is_some());
+        self.runtime.told.retain(|name| self.machine.own_task(name).is_some());
         let is_blocked = GAUGE_INTERVAL * still >= self.silence_floor;
         if is_blocked != self.runtime.is_blocked {
             let by = blocking.into_iter().map(|blocking| blocking.name).collect();

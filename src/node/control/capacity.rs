@@ -10,11 +10,12 @@ pub(super) const MARKS: usize = 2_000;
 impl Control {
     /// Passes on the counts of idle tasks. Call it before the machine decides about new work.
     pub(super) fn count_idle(&mut self) {
-        let Some(idle) = self.runner.take_idle().filter(|idle| idle != self.machine.idle()) else {
+        let Some(idle) = self.runner.take_idle().filter(|idle| idle != self.machine.idle_counts())
+        else {
             return;
         };
         let reached = self.machine.limits_reached();
-        self.feed(Event::Idle(idle));
+        self.feed(Event::IdleCounts(idle));
         if self.machine.limits_reached() < reached {
             self.tell_feeder_of_slot();
         }
@@ -24,7 +25,7 @@ impl Control {
     pub(super) fn mark_waiting(&mut self, limit: usize) {
         self.runner.tidy_desks();
         for (name, epoch, waits) in self.runner.sample_waits(limit) {
-            self.feed(Event::MostlyWaiting { name, epoch, waits });
+            self.feed(Event::MostlyWaiting { name, epoch, is_waiting: waits });
         }
     }
 }

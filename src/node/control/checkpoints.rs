@@ -140,7 +140,7 @@ impl Control {
         if let Some(StoreError::Corrupt(damage)) = error
             && let Damage::Checkpoint { fell_back_to: Some(to), .. } = &**damage
         {
-            self.feed(Event::FellBack { damaged: header.clone(), to: (**to).clone() });
+            self.feed(Event::StateDamaged { damaged: header.clone(), fallback: (**to).clone() });
         }
     }
 
@@ -167,7 +167,7 @@ impl Control {
             self.warn(format!("a checkpoint of {name} cannot be read now: {error}"));
             None
         });
-        self.feed(Event::Loaded { header, state, failed });
+        self.feed(Event::LoadedState { header, state, read_failed: failed });
     }
 
     pub(crate) fn on_written(&mut self, written: Written, error: Option<String>) {
@@ -176,7 +176,7 @@ impl Control {
                 if error.is_none() {
                     self.checkpoints.unrecorded.remove(&header.name);
                 }
-                self.feed(Event::Stored { header: *header, from, error });
+                self.feed(Event::StoredState { header: *header, from, error });
             }
             Written::End { name, run, from } => {
                 self.feed(Event::StoredEnd { name, run, from, error });
@@ -195,7 +195,7 @@ impl Control {
                     let text = format!("the records of ended tasks could not be stored: {error}");
                     self.warn_unstored(text, false);
                 }
-                self.feed(Event::Archived { number });
+                self.feed(Event::ArchiveWritten { number });
             }
             Written::Deletion { name } => {
                 if let Some(error) = error

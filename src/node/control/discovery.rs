@@ -54,7 +54,7 @@ impl Control {
             Found::Addresses(addresses) => self.on_addresses(addresses),
             Found::Survey(survey) if self.machine.state() == NodeState::Joining => {
                 self.on_addresses(survey.iter().filter_map(|it| it.listed.clone().ok()).collect());
-                self.feed(Event::Seeds(survey.iter().map(|it| it.answer.clone()).collect()));
+                self.feed(Event::SeedAnswers(survey.iter().map(|it| it.answer.clone()).collect()));
                 self.discovery.survey = survey;
             }
             Found::Survey(_) => {}

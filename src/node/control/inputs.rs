@@ -137,7 +137,7 @@ impl Turns {
             && self.gossip.iter().any(is_records)
         {
             let (watermark, released) = (std::mem::take(watermark), std::mem::take(released));
-            let releases = Event::Releases { of: from.clone(), watermark, released };
+            let releases = Event::StoppedClaims { of: from.clone(), watermark, released };
             self.gossip.push_back(Input::Releases(Box::new(releases)));
         }
     }

@@ -40,7 +40,7 @@ impl Control {
                     version,
                     watermark,
                     released,
-                    echoed,
+                    echoed_at: echoed,
                 };
                 self.feed(datagram);
                 self.keep_linked(&from);
@@ -80,7 +80,7 @@ impl Control {
             GossipEvent::CaughtUp { of } => self.feed(Event::CaughtUp { of }),
             GossipEvent::Forgotten { of } => {
                 self.unlink(&of);
-                self.names.feed(&*self.clock, || names::Event::Gone(of.clone(), Gone::Silent));
+                self.names.feed(&*self.clock, || names::Event::PeerGone(of.clone(), Gone::Silent));
                 self.peers.remove(&of);
                 self.telemetry.conflicts.forget(&of);
             }
@@ -100,7 +100,7 @@ impl Control {
             }
             Table::Commands => {
                 let states = self.read(&of, changes).filter_map(|(_, state)| state).collect();
-                self.feed(Event::DesiredStates { desires: states });
+                self.feed(Event::DesiredStates { states });
             }
         }
     }
@@ -141,7 +141,7 @@ impl Control {
 
     /// Keeps a link to a session whose address is known.
     pub(crate) fn keep_linked(&mut self, session: &SessionId) {
-        if !self.machine.has_ended(session)
+        if !self.machine.has_session_ended(session)
             && let Some(address) = self.peers.new_dial_address(session)
         {
             self.links.keep_linked(session, address);
@@ -193,10 +193,10 @@ impl Control {
         self.peers.rerouted = true;
         self.names.feed(&*self.clock, || names::Event::Unlinked(with.clone()));
         self.peers.link_down(&with, self.clock.boot());
-        if self.machine.has_ended(&with) {
+        if self.machine.has_session_ended(&with) {
             self.unlink(&with);
         }
-        self.feed(Event::LinkDown { with, refused });
+        self.feed(Event::LinkDown { with, port_refused: refused });
     }
 
     fn on_frame(&mut self, from: SessionId, bytes: &[u8]) {
@@ -209,7 +209,7 @@ impl Control {
                 if let Message::CheckpointReply { name, position, .. } = &*message {
                     self.deltas.outgoing.answered(&from, name, *position);
                 }
-                self.peers.rerouted |= message.may_reroute();
+                self.peers.rerouted |= message.may_reveal_route();
                 let retired: Vec<Name> = match &*message {
                     Message::Retired { tombstones } | Message::ArchivePage { tombstones, .. } => {
                         tombstones.iter().map(|it| it.name.clone()).collect()
@@ -225,7 +225,7 @@ impl Control {
                 if to == self.me {
                     // Nothing binds it to its writer but the word of who relays it: of strangers nothing is taken.
                     if self.machine.is_listed(&writer) {
-                        self.machine.relayed(&writer, &from);
+                        self.machine.note_relay(&writer, &from);
                         self.peers.rerouted = true;
                         self.on_names_message(writer, scope, message);
                     }
@@ -286,7 +286,7 @@ impl Control {
     }
 
     pub(crate) fn on_runner(&mut self, event: Event) {
-        if let Event::StoreCommand { name, run, command, version } = event {
+        if let Event::RowCommand { name, run, command, version } = event {
             return self.obey_row(name, run, command, version);
         }
         self.runner.tell_store(&event);
@@ -314,7 +314,7 @@ impl Control {
                 // No commit has the progress of the last step.
                 let last = self.runner.last_progress(name);
                 if let (Some(progress), Some(claim)) =
-                    (last, self.machine.own(name).map(OwnTask::claim))
+                    (last, self.machine.own_task(name).map(OwnTask::claim))
                 {
                     let (name, run) = (name.clone(), claim.run);
                     self.checkpoints.progress.insert(name.clone(), (run, progress.clone()));
@@ -323,9 +323,9 @@ impl Control {
                 }
                 self.note_stop(name, None, false);
             }
-            Event::Failing { name, times, .. } => self.record_failing(name, *times),
+            Event::Failing { name, failures: times, .. } => self.record_failing(name, *times),
             Event::Stuck { name, .. } => self.note_stop(name, None, false),
-            Event::Slept { name, final_checkpoint, .. } => {
+            Event::FellAsleep { name, final_checkpoint, .. } => {
                 final_checkpoint.iter().for_each(|(header, _)| self.note_progress(header));
                 self.note_stop(name, None, false);
                 self.telemetry.tally.paused(name);

@@ -305,7 +305,7 @@ impl Control {
             });
         }
         if std::mem::take(&mut self.peers.rerouted) {
-            self.board.offices.reroute(self.machine.unlinked());
+            self.board.offices.reroute(self.machine.unlinked_peers());
             self.tell_offices_of_peers();
         }
         self.report_seeds(now);
@@ -317,7 +317,7 @@ impl Control {
             before != (lacks_nodes, votes)
         });
         self.checkpoints.disk.save_stop(|| self.machine.stop_record(), now);
-        if self.machine.claims_any() {
+        if self.machine.has_own_claims() {
             self.checkpoints.disk.show_life(now, self.clock.wall_ms());
         }
         if now.since(self.telemetry.gauged) >= GAUGE_INTERVAL {
@@ -400,7 +400,7 @@ impl Control {
         // Ends the tasks of a node that closes abruptly; one that left has none.
         let promised = self
             .machine
-            .all_own()
+            .own_tasks()
             .map(OwnTask::claim)
             .any(|claim| claim.phase == Phase::Running && claim.terms.mode == Mode::Quorum);
         let closures = self.runner.cancel_all();

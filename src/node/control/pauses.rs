@@ -52,7 +52,7 @@ impl Control {
         &mut self,
         change: &ControlChange,
     ) -> (Settings, Option<JoinHandle<()>>) {
-        self.controls.settings.change(change, self.clock.wall_ms());
+        self.controls.settings.record_change(change, self.clock.wall_ms());
         (self.controls.settings.clone(), self.apply_settings())
     }
 
@@ -80,7 +80,7 @@ impl Control {
                 ControlChange::SetRate(key, _) => ControlChange::SetRate(key, None),
                 other => other,
             };
-            self.controls.settings.change(&removal, self.clock.wall_ms());
+            self.controls.settings.record_change(&removal, self.clock.wall_ms());
         }
         self.apply_settings();
     }

@@ -271,7 +271,7 @@ impl Peers {
         // A node that has come back is shown once.
         let is_shown = |(session, peer): &(&SessionId, &Peer)| {
             self.all.contains_key(session)
-                && peer.is_listed()
+                && peer.is_shown_to_users()
                 && (peer.gone.is_none() || !present.contains(&session.node))
         };
         let show = |(session, peer): (&SessionId, &Peer)| PeerStatus {
@@ -319,7 +319,7 @@ fn in_short(members: &Members) -> u64 {
     let mut hasher = foldhash::quality::FixedState::default().build_hasher();
     for (_, peer) in members.iter() {
         (peer.state, peer.load.running, peer.load.full, peer.record.is_some()).hash(&mut hasher);
-        (peer.announced, peer.gone.map(|(why, _)| discriminant(&why))).hash(&mut hasher);
+        (peer.is_announced, peer.gone.map(|(why, _)| discriminant(&why))).hash(&mut hasher);
     }
     hasher.finish()
 }
@@ -344,7 +344,7 @@ mod tests {
     /// A session is told of as being there, or as gone.
     fn tell(members: &mut Members, number: u128, gone: Option<Gone>) {
         let peer = members.entry(&session(number), Time::ZERO).unwrap();
-        (peer.announced, peer.gone) = (true, gone.map(|why| (why, Time::ZERO)));
+        (peer.is_announced, peer.gone) = (true, gone.map(|why| (why, Time::ZERO)));
     }
 
     #[test]

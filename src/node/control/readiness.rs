@@ -8,7 +8,7 @@ use super::discovery::SurveyedSeed;
 use crate::inspect::Why;
 use crate::inspect::words::list;
 use crate::rules::io::Event;
-use crate::rules::record::{Check, NodeState};
+use crate::rules::record::{CheckState, NodeState};
 use crate::rules::seeds::SeedAnswer;
 use crate::rules::time::Time;
 
@@ -34,7 +34,7 @@ impl Control {
         self.readiness.failure = outcome.err();
         if self.readiness.failure.is_none() {
             tracing::info!(target: "handover::node", session = %self.me, "the service's own check has passed");
-            self.feed(Event::CheckPassed);
+            self.feed(Event::ReadyCheckPassed);
             self.board.update(|view| std::mem::take(&mut view.is_unchecked));
         }
     }
@@ -55,19 +55,19 @@ impl Control {
             return Some(self.why_unjoined());
         }
         let is_up = matches!(self.machine.state(), NodeState::Up | NodeState::Cordoned);
-        (is_up && self.machine.check() != Check::Passed).then(|| self.why_unchecked())
+        (is_up && self.machine.check() != CheckState::Passed).then(|| self.why_unchecked())
     }
 
     fn why_unjoined(&self) -> Why {
         let survey = &self.discovery.survey;
         let is_unmet = |answer: &SeedAnswer| match answer {
-            SeedAnswer::Node(it) => !self.machine.members().get(it).is_some_and(|it| it.caught_up),
+            SeedAnswer::Node(it) => !self.machine.members().get(it).is_some_and(|it| it.has_synced),
             _ => false,
         };
         let findings = [
             finding(
                 survey,
-                |it| *it == SeedAnswer::Stranger,
+                |it| *it == SeedAnswer::BadHandshake,
                 "the handshake fails, as it does with another key or cluster name, at",
             ),
             finding(survey, |it| *it == SeedAnswer::Unresolved, "no address is known from"),
@@ -97,7 +97,7 @@ impl Control {
             format!("has not passed its service's own check, so it is not ready: {cause}"),
             "fix that cause, or undo the rollout",
         )
-        .urgent_if(self.machine.check() == Check::Overdue)
+        .urgent_if(self.machine.check() == CheckState::Overdue)
     }
 }
 

@@ -40,7 +40,7 @@ impl ControlLoop for Control {
     }
 
     fn spread_command(&mut self, name: Name, run: Uuid, command: RunCommand, version: u64) {
-        self.feed(Event::StoreCommand { name, run, command, version });
+        self.feed(Event::RowCommand { name, run, command, version });
     }
 
     fn present(&self) -> Vec<SessionId> {

@@ -128,7 +128,7 @@ impl Registrations {
 
     /// When they have more to decide, if nothing happens meanwhile.
     pub(crate) fn next_turn(&self) -> Option<Time> {
-        self.scopes.values().filter_map(|scope| scope.registrar.next_turn()).min()
+        self.scopes.values().filter_map(|scope| scope.registrar.next_turn_at()).min()
     }
 }
 
@@ -177,7 +177,7 @@ impl Control {
                 Event::Register { call, names, consent }
             }
             Wish::Update { name, born, meta, reply } => {
-                scope.registrar.handle(now, Event::Update { name, registered_at: born, meta });
+                scope.registrar.handle(now, Event::UpdateMeta { name, registered_at: born, meta });
                 let _ = reply.send(());
                 return;
             }
@@ -256,7 +256,7 @@ impl Control {
                 // It has joined since it said that it had not.
                 let is_linked = self.peers.is_linked(&from);
                 if scope != Scope::All
-                    && !joined.registrar.knows(&from)
+                    && !joined.registrar.has_peer(&from)
                     && (is_linked || self.machine.is_listed(&from))
                     // Its last words may come after its goodbye.
                     && !self.machine.is_gone(&from)
@@ -269,7 +269,7 @@ impl Control {
                 joined.registrar.handle(now, Event::Message { from, message });
             }
             (Some(joined), None) if scope != Scope::All => {
-                joined.registrar.handle(now, Event::Gone(from, Gone::Left));
+                joined.registrar.handle(now, Event::PeerGone(from, Gone::Left));
             }
             (None, Some(_)) => self.send_names(&[from], &scope, None),
             (_, None) => {}
@@ -319,7 +319,7 @@ impl Control {
                         changes.push(change);
                     }
                     Action::Released(name) => scope.directory.touch(&name),
-                    Action::OverLimit { of, names } => {
+                    Action::OverLimit { of, ignored: names } => {
                         metrics::registrations_left_out(names);
                         if let Some(unsaid) = self.names.left_out.speak(now) {
                             tracing::warn!(

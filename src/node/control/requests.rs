@@ -38,7 +38,7 @@ impl Control {
             Command::Run { spec, again, reply } => self.start_in_turn(Start { spec, again, reply }),
             Command::Wake { spec, reply } => {
                 let call = self.calls.add(reply);
-                self.feed(Event::Wake { call, spec });
+                self.feed(Event::WakeSleeper { call, spec });
             }
             Command::RunHere { spec, is_short, reply } => {
                 let call = self.calls.add(reply);
@@ -56,7 +56,7 @@ impl Control {
                 let now = self.board.registry.get(&name).map(|it| (it.state, it.epoch));
                 // The registry does not show a claim that the previous command has made.
                 let is_claimed =
-                    self.machine.own(&name).is_some_and(|it| it.claim().epoch > failure);
+                    self.machine.own_task(&name).is_some_and(|it| it.claim().epoch > failure);
                 if now != Some((TaskState::Failed, failure))
                     || (how != Continuation::Retry && is_claimed)
                 {
@@ -170,7 +170,7 @@ impl Control {
                 {
                     return self.reply(whom, Some(Answer::Output(record.results)));
                 }
-                let latest = self.machine.own(&name).and_then(OwnTask::latest).cloned();
+                let latest = self.machine.own_task(&name).and_then(OwnTask::latest_header).cloned();
                 match latest
                     .filter(|it| it.run == run && it.len as usize <= crate::store::MAX_PAYLOAD)
                 {
@@ -184,8 +184,11 @@ impl Control {
                 }
             }
             Query::Events { name, run } => {
-                let latest =
-                    self.machine.own(&name).and_then(OwnTask::latest).filter(|it| it.run == run);
+                let latest = self
+                    .machine
+                    .own_task(&name)
+                    .and_then(OwnTask::latest_header)
+                    .filter(|it| it.run == run);
                 match latest.map(|it| (it.position, it.writer.clone())) {
                     Some((position, writer)) => {
                         let load = Request::Load { name, run, position, writer };
@@ -270,7 +273,7 @@ impl Control {
             return;
         }
         let now = self.clock.boot();
-        let holding = self.machine.all_own().filter(|own| own.claim().phase.holds_name()).count();
+        let holding = self.machine.own_tasks().filter(|own| own.claim().phase.holds_name()).count();
         let mut draining = Draining::new(now, budget).of(holding);
         draining.wait(reply);
         let deadline = draining.deadline();
@@ -395,7 +398,7 @@ impl Control {
             .map(|session| session.node.clone())
             .collect();
         let name = |own: OwnTask<'_>| own.claim().name.clone();
-        let stored = self.machine.all_own().filter(|own| own.is_on_disk()).map(name);
+        let stored = self.machine.own_tasks().filter(|own| own.is_on_disk()).map(name);
         let stored = stored.filter(|name| !self.checkpoints.unrecorded.contains(name)).collect();
         let entries = self.board.registry.in_gossip("").into_iter();
         let has = |entry: &Entry| {
@@ -405,10 +408,10 @@ impl Control {
         };
         let elsewhere = entries.filter(has).map(|e| (e.name, e.state == TaskState::Parked));
         let elsewhere = elsewhere.collect();
-        let unrunnable = self.machine.all_own().filter(|own| !own.is_runnable_elsewhere());
+        let unrunnable = self.machine.own_tasks().filter(|own| !own.is_runnable_elsewhere());
         let unrunnable = unrunnable.map(name).collect();
-        let own = self.machine.all_own().map(|own| (name(own), own.claim().clone())).collect();
-        let in_store = self.machine.all_own().filter(|own| self.needs_no_replica(own.claim()));
+        let own = self.machine.own_tasks().map(|own| (name(own), own.claim().clone())).collect();
+        let in_store = self.machine.own_tasks().filter(|own| self.needs_no_replica(own.claim()));
         let in_store = in_store.map(name).collect();
         let unsaved = self.machine.unsaved().cloned().collect();
         let failed = self.machine.failures_only_in_memory();
@@ -453,7 +456,7 @@ impl Control {
                 (kind.clone(), KindStatus { oldest, newest, writes, one_way: 0 })
             })
             .collect();
-        for own in self.machine.all_own().filter(|own| own.is_rollback_lossy()) {
+        for own in self.machine.own_tasks().filter(|own| own.is_rollback_lossy()) {
             if let Some(kind) = kinds.get_mut(own.kind()) {
                 kind.one_way += 1;
             }

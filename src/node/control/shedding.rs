@@ -81,9 +81,9 @@ impl Control {
 
     fn record_lag(&mut self, now: Time, measured: Duration) {
         let overload = &mut self.shedding.overload;
-        let before = overload.lasting_lag();
+        let before = overload.overload_lag();
         overload.record(now, measured);
-        let lag = overload.lasting_lag();
+        let lag = overload.overload_lag();
         match (before, lag) {
             _ if before == lag => return,
             (None, Some(lag)) => {

@@ -53,7 +53,7 @@ impl TaskEvents {
 
 const fn routine_commit(event: &Event) -> Option<&Header> {
     match event {
-        Event::Committed { header, forced: false, .. } => Some(header),
+        Event::Committed { header, is_forced: false, .. } => Some(header),
         _ => None,
     }
 }
@@ -62,11 +62,11 @@ const fn task_of(event: &Event) -> Option<&Name> {
     match event {
         Event::Committed { header: Header { name, .. }, .. }
         | Event::Stopped { name, .. }
-        | Event::Slept { name, .. }
+        | Event::FellAsleep { name, .. }
         | Event::Unstoppable { name, .. }
         | Event::RetryDelay { name, .. }
         | Event::Failing { name, .. }
-        | Event::Resting { name, .. }
+        | Event::BlamedWait { name, .. }
         | Event::Ended { name, .. }
         | Event::Stuck { name, .. }
         | Event::Reconciled { name, .. } => Some(name),
@@ -86,7 +86,7 @@ mod tests {
             [("a", 1, false), ("b", 1, false), ("a", 2, false), ("b", 2, true), ("b", 3, false)]
         {
             let (header, state) = (header(task, 1, seq, "w", b""), bytes::Bytes::new());
-            events.push(Event::Committed { header, state, forced });
+            events.push(Event::Committed { header, state, is_forced: forced });
         }
         let show = |event| match event {
             Event::Committed { header, .. } => format!("{}{}", header.name, header.position.seq),

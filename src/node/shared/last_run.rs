@@ -22,7 +22,7 @@ type OpenQuestions = BTreeMap<SessionId, oneshot::Receiver<Option<Answer>>>;
 
 impl LocalNode {
     /// The last run of a name that this node or a reachable peer knows. In a stable cluster of up
-    /// to six nodes, only [`Intent::Again`] for a live run sends a message.
+    /// to six nodes, only [`Intent::RunAgain`] for a live run sends a message.
     pub(crate) async fn last_run(
         &self,
         name: &Name,

@@ -168,7 +168,7 @@ impl LocalNode {
         if self.detached.is_some() {
             return Ok(None);
         }
-        self.read(move |control| control.machine().older_node(feature)).await
+        self.read(move |control| control.machine().node_lacking(feature)).await
     }
 
     /// Waits until the registry has the runs of all data directories after a full restart. Cancel-safe.
@@ -195,7 +195,7 @@ impl LocalNode {
         if self.detached.is_some() {
             return None;
         }
-        let error = self.read(|control| control.machine().restart_wait()).await.ok()??;
+        let error = self.read(|control| control.machine().restart_wait_error()).await.ok()??;
         Some(error.to_string())
     }
 

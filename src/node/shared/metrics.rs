@@ -11,7 +11,7 @@ use crate::registry::TaskState;
 use crate::rules::archive::Archive;
 use crate::rules::ids::Kind;
 use crate::rules::io::Cause;
-use crate::rules::machine::Needs;
+use crate::rules::machine::ParkedFor;
 use crate::rules::mode::Mode;
 use crate::rules::overload::Overload;
 use crate::rules::reason::StartReason;
@@ -336,7 +336,7 @@ pub(crate) fn tasks(kind: &str, state: &'static str, count: usize) {
     gauge!("handover_tasks", "kind" => kind.to_owned(), "state" => state).set(count as f64);
 }
 
-pub(crate) fn parked(needs: &Needs, count: usize) {
+pub(crate) fn parked(needs: &ParkedFor, count: usize) {
     gauge!("handover_parked", "needs" => needs.to_string(), "reason" => needs.reason())
         .set(count as f64);
 }
@@ -367,7 +367,7 @@ pub(crate) fn names(count: usize) {
 
 pub(crate) fn archive(archive: &Archive) {
     gauge!("handover_ended_bytes").set(archive.bytes() as f64);
-    counter!("handover_ended_evicted_total").absolute(archive.evicted());
+    counter!("handover_ended_evicted_total").absolute(archive.evicted_count());
 }
 
 pub(crate) fn inactive(kind: &Kind, state: TaskState, count: usize) {
@@ -413,6 +413,6 @@ pub(crate) fn message_dropped() {
 }
 
 pub(crate) fn overload(overload: &Overload) {
-    gauge!("handover_overloaded").set(u8::from(overload.lasting_lag().is_some()));
+    gauge!("handover_overloaded").set(u8::from(overload.overload_lag().is_some()));
     gauge!("handover_lag_seconds").set(overload.lag());
 }

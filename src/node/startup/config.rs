@@ -61,8 +61,8 @@ impl Settings {
             None => host_name()?,
         };
         let labels = self.labels.iter().map(Label::new).collect::<Result<Vec<_>, _>>()?;
-        if labels.len() > limits::OF_ONE {
-            return Err(StartError::TooManyLabels { limit: limits::OF_ONE });
+        if labels.len() > limits::PER_NAME {
+            return Err(StartError::TooManyLabels { limit: limits::PER_NAME });
         }
         let modes: Vec<Mode> = self.kinds.modes().into_values().chain([self.mode()]).collect();
         // What `quorum` needs is right for the others too, and voters keep time with those that they vote for.

@@ -112,7 +112,7 @@ impl Settings {
             has_own_accept_delay: false,
             call_timeout: Duration::from_secs(30),
             max_running: 10_000,
-            transfer_slots: crate::rules::window::SLOTS,
+            transfer_slots: crate::rules::window::DEFAULT_TRANSFERS,
             checkpoint_interval: Duration::from_secs(1),
             checkpoint_bytes: 1 << 20,
             max_names: 100_000,
@@ -142,7 +142,7 @@ impl Settings {
         let has_seeds = self.seeds.any() || self.seeds == Seeds::Store;
         RolloutRules {
             waits_for_cluster: self.waits_for_cluster && has_seeds,
-            has_check: self.ready_check.is_some(),
+            has_ready_check: self.ready_check.is_some(),
             waits_for_successor: self.waits_for_successor && has_seeds,
         }
     }

@@ -68,7 +68,7 @@ impl Survey {
         let is_own_name =
             address.ip().is_loopback() && !own.ip().is_loopback() && address.port() == own.port();
         let answer = match self.prober.probe(address).await {
-            SeedAnswer::Refused if is_own_name => SeedAnswer::Own,
+            SeedAnswer::Refused if is_own_name => SeedAnswer::OwnAddress,
             answer => answer,
         };
         SurveyedSeed { listed, answer }
@@ -78,7 +78,7 @@ impl Survey {
     async fn probe_stranger(&self, round: &[SurveyedSeed]) -> Option<SurveyedSeed> {
         let address = *self.stranger.borrow();
         let unlisted = address.filter(|at| round.iter().all(|seed| seed.listed != Ok(*at)))?;
-        Some(self.probe(Ok(unlisted)).await).filter(|seed| seed.answer == SeedAnswer::Stranger)
+        Some(self.probe(Ok(unlisted)).await).filter(|seed| seed.answer == SeedAnswer::BadHandshake)
     }
 
     async fn list(&self) -> Vec<Listed> {

@@ -123,7 +123,7 @@ async fn replica_applies_deltas_that_arrive_with_their_base(node: NodeBuilder) {
         spec: spec.clone(),
         header: header(1),
         state: text(1),
-        in_step: Duration::ZERO,
+        time_in_step: Duration::ZERO,
     })));
     // The base of 5 is missing, and that of 6 is not the one that it names.
     for (seq, base, named) in [(2, 1, 1), (3, 2, 2), (5, 4, 4), (6, 5, 3), (7, 3, 3)] {

@@ -13,7 +13,7 @@ use crate::released::{check, check_wire, last_run, parse, quiet_tombstone, stop_
 use crate::rules::branch::Header;
 use crate::rules::claim::{RunContext, Spec};
 use crate::rules::controls::Settings;
-use crate::rules::family::Handled;
+use crate::rules::family::HandledKeys;
 use crate::rules::import::ImportStage;
 use crate::rules::message::Message;
 use crate::rules::record::{Load, NodeRecord};
@@ -26,9 +26,9 @@ use crate::task::failed_children::ChildKeys;
 fn gossip_is_read_and_written_alike() {
     let context = RunContext {
         priority: Some(-5),
-        bound: Some(3),
+        fan_out_limit: Some(3),
         abandoned_by: Some(Box::new(session("a"))),
-        replaced: Some(Uuid::from_u128(9)),
+        replaced_run: Some(Uuid::from_u128(9)),
         ..RunContext::default()
     };
     let spec = Spec { context: Some(context.into()), ..spec("t", 1) };
@@ -54,7 +54,8 @@ fn gossip_is_read_and_written_alike() {
 
 #[test]
 fn handled_failures_beyond_the_list_keep_their_hashes() {
-    let listed = Handled(Vec::from_iter((0..Handled::MAX).map(|it| name(&format!("child/{it}")))));
+    let listed =
+        HandledKeys(Vec::from_iter((0..HandledKeys::MAX).map(|it| name(&format!("child/{it}")))));
     let hash = xxhash_rust::xxh3::xxh3_64(b"pages/") as u32;
     let full = Header {
         children: Some(Arc::new(listed)),
@@ -131,11 +132,11 @@ fn reports_are_read_and_written_alike() {
 /// A run's keys derive from its first name, which nodes read from these names.
 #[test]
 fn failures_are_set_aside_under_the_same_names() {
-    let named = |first: &str| aside::name(&name(first), family::tag(run(1))).to_string();
+    let named = |first: &str| aside::new_name(&name(first), family::tag(run(1))).to_string();
     let texts = [
         ("name", named("t")),
         ("clipped_name", named(&"ü".repeat(120))),
-        ("undone_error", aside::error(&undo::mark_pending("why".into()))),
+        ("undone_error", aside::new_error(&undo::mark_pending("why".into()))),
     ];
     check_wire("62782459/set_aside", texts);
 }

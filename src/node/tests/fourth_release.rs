@@ -29,7 +29,7 @@ use crate::task::last::Ending;
 #[test]
 fn gossip_is_read_and_written_alike() {
     let running = || claim("t", 3, Phase::Running);
-    let unread = UnreadableBy { revisions: Vec::new(), why: "why".into(), only_args: true };
+    let unread = UnreadableBy { revisions: Vec::new(), error: "why".into(), only_args: true };
     let claims = [
         ("backoff", Claim { failed_attempts: Some(Box::new(failed_attempts())), ..running() }),
         ("unread_args", Claim { unreadable_by: Some(Box::new(unread)), ..running() }),
@@ -41,7 +41,7 @@ fn gossip_is_read_and_written_alike() {
     ];
     check_wire("91730a90/claims", claims);
     let context =
-        RunContext { key: Some(name("customer/7")), max: Some(3), ..RunContext::default() };
+        RunContext { key: Some(name("customer/7")), key_limit: Some(3), ..RunContext::default() };
     let limited = Spec { context: Some(context.into()), ..spec("t", 1) };
     check_wire("91730a90/specs", [("with_limit", limited)]);
     let node: NodeRecord = parse(json!({
@@ -62,7 +62,7 @@ fn commands_are_read_and_written_alike() {
         writer: session("a"),
         command: want,
         log: flow_record().commands,
-        pauses: RunPauses::default().after(RunCommand::Pause, 10).after(want, 30),
+        pauses: RunPauses::default().after_command(RunCommand::Pause, 10).after_command(want, 30),
         failure: (want == RunCommand::Undo).then(|| "why".to_owned().into()),
     };
     let wants = [
@@ -77,10 +77,10 @@ fn commands_are_read_and_written_alike() {
 #[test]
 fn checkpoint_headers_are_read_and_written_alike() {
     let plain = || header("t", 3, 10, "w", b"s");
-    let wait = Wait { ms: 9000, listens: false, failed: 3, is_backoff: true };
+    let wait = Wait { ms: 9000, reads_messages: false, failures: 3, is_backoff: true };
     let full = Header {
         wait: Some(wait),
-        ended_wait: Some(Wait { ms: 20_000, listens: true, failed: 0, is_backoff: false }),
+        ended_wait: Some(Wait { ms: 20_000, reads_messages: true, failures: 0, is_backoff: false }),
         trail: Some(flow_record().trail),
         children: Some(Arc::new(parse(json!(["child"])))),
         failure: Some("why".to_owned().into()),
@@ -103,8 +103,8 @@ fn timelines_are_read_and_written_alike() {
     for step in vec![long.trail.0[0].clone(); 100] {
         Arc::make_mut(&mut long.trail).push(step);
     }
-    assert!(!long.trail.0[0].earlier.is_empty() && long.trail.0[0].skipped > 0);
-    let evicted = FlowRecord { evicted: Some(7), ..FlowRecord::default() };
+    assert!(!long.trail.0[0].earlier_steps.is_empty() && long.trail.0[0].omitted_before > 0);
+    let evicted = FlowRecord { evicted_steps: Some(7), ..FlowRecord::default() };
     check(
         "91730a90/flow_records",
         [("every_call", flow_record()), ("long", long), ("evicted", evicted)],
@@ -189,8 +189,8 @@ fn controls_and_questions_are_read_and_written_alike() {
     let ask = |question| Wire::Query { id: 1, query: Query::Inspect(Box::new(question)) };
     let mut settings = Settings::default();
     for target in [Target::kind("k").unwrap(), Target::key("customer/7").unwrap()] {
-        settings.change(&ControlChange::Pause(target.clone(), "outage".into()), 10);
-        settings.change(&ControlChange::Resume(target), 30);
+        settings.record_change(&ControlChange::Pause(target.clone(), "outage".into()), 10);
+        settings.record_change(&ControlChange::Resume(target), 30);
     }
     // The data directory in `tests/releases` fixes how the name is derived.
     let dismissal = Tombstone {

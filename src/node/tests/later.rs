@@ -65,7 +65,7 @@ fn answers(phase: Phase, verdict: Verdict, past: NameHistory) -> Message {
         epoch: Epoch(3),
         verdict,
         askers: Vec::new(),
-        known,
+        known_claims: known,
         newest_copy: None,
         only_copy_hash: None,
         testimony: None,
@@ -102,7 +102,7 @@ fn an_unknown_variant_costs_no_message() {
         spec: spec("t", 1),
         desired: None,
         idle: false,
-        version: None,
+        state_version: None,
         cause,
     };
     reads_as(offer(Cause::Rollback), &Cause::Rollback, offer(Cause::Moved));
@@ -120,7 +120,12 @@ fn an_unknown_variant_costs_no_message() {
     };
     reads_as(wants(RunCommand::Pause), &RunCommand::Pause, wants(RunCommand::Run));
     let denied = |why| Message::Votes {
-        votes: vec![Vote { name: name("t"), epoch: Epoch(1), sent: Time::ZERO, result: Err(why) }],
+        votes: vec![Vote {
+            name: name("t"),
+            epoch: Epoch(1),
+            sent_at: Time::ZERO,
+            result: Err(why),
+        }],
     };
     let other = Denial::Held(session("c"));
     reads_as(denied(other.clone()), &other, denied(Denial::Full));
@@ -187,7 +192,7 @@ fn question(task: &str) -> Question {
     Question {
         claim: claim(task, 1, Phase::Claimed),
         spec: spec(task, 1),
-        from: None,
+        previous_owner: None,
         needs_testimony: false,
     }
 }
@@ -197,11 +202,11 @@ fn an_unreadable_item_costs_no_other_item_of_its_list() {
     type List = fn(&[&str]) -> Message;
     let asks: List = |tasks| Message::Ask { asks: tasks.iter().copied().map(question).collect() };
     let found: List = |tasks| Message::FoundOnDisk {
-        offers: tasks.iter().map(|task| (name(task), run(1), None)).collect(),
+        runs: tasks.iter().map(|task| (name(task), run(1), None)).collect(),
     };
     let votes: List = |tasks| {
         let vote =
-            |task| Vote { name: name(task), epoch: Epoch(1), sent: Time::ZERO, result: Ok(()) };
+            |task| Vote { name: name(task), epoch: Epoch(1), sent_at: Time::ZERO, result: Ok(()) };
         Message::Votes { votes: tasks.iter().copied().map(vote).collect() }
     };
     let (all, rest) = (["first", "odd", "last"], ["first", "last"]);
@@ -309,7 +314,7 @@ fn tuples_take_further_elements() {
     let stopped = (name("t"), Epoch(4));
     let longer = [
         (
-            Message::FoundOnDisk { offers: vec![offer.clone(); 2] },
+            Message::FoundOnDisk { runs: vec![offer.clone(); 2] },
             encode(&offer).unwrap(),
             encode(&(&offer.0, &offer.1, &offer.2, "more", [1, 2])).unwrap(),
         ),
@@ -384,10 +389,10 @@ fn no_limit_is_above_that_of_a_release_that_may_be_in_the_cluster() {
         ("state", limits::STATE, 64 << 20),
         ("output", limits::OUTPUT, 64 << 10),
         ("text", limits::TEXT, 1 << 10),
-        ("listed in a message", limits::LISTED, 256),
-        ("found", limits::FOUND, 1000),
-        ("listed of one name", limits::OF_ONE, 64),
-        ("chosen nodes", limits::CHOSEN, 16),
+        ("listed in a message", limits::PER_MESSAGE, 256),
+        ("found", limits::FOUND_RUNS, 1000),
+        ("listed of one name", limits::PER_NAME, 64),
+        ("chosen nodes", limits::FILTER_ITEMS, 16),
         ("note of a claim", Claim::MAX_NOTE, 512),
         ("lineage", Header::MAX_LINEAGE, 32),
         ("deaths", Deaths::MAX, 8),

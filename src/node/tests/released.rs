@@ -27,7 +27,7 @@ use crate::rules::mode::{Mode, TakeoverTerms};
 use crate::rules::names::{Message as Registrar, Meta, Scope, WireRecord, Written};
 use crate::rules::nodes::Nodes;
 use crate::rules::record::{Load, NodeRecord, Versions};
-use crate::rules::stored::{Running, StoredDeaths};
+use crate::rules::stored::{RunningProcess, StoredDeaths};
 use crate::rules::time::Time;
 use crate::rules::votes::{Ballot, Denial};
 
@@ -49,8 +49,8 @@ fn full_claim() -> Claim {
         strikes: 2,
         note: "why".into(),
         parked_at_version: 4,
-        expired: true,
-        resting: true,
+        output_expired: true,
+        is_waiting: true,
         state_lost: true,
         ..claim("t", 3, Phase::Parked { until_resumed: true })
     }
@@ -111,12 +111,12 @@ fn fields_that_came_later_are_read_and_written_alike() {
     };
     let unread = UnreadableBy {
         revisions: vec![Revision("r2".into())],
-        why: "no such field".into(),
+        error: "no such field".into(),
         only_args: false,
     };
     let parked = Phase::Parked { until_resumed: false };
     let unread = Claim { unreadable_by: Some(Box::new(unread)), ..claim("t", 3, parked) };
-    let failed = FailedAttempts { times: 8, nodes: vec![NodeId::new("a").unwrap()], delay: None };
+    let failed = FailedAttempts { count: 8, nodes: vec![NodeId::new("a").unwrap()], delay: None };
     let failed = Claim { failed_attempts: Some(Box::new(failed)), ..claim("t", 3, Phase::Running) };
     let mut deaths = Deaths::default();
     let node = NodeId::new("a").unwrap();
@@ -141,14 +141,14 @@ fn fields_that_came_later_are_read_and_written_alike() {
         ("unkept", unkept),
     ];
     check_wire("claims_with_later_fields", claims);
-    let running = Running {
+    let running = RunningProcess {
         nonce: Uuid::from_u128(9),
         epoch: Epoch(3),
-        revision: 5,
-        since: 1_700_000_000,
-        millis: Some(250),
+        revision_hash: 5,
+        since_secs: 1_700_000_000,
+        subsec_ms: Some(250),
     };
-    let of_builds_before = Running { millis: None, ..running.clone() };
+    let of_builds_before = RunningProcess { subsec_ms: None, ..running.clone() };
     let row = |running| StoredDeaths { running: Some(running), ..StoredDeaths::default() };
     let rows = [("running", row(running)), ("running_in_seconds", row(of_builds_before))];
     check_wire("deaths_on_disk", rows);
@@ -165,7 +165,7 @@ fn fields_that_came_later_are_read_and_written_alike() {
         spec: spec("t", 1),
         header: header("t", 3, 10, "w", b"s"),
         state: Bytes::from_static(b"s"),
-        in_step: Duration::from_millis(7),
+        time_in_step: Duration::from_millis(7),
     };
     let ended = Message::Ended {
         claim: claim("t", 3, Phase::Failed),
@@ -184,7 +184,7 @@ fn fields_that_came_later_are_read_and_written_alike() {
         epoch: Epoch(4),
         verdict: Verdict::Ok,
         askers: Vec::new(),
-        known: Vec::new(),
+        known_claims: Vec::new(),
         newest_copy: None,
         history: NameHistory::Known,
         deaths: known,
@@ -197,7 +197,7 @@ fn fields_that_came_later_are_read_and_written_alike() {
     let asks = vec![Question {
         claim,
         spec: spec("t", 1),
-        from: Some(session("a")),
+        previous_owner: Some(session("a")),
         needs_testimony: true,
     }];
     check_wire(
@@ -220,9 +220,9 @@ fn records_of_the_first_release_are_read_and_written_alike() {
         rollout: None,
         kinds: BTreeMap::from([(Kind::new("k").unwrap(), Versions { oldest: 1, newest: 2 })]),
         max_running: 100,
-        succeeds: None,
+        predecessor: None,
         durable: None,
-        voters: None,
+        voters_digest: None,
         labels: Vec::new(),
         location: Default::default(),
         retention: BTreeMap::new(),
@@ -237,9 +237,9 @@ fn records_of_the_first_release_are_read_and_written_alike() {
     };
     let full = NodeRecord {
         rollout: Some(6),
-        succeeds: Some(Uuid::from_u128(8)),
+        predecessor: Some(Uuid::from_u128(8)),
         durable: None,
-        voters: Some(9),
+        voters_digest: Some(9),
         labels: vec![Label::new("gpu").unwrap()],
         ..node.clone()
     };
@@ -259,7 +259,7 @@ fn messages_of_the_first_release_are_read_and_written_alike() {
         epoch: Epoch(3),
         verdict,
         askers: vec![session("a")],
-        known: vec![claim("t", 2, Phase::Released)],
+        known_claims: vec![claim("t", 2, Phase::Released)],
         newest_copy: Some(position(2, 9)),
         history: past,
         only_copy_hash: None,
@@ -298,7 +298,7 @@ fn messages_of_the_first_release_are_read_and_written_alike() {
         spec: spec("t", 1),
         desired: Some(desired(RunCommand::Pause)),
         idle: true,
-        version: Some(1),
+        state_version: Some(1),
         cause,
     };
     let refused = |refusal| Message::StartReply { call: 1, result: Err(refusal) };
@@ -309,20 +309,20 @@ fn messages_of_the_first_release_are_read_and_written_alike() {
         result,
     };
     let vote =
-        |result| Vote { name: name("t"), epoch: Epoch(3), sent: Time::from_micros(7), result };
+        |result| Vote { name: name("t"), epoch: Epoch(3), sent_at: Time::from_micros(7), result };
     let ballot = Ballot {
         name: name("t"),
         epoch: Epoch(3),
         silence_floor: Duration::from_secs(10),
         stopped: vec![(session("a"), Epoch(2))],
-        sent: Time::from_micros(7),
+        sent_at: Time::from_micros(7),
     };
     let ended = claim("t", 3, Phase::Finished);
     let gone = [Gone::Left, Gone::Superseded, Gone::Dead, Gone::Silent];
     let ask = Question {
         claim: full_claim(),
         spec: full_spec(),
-        from: Some(session("a")),
+        previous_owner: Some(session("a")),
         needs_testimony: false,
     };
     check_wire(
@@ -387,7 +387,7 @@ fn messages_of_the_first_release_are_read_and_written_alike() {
                     spec: spec("t", 1),
                     header: full_header(),
                     state: Bytes::from_static(b"s"),
-                    in_step: Duration::ZERO,
+                    time_in_step: Duration::ZERO,
                 },
             ),
             ("checkpoint_reply", kept(Ok(()))),
@@ -451,7 +451,7 @@ fn messages_of_the_first_release_are_read_and_written_alike() {
             ),
             (
                 "found",
-                Message::FoundOnDisk { offers: vec![(name("t"), run(1), Some(position(3, 10)))] },
+                Message::FoundOnDisk { runs: vec![(name("t"), run(1), Some(position(3, 10)))] },
             ),
         ],
     );
@@ -570,7 +570,7 @@ fn tombstones_and_their_messages_are_read_and_written_alike() {
         [
             ("retired", Message::Retired { tombstones: vec![full] }),
             ("archive_offer", Message::ArchiveOffer),
-            ("archive_pull", Message::ArchivePull { from: 1, digests: vec![0, 7], up_to }),
+            ("archive_pull", Message::ArchivePull { from: 1, digests: vec![0, 7], max_age: up_to }),
             ("archive_page", Message::ArchivePage { from: 1, next: 3, tombstones: vec![expired] }),
         ],
     );

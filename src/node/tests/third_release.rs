@@ -46,8 +46,8 @@ fn checkpoint_headers_are_read_and_written_alike() {
         ..TrailStep::default()
     };
     let header = Header {
-        start: Some(RunStart { unix_ms: 4, retried: true }),
-        wait: Some(Wait { ms: 9000, listens: true, failed: 3, is_backoff: false }),
+        start: Some(RunStart { unix_ms: 4, was_retried: true }),
+        wait: Some(Wait { ms: 9000, reads_messages: true, failures: 3, is_backoff: false }),
         ended_wait: None,
         signals: Some(Arc::new(SignalMarks {
             read: vec![-1],

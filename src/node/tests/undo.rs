@@ -481,7 +481,7 @@ async fn a_copy_ends_with_the_final_failure_of_the_other_side_of_a_partition() {
         failure: Some("declined".to_owned().into()),
     };
     for node in &agency.nodes {
-        let heard = Event::DesiredStates { desires: vec![command.clone()] };
+        let heard = Event::DesiredStates { states: vec![command.clone()] };
         node.local().read(|it| Control::behind(it).unwrap().feed(heard)).await.unwrap();
     }
     let end = agency.end().await;
@@ -520,7 +520,7 @@ async fn flow_gives_up_its_slot_while_a_large_cluster_spreads_its_childrens_star
     let worker = builder("a", Seeds::None, Arc::default()).task(Trip(effects.clone(), None));
     let worker = ready(worker.max_running(1)).await;
     let mut peers = Vec::new();
-    for number in 0..=crate::rules::limits::ALWAYS_ASKED {
+    for number in 0..=crate::rules::limits::ASK_ALL_UP_TO {
         peers.push(start(&format!("n{number}"), Some(&worker)).await);
     }
     let names = ["t0", "t1", "t2", "t3"];

@@ -44,7 +44,7 @@ impl CheckpointDelta {
             spec,
             header,
             state,
-            in_step,
+            time_in_step: in_step,
         })
     }
 }

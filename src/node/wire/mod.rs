@@ -386,9 +386,9 @@ mod tests {
             deaths: Deaths::default(),
             note: text(note),
             parked_at_version: 0,
-            expired: false,
+            output_expired: false,
             release_reported: false,
-            resting: false,
+            is_waiting: false,
             mostly_waits: false,
             state_lost: false,
             interrupted_step: None,
@@ -460,7 +460,7 @@ mod tests {
                     epoch: Epoch(1),
                     verdict: Verdict::Ok,
                     askers: sessions(askers),
-                    known: vec![claim(0, 0); known],
+                    known_claims: vec![claim(0, 0); known],
                 };
                 count
             ],
@@ -470,7 +470,7 @@ mod tests {
                 Question {
                     claim: claim(0, 0),
                     spec: spec(0),
-                    from: None,
+                    previous_owner: None,
                     needs_testimony: false
                 };
                 count
@@ -480,7 +480,7 @@ mod tests {
             header: Header { len: len as u64, ..header },
             state: Some(blob(len)),
         };
-        let found = |count| Message::FoundOnDisk { offers: vec![(name.clone(), run, None); count] };
+        let found = |count| Message::FoundOnDisk { runs: vec![(name.clone(), run, None); count] };
         let gone = |count| Message::Gone { sessions: vec![(session("a"), Gone::Left); count] };
         let states =
             |count| Message::States { name: name.clone(), run, headers: vec![plain(); count] };

@@ -16,7 +16,7 @@ use crate::rules::archive::Tombstone;
 use crate::rules::branch::Position;
 use crate::rules::claim::Claim;
 use crate::rules::ids::{Name, RunId};
-use crate::rules::later::Row;
+use crate::rules::later::GrowingTuple;
 use crate::rules::lease::Epoch;
 use crate::rules::message::{Answer, Question, RelayedHeader, Vote};
 use crate::rules::names;
@@ -46,7 +46,7 @@ fn in_frame(field: &str) -> Option<Mend> {
         "said" => |list| items(list, readable::<RelayedHeader>),
         "ballots" => |list| items(list, readable::<Ballot>),
         "votes" => |list| items(list, readable::<Vote>),
-        "offers" => |list| items(list, readable::<Row<(Name, RunId, Option<Position>)>>),
+        "offers" => |list| items(list, readable::<GrowingTuple<(Name, RunId, Option<Position>)>>),
         "tombstones" => |list| items(list, readable::<Tombstone>),
         "changes" => |list| items(list, readable::<names::Written>),
         _ => return in_item(field),

@@ -147,8 +147,8 @@ pub(crate) fn reduce(mut header: Header, mut state: Bytes) -> Option<Reduced> {
 /// A branch wins if it alone is known to have released some. If neither is, the later owner wins if
 /// it may have: an earlier owner that has stalled gets no acknowledgement any more.
 pub(crate) fn by_promises(a: (&Header, &Attachment), b: (&Header, &Attachment)) -> Ordering {
-    let theirs = b.0.lineage_after();
-    let shared = a.0.lineage_after().into_iter().filter_map(|mine| {
+    let theirs = b.0.next_lineage();
+    let shared = a.0.next_lineage().into_iter().filter_map(|mine| {
         let same = theirs.iter().find(|it| (it.epoch, &it.writer) == (mine.epoch, &mine.writer))?;
         Some(same.seq.min(mine.seq))
     });
@@ -176,7 +176,7 @@ mod tests {
         let mut state = Bytes::copy_from_slice(state);
         let mut header = header("t", 1, 1, "a", &state);
         attachment.attach(&mut header, &mut state);
-        assert!(header.describes(&state));
+        assert!(header.matches_state(&state));
         (header, state)
     }
 
@@ -197,7 +197,7 @@ mod tests {
             prop_assert_eq!(&own_state(&whole), &state);
             let taken = Attachment::take(&mut header, &mut whole);
             prop_assert_eq!(taken.bytes(), attachment.bytes());
-            prop_assert!(header.describes(&state) && whole == state);
+            prop_assert!(header.matches_state(&state) && whole == state);
             taken.contents();
         }
     }

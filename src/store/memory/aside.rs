@@ -22,19 +22,19 @@ impl Tables {
             let own = self.retentions.get(&row.work.kind).copied();
             self.now_ms.saturating_add(ms(retention(own)))
         });
-        copy.end = Some((End::Failed(aside::error(error)), until_ms));
+        copy.end = Some((End::Failed(aside::new_error(error)), until_ms));
         (copy.inbox, copy.forwarding, copy.follow_up, copy.previous) = Default::default();
-        self.rows.entry(aside::name(name, tag(copy.run))).or_insert(copy);
+        self.rows.entry(aside::new_name(name, tag(copy.run))).or_insert(copy);
     }
 
     /// The record that tells what has become of a parent.
     pub(super) fn parent_row(&self, parent: &Parent) -> Option<&Row> {
-        let cancelled = (parent.run, discriminant(&End::Cancelled));
+        let cancelled = (parent.run_tag, discriminant(&End::Cancelled));
         let knows = |row: &&Row| {
-            tag(row.run) == parent.run
+            tag(row.run) == parent.run_tag
                 || row.previous.as_ref().is_some_and(|it| (tag(it.run), it.end) == cancelled)
         };
-        let set_aside = || self.rows.get(&aside::name(&parent.name, parent.run));
+        let set_aside = || self.rows.get(&aside::new_name(&parent.name, parent.run_tag));
         self.rows.get(&parent.name).filter(knows).or_else(set_aside)
     }
 }

@@ -212,7 +212,7 @@ impl Tables {
         if let Some(retention) = row.due_cancel() {
             return self.cancel(name, retention, Some(me));
         }
-        let delay = if row.inbox.has_any(&sleep.signals) { 0 } else { ms(sleep.delay) };
+        let delay = if row.inbox.has_unread(&sleep.signals) { 0 } else { ms(sleep.delay) };
         let at_ms = self.now_ms.saturating_add(delay);
         row.awaited.clone_from(&sleep.signals);
         row.sleep =
@@ -280,7 +280,8 @@ impl Tables {
 
 /// Whether the cancel of a run reaches a task.
 fn descends(task: &Name, name: &Name, run: Uuid) -> bool {
-    let name = aside::first_name(name, RunId { number: 0, uuid: run });
+    let name = aside::original_name(name, RunId { number: 0, uuid: run });
     task.as_str().starts_with(name)
-        && family::attached_ancestors(task).any(|it| it.name.as_str() == name && it.run == tag(run))
+        && family::attached_ancestors(task)
+            .any(|it| it.name.as_str() == name && it.run_tag == tag(run))
 }

@@ -105,7 +105,7 @@ impl Tables {
             match (&row.assignee, &mut row.sleep) {
                 (Some(assignee), _) if assignee != session => continue,
                 (Some(_), _) => assigned.signalled.push(name.clone()),
-                (None, Some(alarm)) if !row.paused && row.inbox.has_any(&row.awaited) => {
+                (None, Some(alarm)) if !row.paused && row.inbox.has_unread(&row.awaited) => {
                     alarm.at_ms = alarm.at_ms.min(self.now_ms);
                 }
                 (None, Some(alarm)) if !row.paused && alarm.at_ms > self.now_ms => {
@@ -139,7 +139,7 @@ impl Tables {
         let is_needed = |name: &Name| {
             family::parent_of(name).is_some_and(|(parent, _)| {
                 self.parent_row(&parent).is_some_and(|row| {
-                    tag(row.run) == parent.run
+                    tag(row.run) == parent.run_tag
                         && matches!(row.end, None | Some((End::Failed(_), _)))
                 })
             })
@@ -216,7 +216,7 @@ impl Tables {
                 _ => continue,
             }
             if let Some((key, rate)) = rate {
-                self.start_turns.take(key, *rate, now);
+                self.start_turns.take_turn(key, *rate, now);
             }
             let due_ms = row.due_ms().filter(|_| !row.started);
             let waited = due_ms.map(|due| Duration::from_millis(self.now_ms.saturating_sub(due)));

@@ -150,7 +150,8 @@ impl Tables {
             row.follow_up = follow_up;
         }
         if let Some((parent, _)) = family::parent_of(name)
-            && let Some(record) = self.parent_row(&parent).filter(|it| tag(it.run) == parent.run)
+            && let Some(record) =
+                self.parent_row(&parent).filter(|it| tag(it.run) == parent.run_tag)
         {
             row.how.priority = record.how.priority;
         }
@@ -164,10 +165,10 @@ impl Tables {
     pub(super) fn has_cancelled_parent(&self, name: &Name) -> bool {
         let Some((parent, Bond::Attached)) = family::parent_of(name) else { return false };
         let Some(record) = self.parent_row(&parent) else { return false };
-        if tag(record.run) == parent.run {
+        if tag(record.run) == parent.run_tag {
             return record.cancelling.is_some() || matches!(record.end, Some((End::Cancelled, _)));
         }
-        let cancelled = (parent.run, discriminant(&End::Cancelled));
+        let cancelled = (parent.run_tag, discriminant(&End::Cancelled));
         record.previous.as_ref().is_some_and(|it| (tag(it.run), it.end) == cancelled)
     }
 

@@ -106,7 +106,7 @@ impl State {
 
     fn filter(&self) -> SignalFilter {
         let known = self.fetched.iter().map(|signal| signal.id).collect();
-        SignalFilter { known, again: self.marks.redeliver.clone() }
+        SignalFilter { known, redeliver: self.marks.redeliver.clone() }
     }
 
     const fn is_loaded(&self) -> bool {
@@ -135,7 +135,7 @@ impl Reader {
             if marks.read.contains(&id) {
                 return false;
             }
-            marks.note_read(id, |old| fetched.iter().any(|signal| signal.id == old));
+            marks.record_read(id, |old| fetched.iter().any(|signal| signal.id == old));
             unreadable.remove(&id);
             *has_read = true;
             true

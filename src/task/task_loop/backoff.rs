@@ -50,7 +50,9 @@ impl TaskLoop {
         if let Some(backoff) = unreported.filter(|backoff| self.line.seq() <= backoff.seq) {
             let (name, epoch) = (self.spec.name.clone(), self.line.lease().epoch);
             let times = self.failures.in_a_row;
-            self.wires.send(Event::RetryDelay { name, epoch, times, delay: backoff }).await;
+            self.wires
+                .send(Event::RetryDelay { name, epoch, failures: times, delay: backoff })
+                .await;
         }
     }
 
@@ -59,8 +61,8 @@ impl TaskLoop {
     pub(super) fn resume_backoff(&mut self) -> Option<Duration> {
         let seq = self.line.seq();
         let stored = self.line.kept().and_then(|(header, _)| {
-            let Wait { ms, failed, .. } =
-                header.wait.filter(|it| it.is_backoff || it.failed > 0)?;
+            let Wait { ms, failures: failed, .. } =
+                header.wait.filter(|it| it.is_backoff || it.failures > 0)?;
             let (began_ms, is_requested) = (header.wall_ms, failed == 0);
             Some((failed, RetryDelay { seq, began_ms, ms, is_requested, error: String::new() }))
         });
@@ -98,7 +100,8 @@ impl TaskLoop {
     fn note_for_store(&mut self, backoff: &RetryDelay) {
         let Some(hold) = &self.wires.hold else { return };
         let failed = self.failures.in_a_row;
-        let wait = Wait { ms: backoff.ms, listens: false, failed, is_backoff: true };
+        let wait =
+            Wait { ms: backoff.ms, reads_messages: false, failures: failed, is_backoff: true };
         hold.note_backoff(self.line.seq(), backoff.began_ms, wait);
         self.keep_initial_if_none();
     }

@@ -75,7 +75,7 @@ impl TaskLoop {
     /// only the args can be wrong, and the run must not keep its limit's slot for ever.
     pub(super) async fn unreadable(self: Box<Self>, why: String) -> Event {
         if self.instance.is_some() || self.line.kept().is_some() {
-            return self.stuck(Stuck::Unreadable(why)).await;
+            return self.stuck(Stuck::UnreadableState(why)).await;
         }
         if !self.past.is_last_build {
             return self.stuck(Stuck::UnreadableArgs(why)).await;
@@ -91,7 +91,9 @@ impl TaskLoop {
         self.permitted().await;
         self.obey();
         let why = match why {
-            Stuck::Unreadable(why) => Stuck::Unreadable(limits::clipped(why, Claim::MAX_NOTE)),
+            Stuck::UnreadableState(why) => {
+                Stuck::UnreadableState(limits::clipped(why, Claim::MAX_NOTE))
+            }
             Stuck::UnreadableArgs(why) => {
                 Stuck::UnreadableArgs(limits::clipped(why, Claim::MAX_NOTE))
             }

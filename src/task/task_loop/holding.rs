@@ -56,7 +56,7 @@ impl TaskLoop {
         self.check_cancel(&hold).await?;
         let Past { closely, proof, .. } = self.past;
         if !proof.is_zero() {
-            self.wires.send(Event::Granted { name: self.spec.name.clone() }).await;
+            self.wires.send(Event::RowGranted { name: self.spec.name.clone() }).await;
             let now = self.wires.now();
             self.line.commit_closely(now + closely, now + proof);
         }
@@ -85,7 +85,7 @@ impl TaskLoop {
                     let watch = client.heartbeats.has_stopped(&session);
                     Input::Heartbeat { has_stopped: self.unless_stopped(len, watch).await? }
                 }
-                Step::Claim { take_from: over, revives } => {
+                Step::Claim { take_from: over, reopens_failed_run: revives } => {
                     let has = self.line.kept().map(|(header, _)| header);
                     let (answer, crashes) = tokio::select! {
                         biased;
@@ -99,7 +99,7 @@ impl TaskLoop {
                 }
                 Step::ReadPause => {
                     let row = client.describe(&self.spec.name).await;
-                    Input::Pause(row.ok().flatten().and_then(|it| it.pause()))
+                    Input::PauseRead(row.ok().flatten().and_then(|it| it.pause()))
                 }
                 Step::Standby(news) => {
                     if let Some(news) = news {
@@ -152,7 +152,7 @@ impl TaskLoop {
                 self.wires.send(Event::Command { call: 0, name, run, command }).await;
             }
             RowNews::Command { run, command, version } => {
-                self.wires.send(Event::StoreCommand { name, run, command, version }).await;
+                self.wires.send(Event::RowCommand { name, run, command, version }).await;
             }
         }
     }
@@ -247,7 +247,7 @@ impl TaskLoop {
         };
         // Only a retry continues from this state, and a retry lifts the run's time limit.
         let last = last.map(|(header, state)| {
-            let start = header.start.map(|start| RunStart { retried: true, ..start });
+            let start = header.start.map(|start| RunStart { was_retried: true, ..start });
             (Header { start, ..header }, state)
         });
         let last = last.as_ref().map(|(header, state)| (header, state));

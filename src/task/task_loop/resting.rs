@@ -83,7 +83,7 @@ impl TaskLoop {
         }
         match self.stopped(None).await {
             Event::Stopped { name, epoch, final_checkpoint, .. } if is_stored => {
-                Event::Slept { name, epoch, final_checkpoint }
+                Event::FellAsleep { name, epoch, final_checkpoint }
             }
             stopped => stopped,
         }

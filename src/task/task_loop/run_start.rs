@@ -35,13 +35,13 @@ impl TaskLoop {
             start.unix_ms = self.spec.run.started_unix_ms().unwrap_or(wall_ms);
         }
         self.timeouts.start(self.cx.shared(), start, self.past.paused);
-        if start.retried
+        if start.was_retried
             && self.spec.key().is_some()
             && let Some(queue) = self.cx.shared().queue.clone()
         {
             let spec = self.spec.clone();
             self.turn = Some(Box::pin(async move { queue.turn(&spec, false).await }));
-        } else if let Some(bound) = self.spec.bound().filter(|_| start.retried) {
+        } else if let Some(bound) = self.spec.fan_out_limit().filter(|_| start.was_retried) {
             self.turn = Some(self.cx.share().turn_in_fan_out(bound));
         }
         if self.timeouts.limits_run() || self.turn.is_some() {

@@ -74,7 +74,10 @@ impl TaskLoop {
             self.cx.shared().account.lock().trail = Some(Arc::clone(&trail));
             self.keep_trail();
         }
-        let kept = self.line.kept().and_then(|(header, state)| FlowRecord::at(header, Some(state)));
+        let kept = self
+            .line
+            .kept()
+            .and_then(|(header, state)| FlowRecord::from_checkpoint(header, Some(state)));
         let results = self.instance.as_ref().and_then(|instance| instance.results());
         let results = results.or(kept.map(|kept| kept.results)).unwrap_or_default();
         let record = FlowRecord { trail, results, ..FlowRecord::default() };

@@ -67,7 +67,7 @@ impl TaskLoop {
             self.open()?;
         }
         let backoff = self.resume_backoff();
-        if wait.is_some_and(|(wait, _)| wait.listens) {
+        if wait.is_some_and(|(wait, _)| wait.reads_messages) {
             self.cx.shared().inbox.listen();
         }
         let now = self.wires.now();

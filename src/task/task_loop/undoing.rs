@@ -30,7 +30,7 @@ impl TaskLoop {
 
     /// The stage of the kept state.
     pub(super) fn undo_stage(&self) -> Option<UndoStage> {
-        self.line.kept()?.0.undo()
+        self.line.kept()?.0.undo_stage()
     }
 
     /// After the claim of a state with undos. The row's cancel would otherwise come with a later
@@ -46,7 +46,7 @@ impl TaskLoop {
         };
         let (name, run, version) = (row.name, row.run, row.version.max(1));
         self.wires
-            .send(Event::StoreCommand { name, run, command: RunCommand::Cancel, version })
+            .send(Event::RowCommand { name, run, command: RunCommand::Cancel, version })
             .await;
         // The node stops this loop, and starts one that undoes.
         must_go(&mut self.wires, &self.spec.name, self.line.kept_len()).await;
@@ -91,7 +91,7 @@ impl TaskLoop {
     }
 
     async fn begin_undo(&mut self, cause: UndoCause) -> Result<(), Exit> {
-        self.open().map_err(|why| Exit::Stuck(Stuck::Unreadable(why)))?;
+        self.open().map_err(|why| Exit::Stuck(Stuck::UnreadableState(why)))?;
         if let Some(instance) = &mut self.instance {
             instance.begin_undo(cause);
         }

@@ -91,7 +91,7 @@ impl Waits {
         let (name, epoch) =
             (self.shared.spec.name.clone(), self.shared.commands.borrow().lease.epoch);
         // Nobody receives once the node has closed, and the task is dropped next.
-        let _ = self.events.send(Event::Resting { name, epoch, resting }).await;
+        let _ = self.events.send(Event::BlamedWait { name, epoch, is_waiting: resting }).await;
     }
 
     /// Runs a step, and reports while it only waits in a call of the library. Whatever wakes the step, a branch of a

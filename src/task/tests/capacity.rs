@@ -159,7 +159,7 @@ async fn caller_gives_up_its_slot_at_once_if_a_task_is_queued() {
 
 #[tokio::test(start_paused = true)]
 async fn task_that_must_stop_or_move_waits_for_no_slot() {
-    for how in [Stop::WithSlot, Stop::Boundary { grace: ms(60_000) }] {
+    for how in [Stop::WhenSlotFree, Stop::AtStepEnd { grace: ms(60_000) }] {
         let (mut world, _) = world(1);
         let tasks = ["sleeps-100", "sleeps-900000", "receives-900000"];
         world.start_each(&tasks).await;

@@ -114,7 +114,7 @@ async fn notice(world: &mut World) -> String {
     loop {
         match world.next().await {
             Event::Warning { text } => return text,
-            Event::Committed { .. } | Event::Resting { .. } | Event::Failing { .. } => {}
+            Event::Committed { .. } | Event::BlamedWait { .. } | Event::Failing { .. } => {}
             other => panic!("expected a notice: {other:?}"),
         }
     }
@@ -251,7 +251,7 @@ async fn a_build_that_would_drop_fields_leaves_the_task_to_others_unless_it_is_r
     let mut world = other("r2");
     world.resume(2, header.clone(), state.clone());
     match world.last().await {
-        Event::Stuck { why: Stuck::Unreadable(why), final_checkpoint: sealed, .. } => {
+        Event::Stuck { why: Stuck::UnreadableState(why), final_checkpoint: sealed, .. } => {
             for part in ["kind careless", "`m`", "`n`", "alias", "`resume`"] {
                 assert!(why.contains(part), "{part}: {why}");
             }
@@ -266,5 +266,5 @@ async fn a_build_that_would_drop_fields_leaves_the_task_to_others_unless_it_is_r
     // Two builds can have one label.
     let mut same = other("r1");
     same.resume(2, header, state);
-    assert!(matches!(same.last().await, Event::Stuck { why: Stuck::Unreadable(_), .. }));
+    assert!(matches!(same.last().await, Event::Stuck { why: Stuck::UnreadableState(_), .. }));
 }

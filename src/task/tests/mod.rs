@@ -225,7 +225,7 @@ impl World {
     }
 
     fn stop(&mut self, name: &str, grace: Duration) {
-        self.runner.stop(&self::name(name), Stop::Boundary { grace });
+        self.runner.stop(&self::name(name), Stop::AtStepEnd { grace });
     }
 
     /// Sends a call or a cast to a task whose mailbox is open.
@@ -244,7 +244,9 @@ impl World {
     async fn commit(&mut self) -> (Header, Bytes, bool) {
         loop {
             match self.next().await {
-                Event::Committed { header, state, forced } => return (header, state, forced),
+                Event::Committed { header, state, is_forced: forced } => {
+                    return (header, state, forced);
+                }
                 Event::RetryDelay { .. } => {}
                 other => panic!("expected a commit: {other:?}"),
             }
@@ -256,7 +258,7 @@ impl World {
         loop {
             match self.next().await {
                 Event::Committed { .. }
-                | Event::Resting { .. }
+                | Event::BlamedWait { .. }
                 | Event::RetryDelay { .. }
                 | Event::Failing { .. }
                 | Event::Warning { .. } => {}
@@ -323,7 +325,7 @@ fn fresh(spec: Spec) -> Launch {
 }
 
 fn resumed(epoch: u64, header: Header, state: Bytes) -> Launch {
-    let (lineage, seq) = (header.lineage_after(), header.position.seq);
+    let (lineage, seq) = (header.next_lineage(), header.position.seq);
     let spec = spec(header.kind.as_str(), header.name.as_str());
     let from = Origin::Checkpoint { header, state };
     Launch { lease: lease(epoch), from, lineage, seq, ..fresh(spec) }

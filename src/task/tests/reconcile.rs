@@ -99,7 +99,7 @@ async fn chosen(args: &str, branches: Vec<(Header, Bytes)>) -> Side {
 }
 
 fn n(side: &Side) -> u64 {
-    assert_eq!(side.version, 2);
+    assert_eq!(side.state_version, 2);
     crate::decode::<Sum>(&side.state).unwrap().n
 }
 

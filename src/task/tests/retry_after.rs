@@ -35,7 +35,7 @@ async fn retry_after_keeps_the_step_and_spends_no_attempt() {
 
 #[tokio::test(start_paused = true)]
 async fn endless_retry_after_yields_to_a_stop_and_to_a_drain() {
-    for how in [Stop::WithSlot, Stop::Boundary { grace: ms(60_000) }] {
+    for how in [Stop::WhenSlotFree, Stop::AtStepEnd { grace: ms(60_000) }] {
         let (script, tries) = postponing(Duration::MAX, 1);
         let mut world = World::new(script);
         world.start("x");

@@ -91,7 +91,7 @@ async fn endless_wait_ends_at_the_run_timeout_and_leaves_no_wait_for_a_retry() {
     let (header, state) = stopped_after(&mut world, ms(5_000)).await;
     assert_eq!(
         header.wait,
-        Some(Wait { ms: u64::MAX, listens: false, failed: 0, is_backoff: false })
+        Some(Wait { ms: u64::MAX, reads_messages: false, failures: 0, is_backoff: false })
     );
     let wait = header.wait;
     world.resume(2, header, state);
@@ -127,7 +127,7 @@ async fn resumed_backoff_keeps_its_count_of_failures() {
     }));
     world.start("a");
     let (mut header, state) = stopped_after(&mut world, ms(10)).await;
-    header.wait = header.wait.map(|wait| Wait { failed: 3, ..wait });
+    header.wait = header.wait.map(|wait| Wait { failures: 3, ..wait });
     world.resume(2, header, state);
     world.outcome().await;
     assert_eq!(attempts.all(), [1, 4]);
@@ -140,7 +140,7 @@ async fn sleeper_with_an_unreadable_state_is_reported_at_once() {
     let (header, state) = stopped_after(&mut world, ms(10)).await;
     let resumed = Instant::now();
     world.resume(2, Header { state_version: 9, ..header }, state);
-    assert!(matches!(world.last().await, Event::Stuck { why: Stuck::Unreadable(_), .. }));
+    assert!(matches!(world.last().await, Event::Stuck { why: Stuck::UnreadableState(_), .. }));
     assert_about(resumed.elapsed(), ms(0));
 }
 

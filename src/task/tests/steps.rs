@@ -70,7 +70,7 @@ async fn a_share_of_the_attempts_is_made_on_each_node() {
         let mut heard = Vec::new();
         loop {
             match world.next().await {
-                Event::Failing { times, .. } => heard.push(times),
+                Event::Failing { failures: times, .. } => heard.push(times),
                 Event::Ended { .. } => break,
                 _ => {}
             }
@@ -233,7 +233,7 @@ async fn a_panic_while_encoding_is_a_failed_attempt_and_one_while_decoding_leave
     let from = Origin::Checkpoint { header, state };
     world.runner.start(Launch { lease: lease(2), from, seq: 1, ..fresh(task) });
     let stuck = world.last().await;
-    let Event::Stuck { why: Stuck::Unreadable(why), .. } = stuck else { panic!("{stuck:?}") };
+    let Event::Stuck { why: Stuck::UnreadableState(why), .. } = stuck else { panic!("{stuck:?}") };
     assert_eq!(why, "decoding panicked: no value");
 }
 

@@ -155,7 +155,7 @@ async fn a_closure_is_told_that_its_task_is_to_go_to_another_node() {
     let mut world = World::with(script, |config| config.slots = 1);
     world.start("a");
     tokio::time::sleep(ms(20)).await;
-    world.runner.stop(&name("a"), Stop::WithSlot);
+    world.runner.stop(&name("a"), Stop::WhenSlotFree);
     assert!(!world.sealed().await.1, "its step came to its end");
 }
 
@@ -325,7 +325,7 @@ async fn slots_bound_how_many_tasks_have_stopped_at_once() {
     }
     tokio::time::sleep(ms(55)).await;
     for name in &names {
-        world.runner.stop(&self::name(name), Stop::WithSlot);
+        world.runner.stop(&self::name(name), Stop::WhenSlotFree);
     }
     let stopped = async |world: &mut World| match world.last().await {
         Event::Stopped { name, .. } => name,
@@ -347,12 +347,12 @@ async fn a_boundary_overrides_a_slot() {
     world.start("10");
     world.start("150");
     tokio::time::sleep(ms(5)).await;
-    world.runner.stop(&name("10"), Stop::WithSlot);
+    world.runner.stop(&name("10"), Stop::WhenSlotFree);
     world.sealed().await;
-    world.runner.stop(&name("150"), Stop::WithSlot);
+    world.runner.stop(&name("150"), Stop::WhenSlotFree);
     tokio::time::sleep(ms(500)).await;
     world.stop("150", Duration::from_secs(5));
-    world.runner.stop(&name("150"), Stop::WithSlot);
+    world.runner.stop(&name("150"), Stop::WhenSlotFree);
     assert!(!world.sealed().await.1);
     assert!(world.clock.0.elapsed() < ms(620), "at the end of its fourth step");
 }
@@ -376,14 +376,14 @@ async fn steps_that_end_early_while_they_wait_for_a_slot_do_not_spin() {
     let mut world = World::with(script, |config| config.slots = 1);
     world.start("first");
     tokio::time::sleep(ms(5)).await;
-    world.runner.stop(&name("first"), Stop::WithSlot);
+    world.runner.stop(&name("first"), Stop::WhenSlotFree);
     world.sealed().await;
     world.runner.draining(Some(world.clock.boot() + ms(10_000)));
     world.start("spins");
     while steps.len() == 0 {
         tokio::task::yield_now().await;
     }
-    world.runner.stop(&name("spins"), Stop::WithSlot);
+    world.runner.stop(&name("spins"), Stop::WhenSlotFree);
     tokio::time::sleep(ms(1_000)).await;
     assert!(steps.len() <= 50, "{}", steps.len());
     assert!(steps.len() >= 20, "{}", steps.len());

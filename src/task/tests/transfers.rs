@@ -8,7 +8,7 @@ use crate::rules::window;
 /// When each step ended, by task.
 type Ends = Log<(String, Instant)>;
 
-/// A task named `HOW-MILLIS-BYTES-…` has steps of MILLIS and a state of BYTES.
+/// A task named `HOW-MILLIS-WINDOW_BYTES-…` has steps of MILLIS and a state of BYTES.
 fn world(slots: usize) -> (World, Ends) {
     let ends = Ends::new();
     let log = ends.clone();
@@ -52,13 +52,13 @@ impl World {
         names.iter().for_each(|task| self.start(task.as_ref()));
         self.pass(time).await;
         self.runner.draining(Some(self.clock.boot() + ms(25_000)));
-        names.iter().for_each(|task| self.runner.stop(&name(task.as_ref()), Stop::WithSlot));
+        names.iter().for_each(|task| self.runner.stop(&name(task.as_ref()), Stop::WhenSlotFree));
     }
 
     /// Has a task take the only slot, and keep it.
     async fn block(&mut self) -> Name {
         self.start("works-1-0");
-        self.runner.stop(&name("works-1-0"), Stop::WithSlot);
+        self.runner.stop(&name("works-1-0"), Stop::WhenSlotFree);
         self.stopped().await
     }
 
@@ -94,7 +94,7 @@ fn steps(ends: &Ends, task: &str) -> usize {
 #[tokio::test(start_paused = true)]
 async fn tasks_whose_steps_end_together_step_on_instead_of_queueing() {
     for (step, tasks) in [(100, 500), (1_000, 150), (3_000, 60)] {
-        let (mut world, ends) = world(window::SLOTS);
+        let (mut world, ends) = world(window::DEFAULT_TRANSFERS);
         world.drain_after(ms(step + 50), &many(tasks, &format!("works-{step}-0"))).await;
         let gap = world.transfer(tasks, &ends).await;
         assert!(gap <= ms(20), "{gap:?} with steps of {step} ms");
@@ -103,7 +103,7 @@ async fn tasks_whose_steps_end_together_step_on_instead_of_queueing() {
 
 #[tokio::test(start_paused = true)]
 async fn tasks_that_wait_for_messages_keep_waiting_until_their_turn() {
-    let (mut world, ends) = world(window::SLOTS);
+    let (mut world, ends) = world(window::DEFAULT_TRANSFERS);
     world.drain_after(ms(50), &many(1_000, "receives-3600000-0")).await;
     let began = Instant::now();
     let gap = world.transfer(1_000, &ends).await;
@@ -184,7 +184,7 @@ async fn leaving_returns_without_a_slot_after_half_the_budget_or_on_a_hurry() {
 async fn large_states_among_small_ones_are_bounded_by_bytes_and_do_not_starve() {
     const LARGE: usize = 6 << 20;
     for how in ["works-900", "receives-900"] {
-        let (mut world, _) = world(window::SLOTS);
+        let (mut world, _) = world(window::DEFAULT_TRANSFERS);
         let mut tasks = many(6, &format!("{how}-{LARGE}"));
         tasks.extend(many(100, "works-100-0"));
         world.drain_after(ms(950), &tasks).await;
@@ -195,7 +195,7 @@ async fn large_states_among_small_ones_are_bounded_by_bytes_and_do_not_starve() 
                 stopped.push(next);
             }
             let large = stopped.iter().filter(|task| task.as_str().starts_with(how)).count();
-            assert!(large * LARGE < window::BYTES + LARGE, "{large} at once");
+            assert!(large * LARGE < window::WINDOW_BYTES + LARGE, "{large} at once");
             stopped.iter().for_each(|task| world.runner.free_slot(task));
         }
         assert!(began.elapsed() < ms(3_000), "{:?}", began.elapsed());
@@ -204,7 +204,7 @@ async fn large_states_among_small_ones_are_bounded_by_bytes_and_do_not_starve() 
 
 #[tokio::test(start_paused = true)]
 async fn delayed_steps_wait_and_their_tasks_still_commit_and_move() {
-    let (mut world, ends) = world(window::SLOTS);
+    let (mut world, ends) = world(window::DEFAULT_TRANSFERS);
     let tasks = ["works-100-0", "works-100-8000"];
     tasks.iter().for_each(|task| world.start(task));
     world.pass(ms(450)).await;
@@ -213,7 +213,7 @@ async fn delayed_steps_wait_and_their_tasks_still_commit_and_move() {
         let event = timeout(ms(1_000), world.events.recv()).await.unwrap().unwrap();
         assert!(matches!(event, Event::Committed { header, .. } if header.position.seq == 5));
     }
-    world.runner.stop(&name(tasks[0]), Stop::WithSlot);
+    world.runner.stop(&name(tasks[0]), Stop::WhenSlotFree);
     assert_eq!(world.stopped().await.as_str(), tasks[0]);
     assert_eq!(tasks.map(|task| steps(&ends, task)), [5, 5]);
     for (admission, done) in [(Admission::Steps(2), 7), (Admission::All, 11)] {

@@ -14,7 +14,7 @@ fn blamed(script: Script) -> World {
 async fn report(world: &mut World) -> Option<bool> {
     loop {
         match timeout(ms(5_000), world.events.recv()).await.ok()?? {
-            Event::Resting { resting, .. } => return Some(resting),
+            Event::BlamedWait { is_waiting: resting, .. } => return Some(resting),
             Event::Committed { .. } | Event::RetryDelay { .. } => {}
             other => panic!("expected a report: {other:?}"),
         }

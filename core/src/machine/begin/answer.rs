@@ -15,8 +15,8 @@ use crate::planted::{Bug, planted};
 
 impl Task {
     fn answer(&mut self, env: &mut Env, question: Question) -> Answer {
-        let Question { claim, spec, from, needs_testimony: unseen } = question;
-        self.prepare_retired_for_claim(env, &claim);
+        let Question { claim, spec, previous_owner: from, needs_testimony } = question;
+        self.unretire_for_claim(env, &claim);
         let (verdict, withdraw_for) = self.verdict(env, &claim);
         let is_forgotten = from.is_some_and(|dead| env.is_forgotten(&dead));
         let mut answer = Answer {
@@ -26,7 +26,10 @@ impl Task {
                 verdict
             },
             history: env.boot.name_history(env.now.at, env.config.timing.boot_wait),
-            testimony: unseen.then(|| self.crash_report(env, &claim)).flatten().map(Box::new),
+            testimony: needs_testimony
+                .then(|| self.crash_report(env, &claim))
+                .flatten()
+                .map(Box::new),
             ..Answer::ok(self.name.clone(), claim.epoch)
         };
         if !self.admit_name(env) {
@@ -34,16 +37,16 @@ impl Task {
         }
         answer.askers = self.remember_asker(env, &claim);
         answer.newest_copy = self.checkpoints(claim.run).map(|header| header.position).max();
-        let only = self.branches.get(&claim.run).and_then(Branches::only);
+        let only = self.branches.get(&claim.run).and_then(Branches::single);
         answer.only_copy_hash =
             only.filter(|header| self.is_stored(header)).map(Header::short_hash);
         // List the inactive claims that outrank or end the asker's claim. Live claimants answer for themselves.
-        answer.known = (self.claims.iter())
+        answer.known_claims = (self.claims.iter())
             .filter(|known| known.session != claim.session)
             .filter(|known| !known.phase.holds_name() || env.is_void(known))
             .filter(|known| !env.is_forgotten(&known.session))
-            .filter(|known| known.beats(&claim) || known.ends(&claim))
-            .take(limits::OF_ONE)
+            .filter(|known| known.outranks(&claim) || known.ends_run_of(&claim))
+            .take(limits::PER_NAME)
             .cloned()
             .collect();
         answer.deaths = self.deaths_on_disk(spec.run);
@@ -52,7 +55,7 @@ impl Task {
         let (asker, run) = (claim.session.clone(), claim.run);
         self.merge_claim(env, claim);
         self.send_command_to_next_owner(env, &asker, run);
-        self.record_for_diskless_owner(env, &asker, run);
+        self.store_diskless_run(env, &asker, run);
         if let Some(winner) = withdraw_for {
             self.withdraw_claim(env, winner);
         }
@@ -60,7 +63,7 @@ impl Task {
     }
 
     /// Stores a diskless owner's run that has no checkpoint yet, so that it survives a restart of all nodes (Rule 35).
-    fn record_for_diskless_owner(&mut self, env: &mut Env, asker: &SessionId, run: RunId) {
+    fn store_diskless_run(&mut self, env: &mut Env, asker: &SessionId, run: RunId) {
         let is_unsaved = |owner: &Claim| {
             (&owner.session, owner.run) == (asker, run)
                 && (owner.phase == Phase::Running || owner.phase.is_suspended())
@@ -82,20 +85,20 @@ impl Task {
 
     /// Remembers the asker, and returns the other sessions that it must ask too.
     fn remember_asker(&mut self, env: &mut Env, claim: &Claim) -> Vec<SessionId> {
-        if self.rare.askers.is_empty() && !env.has_name_capacity(env.known.remembered) {
+        if self.rare.askers.is_empty() && !env.has_name_capacity(env.known.record_count) {
             return Vec::new();
         }
         // Include every session that holds a claim, because the asker may not see that claim yet.
         let holders = self.claims.iter();
-        let mut named: BTreeSet<SessionId> = holders
+        let mut to_ask: BTreeSet<SessionId> = holders
             .filter(|known| known.phase.holds_name() && !env.is_void(known))
             .map(|known| known.session.clone())
             .collect();
         let others = &mut self.rare.askers;
         others.insert(claim.session.clone());
-        named.extend(others.iter().cloned());
-        named.retain(|other| *other != claim.session && *other != env.config.me);
-        named.into_iter().take(limits::OF_ONE).collect()
+        to_ask.extend(others.iter().cloned());
+        to_ask.retain(|other| *other != claim.session && *other != env.config.me);
+        to_ask.into_iter().take(limits::PER_NAME).collect()
     }
 
     /// Decides the answer. If this node's own claim yields, also returns the claim for which it must withdraw.
@@ -118,7 +121,7 @@ impl Task {
         let held = || (Verdict::Held(Box::new(mine.clone())), None);
         match &local.activity {
             Activity::Settling(_) if claim.yields_to(mine) => held(),
-            Activity::Settling(_) if mine.beats(claim) && !mine.yields_to(claim) => held(),
+            Activity::Settling(_) if mine.outranks(claim) && !mine.yields_to(claim) => held(),
             Activity::Settling(_) => (Verdict::Yields, Some(claim.clone())),
             // A handover's source answers for the task until the target runs it or is gone.
             Activity::Transferring { .. } => match &local.handover {
@@ -130,7 +133,7 @@ impl Task {
                 }
                 _ => (Verdict::Ok, None),
             },
-            Activity::Closed { .. } if mine.ends(claim) => held(),
+            Activity::Closed { .. } if mine.ends_run_of(claim) => held(),
             Activity::Ending { .. } if mine.run >= claim.run => held(),
             Activity::Closed { .. } | Activity::Ending { .. } => (Verdict::Ok, None),
             // The handover's source has since offered the task to the asker, which replaces the offer to this node.
@@ -153,7 +156,7 @@ impl Task {
         let Phase::Incoming { from } = &claim.phase else { return false };
         self.claims.get(&env.config.me).is_some_and(|mine| {
             matches!(&mine.phase, Phase::Incoming { from: source } if source == from)
-                && claim.beats(mine)
+                && claim.outranks(mine)
         })
     }
 }

@@ -7,27 +7,29 @@ use crate::ids::Kind;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::placement::Candidate;
-use crate::record::{Check, NodeState};
+use crate::record::{CheckState, NodeState};
 
 impl Task {
     pub(crate) fn is_allowed_by_check(
         &self,
         env: &Env,
-        check: Check,
+        check: CheckState,
         spec: &Spec,
         version: Option<u32>,
     ) -> bool {
         let is_last_resort =
-            || !env.checked_nodes().any(|node| self.can_run_on(&node, spec, version));
+            || !env.ready_nodes().any(|node| self.can_run_on(&node, spec, version));
         match check {
-            Check::Passed => true,
-            Check::Pending => version.is_none() && self.is_new(env, spec) && is_last_resort(),
-            Check::Overdue => is_last_resort(),
+            CheckState::Passed => true,
+            CheckState::Pending => {
+                version.is_none() && self.is_new_run(env, spec) && is_last_resort()
+            }
+            CheckState::Overdue => is_last_resort(),
         }
     }
 
     /// Whether the run was neither found on a disk nor claimed by another session.
-    fn is_new(&self, env: &Env, spec: &Spec) -> bool {
+    fn is_new_run(&self, env: &Env, spec: &Spec) -> bool {
         let mut claims = self.claims.iter().filter(|claim| claim.run == spec.run);
         self.unclaimed_found_run().is_none() && claims.all(|claim| claim.session == env.config.me)
     }
@@ -35,20 +37,20 @@ impl Task {
 
 impl Env {
     /// The nodes that have passed their readiness check and are not leaving. This node can be one of them.
-    fn checked_nodes(&self) -> impl Iterator<Item = Candidate<'_>> {
+    fn ready_nodes(&self) -> impl Iterator<Item = Candidate<'_>> {
         let peers = self.members.iter().filter(|(_, peer)| peer.can_be_replica());
         let peers = peers.filter_map(|(session, peer)| {
             Some(Candidate { session, record: peer.record.as_ref()?, load: peer.load })
         });
         let stays = matches!(self.status.state, NodeState::Up | NodeState::Cordoned);
         let me = stays.then(|| self.as_candidate(self.load_now()));
-        peers.chain(me).filter(|node| node.load.check == Check::Passed)
+        peers.chain(me).filter(|node| node.load.check == CheckState::Passed)
     }
 }
 
 impl Machine {
     /// The state of the service's own readiness check.
-    pub const fn check(&self) -> Check {
+    pub const fn check(&self) -> CheckState {
         self.env.boot.check
     }
 
@@ -56,24 +58,24 @@ impl Machine {
     pub fn may_fetch(&self, kind: &Kind) -> bool {
         let has_kind = |node: Candidate<'_>| node.record.kinds.contains_key(kind);
         match self.check() {
-            Check::Passed => true,
-            Check::Pending => false,
-            Check::Overdue => !self.env.checked_nodes().any(has_kind),
+            CheckState::Passed => true,
+            CheckState::Pending => false,
+            CheckState::Overdue => !self.env.ready_nodes().any(has_kind),
         }
     }
 
-    pub(crate) fn tick_check(&mut self) {
+    pub(crate) fn mark_check_overdue(&mut self) {
         let (now, limit) = (self.env.now.at, self.env.config.timing.alone_after / 2);
         let is_due = self.env.boot.up_since().is_some_and(|up| now.since(up) >= limit);
-        if is_due && self.check() == Check::Pending {
-            self.set_check(Check::Overdue);
+        if is_due && self.check() == CheckState::Pending {
+            self.set_check(CheckState::Overdue);
         }
     }
 
-    pub(crate) fn set_check(&mut self, check: Check) {
+    pub(crate) fn set_check(&mut self, check: CheckState) {
         self.env.boot.check = check;
         self.env.publish_header();
         self.env.schedule_review();
-        self.env.agenda.deferred.extend(self.tasks.claimed().cloned());
+        self.env.agenda.deferred.extend(self.tasks.claimed_names().cloned());
     }
 }

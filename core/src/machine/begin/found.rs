@@ -15,7 +15,7 @@ use crate::machine::{Env, Machine};
 use crate::message::Message;
 use crate::placement;
 use crate::planted::{Bug, planted};
-use crate::record::{Check, NodeState, Versions};
+use crate::record::{CheckState, NodeState, Versions};
 use crate::stored::{StoredEnd, StoredRun};
 use crate::time::Time;
 
@@ -24,9 +24,9 @@ use crate::time::Time;
 pub(crate) struct FoundRun {
     pub spec: Spec,
     /// The best checkpoint that this node's disk had at the start.
-    pub best: Option<Position>,
+    pub best_position: Option<Position>,
     /// When to ask the run's owner whether its state contains the checkpoint `best`.
-    pub compare_at: Time,
+    pub next_compare_at: Time,
     /// The newest checkpoint that a planned stop has left on any disk. Older ones may lack confirmed work (Rule 20).
     pub floor: Option<Ancestor>,
     location: FoundAt,
@@ -54,7 +54,7 @@ impl FoundRun {
     /// The nodes that have reported a checkpoint of `run`.
     pub(crate) fn holders(&self, run: RunId) -> Vec<NodeId> {
         let have = self.finders.iter().filter(|(_, (of, best))| *of == run && best.is_some());
-        have.map(|(session, _)| session.node.clone()).take(limits::OF_ONE).collect()
+        have.map(|(session, _)| session.node.clone()).take(limits::PER_NAME).collect()
     }
 }
 
@@ -71,7 +71,7 @@ impl Task {
         };
         let end = stored.end.filter(|(end, _)| !is_revoked(&end.claim));
         let end = end.filter(|_| !planted(Bug::EndForgotten));
-        let damaged = stored.damaged && stored.checkpoints.is_empty();
+        let damaged = stored.has_damaged && stored.checkpoints.is_empty();
         for header in stored.checkpoints {
             // Some build reads this version, and a rollback may bring it back, even if all nodes were replaced at once.
             let read = Versions { oldest: 0, newest: header.state_version };
@@ -86,22 +86,29 @@ impl Task {
             env.push(Action::PublishDesired(desired.clone()));
             self.command = Some(Box::new(desired));
         }
-        if let Some((StoredEnd { claim, at, record }, output)) = end {
+        if let Some((StoredEnd { claim, at_unix_secs: at, record }, output)) = end {
             self.claims.raise_epoch(claim.epoch);
-            if self.end.as_deref().is_none_or(|known| claim.beats(&known.claim)) {
+            if self.end.as_deref().is_none_or(|known| claim.outranks(&known.claim)) {
                 // If the clock was set back, the end record seems younger than it is, and is merely kept longer.
-                let age = Duration::from_secs(env.now.unix().saturating_sub(at));
+                let age = Duration::from_secs(env.now.unix_secs().saturating_sub(at));
                 let bare = claim.phase == Phase::Finished && !output;
-                let end =
-                    End { is_stored: true, record, ..End::new(claim, env.now.at.back(age), bare) };
+                let end = End {
+                    is_stored: true,
+                    flow_record: record,
+                    ..End::new(claim, env.now.at.back(age), bare)
+                };
                 self.set_end(env, end);
                 env.agenda.dirty.insert(self.name.clone());
             } else {
-                env.push(Action::Discard { name: self.name.clone(), run, headers: Vec::new() });
+                env.push(Action::DiscardStates {
+                    name: self.name.clone(),
+                    run,
+                    headers: Vec::new(),
+                });
             }
         } else {
             self.branches.entry(run).or_default();
-            self.note_found(env, &stored.spec, FoundAt::Here { damaged });
+            self.note_found_run(env, &stored.spec, FoundAt::Here { damaged });
         }
         if self.spec.as_ref().is_none_or(|known| run > known.run) {
             self.spec = Some(stored.spec);
@@ -109,17 +116,17 @@ impl Task {
     }
 
     /// Announces the found run to lookups, unless that run or a later one has ended. Call after loading the whole disk.
-    pub(crate) fn report_found(&mut self, env: &mut Env) {
+    pub(crate) fn report_found_run(&mut self, env: &mut Env) {
         let Some(run) = self.found_run() else { return };
         if self.end.as_deref().is_some_and(|end| end.claim.run >= run) {
-            return self.drop_found(env);
+            return self.drop_found_run(env);
         }
         let best = self.branches.get(&run).and_then(Branches::best).cloned();
         if let Some(found) = &mut self.found_on_disk {
-            found.best = best.as_ref().map(|header| header.position);
+            found.best_position = best.as_ref().map(|header| header.position);
         }
         // After a planned stop the disk is current. So is the disk of a node that ran alone, and had no replicas.
-        if env.config.last_stop.is_planned || env.boot.missing().next().is_none() {
+        if env.config.last_stop.is_planned || env.boot.missing_nodes().next().is_none() {
             self.raise_found_floor(env, best.as_slice());
         }
         env.push(Action::FoundOnDisk { name: self.name.clone(), run, best });
@@ -137,14 +144,14 @@ impl Task {
     }
 
     /// Records a run that a peer has on its disk, so that this node claims the run if the peer does not.
-    pub(crate) fn on_found_elsewhere(
+    pub(crate) fn adopt_found_run(
         &mut self,
         env: &mut Env,
         from: &SessionId,
         spec: Spec,
         best: Option<Position>,
     ) {
-        if self.note_found(env, &spec, FoundAt::Elsewhere(env.now.at)) {
+        if self.note_found_run(env, &spec, FoundAt::Elsewhere(env.now.at)) {
             env.push(Action::FoundOnDisk { name: self.name.clone(), run: spec.run, best: None });
         }
         if let Some(found) = &mut self.found_on_disk {
@@ -154,7 +161,7 @@ impl Task {
     }
 
     /// Handles a run that a peer has found on its disk. The two nodes compete only if the name was found here too.
-    pub(crate) fn on_found(
+    pub(crate) fn on_peer_found_run(
         &mut self,
         env: &mut Env,
         from: &SessionId,
@@ -163,7 +170,7 @@ impl Task {
     ) {
         self.restore_end_of_run(env, run);
         // The peer may not be one of the name's witnesses, and must still be asked before a new run starts.
-        if !self.is_in_use() && env.has_name_capacity(env.known.remembered) {
+        if !self.is_in_use() && env.has_name_capacity(env.known.record_count) {
             self.rare.askers.insert(from.clone());
         }
         // Evaluate the task to publish its end or its newer owner, so that the finder does not restart its stale copy.
@@ -174,7 +181,7 @@ impl Task {
             // Ask for the peer's newer checkpoints now, because it may crash before it claims the run.
             if !env.config.last_stop.successors.is_empty()
                 && run == found.spec.run
-                && best > found.best
+                && best > found.best_position
             {
                 env.send(from, Message::FindState { name: self.name.clone(), run });
             }
@@ -182,7 +189,7 @@ impl Task {
     }
 
     /// Remembers a run if it is newer than any found so far. Returns whether it is.
-    fn note_found(&mut self, env: &mut Env, spec: &Spec, location: FoundAt) -> bool {
+    fn note_found_run(&mut self, env: &mut Env, spec: &Spec, location: FoundAt) -> bool {
         if self.found_run() >= Some(spec.run) {
             return false;
         }
@@ -190,30 +197,30 @@ impl Task {
         let (spec, compare_at) = (spec.clone(), Time::ZERO);
         self.found_on_disk = Some(Box::new(FoundRun {
             spec,
-            best: None,
-            compare_at,
+            best_position: None,
+            next_compare_at: compare_at,
             floor: None,
             location,
             finders,
         }));
-        env.agenda.found.insert(self.name.clone());
+        env.agenda.found_on_disk.insert(self.name.clone());
         true
     }
 
-    pub(crate) fn drop_found(&mut self, env: &mut Env) {
+    pub(crate) fn drop_found_run(&mut self, env: &mut Env) {
         self.found_on_disk = None;
-        env.agenda.found.remove(&self.name);
+        env.agenda.found_on_disk.remove(&self.name);
     }
 
     /// Claims a found run once it is this node's turn. `since` is the time at which this node came up.
-    pub(crate) fn claim_found(&mut self, env: &mut Env, since: Time) {
+    pub(crate) fn claim_found_run(&mut self, env: &mut Env, since: Time) {
         let Some(found) = self.found_on_disk.as_deref() else { return };
-        if self.has_continued(&found.spec) || self.active_local().is_some() {
+        if self.is_taken_or_ended(&found.spec) || self.active_local().is_some() {
             // The run has an owner, or the ordinary takeover rules apply. The local files only count as a replica.
-            return self.yield_found(env);
+            return self.yield_found_run(env);
         }
         let since = match self.was_found_without_store(env) {
-            true => since.max(env.restart.waited_until),
+            true => since.max(env.restart.wait_ends_at),
             false => since,
         };
         if self.may_be_stale(env) || (env.now.at < since && !env.is_drain_out_of_time()) {
@@ -241,7 +248,7 @@ impl Task {
         let version = self.best_state_version(spec.run);
         let purpose = match self.may_take(env, &spec, version) {
             true => Purpose::Run,
-            false if env.boot.check == Check::Pending && !drains => return,
+            false if env.boot.check == CheckState::Pending && !drains => return,
             // Perhaps only this node knows the run, so claim and park it until some node can run it.
             false if drains || waited >= turn + timing.silence_floor => Purpose::Custody,
             // This node is full. Its peers can take the run only once it is claimed.
@@ -252,7 +259,7 @@ impl Task {
         self.report_fresh_start(env);
         env.begin_spreading();
         self.claim(env, spec, Cause::Boot, purpose);
-        self.drop_found(env);
+        self.drop_found_run(env);
     }
 
     /// This node's rank among the nodes that have found the run: the best checkpoint first, then the rendezvous order.
@@ -270,11 +277,11 @@ impl Task {
 
     /// Whether some node has claimed or ended the found run, or has begun a later run. A later run that is still
     /// settling, or has withdrawn, does not count.
-    fn has_continued(&self, found: &Spec) -> bool {
+    fn is_taken_or_ended(&self, found: &Spec) -> bool {
         // A failure does not count if the run was retried since: it may come from an older disk.
         let continues = |c: &Claim| {
-            (c.run == found.run && !self.has_continued_past(c))
-                || (c.run > found.run && c.has_won())
+            (c.run == found.run && !self.has_passed_failure(c))
+                || (c.run > found.run && c.is_established())
         };
         self.claims.iter().any(continues)
             || self.local.as_deref().is_some_and(|local| continues(&local.claim()))
@@ -283,12 +290,12 @@ impl Task {
 
     /// The run that this node or a peer has found on disk, if it still takes precedence over any new run of the name.
     pub(crate) fn unclaimed_found_run(&self) -> Option<&Spec> {
-        Some(&self.found_on_disk.as_ref()?.spec).filter(|spec| !self.has_continued(spec))
+        Some(&self.found_on_disk.as_ref()?.spec).filter(|spec| !self.is_taken_or_ended(spec))
     }
 
     /// Whether a found run outranks `claim`, which is then unsettled, withdrawn, or an earlier run's end.
-    pub(crate) fn is_behind_found(&self, claim: &Claim) -> bool {
-        self.unclaimed_found_run().is_some_and(|it| match claim.has_won() {
+    pub(crate) fn found_run_outranks(&self, claim: &Claim) -> bool {
+        self.unclaimed_found_run().is_some_and(|it| match claim.is_established() {
             true => claim.phase.is_terminal() && claim.run.number < it.run.number,
             false => claim.run.number <= it.run.number,
         })
@@ -301,12 +308,12 @@ impl Task {
 
 impl Machine {
     /// Whether this node has a disk, and has claimed or yielded every run that it found there.
-    pub fn has_settled_disk(&self) -> bool {
-        self.env.config.durable && self.env.agenda.found.is_empty()
+    pub fn has_resolved_found_runs(&self) -> bool {
+        self.env.config.durable && self.env.agenda.found_on_disk.is_empty()
     }
 
-    pub(super) fn with_found_runs(&self) -> impl Iterator<Item = &Task> {
-        self.env.agenda.found.iter().filter_map(|name| self.tasks.get(name))
+    pub(super) fn tasks_found_on_disk(&self) -> impl Iterator<Item = &Task> {
+        self.env.agenda.found_on_disk.iter().filter_map(|name| self.tasks.get(name))
     }
 
     /// Whether this node's disk has an unclaimed run that a live peer could take, so that a drain must wait.
@@ -314,7 +321,7 @@ impl Machine {
         let is_here = |task: &&Task| task.found_on_disk.as_deref().is_some_and(FoundRun::is_here);
         let is_open =
             |task: &Task| task.unclaimed_found_run().is_some() && !task.may_be_stale(&self.env);
-        self.with_found_runs().filter(is_here).any(is_open)
+        self.tasks_found_on_disk().filter(is_here).any(is_open)
             && self.env.members.live().next().is_some()
     }
 
@@ -322,9 +329,9 @@ impl Machine {
         let listed = |task: &Task| {
             task.found_run().map(|run| (task.name.clone(), run, task.best_position(run)))
         };
-        let offers: Vec<_> = self.with_found_runs().filter_map(listed).collect();
-        for chunk in offers.chunks(limits::FOUND) {
-            self.env.send(peer, Message::FoundOnDisk { offers: chunk.to_vec() });
+        let offers: Vec<_> = self.tasks_found_on_disk().filter_map(listed).collect();
+        for chunk in offers.chunks(limits::FOUND_RUNS) {
+            self.env.send(peer, Message::FoundOnDisk { runs: chunk.to_vec() });
         }
     }
 }

@@ -40,7 +40,7 @@ pub enum Intent {
     /// Promise a run that starts later, unless the name has one.
     Enqueue,
     /// Join a live run, or start the next one if the last is over.
-    Again,
+    RunAgain,
 }
 
 /// Signs that a peer knows of ended runs that this node has missed. Each entry has its expiry time.
@@ -57,12 +57,12 @@ impl Env {
         if self.members.get(peer).is_some() {
             let until =
                 self.now.at + self.config.timing.convergence() + self.members.extra_timeout(peer);
-            self.retired.gaps.peers.insert(peer.clone(), until);
+            self.retired.missed_ends.peers.insert(peer.clone(), until);
         }
     }
 
-    pub(crate) fn tick_missed_ends(&mut self) {
-        let (now, MissedEnds { peers, names }) = (self.now.at, &mut self.retired.gaps);
+    pub(crate) fn expire_missed_ends(&mut self) {
+        let (now, MissedEnds { peers, names }) = (self.now.at, &mut self.retired.missed_ends);
         peers.retain(|_, until| now < *until);
         names.retain(|_, (_, until)| now < *until);
     }
@@ -73,18 +73,21 @@ impl Task {
     /// retraction can arrive first.
     pub(crate) fn expect_tombstone(&self, env: &mut Env, retracted: &Claim) {
         if self.claims.is_empty()
-            && !retracted.expired
+            && !retracted.output_expired
             && retracted.phase != Phase::Superseded
             && !self.is_in_ledger(env)
-            && env.retired.gaps.names.len() < env.config.max_names
+            && env.retired.missed_ends.names.len() < env.config.max_names
         {
             let until = env.now.at + env.config.timing.silence_floor * 2;
-            env.retired.gaps.names.insert(self.name.clone(), (retracted.session.clone(), until));
+            env.retired
+                .missed_ends
+                .names
+                .insert(self.name.clone(), (retracted.session.clone(), until));
         }
     }
 
     fn run_in_gossip(&self, env: &Env) -> Option<LastRun> {
-        let holder = self.claims.holder().filter(|claim| {
+        let holder = self.claims.addressee().filter(|claim| {
             claim.phase != Phase::Superseded && !env.is_forgotten(&claim.session)
         })?;
         // The owner and the replicas know of a run's end before gossip does.
@@ -114,15 +117,16 @@ impl Machine {
     /// A peer whose link or record is about to arrive is among them.
     pub fn peers_to_consult(&self, name: &Name, intent: Intent) -> BTreeSet<&SessionId> {
         let (env, last) = (&self.env, self.last_run(name));
-        if intent != Intent::Again && last.as_ref().is_some_and(|it| !it.is_expired) {
+        if intent != Intent::RunAgain && last.as_ref().is_some_and(|it| !it.is_expired) {
             return BTreeSet::new();
         }
-        let responds = |peer: &&SessionId| !env.unresponsive.contains(peer);
+        let responds = |peer: &&SessionId| !env.unresponsive.is_unresponsive(peer);
         let reachable = || env.members.live().filter(|it| env.is_linked(it)).filter(responds);
-        let ahead = env.retired.gaps.peers.keys().chain(env.retired.exchange.unpulled());
+        let ahead =
+            env.retired.missed_ends.peers.keys().chain(env.retired.exchange.peers_to_pull());
         let mut peers: BTreeSet<&SessionId> = ahead.filter(responds).collect();
-        match self.tasks.get(name).and_then(|task| task.claims.holder()) {
-            Some(holder) if intent != Intent::Again || holder.phase.is_terminal() => {}
+        match self.tasks.get(name).and_then(|task| task.claims.addressee()) {
+            Some(holder) if intent != Intent::RunAgain || holder.phase.is_terminal() => {}
             Some(holder) if holder.session == env.config.me => {}
             Some(holder) if reachable().any(|peer| *peer == holder.session) => {
                 peers.insert(&holder.session);
@@ -131,9 +135,9 @@ impl Machine {
             Some(_) => peers.extend(reachable()),
             None if last.is_some() => {}
             None => {
-                peers.extend(env.retired.gaps.names.get(name).map(|(peer, _)| peer));
+                peers.extend(env.retired.missed_ends.names.get(name).map(|(peer, _)| peer));
                 // Ask two of the name's witnesses, because one may have joined after the run began (Rule 13).
-                if intent != Intent::Claim && env.members.live().count() >= limits::ALWAYS_ASKED {
+                if intent != Intent::Claim && env.members.live().count() >= limits::ASK_ALL_UP_TO {
                     peers.extend(placement::rendezvous(name, reachable()).into_iter().take(2));
                 }
             }

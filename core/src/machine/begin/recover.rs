@@ -26,7 +26,7 @@ use crate::timing::Timing;
 pub(crate) const FETCH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The timeout for receiving a checkpoint of `len` bytes. It allows for a queue, and for a link of 1 MiB per second.
-pub(crate) fn transfer_time(len: u64) -> Duration {
+pub(crate) fn transfer_timeout(len: u64) -> Duration {
     FETCH_RETRY_INTERVAL * 2 + Duration::from_secs(len >> 20)
 }
 
@@ -44,8 +44,8 @@ impl Task {
         let replicas = local.prior.replicas.iter().filter(|node| **node != me.node);
         let replicas = replicas.filter_map(|node| env.members.session_of(node));
         // Do not ask a peer that has reported exactly this node's checkpoint, and no other.
-        let only = own.and_then(Branches::only);
-        let is_mine = |held: &PeerCopy| only.is_some_and(|mine| held.matches(mine));
+        let only = own.and_then(Branches::single);
+        let is_mine = |held: &PeerCopy| only.is_some_and(|mine| held.is_only_copy_of(mine));
         let replicas = replicas.filter(|s| !local.prior.holders.get(*s).is_some_and(is_mine));
         // Compare the steps too, because the branch with the lower epoch may be the longer one.
         let mine = || own.into_iter().flat_map(Branches::iter).map(|header| header.position);
@@ -63,16 +63,16 @@ impl Task {
             if asked_all { env.members.live().cloned().collect() } else { replicas };
         let run = local.draft.run;
         let now = env.now.at;
-        let Some(phase) = local.activity.same_phase() else { return };
+        let Some(phase) = local.activity.phase_as() else { return };
         let finding = Finding {
             phase,
             awaited: awaited.clone(),
-            found: Vec::new(),
+            reported: Vec::new(),
             until: now + FETCH_RETRY_INTERVAL,
             give_up_at: now + env.config.timing.state_wait,
-            asked_all,
-            failed: match &local.activity {
-                Activity::Fetching { failed, .. } => failed.clone(),
+            has_asked_all: asked_all,
+            failed_peers: match &local.activity {
+                Activity::Fetching { failed_peers: failed, .. } => failed.clone(),
                 _ => BTreeSet::new(),
             },
         };
@@ -94,7 +94,7 @@ impl Task {
         headers: Vec<Header>,
     ) {
         self.raise_found_floor(env, &headers);
-        self.compare_found(env, from, run, &headers);
+        self.compare_with_owner(env, from, run, &headers);
         let Some(local) = &mut self.local else { return };
         if local.draft.run != run {
             return;
@@ -102,10 +102,10 @@ impl Task {
         let valid = headers.into_iter().filter(|h| h.name == self.name && h.run == run);
         let Activity::Finding(finding) = &mut local.activity else {
             let valid: Vec<Header> = valid.collect();
-            return self.on_lost_state_found(env, &valid);
+            return self.unpark_if_state_found(env, &valid);
         };
         finding.awaited.remove(from);
-        finding.found.extend(valid.take(Branches::MAX).map(|header| (from.clone(), header)));
+        finding.reported.extend(valid.take(Branches::MAX).map(|header| (from.clone(), header)));
         env.agenda.dirty.insert(self.name.clone());
     }
 
@@ -121,15 +121,15 @@ impl Task {
         if !finding.awaited.is_empty() && now < finding.until {
             return env.set_alarm(&self.name, finding.until);
         }
-        if !finding.awaited.is_empty() && env.is_isolated_taker(local) {
+        if !finding.awaited.is_empty() && env.is_taker_isolated(local) {
             return self.restart_answer_timeout(env);
         }
         // In an overload, the missing answers are probably in a queue (Rule 37).
-        let is_unread = finding.awaited.iter().any(|peer| env.members.is_slow(peer));
-        let give_up = finding.give_up_at + env.config.timing.alone_after * u32::from(is_unread);
+        let is_queued = finding.awaited.iter().any(|peer| env.members.is_slow(peer));
+        let give_up = finding.give_up_at + env.config.timing.alone_after * u32::from(is_queued);
         let (floor, run) = (local.prior.floor.clone(), local.draft.run);
         let mut branches = self.branches.get(&run).cloned().unwrap_or_default();
-        for (_, header) in &finding.found {
+        for (_, header) in &finding.reported {
             branches.admit(header.clone());
         }
         if let Some(best) = branches.best_from(floor.as_ref()) {
@@ -138,7 +138,7 @@ impl Task {
                 local.spec.kind.clone(),
                 local.arrival.purpose == Purpose::RunOlderVersion,
             );
-            if env.is_newer_awaited(local, finding, &best) {
+            if env.may_get_newer_state(local, finding, &best) {
                 if now < give_up {
                     return self.repeat_state_request(env);
                 }
@@ -154,7 +154,7 @@ impl Task {
             if let Some(local) =
                 self.local.as_deref_mut().filter(|_| readable.as_ref() != Some(&best))
             {
-                local.parking.get_or_insert_default().found = branches;
+                local.parking.get_or_insert_default().found_checkpoints = branches;
             }
             // Fetch even a checkpoint that this build cannot read, to keep it for a node that can.
             return match readable {
@@ -169,7 +169,7 @@ impl Task {
         if local.draft.terms.mode == Mode::External && !env.config.import.is_before_switch() {
             return self.start_loop(env, io::Origin::Initial);
         }
-        if !finding.asked_all {
+        if !finding.has_asked_all {
             return self.ask_all_for_state(env);
         }
         // A peer that has reported a checkpoint may only be slow to answer.
@@ -192,7 +192,7 @@ impl Task {
         let live: BTreeSet<SessionId> = env.members.live().cloned().collect();
         let Some(local) = &mut self.local else { return };
         let Activity::Finding(finding) = &mut local.activity else { return };
-        (finding.asked_all, finding.awaited) = (true, live);
+        (finding.has_asked_all, finding.awaited) = (true, live);
         if *finding.phase != Phase::Recovering {
             finding.phase = HeldPhase::RECOVERING;
             self.publish(env);
@@ -217,7 +217,7 @@ impl Task {
     /// Applies the setting `on_lost_state`, because no checkpoint that descends from the floor was found.
     fn on_state_lost(&mut self, env: &mut Env, older: Option<Header>) {
         // A task that stays paused or parked needs no state yet. The search is repeated when it is to run.
-        if self.keep_if_not_to_run(env) {
+        if self.suspend_if_needed(env) {
             let parked = Phase::Parked { until_resumed: true };
             if let Some(local) = self.local.as_deref_mut().filter(|local| *local.phase() == parked)
             {
@@ -232,7 +232,7 @@ impl Task {
             .is_some_and(|local| local.arrival.resumed == Some(Resumed::WithoutState));
         let choice = if resumed { OnLostState::UseOlder } else { env.config.on_lost_state };
         let mut report = |what: &str| {
-            env.notify(Notice::StateLost { name: self.name.clone(), what: what.to_owned() });
+            env.notify(Notice::StateLost { name: self.name.clone(), fallback: what.to_owned() });
         };
         match (choice, older) {
             (OnLostState::Restart, _) => report("restarted from the initial state"),
@@ -265,9 +265,9 @@ impl Task {
     pub(crate) fn fetch_checkpoint(&mut self, env: &mut Env, header: Header) {
         let here = self.has_checkpoint(&header);
         let Some(local) = &mut self.local else { return };
-        let Some(phase) = local.activity.same_phase() else { return };
+        let Some(phase) = local.activity.phase_as() else { return };
         let (from, failed) = match &local.activity {
-            Activity::Finding(Finding { found, failed, .. }) => {
+            Activity::Finding(Finding { reported: found, failed_peers: failed, .. }) => {
                 let holders = found.iter().filter(|(_, found)| *found == header);
                 let holders = holders.map(|(session, _)| session);
                 (holders.min_by_key(|s| failed.contains(*s)).cloned(), failed.clone())
@@ -277,7 +277,7 @@ impl Task {
         let from = if here { None } else { from };
         // The checkpoint store always answers eventually, so it gets the longest timeout.
         let timeout = from.as_ref().map_or(Timing::LONGEST, |from| {
-            transfer_time(header.len) + env.members.extra_timeout(from)
+            transfer_timeout(header.len) + env.members.extra_timeout(from)
         });
         let until = env.now.at + timeout;
         local.activity = Activity::Fetching {
@@ -285,13 +285,13 @@ impl Task {
             header: Box::new(header.clone()),
             from: from.clone(),
             until,
-            failed,
+            failed_peers: failed,
         };
         if from.is_some() {
             env.set_alarm(&self.name, until);
         }
         match from {
-            None => env.push(Action::Load { header }),
+            None => env.push(Action::LoadState { header }),
             Some(from) => {
                 let message = Message::GetState {
                     name: self.name.clone(),
@@ -315,23 +315,23 @@ impl Task {
         let header = self.checkpoints(run).find(|held| held.key() == (position, writer)).cloned();
         // Ignore an unknown checkpoint, which keeps `readers` bounded. The asker tries elsewhere after its timeout.
         if let Some(header) = header {
-            self.rare.readers.insert((checkpoint_id(&header), from.clone()));
-            env.push(Action::Load { header });
+            self.rare.pending_reads.insert((checkpoint_id(&header), from.clone()));
+            env.push(Action::LoadState { header });
         }
     }
 
-    fn take_readers(&mut self, header: &Header) -> Vec<SessionId> {
-        let readers = std::mem::take(&mut self.rare.readers).into_iter();
+    fn take_state_requesters(&mut self, header: &Header) -> Vec<SessionId> {
+        let readers = std::mem::take(&mut self.rare.pending_reads).into_iter();
         let (these, others): (BTreeSet<_>, _) =
             readers.partition(|(of, _)| *of == checkpoint_id(header));
-        self.rare.readers = others;
+        self.rare.pending_reads = others;
         these.into_iter().map(|(_, reader)| reader).collect()
     }
 
     /// Handles a failed read of a checkpoint that presumably still exists. Waiting peers time out and ask elsewhere,
     /// and a local fetch is retried.
     pub(crate) fn on_load_failed(&mut self, env: &mut Env, header: &Header) {
-        self.take_readers(header);
+        self.take_state_requesters(header);
         let due = env.now.at + FETCH_RETRY_INTERVAL;
         let activity = self.local.as_deref_mut().map(|local| &mut local.activity);
         if let Some(Activity::Fetching { header: wanted, from: None, until, .. }) = activity
@@ -344,11 +344,11 @@ impl Task {
 
     /// Passes a loaded state to the peers, reconciliation, deliveries and local fetch that wait for it.
     pub(crate) fn on_loaded(&mut self, env: &mut Env, header: Header, state: Option<Bytes>) {
-        for reader in self.take_readers(&header) {
+        for reader in self.take_state_requesters(&header) {
             let message = Message::StateData { header: header.clone(), state: state.clone() };
             env.send(&reader, message);
             if state.is_some() {
-                env.note_saved(&reader, &self.name, header.position);
+                env.mark_state_saved(&reader, &self.name, header.position);
             }
         }
         self.on_branch_loaded(env, &header, state.as_ref());
@@ -380,18 +380,18 @@ impl Task {
                 }
                 let why = self.why_no_node(env, &spec, Some(header.state_version));
                 self.edit_local(|local| local.latest = Some(header.into()));
-                if !self.keep_if_not_to_run(env) {
+                if !self.suspend_if_needed(env) {
                     self.park(env, false, &why);
                 }
             }
-            None => self.fetch_failed(env),
+            None => self.on_fetch_failed(env),
         }
     }
 
     /// Repeats the search after a failed fetch, to find another holder or the next best checkpoint.
-    fn fetch_failed(&mut self, env: &mut Env) {
+    fn on_fetch_failed(&mut self, env: &mut Env) {
         let activity = self.local.as_deref_mut().map(|local| &mut local.activity);
-        if let Some(Activity::Fetching { from: Some(from), failed, .. }) = activity {
+        if let Some(Activity::Fetching { from: Some(from), failed_peers: failed, .. }) = activity {
             failed.insert(from.clone());
             let text = format!(
                 "{from} holds a checkpoint of {} and did not deliver it: this node asks other \
@@ -417,7 +417,7 @@ impl Task {
             return;
         };
         if late || env.members.is_gone(from) {
-            self.fetch_failed(env);
+            self.on_fetch_failed(env);
         } else {
             let until = *until;
             env.set_alarm(&self.name, until);
@@ -443,12 +443,12 @@ impl Task {
         local.latest = header.clone().map(Into::into);
         if let Some(header) = &header {
             // Peers that already have this checkpoint count as having acknowledged it.
-            let have = local.prior.holders.iter().filter(|(_, held)| held.matches(header));
+            let have = local.prior.holders.iter().filter(|(_, held)| held.is_only_copy_of(header));
             let have = have.map(|(session, _)| session).filter(|s| !env.members.is_gone(s));
             have.for_each(|session| local.replicas.copies.acknowledge(session, header.position));
         }
         self.inherit_backoff(header.as_ref().map_or(0, |header| header.position.seq));
-        if self.cancel_before_start(env) || self.keep_if_not_to_run(env) {
+        if self.cancel_before_start(env) || self.suspend_if_needed(env) {
             return;
         }
         if self.isolate_if_needed(env) {
@@ -459,12 +459,13 @@ impl Task {
         if !self.local.as_deref().is_some_and(may_run) {
             return self.ask_for_votes(env, from);
         }
-        let (as_is, is_cancelled) = (self.retry_unreadable(), self.current_command().is_cancel());
+        let (may_drop_fields, is_cancelled) =
+            (self.retry_unreadable(), self.current_command().is_cancel());
         let command_version = self.command_version();
         let Some(local) = &mut self.local else { return };
         (local.loop_state.is_undoing, local.loop_state.command_version) =
             (is_cancelled, command_version);
-        (local.draft.resting, local.draft.state_lost) = (false, false);
+        (local.draft.is_waiting, local.draft.state_lost) = (false, false);
         local.draft.note.clear();
         local.activity = Activity::Running;
         if local.draft.mostly_waits && local.spec.needs_slot() {
@@ -477,22 +478,29 @@ impl Task {
         ) = (env.now.at, env.now.at, None);
         (local.loop_state.woke_at, local.loop_state.is_waking) = (env.now.at, false);
         let ran_here = local.loop_state.start_epoch.replace(local.draft.epoch).is_some();
-        (local.loop_state.unstoppable, local.loop_state.stop_by, local.replicas.is_just_started) =
-            (false, None, header.is_some());
-        let is_recorded = local.loop_state.is_recorded;
-        let failed = local.draft.failed_attempts.as_ref().map_or(0, |failed| failed.times);
+        (
+            local.loop_state.is_unstoppable,
+            local.loop_state.stop_by,
+            local.replicas.is_just_started,
+        ) = (false, None, header.is_some());
+        let is_recorded = local.loop_state.is_start_recorded;
+        let failed_attempts =
+            local.draft.failed_attempts.as_ref().map_or(0, |failed_attempts| failed_attempts.count);
         let deaths = &local.draft.deaths;
-        let closely =
+        let commit_all_for =
             if deaths.is_in_isolated_retry() { deaths.retry_duration() } else { Duration::ZERO };
         let len = header.as_ref().map_or(0, |header| header.len);
-        let proof =
-            if local.draft.is_blamed() { env.survival_time(local, len) } else { Duration::ZERO };
+        let prove_after = if local.draft.is_blamed() {
+            env.min_survival_time(local, len)
+        } else {
+            Duration::ZERO
+        };
         local.handover = None;
         let lease = local.draft.lease();
         let (spec, cause, source) =
             (local.spec.clone(), local.arrival.cause, local.arrival.from.clone());
-        let freed = local.arrival.free_since.take();
-        let lineage = header.as_ref().map(Header::lineage_after).unwrap_or_default();
+        let freed = local.arrival.released_at.take();
+        let lineage = header.as_ref().map(Header::next_lineage).unwrap_or_default();
         let seq = header.as_ref().map_or(0, |header| header.position.seq);
         if !is_recorded {
             self.store_run_record(env);
@@ -506,29 +514,29 @@ impl Task {
             from,
             lineage,
             seq,
-            may_drop_fields: as_is,
-            failed_attempts: failed,
-            commit_all_for: closely,
-            prove_after: proof,
+            may_drop_fields,
+            failed_attempts,
+            commit_all_for,
+            survival_time: prove_after,
         });
         // A task that only stopped for a reconciliation has not moved, so no start is reported.
         if !ran_here {
             let reason = self.local.as_deref().and_then(|local| self.start_reason(env, local));
             let (name, from) = (self.name.clone(), source);
-            env.notify(Notice::Started { name, epoch, cause, reason, from, freed });
+            env.notify(Notice::Started { name, epoch, cause, reason, from, freed_at: freed });
         }
     }
 }
 
 impl Env {
     /// Whether a peer that has not answered may have a newer checkpoint than `best`.
-    fn is_newer_awaited(&self, local: &Local, finding: &Finding, best: &Header) -> bool {
+    fn may_get_newer_state(&self, local: &Local, finding: &Finding, best: &Header) -> bool {
         let PriorState { replicas, holders, epoch, .. } = &local.prior;
         let me = &self.config.me;
         let is_mine = best.writer == *me && epoch.is_none_or(|ran| best.position.epoch >= ran);
         let replica_answered = is_mine
             || replicas.contains(&me.node)
-            || finding.found.iter().any(|(from, _)| replicas.contains(&from.node));
+            || finding.reported.iter().any(|(from, _)| replicas.contains(&from.node));
         finding.awaited.iter().any(|silent| {
             let holds_more = holders.get(silent).is_some_and(|held| held.position > best.position);
             holds_more || !replica_answered && replicas.contains(&silent.node)

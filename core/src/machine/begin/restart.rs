@@ -12,31 +12,31 @@ use crate::machine::task::Task;
 use crate::machine::{Env, Machine, MachineConfig, OnLostState};
 use crate::message::Message;
 use crate::mode::Mode;
-use crate::restart::{self, Present, RestartStatus, StopRecord, bounded};
+use crate::restart::{self, PresentNodes, RestartStatus, StopRecord, truncated_set};
 use crate::time::Time;
 
 /// This node's view of a restart of the whole cluster.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Restart {
-    pub own: RestartStatus,
-    pub peers: BTreeMap<SessionId, RestartStatus>,
-    /// The peers that were sent the current value of `Restart::own`.
-    pub sent_to: BTreeSet<SessionId>,
+    pub own_status: RestartStatus,
+    pub peer_statuses: BTreeMap<SessionId, RestartStatus>,
+    /// The peers that were sent the current value of `Restart::own_status`.
+    pub informed_peers: BTreeSet<SessionId>,
     /// Absent nodes that stopped later than the present ones, and so may have newer states.
     missing_successors: BTreeSet<NodeId>,
     /// Absent nodes that stopped last together, and may have all copies of a task.
     missing_companions: BTreeSet<NodeId>,
     /// Found runs may be claimed from this time on, when the wait for absent nodes is over.
-    pub waited_until: Time,
+    pub wait_ends_at: Time,
     /// The awaited nodes without which the cluster has resumed.
-    given_up: BTreeSet<NodeId>,
+    skipped_nodes: BTreeSet<NodeId>,
     /// The cluster may have resumed without this node's newer states.
     pub may_be_ahead: bool,
     /// This node stopped last, and the cluster has resumed without it.
     pub was_skipped: bool,
     pub unmerged: Option<UnmergedStates>,
     has_warned: bool,
-    /// The last value sent in [`Action::Resuming`]: lookups may lack runs that are still only on disks.
+    /// The last value sent in [`Action::SetResuming`]: lookups may lack runs that are still only on disks.
     is_resuming: bool,
 }
 
@@ -44,15 +44,15 @@ impl Restart {
     pub(crate) fn new(config: &MachineConfig) -> Self {
         let record = config.last_stop.clone();
         let peers = config.members.iter().filter(|_| !record.is_planned);
-        let peers_at_crash = bounded(peers.map(|it| it.node.clone()));
+        let peers_at_crash = truncated_set(peers.map(|it| it.node.clone()));
         Self {
             may_be_ahead: record.was_last(),
-            own: RestartStatus { record, peers_at_crash, ..RestartStatus::default() },
+            own_status: RestartStatus { record, peers_at_crash, ..RestartStatus::default() },
             ..Self::default()
         }
     }
 
-    fn missing(&self) -> impl Iterator<Item = &NodeId> {
+    fn missing_nodes(&self) -> impl Iterator<Item = &NodeId> {
         self.missing_successors.union(&self.missing_companions)
     }
 }
@@ -64,32 +64,33 @@ impl Machine {
     }
 
     /// The error for a call that must wait for absent nodes, if any are awaited.
-    pub fn restart_wait(&self) -> Option<CallError> {
-        self.env.restart.missing().next().map(|_| self.env.awaits_nodes_error())
+    pub fn restart_wait_error(&self) -> Option<CallError> {
+        self.env.restart.missing_nodes().next().map(|_| self.env.awaits_nodes_error())
     }
 
     /// Tells the peers whether their lookups may still lack runs from this node's disk.
-    pub(crate) fn report_unclaimed(&mut self) {
+    pub(crate) fn update_has_unclaimed(&mut self) {
         let config = &self.env.config;
-        let mut unclaimed = self.with_found_runs().filter_map(Task::unclaimed_found_run);
+        let mut unclaimed = self.tasks_found_on_disk().filter_map(Task::unclaimed_found_run);
         let has_unclaimed = config.last_stop.successors.is_empty()
             && unclaimed.any(|it| !config.is_in_store(&it.kind));
         drop(unclaimed);
         let restart = &mut self.env.restart;
-        if std::mem::replace(&mut restart.own.has_unclaimed, has_unclaimed) != has_unclaimed {
-            restart.sent_to.clear();
+        if std::mem::replace(&mut restart.own_status.has_unclaimed, has_unclaimed) != has_unclaimed
+        {
+            restart.informed_peers.clear();
         }
     }
 }
 
 impl Env {
     pub(crate) fn awaited_nodes(&self) -> Vec<NodeId> {
-        self.restart.missing().cloned().collect()
+        self.restart.missing_nodes().cloned().collect()
     }
 
     /// Whether a new run must wait for an absent node that may have its name. The external store knows its names.
     pub(crate) fn delays_new_run(&self, kind: &Kind) -> bool {
-        self.restart.missing().next().is_some() && !self.config.is_in_store(kind)
+        self.restart.missing_nodes().next().is_some() && !self.config.is_in_store(kind)
     }
 
     /// Whether an absent node may have newer states than this node's files.
@@ -100,7 +101,7 @@ impl Env {
     }
 
     /// Whether this node stopped before other nodes, and the runs on their disks have yet to be claimed.
-    pub(crate) fn awaits_later_disks(&self) -> bool {
+    pub(crate) fn awaits_successors(&self) -> bool {
         self.restart.is_resuming && !self.config.last_stop.successors.is_empty()
     }
 
@@ -108,27 +109,27 @@ impl Env {
         if self.members.get(from).is_none() {
             return;
         }
-        let was_current = self.restart.peers.get(from).is_some_and(|it| it.is_current);
+        let was_current = self.restart.peer_statuses.get(from).is_some_and(|it| it.is_current);
         if status.is_current && !was_current {
-            self.spread_to_newcomer();
+            self.schedule_spreading();
         }
-        self.join_spreading(status.spreading_time_left);
+        self.open_spread_window(status.spreading_time_left);
         // Adopt the cluster's origin now: the peer may leave early, and must recognize this node's directory on return.
         if status.is_current {
-            let own = &mut self.restart.own.record;
+            let own = &mut self.restart.own_status.record;
             own.origin = own.origin.or(status.record.origin);
         }
         if status.record.skipped.contains(&self.config.me.node) {
             self.restart.may_be_ahead = true;
             self.restart.was_skipped = self.config.last_stop.was_last();
         }
-        self.restart.peers.insert(from.clone(), status);
+        self.restart.peer_statuses.insert(from.clone(), status);
         self.tick_restart();
     }
 
     /// Continues without the absent nodes, on the decision of an operator or of `on_lost_state`.
-    pub(crate) fn stop_waiting(&mut self) {
-        let missing = bounded(self.awaited_nodes());
+    pub(crate) fn skip_awaited_nodes(&mut self) {
+        let missing = truncated_set(self.awaited_nodes());
         if missing.is_empty() {
             return;
         }
@@ -137,7 +138,7 @@ impl Env {
             join_ids(&missing)
         )));
         self.become_current(missing);
-        self.restart.own.record.companions.clear();
+        self.restart.own_status.record.companions.clear();
         self.tick_restart();
     }
 
@@ -146,25 +147,25 @@ impl Env {
             return;
         }
         let members = &self.members;
-        self.restart.peers.retain(|peer, _| members.get(peer).is_some());
-        self.restart.sent_to.retain(|peer| members.get(peer).is_some());
-        self.find_missing();
+        self.restart.peer_statuses.retain(|peer, _| members.get(peer).is_some());
+        self.restart.informed_peers.retain(|peer| members.get(peer).is_some());
+        self.update_missing_nodes();
         self.report_resuming();
         let Some(up_since) = self.boot.up_since() else { return self.send_restart_status() };
         if self.has_stale_files() {
             // Gossip needs this time to bring the ends and commands that a returning node has.
-            self.restart.waited_until = self.now.at + self.config.timing.convergence();
+            self.restart.wait_ends_at = self.now.at + self.config.timing.convergence();
         }
         if self.restart.missing_successors.is_empty() {
-            self.follow_cluster();
+            self.try_become_current();
         }
         self.send_restart_status();
         let is_overdue = self.now.at.since(up_since) >= self.config.timing.boot_wait;
-        if !is_overdue || self.drain.is_some() || self.restart.missing().next().is_none() {
+        if !is_overdue || self.drain.is_some() || self.restart.missing_nodes().next().is_none() {
             return;
         }
         if self.config.on_lost_state != OnLostState::Park {
-            self.stop_waiting();
+            self.skip_awaited_nodes();
         } else if !std::mem::replace(&mut self.restart.has_warned, true) {
             self.notify(Notice::Warning(self.awaits_nodes_error().to_string()));
         }
@@ -176,32 +177,36 @@ impl Env {
         let uses_store =
             self.config.mode == Mode::External && !self.config.import.is_before_switch();
         let is_resuming = (self.has_stale_files() && !uses_store)
-            || self.restart.own.has_unclaimed
-            || self.restart.peers.iter().any(|(peer, status)| status.has_unclaimed && counts(peer));
+            || self.restart.own_status.has_unclaimed
+            || self
+                .restart
+                .peer_statuses
+                .iter()
+                .any(|(peer, status)| status.has_unclaimed && counts(peer));
         if std::mem::replace(&mut self.restart.is_resuming, is_resuming) != is_resuming {
-            self.push(Action::Resuming(is_resuming));
+            self.push(Action::SetResuming(is_resuming));
         }
     }
 
     pub(crate) fn awaits_nodes_error(&self) -> CallError {
-        let nodes = join_ids(self.restart.missing());
+        let nodes = join_ids(self.restart.missing_nodes());
         CallError::AwaitsNodes { nodes, here: self.config.me.node.clone() }
     }
 
-    fn present_nodes(&self) -> Present<'_> {
+    fn present_nodes(&self) -> PresentNodes<'_> {
         // A joining node's stop record counts at once. If its files are awaited, it counts only once it is up.
         let is_present = |session: &SessionId| {
-            let is_awaited = || self.restart.missing().any(|node| *node == session.node);
+            let is_awaited = || self.restart.missing_nodes().any(|node| *node == session.node);
             self.members
                 .get(session)
                 .is_some_and(|it| it.is_live() || it.is_joining() && !is_awaited())
         };
-        let peers = self.restart.peers.iter().filter(|(session, _)| is_present(session));
-        let all = peers.chain([(&self.config.me, &self.restart.own)]);
+        let peers = self.restart.peer_statuses.iter().filter(|(session, _)| is_present(session));
+        let all = peers.chain([(&self.config.me, &self.restart.own_status)]);
         all.map(|(session, status)| (&session.node, status)).collect()
     }
 
-    fn find_missing(&mut self) {
+    fn update_missing_nodes(&mut self) {
         let present = self.present_nodes();
         // A node of an older release resumes tasks without waiting, and sends no record.
         let is_mixed = self.members.iter().any(|(_, peer)| {
@@ -217,18 +222,21 @@ impl Env {
         let is_skipped = |node: &&NodeId| {
             present.values().any(|it| it.is_current && it.record.skipped.contains(node))
         };
-        let given_up = self.restart.missing().filter(is_skipped).chain(&self.restart.given_up);
-        self.restart.given_up = bounded(given_up.cloned());
+        let skipped =
+            self.restart.missing_nodes().filter(is_skipped).chain(&self.restart.skipped_nodes);
+        self.restart.skipped_nodes = truncated_set(skipped.cloned());
         (self.restart.missing_successors, self.restart.missing_companions) = missing;
     }
 
     /// Marks this node as part of the running cluster once a peer is, or the wait is over. No successor may be missing.
-    fn follow_cluster(&mut self) {
-        let own = &self.restart.own;
-        if own.is_current || self.present_nodes().values().any(|it| it.continues(&own.record)) {
+    fn try_become_current(&mut self) {
+        let own = &self.restart.own_status;
+        if own.is_current
+            || self.present_nodes().values().any(|it| it.continues_cluster(&own.record))
+        {
             self.become_current(BTreeSet::new());
-        } else if self.drain.is_some() || self.is_wait_for_peers_over() {
-            let absent = self.boot.missing().map(|(node, _)| node);
+        } else if self.drain.is_some() || self.is_boot_wait_over() {
+            let absent = self.boot.missing_nodes().map(|(node, _)| node);
             self.become_current(absent.filter(|it| own.peers_at_crash.contains(it)).collect());
         }
     }
@@ -237,21 +245,21 @@ impl Env {
         let present = self.present_nodes();
         let origin = present.values().filter_map(|it| it.record.origin).min();
         // A skipped node stays on the list until it has returned, and has read the list.
-        let sources = present.values().filter(|_| !self.restart.own.is_current).copied();
-        let skipped = sources.chain([&self.restart.own]).flat_map(|it| &it.record.skipped);
+        let sources = present.values().filter(|_| !self.restart.own_status.is_current).copied();
+        let skipped = sources.chain([&self.restart.own_status]).flat_map(|it| &it.record.skipped);
         let has_rejoined = |it: &&RestartStatus| it.is_current && it.record.origin == origin;
         let skipped = skipped.filter(|node| !present.get(node).is_some_and(has_rejoined));
         let record = StopRecord {
             origin: origin.or(Some(self.config.me.nonce)),
             companions: self.restart.missing_companions.clone(),
-            skipped: bounded(skipped.cloned().chain(without)),
+            skipped: truncated_set(skipped.cloned().chain(without)),
             ..StopRecord::default()
         };
-        let own = &mut self.restart.own;
+        let own = &mut self.restart.own_status;
         if !own.is_current || own.record != record {
             (own.is_current, own.record) = (true, record);
             own.peers_at_crash.clear();
-            self.restart.sent_to.clear();
+            self.restart.informed_peers.clear();
         }
     }
 
@@ -259,17 +267,15 @@ impl Env {
         let can_relay = |via| self.members.supports(via, Feature::Restarts);
         let due = self.members.iter().filter(|(session, peer)| {
             peer.supports(Feature::Restarts)
-                && !self.restart.sent_to.contains(session)
+                && !self.restart.informed_peers.contains(session)
                 && (peer.linked || self.relay_to(session).is_some_and(can_relay))
         });
         for to in due.map(|(session, _)| session.clone()).collect::<Vec<_>>() {
-            let spreads_for = self.spreading_time_left();
-            let status = Box::new(RestartStatus {
-                spreading_time_left: spreads_for,
-                ..self.restart.own.clone()
-            });
+            let spreading_time_left = self.spreading_time_left();
+            let status =
+                Box::new(RestartStatus { spreading_time_left, ..self.restart.own_status.clone() });
             self.send(&to, Message::Restart { status });
-            self.restart.sent_to.insert(to);
+            self.restart.informed_peers.insert(to);
         }
     }
 }
@@ -293,12 +299,12 @@ impl Task {
 
     /// Reports a run that is about to resume although an awaited node has not returned.
     pub(crate) fn report_stale_resume(&self, env: &mut Env) {
-        if !env.restart.given_up.is_empty() && self.was_found_without_store(env) {
+        if !env.restart.skipped_nodes.is_empty() && self.was_found_without_store(env) {
             let what = format!(
                 "continued from a checkpoint that may be older than the one on {}",
-                join_ids(&env.restart.given_up)
+                join_ids(&env.restart.skipped_nodes)
             );
-            env.notify(Notice::StateLost { name: self.name.clone(), what });
+            env.notify(Notice::StateLost { name: self.name.clone(), fallback: what });
         }
     }
 }

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use super::start::same_kind;
+use super::start::require_same_kind;
 use super::witnesses;
 use crate::branch::{Position, higher_floor};
 use crate::claim::{Claim, Phase, Spec};
@@ -27,11 +27,11 @@ use crate::time::Time;
 impl Task {
     /// Publishes a claim with an epoch above all that were seen for the name, and asks the peers about it.
     pub(crate) fn claim(&mut self, env: &mut Env, spec: Spec, cause: Cause, purpose: Purpose) {
-        self.claim_quietly(env, spec, (cause, purpose), None);
+        self.claim_maybe_quiet(env, spec, (cause, purpose), None);
     }
 
     /// Like [`Self::claim`], but with `quiet_until` the claim is kept from the peers for a short time (Rule 30).
-    pub(super) fn claim_quietly(
+    pub(super) fn claim_maybe_quiet(
         &mut self,
         env: &mut Env,
         spec: Spec,
@@ -42,7 +42,7 @@ impl Task {
             Some(_) => Some(Default::default()),
             None => (cause == Cause::Start).then(|| self.witnesses(env, &spec)).flatten(),
         };
-        let top = self.claims.top_of(spec.run);
+        let top = self.claims.highest_of(spec.run);
         let mut prior = self.prior_state(spec.run, top);
         let (arrival, strikes, deaths);
         match self.local.as_deref().filter(|old| old.draft.run == spec.run) {
@@ -59,7 +59,7 @@ impl Task {
                 prior.epoch = kept.and_then(|old| old.prior.epoch).or(prior.epoch);
                 prior.needs_crash_report = is_takeover(cause) && !self.has_witnessed_step(env);
                 arrival = self.arrival(env, spec.run, cause, purpose);
-                (strikes, deaths) = self.deaths_so_far(env, &spec, cause);
+                (strikes, deaths) = self.deaths_for_claim(env, &spec, cause);
             }
         }
         let draft = Claim {
@@ -70,7 +70,7 @@ impl Task {
             run: spec.run,
             epoch: self.next_epoch(env),
             phase: (),
-            terms: env.config.terms_of(&spec.kind),
+            terms: env.config.takeover_terms(&spec.kind),
             replicas: prior.replicas.clone(),
             floor: prior.floor.clone(),
             checkpointed: prior.checkpointed,
@@ -78,12 +78,12 @@ impl Task {
             deaths: deaths.with_isolated_retry(purpose == Purpose::IsolatedRetry),
             note: top
                 .filter(|_| cause != Cause::Unparked)
-                .map(Claim::failed_undo)
+                .map(Claim::failed_undo_note)
                 .unwrap_or_default(),
             parked_at_version: top.map_or(0, |top| top.parked_at_version),
-            expired: false,
+            output_expired: false,
             release_reported: false,
-            resting: false,
+            is_waiting: false,
             mostly_waits: self.mostly_waits(spec.run),
             state_lost: arrival.keep_as.is_some() && top.is_some_and(|top| top.state_lost),
             interrupted_step: self.last_interrupted_step(spec.run),
@@ -104,8 +104,8 @@ impl Task {
             awaited,
             has_answer: false,
             has_rival: false,
-            since: env.now.at,
-            past,
+            claimed_at: env.now.at,
+            name_history: past,
             until,
         }));
         self.set_spec(spec.clone());
@@ -145,8 +145,8 @@ impl Task {
 
     /// Determines the previous owner of a run that is being claimed, and whether the run must stay paused or parked.
     fn arrival(&self, env: &Env, run: RunId, cause: Cause, purpose: Purpose) -> Arrival {
-        let top = self.claims.top_of(run).filter(|_| cause != Cause::Unparked);
-        let keep = top.and_then(|top| StoppedPhase::until_resumed(&top.phase));
+        let top = self.claims.highest_of(run).filter(|_| cause != Cause::Unparked);
+        let keep = top.and_then(|top| StoppedPhase::if_awaiting_resume(&top.phase));
         // If this claim follows an accepted handover offer, the offer supplies the previous owner and the phase.
         let accepted =
             self.local.as_deref().filter(|old| matches!(old.activity, Activity::Incoming { .. }));
@@ -165,12 +165,12 @@ impl Task {
     pub(crate) fn next_epoch(&self, env: &Env) -> Epoch {
         // `claims.epoch()` also covers the epochs of all local checkpoints.
         let retired = env.tombstone(&self.name).map(|tombstone| tombstone.epoch);
-        let above = self.claims.epoch().max(retired).map_or(Epoch(1), Epoch::next);
-        match self.claims.top() {
+        let above = self.claims.highest_epoch().max(retired).map_or(Epoch(1), Epoch::next);
+        match self.claims.highest() {
             Some(top) if planted(Bug::EpochReused) => top.epoch,
             Some(_) => above,
             None if planted(Bug::EpochNotFloored) => above,
-            None => above.max(Epoch(env.now.unix())),
+            None => above.max(Epoch(env.now.unix_secs())),
         }
     }
 
@@ -212,7 +212,7 @@ impl Task {
         for claim in same() {
             let source = matches!(claim.phase, Phase::Transferred { .. } | Phase::Released);
             for node in claim.replicas.iter().chain(source.then_some(&claim.session.node)) {
-                if !replicas.contains(node) && replicas.len() < limits::OF_ONE {
+                if !replicas.contains(node) && replicas.len() < limits::PER_NAME {
                     replicas.push(node.clone());
                 }
             }
@@ -251,13 +251,13 @@ impl Task {
         }
         let nodes = local.callers.iter().filter_map(|caller| match caller {
             Caller::Remote(session, _) => Some(session.clone()),
-            Caller::Here(_) | Caller::Waking(_) | Caller::Claimed { .. } => None,
+            Caller::Here(_) | Caller::Waking(_) | Caller::Polled { .. } => None,
         });
         self.ask_peers(env, nodes.collect::<Vec<_>>());
     }
 
     /// Asks all peers, because the witnesses cannot settle the claim alone. The timeout starts again.
-    pub(crate) fn ask_beyond_witnesses(&mut self, env: &mut Env) {
+    pub(crate) fn ask_all_peers(&mut self, env: &mut Env) {
         if let Some(Activity::Settling(settling)) =
             self.local.as_deref_mut().map(|it| &mut it.activity)
             && settling.ask_all_at.take().is_some()
@@ -285,10 +285,10 @@ impl Task {
     pub(crate) fn on_answer(&mut self, env: &mut Env, from: &SessionId, answer: Answer) {
         let has_rival = !answer.knows_no_rival();
         if has_rival {
-            self.ask_beyond_witnesses(env);
+            self.ask_all_peers(env);
         }
         let name = answer.name;
-        for claim in answer.known {
+        for claim in answer.known_claims {
             if claim.name == name {
                 self.learn_claim(env, claim);
             }
@@ -299,7 +299,7 @@ impl Task {
         }
         let run = local.draft.run;
         if let Some(position) = answer.newest_copy {
-            let held = PeerCopy { position, only_mark: answer.only_copy_hash };
+            let held = PeerCopy { position, only_copy_hash: answer.only_copy_hash };
             local.prior.holders.insert(from.clone(), held);
             local.prior.checkpointed = true;
         }
@@ -340,14 +340,14 @@ impl Task {
                 return self.withdraw_claim(env, mine);
             }
             Verdict::Ok | Verdict::Yields | Verdict::Forgotten => {
-                settling.past = settling.past.max(answer.history);
+                settling.name_history = settling.name_history.max(answer.history);
                 settling.has_answer |= settling.awaited.remove(from);
             }
         }
         if answer.verdict == Verdict::Forgotten && self.abandon_takeover_of_forgotten(env) {
             return;
         }
-        self.ask_peers(env, answer.askers.into_iter().take(limits::OF_ONE));
+        self.ask_peers(env, answer.askers.into_iter().take(limits::PER_NAME));
         env.agenda.dirty.insert(name);
     }
 
@@ -359,14 +359,14 @@ impl Task {
         found: Spec,
         position: Option<Position>,
     ) {
-        self.close(env, FinalPhase::RELEASED);
+        self.close_claim(env, FinalPhase::RELEASED);
         if let Some(same) =
-            self.local.as_ref().map(|local| same_kind(&local.spec.kind, &found.kind))
+            self.local.as_ref().map(|local| require_same_kind(&local.spec.kind, &found.kind))
         {
-            self.close(env, FinalPhase::SUPERSEDED);
+            self.close_claim(env, FinalPhase::SUPERSEDED);
             self.answer_callers(env, same.map(|()| found.run));
         }
-        self.on_found_elsewhere(env, from, found, position);
+        self.adopt_found_run(env, from, found, position);
     }
 
     /// Handles the answer that a peer has forgotten the previous owner. This node forgets that session too, and
@@ -387,24 +387,24 @@ impl Task {
             return false;
         }
         // Use `Superseded`, because a released claim would be taken over.
-        self.close(env, FinalPhase::SUPERSEDED);
+        self.close_claim(env, FinalPhase::SUPERSEDED);
         self.answer_callers(env, Err(CallError::Superseded));
         true
     }
 
     /// Withdraws this node's claim in favour of `holder`, whose run the waiting callers then join.
     pub(crate) fn withdraw_claim(&mut self, env: &mut Env, holder: Claim) {
-        let (run, won) = (holder.run, holder.has_won() || holder.session == env.config.me);
+        let (run, won) = (holder.run, holder.is_established() || holder.session == env.config.me);
         if holder.session != env.config.me {
             self.learn_claim(env, holder);
         }
-        self.close(env, FinalPhase::RELEASED);
+        self.close_claim(env, FinalPhase::RELEASED);
         // Pause before the next claim, or this node would retry in a tight loop if `holder` is gone or unreachable.
         let until = env.now.at + env.config.timing.gossip_interval;
         self.rare.claim_again_at = Some(until);
         // Another run has the name, so this run ends and no node takes it over (Rule 8).
         if self.local.as_ref().is_some_and(|local| local.draft.run != run) {
-            self.close(env, FinalPhase::SUPERSEDED);
+            self.close_claim(env, FinalPhase::SUPERSEDED);
         }
         if won {
             return self.answer_callers(env, Ok(run));
@@ -412,7 +412,7 @@ impl Task {
         // The other claim is not settled either, so the callers wait for its outcome.
         if let Some(local) = &mut self.local {
             let (spec, callers) = (local.spec.clone(), std::mem::take(&mut local.callers));
-            self.follow_claim(env, spec, run, callers);
+            self.wait_for_claim(env, spec, run, callers);
         }
     }
 
@@ -425,11 +425,11 @@ impl Task {
             return self.withdraw_claim(env, better);
         }
         // A higher claim that is released, or whose session is gone, does not hold the name. Claim again above it.
-        let above = self.claims.epoch().is_some_and(|seen| seen > mine.epoch);
+        let above = self.claims.highest_epoch().is_some_and(|seen| seen > mine.epoch);
         let is_beaten_by_inactive = self
             .claims
             .iter()
-            .any(|other| other.beats(&mine) && (other.phase.is_free() || env.is_void(other)));
+            .any(|other| other.outranks(&mine) && (other.phase.is_free() || env.is_void(other)));
         if above && is_beaten_by_inactive {
             return self.claim_again(env, local.arrival.cause, local.arrival.purpose);
         }
@@ -439,23 +439,23 @@ impl Task {
         if let Some(at) = settling.ask_all_at.filter(|_| unanswered) {
             match env.now.at < at {
                 true => env.set_alarm(&self.name, at),
-                false => self.ask_beyond_witnesses(env),
+                false => self.ask_all_peers(env),
             }
         } else if unanswered
             && env.now.at < until
             && !self.may_skip_unresponsive(env, local, settling)
         {
             env.set_alarm(&self.name, until);
-        } else if unanswered && (env.is_isolated_taker(local) || may_have_ended) {
+        } else if unanswered && (env.is_taker_isolated(local) || may_have_ended) {
             self.restart_answer_timeout(env);
         } else if env.expects_late_answer(settling, &local.arrival) {
             self.ask_late_peers(env);
-        } else if self.may_be_on_a_disk(env, local, settling.past) {
+        } else if self.may_be_on_a_disk(env, local, settling.name_history) {
             // Also ask the peers that have joined meanwhile.
             let peers: Vec<SessionId> = env.members.peers_to_ask().cloned().collect();
             self.ask_peers(env, peers);
             env.set_alarm_in(&self.name, env.config.timing.gossip_interval);
-        } else if env.awaits_copy(local) {
+        } else if env.retry_awaits_replica(local) {
             env.set_alarm_in(&self.name, TICK_INTERVAL / 10);
         } else {
             self.on_settled(env);
@@ -466,7 +466,7 @@ impl Task {
     /// answered, so that at most one side of a partition skips the wait.
     fn may_skip_unresponsive(&self, env: &Env, local: &Local, settling: &Settling) -> bool {
         let is_bystander = |peer: &SessionId| {
-            env.unresponsive.contains(peer)
+            env.unresponsive.is_unresponsive(peer)
                 && !self.rare.askers.contains(peer)
                 && self.claims.get(peer).is_none()
         };
@@ -481,7 +481,7 @@ impl Task {
     /// Whether a seemingly new name may be on the disk of a node that has not returned from a full restart (Rule 14).
     fn may_be_on_a_disk(&self, env: &Env, local: &Local, reported: NameHistory) -> bool {
         let past = env.boot.name_history(env.now.at, env.config.timing.boot_wait).max(reported);
-        let begun = |claim: &Claim| claim.run == local.draft.run && claim.phase.has_begun();
+        let begun = |claim: &Claim| claim.run == local.draft.run && claim.phase.is_settled_owner();
         // The external store's ledger would know of an existing run.
         let has_row = env.config.has_ledger && env.config.is_in_store(&local.spec.kind);
         ((past == NameHistory::Awaited && !has_row) || env.delays_new_run(&local.spec.kind))
@@ -495,10 +495,10 @@ impl Task {
     fn ask_late_peers(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         let Activity::Settling(settling) = &mut local.activity else { return };
-        let waited = env.now.at.since(settling.since);
-        settling.until = settling.since + (waited * 2).min(env.config.timing.alone_after);
+        let waited = env.now.at.since(settling.claimed_at);
+        settling.until = settling.claimed_at + (waited * 2).min(env.config.timing.alone_after);
         env.set_alarm(&self.name, settling.until);
-        let waited = env.now.at.since(settling.since);
+        let waited = env.now.at.since(settling.claimed_at);
         let late = settling.awaited.iter().filter(|peer| waited >= env.members.extra_timeout(peer));
         for to in late.cloned().collect::<Vec<_>>() {
             env.out.ask(to, local);
@@ -523,9 +523,9 @@ impl Task {
             .iter()
             .filter(|other| other.session != mine.session)
             .find(|other| {
-                let above = other.beats(mine) && !other.yields_to(mine);
+                let above = other.outranks(mine) && !other.yields_to(mine);
                 let holds = other.phase.holds_name() && !env.is_void(other);
-                other.ends(mine) || (holds && (above || mine.yields_to(other)))
+                other.ends_run_of(mine) || (holds && (above || mine.yields_to(other)))
             })
             .cloned()
     }
@@ -535,7 +535,8 @@ impl Task {
     pub(crate) fn withdraw_if_beaten(&mut self, env: &mut Env) -> bool {
         let local = self.local.as_deref();
         let better = local.and_then(|local| self.winning_claim(env, &local.claim()));
-        let better = better.filter(|other| other.phase.is_terminal() || other.phase.has_begun());
+        let better =
+            better.filter(|other| other.phase.is_terminal() || other.phase.is_settled_owner());
         better.map(|better| self.withdraw_claim(env, better)).is_some()
     }
 
@@ -557,7 +558,7 @@ impl Task {
         {
             local.arrival.keep_as.get_or_insert(StoppedPhase::parked(false));
         }
-        if !self.cancel_or_keep(env) {
+        if !self.cancel_or_suspend(env) {
             self.recover_state(env);
         }
     }
@@ -566,7 +567,7 @@ impl Task {
 impl Machine {
     /// Repeats the open questions to a peer that has reconnected or returned. A takeover also asks a peer that it had
     /// skipped as gone, because that peer may still run the task.
-    pub(crate) fn ask_again(&mut self, session: &SessionId) {
+    pub(crate) fn repeat_questions_to(&mut self, session: &SessionId) {
         let is_live = self.env.members.live().any(|live| live == session);
         self.update_all(|task, env| {
             let Some(local) = task.local.as_deref() else { return };
@@ -609,21 +610,21 @@ impl Env {
         };
         let is_late = |session: &SessionId| {
             self.members.get(session).is_some_and(|peer| {
-                let responds = !self.unresponsive.contains(session)
-                    && now.since(peer.last_datagram) <= timing.unreachable_after();
+                let responds = !self.unresponsive.is_unresponsive(session)
+                    && now.since(peer.datagram_at) <= timing.unreachable_after();
                 (peer.linked && (trusts_links || responds))
                     || (self.members.is_slow(session) && now >= settling.until)
             })
         };
         // A draining node that claims a run only to pass it on runs nothing, and has no time to wait.
         (self.drain.is_none() || arrival.purpose != Purpose::Custody)
-            && now.since(settling.since) < timing.alone_after
+            && now.since(settling.claimed_at) < timing.alone_after
             && settling.awaited.iter().any(is_late)
     }
 
     /// Whether a takeover must keep waiting for answers, because no peer confirms receiving this node's datagrams. This
     /// node may then be partitioned from an owner that is still running.
-    pub(crate) fn is_isolated_taker(&self, local: &Local) -> bool {
+    pub(crate) fn is_taker_isolated(&self, local: &Local) -> bool {
         is_takeover(local.arrival.cause)
             && !self.members.may_settle_unanswered(self.now.at, local.draft.terms.mode)
     }

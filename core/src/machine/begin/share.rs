@@ -4,28 +4,28 @@ use crate::compat::Feature;
 use crate::ids::Kind;
 use crate::machine::Machine;
 use crate::placement::{Candidate, Strategy, of_newest_revision};
-use crate::rows::Share;
+use crate::rows::PollShare;
 
 impl Machine {
     /// The runs of a kind that the next poll may claim for this node.
-    pub fn share_of_poll(&self, kind: &Kind) -> Share {
+    pub fn share_of_poll(&self, kind: &Kind) -> PollShare {
         let env = &self.env;
         // A pause issued on an older node reaches a task only by gossip, or through the task's published claim.
-        if self.older_node(Feature::StoreCommands).is_some() {
-            return Share::None;
+        if self.node_lacking(Feature::StoreCommands).is_some() {
+            return PollShare::None;
         }
         let me = env.as_candidate(env.load_now());
-        let peers = env.members.iter().filter(|(_, peer)| peer.is_up() && peer.is_checked());
+        let peers = env.members.iter().filter(|(_, peer)| peer.is_up() && peer.passed_readiness());
         let peers = peers.filter_map(|(session, peer)| {
             let record = peer.record.as_ref().filter(|it| it.kinds.contains_key(kind))?;
             Some(Candidate { session, record, load: peer.load })
         });
         let all: Vec<Candidate<'_>> = peers.chain([me]).collect();
         match &of_newest_revision(&all)[..] {
-            newest if newest.iter().all(|it| it.session != me.session) => Share::None,
+            newest if newest.iter().all(|it| it.session != me.session) => PollShare::None,
             // The user's placement function must see every start.
-            _ if matches!(env.config.strategy, Strategy::Own(_)) => Share::None,
-            [_] => Share::All,
+            _ if matches!(env.config.strategy, Strategy::Own(_)) => PollShare::None,
+            [_] => PollShare::All,
             newest if matches!(env.config.strategy, Strategy::LeastLoaded) => {
                 let scaled_load = |other: &Candidate<'_>| {
                     u64::from(other.running()) * u64::from(me.max_running())
@@ -33,9 +33,9 @@ impl Machine {
                 };
                 let others = newest.iter().filter(|it| it.session != me.session);
                 let least = others.map(scaled_load).min().unwrap_or(0);
-                Share::Short { at_least: usize::from(u64::from(me.running()) <= least) }
+                PollShare::Short { at_least: usize::from(u64::from(me.running()) <= least) }
             }
-            _ => Share::None,
+            _ => PollShare::None,
         }
     }
 }

@@ -15,37 +15,37 @@ use crate::machine::{Env, Machine, QUIET_PERIOD};
 use crate::members::Peer;
 use crate::message::{Message, Refusal};
 use crate::placement::Candidate;
-use crate::record::{Check, Load, NodeState, Versions};
+use crate::record::{CheckState, Load, NodeState, Versions};
 use crate::time::Time;
 
 /// The users' calls that wait for something other than this node's own claim of the task.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Calls {
+pub(crate) struct WaitingCalls {
     /// The starts that another node was asked to make, by the id of the request.
-    placing: BTreeMap<u64, Placing>,
+    starts: BTreeMap<u64, PendingStart>,
     /// Callers of `run` that wait until another node's claim is settled.
-    following: Option<Following>,
+    claim_waiters: Option<ClaimWaiters>,
     pub command: Option<UnconfirmedCommand>,
 }
 
-impl Calls {
+impl WaitingCalls {
     pub(crate) fn is_empty(&self) -> bool {
-        self.placing.is_empty() && self.following.is_none() && self.command.is_none()
+        self.starts.is_empty() && self.claim_waiters.is_none() && self.command.is_none()
     }
 }
 
 #[derive(Clone, Debug)]
-struct Following {
+struct ClaimWaiters {
     /// The run to start if the awaited claim leads to no run with at least this spec's run number.
     spec: Spec,
     callers: Vec<Caller>,
     /// When the awaited claim was first seen withdrawn, or its session gone.
-    stopped_at: Option<Time>,
+    claim_lost_at: Option<Time>,
 }
 
 /// A new run that is offered to one node after another, until one starts it.
 #[derive(Clone, Debug)]
-struct Placing {
+struct PendingStart {
     spec: Spec,
     callers: Vec<Caller>,
     target: Option<SessionId>,
@@ -59,7 +59,7 @@ struct Placing {
 /// `Timing::convergence`.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) fn same_kind(asked: &Kind, of: &Kind) -> Result<(), CallError> {
+pub(crate) fn require_same_kind(asked: &Kind, of: &Kind) -> Result<(), CallError> {
     if asked == of { Ok(()) } else { Err(CallError::OtherKind(of.clone())) }
 }
 
@@ -72,16 +72,16 @@ impl Task {
             return env.reply_to(caller, Err(CallError::Undoing));
         }
         let settling = self.local.as_deref_mut().filter(|local| local.is_settling());
-        let placing = self.calls.as_mut().and_then(|calls| calls.placing.values_mut().next_back());
+        let placing = self.calls.as_mut().and_then(|calls| calls.starts.values_mut().next_back());
         let under_way = settling.map(|local| (&local.spec, &mut local.callers));
         if let Some((asked, callers)) = under_way.or(placing.map(|p| (&p.spec, &mut p.callers))) {
-            return match same_kind(&spec.kind, &asked.kind) {
+            return match require_same_kind(&spec.kind, &asked.kind) {
                 Ok(()) => callers.push(caller),
                 Err(other) => env.reply_to(caller, Err(other)),
             };
         }
         if let Some(found) = self.unclaimed_found_run() {
-            let result = same_kind(&spec.kind, &found.kind).map(|()| found.run);
+            let result = require_same_kind(&spec.kind, &found.kind).map(|()| found.run);
             return env.reply_to(caller, result);
         }
         if let Some(retired) = self.last_tombstone(env) {
@@ -90,7 +90,7 @@ impl Task {
                 false => {
                     env.reply_to(
                         caller,
-                        same_kind(&spec.kind, &retired.kind).map(|()| retired.run),
+                        require_same_kind(&spec.kind, &retired.kind).map(|()| retired.run),
                     );
                 }
             };
@@ -98,14 +98,14 @@ impl Task {
         let claimed = self.unsettled_peer_claim(env).map(|claim| claim.run);
         let standing = self.claims.established().filter(|claim| !self.is_stale_claim(env, claim));
         if let (None, Some(run)) = (standing, claimed) {
-            return self.follow_claim(env, spec, run, vec![caller]);
+            return self.wait_for_claim(env, spec, run, vec![caller]);
         }
-        let last = self.last_run();
+        let last = self.last_run_id();
         let standing = standing.or_else(|| self.claims.owner());
         let standing = standing.filter(|claim| claim.phase != Phase::Superseded);
         if let Some(run) = standing.map(|claim| claim.run).or(last) {
             let ended = standing.is_some_and(|claim| claim.phase.is_terminal());
-            let superseded = self.claims.top().is_some_and(|c| c.phase == Phase::Superseded);
+            let superseded = self.claims.highest().is_some_and(|c| c.phase == Phase::Superseded);
             let forgotten = ended && !self.is_retained(env);
             // A node that joins or stalls while a run moves to the external store learns the run's spec, but gets no
             // tombstone. The store then hands out that run again, or a later one.
@@ -117,7 +117,7 @@ impl Task {
             }
         }
         match claimed {
-            Some(run) => self.follow_claim(env, spec, run, vec![caller]),
+            Some(run) => self.wait_for_claim(env, spec, run, vec![caller]),
             None => self.place_new_run(env, spec, vec![caller]),
         }
     }
@@ -131,20 +131,20 @@ impl Task {
 
     fn join_run(&self, run: RunId, asked: &Kind) -> Result<RunId, CallError> {
         match self.spec_of(run) {
-            Some(known) => same_kind(asked, &known.kind).map(|()| run),
+            Some(known) => require_same_kind(asked, &known.kind).map(|()| run),
             None => Ok(run),
         }
     }
 
-    fn last_run(&self) -> Option<RunId> {
-        self.claims.last_run().max(self.spec.as_ref().map(|spec| spec.run))
+    fn last_run_id(&self) -> Option<RunId> {
+        self.claims.highest_run().max(self.spec.as_ref().map(|spec| spec.run))
     }
 
     fn place_new_run(&mut self, env: &mut Env, mut spec: Spec, callers: Vec<Caller>) {
         if env.delays_new_run(&spec.kind) {
             return env.reply_to_all(callers, Err(env.awaits_nodes_error()));
         }
-        let last = self.last_run().max(env.tombstone(&self.name).map(|retired| retired.run));
+        let last = self.last_run_id().max(env.tombstone(&self.name).map(|retired| retired.run));
         // Gossip may show a departed node's pause long after the run was resumed and moved to the external store. A
         // higher run number keeps that command from applying again.
         let commanded = self.command.as_deref().map(|desired| desired.run);
@@ -152,7 +152,7 @@ impl Task {
         let last = last.max(commanded.filter(returns));
         // Reuse the number of a withdrawn run, so as not to outrank the run that beat it, which may be active.
         let has_withdrawn = |run| {
-            let top = self.claims.top();
+            let top = self.claims.highest();
             top.is_some_and(|c| c.run == run && c.phase == Phase::Superseded)
         };
         let next = |run: RunId| run.number.saturating_add(u64::from(!has_withdrawn(run)));
@@ -172,31 +172,32 @@ impl Task {
         (unsettled && owner.session != env.config.me).then_some(owner)
     }
 
-    pub(crate) fn evaluate_following(&mut self, env: &mut Env) {
-        let Some(following) = self.calls.as_ref().and_then(|calls| calls.following.as_ref()) else {
+    pub(crate) fn evaluate_claim_waiters(&mut self, env: &mut Env) {
+        let Some(waiters) = self.calls.as_ref().and_then(|calls| calls.claim_waiters.as_ref())
+        else {
             return;
         };
-        let number = following.spec.run.number;
-        let since = following.stopped_at;
+        let number = waiters.spec.run.number;
+        let since = waiters.claim_lost_at;
         let found = self.claims.established().or_else(|| self.claims.owner());
         let found = found.filter(|c| c.run.number >= number && c.phase != Phase::Superseded);
         let run = found.map(|claim| claim.run);
-        if found.is_none_or(|claim| !claim.has_won())
+        if found.is_none_or(|claim| !claim.is_established())
             && let Some(claimed) = self.unsettled_peer_claim(env)
         {
             // If the claim was given up or its session is gone, allow gossip the time to bring its outcome.
             let stopped = claimed.phase != Phase::Claimed || env.is_void(claimed);
             let stopped = stopped.then(|| since.unwrap_or(env.now.at));
             let due = stopped.map(|at| at + env.config.timing.convergence());
-            if let Some(following) = &mut self.calls.get_or_insert_default().following {
-                following.stopped_at = stopped;
+            if let Some(waiters) = &mut self.calls.get_or_insert_default().claim_waiters {
+                waiters.claim_lost_at = stopped;
             }
             if due.is_none_or(|due| env.now.at < due) {
                 return due.into_iter().for_each(|due| env.set_alarm(&self.name, due));
             }
         }
-        let following = self.calls.as_mut().and_then(|calls| calls.following.take());
-        let Some(Following { spec, callers, .. }) = following else { return };
+        let waiters = self.calls.as_mut().and_then(|calls| calls.claim_waiters.take());
+        let Some(ClaimWaiters { spec, callers, .. }) = waiters else { return };
         let settling = self.local.as_deref_mut().filter(|local| local.is_settling());
         match (settling, run) {
             (Some(local), _) => local.callers.extend(callers),
@@ -209,7 +210,7 @@ impl Task {
         }
     }
 
-    pub(crate) fn follow_claim(
+    pub(crate) fn wait_for_claim(
         &mut self,
         env: &mut Env,
         mut spec: Spec,
@@ -220,36 +221,36 @@ impl Task {
             return;
         }
         spec.run.number = claimed.number;
-        let new = Following { spec, callers: Vec::new(), stopped_at: None };
-        self.calls.get_or_insert_default().following.get_or_insert(new).callers.extend(callers);
+        let new = ClaimWaiters { spec, callers: Vec::new(), claim_lost_at: None };
+        self.calls.get_or_insert_default().claim_waiters.get_or_insert(new).callers.extend(callers);
         env.agenda.dirty.insert(self.name.clone());
     }
 
     pub(crate) fn place(&mut self, env: &mut Env, spec: Spec, callers: Vec<Caller>) {
-        if matches!(callers[..], [Caller::Claimed { .. }]) {
-            env.balance.placed.add(env.now.at, env.config.timing.convergence());
+        if matches!(callers[..], [Caller::Polled { .. }]) {
+            env.balance.own_placements.add(env.now.at, env.config.timing.convergence());
             return self.claim_or_join(env, spec, callers);
         }
         let id = env.agenda.next_start_id;
         env.agenda.next_start_id += 1;
         let (tried, until) = (BTreeSet::new(), env.now.at);
-        self.place_next(
+        self.try_next_node(
             env,
             id,
-            Placing { spec, callers, target: None, tried, refusal: None, deadline: until },
+            PendingStart { spec, callers, target: None, tried, refusal: None, deadline: until },
         );
     }
 
-    fn place_next(&mut self, env: &mut Env, id: u64, mut placing: Placing) {
+    fn try_next_node(&mut self, env: &mut Env, id: u64, mut placing: PendingStart) {
         let Some(target) = self.choose_node(env, &placing.spec, None, &placing.tried) else {
-            let Placing { spec, callers, refusal, .. } = placing;
+            let PendingStart { spec, callers, refusal, .. } = placing;
             // A target that timed out may have claimed the run anyway, and may be waiting for other nodes' disks.
             let run = spec.run;
             let has_run = |claim: &Claim| {
                 claim.run == run && (claim.phase.holds_name() || claim.phase.is_terminal())
             };
             if self.claims.iter().any(has_run) {
-                return self.follow_claim(env, spec, run, callers);
+                return self.wait_for_claim(env, spec, run, callers);
             }
             if self.may_wake_here(env, &spec, &callers) {
                 return self.claim_or_join(env, spec, callers);
@@ -263,8 +264,8 @@ impl Task {
         env.send(&target, Message::Start { call: id, spec: placing.spec.clone() });
         placing.tried.insert(target.clone());
         (placing.target, placing.deadline) = (Some(target), env.now.at + TARGET_TIMEOUT);
-        self.calls.get_or_insert_default().placing.insert(id, placing);
-        env.agenda.starts.insert(id, self.name.clone());
+        self.calls.get_or_insert_default().starts.insert(id, placing);
+        env.agenda.remote_starts.insert(id, self.name.clone());
     }
 
     /// Handles a target's answer to a start request, or its timeout. Does nothing unless `is_from_target` holds.
@@ -272,13 +273,13 @@ impl Task {
         &mut self,
         env: &mut Env,
         id: u64,
-        is_from_target: impl Fn(&Placing) -> bool,
+        is_from_target: impl Fn(&PendingStart) -> bool,
         result: Result<RunId, Refusal>,
     ) {
         let calls =
-            self.calls.as_mut().filter(|calls| calls.placing.get(&id).is_some_and(is_from_target));
-        let Some(placing) = calls.and_then(|calls| calls.placing.remove(&id)) else { return };
-        env.agenda.starts.remove(&id);
+            self.calls.as_mut().filter(|calls| calls.starts.get(&id).is_some_and(is_from_target));
+        let Some(placing) = calls.and_then(|calls| calls.starts.remove(&id)) else { return };
+        env.agenda.remote_starts.remove(&id);
         match result {
             Ok(run) => {
                 // The caller's node keeps the spec too, so that one more copy survives a crash of the owner.
@@ -291,27 +292,30 @@ impl Task {
             Err(Refusal::OtherKind(kind)) => {
                 env.reply_to_all(placing.callers, Err(CallError::OtherKind(kind)));
             }
-            Err(refusal) => self.place_next(env, id, Placing { refusal: Some(refusal), ..placing }),
+            Err(refusal) => {
+                self.try_next_node(env, id, PendingStart { refusal: Some(refusal), ..placing })
+            }
         }
     }
 
     /// Sends a start to another node if its target is unresponsive (Rule 36).
     fn redirect_start(&mut self, env: &mut Env, id: u64) {
-        let Some(placing) = self.calls.as_ref().and_then(|calls| calls.placing.get(&id)) else {
+        let Some(placing) = self.calls.as_ref().and_then(|calls| calls.starts.get(&id)) else {
             return;
         };
-        let Some(target) = placing.target.clone().filter(|it| env.unresponsive.contains(it)) else {
+        let Some(target) = placing.target.clone().filter(|it| env.unresponsive.is_unresponsive(it))
+        else {
             return;
         };
         let others = self.candidates(env, &placing.spec, None, &placing.tried);
-        if others.iter().any(|node| env.responds(node))
+        if others.iter().any(|node| env.is_responsive(node))
             && let Some(mut placing) =
-                self.calls.as_mut().and_then(|calls| calls.placing.remove(&id))
+                self.calls.as_mut().and_then(|calls| calls.starts.remove(&id))
         {
-            env.agenda.starts.remove(&id);
+            env.agenda.remote_starts.remove(&id);
             // The target may yet start the run, so it is asked again if all others refuse.
             placing.tried.remove(&target);
-            self.place_next(env, id, placing);
+            self.try_next_node(env, id, placing);
         }
     }
 
@@ -339,18 +343,18 @@ impl Task {
     ) -> Option<SessionId> {
         let mut candidates = self.candidates(env, spec, state_version, tried);
         // If only unresponsive nodes qualify, waiting for one is better than failing.
-        if candidates.iter().any(|node| env.responds(node)) {
-            candidates.retain(|node| env.responds(node));
+        if candidates.iter().any(|node| env.is_responsive(node)) {
+            candidates.retain(|node| env.is_responsive(node));
         }
-        let is_steady = |node: &Candidate<'_>| !env.unresponsive.has_just_woken(node.session);
+        let is_steady = |node: &Candidate<'_>| !env.unresponsive.has_just_recovered(node.session);
         if self.active_local().is_none() && candidates.iter().any(is_steady) {
             candidates.retain(is_steady);
         }
         let chosen = env.config.strategy.choose(spec, &candidates)?.clone();
         let (now, late) = (env.now.at, env.config.timing.convergence());
         match env.members.entry(&chosen, now) {
-            Some(peer) => peer.placed.add(now, late),
-            None => env.balance.placed.add(now, late),
+            Some(peer) => peer.placements.add(now, late),
+            None => env.balance.own_placements.add(now, late),
         }
         Some(chosen)
     }
@@ -367,9 +371,10 @@ impl Task {
             .members
             .iter()
             .filter(|(session, peer)| peer.is_up() && !tried.contains(*session))
-            .filter(|(_, peer)| !self.is_full_at(peer, spec))
+            .filter(|(_, peer)| !self.is_peer_full(peer, spec))
             .filter_map(|(session, peer)| {
-                let running = peer.load.running.saturating_add(peer.placed.unreported(now, late));
+                let running =
+                    peer.load.running.saturating_add(peer.placements.unreported(now, late));
                 let load = Load { running, ..peer.load };
                 Some(Candidate { session, record: peer.record.as_ref()?, load })
             })
@@ -381,13 +386,19 @@ impl Task {
         if self.may_take(env, spec, state_version) && !tried.contains(&env.config.me) {
             let load = env.load_now();
             // Count this node's recent placements as for peers. Otherwise all short tasks would stay on this node.
-            let running = load.running.max(env.balance.placed.unreported(now, late));
+            let running = load.running.max(env.balance.own_placements.unreported(now, late));
             candidates.push(env.as_candidate(Load { running, ..load }));
         }
         candidates
     }
 
-    pub(crate) fn on_start(&mut self, env: &mut Env, from: &SessionId, call: u64, spec: Spec) {
+    pub(crate) fn on_start_request(
+        &mut self,
+        env: &mut Env,
+        from: &SessionId,
+        call: u64,
+        spec: Spec,
+    ) {
         self.claim_or_join(env, spec, vec![Caller::Remote(from.clone(), call)]);
     }
 
@@ -396,7 +407,7 @@ impl Task {
     fn claim_or_join(&mut self, env: &mut Env, mut spec: Spec, callers: Vec<Caller>) {
         let here = self.local.as_deref_mut().filter(|t| !t.is_closed());
         if let Some(local) = here {
-            let same = same_kind(&spec.kind, &local.spec.kind);
+            let same = require_same_kind(&spec.kind, &local.spec.kind);
             if local.is_settling() && same.is_ok() {
                 for caller in callers {
                     if !local.callers.contains(&caller) {
@@ -414,7 +425,7 @@ impl Task {
             return env.reply_to_all(callers, result);
         }
         if let Some(found) = self.unclaimed_found_run() {
-            let result = same_kind(&spec.kind, &found.kind).map(|()| found.run);
+            let result = require_same_kind(&spec.kind, &found.kind).map(|()| found.run);
             return env.reply_to_all(callers, result);
         }
         // The node that placed the run did not have the tombstone.
@@ -422,7 +433,7 @@ impl Task {
         if let Some(retired) = retired {
             // A late `Start` must not repeat its own run, which another node has finished meanwhile.
             if !retired.in_ledger && (!retired.is_expired() || retired.run == spec.run) {
-                let result = same_kind(&spec.kind, &retired.kind).map(|()| retired.run);
+                let result = require_same_kind(&spec.kind, &retired.kind).map(|()| retired.run);
                 // Publish the end again, so that the node that placed the run learns of it.
                 self.restore_end(env, &retired);
                 return env.reply_to_all(callers, result);
@@ -435,8 +446,8 @@ impl Task {
             && owner.phase != Phase::Superseded
         {
             let run = owner.run;
-            if !owner.has_won() && self.unsettled_peer_claim(env).is_some() {
-                return self.follow_claim(env, spec, run, callers);
+            if !owner.is_established() && self.unsettled_peer_claim(env).is_some() {
+                return self.wait_for_claim(env, spec, run, callers);
             }
             let result = self.join_run(run, &spec.kind);
             return env.reply_to_all(callers, result);
@@ -444,10 +455,10 @@ impl Task {
         let refusal = match self.may_take(env, &spec, None) {
             _ if !self.admit_name(env) => Refusal::TooManyNames,
             true => {
-                let is_quiet = matches!(callers[..], [Caller::Claimed { is_short: true, .. }])
+                let is_quiet = matches!(callers[..], [Caller::Polled { is_short: true, .. }])
                     && self.may_start_quietly(env, &spec);
                 let quiet_until = is_quiet.then(|| env.now.at + QUIET_PERIOD);
-                self.claim_quietly(env, spec, (Cause::Start, Purpose::Run), quiet_until);
+                self.claim_maybe_quiet(env, spec, (Cause::Start, Purpose::Run), quiet_until);
                 self.edit_local(|local| local.callers.extend(callers));
                 return self.ask_callers(env);
             }
@@ -477,29 +488,29 @@ impl Machine {
         id: u64,
         result: Result<RunId, Refusal>,
     ) {
-        let Some(name) = self.env.agenda.starts.get(&id).cloned() else { return };
-        let is_asked = |placing: &Placing| placing.target.as_ref() == Some(from);
+        let Some(name) = self.env.agenda.remote_starts.get(&id).cloned() else { return };
+        let is_asked = |placing: &PendingStart| placing.target.as_ref() == Some(from);
         self.update(&name, |task, env| task.on_placement_result(env, id, is_asked, result));
     }
 
     /// Sends the open starts to other nodes, because their target is gone or unreachable. If both nodes claim a run,
     /// settling picks one.
     pub(crate) fn retry_starts_sent_to(&mut self, session: &SessionId) {
-        self.give_up_starts(|placing| placing.target.as_ref() == Some(session));
+        self.retry_starts_where(|placing| placing.target.as_ref() == Some(session));
     }
 
     pub(crate) fn tick_starts(&mut self) {
         let now = self.env.now.at;
         // A start takes four messages, and each can wait in an overloaded cluster (Rule 37).
         let slack = self.env.members.lag() * 4;
-        self.give_up_starts(|placing| now >= placing.deadline + slack);
-        for (id, name) in self.env.agenda.starts.clone() {
+        self.retry_starts_where(|placing| now >= placing.deadline + slack);
+        for (id, name) in self.env.agenda.remote_starts.clone() {
             self.update(&name, |task, env| task.redirect_start(env, id));
         }
     }
 
-    fn give_up_starts(&mut self, is_lost: impl Fn(&Placing) -> bool) {
-        for (id, name) in self.env.agenda.starts.clone() {
+    fn retry_starts_where(&mut self, is_lost: impl Fn(&PendingStart) -> bool) {
+        for (id, name) in self.env.agenda.remote_starts.clone() {
             self.update(&name, |task, env| {
                 task.on_placement_result(env, id, &is_lost, Err(Refusal::NoAnswer))
             });
@@ -508,8 +519,8 @@ impl Machine {
 }
 
 impl Env {
-    fn responds(&self, node: &Candidate<'_>) -> bool {
-        !self.unresponsive.contains(node.session)
+    fn is_responsive(&self, node: &Candidate<'_>) -> bool {
+        !self.unresponsive.is_unresponsive(node.session)
     }
 
     pub(crate) fn why_no_candidate(&self, spec: &Spec, version: Option<u32>) -> Refusal {
@@ -521,14 +532,14 @@ impl Env {
             false => self.status.state,
         };
         // If this node has not passed its readiness check, report that, not a lack of capacity (Rule 45).
-        let state = if self.boot.check == Check::Passed { state } else { NodeState::Joining };
+        let state = if self.boot.check == CheckState::Passed { state } else { NodeState::Joining };
         let me = suits(&self.config.me, &self.config.record).then_some(state);
         let peers = || self.members.iter().filter(|(_, peer)| peer.gone.is_none());
         let able = peers().filter(|(session, peer)| {
             peer.record.as_ref().is_some_and(|record| suits(session, record))
         });
         let state_of =
-            |peer: &Peer| if peer.is_checked() { peer.state } else { NodeState::Joining };
+            |peer: &Peer| if peer.passed_readiness() { peer.state } else { NodeState::Joining };
         let states: Vec<NodeState> = able.map(|(_, peer)| state_of(peer)).chain(me).collect();
         let unknown = peers().any(|(_, peer)| peer.record.is_none());
         match states.as_slice() {
@@ -555,7 +566,7 @@ impl Env {
 
     pub(crate) fn reply_to(&mut self, caller: Caller, result: Result<RunId, CallError>) {
         match caller {
-            Caller::Here(call) | Caller::Waking(call) | Caller::Claimed { call, .. } => {
+            Caller::Here(call) | Caller::Waking(call) | Caller::Polled { call, .. } => {
                 self.out.replies.push((call, result));
             }
             Caller::Remote(session, call) => {

@@ -30,7 +30,7 @@ pub(crate) struct Voting {
     pub phase: HeldPhase,
     origin: io::Origin,
     /// At this time the claim is released if it has no majority, so that other claimants can try.
-    until: Time,
+    give_up_at: Time,
 }
 
 /// This node's state as a voter, and its outgoing messages to other voters.
@@ -38,13 +38,13 @@ pub(crate) struct Voting {
 pub(crate) struct Ballots {
     voter: Voter,
     /// The ballots and releases for each voter, batched until the end of `handle`.
-    out: BTreeMap<SessionId, ToVoter>,
+    outbox: BTreeMap<SessionId, VoterBatch>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct ToVoter {
+struct VoterBatch {
     ballots: Vec<Ballot>,
-    stopped: Vec<(Name, Epoch)>,
+    releases: Vec<(Name, Epoch)>,
 }
 
 /// A session with only some of the votes keeps them from other sessions for at most this long.
@@ -55,18 +55,18 @@ impl Ballots {
         self.voter.forget(name);
     }
 
-    pub(crate) fn begins(&self) -> Time {
-        self.voter.votes_from()
+    pub(crate) fn votes_from(&self) -> Time {
+        self.voter.first_vote_at()
     }
 
     pub(crate) const fn new(now: Time, floor: Duration, max_names: usize) -> Self {
         let voter = Voter::new(now, floor, max_names);
-        Self { voter, out: BTreeMap::new() }
+        Self { voter, outbox: BTreeMap::new() }
     }
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.voter.len() + self.out.len()
+        self.voter.len() + self.outbox.len()
     }
 }
 
@@ -77,8 +77,9 @@ impl Task {
         // Store a new run now: `run` has returned, voting can take long, and no checkpoint has put the run on a disk.
         let is_new = from.header().is_none();
         let Some(local) = &mut self.local else { return };
-        let Some(phase) = local.activity.same_phase() else { return };
-        local.activity = Activity::Voting(Box::new(Voting { phase, origin: from, until }));
+        let Some(phase) = local.activity.phase_as() else { return };
+        local.activity =
+            Activity::Voting(Box::new(Voting { phase, origin: from, give_up_at: until }));
         if is_new || !env.would_count_crash(local) {
             self.store_run_record(env);
         }
@@ -93,12 +94,12 @@ impl Task {
         self.ask_voters(env, &voters, env.config.timing.gossip_interval / 2);
         let Some(local) = &self.local else { return };
         let Activity::Voting(voting) = &local.activity else { return };
-        let (until, may_run) = (voting.until, env.has_votes(local));
+        let (until, may_run) = (voting.give_up_at, env.has_votes(local));
         let late = env.now.at >= until;
         if may_run && (late || env.would_count_crash(local)) {
             let from = voting.origin.clone();
             // A hung disk must not keep the task from running.
-            self.edit_local(|local| local.loop_state.is_recorded = true);
+            self.edit_local(|local| local.loop_state.is_start_recorded = true);
             return self.start_loop(env, from);
         }
         if late {
@@ -120,7 +121,7 @@ impl Task {
         let until = env.now.at + delay + delay * 2 * part as u32 / 1024;
         self.rare.claim_again_at = Some(until);
         self.answer_callers(env, Ok(run));
-        self.close(env, FinalPhase::RELEASED);
+        self.close_claim(env, FinalPhase::RELEASED);
     }
 
     /// Sends a ballot to each voter whose vote is missing or has lapsed, at most once per `every`.
@@ -129,13 +130,13 @@ impl Task {
         let Some(local) = &self.local else { return };
         let due = |voter: &&SessionId| {
             !local.votes.is_vote_valid(voter, env.echoes_of(voter))
-                && local.votes.last_asked(voter).is_none_or(|at| now.since(at) >= every)
+                && local.votes.last_asked_at(voter).is_none_or(|at| now.since(at) >= every)
         };
         let due: Vec<SessionId> = voters.iter().filter(due).cloned().collect();
         if due.is_empty() {
             return;
         }
-        let mut stopped = self.known_to_have_stopped(env);
+        let mut stopped = self.stopped_claims(env);
         // The source of a handover has stopped, and this ballot may be the voters' first news of that.
         if let Phase::Incoming { from } = local.phase() {
             let theirs = self.claims.get(from).map(Claim::lease);
@@ -146,7 +147,7 @@ impl Task {
             epoch: local.draft.epoch,
             silence_floor: local.draft.terms.silence_floor,
             stopped,
-            sent: now,
+            sent_at: now,
         };
         for voter in due {
             self.edit_local(|local| local.votes.record_request(&voter, ballot.epoch, now));
@@ -154,26 +155,26 @@ impl Task {
                 let vote = self.vote(env, &me, ballot.clone());
                 self.on_vote(env, &me, vote);
             } else {
-                env.ballots.out.entry(voter).or_default().ballots.push(ballot.clone());
+                env.ballots.outbox.entry(voter).or_default().ballots.push(ballot.clone());
             }
         }
     }
 
-    fn known_to_have_stopped(&self, env: &Env) -> Vec<(SessionId, Epoch)> {
+    fn stopped_claims(&self, env: &Env) -> Vec<(SessionId, Epoch)> {
         let left = |claim: &Claim| env.members.has_left(&claim.session);
         let over = self.claims.iter().filter(|claim| !claim.phase.holds_name() || left(claim));
-        over.map(|claim| (claim.session.clone(), claim.epoch)).take(limits::OF_ONE - 1).collect()
+        over.map(|claim| (claim.session.clone(), claim.epoch)).take(limits::PER_NAME - 1).collect()
     }
 
     fn vote(&mut self, env: &mut Env, to: &SessionId, mut ballot: Ballot) -> Vote {
         let name = ballot.name.clone();
-        ballot.stopped.extend(self.known_to_have_stopped(env));
+        ballot.stopped.extend(self.stopped_claims(env));
         let others = || self.claims.iter().filter(|claim| claim.session != *to);
-        let highest = self.claims.epoch().filter(|seen| *seen > ballot.epoch);
+        let highest = self.claims.highest_epoch().filter(|seen| *seen > ballot.epoch);
         let holds_name =
             |claim: &&Claim| claim.phase == Phase::Running || claim.phase.is_suspended();
         let seen = RivalClaims {
-            epoch: others().map(|claim| claim.epoch).chain(highest).max(),
+            highest_epoch: others().map(|claim| claim.epoch).chain(highest).max(),
             owners: others()
                 .filter(holds_name)
                 .map(|claim| (claim.session.clone(), claim.epoch, claim.terms.silence_floor))
@@ -195,16 +196,16 @@ impl Task {
         } else if matches!(result, Err(Denial::Held(_))) {
             env.remind_holder(&name);
         }
-        Vote { name, epoch: ballot.epoch, sent: ballot.sent, result }
+        Vote { name, epoch: ballot.epoch, sent_at: ballot.sent_at, result }
     }
 
     pub(crate) fn on_vote(&mut self, env: &mut Env, from: &SessionId, vote: Vote) {
-        let Vote { name, epoch, sent, result } = vote;
+        let Vote { name, epoch, sent_at: sent, result } = vote;
         let holds_name = |local: &&mut Local| local.phase().holds_name();
         let Some(local) = self.local.as_deref_mut().filter(holds_name) else {
             // The claim was released before this vote arrived, so give the vote back.
             if result.is_ok() && *from != env.config.me {
-                env.ballots.out.entry(from.clone()).or_default().stopped.push((name, epoch));
+                env.ballots.outbox.entry(from.clone()).or_default().releases.push((name, epoch));
             }
             return;
         };
@@ -214,12 +215,13 @@ impl Task {
             Err(Denial::Later(after)) => {
                 let floor = env.config.timing.silence_floor;
                 if let Activity::Voting(voting) = &mut local.activity {
-                    voting.until = voting.until.max(env.now.at + after.min(floor) + VOTE_TIMEOUT);
+                    voting.give_up_at =
+                        voting.give_up_at.max(env.now.at + after.min(floor) + VOTE_TIMEOUT);
                 }
             }
             Err(Denial::Outbid(above)) => {
                 // A task that is stopping anyway needs no higher epoch.
-                let continues = local.continues();
+                let continues = local.keeps_running();
                 let waits = continues || matches!(local.activity, Activity::Voting(_));
                 self.claims.raise_epoch(above);
                 if waits && above >= current {
@@ -239,7 +241,7 @@ impl Machine {
     }
 
     /// Renews the missing or lapsed votes of each running task, because other voters may fail next.
-    pub(crate) fn tick_votes(&mut self) {
+    pub(crate) fn renew_votes(&mut self) {
         if self.env.config.voters.is_empty() {
             return;
         }
@@ -291,9 +293,9 @@ impl Env {
     fn echoes_of(&self, voter: &SessionId) -> Option<Echoes> {
         if *voter == self.config.me {
             // This node's own vote is always fresh.
-            return Some(Echoes { newest: self.now.at, unbroken_since: Time::ZERO });
+            return Some(Echoes { echoed_at: self.now.at, unbroken_since: Time::ZERO });
         }
-        self.members.get(voter)?.echoes()
+        self.members.get(voter)?.echo_times()
     }
 
     /// The voters that are not gone, including this node if it is a voter.
@@ -302,7 +304,7 @@ impl Env {
         let digest = voters.digest();
         let others = self.members.iter().filter(|(session, peer)| {
             // A node that is configured with a different set of voters does not count (Rule 11).
-            let same = peer.record.as_ref().is_some_and(|record| record.voters == digest);
+            let same = peer.record.as_ref().is_some_and(|record| record.voters_digest == digest);
             peer.gone.is_none() && same && voters.contains(&session.node)
         });
         let others = others.map(|(session, _)| session);
@@ -316,18 +318,18 @@ impl Env {
             if voter == self.config.me {
                 self.ballots.voter.record_release(&claim.name, &voter, claim.epoch);
             } else {
-                let out = self.ballots.out.entry(voter).or_default();
-                out.stopped.push((claim.name.clone(), claim.epoch));
+                let out = self.ballots.outbox.entry(voter).or_default();
+                out.releases.push((claim.name.clone(), claim.epoch));
             }
         }
     }
 
     pub(crate) fn send_ballots(&mut self) {
-        for (to, mut out) in std::mem::take(&mut self.ballots.out) {
-            let ToVoter { ballots, stopped } = &mut out;
+        for (to, mut out) in std::mem::take(&mut self.ballots.outbox) {
+            let VoterBatch { ballots, releases: stopped } = &mut out;
             while !(ballots.is_empty() && stopped.is_empty()) {
-                let ballots = ballots.drain(..ballots.len().min(limits::LISTED)).collect();
-                let stopped = stopped.drain(..stopped.len().min(limits::LISTED)).collect();
+                let ballots = ballots.drain(..ballots.len().min(limits::PER_MESSAGE)).collect();
+                let stopped = stopped.drain(..stopped.len().min(limits::PER_MESSAGE)).collect();
                 self.send(&to, Message::Vote { ballots, stopped });
             }
         }
@@ -338,7 +340,7 @@ impl Env {
         let Some((holder, epoch)) = self.ballots.voter.granted(name) else { return };
         let (holder, name) = (holder.clone(), name.clone());
         if holder != self.config.me {
-            let vote = Vote { name, epoch, sent: Time::ZERO, result: Ok(()) };
+            let vote = Vote { name, epoch, sent_at: Time::ZERO, result: Ok(()) };
             self.send(&holder, Message::Votes { votes: vec![vote] });
         }
     }

@@ -18,7 +18,7 @@ use crate::placement::{self, Candidate};
 use crate::record::NodeState;
 
 /// With three witnesses, a spec survives the simultaneous crash of its owner and both replicas.
-const WITNESSES: usize = 3;
+const WITNESS_COUNT: usize = 3;
 
 /// If the witnesses have not answered within this time, the claimant asks all peers.
 pub(crate) const WITNESS_TIMEOUT: Duration = Duration::from_millis(250);
@@ -47,11 +47,13 @@ impl Task {
         };
         // The node that would take over first needs the spec, in case this node dies before it next gossips.
         let taker = order.iter().find(could_take_over);
-        let asked: Vec<&SessionId> = order.iter().take(WITNESSES).chain(taker).copied().collect();
+        let asked: Vec<&SessionId> =
+            order.iter().take(WITNESS_COUNT).chain(taker).copied().collect();
         // The spec must also survive the loss of this node's zone.
-        let doubts_of =
-            |session: &SessionId, peer: &Peer| peer.can_be_replica().then(|| env.doubts(session));
-        let further = self.spread(env).with_spec(spec).choose(&asked, 0, doubts_of);
+        let doubts_of = |session: &SessionId, peer: &Peer| {
+            peer.can_be_replica().then(|| env.doubts_about(session))
+        };
+        let further = self.replica_picker(env).with_spec(spec).choose(&asked, 0, doubts_of);
         Some(asked.into_iter().cloned().chain(further).collect())
     }
 }
@@ -61,7 +63,7 @@ impl Answer {
     pub(crate) fn knows_no_rival(&self) -> bool {
         self.verdict == Verdict::Ok
             && self.askers.is_empty()
-            && self.known.is_empty()
+            && self.known_claims.is_empty()
             && self.newest_copy.is_none()
     }
 }
@@ -95,7 +97,7 @@ impl Env {
     /// Whether the cluster has been stable long enough for gossip to deliver the claims that other witnesses settled.
     fn is_stable(&self) -> bool {
         let (now, timing) = (self.now.at, &self.config.timing);
-        self.members.live().count() > limits::ALWAYS_ASKED
+        self.members.live().count() > limits::ASK_ALL_UP_TO
             && now.since(self.evidence.stable_since) >= timing.convergence() * 2
             && self.reaches_all_peers()
             && !self.may_miss_a_disk()
@@ -104,6 +106,6 @@ impl Env {
             && self.config.record.supports(Feature::Witnesses)
             && self.members.all_support(Feature::Witnesses)
             // A witness at its limit of names remembers no claimant.
-            && self.has_name_capacity(self.known.remembered + self.config.max_names / 10)
+            && self.has_name_capacity(self.known.record_count + self.config.max_names / 10)
     }
 }

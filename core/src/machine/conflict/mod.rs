@@ -31,7 +31,7 @@ use crate::claim::{Claim, Phase};
 use crate::ids::{Name, SessionId};
 use crate::io::{Action, Cause, Notice};
 use crate::machine::activity::{Activity, StopReason};
-use crate::machine::begin::recover::transfer_time;
+use crate::machine::begin::recover::transfer_timeout;
 use crate::machine::local::Local;
 use crate::machine::phases::FinalPhase;
 use crate::machine::run::deliver::ForwardedCheckpoint;
@@ -43,7 +43,7 @@ use crate::time::Time;
 /// What another session's claim means for a task that runs here.
 enum Verdict {
     /// The other claim is lower, or does not compete for the task.
-    None,
+    NoConflict,
     /// Stop without asking for proof of life: the run has ended, or a higher run has ended or lost its node.
     Lost,
     /// The other claim is higher and active. Stop once its session proves that it is alive.
@@ -60,13 +60,13 @@ pub(crate) struct PendingBranch {
     pub delivery: ForwardedCheckpoint,
     /// The released claim under which the branch was written.
     pub claim: Claim,
-    resends: u32,
+    resend_count: u32,
 }
 
 impl PendingBranch {
     /// Creates a delivery without a receiver. It goes to whichever node runs the task.
     pub(crate) fn new(header: Header, claim: Claim, now: Time) -> Self {
-        Self { delivery: ForwardedCheckpoint::new(header, [], now), claim, resends: 0 }
+        Self { delivery: ForwardedCheckpoint::new(header, [], now), claim, resend_count: 0 }
     }
 }
 
@@ -97,23 +97,23 @@ impl Task {
         let mine = local.claim();
         let kept = matches!(local.activity, Activity::Kept(_));
         let mut has_lost = false;
-        let (mut must_raise_epoch, mut failed, mut must_renumber) = (false, false, false);
+        let (mut must_raise_epoch, mut was_failed, mut must_renumber) = (false, false, false);
         let mut rivals: Vec<SessionId> = Vec::new();
         for other in self.claims.iter().filter(|other| other.session != mine.session) {
             match env.compare_claims(&mine, kept, other) {
-                Verdict::None => {}
+                Verdict::NoConflict => {}
                 Verdict::Lost => has_lost = true,
                 Verdict::Rival => rivals.push(other.session.clone()),
                 Verdict::RaiseEpoch => {
                     must_raise_epoch = true;
-                    failed |= other.phase == Phase::Failed;
+                    was_failed |= other.phase == Phase::Failed;
                 }
                 Verdict::Renumber => must_renumber = true,
             }
         }
         let end = self.end_covering(env, &mine).is_some_and(|end| {
-            let failed = end.phase == Phase::Failed && end.run == mine.run;
-            end.session != mine.session && !failed
+            let was_failed = end.phase == Phase::Failed && end.run == mine.run;
+            end.session != mine.session && !was_failed
         });
         if has_lost || end {
             let grace = env.config.timing.stop_grace;
@@ -131,7 +131,7 @@ impl Task {
         }
         let copy =
             |c: &Claim| c.run == mine.run && c.session != mine.session && c.phase.holds_name();
-        let copies = self.claims.iter().any(|claim| copy(claim) && !env.is_void(claim));
+        let has_live_copy = self.claims.iter().any(|claim| copy(claim) && !env.is_void(claim));
         let now = env.now.at;
         let Some(local) = &mut self.local else { return };
         local.rivals.retain(|session, _| rivals.contains(session));
@@ -144,18 +144,18 @@ impl Task {
                 .names
                 .insert(self.name.clone());
         }
-        if failed {
+        if was_failed {
             // Replicas that took the failure for final have dropped their copies.
-            local.replicas.copies.forget_all();
+            local.replicas.copies.forget_acks();
         }
         // Wait for gossip to converge: the dead run's node may return, or a taker or further branches may appear.
         let renumber_at = now + env.config.timing.convergence();
         local.renumber_at =
-            (must_renumber && !copies).then(|| local.renumber_at.unwrap_or(renumber_at));
+            (must_renumber && !has_live_copy).then(|| local.renumber_at.unwrap_or(renumber_at));
         if let Some(due) = local.renumber_at {
             self.rare.reconcile_at.get_or_insert(due);
         }
-        if rivals.is_empty() && (must_raise_epoch || self.is_hidden_by_sleep(env)) {
+        if rivals.is_empty() && (must_raise_epoch || self.has_stale_sleep_tombstone(env)) {
             self.raise_epoch(env);
         }
         for rival in rivals {
@@ -171,7 +171,7 @@ impl Task {
             return;
         }
         let Some(local) = &mut self.local else { return };
-        let runs = local.continues();
+        let runs = local.keeps_running();
         // Keep the claim's number, or the next datagram header would release it before peers see the new epoch.
         local.draft.epoch = epoch;
         let lease = local.draft.lease();
@@ -179,7 +179,7 @@ impl Task {
         self.publish(env);
         if runs {
             env.push(Action::RaiseEpoch { name: self.name.clone(), lease });
-            self.release_withheld(env);
+            self.recheck_withheld(env);
         }
     }
 
@@ -189,8 +189,8 @@ impl Task {
         let Some(local) = &self.local else { return };
         let Some(seen) = local.rivals.get(rival).copied() else { return };
         let Some(peer) = env.members.get(rival) else { return };
-        let direct = peer.echoed.is_some_and(|sent| sent > seen);
-        let relayed = peer.last_heartbeat > seen + env.config.timing.convergence();
+        let direct = peer.last_echoed_at.is_some_and(|sent| sent > seen);
+        let relayed = peer.heartbeat_at > seen + env.config.timing.convergence();
         if !(direct || relayed || planted(Bug::CorpseStops)) {
             return env.probe_rival(&self.name, rival, seen);
         }
@@ -198,12 +198,12 @@ impl Task {
         if planted(Bug::LoserNotStopped) || local.activity.has_stopped() {
             return;
         }
-        let kept_only = matches!(local.activity, Activity::Kept(_));
+        let is_kept = matches!(local.activity, Activity::Kept(_));
         let replaced = self.claims.get(rival).is_some_and(|claim| claim.run > local.draft.run);
         let me = env.config.me.clone();
         let grace = env.config.timing.stop_grace;
         self.withdraw_offer(env);
-        if !kept_only {
+        if !is_kept {
             env.notify(Notice::Conflict {
                 name: self.name.clone(),
                 kept: rival.clone(),
@@ -220,35 +220,38 @@ impl Task {
     /// Called when the losing copy has stopped. Releases the claim, and sends the branch to the winner `to`.
     pub(crate) fn release_to_winner(&mut self, env: &mut Env, to: &SessionId) {
         let Some(local) = &mut self.local else { return };
-        let (branch, state) = (local.latest.as_deref().cloned(), local.latest_bytes.take());
-        self.close(env, FinalPhase::RELEASED);
+        let (branch, state) = (local.latest.as_deref().cloned(), local.latest_state.take());
+        self.close_claim(env, FinalPhase::RELEASED);
         let Some(claim) = self.local.as_deref().map(Local::claim) else { return };
         let Some(header) = branch else { return };
-        let gift = ForwardedCheckpoint::new(header.clone(), [to.clone()], env.now.at);
+        let delivery = ForwardedCheckpoint::new(header.clone(), [to.clone()], env.now.at);
         self.rare.pending_branch =
-            Some(Box::new(PendingBranch { delivery: gift, claim, resends: 0 }));
+            Some(Box::new(PendingBranch { delivery, claim, resend_count: 0 }));
         match state {
             Some(state) => self.deliver_loaded(env, &header, &state),
-            None => env.push(Action::Load { header }),
+            None => env.push(Action::LoadState { header }),
         }
     }
 
     /// Sends the loser's branch to the current winner, also after a change of owner. The branch stays pending until the
     /// run has ended, or a winner's checkpoint contains it (Rule 21).
     pub(crate) fn evaluate_pending_branch(&mut self, env: &mut Env) {
-        let Some(PendingBranch { delivery: gift, .. }) = self.rare.pending_branch.as_deref() else {
+        let Some(PendingBranch { delivery, .. }) = self.rare.pending_branch.as_deref() else {
             return;
         };
-        let (run, here) = (gift.header.run, self.has_checkpoint(&gift.header));
+        let (run, here) = (delivery.header.run, self.has_checkpoint(&delivery.header));
         match self.claims.owner().filter(|owner| owner.run == run) {
             Some(owner) if here && owner.session != env.config.me => {
                 let runs = owner.phase == Phase::Running && !env.is_void(owner);
-                if runs && !(gift.copies.to.contains(&owner.session) && gift.copies.is_complete()) {
+                if runs
+                    && !(delivery.copies.to.contains(&owner.session)
+                        && delivery.copies.is_complete())
+                {
                     self.send_branch(env, owner.session.clone());
                 }
             }
             // The task is between two owners, so keep the branch for the next one.
-            None if here && self.claims.last_run().is_none_or(|last| last <= run) => {}
+            None if here && self.claims.highest_run().is_none_or(|last| last <= run) => {}
             _ => {
                 self.rare.pending_branch = None;
             }
@@ -257,13 +260,13 @@ impl Task {
 
     /// Sends the pending branch to `to`: at once if that is a new winner, and otherwise again after a doubling timeout.
     fn send_branch(&mut self, env: &mut Env, to: SessionId) {
-        let (now, floor) = (env.now.at, env.config.timing.silence_floor);
+        let (now, min_timeout) = (env.now.at, env.config.timing.silence_floor);
         // Do not back off during a drain, which waits for this delivery.
         let max_doublings = if env.drain.is_some() { 0 } else { MAX_DOUBLINGS };
         let Some(pending) = self.rare.pending_branch.as_mut() else { return };
         let timeout = |pending: &PendingBranch| {
-            let once = floor.max(transfer_time(pending.delivery.header.len));
-            Backoff::new(once, Duration::MAX).nth_delay(pending.resends.min(max_doublings))
+            let once = min_timeout.max(transfer_timeout(pending.delivery.header.len));
+            Backoff::new(once, Duration::MAX).nth_delay(pending.resend_count.min(max_doublings))
         };
         let (same, due) = (
             pending.delivery.copies.to.contains(&to),
@@ -272,17 +275,17 @@ impl Task {
         if same && now < due {
             return env.set_alarm(&self.name, due);
         }
-        pending.resends = if same { pending.resends.saturating_add(1) } else { 0 };
+        pending.resend_count = if same { pending.resend_count.saturating_add(1) } else { 0 };
         pending.delivery = ForwardedCheckpoint::new(pending.delivery.header.clone(), [to], now);
-        env.push(Action::Load { header: pending.delivery.header.clone() });
+        env.push(Action::LoadState { header: pending.delivery.header.clone() });
         env.set_alarm_in(&self.name, timeout(pending));
     }
 
     /// Whether the winner of a conflict has yet to acknowledge this node's branch.
     pub(crate) fn has_undelivered_branch(&self, env: &Env) -> bool {
         // Peers ignore a fenced or superseded node, so it has no acknowledgement to wait for.
-        let is_reachable = !env.status.state.is_fenced();
-        let pending = self.rare.pending_branch.as_ref().filter(|_| is_reachable);
+        let is_unfenced = !env.status.state.is_fenced();
+        let pending = self.rare.pending_branch.as_ref().filter(|_| is_unfenced);
         pending.is_some_and(|pending| {
             pending.delivery.copies.awaited_peers().any(|to| !env.members.is_gone(to))
         })
@@ -292,16 +295,16 @@ impl Task {
 impl Machine {
     /// Re-evaluates the conflicts with `session` after a sign of life, which may prove that this rival is alive.
     pub(crate) fn recheck_conflicts(&mut self, session: &SessionId) {
-        let Some(rivalry) = self.env.evidence.conflicts.get(session) else { return };
+        let Some(conflicts) = self.env.evidence.conflicts.get(session) else { return };
         let is_rival = |name: &Name| {
             self.tasks.local(name).is_some_and(|task| task.rivals.contains_key(session))
         };
         let (standing, settled): (Vec<Name>, Vec<Name>) =
-            rivalry.names.iter().cloned().partition(|name| is_rival(name));
+            conflicts.names.iter().cloned().partition(|name| is_rival(name));
         if standing.is_empty() {
             self.env.evidence.conflicts.remove(session);
-        } else if let Some(rivalry) = self.env.evidence.conflicts.get_mut(session) {
-            rivalry.names.retain(|name| !settled.contains(name));
+        } else if let Some(conflicts) = self.env.evidence.conflicts.get_mut(session) {
+            conflicts.names.retain(|name| !settled.contains(name));
         }
         for name in standing {
             self.update(&name, |task, env| task.yield_if_rival_alive(env, session));
@@ -311,11 +314,11 @@ impl Machine {
 
 impl Env {
     /// Decides what `other` means for this node's claim `mine`. A *kept* task is owned here, but has no loop.
-    fn compare_claims(&self, mine: &Claim, kept: bool, other: &Claim) -> Verdict {
+    fn compare_claims(&self, mine: &Claim, is_kept: bool, other: &Claim) -> Verdict {
         if other.run > mine.run {
             // A higher run wins only once it runs or has ended, and not while its claim is still settling.
             return match other.phase.holds_name() {
-                _ if !other.has_won() => Verdict::None,
+                _ if !other.is_established() => Verdict::NoConflict,
                 true if !self.is_void(other) => Verdict::Rival,
                 _ if self.is_dead_duplicate(other, mine) => Verdict::Renumber,
                 _ => Verdict::Lost,
@@ -323,27 +326,27 @@ impl Env {
         }
         if other.run < mine.run {
             // This run wins regardless of epochs, but needs the higher one, or storage would refuse its fencing token.
-            let above = other.epoch >= mine.epoch && other.has_won();
-            return if above && !kept { Verdict::RaiseEpoch } else { Verdict::None };
+            let above = other.epoch >= mine.epoch && other.is_established();
+            return if above && !is_kept { Verdict::RaiseEpoch } else { Verdict::NoConflict };
         }
         if matches!(other.phase, Phase::Finished | Phase::Cancelled) {
             return Verdict::Lost;
         }
-        if !other.beats(mine) && !planted(Bug::BothStop) {
+        if !other.outranks(mine) && !planted(Bug::BothStop) {
             // Storage may already have seen the other copy's fencing token with this epoch, so go above it. A kept task
             // has used no token, and raising its epoch would only make the other node do the same.
-            let tie = !kept && other.epoch == mine.epoch && other.phase == Phase::Running;
-            return if tie { Verdict::RaiseEpoch } else { Verdict::None };
+            let tie = !is_kept && other.epoch == mine.epoch && other.phase == Phase::Running;
+            return if tie { Verdict::RaiseEpoch } else { Verdict::NoConflict };
         }
         match &other.phase {
             // The target of this node's own handover is not a rival.
-            Phase::Incoming { from } if *from == mine.session => Verdict::None,
+            Phase::Incoming { from } if *from == mine.session => Verdict::NoConflict,
             _ if self.is_void(other) => Verdict::RaiseEpoch,
             Phase::Running => Verdict::Rival,
             // A kept task yields to a higher claim that holds the name, or both would raise their epochs forever. It
             // does not yield to a claim that is still settling, which is answered with `Held`.
-            Phase::Claimed if kept => Verdict::None,
-            phase if kept && phase.holds_name() => Verdict::Rival,
+            Phase::Claimed if is_kept => Verdict::NoConflict,
+            phase if is_kept && phase.holds_name() => Verdict::Rival,
             _ => Verdict::RaiseEpoch,
         }
     }
@@ -356,7 +359,7 @@ impl Env {
         };
         // A parked or quarantined copy cannot run, so it is no better than the dead one.
         let continues = !mine.phase.is_suspended() || mine.phase == Phase::Paused;
-        mine.is_same_job(dead) && held && self.is_void(dead) && continues
+        mine.is_lower_duplicate(dead) && held && self.is_void(dead) && continues
     }
 
     /// Probes a rival whose claim was first seen at `seen`, and sets an alarm to repeat that. Gossip alone would bring
@@ -368,9 +371,9 @@ impl Env {
             return self.set_alarm(name, due);
         }
         let timeout = self.config.timing.gossip_interval / 4;
-        let rivalry = self.evidence.conflicts.entry(rival.clone()).or_default();
-        if rivalry.probed_at.is_none_or(|asked| asked < due || now.since(asked) >= timeout) {
-            rivalry.probed_at = Some(now);
+        let conflicts = self.evidence.conflicts.entry(rival.clone()).or_default();
+        if conflicts.probed_at.is_none_or(|asked| asked < due || now.since(asked) >= timeout) {
+            conflicts.probed_at = Some(now);
             self.push(Action::Probe(rival.clone()));
         }
         self.set_alarm_in(name, timeout);

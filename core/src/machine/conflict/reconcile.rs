@@ -15,7 +15,7 @@ use crate::io::{self, Action, Notice};
 use crate::lease::Epoch;
 use crate::machine::Env;
 use crate::machine::activity::{Activity, StopReason};
-use crate::machine::begin::recover::transfer_time;
+use crate::machine::begin::recover::transfer_timeout;
 use crate::machine::local::Local;
 use crate::machine::phases::StoppedPhase;
 use crate::machine::run::keep::checkpoint_id;
@@ -28,17 +28,17 @@ use crate::time::Time;
 pub(crate) struct Reconciling {
     pub phase: StoppedPhase,
     /// The checkpoints to merge: first the winner's own, if it has one, and then the other branches.
-    wanted: Vec<Header>,
+    to_merge: Vec<Header>,
     loaded: Vec<(Header, Bytes)>,
     /// When to stop waiting for the checkpoint store or for the hook, and apply the default choice.
     until: Time,
-    hook_called: bool,
+    has_called_hook: bool,
 }
 
 impl Reconciling {
     fn branches(&self) -> Vec<(Header, Bytes)> {
         let loaded = |header: &Header| self.loaded.iter().find(|(of, _)| of == header).cloned();
-        self.wanted.iter().filter_map(loaded).collect()
+        self.to_merge.iter().filter_map(loaded).collect()
     }
 }
 
@@ -54,8 +54,8 @@ impl Task {
             return;
         };
         let busy = local.handover.is_some() || !local.rivals.is_empty() || env.drain.is_some();
-        let paused = matches!(local.activity, Activity::Kept(_)) && local.renumber_at.is_some();
-        if !(matches!(local.activity, Activity::Running) || paused) || busy {
+        let is_kept = matches!(local.activity, Activity::Kept(_)) && local.renumber_at.is_some();
+        if !(matches!(local.activity, Activity::Running) || is_kept) || busy {
             return;
         }
         if env.now.at < from {
@@ -63,25 +63,25 @@ impl Task {
         }
         let must_renumber = local.renumber_at.is_some_and(|due| due <= env.now.at);
         let mut foreign = self.foreign_branches();
-        let unread = foreign.extract_if(.., |h| !env.can_read(&h.kind, h.state_version));
-        let unread = unread
+        let unreadable = foreign.extract_if(.., |h| !env.can_read(&h.kind, h.state_version));
+        let unreadable = unreadable
             .filter(|branch| !self.is_writer_active(env, branch))
             .map(|branch| branch.state_version);
-        let unread = unread.max();
+        let unreadable = unreadable.max();
         // Two more epochs are needed: one to write the result, and one to resume.
         let next = self.next_epoch(env);
         let has_epochs = next > local.draft.epoch && next.next() > next;
-        if let Some(version) = unread.filter(|_| has_epochs) {
+        if let Some(version) = unreadable.filter(|_| has_epochs) {
             let later = env.now.at + env.config.timing.silence_floor;
             self.rare.reconcile_at = Some(later);
-            if self.offer_to_reader(env, version) {
+            if self.offer_to_able_node(env, version) {
                 return;
             }
             env.set_alarm(&self.name, later);
         } else if foreign.is_empty() || !has_epochs {
             self.rare.reconcile_at = None;
         }
-        let are_complete = !paused
+        let are_complete = !is_kept
             && !foreign.is_empty()
             && !foreign.iter().any(|branch| self.is_writer_active(env, branch));
         if has_epochs && (must_renumber || are_complete) {
@@ -92,7 +92,7 @@ impl Task {
 
     /// Offers the task to a node that can read both a branch of `version`, which this build cannot, and the current
     /// state. Returns false if there is no such node.
-    fn offer_to_reader(&mut self, env: &mut Env, version: u32) -> bool {
+    fn offer_to_able_node(&mut self, env: &mut Env, version: u32) -> bool {
         let Some(local) = &self.local else { return false };
         let (spec, mine) = (local.spec.clone(), self.state_version(local));
         let mut tried = BTreeSet::from([env.config.me.clone()]);
@@ -128,7 +128,7 @@ impl Task {
                 // A lineage lists only recent ancestors. A checkpoint too old to be listed counts as an ancestor,
                 // unless it has more steps than the running copy.
                 let behind = mine.position.seq >= h.position.seq;
-                mine.descends_from(h) || behind && mine.contains(&h.as_ancestor())
+                mine.descends_from(h) || behind && mine.has_ancestor(&h.as_ancestor())
             })
         };
         held.into_iter().flat_map(|branches| branches.iter()).filter(move |h| !is_mine(h))
@@ -155,21 +155,26 @@ impl Task {
         let mut foreign = self.foreign_branches();
         foreign.retain(|branch| env.can_read(&branch.kind, branch.state_version));
         let Some(local) = &mut self.local else { return };
-        let Some(phase) = local.activity.same_phase() else { return };
-        let wanted: Vec<Header> =
+        let Some(phase) = local.activity.phase_as() else { return };
+        let to_merge: Vec<Header> =
             local.latest.as_deref().cloned().into_iter().chain(foreign).collect();
-        let longest = wanted.iter().map(|header| header.len).max().unwrap_or_default();
-        let until = env.now.at + transfer_time(longest);
+        let longest = to_merge.iter().map(|header| header.len).max().unwrap_or_default();
+        let until = env.now.at + transfer_timeout(longest);
         // Use the final checkpoint from memory, because the checkpoint store may have refused to write it.
         let loaded: Vec<(Header, Bytes)> =
-            local.latest.as_deref().cloned().zip(local.latest_bytes.take()).into_iter().collect();
-        let missing = wanted.iter().filter(|header| loaded.iter().all(|(of, _)| of != *header));
+            local.latest.as_deref().cloned().zip(local.latest_state.take()).into_iter().collect();
+        let missing = to_merge.iter().filter(|header| loaded.iter().all(|(of, _)| of != *header));
         let missing: Vec<Header> = missing.cloned().collect();
-        local.activity =
-            Activity::Reconciling(Reconciling { phase, wanted, loaded, until, hook_called: false });
+        local.activity = Activity::Reconciling(Reconciling {
+            phase,
+            to_merge,
+            loaded,
+            until,
+            has_called_hook: false,
+        });
         env.set_alarm(&self.name, until);
         for header in missing {
-            env.push(Action::Load { header });
+            env.push(Action::LoadState { header });
         }
         self.call_reconcile_hook(env);
     }
@@ -183,12 +188,12 @@ impl Task {
     ) {
         let Some(local) = &mut self.local else { return };
         let Activity::Reconciling(reconciling) = &mut local.activity else { return };
-        if !reconciling.wanted.contains(header) || reconciling.hook_called {
+        if !reconciling.to_merge.contains(header) || reconciling.has_called_hook {
             return;
         }
         match state {
             Some(state) => reconciling.loaded.push((header.clone(), state.clone())),
-            None => reconciling.wanted.retain(|wanted| wanted != header),
+            None => reconciling.to_merge.retain(|wanted| wanted != header),
         }
         self.call_reconcile_hook(env);
     }
@@ -198,10 +203,10 @@ impl Task {
         let Some(local) = &mut self.local else { return };
         let Activity::Reconciling(reconciling) = &mut local.activity else { return };
         let branches = reconciling.branches();
-        if reconciling.hook_called || branches.len() < reconciling.wanted.len() {
+        if reconciling.has_called_hook || branches.len() < reconciling.to_merge.len() {
             return;
         }
-        (reconciling.hook_called, reconciling.until) = (true, until);
+        (reconciling.has_called_hook, reconciling.until) = (true, until);
         let (spec, epoch) = (local.spec.clone(), local.draft.epoch);
         env.set_alarm(&self.name, until);
         env.push(Action::Reconcile { spec, epoch, branches });
@@ -224,7 +229,7 @@ impl Task {
             return;
         };
         let Activity::Reconciling(reconciling) = &local.activity else { return };
-        let of_these = |side: &Side| reconciling.wanted.contains(&side.header);
+        let of_these = |side: &Side| reconciling.to_merge.contains(&side.header);
         let default = || reconcile(reconciling.branches(), |_, _| Choice::MoreProgress);
         let chosen = chosen.filter(of_these).or_else(default);
         self.resume_from_chosen(env, chosen);
@@ -275,7 +280,7 @@ impl Task {
             position: Position { epoch: local.draft.epoch, seq: chosen.seq },
             writer: env.config.me.clone(),
             lineage: lineage_of(&branches),
-            state_version: chosen.version,
+            state_version: chosen.state_version,
             revision: env.config.record.revision.clone(),
             // If the task is in a wait, keep the old time, from which that wait counts.
             wall_ms: chosen.header.wait.map_or(env.now.wall_ms, |_| chosen.header.wall_ms),
@@ -313,10 +318,11 @@ impl Task {
     /// is enough that the other node has not proved to be alive.
     pub(crate) fn renumber_run(&mut self, env: &mut Env, ended: bool) {
         let Some(mine) = self.local.as_deref().map(Local::claim) else { return };
-        let higher = |c: &&Claim| c.run > mine.run && c.has_won() && c.session != mine.session;
+        let higher =
+            |c: &&Claim| c.run > mine.run && c.is_established() && c.session != mine.session;
         let dead: Vec<bool> = (self.claims.iter().filter(higher))
             .map(|other| {
-                let unproven = ended && mine.is_same_job(other) && other.phase.holds_name();
+                let unproven = ended && mine.is_lower_duplicate(other) && other.phase.holds_name();
                 unproven || env.is_dead_duplicate(other, &mine)
             })
             .collect();
@@ -349,7 +355,8 @@ impl Task {
     /// checkpoint store deletes them once it has the result.
     fn drop_merged_branches(&mut self, merged: &Header, branches: Vec<Header>) {
         let held = self.branches.get_mut(&merged.run);
-        let (Some(held), Some(before)) = (held, self.rare.writing.get_mut(&checkpoint_id(merged)))
+        let (Some(held), Some(before)) =
+            (held, self.rare.pending_writes.get_mut(&checkpoint_id(merged)))
         else {
             return;
         };

@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::exchange::Exchange;
-use super::reminders::Reminders;
+use super::exchange::ArchiveExchange;
+use super::reminders::TombstoneRelay;
 use crate::archive::{Archive, Archives, Change, Failure, SharedArchives, Tombstone, is_dismissal};
 use crate::aside;
 use crate::claim::Phase;
@@ -37,24 +37,24 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) struct Retirement {
     pub archives: SharedArchives,
     /// The ends that this node publishes and has not begun to retire, oldest first.
-    pub unretired: BTreeSet<(Time, Name)>,
+    pub unretired_ends: BTreeSet<(Time, Name)>,
     /// Retired claims that are still in gossip, with the time at which each is retracted.
     pub retractions: VecDeque<(Time, Name)>,
     /// [`Env::may_retire`] at the last tick.
-    pub is_allowed: bool,
-    pub exchange: Exchange,
-    pub gaps: MissedEnds,
-    pub reminders: Reminders,
-    /// The number of the last [`Action::Archive`], and of the last one that was answered.
-    pub write_numbers: (u64, u64),
+    pub could_retire: bool,
+    pub exchange: ArchiveExchange,
+    pub missed_ends: MissedEnds,
+    pub relay: TombstoneRelay,
+    /// The number of the last [`Action::WriteArchive`], and of the last one that was answered.
+    pub archive_writes: (u64, u64),
     /// The kinds of archived runs, so that `Machine::archived_kind` can return a reference.
     kinds: BTreeSet<Kind>,
     /// The next batch of tombstones for the peers, each with the time of its end, and the batch's size in bytes.
-    unsent: (Vec<(Time, Tombstone)>, usize),
+    unsent_batch: (Vec<(Time, Tombstone)>, usize),
     /// Set if the batch has a run that was never in gossip. Any other batch waits for the next tick.
-    pub send_at: Option<Time>,
-    sent_at: Time,
-    has_warned: bool,
+    pub batch_due_at: Option<Time>,
+    batch_sent_at: Time,
+    has_warned_of_budget: bool,
 }
 
 impl Retirement {
@@ -65,17 +65,17 @@ impl Retirement {
         Self {
             kinds: replicated.counts().map(|(kind, ..)| kind.clone()).collect(),
             archives: SharedArchives::new(Archives { replicated, cached }),
-            unretired: BTreeSet::new(),
+            unretired_ends: BTreeSet::new(),
             retractions: VecDeque::new(),
-            is_allowed: false,
-            exchange: Exchange::default(),
-            gaps: MissedEnds::default(),
-            reminders: Reminders::default(),
-            write_numbers: (0, 0),
-            unsent: (Vec::new(), 0),
-            send_at: None,
-            sent_at: now,
-            has_warned: false,
+            could_retire: false,
+            exchange: ArchiveExchange::default(),
+            missed_ends: MissedEnds::default(),
+            relay: TombstoneRelay::default(),
+            archive_writes: (0, 0),
+            unsent_batch: (Vec::new(), 0),
+            batch_due_at: None,
+            batch_sent_at: now,
+            has_warned_of_budget: false,
         }
     }
 }
@@ -90,7 +90,7 @@ impl Env {
         if self.retired.kinds.len() < MAX_KINDS {
             self.retired.kinds.insert(tombstone.kind.clone());
         }
-        self.retired.reminders.update(tombstone, self.now.at);
+        self.retired.relay.update(tombstone, self.now.at);
         let Archives { replicated, cached } = &mut *self.retired.archives.write();
         let (to, other) =
             if tombstone.in_ledger { (cached, replicated) } else { (replicated, cached) };
@@ -121,40 +121,40 @@ impl Env {
         });
         let names: Vec<Name> = removed.collect();
         if !names.is_empty() {
-            self.push(Action::Unarchived { names });
+            self.push(Action::TombstonesRemoved { names });
         }
         if self.config.durable && !changes.is_empty() {
-            self.retired.write_numbers.0 += 1;
+            self.retired.archive_writes.0 += 1;
             changes.shrink_to_fit();
-            self.push(Action::Archive { number: self.retired.write_numbers.0, changes });
+            self.push(Action::WriteArchive { number: self.retired.archive_writes.0, changes });
         }
     }
 
     pub(crate) fn announce_retired(&mut self, tombstone: Tombstone) {
         if tombstone.was_quiet {
-            self.retired.send_at = Some(self.retired.sent_at + BATCH_INTERVAL);
+            self.retired.batch_due_at = Some(self.retired.batch_sent_at + BATCH_INTERVAL);
         }
-        let (unsent, bytes) = &mut self.retired.unsent;
+        let (unsent, bytes) = &mut self.retired.unsent_batch;
         let parts = tombstone.body.iter().flat_map(|body| [&body.output, &body.record]);
         *bytes += parts.flatten().map(|part| part.len()).sum::<usize>();
         unsent.push((self.now.at.back(tombstone.age), tombstone));
-        if unsent.len() >= limits::LISTED || *bytes >= BATCH_BYTES || self.drain.is_some() {
-            self.send_retired();
+        if unsent.len() >= limits::PER_MESSAGE || *bytes >= BATCH_BYTES || self.drain.is_some() {
+            self.flush_tombstones();
         }
     }
 
     pub(crate) fn send_due_tombstones(&mut self) {
-        if self.retired.send_at.is_some_and(|at| at <= self.now.at) {
-            self.send_retired();
+        if self.retired.batch_due_at.is_some_and(|at| at <= self.now.at) {
+            self.flush_tombstones();
         }
     }
 
-    pub(crate) fn send_retired(&mut self) {
-        let (unsent, _) = std::mem::take(&mut self.retired.unsent);
+    pub(crate) fn flush_tombstones(&mut self) {
+        let (unsent, _) = std::mem::take(&mut self.retired.unsent_batch);
         if unsent.is_empty() {
             return;
         }
-        (self.retired.send_at, self.retired.sent_at) = (None, self.now.at);
+        (self.retired.batch_due_at, self.retired.batch_sent_at) = (None, self.now.at);
         let aged = |(at, tombstone)| Tombstone { age: self.now.at.since(at), ..tombstone };
         let message = Message::Retired { tombstones: unsent.into_iter().map(aged).collect() };
         let peers = self
@@ -174,11 +174,11 @@ impl Machine {
 
     /// The number of archive writes that were requested from the disk, and the number that have ended.
     pub const fn archive_writes(&self) -> (u64, u64) {
-        self.env.retired.write_numbers
+        self.env.retired.archive_writes
     }
 
     /// A tombstone that dismisses a failure for as long as the failure is kept.
-    pub fn dismissal(&self, failure: Failure<'_>) -> Option<Tombstone> {
+    pub fn dismissal_tombstone(&self, failure: Failure<'_>) -> Option<Tombstone> {
         let of_kind = self.kind_of(failure.name, failure.run).map(|it| self.env.retention_of(it));
         let retention = of_kind.max(self.env.tombstone(failure.name).map(|it| it.retention));
         let retention = retention.unwrap_or(self.env.config.timing.retention);
@@ -190,13 +190,13 @@ impl Machine {
     }
 
     pub(crate) fn tick_archive(&mut self) {
-        self.env.send_retired();
+        self.env.flush_tombstones();
         let (pinned, evicted, budget) = {
             let Archives { replicated, cached } = &mut *self.env.retired.archives.write();
             replicated.set_time(self.env.now.at);
             cached.set_time(self.env.now.at);
             cached.sweep(BUCKETS_PER_TICK);
-            (replicated.sweep(BUCKETS_PER_TICK), replicated.evicted(), replicated.budget())
+            (replicated.sweep(BUCKETS_PER_TICK), replicated.evicted_count(), replicated.budget())
         };
         for child in pinned {
             if !family::parent_of(&child)
@@ -206,7 +206,7 @@ impl Machine {
             }
         }
         self.env.store_archive();
-        if evicted > 0 && !std::mem::replace(&mut self.env.retired.has_warned, true) {
+        if evicted > 0 && !std::mem::replace(&mut self.env.retired.has_warned_of_budget, true) {
             self.env.notify(Notice::Warning(format!(
                 "the records of ended tasks fill their {budget} bytes (`max_ended_bytes`), so \
                  this node forgets the oldest ones early, and `run` starts those names again: \
@@ -217,8 +217,8 @@ impl Machine {
 
     /// Whether a parent may still ask for the results of its children (Rule 29).
     fn may_need_child_results(&self, parent: &Parent) -> bool {
-        let is_parent = |run| family::tag(run) == parent.run;
-        let second = aside::name(&parent.name, parent.run);
+        let is_parent = |run| family::tag(run) == parent.run_tag;
+        let second = aside::new_name(&parent.name, parent.run_tag);
         let is_set_aside =
             self.tasks.get(&second).is_some() || self.env.tombstone(&second).is_some();
         let name = if is_set_aside { &second } else { &parent.name };
@@ -236,7 +236,7 @@ impl Machine {
             // Gossip or a disk may still bring the parent.
             None => {
                 let since =
-                    self.env.boot.up_since().map(|up| up.max(self.env.restart.waited_until));
+                    self.env.boot.up_since().map(|up| up.max(self.env.restart.wait_ends_at));
                 let up_for = since.map(|up| self.env.now.at.since(up));
                 up_for.is_none_or(|up_for| up_for < self.env.config.timing.dead_node_grace)
             }

@@ -15,7 +15,13 @@ use crate::{aside, family};
 
 impl Machine {
     /// Copies a failure to its second name. Answers once the new end is stored and replicated.
-    pub(crate) fn set_aside(&mut self, call: u64, name: &Name, run: RunId, last: Option<Bytes>) {
+    pub(crate) fn set_failure_aside(
+        &mut self,
+        call: u64,
+        name: &Name,
+        run: RunId,
+        last: Option<Bytes>,
+    ) {
         let caller = Caller::Here(call);
         if self.env.status.state == NodeState::Joining || self.env.status.state.is_fenced() {
             return self.env.reply_to(caller, Err(CallError::NotReady));
@@ -24,11 +30,11 @@ impl Machine {
             return self.env.reply_to(caller, Err(CallError::Superseded));
         };
         let record = self.flow_record(name, run).map(Box::new);
-        self.update(&aside::name(name, family::tag(run)), |task, env| {
+        self.update(&aside::new_name(name, family::tag(run)), |task, env| {
             if !task.claims.is_empty() || env.tombstone(&task.name).is_some() {
                 return env.reply_to(caller, Ok(run));
             }
-            let note = aside::error(&failure.note);
+            let note = aside::new_error(&failure.note);
             let claim = Claim {
                 name: task.name.clone(),
                 session: env.config.me.clone(),
@@ -43,9 +49,9 @@ impl Machine {
             let spec = Spec { name: task.name.clone(), ..spec };
             task.set_spec(spec.clone());
             // If this node dies before the end is replicated, no peer starts the run.
-            let doing = Activity::Kept(StoppedPhase::parked(true));
+            let activity = Activity::Kept(StoppedPhase::parked(true));
             let arrival = Arrival::new(Cause::Start, Purpose::Custody);
-            let local = Local::new(claim.with_phase(()), spec, doing, arrival);
+            let local = Local::new(claim.with_phase(()), spec, activity, arrival);
             task.replace_local(env, Local { flow_record: record, callers: vec![caller], ..local });
             task.end(env, Phase::Failed, last, note);
         });

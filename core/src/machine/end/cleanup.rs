@@ -14,7 +14,7 @@ use crate::machine::Env;
 use crate::machine::activity::Activity;
 use crate::machine::copies::Copies;
 use crate::machine::local::{Arrival, Local, Purpose};
-use crate::machine::phases::{FinalPhase, Subset};
+use crate::machine::phases::{FinalPhase, PhaseSubset};
 use crate::machine::quarantine::Blame;
 use crate::machine::task::Task;
 use crate::record::{NodeRecord, NodeState};
@@ -48,7 +48,7 @@ impl Task {
     }
 
     /// Republishes an end whose publisher is gone. A node with a copy does that, or else the name's home node.
-    pub(crate) fn evaluate_end(&mut self, env: &mut Env) {
+    pub(crate) fn republish_end(&mut self, env: &mut Env) {
         self.mark_overridden_failures(env);
         if env.status.state == NodeState::Joining {
             return;
@@ -66,9 +66,9 @@ impl Task {
         if self.local.as_deref().is_some_and(is_active) {
             return;
         }
-        let Some(end) = self.end.as_deref() else { return self.evaluate_orphaned_end(env) };
+        let Some(end) = self.end.as_deref() else { return self.republish_gossiped_end(env) };
         let end = end.claim.clone();
-        if end.phase == Phase::Failed && env.awaits_later_disks() {
+        if end.phase == Phase::Failed && env.awaits_successors() {
             // The node that stopped last may have retried the run.
             return env.set_alarm_in(&self.name, env.config.timing.gossip_interval);
         }
@@ -98,7 +98,7 @@ impl Task {
     }
 
     /// Republishes an end that only gossip remembers, so that it is not forgotten with its publisher.
-    fn evaluate_orphaned_end(&mut self, env: &mut Env) {
+    fn republish_gossiped_end(&mut self, env: &mut Env) {
         let Some(end) = self.claims.ended().filter(|end| env.is_void(end)).cloned() else { return };
         // Count from the departure of the last publisher.
         let ends = self.claims.iter().filter(|c| c.run == end.run && c.phase.is_terminal());
@@ -141,24 +141,24 @@ impl Task {
         let arrival = Arrival::new(Cause::Start, Purpose::Custody);
         self.local =
             Some(Box::new(Local::new(claim.with_phase(()), spec.clone(), activity, arrival)));
-        self.take_on_end_replication(env, Copies::default());
+        self.start_replicating_end(env, Copies::default());
         env.push(Action::PublishSpec(spec));
         self.publish(env);
     }
 
     fn store_gossiped_end(&mut self, env: &mut Env, end: &Claim, spec: &Spec) {
         self.set_end(env, End::new(end.clone(), env.now.at, true));
-        self.forget_runs(env, end.run);
+        self.forget_runs_up_to(env, end.run);
         self.store_end(env, spec.clone(), None, None);
     }
 
     /// This node's copy of the end, if that end applies to `claim`. An end past all retention does not apply to a later
     /// run, because nodes that have forgotten the name restart its run numbers.
     pub(crate) fn end_covering(&self, env: &Env, claim: &Claim) -> Option<&Claim> {
-        let End { claim: end, at, .. } = self.end.as_deref()?;
+        let End { claim: end, ended_at: at, .. } = self.end.as_deref()?;
         let keep_for = self.retention(env) + env.config.timing.tombstone_retention;
         let over = env.now.at.since(*at) >= keep_for;
-        (end.ends(claim) && !(over && claim.run.uuid > end.run.uuid)).then_some(end)
+        (end.ends_run_of(claim) && !(over && claim.run.uuid > end.run.uuid)).then_some(end)
     }
 
     pub(crate) fn set_end(&mut self, env: &mut Env, mut end: End) {
@@ -166,7 +166,7 @@ impl Task {
             Some(old) if old.claim.run == end.claim.run => {
                 (end.copies, end.informed_publisher) = (old.copies, old.informed_publisher);
                 if old.claim.phase == end.claim.phase && old.claim.epoch == end.claim.epoch {
-                    end.record = end.record.or(old.record);
+                    end.flow_record = end.flow_record.or(old.flow_record);
                 }
             }
             Some(old) => self.discard_run(env, old.claim.run),
@@ -177,22 +177,22 @@ impl Task {
 
     pub(crate) fn drop_end(&mut self, env: &mut Env) {
         self.end = None;
-        env.agenda.copies_due.remove(&self.name);
+        env.agenda.end_copies_due.remove(&self.name);
     }
 
     pub(crate) fn discard_run(&mut self, env: &mut Env, run: RunId) {
-        env.push(Action::Discard { name: self.name.clone(), run, headers: Vec::new() });
+        env.push(Action::DiscardStates { name: self.name.clone(), run, headers: Vec::new() });
     }
 
     /// Whether a failure no longer ends its run, because the run has continued at a higher epoch (Rule 9).
-    pub(crate) fn is_revoked(&self, env: &Env, end: &Claim) -> bool {
+    pub(crate) fn is_failure_revoked(&self, env: &Env, end: &Claim) -> bool {
         let lives = |claim: &Claim| claim.phase.holds_name() && !env.is_void(claim);
-        let above = |claim: &Claim| claim.run == end.run && claim.beats(end) && lives(claim);
+        let above = |claim: &Claim| claim.run == end.run && claim.outranks(end) && lives(claim);
         end.phase == Phase::Failed
-            && (self.has_continued_past(end) || self.claims.iter().any(above))
+            && (self.has_passed_failure(end) || self.claims.iter().any(above))
     }
 
-    pub(crate) fn has_continued_past(&self, end: &Claim) -> bool {
+    pub(crate) fn has_passed_failure(&self, end: &Claim) -> bool {
         let held = self.branches.get(&end.run);
         let above = |header: &Header| header.position.epoch > end.epoch;
         let is_retried = || self.claims.retried_epoch(end.run) >= Some(end.epoch);
@@ -201,11 +201,11 @@ impl Task {
     }
 
     /// Whether a failed run is still running on another node, which overrides the failure as soon as it learns of it.
-    pub(crate) fn is_contested(&self, env: &Env, end: &Claim) -> bool {
+    pub(crate) fn is_failure_contested(&self, env: &Env, end: &Claim) -> bool {
         let lives = |claim: &Claim| {
             claim.session != end.session
                 && claim.run == end.run
-                && claim.phase.has_begun()
+                && claim.phase.is_settled_owner()
                 && !env.is_void(claim)
         };
         end.phase == Phase::Failed && self.claims.iter().any(lives)
@@ -213,11 +213,11 @@ impl Task {
 
     /// Marks overridden failures, so that they stay overridden when the node that continued the run stops too.
     fn mark_overridden_failures(&mut self, env: &mut Env) {
-        let lives = |claim: &&Claim| claim.phase.has_begun() && !env.is_void(claim);
+        let lives = |claim: &&Claim| claim.phase.is_settled_owner() && !env.is_void(claim);
         let top = self.claims.iter().filter(lives).max_by(|a, b| a.order(b));
         let below = |failed: &Claim| {
-            top.is_some_and(|top| top.run == failed.run && top.beats(failed))
-                || self.has_continued_past(failed)
+            top.is_some_and(|top| top.run == failed.run && top.outranks(failed))
+                || self.has_passed_failure(failed)
         };
         let others = self.claims.iter().filter(|claim| claim.session != env.config.me);
         let failed = others.filter(|claim| claim.phase == Phase::Failed && below(claim));
@@ -229,7 +229,7 @@ impl Task {
 
     /// Drops the end if it is a revoked failure. The failure's last state is kept as a checkpoint if it may be needed.
     pub(crate) fn revoke_failure(&mut self, env: &mut Env) {
-        let is_revoked = |end: &&End| self.is_revoked(env, &end.claim);
+        let is_revoked = |end: &&End| self.is_failure_revoked(env, &end.claim);
         let Some(end) = self.end.as_deref().filter(is_revoked) else { return };
         if self.is_ending() {
             return;
@@ -238,10 +238,10 @@ impl Task {
         // A node that took the task over behind a partition may still be looking for its state.
         let runs = |claim: &Claim| {
             let is_running = claim.phase == Phase::Running && !env.is_void(claim);
-            claim.run == run && is_running && claim.beats(&end.claim)
+            claim.run == run && is_running && claim.outranks(&end.claim)
         };
         if !end.lacks_output
-            && !self.has_continued_past(&end.claim)
+            && !self.has_passed_failure(&end.claim)
             && !self.claims.iter().any(runs)
         {
             env.push(Action::LoadLastState { name: self.name.clone(), run });
@@ -256,10 +256,12 @@ impl Task {
 
     /// Keeps the last state of a revoked failure as a checkpoint, which the new owner can find.
     pub(crate) fn on_loaded_last_state(&mut self, env: &mut Env, header: Header, state: Bytes) {
-        if self.undo_failure(env, &header, &state) {
+        if self.start_undoing_failure(env, &header, &state) {
             return;
         }
-        if let Some(spec) = self.spec_of(header.run).filter(|_| header.describes(&state)).cloned() {
+        if let Some(spec) =
+            self.spec_of(header.run).filter(|_| header.matches_state(&state)).cloned()
+        {
             let header = Header { wait: header.ended_wait, ended_wait: None, ..header };
             self.keep_checkpoint(env, &spec, header, state, None);
             self.store_run_record(env);
@@ -268,7 +270,7 @@ impl Task {
 
     /// Forgets the checkpoints of an ended run and of the runs before it. In the checkpoint store, the end itself
     /// replaces those of its own run.
-    pub(crate) fn forget_runs(&mut self, env: &mut Env, ended: RunId) {
+    pub(crate) fn forget_runs_up_to(&mut self, env: &mut Env, ended: RunId) {
         let older: Vec<RunId> = self.branches.keys().copied().filter(|run| *run < ended).collect();
         self.branches.retain(|run, _| *run > ended);
         older.into_iter().for_each(|run| self.discard_run(env, run));
@@ -304,11 +306,11 @@ impl Task {
                 other.session == env.config.me
                     || env.is_forgotten(&other.session)
                     || other.phase == Phase::Superseded
-                    || other.has_won()
+                    || other.is_established()
             });
         let is_for_goodbye = env.drain.as_ref().is_some_and(|drain| {
             let has_moved = matches!(local.phase(), Phase::Transferred { .. });
-            !drain.is_over() && (has_moved || drain.unsaved.contains_key(&self.name))
+            !drain.is_finished() && (has_moved || drain.unsaved_tasks.contains_key(&self.name))
         });
         let (above, dominated) = (above.is_some() || is_obsolete, *dominated);
         let Activity::Closed { outranked_since: since, .. } = &mut local.activity else { return };
@@ -337,7 +339,7 @@ impl Task {
                     (end.copies, end.informed_publisher) = (None, None);
                 }
                 self.drop_claim(env, &env.config.me.clone());
-                env.push(Action::Retract(self.name.clone()));
+                env.push(Action::RetractClaim(self.name.clone()));
                 env.push(Action::RetractSpec(self.name.clone()));
             }
         }
@@ -346,7 +348,7 @@ impl Task {
     fn clean_end(&mut self, env: &mut Env) {
         // This node's own end is needed until it is published, whatever age a peer reports for it.
         let Some(end) = self.end.as_deref().filter(|_| !self.is_ending()) else { return };
-        let (run, at) = (end.claim.run, end.at);
+        let (run, at) = (end.claim.run, end.ended_at);
         let timing = &env.config.timing;
         let (retention, keep_for) = (self.retention(env), timing.tombstone_retention);
         if env.now.at.since(at) < retention {
@@ -380,19 +382,19 @@ impl Task {
     fn expire_output(&mut self, env: &mut Env) {
         let Some(end) = self.end.as_deref_mut() else { return };
         let run = end.claim.run;
-        let had_record = end.record.take().is_some();
+        let had_record = end.flow_record.take().is_some();
         if !std::mem::replace(&mut end.lacks_output, true) || had_record {
             env.push(Action::DropOutput { name: self.name.clone(), run });
         }
         // Mark the claim even if there was no output to drop, because other nodes cannot tell that it has expired.
-        if std::mem::replace(&mut end.claim.expired, true) {
+        if std::mem::replace(&mut end.claim.output_expired, true) {
             return;
         }
         let published = self.local.as_deref_mut().filter(|local| {
             local.draft.run == run && local.phase().is_terminal() && local.is_closed()
         });
         if let Some(local) = published {
-            local.draft.expired = true;
+            local.draft.output_expired = true;
             self.publish(env);
         }
     }
@@ -407,8 +409,8 @@ impl Task {
             .claims
             .ended()
             .filter(|end| Some(end.run) != mine && self.branches.contains_key(&end.run))
-            .filter(|end| self.end.as_deref().is_none_or(|known| end.beats(&known.claim)))
-            .filter(|end| !self.is_contested(env, end))
+            .filter(|end| self.end.as_deref().is_none_or(|known| end.outranks(&known.claim)))
+            .filter(|end| !self.is_failure_contested(env, end))
             .cloned();
         // A finished end may have its output, so do not replace it with one that is known only from gossip.
         let has_finished_end = |end: &Claim| {
@@ -420,30 +422,30 @@ impl Task {
         {
             return self.store_gossiped_end(env, &end, &spec);
         }
-        let won = self.claims.iter().filter(|claim| claim.has_won()).map(|c| c.run).max();
+        let won = self.claims.iter().filter(|claim| claim.is_established()).map(|c| c.run).max();
         let replaced: Vec<RunId> =
             self.branches.keys().copied().filter(|run| won.is_some_and(|won| *run < won)).collect();
         for run in replaced {
-            self.clean_replaced(env, run);
+            self.clean_replaced_run(env, run);
         }
     }
 
     /// The checkpoints of a run that lost against another are kept for the retention (Rule 8).
-    fn clean_replaced(&mut self, env: &mut Env, run: RunId) {
-        let since = *self.rare.outdated.entry(run).or_insert(env.now.at);
+    fn clean_replaced_run(&mut self, env: &mut Env, run: RunId) {
+        let since = *self.rare.replaced_runs.entry(run).or_insert(env.now.at);
         let due = since + self.retention(env);
         if env.now.at < due {
             return env.set_alarm(&self.name, due);
         }
-        self.rare.outdated.remove(&run);
+        self.rare.replaced_runs.remove(&run);
         self.branches.remove(&run);
         self.discard_run(env, run);
     }
 
     /// Forgets a name of which only the highest epoch, the spec or the command is left. They are kept as long as a
     /// tombstone, so that memory does not grow for ever.
-    pub(crate) fn evaluate_idle(&mut self, env: &mut Env) {
-        let remembered = self.claims.epoch().is_some()
+    pub(crate) fn forget_if_unused(&mut self, env: &mut Env) {
+        let remembered = self.claims.highest_epoch().is_some()
             || self.spec.is_some()
             || self.command.is_some()
             || !self.rare.askers.is_empty();
@@ -473,10 +475,10 @@ impl Task {
     pub(crate) fn forget(&mut self, env: &mut Env) {
         if let Some(local) = self.local.take() {
             env.own_claims.held.remove(local.draft.number);
-            env.push(Action::Retract(self.name.clone()));
+            env.push(Action::RetractClaim(self.name.clone()));
         }
         self.rare.other_specs.clear();
-        self.rare.outdated.clear();
+        self.rare.replaced_runs.clear();
         if self.spec.take().is_some() {
             env.push(Action::RetractSpec(self.name.clone()));
         }

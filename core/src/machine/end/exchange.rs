@@ -20,17 +20,17 @@ const PAGE_BYTES: usize = 128 << 10;
 const OFFER_INTERVAL: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Exchange {
+pub(crate) struct ArchiveExchange {
     /// When each peer last got an offer or a page.
     offered_at: BTreeMap<SessionId, Time>,
     /// The next bucket to pull from each peer that has made an offer.
     cursors: BTreeMap<SessionId, u32>,
-    state: PullState,
-    has_pulled: bool,
+    pull_state: PullState,
+    has_full_archive: bool,
     /// The peers that have pulled from the first bucket on since the drain began.
-    pulling: BTreeSet<SessionId>,
-    /// The peers in `Exchange::pulling` that have gone on to reach the last bucket.
-    complete: BTreeSet<SessionId>,
+    pulling_peers: BTreeSet<SessionId>,
+    /// The peers in `ArchiveExchange::pulling_peers` that have gone on to reach the last bucket.
+    synced_peers: BTreeSet<SessionId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,13 +38,13 @@ enum PullState {
     #[default]
     Idle,
     /// A page is awaited from this peer, until this deadline.
-    Asked(SessionId, Time),
+    AwaitingPage(SessionId, Time),
     /// The last page is being stored, by the archive write with this number.
     Storing(u64),
 }
 
-impl Exchange {
-    pub(crate) fn unpulled(&self) -> impl Iterator<Item = &SessionId> {
+impl ArchiveExchange {
+    pub(crate) fn peers_to_pull(&self) -> impl Iterator<Item = &SessionId> {
         self.cursors.keys()
     }
 
@@ -55,16 +55,16 @@ impl Exchange {
 }
 
 impl Env {
-    pub(crate) fn tick_exchange(&mut self) {
+    pub(crate) fn tick_archive_exchange(&mut self) {
         let (now, members, exchange) = (self.now.at, &self.members, &mut self.retired.exchange);
         let is_linked = |session: &SessionId| {
             members.get(session).is_some_and(|peer| peer.linked && peer.gone.is_none())
         };
         exchange.offered_at.retain(|session, _| is_linked(session));
         exchange.cursors.retain(|session, _| is_linked(session));
-        if matches!(&exchange.state, PullState::Asked(of, until) if now >= *until || !is_linked(of))
+        if matches!(&exchange.pull_state, PullState::AwaitingPage(of, until) if now >= *until || !is_linked(of))
         {
-            exchange.state = PullState::Idle;
+            exchange.pull_state = PullState::Idle;
         }
         self.offer_archive();
         self.pull_archive();
@@ -72,7 +72,7 @@ impl Env {
 
     /// Offers the archive to all peers at the start of a drain, which waits until a peer that stays has pulled it.
     pub(crate) fn offer_archive_for_drain(&mut self) {
-        self.send_retired();
+        self.flush_tombstones();
         self.retired.exchange.offered_at.clear();
         self.offer_archive();
     }
@@ -108,13 +108,13 @@ impl Env {
         };
         self.status.state == NodeState::Draining
             && takers().next().is_some()
-            && !takers().any(|(session, _)| self.retired.exchange.complete.contains(session))
+            && !takers().any(|(session, _)| self.retired.exchange.synced_peers.contains(session))
             && !self.retired.archives.read().replicated.is_empty()
     }
 
     /// Whether a linked peer has an archive, and this node has yet to complete its first pull.
     pub(crate) fn lacks_archive(&self) -> bool {
-        !self.retired.exchange.has_pulled && !self.retired.exchange.cursors.is_empty()
+        !self.retired.exchange.has_full_archive && !self.retired.exchange.cursors.is_empty()
     }
 
     pub(crate) fn on_archive_offer(&mut self, from: &SessionId) {
@@ -126,11 +126,11 @@ impl Env {
 
     /// Asks for the next page, unless one is under way. A peer that drains comes first.
     pub(crate) fn pull_archive(&mut self) {
-        let (exchange, (_, stored)) = (&mut self.retired.exchange, self.retired.write_numbers);
-        match exchange.state {
-            PullState::Asked(..) => return,
+        let (exchange, (_, stored)) = (&mut self.retired.exchange, self.retired.archive_writes);
+        match exchange.pull_state {
+            PullState::AwaitingPage(..) => return,
             PullState::Storing(number) if stored < number => return,
-            _ => exchange.state = PullState::Idle,
+            _ => exchange.pull_state = PullState::Idle,
         }
         let stays =
             |of: &SessionId| self.members.get(of).is_some_and(|it| it.draining_since.is_none());
@@ -138,17 +138,18 @@ impl Env {
         let Some((of, from)) = next.map(|(of, from)| (of.clone(), *from)) else { return };
         let pull = {
             let archive = &self.retired.archives.read().replicated;
-            let (up_to, buckets) = (archive.compared_age(), (from..BUCKETS).take(limits::LISTED));
+            let (up_to, buckets) =
+                (archive.max_compared_age(), (from..BUCKETS).take(limits::PER_MESSAGE));
             let digests = buckets.map(|bucket| archive.digest(bucket, up_to)).collect();
-            Message::ArchivePull { from, digests, up_to }
+            Message::ArchivePull { from, digests, max_age: up_to }
         };
         // The pull past the last bucket is the acknowledgement, and has no answer.
         if from == BUCKETS {
             exchange.cursors.remove(&of);
-            exchange.has_pulled = true;
+            exchange.has_full_archive = true;
         } else {
-            exchange.state =
-                PullState::Asked(of.clone(), self.now.at + self.config.timing.silence_floor);
+            exchange.pull_state =
+                PullState::AwaitingPage(of.clone(), self.now.at + self.config.timing.silence_floor);
         }
         self.send(&of, pull);
         if from == BUCKETS {
@@ -167,24 +168,24 @@ impl Env {
         let Some(offered) = exchange.offered_at.get_mut(by) else { return };
         *offered = self.now.at;
         if from == 0 && self.drain.is_some() {
-            exchange.pulling.insert(by.clone());
+            exchange.pulling_peers.insert(by.clone());
         }
         if from >= BUCKETS {
-            return exchange.complete.extend(exchange.pulling.take(by));
+            return exchange.synced_peers.extend(exchange.pulling_peers.take(by));
         }
         let (mut tombstones, mut bytes, mut next) = (Vec::new(), 0, from);
         let archives = self.retired.archives.read();
         for (bucket, theirs) in (from..BUCKETS).zip(digests) {
             next = bucket + 1;
             if archives.replicated.digest(bucket, up_to) != *theirs {
-                tombstones.extend(archives.replicated.read(bucket..next));
-                bytes += archives.replicated.size_of(bucket);
+                tombstones.extend(archives.replicated.read_buckets(bucket..next));
+                bytes += archives.replicated.bucket_size(bucket);
             }
             if bytes >= PAGE_BYTES {
                 break;
             }
         }
-        tombstones.truncate(limits::PAGE);
+        tombstones.truncate(limits::ARCHIVE_PAGE);
         let next = archives.replicated.next_bucket(next);
         drop(archives);
         self.send(by, Message::ArchivePage { from, next, tombstones });
@@ -200,14 +201,15 @@ impl Machine {
     ) {
         self.on_tombstones(tombstones);
         let retired = &mut self.env.retired;
-        if !matches!(&retired.exchange.state, PullState::Asked(asked, _) if asked == of) {
+        if !matches!(&retired.exchange.pull_state, PullState::AwaitingPage(asked, _) if asked == of)
+        {
             return;
         }
         // Advance the cursor, unless a new offer has reset it.
         if let Some(cursor) = retired.exchange.cursors.get_mut(of).filter(|at| **at == from) {
             *cursor = next.max(from + 1).min(BUCKETS);
         }
-        retired.exchange.state = PullState::Storing(retired.write_numbers.0);
+        retired.exchange.pull_state = PullState::Storing(retired.archive_writes.0);
         self.env.pull_archive();
     }
 }

@@ -34,7 +34,7 @@ use crate::machine::Env;
 use crate::machine::activity::{Activity, StopReason};
 use crate::machine::copies::{Copies, END_POSITION};
 use crate::machine::local::Local;
-use crate::machine::phases::{FinalPhase, StoppedPhase, Subset};
+use crate::machine::phases::{FinalPhase, PhaseSubset, StoppedPhase};
 use crate::machine::task::Task;
 use crate::message::Message;
 use crate::planted::{Bug, planted};
@@ -48,7 +48,7 @@ impl Task {
         match &mut local.activity {
             Activity::Running => {
                 local.activity = Activity::Stopping(why);
-                env.push(Action::Stop { name: self.name.clone(), how: Stop::Boundary { grace } });
+                env.push(Action::Stop { name: self.name.clone(), how: Stop::AtStepEnd { grace } });
             }
             Activity::Stopping(current) => {
                 // Any reason replaces a transfer or a reconciliation, and `Lost` and `Cancel` replace any reason.
@@ -59,7 +59,7 @@ impl Task {
                     return;
                 }
                 // The loop keeps the earlier of its two deadlines.
-                env.push(Action::Stop { name: self.name.clone(), how: Stop::Boundary { grace } });
+                env.push(Action::Stop { name: self.name.clone(), how: Stop::AtStepEnd { grace } });
             }
             Activity::Settling(_)
             | Activity::Finding(_)
@@ -69,7 +69,7 @@ impl Task {
             | Activity::Kept(_) => {
                 self.finish_stop(env, why);
             }
-            Activity::Incoming { transferred: false, .. } => self.finish_stop(env, why),
+            Activity::Incoming { is_transferred: false, .. } => self.finish_stop(env, why),
             Activity::Incoming { .. }
             | Activity::SendingCheckpoint { .. }
             | Activity::Releasing { .. }
@@ -97,7 +97,7 @@ impl Task {
             _ => StopReason::Release,
         };
         // An unstoppable step was already counted in `on_unstoppable`.
-        let lost = lost.filter(|_| !local.loop_state.unstoppable);
+        let lost = lost.filter(|_| !local.loop_state.is_unstoppable);
         self.keep_final_checkpoint(env, final_checkpoint);
         if let (Some(lost), StopReason::Release | StopReason::Transfer) = (lost, &why) {
             self.record_interrupted_step(env, lost);
@@ -129,8 +129,8 @@ impl Task {
     pub(crate) fn on_unstoppable(&mut self, env: &mut Env, epoch: Epoch) {
         let Some(local) = &mut self.local else { return };
         // This event comes twice: when a drain gives up on the task, and from the task's loop.
-        if local.is_loop_epoch(epoch) && !local.loop_state.unstoppable {
-            local.loop_state.unstoppable = true;
+        if local.is_loop_epoch(epoch) && !local.loop_state.is_unstoppable {
+            local.loop_state.is_unstoppable = true;
             env.notify(Notice::Unstoppable { name: self.name.clone() });
             // Publish this node's status at once, because the process may exit next and peers should know why.
             env.status.must_announce = true;
@@ -204,12 +204,12 @@ impl Task {
         }
         let (until_resumed, why) = match why {
             // Another build may read the run, which then continues there without a `resume`.
-            Stuck::Unreadable(why) => (false, self.record_unreadable(env, why, false)),
+            Stuck::UnreadableState(why) => (false, self.record_unreadable(env, why, false)),
             Stuck::UnreadableArgs(why) => (false, self.record_unreadable(env, why, true)),
             Stuck::Unsavable(why) => (true, why),
             Stuck::Quarantined(why) => {
                 self.withdraw_offer(env);
-                return self.quarantine_for_store(env, why);
+                return self.quarantine_by_store(env, why);
             }
         };
         self.withdraw_offer(env);
@@ -223,7 +223,7 @@ impl Task {
         let local =
             self.local.as_deref().filter(|local| matches!(local.activity, Activity::Kept(_)));
         let final_checkpoint = local
-            .and_then(|local| local.latest.as_deref().cloned().zip(local.latest_bytes.clone()));
+            .and_then(|local| local.latest.as_deref().cloned().zip(local.latest_state.clone()));
         if let Some((header, state)) = final_checkpoint {
             self.replicate_now(env, targets, &header, &state);
         }
@@ -235,9 +235,9 @@ impl Task {
         {
             let spec = local.spec.clone();
             // Build the record now, because a paused flow can be cancelled when its state is no longer in memory.
-            local.flow_record = FlowRecord::at(&header, Some(&state)).map(Box::new);
+            local.flow_record = FlowRecord::from_checkpoint(&header, Some(&state)).map(Box::new);
             local.latest = Some(header.clone().into());
-            local.latest_bytes = Some(state.clone());
+            local.latest_state = Some(state.clone());
             self.keep_checkpoint(env, &spec, header, state, None);
         }
     }
@@ -252,7 +252,7 @@ impl Task {
         if phase != Phase::Failed {
             self.renumber_run(env, true);
         }
-        let (targets, record) = (self.replica_targets(env), self.take_record(env, &phase));
+        let (targets, record) = (self.replica_targets(env), self.take_flow_record(env, &phase));
         let Some(local) = &mut self.local else { return };
         let mut waiting: BTreeSet<SessionId> =
             local.replicas.copies.to.iter().filter(|s| !env.members.is_gone(s)).cloned().collect();
@@ -261,14 +261,14 @@ impl Task {
         }
         local.draft.failed_attempts.take_if(|failed| failed.delay.is_some());
         let mut claim = local.draft.clone().with_phase(phase);
-        let Some(phase) = local.activity.same_phase() else { return };
+        let Some(phase) = local.activity.phase_as() else { return };
         claim.note = limits::clipped(note, Claim::MAX_NOTE);
         let copies = Copies::new(waiting.iter().cloned(), END_POSITION, env.now.at);
         local.activity = Activity::Ending { phase, output, copies, asked_non_replicas: false };
         local.draft.note.clone_from(&claim.note);
         let run = claim.run;
-        self.set_end(env, End { record, ..End::new(claim, env.now.at, false) });
-        self.forget_runs(env, run);
+        self.set_end(env, End { flow_record: record, ..End::new(claim, env.now.at, false) });
+        self.forget_runs_up_to(env, run);
         self.store_own_end(env);
         self.send_end_to_replicas(env, waiting);
     }
@@ -284,8 +284,8 @@ impl Task {
         let stored = self.end.as_deref().is_some_and(|end| end.is_stored);
         let until = copies.sent_at + env.config.timing.convergence();
         let is_dispensable = |to: &SessionId| {
-            env.unresponsive.contains(to)
-                && self.spread(env).covers(copies.holders(END_POSITION), to)
+            env.unresponsive.is_unresponsive(to)
+                && self.replica_picker(env).covers(copies.holders(END_POSITION), to)
         };
         if !(stored && copies.awaited_peers().all(is_dispensable)) && env.now.at < until {
             return env.set_alarm(&self.name, until);
@@ -309,7 +309,7 @@ impl Task {
         local.activity = Activity::closed(last);
         let (phase, run) = (end.phase.clone(), local.draft.run);
         self.publish(env);
-        self.take_on_end_replication(env, copies);
+        self.start_replicating_end(env, copies);
         self.answer_callers(env, Ok(run));
         env.notify(Notice::Ended { name: self.name.clone(), phase });
         let retention = self.retention(env);
@@ -325,8 +325,12 @@ impl Task {
     ) {
         let Some(end) = self.end.as_deref_mut() else { return };
         end.is_stored = false;
-        let at = env.now.unix().saturating_sub(env.now.at.since(end.at).as_secs());
-        let end = StoredEnd { claim: end.claim.clone(), at, record: end.record.clone() };
+        let at = env.now.unix_secs().saturating_sub(env.now.at.since(end.ended_at).as_secs());
+        let end = StoredEnd {
+            claim: end.claim.clone(),
+            at_unix_secs: at,
+            record: end.flow_record.clone(),
+        };
         env.push(Action::StoreEnd { end, spec, output, from });
     }
 
@@ -342,7 +346,7 @@ impl Task {
             return;
         };
         let Activity::Ending { output, copies, .. } = &mut local.activity else { return };
-        copies.expect(END_POSITION, env.now.at);
+        copies.await_position(END_POSITION, env.now.at);
         for to in ask {
             env.send_end(&to, end, &local.spec, output.as_ref(), Duration::ZERO);
         }
@@ -387,7 +391,7 @@ impl Task {
     ) {
         if let Some(why) = &error {
             let text = format!("the result of {} could not be stored: {why}", self.name);
-            env.notify(Notice::WriteFailed { text, elsewhere: false });
+            env.notify(Notice::WriteFailed { text, on_peer: false });
         } else if let Some(end) = self.end.as_deref_mut().filter(|end| end.claim.run == run) {
             end.is_stored = true;
         }
@@ -418,7 +422,7 @@ impl Task {
         }
     }
 
-    pub(crate) fn on_ended_elsewhere(
+    pub(crate) fn on_end_from_peer(
         &mut self,
         env: &mut Env,
         from: &SessionId,
@@ -435,18 +439,21 @@ impl Task {
             return env.send(from, Message::EndedReply { name, run: claim.run });
         }
         // Do not answer a failure that a live claim overrides. Its sender learns of that claim by gossip.
-        if !self.admit_name(env) || self.is_revoked(env, &claim) || self.is_contested(env, &claim) {
+        if !self.admit_name(env)
+            || self.is_failure_revoked(env, &claim)
+            || self.is_failure_contested(env, &claim)
+        {
             return;
         }
         self.claims.raise_epoch(claim.epoch);
         self.learn_spec(env, spec.clone());
-        let known = self.end_covering(env, &claim).is_some_and(|end| !claim.beats(end));
+        let known = self.end_covering(env, &claim).is_some_and(|end| !claim.outranks(end));
         let lacks_output = self.end.as_deref().is_some_and(|end| end.lacks_output);
-        let lacks = |end: &End| end.record.is_none() && !end.claim.expired;
+        let lacks = |end: &End| end.flow_record.is_none() && !end.claim.output_expired;
         let lacks_record = self.end.as_deref().is_some_and(|end| {
             lacks(end) && end.claim.run == claim.run && end.claim.phase == claim.phase
         });
-        let record = record.filter(|_| !claim.expired);
+        let record = record.filter(|_| !claim.output_expired);
         let has_all =
             known && !(output.is_some() && lacks_output) && !(record.is_some() && lacks_record);
         if output.is_some() || claim.phase != Phase::Finished {
@@ -468,12 +475,17 @@ impl Task {
         let run = claim.run;
         match self.end.as_deref_mut().filter(|_| known) {
             // The end was known, and only its output or its flow record was missing.
-            Some(end) => (end.lacks_output, end.record) = (bare, end.record.take().or(record)),
+            Some(end) => {
+                (end.lacks_output, end.flow_record) = (bare, end.flow_record.take().or(record))
+            }
             None => {
-                self.set_end(env, End { record, ..End::new(claim, env.now.at.back(age), bare) });
+                self.set_end(
+                    env,
+                    End { flow_record: record, ..End::new(claim, env.now.at.back(age), bare) },
+                );
             }
         }
-        self.forget_runs(env, run);
+        self.forget_runs_up_to(env, run);
         let retention = self.retention(env);
         env.set_alarm_in(&name, retention);
         self.store_end(env, spec, output, Some(from.clone()));
@@ -487,15 +499,15 @@ impl Task {
         let same = |end: &Claim| ended.is_none_or(|known| known.run == end.run);
         let kept = self.end.as_deref().filter(|end| same(&end.claim));
         let retention = self.retention(env);
-        !ended.is_some_and(|end| end.expired)
-            && kept.is_none_or(|end| env.now.at.since(end.at) < retention)
+        !ended.is_some_and(|end| end.output_expired)
+            && kept.is_none_or(|end| env.now.at.since(end.ended_at) < retention)
     }
 
     /// Gives up this node's run, because another run of the name has won, or this run has ended elsewhere.
     pub(crate) fn close_as_superseded(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let (run, reborn) = (local.draft.run, local.arrival.cause == Cause::Boot);
-        self.close(env, FinalPhase::SUPERSEDED);
+        self.close_claim(env, FinalPhase::SUPERSEDED);
         self.answer_callers(env, Err(CallError::Superseded));
         let ended = self.claims.iter().any(|c| c.run == run && c.phase.is_terminal());
         if ended && reborn {

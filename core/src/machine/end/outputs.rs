@@ -21,7 +21,7 @@ use crate::time::Time;
 pub(crate) struct End {
     pub claim: Claim,
     /// When the run ended, or when this node learned of it.
-    pub at: Time,
+    pub ended_at: Time,
     /// The checkpoint store has the end. Until then it must not be acknowledged (invariant C5).
     pub is_stored: bool,
     /// The output is missing: it has expired, or never arrived.
@@ -30,19 +30,19 @@ pub(crate) struct End {
     pub copies: Option<Copies>,
     /// The publisher, if it knows of this node's copy.
     pub informed_publisher: Option<SessionId>,
-    pub record: Option<Bytes>,
+    pub flow_record: Option<Bytes>,
 }
 
 impl End {
     pub(crate) const fn new(claim: Claim, at: Time, bare: bool) -> Self {
         Self {
             claim,
-            at,
+            ended_at: at,
             is_stored: false,
             lacks_output: bare,
             copies: None,
             informed_publisher: None,
-            record: None,
+            flow_record: None,
         }
     }
 }
@@ -52,10 +52,10 @@ const ENDS_PER_TICK: usize = 64;
 
 impl Task {
     /// `copies` lists the peers that have the end already.
-    pub(crate) fn take_on_end_replication(&mut self, env: &mut Env, copies: Copies) {
+    pub(crate) fn start_replicating_end(&mut self, env: &mut Env, copies: Copies) {
         if let Some(end) = self.end.as_deref_mut() {
             end.copies = Some(copies);
-            env.agenda.copies_due.insert(self.name.clone());
+            env.agenda.end_copies_due.insert(self.name.clone());
         }
     }
 
@@ -64,7 +64,7 @@ impl Task {
         self.end.as_deref()?.copies.as_ref()
     }
 
-    fn copy_end(&mut self, env: &mut Env) {
+    fn load_end_to_send(&mut self, env: &mut Env) {
         let Some(run) = self.run_with_output(env) else {
             // A node that has the output sends it to the publisher, which is responsible for the copies from then on.
             if let Some(end) = self.end.as_deref_mut().filter(|end| !end.lacks_output) {
@@ -80,16 +80,16 @@ impl Task {
         env.set_alarm_in(&self.name, env.config.timing.convergence());
     }
 
-    pub(crate) fn evaluate_copies(&mut self, env: &mut Env) {
+    pub(crate) fn evaluate_end_copies(&mut self, env: &mut Env) {
         if self.run_with_output(env).is_some() && !self.peers_lacking_end(env).is_empty() {
-            env.agenda.copies_due.insert(self.name.clone());
+            env.agenda.end_copies_due.insert(self.name.clone());
         }
     }
 
     /// The run whose end this node has with its output, while the retention lasts.
     pub(crate) fn run_with_output(&self, env: &Env) -> Option<RunId> {
         let end = self.end.as_deref()?;
-        let is_retained = env.now.at.since(end.at) < self.retention(env);
+        let is_retained = env.now.at.since(end.ended_at) < self.retention(env);
         let mine = self.local.as_deref();
         let over = mine.is_none_or(|local| local.is_closed());
         (is_retained && over && !end.lacks_output).then_some(end.claim.run)
@@ -108,10 +108,14 @@ impl Task {
             .filter(|peer| env.is_staying(peer) && !env.may_be_dead(peer));
         let staying: Vec<&SessionId> = staying.collect();
         let wanted = env.config.replicas + usize::from(env.status.state == NodeState::Draining);
-        self.spread(env).choose(&staying, wanted.saturating_sub(staying.len()), |session, peer| {
-            (peer.can_be_replica() && !copies.has(session, END_POSITION))
-                .then(|| env.doubts(session))
-        })
+        self.replica_picker(env).choose(
+            &staying,
+            wanted.saturating_sub(staying.len()),
+            |session, peer| {
+                (peer.can_be_replica() && !copies.has_acked(session, END_POSITION))
+                    .then(|| env.doubts_about(session))
+            },
+        )
     }
 
     /// The end's publisher, if it does not know of this node's copy. Callers ask the publisher for the output, but it
@@ -132,7 +136,7 @@ impl Task {
             return;
         }
         let (Some(spec), Some(end)) = (self.spec_of(run), self.end.as_deref()) else { return };
-        let age = env.now.at.since(end.at);
+        let age = env.now.at.since(end.ended_at);
         for to in self.peers_lacking_end(env) {
             env.send_end(&to, end, spec, output.as_ref(), age);
         }
@@ -149,7 +153,7 @@ impl Task {
         let Some(copies) = &mut end.copies else { return };
         copies.acknowledge(from, END_POSITION);
         let nodes = copies.holders(END_POSITION).map(|session| session.node.clone());
-        let nodes: Vec<NodeId> = nodes.take(limits::OF_ONE).collect();
+        let nodes: Vec<NodeId> = nodes.take(limits::PER_NAME).collect();
         if let Some(local) = &mut self.local
             && local.draft.replicas != nodes
         {
@@ -165,10 +169,10 @@ impl Machine {
         let underreplicated =
             self.tasks.iter().filter(|task| !task.new_end_holders(&self.env).is_empty());
         let underreplicated: Vec<Name> = underreplicated.map(|task| task.name.clone()).collect();
-        self.env.agenda.copies_due.extend(underreplicated);
+        self.env.agenda.end_copies_due.extend(underreplicated);
     }
 
-    pub(crate) fn tick_copies(&mut self) {
+    pub(crate) fn tick_end_copies(&mut self) {
         if !matches!(
             self.env.status.state,
             NodeState::Up | NodeState::Cordoned | NodeState::Draining
@@ -176,8 +180,8 @@ impl Machine {
             return;
         }
         for _ in 0..ENDS_PER_TICK {
-            let Some(name) = self.env.agenda.copies_due.pop_first() else { return };
-            self.update(&name, |task, env| task.copy_end(env));
+            let Some(name) = self.env.agenda.end_copies_due.pop_first() else { return };
+            self.update(&name, |task, env| task.load_end_to_send(env));
         }
     }
 }
@@ -196,7 +200,7 @@ impl Env {
         let is_long = payload.is_some_and(|payload| payload.len() > limits::OUTPUT);
         let (output, last) = if is_long { (None, payload) } else { (payload, None) };
         let (output, last) = (output.cloned(), last.cloned());
-        let (claim, spec, record) = (end.claim.clone(), spec.clone(), end.record.clone());
+        let (claim, spec, record) = (end.claim.clone(), spec.clone(), end.flow_record.clone());
         self.send(to, Message::Ended { claim, spec, output, last_state: last, age, record });
     }
 }

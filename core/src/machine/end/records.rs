@@ -10,16 +10,17 @@ use crate::machine::{Env, Machine};
 use crate::timeline::{CommandLog, FlowRecord};
 
 impl Task {
-    pub(crate) fn on_recorded(&mut self, epoch: Epoch, record: Box<FlowRecord>) {
+    pub(crate) fn on_flow_record(&mut self, epoch: Epoch, record: Box<FlowRecord>) {
         if let Some(local) = self.local.as_deref_mut().filter(|local| local.is_loop_epoch(epoch)) {
             local.flow_record = Some(record);
         }
     }
 
     /// Returns the encoded flow record of the run that is ending here. `None` if a ledger keeps the record.
-    pub(super) fn take_record(&mut self, env: &Env, phase: &Phase) -> Option<Bytes> {
+    pub(super) fn take_flow_record(&mut self, env: &Env, phase: &Phase) -> Option<Bytes> {
         let local = self.local.as_deref_mut()?;
-        let last = || FlowRecord::at(local.latest.as_deref()?, local.latest_bytes.as_ref());
+        let last =
+            || FlowRecord::from_checkpoint(local.latest.as_deref()?, local.latest_state.as_ref());
         let mut record = local.flow_record.take().map(|record| *record).or_else(last)?;
         let run = local.draft.run;
         if self.is_in_ledger(env) {
@@ -36,14 +37,14 @@ impl Task {
     /// The commands that a run has been given so far. For a retried run, its tombstone may have the longer log.
     pub(crate) fn commands(&self, env: &Env, run: RunId) -> CommandLog {
         let logged = self.command_of(run).map(|desired| desired.log.clone());
-        let retired = env.retired_record(&self.name, run).map(|record| record.commands);
+        let retired = env.retired_flow_record(&self.name, run).map(|record| record.commands);
         let count = |log: &CommandLog| log.left_out.saturating_add(log.last.len() as u64);
         logged.into_iter().chain(retired).max_by_key(count).unwrap_or_default()
     }
 }
 
 impl Env {
-    fn retired_record(&self, name: &Name, run: RunId) -> Option<FlowRecord> {
+    fn retired_flow_record(&self, name: &Name, run: RunId) -> Option<FlowRecord> {
         FlowRecord::decode(&self.tombstone(name).filter(|it| it.run == run)?.body?.record?)
     }
 }
@@ -52,9 +53,9 @@ impl Machine {
     /// The record of a flow's run that has ended, if this node has it.
     pub fn flow_record(&self, name: &Name, run: RunId) -> Option<FlowRecord> {
         let end = self.tasks.get(name).and_then(|task| task.end.as_deref());
-        match end.filter(|end| end.claim.run == run).and_then(|end| end.record.as_ref()) {
+        match end.filter(|end| end.claim.run == run).and_then(|end| end.flow_record.as_ref()) {
             Some(record) => FlowRecord::decode(record),
-            None => self.env.retired_record(name, run),
+            None => self.env.retired_flow_record(name, run),
         }
     }
 

@@ -20,77 +20,84 @@ use crate::time::Time;
 
 /// The limit for each peer.
 const MESSAGES_PER_TICK: usize = 4;
-const AWAITED_TICKS: u32 = 5;
+const TOMBSTONE_WAIT_TICKS: u32 = 5;
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Reminders {
-    all: BTreeMap<Name, Reminder>,
+pub(crate) struct TombstoneRelay {
+    by_name: BTreeMap<Name, RelayedTombstone>,
     /// The peers that lack some of the tombstones, each with the last name that it was sent.
     cursors: BTreeMap<SessionId, Option<Name>>,
-    swept: Time,
+    swept_at: Time,
 }
 
 #[derive(Clone, Debug)]
-struct Reminder {
+struct RelayedTombstone {
     tombstone: Tombstone,
-    at: Time,
+    age_measured_at: Time,
     /// By this time, gossip has forgotten the claim.
-    until: Time,
+    expires_at: Time,
 }
 
-impl Reminders {
+impl TombstoneRelay {
     /// Sends all tombstones over a new link, because the peer may be new.
-    pub(crate) fn send_again(&mut self, to: &SessionId) {
-        if !self.all.is_empty() {
+    pub(crate) fn resend_all_to(&mut self, to: &SessionId) {
+        if !self.by_name.is_empty() {
             self.cursors.insert(to.clone(), None);
         }
     }
 
     /// Replaces a tombstone with that of a later sleep or end, so that new peers learn nothing outdated.
     pub(crate) fn update(&mut self, later: &Tombstone, now: Time) {
-        if let Some(known) = self.all.get_mut(&later.name)
+        if let Some(known) = self.by_name.get_mut(&later.name)
             && later.in_ledger
-            && later.covers(&known.tombstone.claim())
+            && later.covers_claim(&known.tombstone.claim())
         {
-            (known.tombstone, known.at) = (later.clone(), now);
+            (known.tombstone, known.age_measured_at) = (later.clone(), now);
         }
     }
 }
 
 impl Task {
     /// Until when a new node leaves a departed node's claim alone, because a tombstone may be on its way.
-    pub(crate) fn awaits_tombstone(&self, env: &Env, claim: &Claim) -> Option<Time> {
+    pub(crate) fn tombstone_wait_until(&self, env: &Env, claim: &Claim) -> Option<Time> {
         let was_met = env.members.get(&claim.session).is_some_and(Peer::was_met);
         let may_sleep = self.is_in_ledger(env) && env.is_void(claim) && !was_met;
-        env.boot.up_since().filter(|_| may_sleep).map(|up| up + TICK_INTERVAL * AWAITED_TICKS)
+        env.boot
+            .up_since()
+            .filter(|_| may_sleep)
+            .map(|up| up + TICK_INTERVAL * TOMBSTONE_WAIT_TICKS)
     }
 }
 
 impl Env {
     /// Keeps a tombstone for new peers if it has replaced a claim that its session may never retract.
-    pub(crate) fn add_reminder(&mut self, tombstone: &Tombstone, claim: &Claim) {
+    pub(crate) fn relay_tombstone(&mut self, tombstone: &Tombstone, claim: &Claim) {
         let is_retracted = claim.session == tombstone.session || claim.session == self.config.me;
         if !tombstone.in_ledger || is_retracted || claim.phase == Phase::Superseded {
             return;
         }
-        let (at, reminders) = (self.now.at, &mut self.retired.reminders);
+        let (at, reminders) = (self.now.at, &mut self.retired.relay);
         let until = at + self.config.timing.dead_node_grace + self.config.timing.silence_floor;
-        if let Some(known) = reminders.all.get_mut(&tombstone.name) {
-            known.until = until;
+        if let Some(known) = reminders.by_name.get_mut(&tombstone.name) {
+            known.expires_at = until;
             reminders.update(tombstone, at);
-        } else if reminders.all.len() < self.config.max_names {
-            let reminder = Reminder { tombstone: tombstone.clone(), at, until };
-            reminders.all.insert(tombstone.name.clone(), reminder);
+        } else if reminders.by_name.len() < self.config.max_names {
+            let reminder = RelayedTombstone {
+                tombstone: tombstone.clone(),
+                age_measured_at: at,
+                expires_at: until,
+            };
+            reminders.by_name.insert(tombstone.name.clone(), reminder);
         }
     }
 
-    pub(crate) fn tick_reminders(&mut self) {
-        let (now, reminders) = (self.now.at, &mut self.retired.reminders);
-        if !reminders.all.is_empty()
-            && now.since(reminders.swept) >= self.config.timing.silence_floor
+    pub(crate) fn tick_tombstone_relay(&mut self) {
+        let (now, reminders) = (self.now.at, &mut self.retired.relay);
+        if !reminders.by_name.is_empty()
+            && now.since(reminders.swept_at) >= self.config.timing.silence_floor
         {
-            reminders.swept = now;
-            reminders.all.retain(|_, reminder| now < reminder.until);
+            reminders.swept_at = now;
+            reminders.by_name.retain(|_, reminder| now < reminder.expires_at);
         }
         for (to, mut cursor) in std::mem::take(&mut reminders.cursors) {
             let peer = self.members.get(&to).filter(|peer| peer.linked && peer.gone.is_none());
@@ -98,23 +105,26 @@ impl Env {
                 // Wait for the peer's record, which says whether it reads tombstones.
                 Some(peer) if peer.record.is_none() => true,
                 Some(peer) if peer.supports(Feature::Retirement) => {
-                    (0..MESSAGES_PER_TICK).all(|_| self.send_reminders(&to, &mut cursor))
+                    (0..MESSAGES_PER_TICK).all(|_| self.send_relay_batch(&to, &mut cursor))
                 }
                 _ => false,
             };
-            self.retired.reminders.cursors.extend(is_unfinished.then_some((to, cursor)));
+            self.retired.relay.cursors.extend(is_unfinished.then_some((to, cursor)));
         }
     }
 
     /// Sends one message with the tombstones after the cursor. False if there are none.
-    fn send_reminders(&mut self, to: &SessionId, cursor: &mut Option<Name>) -> bool {
+    fn send_relay_batch(&mut self, to: &SessionId, cursor: &mut Option<Name>) -> bool {
         let after = cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
-        let rest = self.retired.reminders.all.range((after, Bound::Unbounded));
-        let aged = |(_, Reminder { tombstone, at, .. }): (_, &Reminder)| Tombstone {
+        let rest = self.retired.relay.by_name.range((after, Bound::Unbounded));
+        let aged = |(_, RelayedTombstone { tombstone, age_measured_at: at, .. }): (
+            _,
+            &RelayedTombstone,
+        )| Tombstone {
             age: tombstone.age.saturating_add(self.now.at.since(*at)),
             ..tombstone.clone()
         };
-        let tombstones: Vec<Tombstone> = rest.take(limits::LISTED).map(aged).collect();
+        let tombstones: Vec<Tombstone> = rest.take(limits::PER_MESSAGE).map(aged).collect();
         *cursor = tombstones.last().map(|last| last.name.clone());
         if cursor.is_some() {
             self.send(to, Message::Retired { tombstones });

@@ -13,21 +13,21 @@ use crate::stored::StoredRun;
 impl Task {
     /// The tombstone that covers a claim, unless this node still has the end itself.
     pub(crate) fn covering_tombstone(&self, env: &Env, claim: &Claim) -> Option<Tombstone> {
-        let tombstone = env.tombstone(&self.name).filter(|it| it.covers(claim))?;
+        let tombstone = env.tombstone(&self.name).filter(|it| it.covers_claim(claim))?;
         let is_restored = self.end.as_deref().is_some_and(|end| end.claim.run == tombstone.run);
         (!is_restored).then_some(tombstone)
     }
 
     /// Whether a peer's claim is only late gossip of a retired run. If the claim shows that a stale copy is alive, the
     /// end is restored and the claim counts.
-    pub(crate) fn is_late_gossip(&mut self, env: &mut Env, claim: &Claim) -> bool {
+    pub(crate) fn absorb_late_gossip(&mut self, env: &mut Env, claim: &Claim) -> bool {
         let Some(tombstone) = self.covering_tombstone(env, claim) else { return false };
         let has_stopped = !claim.phase.holds_name()
             || env.is_void(claim)
-            || env.known.claims.is_covered(claim)
+            || env.known.claims.is_released(claim)
             || claim.session == tombstone.session && claim.run == tombstone.run;
         if has_stopped || tombstone.in_ledger {
-            env.add_reminder(&tombstone, claim);
+            env.relay_tombstone(&tombstone, claim);
             return true;
         }
         self.restore_end(env, &tombstone);
@@ -35,7 +35,7 @@ impl Task {
     }
 
     /// Restores a retired run's end, or drops its tombstone, before this node answers a peer that wants to start it.
-    pub(crate) fn prepare_retired_for_claim(&mut self, env: &mut Env, claim: &Claim) {
+    pub(crate) fn unretire_for_claim(&mut self, env: &mut Env, claim: &Claim) {
         self.drop_unpublished_end(env);
         let Some(tombstone) = self.covering_tombstone(env, claim) else { return };
         if (&claim.session, claim.run) == (&tombstone.session, tombstone.run) {
@@ -52,7 +52,7 @@ impl Task {
     /// Drops an old end of a ledger's run that no node publishes. A suspended replica can miss both the claim and the
     /// tombstone, and would otherwise refuse every claim for ever.
     fn drop_unpublished_end(&mut self, env: &mut Env) {
-        let is_old = |end: &&End| env.now.at.since(end.at) >= env.config.timing.convergence();
+        let is_old = |end: &&End| env.now.at.since(end.ended_at) >= env.config.timing.convergence();
         if let Some(run) = self.end.as_deref().filter(is_old).map(|end| end.claim.run)
             && self.is_in_ledger(env)
             && self.active_local().is_none()
@@ -65,7 +65,8 @@ impl Task {
 
     /// Restores the end of a run, or of a later one, if it is in the replicated archive.
     pub(crate) fn restore_end_of_run(&mut self, env: &mut Env, run: RunId) {
-        let tombstone = env.tombstone(&self.name).filter(|it| !it.in_ledger && it.includes(run));
+        let tombstone =
+            env.tombstone(&self.name).filter(|it| !it.in_ledger && it.includes_run(run));
         if let Some(tombstone) = tombstone.filter(|it| !self.has_continued_past_tombstone(it)) {
             self.restore_end(env, &tombstone);
         }
@@ -77,7 +78,7 @@ impl Task {
             return;
         }
         let (mut claim, spec) = (tombstone.claim(), tombstone.spec());
-        claim.terms = env.config.terms_of(&spec.kind);
+        claim.terms = env.config.takeover_terms(&spec.kind);
         if env.config.has_ledger && claim.terms.mode == Mode::External {
             // The run has no row until it is imported.
             claim.terms.mode = Mode::Available;
@@ -86,9 +87,12 @@ impl Task {
         let at = env.now.at.back(tombstone.age);
         self.claims.raise_epoch(claim.epoch);
         let record = tombstone.body.as_ref().and_then(|body| body.record.clone());
-        self.set_end(env, End { record, ..End::new(claim.clone(), at, output.is_none()) });
+        self.set_end(
+            env,
+            End { flow_record: record, ..End::new(claim.clone(), at, output.is_none()) },
+        );
         self.learn_spec(env, spec.clone());
-        self.forget_runs(env, tombstone.run);
+        self.forget_runs_up_to(env, tombstone.run);
         self.store_end(env, spec.clone(), output, None);
         if self.active_local().is_none() {
             self.adopt_end(env, claim, spec);
@@ -99,9 +103,9 @@ impl Task {
     /// The tombstone of the name's last run, if nothing later is known.
     pub(crate) fn last_tombstone(&self, env: &Env) -> Option<Tombstone> {
         let is_last = |it: &Tombstone| {
-            self.claims.iter().all(|claim| it.covers(claim) && !claim.phase.is_terminal())
+            self.claims.iter().all(|claim| it.covers_claim(claim) && !claim.phase.is_terminal())
                 && self.spec.as_ref().is_none_or(|spec| spec.run.number <= it.run.number)
-                && self.found_run().is_none_or(|run| it.includes(run))
+                && self.found_run().is_none_or(|run| it.includes_run(run))
         };
         env.tombstone(&self.name).filter(is_last)
     }
@@ -115,9 +119,9 @@ impl Env {
                 && stored.spec.run == tombstone.run
                 && stored.checkpoints.iter().any(|it| it.position.epoch > tombstone.epoch);
             let end = stored.end.as_ref();
-            tombstone.includes(stored.spec.run)
+            tombstone.includes_run(stored.spec.run)
                 && !was_retried
-                && end.is_none_or(|(end, _)| tombstone.covers(&end.claim))
+                && end.is_none_or(|(end, _)| tombstone.covers_claim(&end.claim))
         })
     }
 }

@@ -29,16 +29,16 @@ const MAX_UNRETIRED_ENDS: usize = 256;
 const RETIREMENTS_PER_TICK: usize = 512;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Retiring {
+pub(crate) enum RetireStage {
     /// The end has been due for retirement since this time, because too many newer ones exist.
     Due(Time),
     /// The output was requested from the checkpoint store at this time.
-    Loading(Time),
+    LoadingOutput(Time),
     /// The last state is too large for a tombstone, so the end is not retired until it expires.
     TooLarge,
 }
 
-/// What this task last added to the counts and lists in [`Env`], so that [`Task::count_end`] can correct them.
+/// What this task last added to the counts and lists in [`Env`], so that [`Task::update_end_counts`] can correct them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EndAccounting {
     is_ended: bool,
@@ -58,7 +58,7 @@ impl Task {
         env.config.uses_ledger() && is_external
     }
 
-    pub(crate) fn count_end(&mut self, env: &mut Env) {
+    pub(crate) fn update_end_counts(&mut self, env: &mut Env) {
         let has_end = self.claims.ended().is_some() || self.claims.is_empty() && self.end.is_some();
         let is_unretired = self.end_copies().is_some()
             && self.rare.retiring.is_none()
@@ -66,27 +66,29 @@ impl Task {
             && !self.is_failed_with_undos();
         let counted = EndAccounting {
             is_ended: has_end && self.active_local().is_none(),
-            unretired_since: self.published_end().filter(|_| is_unretired),
+            unretired_since: self.published_end_at().filter(|_| is_unretired),
         };
-        let before = std::mem::replace(&mut self.counted, counted);
-        env.known.ended =
-            env.known.ended + usize::from(counted.is_ended) - usize::from(before.is_ended);
+        let before = std::mem::replace(&mut self.end_accounting, counted);
+        env.known.ended_count =
+            env.known.ended_count + usize::from(counted.is_ended) - usize::from(before.is_ended);
         if before.unretired_since != counted.unretired_since {
             if let Some(at) = before.unretired_since {
-                env.retired.unretired.remove(&(at, self.name.clone()));
+                env.retired.unretired_ends.remove(&(at, self.name.clone()));
             }
-            env.retired.unretired.extend(counted.unretired_since.map(|at| (at, self.name.clone())));
+            env.retired
+                .unretired_ends
+                .extend(counted.unretired_since.map(|at| (at, self.name.clone())));
         }
     }
 
-    pub(crate) fn published_end(&self) -> Option<Time> {
+    pub(crate) fn published_end_at(&self) -> Option<Time> {
         let (local, end) = (self.local.as_deref()?, self.end.as_deref()?);
         let publishes = local.is_closed() && local.phase().is_terminal();
-        (publishes && local.draft.run == end.claim.run).then_some(end.at)
+        (publishes && local.draft.run == end.claim.run).then_some(end.ended_at)
     }
 
-    pub(crate) fn evaluate_retire(&mut self, env: &mut Env) {
-        let Some(at) = self.published_end() else { return self.rare.retiring = None };
+    pub(crate) fn retire_if_due(&mut self, env: &mut Env) {
+        let Some(at) = self.published_end_at() else { return self.rare.retiring = None };
         let in_ledger = self.is_in_ledger(env);
         if !(in_ledger || self.rare.retiring.is_some()) || !env.may_retire() {
             return;
@@ -96,14 +98,14 @@ impl Task {
             return env.set_alarm_in(&self.name, env.config.timing.silence_floor);
         }
         let Some(end) = self.end.as_deref() else { return };
-        let is_expired = now.since(at) >= self.retention(env) || end.claim.expired;
+        let is_expired = now.since(at) >= self.retention(env) || end.claim.output_expired;
         let due = match self.rare.retiring {
             None if in_ledger => at + env.retire_delay(),
             _ if is_expired => now,
             // A replica may still send the output.
-            Some(Retiring::Due(since)) if end.lacks_output => since + timeout * 2,
-            Some(Retiring::Loading(since)) => since + timeout,
-            Some(Retiring::TooLarge) => return,
+            Some(RetireStage::Due(since)) if end.lacks_output => since + timeout * 2,
+            Some(RetireStage::LoadingOutput(since)) => since + timeout,
+            Some(RetireStage::TooLarge) => return,
             _ => now,
         };
         if now < due {
@@ -115,7 +117,7 @@ impl Task {
             self.retire_end(env, None);
         } else {
             env.push(Action::LoadEnd { name: self.name.clone(), run: end.claim.run });
-            self.rare.retiring = Some(Retiring::Loading(now));
+            self.rare.retiring = Some(RetireStage::LoadingOutput(now));
             env.set_alarm_in(&self.name, timeout);
         }
     }
@@ -136,10 +138,10 @@ impl Task {
                 false
             }
             Phase::Finished | Phase::Failed | Phase::Cancelled => {
-                claim.phase == mine.phase && claim.epoch <= mine.epoch || mine.beats(claim)
+                claim.phase == mine.phase && claim.epoch <= mine.epoch || mine.outranks(claim)
             }
             _ if claim.phase.holds_name() || env.is_void(claim) => false,
-            _ => !claim.beats(mine) || self.is_in_ledger(env),
+            _ => !claim.outranks(mine) || self.is_in_ledger(env),
         };
         self.calls.is_none()
             && self.rare.pending_branch.is_none()
@@ -152,8 +154,8 @@ impl Task {
         run: RunId,
         output: Option<Bytes>,
     ) {
-        let is_awaited = matches!(self.rare.retiring, Some(Retiring::Loading(_)))
-            && self.published_end().is_some()
+        let is_awaited = matches!(self.rare.retiring, Some(RetireStage::LoadingOutput(_)))
+            && self.published_end_at().is_some()
             && self.end.as_deref().is_some_and(|end| end.claim.run == run);
         if !(is_awaited && env.may_retire() && self.is_ready_to_retire(env)) {
             return;
@@ -163,14 +165,15 @@ impl Task {
                 self.retire_end(env, output.filter(|it| it.len() <= MAX_CACHED_OUTPUT));
             }
             Some(state) if state.len() > limits::OUTPUT => {
-                self.rare.retiring = Some(Retiring::TooLarge);
+                self.rare.retiring = Some(RetireStage::TooLarge);
             }
             output => self.retire_end(env, output),
         }
     }
 
     fn retire_end(&mut self, env: &mut Env, output: Option<Bytes>) {
-        let (Some(at), Some(mut tombstone)) = (self.published_end(), self.tombstone(env)) else {
+        let (Some(at), Some(mut tombstone)) = (self.published_end_at(), self.make_tombstone(env))
+        else {
             return;
         };
         tombstone.age = env.now.at.since(at);
@@ -181,7 +184,7 @@ impl Task {
     }
 
     /// A tombstone for this node's claim, with an age of zero and without an output.
-    pub(crate) fn tombstone(&self, env: &Env) -> Option<Tombstone> {
+    pub(crate) fn make_tombstone(&self, env: &Env) -> Option<Tombstone> {
         let local = self.local.as_deref()?;
         let (claim, in_ledger) = (local.claim(), self.is_in_ledger(env));
         let last = self.rare.last_progress.as_deref().filter(|(run, _)| *run == claim.run);
@@ -189,17 +192,17 @@ impl Task {
         let progress = progress.or_else(|| local.latest.as_deref()?.progress.clone());
         let context = local.spec.context.clone().filter(|_| !in_ledger);
         let end = self.end.as_deref().filter(|end| end.claim.run == claim.run);
-        let record = end.and_then(|end| end.record.clone());
+        let record = end.and_then(|end| end.flow_record.clone());
         let mut body = Body { note: claim.note, progress, context, record, ..Body::default() };
         let can_be_retried = claim.phase == Phase::Failed && !in_ledger;
         if can_be_retried {
             (body.args, body.nodes) = (local.spec.args.clone(), local.spec.nodes.clone());
         }
-        let pinned = !in_ledger && !claim.expired && env.has_living_parent(&self.name);
+        let pinned = !in_ledger && !claim.output_expired && env.has_living_parent(&self.name);
         if pinned && local.spec.args.len() <= MAX_CHILD_ARGS {
             body.args = local.spec.args.clone();
         }
-        let highest = self.claims.epoch().filter(|_| !can_be_retried);
+        let highest = self.claims.highest_epoch().filter(|_| !can_be_retried);
         Some(Tombstone {
             name: claim.name,
             run: claim.run,
@@ -213,25 +216,26 @@ impl Task {
             pinned,
             in_ledger,
             was_quiet: local.is_quiet(),
-            body: (!claim.expired).then_some(body),
+            body: (!claim.output_expired).then_some(body),
         })
     }
 
     /// Makes all nodes replace a run by its tombstone. This node must have no active claim on the task.
     pub(crate) fn retire(&mut self, env: &mut Env, tombstone: Tombstone) {
-        debug_assert!(self.active_local().is_none() && tombstone.is_valid());
+        debug_assert!(self.active_local().is_none() && tombstone.has_valid_phase());
         env.archive(&tombstone);
         env.store_archive();
-        self.purge(env, &tombstone);
+        self.purge_retired(env, &tombstone);
         env.announce_retired(tombstone);
     }
 
-    fn on_retired(&mut self, env: &mut Env, tombstone: &Tombstone) {
-        let is_stale = |session| self.claims.get(session).is_some_and(|it| tombstone.covers(it));
+    fn on_tombstone(&mut self, env: &mut Env, tombstone: &Tombstone) {
+        let is_stale =
+            |session| self.claims.get(session).is_some_and(|it| tombstone.covers_claim(it));
         if self.active_local().is_none() || !is_stale(&env.config.me) {
-            return self.purge(env, tombstone);
+            return self.purge_retired(env, tombstone);
         }
-        if self.is_hidden_by_sleep(env) {
+        if self.has_stale_sleep_tombstone(env) {
             env.agenda.dirty.insert(self.name.clone());
         }
         // With a ledger, the external store itself stops this node's outdated run of the task.
@@ -241,26 +245,26 @@ impl Task {
         }
     }
 
-    /// Completes [`Task::on_retired`] once this node has stopped running the retired run.
-    pub(crate) fn evaluate_stale_copy(&mut self, env: &mut Env) {
+    /// Completes [`Task::on_tombstone`] once this node has stopped running the retired run.
+    pub(crate) fn purge_if_stopped(&mut self, env: &mut Env) {
         if self.active_local().is_none()
             && std::mem::take(&mut self.purge_when_stopped)
             && let Some(tombstone) = env.tombstone(&self.name)
         {
-            self.purge(env, &tombstone);
+            self.purge_retired(env, &tombstone);
         }
     }
 
     /// Whether the name has continued past a tombstone, by a later run or a retry.
     pub(crate) fn has_continued_past_tombstone(&self, tombstone: &Tombstone) -> bool {
-        self.claims.iter().any(|claim| claim.has_won() && !tombstone.covers(claim))
+        self.claims.iter().any(|claim| claim.is_established() && !tombstone.covers_claim(claim))
     }
 
-    fn purge(&mut self, env: &mut Env, tombstone: &Tombstone) {
-        let covered = self.claims.iter().filter(|claim| tombstone.covers(claim));
+    fn purge_retired(&mut self, env: &mut Env, tombstone: &Tombstone) {
+        let covered = self.claims.iter().filter(|claim| tombstone.covers_claim(claim));
         for session in covered.map(|claim| claim.session.clone()).collect::<Vec<_>>() {
             if let Some(claim) = env.known.claims.remove(&mut self.claims, &session) {
-                env.add_reminder(tombstone, &claim);
+                env.relay_tombstone(tombstone, &claim);
                 env.isolated_retries.forget_claim(&claim);
             }
             if let Some(local) = self.local.take_if(|_| session == env.config.me) {
@@ -281,12 +285,12 @@ impl Task {
         }
         for run in runs {
             self.branches.remove(&run);
-            self.rare.outdated.remove(&run);
+            self.rare.replaced_runs.remove(&run);
             if self.end.as_deref().is_some_and(|end| end.claim.run == run) {
                 self.drop_end(env);
             }
             if self.found_run() == Some(run) {
-                self.drop_found(env);
+                self.drop_found_run(env);
                 env.push(Action::OwnerChanged { name: self.name.clone(), claim: None });
                 self.reported_owner = None;
             }
@@ -314,9 +318,9 @@ impl Task {
         let has_continued = run == tombstone.run
             && may_continue
             && self.checkpoints(run).any(|header| is_above(header.position.epoch));
-        tombstone.includes(run)
+        tombstone.includes_run(run)
             && !has_continued
-            && end.is_none_or(|end| tombstone.covers(&end.claim))
+            && end.is_none_or(|end| tombstone.covers_claim(&end.claim))
             && self.claims.iter().all(|claim| claim.run != run)
     }
 
@@ -339,7 +343,7 @@ impl Task {
 
 impl MachineConfig {
     /// Ended names that are not retired yet may exceed `max_names` by this many.
-    pub(crate) fn ended_allowance(&self) -> usize {
+    pub(crate) fn max_ended_names(&self) -> usize {
         if self.record.supports(Feature::Retirement) {
             self.max_names.max(MAX_UNRETIRED_ENDS * 16)
         } else {
@@ -360,7 +364,7 @@ impl Env {
 
     /// How long the end of a ledger's run waits before it is retired, so that callers get its output from memory.
     pub(crate) fn retire_delay(&self) -> Duration {
-        let is_crowded = self.known.names >= self.config.max_names / 2;
+        let is_crowded = self.known.name_count >= self.config.max_names / 2;
         if is_crowded || self.drain.is_some() {
             Duration::ZERO
         } else {
@@ -371,12 +375,12 @@ impl Env {
     /// Whether one more name fits beside `count` names. Ended names, soon to be retired, have their own allowance.
     pub(crate) fn has_name_capacity(&self, count: usize) -> bool {
         let limit = self.config.max_names;
-        count < limit || count < limit.saturating_add(self.uncounted_names())
+        count < limit || count < limit.saturating_add(self.exempt_name_count())
     }
 
-    pub(crate) fn uncounted_names(&self) -> usize {
-        let has_older_peer = self.members.lacking(Feature::Retirement).is_some();
-        if has_older_peer { 0 } else { self.known.ended.min(self.config.ended_allowance()) }
+    pub(crate) fn exempt_name_count(&self) -> usize {
+        let has_older_peer = self.members.peer_lacking(Feature::Retirement).is_some();
+        if has_older_peer { 0 } else { self.known.ended_count.min(self.config.max_ended_names()) }
     }
 
     /// Retracts a claim and its spec after the tombstone has had time to arrive. A peer that saw
@@ -390,7 +394,7 @@ impl Env {
 impl Machine {
     pub(crate) fn on_tombstones(&mut self, tombstones: Vec<Tombstone>) {
         let mut known = Vec::new();
-        for tombstone in tombstones.into_iter().filter(Tombstone::is_valid) {
+        for tombstone in tombstones.into_iter().filter(Tombstone::has_valid_phase) {
             let task = self.tasks.get(&tombstone.name);
             let is_new = !task.is_some_and(|task| task.has_continued_past_tombstone(&tombstone))
                 && self.env.archive(&tombstone);
@@ -400,7 +404,7 @@ impl Machine {
                     .is_some_and(|it| it.run.uuid == tombstone.run.uuid)
             };
             if tombstone.was_quiet && (is_new || !is_repeated()) {
-                self.env.push(Action::RanQuietly(Box::new(tombstone.clone())));
+                self.env.push(Action::QuietRunRetired(Box::new(tombstone.clone())));
             }
             if task.is_some() {
                 known.push(tombstone);
@@ -411,22 +415,22 @@ impl Machine {
         // Write the tombstones to the disk before deleting the runs that they replace.
         self.env.store_archive();
         for tombstone in known {
-            self.update(&tombstone.name, |task, env| task.on_retired(env, &tombstone));
+            self.update(&tombstone.name, |task, env| task.on_tombstone(env, &tombstone));
         }
     }
 
-    pub(crate) fn tick_retire(&mut self) {
+    pub(crate) fn tick_retirement(&mut self) {
         let (now, drains) = (self.env.now.at, self.env.drain.is_some());
         while self.env.retired.retractions.front().is_some_and(|(due, _)| *due <= now || drains)
             && let Some((_, name)) = self.env.retired.retractions.pop_front()
         {
             if self.tasks.local(&name).is_none_or(Local::is_quiet) {
-                self.env.push(Action::Retract(name.clone()));
+                self.env.push(Action::RetractClaim(name.clone()));
                 self.env.push(Action::RetractSpec(name));
             }
         }
         let may_retire = self.env.may_retire();
-        let has_resumed = !std::mem::replace(&mut self.env.retired.is_allowed, may_retire);
+        let has_resumed = !std::mem::replace(&mut self.env.retired.could_retire, may_retire);
         if !may_retire {
             return;
         }
@@ -436,10 +440,10 @@ impl Machine {
         }
         let kept = MAX_UNRETIRED_ENDS.min(self.env.config.max_names / 20);
         let surplus =
-            self.env.retired.unretired.len().saturating_sub(kept).min(RETIREMENTS_PER_TICK);
-        let oldest = self.env.retired.unretired.iter().take(surplus);
+            self.env.retired.unretired_ends.len().saturating_sub(kept).min(RETIREMENTS_PER_TICK);
+        let oldest = self.env.retired.unretired_ends.iter().take(surplus);
         for name in oldest.map(|(_, name)| name.clone()).collect::<Vec<_>>() {
-            self.update(&name, |task, _| task.rare.retiring = Some(Retiring::Due(now)));
+            self.update(&name, |task, _| task.rare.retiring = Some(RetireStage::Due(now)));
             self.env.agenda.dirty.insert(name);
         }
     }

@@ -7,7 +7,7 @@ use crate::claim::{Phase, RunCommand};
 use crate::ids::RunId;
 use crate::io::{CallError, Cause};
 use crate::machine::Env;
-use crate::machine::begin::recover::transfer_time;
+use crate::machine::begin::recover::transfer_timeout;
 use crate::machine::local::{Caller, Local, Purpose};
 use crate::machine::task::Task;
 use crate::record::NodeState;
@@ -32,7 +32,7 @@ impl Task {
         }
         self.restore_end_of_run(env, run);
         let refused = match self.claims.owner() {
-            None => CallError::Unknown,
+            None => CallError::UnknownName,
             Some(owner) if run.is_replaced_by(owner.run) => CallError::Superseded,
             Some(owner) => match owner.phase {
                 Phase::Failed if run_command.is_cancel() => {
@@ -64,16 +64,16 @@ impl Task {
         last: Option<(Header, Bytes)>,
     ) {
         let Some(spec) = self.spec_of(run).cloned() else {
-            return env.reply_to(caller, Err(CallError::Unknown));
+            return env.reply_to(caller, Err(CallError::UnknownName));
         };
         // The state comes from a peer, so refuse it unless it matches its header (invariant H4).
         let is_valid = |(header, state): &(Header, Bytes)| {
-            header.name == self.name && header.run == run && header.describes(state)
+            header.name == self.name && header.run == run && header.matches_state(state)
         };
         // A run that had a state must not restart without it.
-        let had_state = self.claims.top_of(run).is_some_and(|failed| failed.checkpointed);
+        let had_state = self.claims.highest_of(run).is_some_and(|failed| failed.checkpointed);
         if !last.as_ref().map_or(!had_state, is_valid) {
-            return env.reply_to(caller, Err(CallError::Unknown));
+            return env.reply_to(caller, Err(CallError::UnknownName));
         }
         let version = last.as_ref().map(|(header, _)| header.state_version);
         let purpose = match self.may_take(env, &spec, version) {
@@ -89,7 +89,7 @@ impl Task {
             && !self.is_in_ledger(env)
             && !self.is_cancelled(run);
         if (was_retired && !self.is_cancelled(run)) || is_logged {
-            let lowest = if was_retired { env.now.unix() } else { 1 };
+            let lowest = if was_retired { env.now.unix_secs() } else { 1 };
             self.write_command_from(env, run, (RunCommand::Run, "retry"), lowest);
         } else if self.command_of(run).is_some_and(|desired| desired.command == RunCommand::Pause) {
             self.write_command(env, run, RunCommand::Run);
@@ -122,12 +122,12 @@ impl Task {
 
 impl Env {
     /// Whether a retried run still waits for a replica to have its state, since its first step may crash this process.
-    pub(crate) fn awaits_copy(&self, local: &Local) -> bool {
+    pub(crate) fn retry_awaits_replica(&self, local: &Local) -> bool {
         local.latest.as_deref().is_some_and(|last| {
             let waited = self.now.at.since(local.replicas.copies.sent_at);
-            self.holder_count(local) == 0
+            self.commit_holder_count(local) == 0
                 && local.replicas.accepting_count() > 0
-                && waited < transfer_time(last.len)
+                && waited < transfer_timeout(last.len)
         })
     }
 }

@@ -14,13 +14,13 @@ pub(crate) struct Isolation {
     /// Missing echoes count only from this time. Until then this node had no peers, was not up, or was stalled.
     counts_from: Time,
     /// The set is empty unless this node is cut off from all peers.
-    missed: BTreeSet<SessionId>,
+    silent_peers: BTreeSet<SessionId>,
 }
 
 impl Isolation {
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.missed.len()
+        self.silent_peers.len()
     }
 }
 
@@ -30,16 +30,18 @@ impl Env {
         let timing = &self.config.timing;
         // Echoes arrive with gossip, so allow at least four gossip intervals.
         let (now, window) = (self.now.at, timing.fence_after.max(timing.gossip_interval * 4));
-        let echoed_at = self.members.last_echoed();
-        if !self.evidence.isolation.missed.is_empty() {
+        let echoed_at = self.members.last_echoed_at();
+        if !self.evidence.isolation.silent_peers.is_empty() {
             let members = &self.members;
             // A forgotten peer may still be alive.
             let may_live = |session: &SessionId| {
                 members.get(session).is_none_or(|peer| !peer.is_surely_gone())
             };
-            self.evidence.isolation.missed.retain(may_live);
-            if now.since(echoed_at) < window / 2 || self.evidence.isolation.missed.is_empty() {
-                self.evidence.isolation = Isolation { counts_from: now, missed: BTreeSet::new() };
+            self.evidence.isolation.silent_peers.retain(may_live);
+            if now.since(echoed_at) < window / 2 || self.evidence.isolation.silent_peers.is_empty()
+            {
+                self.evidence.isolation =
+                    Isolation { counts_from: now, silent_peers: BTreeSet::new() };
                 self.notify(Notice::IsolationEnded);
             }
             return;
@@ -53,9 +55,11 @@ impl Env {
         } else if now.since(echoed_at.max(self.evidence.isolation.counts_from))
             >= window + self.members.lag() * 2
         {
-            self.evidence.isolation.missed = peers.map(|(session, _)| session.clone()).collect();
-            let missed = self.evidence.isolation.missed.iter().map(|session| session.node.clone());
-            self.notify(Notice::Isolated { missed: missed.collect() });
+            self.evidence.isolation.silent_peers =
+                peers.map(|(session, _)| session.clone()).collect();
+            let missed =
+                self.evidence.isolation.silent_peers.iter().map(|session| session.node.clone());
+            self.notify(Notice::Isolated { silent_peers: missed.collect() });
         }
     }
 }

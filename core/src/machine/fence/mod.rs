@@ -34,12 +34,12 @@ use crate::timing::Timing;
 pub(crate) struct Fencing {
     /// The modes in which tasks can run here.
     modes: BTreeSet<Mode>,
-    fenced: BTreeSet<Mode>,
-    state_before: NodeState,
+    fenced_modes: BTreeSet<Mode>,
+    unfenced_state: NodeState,
     /// A newer process has proved that it replaces this one. This fence is permanent (Rule 6).
     is_superseded: bool,
     probed_at: Time,
-    next_peer: usize,
+    next_probe_index: usize,
     /// After a fence, takeovers wait until this time, so that gossip can bring the claims that peers made meanwhile.
     takeovers_from: Time,
     /// A warning was logged that two nodes are too few for `lonely`.
@@ -64,12 +64,12 @@ impl Fencing {
 
     /// Whether this node must neither run nor accept tasks in `mode`.
     pub(crate) fn is_fenced(&self, mode: Mode) -> bool {
-        self.fenced.contains(&mode)
+        self.fenced_modes.contains(&mode)
     }
 
     /// Sets whether the node is cordoned once it is no longer fenced.
-    pub(crate) fn cordon(&mut self, on: bool) {
-        self.state_before = if on { NodeState::Cordoned } else { NodeState::Up };
+    pub(crate) fn set_cordoned(&mut self, on: bool) {
+        self.unfenced_state = if on { NodeState::Cordoned } else { NodeState::Up };
     }
 
     pub(crate) fn takeovers_from(&self) -> Time {
@@ -112,7 +112,7 @@ impl Task {
     /// Stops a task that was claimed, started or parked after the fence began: a fenced node holds none (invariant F4).
     pub(crate) fn evaluate_fenced(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
-        let echoed_at = env.claim_confirmed_at(local);
+        let echoed_at = env.claim_echoed_at(local);
         self.fence_task(env, echoed_at);
     }
 
@@ -151,9 +151,9 @@ impl Machine {
         }
         let (now, window) = (self.env.now.at, self.env.config.timing.fence_after);
         for mode in self.env.fencing.modes.clone().into_iter().filter(|mode| mode.fences()) {
-            let echoed_at = self.env.reachable_at(mode);
+            let echoed_at = self.env.mode_echoed_at(mode);
             let age = now.since(echoed_at);
-            if !self.env.fencing.fenced.contains(&mode) {
+            if !self.env.fencing.fenced_modes.contains(&mode) {
                 if age >= window {
                     self.fence_mode(mode, echoed_at);
                 }
@@ -161,22 +161,22 @@ impl Machine {
                 self.unfence(mode);
             }
         }
-        self.fence_claims(last);
+        self.fence_lapsed_claims(last);
         self.end_process_if_overdue();
         self.env.ask_for_echoes();
         self.env.warn_of_two_nodes();
     }
 
     /// The time from which no task code may run in `mode`, unless further echoes arrive (Rule 17).
-    pub(crate) fn fence_at(&self, mode: Mode) -> Time {
+    pub(crate) fn fence_deadline(&self, mode: Mode) -> Time {
         let never = Time::from_micros(u64::MAX);
         if !self.env.fencing.may_fence() || !self.env.fencing.modes.contains(&mode) {
             return never;
         }
         let locals = self.tasks.locals();
         let claims = locals.filter(|local| mode == Mode::Quorum && needs_votes_renewed(local));
-        let claims = claims.map(|local| self.env.claim_confirmed_at(local));
-        let echoed_at = std::iter::once(self.env.reachable_at(mode)).chain(claims).min();
+        let claims = claims.map(|local| self.env.claim_echoed_at(local));
+        let echoed_at = std::iter::once(self.env.mode_echoed_at(mode)).chain(claims).min();
         echoed_at.map_or(never, |at| at + self.env.config.timing.fence_after)
     }
 
@@ -199,10 +199,10 @@ impl Machine {
     /// Stops all tasks in `mode`, because too few peers echo this node. The node announces the fence and stops its
     /// heartbeat only if all its modes are fenced: while some tasks continue, it must not look dead.
     fn fence_mode(&mut self, mode: Mode, echoed_at: Time) {
-        self.env.fencing.fenced.insert(mode);
+        self.env.fencing.fenced_modes.insert(mode);
         self.env.notify(Notice::Fenced(mode));
-        if self.env.fencing.fenced == self.env.fencing.modes {
-            self.env.fencing.state_before = self.env.status.state;
+        if self.env.fencing.fenced_modes == self.env.fencing.modes {
+            self.env.fencing.unfenced_state = self.env.status.state;
             self.set_state(NodeState::Fencing);
         }
         self.update_all(|task, env| {
@@ -213,7 +213,7 @@ impl Machine {
     }
 
     /// Stops each task in `quorum` whose own voters no longer echo, even if the node still reaches a majority.
-    fn fence_claims(&mut self, last: Time) {
+    fn fence_lapsed_claims(&mut self, last: Time) {
         if !self.env.fencing.modes.contains(&Mode::Quorum) {
             return;
         }
@@ -222,7 +222,7 @@ impl Machine {
         let fresh = last.back(window);
         let needs_votes = |task: &Task| task.local.as_deref().is_some_and(needs_votes_renewed);
         self.tasks.update_matching(&mut self.env, needs_votes, |task, env| {
-            let echoed_at = task.local.as_deref().map(|local| env.claim_confirmed_at(local));
+            let echoed_at = task.local.as_deref().map(|local| env.claim_echoed_at(local));
             if let Some(echoed_at) = echoed_at.filter(|echoed_at| now.since(*echoed_at) >= window) {
                 task.fence_task(env, echoed_at.max(fresh));
             }
@@ -252,7 +252,7 @@ impl Machine {
     /// Ends the fence of `mode`, because echoes have returned. Any node may claim the stopped tasks again: a fenced
     /// lease is never resumed (invariant A7).
     fn unfence(&mut self, mode: Mode) {
-        self.env.fencing.fenced.remove(&mode);
+        self.env.fencing.fenced_modes.remove(&mode);
         self.env.fencing.takeovers_from = self.env.now.at + self.env.config.timing.convergence();
         self.env.notify(Notice::Unfenced(mode));
         if self.env.status.state.is_fenced() {
@@ -260,16 +260,16 @@ impl Machine {
             self.set_state(if drains {
                 NodeState::Draining
             } else {
-                self.env.fencing.state_before
+                self.env.fencing.unfenced_state
             });
         }
-        self.env.agenda.deferred.extend(self.tasks.claimed().cloned());
+        self.env.agenda.deferred.extend(self.tasks.claimed_names().cloned());
     }
 }
 
 impl Env {
     /// When this node sent the newest datagram that enough peers for `mode` have echoed (invariant F3).
-    fn reachable_at(&self, mode: Mode) -> Time {
+    fn mode_echoed_at(&self, mode: Mode) -> Time {
         let now = self.now.at;
         match mode {
             Mode::Lonely => self.members.reachable_at(now),
@@ -277,11 +277,16 @@ impl Env {
                 let voters = &self.config.voters;
                 let mine = usize::from(voters.contains(&self.config.me.node));
                 let digest = voters.digest();
-                let echoed_at = self.members.echoed_by(voters.quorum() - mine, |session, peer| {
-                    // Count a voter without a record, which may not arrive while this node is fenced.
-                    let same = peer.record.as_ref().is_none_or(|record| record.voters == digest);
-                    same && session.node != self.config.me.node && voters.contains(&session.node)
-                });
+                let echoed_at =
+                    self.members.echoed_by_at(voters.quorum() - mine, |session, peer| {
+                        // Count a voter without a record, which may not arrive while this node is fenced.
+                        let same = peer
+                            .record
+                            .as_ref()
+                            .is_none_or(|record| record.voters_digest == digest);
+                        same && session.node != self.config.me.node
+                            && voters.contains(&session.node)
+                    });
                 // The node ran no tasks before it was up, so the timeout counts from then at the earliest.
                 let up = self.boot.up_since().unwrap_or(now);
                 echoed_at.map_or(now, |echoed_at| echoed_at.max(up))
@@ -290,11 +295,11 @@ impl Env {
         }
     }
 
-    /// Like `Env::reachable_at`, but in `quorum` only the claim's own voters count, so the time can be earlier.
-    fn claim_confirmed_at(&self, local: &Local) -> Time {
+    /// Like `Env::mode_echoed_at`, but in `quorum` only the claim's own voters count, so the time can be earlier.
+    fn claim_echoed_at(&self, local: &Local) -> Time {
         match local.draft.terms.mode {
             Mode::Quorum => self.majority_echoed_at(local).unwrap_or_default(),
-            mode => self.reachable_at(mode),
+            mode => self.mode_echoed_at(mode),
         }
     }
 
@@ -317,11 +322,13 @@ impl Env {
             ask.extend(voters.map(|(session, _)| session.clone()));
         }
         if self.fencing.modes.contains(&Mode::Lonely) {
-            let last = peers().max_by_key(|(_, peer)| peer.echoed);
-            let turns = peers().cycle().skip(self.fencing.next_peer % peers().count().max(1));
+            let last = peers().max_by_key(|(_, peer)| peer.last_echoed_at);
+            let turns =
+                peers().cycle().skip(self.fencing.next_probe_index % peers().count().max(1));
             let asked = last.into_iter().chain(turns.take(PEERS_PER_PROBE));
             ask.extend(asked.map(|(session, _)| session.clone()));
-            self.fencing.next_peer = self.fencing.next_peer.wrapping_add(PEERS_PER_PROBE);
+            self.fencing.next_probe_index =
+                self.fencing.next_probe_index.wrapping_add(PEERS_PER_PROBE);
         }
         ask.into_iter().for_each(|session| self.push(Action::Probe(session)));
     }
@@ -361,5 +368,5 @@ fn runs_in_quorum(local: &Local) -> bool {
 
 /// Whether a task runs here in `quorum` and is to continue, so that it must keep a majority of the votes.
 pub(crate) fn needs_votes_renewed(local: &Local) -> bool {
-    runs_in_quorum(local) && local.continues()
+    runs_in_quorum(local) && local.keeps_running()
 }

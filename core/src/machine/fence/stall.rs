@@ -18,20 +18,26 @@ pub(crate) struct ProcessHealth {
     pub punctual_until: Time,
     /// The tasks whose code blocks the runtime, and so stalls all other tasks on this node.
     pub blocked_by: Option<Vec<Name>>,
-    pub stall: Option<Stall>,
+    pub unreported_stall: Option<Stall>,
 }
 
 impl ProcessHealth {
     pub(crate) const fn new(now: Time) -> Self {
-        Self { started_at: now, ticked_at: now, punctual_until: now, blocked_by: None, stall: None }
+        Self {
+            started_at: now,
+            ticked_at: now,
+            punctual_until: now,
+            blocked_by: None,
+            unreported_stall: None,
+        }
     }
 }
 
 /// A stall that has not been reported yet. The report waits until gossip has brought the peers' new claims.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stall {
-    lasted: Duration,
-    ran: BTreeSet<Name>,
+    duration: Duration,
+    running_tasks: BTreeSet<Name>,
     report_at: Time,
 }
 
@@ -41,25 +47,26 @@ impl Machine {
         let now = self.env.now.at;
         let gap = now.since(last);
         if gap > self.env.config.timing.stall_threshold() {
-            let stall = self.env.health.stall.get_or_insert_default();
-            stall.lasted += gap;
-            stall.ran.extend(self.tasks.local_names(Local::runs));
+            let stall = self.env.health.unreported_stall.get_or_insert_default();
+            stall.duration += gap;
+            stall.running_tasks.extend(self.tasks.local_names(Local::runs));
             stall.report_at = now + self.env.config.timing.convergence();
         }
         // The peers' claims arrive only after their first echo, so keep postponing the report until then.
-        if !self.env.members.may_step(now)
-            && let Some(stall) = &mut self.env.health.stall
+        if !self.env.members.may_start_steps(now)
+            && let Some(stall) = &mut self.env.health.unreported_stall
         {
             stall.report_at = now + self.env.config.timing.convergence();
         }
-        let Some(stall) = self.env.health.stall.take_if(|stall| now >= stall.report_at) else {
+        let Some(stall) = self.env.health.unreported_stall.take_if(|stall| now >= stall.report_at)
+        else {
             return;
         };
         let is_elsewhere = |name: &Name| {
             let owner = self.tasks.get(name).and_then(|task| task.claims.owner());
             owner.is_some_and(|owner| owner.session != self.env.config.me)
         };
-        let elsewhere = stall.ran.into_iter().filter(is_elsewhere).collect();
-        self.env.notify(Notice::Stalled { lasted: stall.lasted, elsewhere });
+        let elsewhere = stall.running_tasks.into_iter().filter(is_elsewhere).collect();
+        self.env.notify(Notice::Stalled { lasted: stall.duration, taken_over: elsewhere });
     }
 }

@@ -25,19 +25,25 @@ const TASKS_PER_ROUND: usize = 256;
 pub(crate) struct Balance {
     checked_at: Time,
     /// A one-time rebalance. It lasts until this node's load is even with the others, or no peer takes a task.
-    one_time: Option<Rebalancing>,
+    one_time_settings: Option<Rebalancing>,
     /// The earliest end of the one-time rebalance: by then all tasks have run for `min_stay`, and gossip has the loads.
-    earliest_end: Time,
+    lasts_until: Time,
     checked_since_move: usize,
     /// The next round continues after this task.
     cursor: Option<Name>,
     /// The tasks that this node has placed on itself.
-    pub placed: RecentPlacements,
+    pub own_placements: RecentPlacements,
 }
 
 impl Task {
     /// The reply says only whether the move is attempted.
-    pub(crate) fn on_move(&mut self, env: &mut Env, call: u64, run: Option<RunId>, node: &NodeId) {
+    pub(crate) fn on_move_request(
+        &mut self,
+        env: &mut Env,
+        call: u64,
+        run: Option<RunId>,
+        node: &NodeId,
+    ) {
         let result = self.move_to(env, run, node);
         env.reply_to(Caller::Here(call), result);
     }
@@ -48,7 +54,7 @@ impl Task {
         run: Option<RunId>,
         node: &NodeId,
     ) -> Result<RunId, CallError> {
-        let owner = self.claims.holder().ok_or(CallError::Unknown)?;
+        let owner = self.claims.addressee().ok_or(CallError::UnknownName)?;
         let (holder, current_run) = (owner.session.clone(), owner.run);
         if run.is_some_and(|run| run.is_replaced_by(current_run)) {
             return Err(CallError::Superseded);
@@ -81,7 +87,7 @@ impl Task {
     }
 
     /// There is no reply: the peer that got the request watches where the task runs.
-    pub(crate) fn on_move_asked(&mut self, env: &mut Env, run: RunId, to: SessionId) {
+    pub(crate) fn on_forwarded_move(&mut self, env: &mut Env, run: RunId, to: SessionId) {
         if self.local.as_deref().is_some_and(|local| local.draft.run == run) {
             let _ = self.offer_only_to(env, to);
         }
@@ -142,7 +148,7 @@ impl Task {
         let mine = env.as_candidate(Load { running: load.running.saturating_sub(moving), ..load });
         let tried = BTreeSet::from([env.config.me.clone()]);
         let busy = self.candidates(env, &spec, version, &tried);
-        let busy = busy.iter().filter(|candidate| !mine.has_clearly_more_than(candidate));
+        let busy = busy.iter().filter(|candidate| !mine.is_clearly_fuller(candidate));
         let busy: BTreeSet<SessionId> = busy.map(|candidate| candidate.session.clone()).collect();
         let tried = tried.into_iter().chain(busy).collect();
         let Some(to) = self.choose_node(env, &spec, version, &tried) else { return false };
@@ -154,7 +160,8 @@ impl Task {
 impl Machine {
     pub(crate) fn tick_balance(&mut self) {
         let now = self.env.now.at;
-        let Some(settings) = self.env.balance.one_time.or(self.env.config.rebalancing) else {
+        let Some(settings) = self.env.balance.one_time_settings.or(self.env.config.rebalancing)
+        else {
             return;
         };
         if now.since(self.env.balance.checked_at) < BALANCE_INTERVAL {
@@ -178,8 +185,8 @@ impl Machine {
             if moving > 0 { 0 } else { self.env.balance.checked_since_move + names.len() };
         let has_checked_all = names.len() < TASKS_PER_ROUND
             || self.env.balance.checked_since_move >= self.tasks.locals().count();
-        if moving == 0 && has_checked_all && now >= self.env.balance.earliest_end {
-            self.env.balance.one_time = None;
+        if moving == 0 && has_checked_all && now >= self.env.balance.lasts_until {
+            self.env.balance.one_time_settings = None;
         }
     }
 
@@ -189,7 +196,7 @@ impl Machine {
         let has_less = |(session, peer): (&SessionId, &Peer)| {
             let record = peer.record.as_ref().filter(|_| peer.is_up());
             let candidate = |record| Candidate { session, record, load: peer.load };
-            record.is_some_and(|record| mine.has_clearly_more_than(&candidate(record)))
+            record.is_some_and(|record| mine.is_clearly_fuller(&candidate(record)))
         };
         if !self.env.members.iter().any(has_less) {
             return Vec::new();
@@ -211,6 +218,6 @@ impl Env {
     pub(crate) fn on_rebalance(&mut self, settings: Rebalancing) {
         let until = self.now.at + settings.min_stay + self.config.timing.convergence();
         self.balance =
-            Balance { one_time: Some(settings), earliest_end: until, ..Balance::default() };
+            Balance { one_time_settings: Some(settings), lasts_until: until, ..Balance::default() };
     }
 }

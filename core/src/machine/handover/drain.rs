@@ -23,32 +23,32 @@ use crate::time::Time;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Drain {
-    began: Time,
+    began_at: Time,
     deadline: Time,
-    /// Until this time, tasks of the kinds in `finish_here` keep running here, so that they can finish.
+    /// Until this time, tasks of the kinds in `finish_on_drain` keep running here, so that they can finish.
     finish_until: Time,
     /// When the drain stopped waiting for steps to end.
     hurried_at: Option<Time>,
-    is_reported: bool,
+    is_finished: bool,
     /// The disk has recorded that the drain is long, so a kill of this process counts against no task.
-    has_recorded_long_drain: bool,
+    is_recorded_as_long: bool,
     /// The unfinished task that the last search found. The next search starts there.
-    unfinished_task: Option<Name>,
+    task_cursor: Option<Name>,
     /// The task that the last search found to still need this node's copy.
-    needed_copy: Option<Name>,
+    copy_cursor: Option<Name>,
     /// The earliest time of the next search for unfinished tasks.
-    next_search: Time,
+    next_search_at: Time,
     /// When a node that runs another revision of the application last took a task from this node.
-    pub(crate) moved_to_other_revision_at: Option<Time>,
+    pub(crate) revision_move_at: Option<Time>,
     /// When each peer last answered a checkpoint that this node sent during the drain.
-    pub(crate) answered_at: BTreeMap<SessionId, Time>,
+    pub(crate) last_ack_at: BTreeMap<SessionId, Time>,
     /// The released tasks whose last state no other node has received, with the position of that state.
-    pub(crate) unsaved: BTreeMap<Name, Position>,
+    pub(crate) unsaved_tasks: BTreeMap<Name, Position>,
     /// The peers that have not answered in time, and may be dead.
-    pub(crate) silent: BTreeSet<SessionId>,
+    pub(crate) silent_peers: BTreeSet<SessionId>,
     /// The library's own tasks, which keep running until the users' tasks have ended their last steps.
-    pub(super) serving: BTreeSet<Name>,
-    pub(super) has_reported_wait: bool,
+    pub(super) stop_last_tasks: BTreeSet<Name>,
+    pub(super) has_warned_of_wait: bool,
     pub(crate) copy_replacement: CopyReplacement,
     pub(crate) pacing: Pacing,
 }
@@ -56,7 +56,7 @@ pub(crate) struct Drain {
 #[derive(Clone, Debug)]
 pub(crate) struct Goodbye {
     peer_count: usize,
-    awaited: BTreeSet<SessionId>,
+    awaited_peers: BTreeSet<SessionId>,
     deadline: Time,
     is_done: bool,
 }
@@ -83,12 +83,12 @@ impl Drain {
         self.deadline.since(now)
     }
 
-    pub(crate) const fn is_over(&self) -> bool {
-        self.is_reported
+    pub(crate) const fn is_finished(&self) -> bool {
+        self.is_finished
     }
 
     pub(crate) fn elapsed(&self, now: Time) -> Duration {
-        now.since(self.began)
+        now.since(self.began_at)
     }
 
     /// Whether the drain has stopped waiting for steps, on request or because its budget is spent.
@@ -99,11 +99,11 @@ impl Drain {
 
 impl Task {
     /// Begins to move this task away. Also called for tasks that start or are parked here during the drain.
-    pub(crate) fn drain_one(&mut self, env: &mut Env) {
-        if self.resume_for_lack_of_successor(env) {
+    pub(crate) fn begin_drain(&mut self, env: &mut Env) {
+        if self.resume_if_no_successor(env) {
             return;
         }
-        let grace = env.last_grace();
+        let grace = env.release_grace();
         let Some(local) = &self.local else { return };
         match &local.activity {
             Activity::Running | Activity::Kept(_)
@@ -119,15 +119,15 @@ impl Task {
             Activity::Running | Activity::Kept(_) => {
                 let is_due = local.handover.is_none() && !self.defer_offer(env);
                 if is_due
-                    && !self.offer_to_best(env)
+                    && !self.offer_to_best_node(env)
                     && !self.expects_target(env)
-                    && !self.serves_last_steps(env)
+                    && !self.defer_internal_stop(env)
                 {
                     self.stop_for(env, StopReason::Release, grace);
                 }
             }
             _ if local.is_claiming() => self.replicate_and_release(env),
-            Activity::Incoming { transferred: false, .. } => self.withdraw_acceptance(env),
+            Activity::Incoming { is_transferred: false, .. } => self.withdraw_acceptance(env),
             _ => {}
         }
     }
@@ -137,14 +137,14 @@ impl Task {
         let Some(local) = &self.local else { return };
         let (source, epoch) = (local.arrival.from.clone(), local.draft.epoch);
         // Do not call `release`, which would report the task as released. The source still has the task.
-        self.close(env, FinalPhase::RELEASED);
+        self.close_claim(env, FinalPhase::RELEASED);
         if let Some(source) = source {
             self.answer_offer(env, &source, epoch, Err(Refusal::NotUp));
         }
     }
 
     /// Stops waiting for the end of the task's step, or for a node that could take the task.
-    fn hurry_drain(&mut self, env: &mut Env) {
+    fn drain_now(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         match &local.activity {
             Activity::Running | Activity::Stopping(_) => {
@@ -171,7 +171,7 @@ impl Task {
             if matches!(why, StopReason::Transfer | StopReason::Reconcile) {
                 *why = StopReason::Release;
             }
-            let how = crate::io::Stop::Boundary { grace: LAST_STEP_GRACE };
+            let how = crate::io::Stop::AtStepEnd { grace: LAST_STEP_GRACE };
             env.push(Action::Stop { name: self.name.clone(), how });
         } else {
             self.stop_for(env, StopReason::Release, LAST_STEP_GRACE);
@@ -185,7 +185,7 @@ impl Task {
             Activity::Transferring { .. }
             | Activity::Ending { .. }
             | Activity::Releasing { .. } => !late,
-            Activity::Stopping(_) => !local.loop_state.unstoppable,
+            Activity::Stopping(_) => !local.loop_state.is_unstoppable,
             // A state that only this node's disk will have must be written before the drain reports it as saved.
             Activity::Closed { .. } => {
                 !late && (self.is_being_stored(env, local) || self.has_undelivered_branch(env))
@@ -202,7 +202,7 @@ impl Machine {
                 self.set_state(NodeState::Cordoned);
                 self.update_all(|task, env| {
                     let activity = task.local.as_deref().map(|local| &local.activity);
-                    if matches!(activity, Some(Activity::Incoming { transferred: false, .. })) {
+                    if matches!(activity, Some(Activity::Incoming { is_transferred: false, .. })) {
                         task.withdraw_acceptance(env);
                     }
                 });
@@ -211,8 +211,8 @@ impl Machine {
                 self.env.known.warned_of_cordons = false;
                 self.set_state(NodeState::Up);
             }
-            (NodeState::Joining, on) => self.env.boot.cordon(on),
-            (state, on) if state.is_fenced() => self.env.fencing.cordon(on),
+            (NodeState::Joining, on) => self.env.boot.set_cordoned(on),
+            (state, on) if state.is_fenced() => self.env.fencing.set_cordoned(on),
             _ => {}
         }
     }
@@ -225,21 +225,21 @@ impl Machine {
         let budget = deadline.since(self.env.now.at);
         let finish_until = deadline.back(self.env.config.timing.stop_grace.min(budget / 2));
         self.env.drain = Some(Drain {
-            began: self.env.now.at,
+            began_at: self.env.now.at,
             deadline,
             finish_until,
             hurried_at: None,
-            is_reported: false,
-            has_recorded_long_drain: false,
-            unfinished_task: None,
-            needed_copy: None,
-            next_search: self.env.now.at,
-            moved_to_other_revision_at: None,
-            answered_at: BTreeMap::new(),
-            unsaved: BTreeMap::new(),
-            silent: BTreeSet::new(),
-            serving: BTreeSet::new(),
-            has_reported_wait: false,
+            is_finished: false,
+            is_recorded_as_long: false,
+            task_cursor: None,
+            copy_cursor: None,
+            next_search_at: self.env.now.at,
+            revision_move_at: None,
+            last_ack_at: BTreeMap::new(),
+            unsaved_tasks: BTreeMap::new(),
+            silent_peers: BTreeSet::new(),
+            stop_last_tasks: BTreeSet::new(),
+            has_warned_of_wait: false,
             copy_replacement: CopyReplacement::default(),
             pacing: Pacing::default(),
         });
@@ -264,9 +264,9 @@ impl Machine {
             if let Some(handover) =
                 task.local.as_deref_mut().and_then(|local| local.handover.as_mut())
             {
-                handover.tried = BTreeSet::from([handover.to.clone()]);
+                handover.tried_peers = BTreeSet::from([handover.to.clone()]);
             }
-            task.drain_one(env);
+            task.begin_drain(env);
         });
         self.env.commit_for_drain();
     }
@@ -279,14 +279,14 @@ impl Machine {
             return;
         }
         drain.hurried_at = Some(now);
-        self.update_all(|task, env| task.hurry_drain(env));
+        self.update_all(|task, env| task.drain_now(env));
     }
 
     pub(crate) fn tick_drain(&mut self) {
         let now = self.env.now.at;
         if let Some(drain) =
             self.env.drain.as_mut().filter(|drain| drain.elapsed(now) >= MIN_KILL_DELAY)
-            && !std::mem::replace(&mut drain.has_recorded_long_drain, true)
+            && !std::mem::replace(&mut drain.is_recorded_as_long, true)
         {
             // Rewrite the run records, so that the next process does not blame these tasks if this one is killed.
             let runs = |task: &Task| task.local.as_deref().is_some_and(Local::runs);
@@ -310,13 +310,13 @@ impl Machine {
 
     pub(crate) fn finish_drain_if_done(&mut self) {
         let Some(drain) = &self.env.drain else { return };
-        if drain.is_reported || self.env.now.at < drain.next_search {
+        if drain.is_finished || self.env.now.at < drain.next_search_at {
             return;
         }
         // A hurried drain gives up once replicas have stopped acknowledging last states. An unacknowledged transfer to
         // a live target is safe then, because the target has the state.
         let active =
-            drain.hurried_at.map(|at| drain.answered_at.values().copied().fold(at, Time::max));
+            drain.hurried_at.map(|at| drain.last_ack_at.values().copied().fold(at, Time::max));
         let members = &self.env.members;
         let is_slow = || members.live().any(|peer| members.is_slow(peer));
         let late = active.is_some_and(|at| {
@@ -330,15 +330,15 @@ impl Machine {
         {
             return;
         }
-        let unfinished = self.tasks.find_from(drain.unfinished_task.as_ref(), delays_drain);
+        let unfinished = self.tasks.find_from(drain.task_cursor.as_ref(), delays_drain);
         if unfinished.is_some() {
             return self
                 .env
                 .drain
                 .iter_mut()
-                .for_each(|drain| drain.unfinished_task.clone_from(&unfinished));
+                .for_each(|drain| drain.task_cursor.clone_from(&unfinished));
         }
-        let orphans = if late { Vec::new() } else { self.orphans() };
+        let orphans = if late { Vec::new() } else { self.orphaned_tasks() };
         if !orphans.is_empty() {
             orphans
                 .iter()
@@ -347,20 +347,20 @@ impl Machine {
         }
         let is_hurried = drain.is_hurried();
         // A search that finds nothing visits all tasks, and each replaced copy would trigger another one.
-        if self.env.known.names > MANY_NAMES {
+        if self.env.known.name_count > MANY_NAMES {
             self.env.search_again_in(TICK_INTERVAL);
         }
-        if self.env.finish_own_tasks() && !is_hurried {
+        if self.env.announce_drained() && !is_hurried {
             return;
         }
-        if self.awaits_successor_for_failures() {
+        if self.failures_need_successor() {
             return self.env.search_again_in(TICK_INTERVAL);
         }
         let Some(drain) = &self.env.drain else { return };
         // Peers accept no copies from a fenced node.
         let can_send_copies = !self.env.status.state.is_fenced();
         let is_relied_on = |task: &Task| can_send_copies && task.is_copy_needed(&self.env);
-        let relied_on = self.tasks.find_from(drain.needed_copy.as_ref(), is_relied_on);
+        let relied_on = self.tasks.find_from(drain.copy_cursor.as_ref(), is_relied_on);
         let is_done = late || relied_on.is_none() && !self.env.waits_for_new_revision();
         if is_done && let Some(name) = &relied_on {
             self.env.notify(Notice::Warning(format!(
@@ -370,16 +370,16 @@ impl Machine {
             )));
         }
         if let Some(drain) = &mut self.env.drain {
-            if drain.needed_copy.is_some() && drain.needed_copy != relied_on {
+            if drain.copy_cursor.is_some() && drain.copy_cursor != relied_on {
                 drain.postpone_copy_replacement(self.env.now.at);
             }
-            (drain.is_reported, drain.unfinished_task, drain.needed_copy) =
+            (drain.is_finished, drain.task_cursor, drain.copy_cursor) =
                 (is_done, None, relied_on.clone());
         }
         match relied_on {
             _ if is_done => self.env.push(Action::Drained),
             Some(name) => self.update(&name, |task, env| {
-                task.claim_for_drain_if_released(env);
+                task.claim_if_released(env);
                 if task.active_local().is_some() {
                     env.search_again_in(Duration::ZERO);
                 }
@@ -410,7 +410,7 @@ impl Machine {
 
     /// The tasks that the drain has released, and whose last state no other node has received.
     pub fn unsaved(&self) -> impl Iterator<Item = &Name> {
-        self.env.drain.iter().flat_map(|drain| drain.unsaved.keys())
+        self.env.drain.iter().flat_map(|drain| drain.unsaved_tasks.keys())
     }
 
     /// Sends the goodbye and waits for its acknowledgements, so that a deploy never relies on failure detection.
@@ -443,28 +443,30 @@ impl Machine {
         let until = self.env.now.at + GOODBYE_TIMEOUT;
         let peer_count = peers.len();
         // Do not wait for peers whose port refuses connections.
-        let waiting =
-            peers.into_iter().filter(|peer| !self.env.evidence.refused.contains(peer)).collect();
+        let waiting = peers
+            .into_iter()
+            .filter(|peer| !self.env.evidence.refused_ports.contains(peer))
+            .collect();
         self.env.goodbye =
-            Some(Goodbye { peer_count, awaited: waiting, deadline: until, is_done: false });
-        self.env.finish_goodbye_if_acknowledged();
+            Some(Goodbye { peer_count, awaited_peers: waiting, deadline: until, is_done: false });
+        self.env.finish_goodbye_if_acked();
     }
 }
 
 impl Env {
     fn search_again_in(&mut self, pause: Duration) {
-        self.drain.iter_mut().for_each(|drain| drain.next_search = self.now.at + pause);
+        self.drain.iter_mut().for_each(|drain| drain.next_search_at = self.now.at + pause);
     }
 
     /// How long a step may take to end if no node takes its task: the rest of the budget, and at least `stop_grace`.
-    pub(crate) fn last_grace(&self) -> Duration {
+    pub(crate) fn release_grace(&self) -> Duration {
         let left = self.drain.as_ref().map(|drain| drain.deadline.since(self.now.at));
         left.unwrap_or_default().max(self.config.timing.stop_grace)
     }
 
     pub(crate) fn finishes_here(&self, local: &Local) -> bool {
         matches!(local.activity, Activity::Running)
-            && self.config.finish_here.contains(&local.spec.kind)
+            && self.config.finish_on_drain.contains(&local.spec.kind)
             && self.has_time_to_drain()
     }
 
@@ -482,7 +484,7 @@ impl Env {
                 |record: &NodeRecord| record.revision == *revision || record.durable == Some(true);
             peer.can_be_replica() && record.is_some_and(is_safe)
         };
-        let since = self.drain.as_ref().and_then(|drain| drain.moved_to_other_revision_at);
+        let since = self.drain.as_ref().and_then(|drain| drain.revision_move_at);
         since.is_some_and(|at| self.now.at.since(at) < ROLLOUT_WATCH_TIME)
             && !self.config.durable
             && self.has_time_to_drain()
@@ -495,9 +497,9 @@ impl Env {
         self.drain.as_ref().is_some_and(|drain| {
             let drains = |peer: &Peer| match peer.gone {
                 None => peer.state == NodeState::Draining,
-                Some((gone, at)) => gone == Gone::Left && at >= drain.began,
+                Some((gone, at)) => gone == Gone::Left && at >= drain.began_at,
             };
-            let begun = self.now.at.since(drain.began) < timeout;
+            let begun = self.now.at.since(drain.began_at) < timeout;
             let replaced = begun && self.members.iter().any(|(_, peer)| drains(peer));
             drain.has_time(self.now.at) && (replaced || self.peers_may_return())
         })
@@ -524,15 +526,15 @@ impl Env {
     }
 
     /// The extra time for a slow peer's answer. A drain caps it at 40% of its budget, to have time to ask another peer.
-    pub(crate) fn slack_in_drain(&self, peer: &SessionId) -> Duration {
-        let most = self.drain.as_ref().map(|drain| drain.deadline.since(drain.began) / 5 * 2);
+    pub(crate) fn extra_timeout(&self, peer: &SessionId) -> Duration {
+        let most = self.drain.as_ref().map(|drain| drain.deadline.since(drain.began_at) / 5 * 2);
         self.members.extra_timeout(peer).min(most.unwrap_or(Duration::MAX))
     }
 
-    pub(crate) fn record_drain_answer(&mut self, from: &SessionId) {
+    pub(crate) fn record_drain_ack(&mut self, from: &SessionId) {
         if let Some(drain) = &mut self.drain {
-            drain.silent.remove(from);
-            drain.answered_at.insert(from.clone(), self.now.at);
+            drain.silent_peers.remove(from);
+            drain.last_ack_at.insert(from.clone(), self.now.at);
         }
     }
 
@@ -579,37 +581,38 @@ impl Env {
     /// from a peer that has died since. Always true outside a drain.
     pub(crate) fn is_confirmed_alive(&self, peer: &SessionId) -> bool {
         self.drain.as_ref().is_none_or(|drain| {
-            drain.answered_at.contains_key(peer) || self.members.has_echoed_since(peer, drain.began)
+            drain.last_ack_at.contains_key(peer)
+                || self.members.has_echoed_since(peer, drain.began_at)
         })
     }
 
     pub(crate) fn may_be_dead(&self, peer: &SessionId) -> bool {
         self.drain.as_ref().is_some_and(|drain| {
-            drain.silent.contains(peer) || !self.members.is_reachable(self.now.at, peer)
+            drain.silent_peers.contains(peer) || !self.members.is_reachable(self.now.at, peer)
         })
     }
 
     pub(crate) fn has_live_target(&self, local: &Local) -> bool {
-        local.target().is_some_and(|to| !self.members.is_gone(to))
+        local.accepted_target().is_some_and(|to| !self.members.is_gone(to))
     }
 
     /// Repeats the goodbye to a peer that has not acknowledged it. A second-hand report of the goodbye is not enough.
     pub(crate) fn resend_goodbye(&mut self, peer: &SessionId) {
-        let waits = |goodbye: &Goodbye| !goodbye.is_done && goodbye.awaited.contains(peer);
+        let waits = |goodbye: &Goodbye| !goodbye.is_done && goodbye.awaited_peers.contains(peer);
         if self.goodbye.as_ref().is_some_and(waits) {
             self.send(peer, Message::Leave);
         }
     }
 
-    pub(crate) fn on_goodbye_acknowledged(&mut self, from: &SessionId) {
+    pub(crate) fn on_goodbye_acked(&mut self, from: &SessionId) {
         if let Some(goodbye) = &mut self.goodbye {
-            goodbye.awaited.remove(from);
+            goodbye.awaited_peers.remove(from);
         }
-        self.finish_goodbye_if_acknowledged();
+        self.finish_goodbye_if_acked();
     }
 
-    fn finish_goodbye_if_acknowledged(&mut self) {
-        if self.goodbye.as_ref().is_some_and(|g| !g.is_done && g.awaited.is_empty()) {
+    fn finish_goodbye_if_acked(&mut self) {
+        if self.goodbye.as_ref().is_some_and(|g| !g.is_done && g.awaited_peers.is_empty()) {
             self.finish_goodbye();
         }
     }
@@ -618,7 +621,7 @@ impl Env {
         if let Some(goodbye) = &mut self.goodbye {
             goodbye.is_done = true;
             let (acknowledged, peer_count) =
-                (goodbye.peer_count - goodbye.awaited.len(), goodbye.peer_count);
+                (goodbye.peer_count - goodbye.awaited_peers.len(), goodbye.peer_count);
             self.push(Action::Left { acknowledged, notified: peer_count });
         }
     }

@@ -22,13 +22,13 @@ pub struct DrainForecast {
     /// The first running task that no node would take, the reason, and the number of such tasks.
     pub stranded: Option<(Name, MissingNode, usize)>,
     /// The tasks whose state or output no remaining node is known to have.
-    pub only_here: Vec<Name>,
+    pub only_copies: Vec<Name>,
     /// Whether another node stays that can hold copies.
     pub has_remaining_peer: bool,
     /// Whether an external store keeps all of this node's tasks.
     pub is_all_in_store: bool,
     /// Whether this node has a data directory.
-    pub durable: bool,
+    pub has_disk: bool,
     /// Other nodes that are draining, and still run tasks.
     pub draining: Vec<NodeId>,
     /// Other nodes that are joining.
@@ -49,17 +49,17 @@ pub enum ForecastDetail {
 }
 
 /// The nodes that could take tasks, as they fill up.
-struct Targets<'a> {
+struct DrainTargets<'a> {
     nodes: Vec<Candidate<'a>>,
     /// Task counts by node and limited kind. Peers do not publish their limits, so this node's are assumed.
     tasks_by_kind: BTreeMap<(&'a SessionId, &'a Kind), usize>,
     /// The number of each node's tasks that wait, and so take none of its slots.
-    waiting: BTreeMap<&'a SessionId, u32>,
+    slotless_counts: BTreeMap<&'a SessionId, u32>,
 }
 
 impl Machine {
     /// Takes time linear in this node's tasks, or with [`ForecastDetail::Full`] in all tasks.
-    pub fn forecast_drain(&self, depth: ForecastDetail) -> DrainForecast {
+    pub fn forecast_drain(&self, detail: ForecastDetail) -> DrainForecast {
         let env = &self.env;
         let nodes = |which: &dyn Fn(&Peer) -> bool| -> Vec<NodeId> {
             let chosen = env.members.iter().filter(|(_, peer)| which(peer));
@@ -67,7 +67,7 @@ impl Machine {
         };
         let present = nodes(&Peer::is_present);
         let mut silent =
-            nodes(&|peer| peer.announced && matches!(peer.gone, Some((Gone::Silent, _))));
+            nodes(&|peer| peer.is_announced && matches!(peer.gone, Some((Gone::Silent, _))));
         silent.retain(|node| !present.contains(node) && *node != env.config.me.node);
         let staying = nodes(&Peer::can_be_replica);
         let mut voters: Vec<NodeId> = env.voters().into_iter().map(|voter| voter.node).collect();
@@ -77,7 +77,7 @@ impl Machine {
             has_remaining_peer: !staying.is_empty(),
             is_all_in_store: !env.config.import.is_importing()
                 && env.config.modes().iter().all(|mode| *mode == Mode::External),
-            durable: env.config.durable,
+            has_disk: env.config.durable,
             draining: nodes(&|peer| drains(peer) && peer.load.running > 0),
             joining: nodes(&Peer::is_joining),
             outnumbered_by: if silent.len() > present.len() { silent } else { Vec::new() },
@@ -86,14 +86,14 @@ impl Machine {
             ..DrainForecast::default()
         };
         let mut targets = self.drain_targets();
-        for own in self.all_own().filter(|own| own.claim().phase.holds_name()) {
+        for own in self.own_tasks().filter(|own| own.claim().phase.holds_name()) {
             let Some(task) = self.tasks.get(&own.claim().name) else { continue };
             let Some(local) = task.local.as_deref() else { continue };
             let (spec, version) = (&local.spec, task.state_version(local));
             let to = match local.phase().is_suspended() {
                 // A task that does not run needs no slot, so any node can keep it.
                 true => staying.first().cloned(),
-                false => targets.assign(env, task, (spec, version), depth),
+                false => targets.assign(env, task, (spec, version), detail),
             };
             if to.is_none() && !local.phase().is_suspended() {
                 let lack =
@@ -102,18 +102,18 @@ impl Machine {
             }
             forecast.moves.push((task.name.clone(), to));
         }
-        if depth == ForecastDetail::Full || staying.is_empty() {
+        if detail == ForecastDetail::Full || staying.is_empty() {
             let alone = self.tasks.iter().filter(|task| task.is_only_here(env, &staying));
             let mut names = self.failures_only_in_memory();
             names.extend(alone.map(|task| task.name.clone()));
-            forecast.only_here = names.into_iter().collect();
+            forecast.only_copies = names.into_iter().collect();
         }
         forecast
     }
 
-    fn drain_targets(&self) -> Targets<'_> {
+    fn drain_targets(&self) -> DrainTargets<'_> {
         let env = &self.env;
-        let up = env.members.iter().filter(|(_, peer)| peer.is_up() && peer.is_checked());
+        let up = env.members.iter().filter(|(_, peer)| peer.is_up() && peer.passed_readiness());
         let nodes = up.filter_map(|(session, peer)| {
             Some(Candidate { session, record: peer.record.as_ref()?, load: peer.load })
         });
@@ -125,7 +125,7 @@ impl Machine {
         let is_limited = !env.config.kind_limits.is_empty() || nodes.iter().any(may_fill);
         for task in self.tasks.iter().take_while(|_| is_limited) {
             let runs =
-                task.claims.holder().filter(|c| c.phase.holds_name() && !c.phase.is_suspended());
+                task.claims.addressee().filter(|c| c.phase.holds_name() && !c.phase.is_suspended());
             let Some((claim, spec)) = runs.and_then(|c| Some((c, task.spec_of(c.run)?))) else {
                 continue;
             };
@@ -135,32 +135,32 @@ impl Machine {
                 *waiting.entry(&claim.session).or_default() += 1;
             }
         }
-        Targets { nodes, tasks_by_kind: of_kind, waiting }
+        DrainTargets { nodes, tasks_by_kind: of_kind, slotless_counts: waiting }
     }
 }
 
-impl<'a> Targets<'a> {
+impl<'a> DrainTargets<'a> {
     fn assign(
         &mut self,
         env: &Env,
         task: &Task,
         (spec, version): (&'a Spec, Option<u32>),
-        depth: ForecastDetail,
+        detail: ForecastDetail,
     ) -> Option<NodeId> {
         let (limit, needs_slot) = (env.config.kind_limits.get(&spec.kind), task.needs_slot(spec));
         let has_slot = |node: &Candidate<'a>| {
             let of_kind =
                 || self.tasks_by_kind.get(&(node.session, &spec.kind)).copied().unwrap_or(0);
-            let waiting = self.waiting.get(node.session).copied().unwrap_or(0);
+            let waiting = self.slotless_counts.get(node.session).copied().unwrap_or(0);
             node.running().saturating_sub(waiting) < node.max_running()
                 && limit.is_none_or(|limit| of_kind() < *limit)
         };
         let mut able = self.nodes.iter().filter(|node| {
-            !env.members.get(node.session).is_some_and(|peer| task.is_full_at(peer, spec))
+            !env.members.get(node.session).is_some_and(|peer| task.is_peer_full(peer, spec))
                 && (!needs_slot || has_slot(node))
                 && task.can_run_on(node, spec, version)
         });
-        let to = match depth {
+        let to = match detail {
             ForecastDetail::Verdict => able.next()?.session,
             ForecastDetail::Full => {
                 env.config.strategy.choose(spec, &able.copied().collect::<Vec<_>>())?
@@ -169,7 +169,7 @@ impl<'a> Targets<'a> {
         self.nodes.iter_mut().find(|node| node.session == to)?.load.running +=
             u32::from(spec.needs_slot());
         if !needs_slot {
-            *self.waiting.entry(to).or_default() += u32::from(spec.needs_slot());
+            *self.slotless_counts.entry(to).or_default() += u32::from(spec.needs_slot());
         } else if limit.is_some() {
             *self.tasks_by_kind.entry((to, &spec.kind)).or_default() += 1;
         }
@@ -209,7 +209,7 @@ impl<'a> Targets<'a> {
 impl Task {
     /// Whether this node has the task's state or output, and no node in `staying` is known to have it.
     fn is_only_here(&self, env: &Env, staying: &[NodeId]) -> bool {
-        let owner = self.claims.holder().filter(|owner| owner.phase != Phase::Cancelled);
+        let owner = self.claims.addressee().filter(|owner| owner.phase != Phase::Cancelled);
         let Some(owner) = owner else { return false };
         let has =
             self.best_position(owner.run).is_some() || self.run_with_output(env) == Some(owner.run);

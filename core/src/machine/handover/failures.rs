@@ -16,20 +16,20 @@ impl Machine {
         if env.config.durable || env.members.iter().any(|(_, peer)| env.may_hold_copies(peer)) {
             return BTreeSet::new();
         }
-        let without_disk = env.time_without_disk();
+        let without_disk = env.time_since_disk_peer();
         let is_only_here = |kind: &Kind, age| age < without_disk && !env.config.is_in_store(kind);
         let in_gossip = self.tasks.iter().filter_map(|task| {
             let claim = task.claims.owner().filter(|claim| claim.phase == Phase::Failed)?;
             let end =
                 task.end.as_deref().filter(|_| task.run_with_output(env) == Some(claim.run))?;
-            is_only_here(&task.spec_of(claim.run)?.kind, env.now.at.since(end.at))
+            is_only_here(&task.spec_of(claim.run)?.kind, env.now.at.since(end.ended_at))
                 .then(|| (task.name.clone(), claim.run, claim.epoch))
         });
         let mut failures = Vec::from_iter(in_gossip);
 
         let archives = env.retired.archives.read();
         if archives.replicated.counts().any(|(_, phase, _)| phase == Phase::Failed) {
-            let retired = archives.replicated.read(0..BUCKETS).filter(|it| {
+            let retired = archives.replicated.read_buckets(0..BUCKETS).filter(|it| {
                 let is_replaced =
                     || self.tasks.get(&it.name).is_some_and(|it| it.claims.owner().is_some());
                 it.phase == Phase::Failed
@@ -50,7 +50,7 @@ impl Machine {
 
 impl Env {
     /// How long ago the last peer with a data directory went away. Its directory has the runs that ended before then.
-    fn time_without_disk(&self) -> Duration {
+    fn time_since_disk_peer(&self) -> Duration {
         let peers = self.members.iter().map(|(_, peer)| peer);
         let with_disk =
             peers.filter(|it| it.record.as_ref().is_some_and(|it| it.durable == Some(true)));

@@ -23,9 +23,9 @@ pub(crate) struct OfferDetails {
     /// The epoch the target would have.
     pub epoch: Epoch,
     /// The task is not running at the source.
-    pub idle: bool,
+    pub is_idle: bool,
     /// The format version of the task's newest state, if it has one.
-    pub version: Option<u32>,
+    pub state_version: Option<u32>,
     pub cause: Cause,
 }
 
@@ -37,9 +37,9 @@ impl Task {
         claim: Claim,
         spec: Spec,
         command: Option<DesiredState>,
-        terms: OfferDetails,
+        details: OfferDetails,
     ) {
-        let epoch = terms.epoch;
+        let epoch = details.epoch;
         let name = spec.name.clone();
         if claim.name != name || claim.session != *from || claim.run != spec.run {
             return;
@@ -49,10 +49,10 @@ impl Task {
             self.merge_command(env, command);
         }
         let mut result = Ok(());
-        if self.is_transfer_decided(from, epoch).is_none() {
-            match self.offer_refusal(env, from, &claim, &spec, &terms) {
+        if self.transfer_decision(from, epoch).is_none() {
+            match self.offer_refusal(env, from, &claim, &spec, &details) {
                 Some(refusal) => result = Err(refusal),
-                None => self.accept_offer(env, from, &claim, spec, &terms),
+                None => self.accept_offer(env, from, &claim, spec, &details),
             }
         }
         self.answer_offer(env, from, epoch, result);
@@ -69,9 +69,11 @@ impl Task {
     }
 
     /// Whether the source has decided the transfer. `None` unless this node has accepted that offer and still waits.
-    fn is_transfer_decided(&self, source: &SessionId, epoch: Epoch) -> Option<bool> {
+    fn transfer_decision(&self, source: &SessionId, epoch: Epoch) -> Option<bool> {
         let local = self.local.as_ref().filter(|local| local.draft.epoch == epoch)?;
-        let Activity::Incoming { transferred, .. } = local.activity else { return None };
+        let Activity::Incoming { is_transferred: transferred, .. } = local.activity else {
+            return None;
+        };
         (local.arrival.from.as_ref() == Some(source)).then_some(transferred)
     }
 
@@ -82,7 +84,7 @@ impl Task {
         from: &SessionId,
         claim: &Claim,
         spec: &Spec,
-        &OfferDetails { epoch, version, .. }: &OfferDetails,
+        &OfferDetails { epoch, state_version: version, .. }: &OfferDetails,
     ) -> Option<Refusal> {
         if env.status.state != NodeState::Up {
             return Some(Refusal::NotUp);
@@ -114,7 +116,7 @@ impl Task {
         if let Some(local) = busy {
             return Some(Refusal::Held(local.draft.epoch));
         }
-        self.claims.epoch().filter(|seen| *seen > epoch).map(Refusal::Held)
+        self.claims.highest_epoch().filter(|seen| *seen > epoch).map(Refusal::Held)
     }
 
     fn accept_offer(
@@ -123,23 +125,23 @@ impl Task {
         from: &SessionId,
         source: &Claim,
         spec: Spec,
-        terms: &OfferDetails,
+        details: &OfferDetails,
     ) {
-        let &OfferDetails { epoch, idle, cause, .. } = terms;
+        let &OfferDetails { epoch, is_idle: idle, cause, .. } = details;
         // A count of failed attempts without a backoff names no step, so it may be outdated. Only a move keeps it.
         let failed =
             source.failed_attempts.clone().filter(|it| it.delay.is_some() || cause == Cause::Moved);
-        let keep = StoppedPhase::until_resumed(&source.phase);
+        let keep = StoppedPhase::if_awaiting_resume(&source.phase);
         let draft = Claim {
             session: env.config.me.clone(),
             number: env.next_claim_number(),
             version: 0,
             epoch,
-            terms: env.config.terms_of(&spec.kind),
+            terms: env.config.takeover_terms(&spec.kind),
             deaths: source.deaths.clone().with_isolated_retry(false),
-            note: source.failed_undo(),
+            note: source.failed_undo_note(),
             release_reported: false,
-            resting: false,
+            is_waiting: false,
             mostly_waits: self.mostly_waits(spec.run),
             failed_attempts: failed,
             ..source.clone().with_phase(())
@@ -161,9 +163,9 @@ impl Task {
         let phase = IncomingPhase::new(from.clone());
         let activity = Activity::Incoming {
             phase,
-            transferred: false,
-            from_runner: !idle,
-            confirmed_at: env.now.at,
+            is_transferred: false,
+            was_running: !idle,
+            accept_sent_at: env.now.at,
         };
         self.replace_local(
             env,
@@ -173,8 +175,8 @@ impl Task {
     }
 
     pub(crate) fn on_withdraw(&mut self, env: &mut Env, from: &SessionId, epoch: Epoch) {
-        if self.is_transfer_decided(from, epoch) == Some(false) {
-            self.close(env, FinalPhase::RELEASED);
+        if self.transfer_decision(from, epoch) == Some(false) {
+            self.close_claim(env, FinalPhase::RELEASED);
         }
     }
 
@@ -198,7 +200,9 @@ impl Task {
             return;
         }
         match &mut local.activity {
-            Activity::Incoming { transferred: transferred @ false, from_runner: true, .. } => {
+            Activity::Incoming {
+                is_transferred: transferred @ false, was_running: true, ..
+            } => {
                 *transferred = true;
                 for (holder, final_checkpoint) in
                     holders.iter().zip(final_checkpoint.iter().cycle())
@@ -209,7 +213,7 @@ impl Task {
                 }
                 self.take_ownership(env, final_checkpoint);
             }
-            Activity::Incoming { transferred: false, .. } => {
+            Activity::Incoming { is_transferred: false, .. } => {
                 let cause = local.arrival.cause;
                 self.claim_again(env, cause, Purpose::Run);
             }
@@ -222,7 +226,7 @@ impl Task {
             // Gossip has not shown this node's claim to the source yet.
             _ => {
                 env.send(from, Message::Taken { name: self.name.clone(), epoch });
-                let mine = self.claims.get(&env.config.me).filter(|it| it.phase.has_begun());
+                let mine = self.claims.get(&env.config.me).filter(|it| it.phase.is_settled_owner());
                 env.send_claims(from, mine);
             }
         }
@@ -237,7 +241,7 @@ impl Task {
             }
             local.latest = final_checkpoint.clone().map(Into::into);
         }
-        if self.cancel_or_keep(env) {
+        if self.cancel_or_suspend(env) {
             return;
         }
         match final_checkpoint {
@@ -257,8 +261,11 @@ impl Task {
 
     pub(crate) fn evaluate_incoming(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
-        let Activity::Incoming { transferred: transferred @ false, confirmed_at, .. } =
-            &mut local.activity
+        let Activity::Incoming {
+            is_transferred: transferred @ false,
+            accept_sent_at: confirmed_at,
+            ..
+        } = &mut local.activity
         else {
             return;
         };
@@ -271,7 +278,7 @@ impl Task {
         let theirs = self.claims.get(&source);
         // The source has released the task instead, and its `Withdraw` was lost.
         if theirs.is_some_and(|claim| claim.phase.is_free() && claim.run == run) {
-            return self.close(env, FinalPhase::RELEASED);
+            return self.close_claim(env, FinalPhase::RELEASED);
         }
         if !env.members.is_gone(&source) {
             if env.now.at < due {
@@ -294,7 +301,7 @@ impl Task {
         if self.checkpoints(run).next().is_none() {
             let what = "the previous owner is gone: continued from the best available checkpoint"
                 .to_owned();
-            env.notify(Notice::StateLost { name: self.name.clone(), what });
+            env.notify(Notice::StateLost { name: self.name.clone(), fallback: what });
         }
         self.recover_state(env);
     }

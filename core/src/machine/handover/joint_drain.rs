@@ -12,7 +12,7 @@ use crate::machine::{Env, Machine};
 use crate::members::Peer;
 use crate::mode::Mode;
 use crate::record::NodeState;
-use crate::restart::{StopRecord, bounded};
+use crate::restart::{StopRecord, truncated_set};
 
 /// A drain lasts this long at least, so that an idle node notices peers that were stopped with it.
 const MIN_DRAIN_TIME: Duration = Duration::from_millis(100);
@@ -21,9 +21,9 @@ impl Machine {
     /// What the data directory should record about this stop, if the process ended now.
     pub fn stop_record(&self) -> StopRecord {
         let env = &self.env;
-        let mut record = env.restart.own.record.clone();
+        let mut record = env.restart.own_status.record.clone();
         // A node that still waits for its former peers has learned nothing since its last stop.
-        let Some(drain) = env.drain.as_ref().filter(|_| env.restart.own.is_current) else {
+        let Some(drain) = env.drain.as_ref().filter(|_| env.restart.own_status.is_current) else {
             return record;
         };
         if !env.relies_on_disk() {
@@ -32,7 +32,7 @@ impl Machine {
         let (mut successors, mut companions) = (Vec::new(), Vec::new());
         for (session, peer) in env.members.iter().filter(|(_, peer)| has_disk(peer)) {
             let (now, node) = (env.now.at, session.node.clone());
-            let status = env.restart.peers.get(session);
+            let status = env.restart.peer_statuses.get(session);
             let is_concurrent = peer.gone.is_none_or(|(why, at)| {
                 why != Gone::Superseded && now.since(at) <= drain.elapsed(now)
             });
@@ -40,18 +40,19 @@ impl Machine {
                 _ if !is_concurrent || node == env.config.me.node => {}
                 Some(status) if status.has_unshared => successors.push(node),
                 Some(status) if status.is_drained => companions.push(node),
-                _ if peer.must_be_asked() && !env.evidence.refused.contains(session) => {
+                _ if peer.must_be_asked() && !env.evidence.refused_ports.contains(session) => {
                     successors.push(node);
                 }
                 _ => {}
             }
         }
         if successors.is_empty() {
-            record.companions = bounded(record.companions.into_iter().chain(companions));
+            record.companions = truncated_set(record.companions.into_iter().chain(companions));
         }
         let kinds = env.config.record.kinds.keys();
         let in_store = kinds.filter(|kind| env.config.is_in_store(kind));
-        let (successors, kinds_in_store) = (bounded(successors), bounded(in_store.cloned()));
+        let (successors, kinds_in_store) =
+            (truncated_set(successors), truncated_set(in_store.cloned()));
         StopRecord { is_planned: true, successors, kinds_in_store, ..record }
     }
 }
@@ -86,15 +87,15 @@ impl Env {
     }
 
     /// Announces that this node's own tasks are drained. Returns whether a draining peer may still send a final state.
-    pub(crate) fn finish_own_tasks(&mut self) -> bool {
-        if !std::mem::replace(&mut self.restart.own.is_drained, true) {
-            self.restart.sent_to.clear();
+    pub(crate) fn announce_drained(&mut self) -> bool {
+        if !std::mem::replace(&mut self.restart.own_status.is_drained, true) {
+            self.restart.informed_peers.clear();
             self.tick_restart();
         }
         let is_busy = |(session, peer): (&SessionId, &Peer)| {
             takes_final_states(peer)
                 && self.members.is_reachable(self.now.at, session)
-                && self.restart.peers.get(session).is_none_or(|it| !it.is_drained)
+                && self.restart.peer_statuses.get(session).is_none_or(|it| !it.is_drained)
         };
         let may_drain = |peer: &Peer| {
             peer.can_be_replica() && has_disk(peer) && peer.supports(Feature::Restarts)
@@ -112,16 +113,18 @@ impl Task {
         if !env.drains_jointly() {
             return Vec::new();
         }
-        self.spread(env).choose(&[], env.config.replicas, |session, peer| {
-            takes_final_states(peer).then(|| env.doubts(session))
+        self.replica_picker(env).choose(&[], env.config.replicas, |session, peer| {
+            takes_final_states(peer).then(|| env.doubts_about(session))
         })
     }
 
     /// The draining replicas that lack the task's newest state.
-    pub(crate) fn replicas_lacking_final_state(&self, env: &Env, local: &Local) -> Vec<SessionId> {
+    pub(crate) fn lagging_replicas(&self, env: &Env, local: &Local) -> Vec<SessionId> {
         let mut replicas = self.draining_replicas(env);
-        let newest = self.newest_here(local);
-        replicas.retain(|to| newest.is_some_and(|it| !local.replicas.copies.has(to, it.position)));
+        let newest = self.newest_checkpoint(local);
+        replicas.retain(|to| {
+            newest.is_some_and(|it| !local.replicas.copies.has_acked(to, it.position))
+        });
         replicas
     }
 }

@@ -12,14 +12,14 @@ use crate::record::NodeState;
 const BUDGET_RESERVE: Duration = Duration::from_secs(2);
 
 impl Task {
-    /// Keeps an internal task running until [`Env::resume_drain_of_internal_tasks`]. Returns whether it does.
-    pub(super) fn serves_last_steps(&self, env: &mut Env) -> bool {
+    /// Keeps an internal task running until [`Env::drain_internal_tasks`]. Returns whether it does.
+    pub(super) fn defer_internal_stop(&self, env: &mut Env) -> bool {
         let can_serve = |local: &Local| {
             local.spec.kind.is_internal() && matches!(local.activity, Activity::Running)
         };
-        let serves = self.local.as_deref().is_some_and(can_serve) && env.waits_for_last_steps();
+        let serves = self.local.as_deref().is_some_and(can_serve) && env.awaits_user_tasks();
         if let Some(drain) = env.drain.as_mut().filter(|_| serves) {
-            drain.serving.insert(self.name.clone());
+            drain.stop_last_tasks.insert(self.name.clone());
         }
         serves
     }
@@ -27,12 +27,12 @@ impl Task {
 
 impl Env {
     /// Whether this or another draining node still runs users' tasks, and this node's drain has time left.
-    fn waits_for_last_steps(&self) -> bool {
+    fn awaits_user_tasks(&self) -> bool {
         let now = self.now.at;
         self.drain
             .as_ref()
             .is_some_and(|drain| !drain.is_hurried() && drain.time_left(now) > BUDGET_RESERVE)
-            && (self.own_claims.held.running() > 0
+            && (self.own_claims.held.running_count() > 0
                 || self.members.iter().any(|(session, peer)| {
                     peer.state == NodeState::Draining
                         && peer.load.running > 0
@@ -42,11 +42,11 @@ impl Env {
     }
 
     /// Lets the drain stop the internal tasks once the users' last steps are over. Returns whether there were any.
-    pub(crate) fn resume_drain_of_internal_tasks(&mut self) -> bool {
-        let is_due = self.drain.as_ref().is_some_and(|drain| !drain.serving.is_empty())
-            && !self.waits_for_last_steps();
+    pub(crate) fn drain_internal_tasks(&mut self) -> bool {
+        let is_due = self.drain.as_ref().is_some_and(|drain| !drain.stop_last_tasks.is_empty())
+            && !self.awaits_user_tasks();
         if let Some(drain) = self.drain.as_mut().filter(|_| is_due) {
-            self.agenda.dirty.append(&mut drain.serving);
+            self.agenda.dirty.append(&mut drain.stop_last_tasks);
         }
         is_due
     }

@@ -50,7 +50,7 @@ impl Machine {
         let own = self.tasks.get(name).and_then(|task| Some((task, task.local.as_deref()?)));
         let Some((task, local)) = own else { return NewerBuild::Leaving };
         let spec = &local.spec;
-        let is_pinned = env.config.finish_here.contains(&spec.kind);
+        let is_pinned = env.config.finish_on_drain.contains(&spec.kind);
         if is_pinned || spec.kind.is_internal() || *sender == env.config.me {
             return NewerBuild::None;
         }

@@ -13,7 +13,7 @@ use crate::machine::activity::Activity;
 use crate::machine::local::Local;
 use crate::machine::task::Task;
 use crate::time::Time;
-use crate::window::SLOTS;
+use crate::window::DEFAULT_TRANSFERS;
 
 /// A working task is offered only while fewer answers than this are pending. Each pending answer lengthens the downtime
 /// of the tasks that have stopped.
@@ -30,29 +30,29 @@ pub(crate) struct Pacing {
     /// The tasks that wait for their target's answer.
     in_flight: BTreeSet<Name>,
     deferred: BTreeSet<DeferredOffer>,
-    most_deferred: usize,
+    peak_deferred: usize,
     /// The time of each target's last answer.
     answered_at: BTreeMap<SessionId, Time>,
     /// The targets that have let an offer time out, and have not answered since.
-    pub timed_out: BTreeSet<SessionId>,
+    pub late_targets: BTreeSet<SessionId>,
     /// The first and the last tick of the present period with pending answers.
     busy_period: Option<(Time, Time)>,
     congestion: Congestion,
-    has_committed: bool,
+    has_sent_commit_all: bool,
 }
 
 /// A task whose offer must wait. Working tasks sort first, and within each group the most recently active.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct DeferredOffer {
-    waits: bool,
-    active: Reverse<Time>,
+    is_idle: bool,
+    active_at: Reverse<Time>,
     name: Name,
 }
 
 impl Pacing {
     /// Whether offers are queueing at their targets. If only a few are stuck, stopping other tasks would not help.
     fn has_queue(&self, since: Time) -> bool {
-        self.in_flight.len() >= SLOTS || self.answered_at.values().any(|at| *at > since)
+        self.in_flight.len() >= DEFAULT_TRANSFERS || self.answered_at.values().any(|at| *at > since)
     }
 }
 
@@ -62,7 +62,7 @@ impl Drain {
     fn is_late(&self, now: Time, stop_grace: Duration) -> bool {
         let (spent, left) = (self.elapsed(now), self.time_left(now));
         let waiting = self.pacing.deferred.len() as u128;
-        let offered = (self.pacing.most_deferred as u128).saturating_sub(waiting);
+        let offered = (self.pacing.peak_deferred as u128).saturating_sub(waiting);
         let is_behind = waiting * spent.as_millis() > offered * left.as_millis();
         spent >= left || (left <= stop_grace && is_behind)
     }
@@ -72,7 +72,7 @@ impl Local {
     /// Whether the target's answer is pending. False while the step ends, so that long steps do not delay other tasks.
     fn awaits_target(&self) -> bool {
         let is_sending = matches!(self.activity, Activity::SendingCheckpoint { .. });
-        self.handover.as_deref().is_some_and(|handover| !handover.accepted || is_sending)
+        self.handover.as_deref().is_some_and(|handover| !handover.is_accepted || is_sending)
     }
 }
 
@@ -84,15 +84,19 @@ impl Task {
             (local.draft.mostly_waits || !local.runs(), Reverse(local.loop_state.progressed_at));
         let defers = !env.may_offer(waits);
         if let Some(drain) = env.drain.as_mut().filter(|_| defers) {
-            let Pacing { deferred, most_deferred, .. } = &mut drain.pacing;
-            deferred.insert(DeferredOffer { waits, active, name: self.name.clone() });
+            let Pacing { deferred, peak_deferred: most_deferred, .. } = &mut drain.pacing;
+            deferred.insert(DeferredOffer {
+                is_idle: waits,
+                active_at: active,
+                name: self.name.clone(),
+            });
             *most_deferred = deferred.len().max(*most_deferred);
         }
         defers
     }
 
     /// Must be called after each change to the task.
-    pub(crate) fn count_in_flight(&self, env: &mut Env) {
+    pub(crate) fn track_offer_in_flight(&self, env: &mut Env) {
         let Some(drain) = &mut env.drain else { return };
         if self.local.as_deref().is_some_and(Local::awaits_target) {
             drain.pacing.in_flight.insert(self.name.clone());
@@ -115,7 +119,7 @@ impl Env {
             return false;
         };
         let responds =
-            |peer| drain.answered_at.contains_key(peer) && !self.unresponsive.contains(peer);
+            |peer| drain.last_ack_at.contains_key(peer) && !self.unresponsive.is_unresponsive(peer);
         self.backpressure.peers_with_backlog().any(responds)
     }
 
@@ -127,13 +131,13 @@ impl Env {
         let is_wide = waits || pacing.congestion != Congestion::None;
         pacing.in_flight.len() < if is_wide { MAX_IN_FLIGHT } else { MAX_WORKING_IN_FLIGHT }
             // No time is left to wait for each batch of offers to time out.
-            || (!pacing.timed_out.is_empty() && !self.has_time_to_drain())
+            || (!pacing.late_targets.is_empty() && !self.has_time_to_drain())
     }
 
     /// Puts one deferred task on the agenda, if it may be offered now. Returns whether it did.
     pub(crate) fn resume_deferred_offer(&mut self) -> bool {
         let first = self.drain.as_ref().and_then(|drain| drain.pacing.deferred.first());
-        let may = first.is_some_and(|task| self.may_offer(task.waits));
+        let may = first.is_some_and(|task| self.may_offer(task.is_idle));
         let next =
             self.drain.as_mut().filter(|_| may).and_then(|it| it.pacing.deferred.pop_first());
         next.map(|task| self.agenda.dirty.insert(task.name)).is_some()
@@ -143,7 +147,7 @@ impl Env {
     pub(crate) fn note_target_answer(&mut self, target: &SessionId) {
         if let Some(drain) = &mut self.drain {
             drain.pacing.answered_at.insert(target.clone(), self.now.at);
-            drain.pacing.timed_out.remove(target);
+            drain.pacing.late_targets.remove(target);
         }
     }
 
@@ -151,7 +155,7 @@ impl Env {
     /// that answers earlier requests is only busy.
     pub(crate) fn timeout_start(&self, target: &SessionId, sent: Time) -> Time {
         let answered = self.drain.as_ref().and_then(|drain| drain.pacing.answered_at.get(target));
-        answered.map_or(sent, |at| sent.max(*at)) + self.slack_in_drain(target)
+        answered.map_or(sent, |at| sent.max(*at)) + self.extra_timeout(target)
     }
 
     /// Tells all tasks to commit, once per drain, in case the process is killed. If offers queue, this waits a moment:
@@ -161,7 +165,7 @@ impl Env {
         let elapsed = drain.elapsed(self.now.at);
         let is_due = (elapsed.is_zero() && drain.pacing.deferred.is_empty())
             || elapsed >= CONGESTION_THRESHOLD;
-        if is_due && !std::mem::replace(&mut drain.pacing.has_committed, true) {
+        if is_due && !std::mem::replace(&mut drain.pacing.has_sent_commit_all, true) {
             self.push(Action::CommitAll);
         }
     }
@@ -173,7 +177,7 @@ impl Env {
         let Some(drain) = &mut self.drain else { return };
         let is_late = was_short || drain.is_late(now, self.config.timing.stop_grace);
         let is_slow = || self.members.live().any(|peer| self.members.is_slow(peer));
-        if drain.pacing.in_flight.len() >= SLOTS || is_slow() {
+        if drain.pacing.in_flight.len() >= DEFAULT_TRANSFERS || is_slow() {
             drain.postpone_copy_replacement(now);
         }
         let pacing = &mut drain.pacing;
@@ -194,7 +198,7 @@ impl Env {
             Some(_) => Congestion::Queued,
         };
         if std::mem::replace(&mut pacing.congestion, congestion) != congestion {
-            self.push(Action::Congestion(congestion));
+            self.push(Action::SetCongestion(congestion));
             if congestion == Congestion::ShortOfTime {
                 self.push(Action::CommitAll);
             }

@@ -19,7 +19,7 @@ pub(crate) struct PostponedCopies {
     /// The tasks that need other replicas.
     pub names: BTreeSet<Name>,
     /// When the load of a draining node last fell.
-    pub moved_at: Time,
+    pub last_move_at: Time,
 }
 
 impl Task {
@@ -34,7 +34,8 @@ impl Task {
 
     /// Whether the newest commit has as many holders as `targets`, and those that stay protect it equally well.
     fn has_equivalent_holders(&self, env: &Env, targets: &[SessionId]) -> bool {
-        let Some(local) = self.local.as_deref().filter(|it| it.replicas.forced.is_none()) else {
+        let Some(local) = self.local.as_deref().filter(|it| it.replicas.forced_commit.is_none())
+        else {
             return false;
         };
         let Some(latest) = &local.latest else { return false };
@@ -46,7 +47,7 @@ impl Task {
                 .filter(|it| env.members.is_reachable(env.now.at, it))
         };
         let is_covered =
-            |to| self.spread(env).covers(holders().filter(|it| env.is_staying(it)), to);
+            |to| self.replica_picker(env).covers(holders().filter(|it| env.is_staying(it)), to);
         holders().count() >= targets.len() && targets.iter().all(is_covered)
     }
 }
@@ -55,18 +56,18 @@ impl Env {
     /// Whether this node or a peer drains, and has more tasks left than it offers at once.
     fn has_queued_handovers(&self) -> bool {
         let is_moving = |began: Time| {
-            self.now.at.since(began.max(self.agenda.postponed.moved_at)) < STALL_THRESHOLD
+            self.now.at.since(began.max(self.agenda.postponed.last_move_at)) < STALL_THRESHOLD
         };
         let has_queue = |peer: &Peer| {
             peer.is_live()
                 && peer.load.running as usize > MAX_IN_FLIGHT
                 && peer.draining_since.is_some_and(is_moving)
         };
-        (self.drain.is_some() && self.own_claims.held.running() > MAX_IN_FLIGHT)
+        (self.drain.is_some() && self.own_claims.held.running_count() > MAX_IN_FLIGHT)
             || self.members.iter().any(|(_, peer)| has_queue(peer))
     }
 
-    pub(crate) fn tick_postponed(&mut self) {
+    pub(crate) fn resume_postponed_copies(&mut self) {
         if !self.agenda.postponed.names.is_empty() && !self.has_queued_handovers() {
             self.agenda.deferred.append(&mut self.agenda.postponed.names);
         }

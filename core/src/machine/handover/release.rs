@@ -9,9 +9,9 @@ use crate::io::Cause;
 use crate::limits;
 use crate::machine::Env;
 use crate::machine::activity::Activity;
-use crate::machine::begin::recover::transfer_time;
+use crate::machine::begin::recover::transfer_timeout;
 use crate::machine::local::{Local, Purpose};
-use crate::machine::phases::{StoppedPhase, Subset};
+use crate::machine::phases::{PhaseSubset, StoppedPhase};
 use crate::machine::task::Task;
 use crate::time::Time;
 
@@ -26,14 +26,17 @@ impl Task {
         if self.local.as_deref().is_some_and(|local| env.is_mode_fenced(local)) {
             return self.release(env);
         }
-        if self.resume_for_lack_of_successor(env) || self.keep_for_joiners(env) {
+        if self.resume_if_no_successor(env) || self.keep_for_joiners(env) {
             return;
         }
         let targets = self.replica_targets(env);
         let Some(local) = &self.local else { return };
         // This node may have the only state of a task that was about to start here.
-        let latest =
-            if local.is_claiming() { self.newest_here(local) } else { local.latest.as_deref() };
+        let latest = if local.is_claiming() {
+            self.newest_checkpoint(local)
+        } else {
+            local.latest.as_deref()
+        };
         let Some(latest) = latest.cloned() else {
             return self.release(env);
         };
@@ -43,24 +46,25 @@ impl Task {
         {
             return self.release(env);
         }
-        let lacking = targets.iter().any(|to| !local.replicas.copies.has(to, latest.position));
+        let lacking =
+            targets.iter().any(|to| !local.replicas.copies.has_acked(to, latest.position));
         // Replicas that have acknowledged the state only need to show that they are alive.
         let wait =
-            if lacking { transfer_time(latest.len) } else { env.config.timing.convergence() };
+            if lacking { transfer_timeout(latest.len) } else { env.config.timing.convergence() };
         let until = env.now.at + env.answer_timeout(wait);
         let Some(local) = &mut self.local else { return };
-        let Some(phase) = local.activity.same_phase() else { return };
+        let Some(phase) = local.activity.phase_as() else { return };
         local.latest = Some(latest.clone().into());
         local.replicas.copies.to = targets;
         local.activity = Activity::Releasing { phase, until };
         if local.handover.is_some() {
             self.withdraw_offer(env);
         }
-        env.evaluate_all_releasing(&self.name, until);
+        env.set_release_alarm(&self.name, until);
         if !lacking {
             return;
         }
-        self.deliver(env, latest);
+        self.deliver_checkpoint(env, latest);
     }
 
     /// Whether a peer that stays has the last commit. In a joint drain, every replica needs it,
@@ -73,8 +77,8 @@ impl Task {
             !self.draining_replicas(env).is_empty()
                 && !env.members.iter().any(|(_, peer)| env.may_hold_copies(peer))
         };
-        (env.holder_count(local) > 0 || all_drain())
-            && self.replicas_lacking_final_state(env, local).iter().all(has_failed)
+        (env.commit_holder_count(local) > 0 || all_drain())
+            && self.lagging_replicas(env, local).iter().all(has_failed)
     }
 
     /// Keeps the task, or lets its start continue, if a node that can take it may soon join. Returns whether it did.
@@ -82,7 +86,7 @@ impl Task {
         if !self.expects_target(env) {
             return false;
         }
-        let taker = self.has_candidate(env);
+        let taker = self.has_possible_target(env);
         let Some(local) = &mut self.local else { return false };
         if let Some(phase) = StoppedPhase::of(local.phase()) {
             local.activity = Activity::Kept(phase);
@@ -101,10 +105,11 @@ impl Task {
     /// Whether the run has ended on another node. No replica accepts or needs its state then.
     fn has_ended_elsewhere(&self, env: &Env, local: &Local) -> bool {
         let mine = local.claim();
-        self.end_covering(env, &mine).is_some() || self.claims.iter().any(|other| other.ends(&mine))
+        self.end_covering(env, &mine).is_some()
+            || self.claims.iter().any(|other| other.ends_run_of(&mine))
     }
 
-    fn has_candidate(&self, env: &Env) -> bool {
+    fn has_possible_target(&self, env: &Env) -> bool {
         let me = BTreeSet::from([env.config.me.clone()]);
         self.local.as_deref().is_some_and(|local| {
             !self.candidates(env, &local.spec, self.state_version(local), &me).is_empty()
@@ -113,24 +118,24 @@ impl Task {
 
     /// Before a drain releases the task: lists in the claim only the replicas that have the last state, so that a
     /// replica that drains next does not count on older copies. Without any, marks the task as unsaved.
-    pub(crate) fn note_last_state(&mut self, env: &mut Env) {
+    pub(crate) fn record_last_holders(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref().filter(|_| env.drain.is_some()) else { return };
-        let Some(position) = self.newest_here(local).map(|header| header.position) else { return };
+        let Some(position) = self.newest_checkpoint(local).map(|header| header.position) else {
+            return;
+        };
         let holders = local.replicas.copies.holders(position).map(|holder| holder.node.clone());
-        let holders: Vec<_> = holders.take(limits::OF_ONE).collect();
-        let is_saved = env.holder_count(local) > 0 || self.has_ended_elsewhere(env, local);
-        if !self.replicas_lacking_final_state(env, local).is_empty()
-            && !self.has_ended_elsewhere(env, local)
-        {
-            env.restart.own.has_unshared = true;
-            env.restart.sent_to.clear();
+        let holders: Vec<_> = holders.take(limits::PER_NAME).collect();
+        let is_saved = env.commit_holder_count(local) > 0 || self.has_ended_elsewhere(env, local);
+        if !self.lagging_replicas(env, local).is_empty() && !self.has_ended_elsewhere(env, local) {
+            env.restart.own_status.has_unshared = true;
+            env.restart.informed_peers.clear();
         }
         let Some(drain) = &mut env.drain else { return };
         if !is_saved {
-            drain.unsaved.insert(self.name.clone(), position);
+            drain.unsaved_tasks.insert(self.name.clone(), position);
             return;
         }
-        drain.unsaved.remove(&self.name);
+        drain.unsaved_tasks.remove(&self.name);
         if !holders.is_empty() {
             self.edit_local(|local| {
                 (local.draft.replicas, local.draft.checkpointed) = (holders, true)
@@ -155,7 +160,7 @@ impl Task {
             return self.release(env);
         }
         let asked = local.replicas.copies.to.clone();
-        let lacking = self.replicas_lacking_final_state(env, local);
+        let lacking = self.lagging_replicas(env, local);
         let is_any_left = match lacking.is_empty() {
             true => asked.iter().filter_map(|it| env.members.get(it)).any(env.replica_filter()),
             false => lacking.iter().all(|it| asked.contains(it)),
@@ -165,20 +170,20 @@ impl Task {
             return self.replicate_and_release(env);
         }
         // A replica that answers earlier checkpoints is only busy.
-        let answered = asked.iter().filter_map(|to| env.drain.as_ref()?.answered_at.get(to)).max();
+        let answered = asked.iter().filter_map(|to| env.drain.as_ref()?.last_ack_at.get(to)).max();
         let is_queued = asked.iter().any(|to| env.backpressure.has_pending(to, &self.name));
-        let busy_until = answered.filter(|_| is_queued).map(|at| *at + transfer_time(0));
-        let slack = asked.iter().map(|to| env.slack_in_drain(to)).max().unwrap_or_default();
+        let busy_until = answered.filter(|_| is_queued).map(|at| *at + transfer_timeout(0));
+        let slack = asked.iter().map(|to| env.extra_timeout(to)).max().unwrap_or_default();
         let until = until.max(busy_until.unwrap_or_default()) + slack;
         if env.now.at < until {
-            return env.evaluate_all_releasing(&self.name, until);
+            return env.set_release_alarm(&self.name, until);
         }
         // The silent replicas may be dead, so ask other peers, if there are any.
         if let Some(drain) = &mut env.drain {
-            drain.silent.extend(asked.iter().cloned());
+            drain.silent_peers.extend(asked.iter().cloned());
         }
         let others = self.replica_targets(env);
-        let open = |drain: &Drain| others.iter().any(|to| !drain.silent.contains(to));
+        let open = |drain: &Drain| others.iter().any(|to| !drain.silent_peers.contains(to));
         // While the budget lasts, a late replica is better than none.
         let lives = others.iter().any(|to| env.members.is_reachable(env.now.at, to));
         if env.drain.as_ref().is_some_and(|drain| open(drain) || (lives && !drain.is_hurried())) {
@@ -191,17 +196,17 @@ impl Task {
 
 impl Env {
     /// Records that a peer has acknowledged or fetched a checkpoint, perhaps after the task's release.
-    pub(crate) fn note_saved(&mut self, by: &SessionId, name: &Name, position: Position) {
-        let last = self.drain.as_ref().and_then(|drain| drain.unsaved.get(name));
+    pub(crate) fn mark_state_saved(&mut self, by: &SessionId, name: &Name, position: Position) {
+        let last = self.drain.as_ref().and_then(|drain| drain.unsaved_tasks.get(name));
         if last.is_some_and(|last| *last <= position)
             && self.is_staying(by)
             && let Some(drain) = &mut self.drain
         {
-            drain.unsaved.remove(name);
+            drain.unsaved_tasks.remove(name);
         }
     }
 
-    fn evaluate_all_releasing(&mut self, name: &Name, until: Time) {
+    fn set_release_alarm(&mut self, name: &Name, until: Time) {
         let soon = self.now.at
             + self.config.timing.gossip_interval / CHECKS_PER_INTERVAL
             + self.members.lag();
@@ -209,7 +214,7 @@ impl Env {
     }
 
     /// The number of peers that stay and are known to have the task's newest commit.
-    pub(crate) fn holder_count(&self, local: &Local) -> usize {
+    pub(crate) fn commit_holder_count(&self, local: &Local) -> usize {
         let outlasts = self.replica_filter();
         let stays = |session: &SessionId| self.members.get(session).is_some_and(&outlasts);
         match &local.latest {

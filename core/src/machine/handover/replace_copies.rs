@@ -11,7 +11,7 @@ use crate::branch::{Header, Position};
 use crate::claim::{Claim, Phase};
 use crate::ids::{Name, RunId, SessionId};
 use crate::io::{Action, Cause, Gone};
-use crate::machine::begin::recover::transfer_time;
+use crate::machine::begin::recover::transfer_timeout;
 use crate::machine::copies::{Copies, END_POSITION};
 use crate::machine::local::Purpose;
 use crate::machine::run::deliver::ForwardedCheckpoint;
@@ -29,7 +29,7 @@ pub(crate) struct CopyReplacement {
     waiting_since: Option<Time>,
     in_flight: BTreeSet<Name>,
     max_in_flight: usize,
-    refused: BTreeSet<SessionId>,
+    refusing_peers: BTreeSet<SessionId>,
     /// The position of the pass over this node's copies, if one is under way.
     cursor: Option<Bound<Name>>,
     /// When the last pass over this node's copies began. Passes are spaced out, because there may be very many tasks.
@@ -65,7 +65,7 @@ impl Task {
                 && owner.session != *me
                 && env.members.get(&owner.session).is_none_or(is_absent)
         };
-        self.claims.top_of(owner.run).filter(replaces_owner).or(Some(owner))
+        self.claims.highest_of(owner.run).filter(replaces_owner).or(Some(owner))
     }
 
     /// Whether too few other nodes would keep a copy without this one.
@@ -98,7 +98,7 @@ impl Task {
             });
         }
         owner.phase == Phase::Released
-            && self.has_copy_of_released(env, owner)
+            && self.has_released_copy(env, owner)
             && !self.has_staying_replica(env, owner)
     }
 
@@ -145,7 +145,7 @@ impl Task {
     }
 
     /// Whether this node has a copy of a task that another node has released. No owner replaces such a copy.
-    fn has_copy_of_released(&self, env: &Env, released: &Claim) -> bool {
+    fn has_released_copy(&self, env: &Env, released: &Claim) -> bool {
         released.session != env.config.me && self.usable_checkpoint(released).is_some()
     }
 
@@ -165,7 +165,7 @@ impl Task {
         }
     }
 
-    pub(crate) fn claim_for_drain_if_released(&mut self, env: &mut Env) {
+    pub(crate) fn claim_if_released(&mut self, env: &mut Env) {
         if self.current_claim(env).is_some_and(|owner| owner.phase == Phase::Released) {
             self.claim_for_drain(env);
         }
@@ -182,7 +182,7 @@ impl Task {
         given.into_iter().for_each(|holder| forwarded.copies.acknowledge(holder, best.position));
         if let Some(drain) = env.drain.as_mut().filter(|_| !forwarded.copies.is_complete()) {
             drain.copy_replacement.in_flight.insert(self.name.clone());
-            env.push(Action::Load { header: forwarded.header.clone() });
+            env.push(Action::LoadState { header: forwarded.header.clone() });
             self.rare.drain_copy = Some(Box::new(forwarded));
         }
     }
@@ -201,11 +201,15 @@ impl Task {
             .filter(|it| env.is_staying(it))
             .chain(self.replacement_holders(env, owner, best))
             .collect();
-        self.spread(env).around(&owner.session).choose(&holders, wanted, |session, peer| {
-            let may = env.may_add_copy(owner, session, peer)
-                && !drain.copy_replacement.refused.contains(session);
-            may.then(|| env.doubts(session))
-        })
+        self.replica_picker(env).with_owner(&owner.session).choose(
+            &holders,
+            wanted,
+            |session, peer| {
+                let may = env.is_new_holder(owner, session, peer)
+                    && !drain.copy_replacement.refusing_peers.contains(session);
+                may.then(|| env.doubts_about(session))
+            },
+        )
     }
 
     fn replacement_holders<'a>(
@@ -217,20 +221,22 @@ impl Task {
         let forwarded =
             self.rare.drain_copy.iter().filter(move |forwarded| forwarded.header == *best);
         forwarded.flat_map(|forwarded| forwarded.copies.holders(best.position)).filter(|session| {
-            env.members.get(session).is_some_and(|peer| env.may_add_copy(owner, session, peer))
+            env.members.get(session).is_some_and(|peer| env.is_new_holder(owner, session, peer))
         })
     }
 
-    fn evaluate_relief(&mut self, env: &mut Env) {
+    fn check_copy_timeout(&mut self, env: &mut Env) {
         if let Some(ForwardedCheckpoint { header, copies }) = self.rare.drain_copy.as_deref() {
             let slack =
-                copies.awaited_peers().map(|to| env.slack_in_drain(to)).max().unwrap_or_default();
-            if env.now.at < copies.sent_at + env.answer_timeout(transfer_time(header.len) + slack) {
+                copies.awaited_peers().map(|to| env.extra_timeout(to)).max().unwrap_or_default();
+            if env.now.at
+                < copies.sent_at + env.answer_timeout(transfer_timeout(header.len) + slack)
+            {
                 return;
             }
             env.drain
                 .iter_mut()
-                .for_each(|drain| drain.silent.extend(copies.awaited_peers().cloned()));
+                .for_each(|drain| drain.silent_peers.extend(copies.awaited_peers().cloned()));
         }
         self.stop_copy_replacement(env);
     }
@@ -262,7 +268,7 @@ impl Task {
         };
         match result {
             Err(Rejection::Unavailable(_)) => {
-                drain.copy_replacement.refused.insert(from.clone());
+                drain.copy_replacement.refusing_peers.insert(from.clone());
             }
             // A peer stores a superseded checkpoint anyway, and acknowledges it in a second reply.
             Err(Rejection::Superseded(_)) => return,
@@ -276,7 +282,7 @@ impl Task {
 impl Machine {
     /// The ownerless tasks that would be forgotten with this node, because no peer stays. Leaves out the tasks that
     /// their last owner has reported as lost, and those that another live replica is responsible for.
-    pub(crate) fn orphans(&self) -> Vec<Name> {
+    pub(crate) fn orphaned_tasks(&self) -> Vec<Name> {
         if self.env.possible_replica_count() > 0 {
             return Vec::new();
         }
@@ -323,7 +329,7 @@ impl Machine {
             (replacement.cursor, replacement.pass_began_at) = (Some(Bound::Unbounded), Some(now));
         }
         for name in replacement.in_flight.clone() {
-            self.update(&name, Task::evaluate_relief);
+            self.update(&name, Task::check_copy_timeout);
         }
         if begins {
             self.replace_end_copies();
@@ -355,7 +361,7 @@ impl Machine {
         let is_open = |task: &Task| task.end.is_some() && task.end_copies().is_none();
         self.tasks.update_matching(&mut self.env, is_open, |task, env| {
             if quota > 0 && task.is_copy_needed(env) {
-                task.take_on_end_replication(env, Copies::default());
+                task.start_replicating_end(env, Copies::default());
                 quota -= 1;
             }
         });
@@ -363,7 +369,7 @@ impl Machine {
 }
 
 impl Env {
-    fn may_add_copy(&self, owner: &Claim, session: &SessionId, peer: &Peer) -> bool {
+    fn is_new_holder(&self, owner: &Claim, session: &SessionId, peer: &Peer) -> bool {
         self.may_hold_copies(peer)
             && *session != owner.session
             && !owner.replicas.contains(&session.node)
@@ -376,7 +382,7 @@ impl Env {
         let others = owner.replicas.iter().filter(|node| **node != owner.session.node);
         let replicas = others.filter(|node| self.members.session_of(node).is_some_and(stays));
         let has = owner.phase.is_terminal()
-            || (owner.phase.has_begun() && owner.phase != Phase::Recovering);
+            || (owner.phase.is_settled_owner() && owner.phase != Phase::Recovering);
         replicas.count() + usize::from(has && stays(&owner.session))
     }
 

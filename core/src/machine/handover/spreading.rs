@@ -23,11 +23,11 @@ const MAX_CONCURRENT_MOVES: usize = 64;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Spreading {
-    window_ends: Time,
+    open_until: Time,
     /// Passes stop at this time. A node that joins or a task that moves away extends it.
     active_until: Time,
-    next_pass: Time,
-    last_count: u32,
+    next_pass_at: Time,
+    own_task_count: u32,
 }
 
 /// The number of unfinished tasks of each node.
@@ -37,38 +37,43 @@ impl Env {
     /// Called when this node resumes a run from its disk.
     pub(crate) fn begin_spreading(&mut self) {
         if self.config.record.supports(Feature::Restarts) && self.spreading_time_left().is_zero() {
-            self.join_spreading(SPREADING_WINDOW);
-            self.restart.sent_to.clear();
+            self.open_spread_window(SPREADING_WINDOW);
+            self.restart.informed_peers.clear();
         }
-        self.spread_to_newcomer();
+        self.schedule_spreading();
     }
 
-    pub(crate) fn join_spreading(&mut self, rest: Duration) {
+    pub(crate) fn open_spread_window(&mut self, rest: Duration) {
         if self.spreading_time_left().is_zero() {
-            self.spreading.window_ends = self.now.at + rest.min(SPREADING_WINDOW);
+            self.spreading.open_until = self.now.at + rest.min(SPREADING_WINDOW);
         }
     }
 
     pub(crate) fn spreading_time_left(&self) -> Duration {
-        self.spreading.window_ends.since(self.now.at)
+        self.spreading.open_until.since(self.now.at)
     }
 
-    pub(crate) fn spread_to_newcomer(&mut self) {
+    pub(crate) fn schedule_spreading(&mut self) {
         let timing = &self.config.timing;
         // Gossip first has to show which tasks the other nodes have.
-        self.spreading.next_pass = self.now.at + timing.convergence();
-        self.spreading.active_until = self.spreading.next_pass + timing.silence_floor;
+        self.spreading.next_pass_at = self.now.at + timing.convergence();
+        self.spreading.active_until = self.spreading.next_pass_at + timing.silence_floor;
     }
 }
 
 impl Machine {
     pub(crate) fn tick_spreading(&mut self) {
         let (now, env) = (self.env.now.at, &mut self.env);
-        let Spreading { window_ends, active_until, next_pass, last_count } = env.spreading;
+        let Spreading {
+            open_until: window_ends,
+            active_until,
+            next_pass_at: next_pass,
+            own_task_count: last_count,
+        } = env.spreading;
         if now < next_pass || now >= window_ends.min(active_until) {
             return;
         }
-        env.spreading.next_pass = now + env.config.timing.gossip_interval + env.members.lag();
+        env.spreading.next_pass_at = now + env.config.timing.gossip_interval + env.members.lag();
         if env.status.state != NodeState::Up {
             return;
         }
@@ -76,8 +81,8 @@ impl Machine {
         for owner in self.tasks.iter().filter_map(Task::next_owner) {
             *counts.entry(owner.clone()).or_default() += 1;
         }
-        env.spreading.last_count = counts.get(&env.config.me).copied().unwrap_or(0);
-        if env.spreading.last_count < last_count {
+        env.spreading.own_task_count = counts.get(&env.config.me).copied().unwrap_or(0);
+        if env.spreading.own_task_count < last_count {
             env.spreading.active_until = now + env.config.timing.silence_floor;
         }
         let mut moving = self.tasks.locals().filter(|local| local.handover.is_some()).count();
@@ -120,7 +125,7 @@ impl Task {
         others.iter_mut().for_each(|it| it.load = load(it.session));
         // In a deploy, the drains move the tasks.
         let is_alike = |it: &Candidate<'_>| it.record.revision == mine.record.revision;
-        others.retain(|it| is_alike(it) && mine.has_clearly_more_than(it));
+        others.retain(|it| is_alike(it) && mine.is_clearly_fuller(it));
         if others.is_empty() {
             return false;
         }

@@ -11,7 +11,7 @@ use crate::queue;
 
 impl Task {
     /// Resumes a task that has stopped for a peer which then began to drain too. Returns whether it did.
-    pub(super) fn resume_for_lack_of_successor(&mut self, env: &mut Env) -> bool {
+    pub(super) fn resume_if_no_successor(&mut self, env: &mut Env) -> bool {
         let Some(local) = self.local.as_deref() else { return false };
         let has_stopped_in_vain = local.handover.is_none()
             && match (&local.activity, local.phase()) {
@@ -53,14 +53,14 @@ impl Env {
         let waits =
             self.lacks_successor() && !is_empty_queue && !self.config.is_in_store(&local.spec.kind);
         if waits {
-            self.report_wait_for_successor();
+            self.warn_of_successor_wait();
         }
         waits
     }
 
-    fn report_wait_for_successor(&mut self) {
+    fn warn_of_successor_wait(&mut self) {
         let Some(drain) = &mut self.drain else { return };
-        if !std::mem::replace(&mut drain.has_reported_wait, true) {
+        if !std::mem::replace(&mut drain.has_warned_of_wait, true) {
             let left = drain.time_left(self.now.at).as_secs_f64();
             self.notify(Notice::Warning(format!(
                 "no other node can take this node's tasks, so it keeps them for up to {left:.0} s \
@@ -72,10 +72,10 @@ impl Env {
 
 impl Machine {
     /// Whether the drain waits because failed runs would be lost, which an operator may want to retry.
-    pub(super) fn awaits_successor_for_failures(&mut self) -> bool {
+    pub(super) fn failures_need_successor(&mut self) -> bool {
         let waits = self.env.lacks_successor() && !self.failures_only_in_memory().is_empty();
         if waits {
-            self.env.report_wait_for_successor();
+            self.env.warn_of_successor_wait();
         }
         waits
     }

@@ -17,9 +17,9 @@ use crate::lease::Epoch;
 use crate::limits;
 use crate::machine::Env;
 use crate::machine::activity::{Activity, StopReason};
-use crate::machine::begin::recover::transfer_time;
+use crate::machine::begin::recover::transfer_timeout;
 use crate::machine::local::{Handover, Local, Purpose};
-use crate::machine::phases::{FinalPhase, HeldPhase, Subset, TransferredPhase};
+use crate::machine::phases::{FinalPhase, HeldPhase, PhaseSubset, TransferredPhase};
 use crate::machine::task::Task;
 use crate::members::Peer;
 use crate::message::{Message, Refusal};
@@ -32,14 +32,17 @@ pub(crate) const RESEND_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Task {
     /// Returns false if all suitable nodes have been tried.
-    pub(crate) fn offer_to_best(&mut self, env: &mut Env) -> bool {
+    pub(crate) fn offer_to_best_node(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return false };
-        let mut tried =
-            local.handover.as_deref().map(|handover| handover.tried.clone()).unwrap_or_default();
+        let mut tried = local
+            .handover
+            .as_deref()
+            .map(|handover| handover.tried_peers.clone())
+            .unwrap_or_default();
         tried.insert(env.config.me.clone());
         let version = local.state_version();
         let spec = local.spec.clone();
-        let timed_out = env.drain.iter().flat_map(|drain| &drain.pacing.timed_out);
+        let timed_out = env.drain.iter().flat_map(|drain| &drain.pacing.late_targets);
         let avoided = timed_out.chain(&tried).cloned().collect();
         let mut choose = |other_than| self.choose_node(env, &spec, version, other_than);
         let Some(to) = choose(&avoided).or_else(|| choose(&tried)) else { return false };
@@ -63,7 +66,8 @@ impl Task {
         self.claims.raise_epoch(epoch);
         let since = env.now.at;
         let Some(local) = &mut self.local else { return false };
-        local.handover = Some(Box::new(Handover { to, epoch, accepted: false, since, tried }));
+        local.handover =
+            Some(Box::new(Handover { to, epoch, is_accepted: false, since, tried_peers: tried }));
         self.send_offer(env);
         env.set_alarm_in(&self.name, RESEND_INTERVAL);
         true
@@ -86,16 +90,24 @@ impl Task {
         let command = self.command_of(spec.run).cloned();
         env.send(
             &to,
-            Message::Offer { claim, epoch, spec, desired: command, idle, version, cause },
+            Message::Offer {
+                claim,
+                epoch,
+                spec,
+                desired: command,
+                idle,
+                state_version: version,
+                cause,
+            },
         );
     }
 
-    fn is_worth_waiting(&self, env: &Env, local: &Local, handover: &Handover) -> bool {
+    fn should_repeat_offer(&self, env: &Env, local: &Local, handover: &Handover) -> bool {
         let version = local.state_version();
         local.runs()
             && env.members.is_reachable(env.now.at, &handover.to)
             && env.drain.as_ref().is_none_or(|drain| drain.has_time(env.now.at))
-            && self.candidates(env, &local.spec, version, &handover.tried).is_empty()
+            && self.candidates(env, &local.spec, version, &handover.tried_peers).is_empty()
     }
 
     /// Raises the epoch above this node's offers: the open one, and those whose targets have released their claims. A
@@ -114,12 +126,12 @@ impl Task {
     pub(crate) fn withdraw_offer(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         let decided = matches!(local.activity, Activity::Transferring { .. });
-        if decided && local.handover.as_deref().is_some_and(|handover| handover.accepted) {
+        if decided && local.handover.as_deref().is_some_and(|handover| handover.is_accepted) {
             return;
         }
         let handover = local.handover.take();
         // Free the transfer slot even without an offer, which may have failed while the step ended.
-        env.push(Action::FreeSlot(self.name.clone()));
+        env.push(Action::FreeTransferSlot(self.name.clone()));
         if let Some(handover) = handover {
             env.send(
                 &handover.to,
@@ -145,20 +157,20 @@ impl Task {
             return;
         };
         let Some(handover) = &mut local.handover else { return };
-        if !handover.accepted {
+        if !handover.is_accepted {
             env.note_target_answer(from);
         }
         match result {
-            Ok(()) if handover.accepted => {}
+            Ok(()) if handover.is_accepted => {}
             Ok(()) => {
-                handover.accepted = true;
+                handover.is_accepted = true;
                 let activity = local.activity.clone();
                 self.send_extra_checkpoints(env);
                 let Some(local) = &mut self.local else { return };
                 match activity {
                     Activity::Running => {
                         local.activity = Activity::Stopping(StopReason::Transfer);
-                        let how = Stop::WithSlot;
+                        let how = Stop::WhenSlotFree;
                         env.push(Action::Stop { name: self.name.clone(), how });
                         if planted(Bug::MovedBeforeStopped) {
                             self.send_final_checkpoint(env);
@@ -185,7 +197,7 @@ impl Task {
             Activity::SendingCheckpoint { phase, .. } => {
                 if let Some(phase) = TransferredPhase::of(phase) {
                     local.activity = Activity::Transferring { phase, sent_at: env.now.at };
-                } else if let Some(phase) = local.activity.same_phase() {
+                } else if let Some(phase) = local.activity.phase_as() {
                     local.activity = Activity::Kept(phase);
                 }
             }
@@ -194,7 +206,7 @@ impl Task {
             _ => {}
         }
         let hurried = env.drain.as_ref().is_some_and(Drain::is_hurried);
-        if hurried || !self.offer_to_best(env) {
+        if hurried || !self.offer_to_best_node(env) {
             self.on_no_target(env);
         }
     }
@@ -202,10 +214,10 @@ impl Task {
     /// Handles a task that no node takes. A draining node releases it when its step ends. Any other node keeps it.
     pub(crate) fn on_no_target(&mut self, env: &mut Env) {
         let draining = env.drain.is_some();
-        let stays = self.expects_target(env) || self.serves_last_steps(env);
+        let stays = self.expects_target(env) || self.defer_internal_stop(env);
         let Some(local) = &mut self.local else { return };
         local.handover = None;
-        env.out.actions.push_back(Action::FreeSlot(self.name.clone()));
+        env.out.actions.push_back(Action::FreeTransferSlot(self.name.clone()));
         match local.activity {
             Activity::Transferring { .. } => {
                 // The transfer was decided, and its target is gone. Release the task for any node to take (Rule 18).
@@ -214,7 +226,7 @@ impl Task {
             Activity::Running | Activity::Kept(_) | Activity::Stopping(StopReason::Transfer)
                 if stays => {}
             _ if draining => {
-                let grace = env.last_grace();
+                let grace = env.release_grace();
                 self.stop_for(env, StopReason::Release, grace);
             }
             // The task stopped for a move that failed, so restart it. A task that is still stopping gets here later.
@@ -238,7 +250,7 @@ impl Task {
                     version,
                 )
             };
-            let is_unchecked = peer.is_up() && !peer.is_checked();
+            let is_unchecked = peer.is_up() && !peer.passed_readiness();
             (peer.is_joining() || is_unchecked) && peer.record.as_ref().is_none_or(able)
         };
         let is_near =
@@ -253,28 +265,29 @@ impl Task {
     pub(crate) fn send_final_checkpoint(&mut self, env: &mut Env) {
         let now = env.now.at;
         let Some(local) = &mut self.local else { return };
-        let Some(handover) = local.handover.as_deref().filter(|handover| handover.accepted) else {
+        let Some(handover) = local.handover.as_deref().filter(|handover| handover.is_accepted)
+        else {
             // The offer failed while the step ended.
-            let Some(phase) = local.activity.same_phase() else { return };
+            let Some(phase) = local.activity.phase_as() else { return };
             local.activity = Activity::Kept(phase);
             let open = local.handover.is_some();
-            env.push(Action::FreeSlot(self.name.clone()));
+            env.push(Action::FreeTransferSlot(self.name.clone()));
             // Outside a drain, the task stays on this node after a failed move.
-            if !open && (env.drain.is_none() || !self.offer_to_best(env)) {
+            if !open && (env.drain.is_none() || !self.offer_to_best_node(env)) {
                 self.on_no_target(env);
             }
             return;
         };
-        let Some(phase) = local.activity.same_phase() else { return };
+        let Some(phase) = local.activity.phase_as() else { return };
         local.activity = Activity::SendingCheckpoint { phase, since: now };
         let lacked = local
             .latest
             .as_deref()
             .cloned()
-            .filter(|it| !local.replicas.copies.has(&handover.to, it.position));
+            .filter(|it| !local.replicas.copies.has_acked(&handover.to, it.position));
         let Some(latest) = lacked else { return self.decide_transfer(env) };
-        env.set_alarm_in(&self.name, transfer_time(latest.len));
-        self.deliver(env, latest);
+        env.set_alarm_in(&self.name, transfer_timeout(latest.len));
+        self.deliver_checkpoint(env, latest);
     }
 
     pub(crate) fn on_final_checkpoint_stored(
@@ -323,19 +336,19 @@ impl Task {
             local.draft.checkpointed = true;
             if !local.draft.replicas.contains(&to.node) {
                 local.draft.replicas.insert(0, to.node.clone());
-                local.draft.replicas.truncate(limits::OF_ONE);
+                local.draft.replicas.truncate(limits::PER_NAME);
             }
         }
-        local.latest_bytes = None;
+        local.latest_state = None;
         local.activity = Activity::Transferring { phase, sent_at: now };
         self.publish(env);
-        env.push(Action::FreeSlot(self.name.clone()));
+        env.push(Action::FreeTransferSlot(self.name.clone()));
         self.send_transferred(env);
     }
 
     /// Resends `Transferred` over a new link, because the message may have been lost with the old one.
     pub(crate) fn resend_transferred(&mut self, env: &mut Env, session: &SessionId) {
-        if self.local.as_deref().and_then(Local::target) == Some(session) {
+        if self.local.as_deref().and_then(Local::accepted_target) == Some(session) {
             self.send_transferred(env);
         }
     }
@@ -350,7 +363,7 @@ impl Task {
         let holders = local.latest.iter().flat_map(|latest| copies.holders(latest.position));
         let holders = holders.filter(|it| **it != handover.to && copies.to.contains(it));
         let message = Message::Transferred {
-            holders: holders.take(limits::OF_ONE).cloned().collect(),
+            holders: holders.take(limits::PER_NAME).cloned().collect(),
             name: self.name.clone(),
             run: local.draft.run,
             epoch: handover.epoch,
@@ -377,7 +390,8 @@ impl Task {
                 let (phase, header, until) =
                     (HeldPhase::RECOVERING, Box::new(latest.clone()), env.now.at);
                 let failed = BTreeSet::new();
-                local.activity = Activity::Fetching { phase, header, from: None, until, failed };
+                local.activity =
+                    Activity::Fetching { phase, header, from: None, until, failed_peers: failed };
                 local.handover = None;
                 return self.fetch_checkpoint(env, latest);
             }
@@ -385,7 +399,7 @@ impl Task {
             let theirs = env.record_of(from).map(|record| &record.revision);
             let is_other = theirs.is_some_and(|theirs| *theirs != env.config.record.revision);
             if let Some(drain) = env.drain.as_mut().filter(|_| is_other) {
-                drain.moved_to_other_revision_at = Some(env.now.at);
+                drain.revision_move_at = Some(env.now.at);
             }
             env.notify(Notice::Moved { name: self.name.clone(), to: from.clone(), epoch });
         }
@@ -395,7 +409,7 @@ impl Task {
         let now = env.now.at;
         let Some(local) = &self.local else { return };
         let Some(handover) = &local.handover else { return };
-        let (to, epoch, accepted) = (handover.to.clone(), handover.epoch, handover.accepted);
+        let (to, epoch, accepted) = (handover.to.clone(), handover.epoch, handover.is_accepted);
         let since = env.timeout_start(&to, handover.since);
         let gone = env.members.is_gone(&to);
         match &local.activity {
@@ -406,7 +420,7 @@ impl Task {
                 // header implies the release, ask the target: it may have made a later claim.
                 let has_released = |c: &Claim| c.phase.is_free();
                 if let Some(theirs) = theirs.filter(|theirs| has_released(theirs)) {
-                    if !env.known.claims.is_covered(theirs) {
+                    if !env.known.claims.is_released(theirs) {
                         return self.try_next_target(env);
                     }
                 } else if theirs.is_some_and(|c| !is_about_to_start(&c.phase)) {
@@ -432,7 +446,7 @@ impl Task {
             }
             Activity::SendingCheckpoint { since, .. } => {
                 let len = local.latest.as_deref().map_or(0, |latest| latest.len);
-                let until = env.timeout_start(&to, *since) + transfer_time(len);
+                let until = env.timeout_start(&to, *since) + transfer_timeout(len);
                 if gone || now >= until {
                     self.drop_target(env);
                 } else {
@@ -441,9 +455,9 @@ impl Task {
             }
             Activity::Running | Activity::Kept(_) | Activity::Stopping(StopReason::Transfer) => {
                 let late = !accepted && now.since(since) >= RESEND_INTERVAL * 2;
-                if gone || (late && !self.is_worth_waiting(env, local, handover)) {
+                if gone || (late && !self.should_repeat_offer(env, local, handover)) {
                     if let Some(drain) = env.drain.as_mut().filter(|_| !gone) {
-                        drain.pacing.timed_out.insert(to);
+                        drain.pacing.late_targets.insert(to);
                     }
                     self.drop_target(env);
                 } else if late {
@@ -468,7 +482,7 @@ impl Task {
         let revision = env.record_of(to).map_or("", |record| record.revision.as_str());
         let is_kept = local.arrival.keep_as.as_ref().is_some_and(|keep| keep.waits_for_resume())
             || self.current_command() == RunCommand::Pause
-            || local.draft.crash_standing(revision) != CrashStatus::Normal;
+            || local.draft.crash_status(revision) != CrashStatus::Normal;
         if is_kept || !env.has_died(to) {
             return;
         }
@@ -478,7 +492,7 @@ impl Task {
         let later = self.claims.iter().filter(|claim| (claim.run, claim.epoch) >= mine);
         let strikes = later.map(|claim| claim.strikes).max().unwrap_or(local.draft.strikes);
         let theirs = Claim { session: to.clone(), epoch, phase, strikes, ..local.claim() };
-        let (strikes, deaths) = self.deaths_after(env, &theirs, Cause::Crash);
+        let (strikes, deaths) = self.deaths_after_claim(env, &theirs, Cause::Crash);
         self.edit_local(|local| (local.draft.strikes, local.draft.deaths) = (strikes, deaths));
         self.publish(env);
     }
@@ -486,7 +500,7 @@ impl Task {
     /// Ends this node's part in the task, once another node knows that it is the owner.
     fn finish_handover(&mut self, env: &mut Env) {
         if let Some(local) = &mut self.local
-            && let Some(phase) = local.activity.same_phase()
+            && let Some(phase) = local.activity.phase_as()
         {
             local.handover = None;
             local.activity = Activity::closed(phase);
@@ -507,13 +521,13 @@ impl Task {
         if env.drain.is_some()
             && let Some(local) = &mut self.local
             && local.phase().waits_for_resume()
-            && let Some(phase) = local.activity.same_phase()
+            && let Some(phase) = local.activity.phase_as()
         {
             // Keep the phase, so that the next owner knows that the task waits for `resume`.
             local.activity = Activity::closed(phase);
             return;
         }
-        let replicas = self.local.as_deref().map_or(0, |local| env.holder_count(local));
+        let replicas = self.local.as_deref().map_or(0, |local| env.commit_holder_count(local));
         let unkept = env.drain.is_some() && replicas == 0 && env.possible_replica_count() == 0;
         // A run without a checkpoint consists only of its spec, which peers have only in memory. Store it.
         let has_only_spec = |local: &Local| {
@@ -526,15 +540,15 @@ impl Task {
         {
             self.store_run_record(env);
         }
-        self.note_last_state(env);
+        self.record_last_holders(env);
         let Some(local) = &mut self.local else { return };
         local.draft.release_reported = unkept;
         let callers = std::mem::take(&mut local.callers);
         let fresh = local.is_settling() && !local.prior.checkpointed;
         let spec = local.spec.clone();
-        local.latest_bytes = None;
+        local.latest_state = None;
         local.handover = None;
-        self.close(env, FinalPhase::RELEASED);
+        self.close_claim(env, FinalPhase::RELEASED);
         env.notify(Notice::Released { name: self.name.clone(), replicas });
         if fresh && !callers.is_empty() {
             self.place(env, spec, callers);

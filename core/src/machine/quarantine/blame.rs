@@ -13,13 +13,13 @@ use crate::io::{Cause, Gone};
 use crate::lease::Epoch;
 use crate::machine::Env;
 use crate::machine::activity::Activity;
-use crate::machine::begin::recover::transfer_time;
+use crate::machine::begin::recover::transfer_timeout;
 use crate::machine::local::Local;
 use crate::machine::task::Task;
 use crate::members::Peer;
 use crate::message::Testimony;
 use crate::planted::{Bug, planted};
-use crate::stored::{Running, StoredDeaths, StoredRun};
+use crate::stored::{RunningProcess, StoredDeaths, StoredRun};
 use crate::time::Time;
 
 /// The part of a task's record that is used to count crashes.
@@ -40,9 +40,9 @@ pub(crate) struct Blame {
 impl Task {
     /// Returns the crash count and the crash record for a run's next claim. They come from its highest claim, or from
     /// the disk if there is no claim.
-    pub(crate) fn deaths_so_far(&self, env: &Env, spec: &Spec, cause: Cause) -> (u8, Deaths) {
-        if let Some(top) = self.claims.top_of(spec.run) {
-            return self.deaths_after(env, top, cause);
+    pub(crate) fn deaths_for_claim(&self, env: &Env, spec: &Spec, cause: Cause) -> (u8, Deaths) {
+        if let Some(top) = self.claims.highest_of(spec.run) {
+            return self.deaths_after_claim(env, top, cause);
         }
         let mut deaths = self.deaths_on_disk(spec.run);
         // A short run may never have been in gossip. Then only the external store shows that its process died.
@@ -52,7 +52,7 @@ impl Task {
                 epoch: Epoch(self.next_epoch(env).0.saturating_sub(1)),
                 node: dead.node.clone(),
                 lifetime_ms: 0,
-                revision: env.revision_of(dead),
+                revision: env.revision_hash_of(dead),
                 process: process_hash(dead.nonce),
                 in_isolated_retry: false,
             });
@@ -61,7 +61,7 @@ impl Task {
     }
 
     /// Returns the crash count and the crash record for the claim that follows `top`, the run's highest claim.
-    pub(crate) fn deaths_after(&self, env: &Env, top: &Claim, cause: Cause) -> (u8, Deaths) {
+    pub(crate) fn deaths_after_claim(&self, env: &Env, top: &Claim, cause: Cause) -> (u8, Deaths) {
         // In an undecided handover, the source was the node that ran the task.
         let source = match &top.phase {
             Phase::Incoming { from } if top.session == env.config.me => self.claims.get(from),
@@ -73,13 +73,13 @@ impl Task {
         let same = self.claims.iter().filter(|claim| claim.run == top.run);
         same.for_each(|claim| deaths.merge(&claim.deaths));
         if top.strikes == 0 && deaths.count() > 0 {
-            deaths.forgive_before(top.epoch, Some(env.revision_of(&top.session)));
+            deaths.forgive_before(top.epoch, Some(env.revision_hash_of(&top.session)));
         }
         let mut deaths = deaths.with_isolated_retry(false);
         // A draining node also claims a dead owner's task, but with the cause `Drain`.
         let has_died = cause == Cause::Crash || cause == Cause::Drain && env.has_died(&top.session);
         let mut strikes = top.strikes;
-        if has_died && env.blames(top) {
+        if has_died && env.is_blamed_for_death(top) {
             deaths.add(self.death_record(env, top, deaths.longest_lifetime_ms()));
             strikes = strikes.saturating_add(1);
         }
@@ -87,7 +87,7 @@ impl Task {
         let others = self.claims.iter().filter(|claim| claim.run == top.run);
         for claim in others.filter(|claim| claim.session != top.session) {
             let is_new = !deaths.lists_process(process_hash(claim.session.nonce));
-            if is_new && env.has_died(&claim.session) && env.blames(claim) {
+            if is_new && env.has_died(&claim.session) && env.is_blamed_for_death(claim) {
                 // For a session known only from gossip, the claim may show an isolated retry that had already ended.
                 let was_met = env.members.get(&claim.session).is_some_and(Peer::was_met);
                 let death = self.death_record(env, claim, deaths.longest_lifetime_ms());
@@ -103,11 +103,12 @@ impl Task {
     /// Without the report, a task that only one node can run would always seem to have crashed at once, and would pass
     /// every isolated retry.
     pub(crate) fn crash_report(&self, env: &Env, asker: &Claim) -> Option<Testimony> {
-        let top = self.claims.top_of(asker.run)?;
+        let top = self.claims.highest_of(asker.run)?;
         let gone = env.members.get(&top.session)?.gone;
         let has_left = matches!(gone, Some((Gone::Left, _)));
         let is_witness = env.is_void(top) && !has_left && self.has_witnessed_step(env);
-        let (strikes, deaths) = is_witness.then(|| self.deaths_after(env, top, Cause::Crash))?;
+        let (strikes, deaths) =
+            is_witness.then(|| self.deaths_after_claim(env, top, Cause::Crash))?;
         Some(Testimony { strikes, deaths })
     }
 
@@ -124,7 +125,7 @@ impl Task {
 
     /// Returns the crashes that the disk lists for a run, unless a node has started the run since.
     pub(crate) fn deaths_on_disk(&self, run: RunId) -> Deaths {
-        let begun = |claim: &Claim| claim.run == run && claim.phase.has_begun();
+        let begun = |claim: &Claim| claim.run == run && claim.phase.is_settled_owner();
         let stored = self.blame.stored_deaths.as_deref().filter(|(of, _)| *of == run);
         let stored = stored.filter(|_| !self.claims.iter().any(begun));
         stored.map(|(_, deaths)| deaths.clone()).unwrap_or_default()
@@ -138,13 +139,13 @@ impl Task {
         if let Some(failed) = run.deaths.failed_attempts.as_deref().filter(|_| run.end.is_none()) {
             self.blame.failed_attempts = Some(Box::new((run.spec.run, failed.clone())));
         }
-        let mut deaths = run.deaths.known.clone().with_isolated_retry(false);
+        let mut deaths = run.deaths.earlier.clone().with_isolated_retry(false);
         if let Some(running) = env.previous_process_of(run) {
             deaths.add(Death {
                 epoch: running.epoch,
                 node: env.config.me.node.clone(),
-                lifetime_ms: running.ran_for_ms(env.config.alive_ms, env.now.wall_ms),
-                revision: running.revision,
+                lifetime_ms: running.ran_for_ms(env.config.last_alive_ms, env.now.wall_ms),
+                revision: running.revision_hash,
                 process: process_hash(running.nonce),
                 in_isolated_retry: isolated_task == Some(&self.name),
             });
@@ -166,7 +167,7 @@ impl Task {
             node: session.node.clone(),
             // A node that joined during the step cannot measure the lifetime, and assumes the longest earlier one.
             lifetime_ms: if self.has_witnessed_step(env) { lived } else { lived.max(longest) },
-            revision: env.revision_of(session),
+            revision: env.revision_hash_of(session),
             process: process_hash(session.nonce),
             in_isolated_retry: isolated_task
                 .is_some_and(|(_, tried)| *tried == self.name || planted(Bug::AllBlamed)),
@@ -179,13 +180,13 @@ impl Task {
     }
 
     /// Lets a task start or wake once the write of its run record has succeeded or failed.
-    pub(crate) fn on_run_recorded(&mut self, env: &mut Env) {
+    pub(crate) fn on_run_record_stored(&mut self, env: &mut Env) {
         let waits = |local: &&mut Local| matches!(local.activity, Activity::Voting(_));
         if let Some(local) = self.local.as_deref_mut().filter(waits) {
-            local.loop_state.is_recorded = true;
+            local.loop_state.is_start_recorded = true;
             env.agenda.dirty.insert(self.name.clone());
         }
-        self.wake_if_alone(env);
+        self.wake_if_no_replicas(env);
     }
 
     /// Resets the crash count of a task that was handed over with a state written after its last crash. A task that
@@ -204,16 +205,16 @@ impl Task {
 
 impl Env {
     /// Returns the record of this node's previous process, if that process died while it ran this run.
-    fn previous_process_of<'a>(&self, run: &'a StoredRun) -> Option<&'a Running> {
-        let before = self.config.record.succeeds;
+    fn previous_process_of<'a>(&self, run: &'a StoredRun) -> Option<&'a RunningProcess> {
+        let before = self.config.record.predecessor;
         let running = run.deaths.running.as_ref().filter(|ran| Some(ran.nonce) == before)?;
         let later = |header: &Header| header.position.epoch > running.epoch;
         (run.end.is_none() && !run.checkpoints.iter().any(later)).then_some(running)
     }
 
-    pub(crate) fn died_in_isolated_retry(&self, runs: &[StoredRun]) -> Option<Name> {
+    pub(crate) fn crashed_retry_task(&self, runs: &[StoredRun]) -> Option<Name> {
         let tried = |run: &&StoredRun| {
-            run.deaths.known.is_in_isolated_retry() && self.previous_process_of(run).is_some()
+            run.deaths.earlier.is_in_isolated_retry() && self.previous_process_of(run).is_some()
         };
         runs.iter().find(tried).map(|run| run.spec.name.clone())
     }
@@ -222,24 +223,24 @@ impl Env {
         let is_stopped =
             self.drain.as_ref().is_some_and(|drain| drain.elapsed(self.now.at) >= MIN_KILL_DELAY);
         let runs = local.runs() || matches!(local.activity, Activity::Voting(_));
-        let running = (runs && !is_stopped && !local.draft.resting).then(|| {
+        let running = (runs && !is_stopped && !local.draft.is_waiting).then(|| {
             let age = if local.runs() {
                 self.now.at.since(local.loop_state.woke_at).as_millis()
             } else {
                 0
             };
             let since = self.now.wall_ms.saturating_sub(u64::try_from(age).unwrap_or(u64::MAX));
-            Running {
+            RunningProcess {
                 nonce: self.config.me.nonce,
                 epoch: local.draft.epoch,
-                revision: revision_hash(&self.config.record.revision),
-                since: since / 1000,
-                millis: Some((since % 1000) as u16),
+                revision_hash: revision_hash(&self.config.record.revision),
+                since_secs: since / 1000,
+                subsec_ms: Some((since % 1000) as u16),
             }
         });
         let failed = local.draft.failed_attempts.clone().filter(|failed| failed.delay.is_some());
         StoredDeaths {
-            known: local.draft.deaths.clone(),
+            earlier: local.draft.deaths.clone(),
             running,
             interrupted_step: local.draft.interrupted_step,
             failed_attempts: failed,
@@ -247,20 +248,20 @@ impl Env {
     }
 
     /// How long the task must have run before a commit of `len` bytes shows that it no longer crashes its process.
-    pub(crate) fn survival_time(&self, local: &Local, len: u64) -> Duration {
+    pub(crate) fn min_survival_time(&self, local: &Local, len: u64) -> Duration {
         local
             .draft
             .deaths
-            .survival_time(transfer_time(len), revision_hash(&self.config.record.revision))
+            .min_survival_time(transfer_timeout(len), revision_hash(&self.config.record.revision))
     }
 
     /// Whether an immediate crash would be counted against the task. Until then, a node with a disk does not start it.
     pub(crate) fn would_count_crash(&self, local: &Local) -> bool {
         let known_elsewhere = local.draft.strikes == 0 && self.staying_peer_count() > 0;
-        !self.config.durable || local.loop_state.is_recorded || known_elsewhere
+        !self.config.durable || local.loop_state.is_start_recorded || known_elsewhere
     }
 
-    fn blames(&self, claim: &Claim) -> bool {
+    fn is_blamed_for_death(&self, claim: &Claim) -> bool {
         let Claim { session, name, .. } = claim;
         let retries_other_task =
             self.isolated_retries.on_peers.get(session).is_some_and(|(_, tried)| tried != name);
@@ -273,7 +274,7 @@ impl Env {
         let is_innocent = (waits || others_block) && !planted(Bug::AllBlamed);
         may_be_running(&claim.phase)
             && *session != self.config.me
-            && !(claim.resting || is_innocent || self.was_killed_in_drain(session))
+            && !(claim.is_waiting || is_innocent || self.was_killed_in_drain(session))
             && !planted(Bug::DeathsUncounted)
     }
 
@@ -293,7 +294,7 @@ impl Env {
         }
     }
 
-    fn revision_of(&self, session: &SessionId) -> u64 {
+    fn revision_hash_of(&self, session: &SessionId) -> u64 {
         self.record_of(session).map_or(0, |record| revision_hash(&record.revision))
     }
 }

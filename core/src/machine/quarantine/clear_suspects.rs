@@ -13,7 +13,7 @@ use crate::time::Time;
 impl Machine {
     pub(super) fn review_suspects(&mut self) {
         let found = self.confirmed_poison_tasks();
-        for name in self.env.isolated_retries.quarantined.clone().into_keys() {
+        for name in self.env.isolated_retries.quarantined_at.clone().into_keys() {
             self.update(&name, |task, env| task.retry_if_in_doubt(env, &found));
         }
         let poison_tasks: Vec<&Deaths> = found.iter().map(|(deaths, _)| deaths).collect();
@@ -24,7 +24,7 @@ impl Machine {
     /// innocent is left out, because its record could clear the real poison task.
     fn confirmed_poison_tasks(&mut self) -> Vec<(Deaths, Time)> {
         let mut all = Vec::new();
-        self.env.isolated_retries.quarantined.retain(|name, since| {
+        self.env.isolated_retries.quarantined_at.retain(|name, since| {
             let owner = self.tasks.get(name).and_then(|task| task.claims.owner());
             let quarantined = owner.filter(|owner| owner.phase == Phase::Quarantined);
             all.extend(quarantined.map(|owner| (owner.deaths.clone(), *since)));

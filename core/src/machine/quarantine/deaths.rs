@@ -68,12 +68,12 @@ pub struct RevisionCrashes {
     lifetime_ms: u64,
     /// Crashes below this epoch are forgiven: the task then made progress on this revision, or was resumed.
     #[serde(rename = "p")]
-    passed_epoch: Epoch,
+    progress_epoch: Epoch,
 }
 
 impl RevisionCrashes {
     fn newest_epoch(&self) -> Epoch {
-        self.crash_epoch.max(self.passed_epoch)
+        self.crash_epoch.max(self.progress_epoch)
     }
 }
 
@@ -105,13 +105,13 @@ pub enum CrashStatus {
 pub struct Deaths {
     /// Deaths under epochs below this one are dropped: the task has since made progress, or was resumed.
     #[serde(rename = "p", default, skip_serializing_if = "is_default")]
-    passed_epoch: Epoch,
+    forgiven_below: Epoch,
     /// Deaths under epochs below this one no longer count, and are listed only to explain the deaths of other tasks.
     #[serde(rename = "r", default, skip_serializing_if = "is_default")]
-    reopened_epoch: Epoch,
+    uncounted_below: Epoch,
     /// Deaths under epochs below this one still count, but the task has had or skipped its isolated retry for them.
     #[serde(rename = "c", default, skip_serializing_if = "is_default")]
-    cleared_epoch: Epoch,
+    waived_below: Epoch,
     /// Sorted by epoch, oldest first.
     #[serde(
         rename = "d",
@@ -163,21 +163,21 @@ impl Deaths {
     /// The crash count for a record that was read from a disk, which stores no count. A task that awaits an isolated
     /// retry after its quarantine stays a suspect.
     pub fn strikes(&self) -> u8 {
-        if self.is_reopened() { SUSPECT_THRESHOLD } else { self.count() }
+        if self.is_quarantine_lifted() { SUSPECT_THRESHOLD } else { self.count() }
     }
 
     /// Whether the task was let out of quarantine for another isolated retry, and has neither passed nor crashed since.
-    pub fn is_reopened(&self) -> bool {
-        self.list.last().is_some_and(|last| last.epoch < self.reopened_epoch)
+    pub fn is_quarantine_lifted(&self) -> bool {
+        self.list.last().is_some_and(|last| last.epoch < self.uncounted_below)
     }
 
     /// Whether deaths from before the task's last quarantine are listed.
     pub fn has_uncounted(&self) -> bool {
-        self.list.first().is_some_and(|first| first.epoch < self.reopened_epoch)
+        self.list.first().is_some_and(|first| first.epoch < self.uncounted_below)
     }
 
     fn counted_deaths(&self) -> impl Iterator<Item = &Death> {
-        self.list.iter().filter(|death| death.epoch >= self.reopened_epoch)
+        self.list.iter().filter(|death| death.epoch >= self.uncounted_below)
     }
 
     /// The number of deaths since the run began, including forgiven ones.
@@ -205,18 +205,18 @@ impl Deaths {
 
     /// Lets the task run on any node without an isolated retry, until a process dies with it under `epoch` or later.
     pub fn waive_retry(&mut self, epoch: Epoch) {
-        self.merge(&Self { cleared_epoch: epoch, ..Self::default() });
+        self.merge(&Self { waived_below: epoch, ..Self::default() });
     }
 
     /// Whether no process has died with the task since [`Deaths::waive_retry`].
     pub fn is_retry_waived(&self) -> bool {
-        self.cleared_epoch > self.reopened_epoch
-            && self.list.last().is_none_or(|last| last.epoch < self.cleared_epoch)
+        self.waived_below > self.uncounted_below
+            && self.list.last().is_none_or(|last| last.epoch < self.waived_below)
     }
 
     /// Whether a process has died during an isolated retry of the task.
     pub fn has_failed_isolated_retry(&self) -> bool {
-        self.is_reopened() || self.list.iter().any(|death| death.in_isolated_retry)
+        self.is_quarantine_lifted() || self.list.iter().any(|death| death.in_isolated_retry)
     }
 
     /// Whether all crashes came after about the same time in the step, as they do with a poison task.
@@ -232,14 +232,16 @@ impl Deaths {
     }
 
     fn effective_count(&self, count: u8, revision: u64) -> u8 {
-        count.max(self.count()).saturating_add(u8::from(self.crashes_under(revision).is_some()))
+        count
+            .max(self.count())
+            .saturating_add(u8::from(self.crashes_on_revision(revision).is_some()))
     }
 
     /// Returns the remembered crashes under a revision, unless the task has since made progress under that revision.
-    pub fn crashes_under(&self, revision: u64) -> Option<&RevisionCrashes> {
+    pub fn crashes_on_revision(&self, revision: u64) -> Option<&RevisionCrashes> {
         self.by_revision
             .iter()
-            .find(|mark| mark.revision == revision && mark.crash_epoch >= mark.passed_epoch)
+            .find(|mark| mark.revision == revision && mark.crash_epoch >= mark.progress_epoch)
     }
 
     /// Records a death. A second report of the same death is merged with the first.
@@ -251,14 +253,14 @@ impl Deaths {
 
     /// Merges another node's record, except `in_isolated_retry`, which only the claimant sets.
     pub fn merge(&mut self, other: &Self) {
-        self.passed_epoch = self.passed_epoch.max(other.passed_epoch);
-        self.reopened_epoch = self.reopened_epoch.max(other.reopened_epoch);
-        let cleared = Some(self.cleared_epoch.max(other.cleared_epoch));
-        self.cleared_epoch =
-            cleared.filter(|cleared| *cleared > self.passed_epoch).unwrap_or_default();
+        self.forgiven_below = self.forgiven_below.max(other.forgiven_below);
+        self.uncounted_below = self.uncounted_below.max(other.uncounted_below);
+        let cleared = Some(self.waived_below.max(other.waived_below));
+        self.waived_below =
+            cleared.filter(|cleared| *cleared > self.forgiven_below).unwrap_or_default();
         self.total = self.total.max(other.total);
         self.list.extend(other.list.iter().cloned());
-        let passed = self.passed_epoch;
+        let passed = self.forgiven_below;
         self.list.retain(|death| death.epoch >= passed);
         self.list.sort();
         // Observers of one death measure different lifetimes. Keep the longest.
@@ -283,7 +285,7 @@ impl Deaths {
                 Some(mark) => {
                     mark.crash_epoch = mark.crash_epoch.max(other.crash_epoch);
                     mark.lifetime_ms = mark.lifetime_ms.max(other.lifetime_ms);
-                    mark.passed_epoch = mark.passed_epoch.max(other.passed_epoch);
+                    mark.progress_epoch = mark.progress_epoch.max(other.progress_epoch);
                 }
             }
         }
@@ -302,7 +304,7 @@ impl Deaths {
             revision: death.revision,
             crash_epoch: death.epoch,
             lifetime_ms: death.lifetime_ms,
-            passed_epoch: Epoch(0),
+            progress_epoch: Epoch(0),
         });
         let marks: Vec<RevisionCrashes> = marks.collect();
         self.merge_revisions(&marks);
@@ -311,8 +313,8 @@ impl Deaths {
         self.by_revision
             .iter_mut()
             .filter(is_passed)
-            .for_each(|mark| mark.passed_epoch = mark.passed_epoch.max(epoch));
-        self.merge(&Self { passed_epoch: epoch, ..Self::default() });
+            .for_each(|mark| mark.progress_epoch = mark.progress_epoch.max(epoch));
+        self.merge(&Self { forgiven_below: epoch, ..Self::default() });
         self.in_isolated_retry = false;
     }
 
@@ -320,18 +322,22 @@ impl Deaths {
     /// listed to explain its neighbours' deaths if it crashes again.
     /// The task stays a suspect on any node, or it would start elsewhere without isolation and crash three more
     /// processes.
-    pub fn reopen(&mut self, epoch: Epoch) {
-        self.reopened_epoch = self.reopened_epoch.max(epoch);
+    pub fn lift_quarantine(&mut self, epoch: Epoch) {
+        self.uncounted_below = self.uncounted_below.max(epoch);
         self.by_revision
             .iter_mut()
-            .for_each(|mark| mark.passed_epoch = mark.passed_epoch.max(epoch));
+            .for_each(|mark| mark.progress_epoch = mark.progress_epoch.max(epoch));
     }
 
     /// How long the task is expected to run before it crashes its process, in milliseconds. After a quarantine this is
     /// the longest lifetime, because another task may have caused the last crash early.
     fn expected_lifetime_ms(&self) -> Option<u64> {
         let last = self.list.last()?;
-        Some(if self.is_reopened() { self.longest_lifetime_ms() } else { last.lifetime_ms })
+        Some(if self.is_quarantine_lifted() {
+            self.longest_lifetime_ms()
+        } else {
+            last.lifetime_ms
+        })
     }
 
     /// Sets whether the task's next claimant runs it as an isolated retry.
@@ -358,8 +364,8 @@ impl Deaths {
     /// How long the task must have run before a commit shows that it is past its last crash, capped at `cap`. That is
     /// 1.25 times its last lifetime, since the task first repeats uncommitted steps and can be slower this time. In an
     /// isolated retry it is twice the lifetime.
-    pub fn survival_time(&self, cap: Duration, revision: u64) -> Duration {
-        let marked = self.crashes_under(revision).map_or(0, |mark| mark.lifetime_ms);
+    pub fn min_survival_time(&self, cap: Duration, revision: u64) -> Duration {
+        let marked = self.crashes_on_revision(revision).map_or(0, |mark| mark.lifetime_ms);
         let lived = self.expected_lifetime_ms().unwrap_or(0).max(marked);
         let time = if self.in_isolated_retry {
             max_lifetime(lived) * 2

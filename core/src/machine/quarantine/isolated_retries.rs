@@ -27,15 +27,15 @@ pub(crate) struct IsolatedRetries {
     pub(super) on_peers: BTreeMap<SessionId, (u64, Name)>,
     pub(super) is_next_due: bool,
     /// The task in the isolated retry on this node, as of the last tick.
-    pub(super) current: Option<Name>,
+    pub(super) current_task: Option<Name>,
     /// When the suspect that started last is expected to crash this process. `None` if no other may overlap with it.
     pub(super) expected_crash_at: Option<Time>,
     /// Suspects that started during another's isolated retry, each with the time at which its own begins.
-    pub(super) started_early: VecDeque<(Name, Time)>,
+    pub(super) early_starters: VecDeque<(Name, Time)>,
     /// The suspects that are parked here until their isolated retry.
     pub(super) queued: BTreeSet<Name>,
     /// Quarantined tasks on any node, and when this node learned of each. Some may have resumed since.
-    pub(super) quarantined: BTreeMap<Name, Time>,
+    pub(super) quarantined_at: BTreeMap<Name, Time>,
     /// This is the last node, and the log has said that suspects wait for another one.
     has_warned_of_wait: bool,
     /// The highest death count that is due for a warning, among the tasks that started here since the last tick.
@@ -59,12 +59,12 @@ impl IsolatedRetries {
     }
 
     pub(super) fn begin(&mut self, name: &Name, expected: Option<Time>) {
-        (self.current, self.expected_crash_at) = (Some(name.clone()), expected);
+        (self.current_task, self.expected_crash_at) = (Some(name.clone()), expected);
     }
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.on_peers.len() + self.queued.len() + self.started_early.len()
+        self.on_peers.len() + self.queued.len() + self.early_starters.len()
     }
 
     /// Forgets a claim that has left gossip. Its task may have gone to sleep in the store during its isolated retry.
@@ -100,7 +100,8 @@ impl Task {
         }
         // A new phase restarts the clock, because the task may have waited long before its step began.
         let is_new = |old: &Claim| {
-            (old.number, &old.phase, old.resting) != (claim.number, &claim.phase, claim.resting)
+            (old.number, &old.phase, old.is_waiting)
+                != (claim.number, &claim.phase, claim.is_waiting)
         };
         if may_be_running(&claim.phase) && old.is_none_or(is_new) {
             (self.blame.step_began_at, self.blame.retry_deadline) = (Some(env.now.at), None);
@@ -117,12 +118,14 @@ impl Task {
     /// How this node treats the task. In a collapsing cluster, one crash can be enough to make it a suspect.
     pub(super) fn crash_status(&self, env: &Env) -> CrashStatus {
         let Some(local) = &self.local else { return CrashStatus::Normal };
-        match local.draft.crash_standing(&env.config.record.revision) {
+        match local.draft.crash_status(&env.config.record.revision) {
             CrashStatus::Normal if local.draft.deaths.is_retry_waived() => CrashStatus::Normal,
             CrashStatus::Normal if local.draft.strikes > 0 && env.is_cluster_collapsing() => {
                 CrashStatus::Suspect
             }
-            CrashStatus::Normal if local.loop_state.is_untried && env.is_alone_without_disk() => {
+            CrashStatus::Normal
+                if local.loop_state.is_revision_untried && env.is_alone_without_disk() =>
+            {
                 CrashStatus::Suspect
             }
             standing => standing,
@@ -149,7 +152,7 @@ impl Task {
         }
         let Some(local) = &self.local else { return true };
         let deaths = &local.draft.deaths;
-        let why = match deaths.is_reopened() {
+        let why = match deaths.is_quarantine_lifted() {
             true => "it was quarantined".to_owned(),
             false => {
                 format!(
@@ -172,7 +175,7 @@ impl Task {
     /// Checks a starting task's total of deaths: a task may advance a few steps in each process and still crash it.
     pub(super) fn check_total_deaths(&mut self, env: &mut Env) {
         // Check whether this node's isolated retry is still needed.
-        env.agenda.dirty.extend(env.isolated_retries.current.clone());
+        env.agenda.dirty.extend(env.isolated_retries.current_task.clone());
         let all = self.local.as_deref().map_or(0, |local| local.draft.deaths.total());
         // Warn at each doubling, because the process that warns next does not know of earlier warnings.
         if all.is_multiple_of(DEATHS_BEFORE_WARNING)
@@ -184,7 +187,7 @@ impl Task {
     }
 
     /// Gives a quarantined task another isolated retry, as soon as a node runs a revision on which it has not crashed.
-    pub(super) fn evaluate_quarantined(&mut self, env: &mut Env) {
+    pub(super) fn retry_on_new_revision(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let kept = local.is_kept_unoffered();
         if !kept || *local.phase() != Phase::Quarantined {
@@ -201,7 +204,7 @@ impl Task {
         }
         let tried = BTreeSet::from([env.config.me.clone()]);
         let tries = |label: &str| {
-            local.draft.crash_standing(label) != CrashStatus::Quarantined
+            local.draft.crash_status(label) != CrashStatus::Quarantined
                 && !env.is_older_revision(label)
         };
         let mut candidates = self.candidates(env, &local.spec, version, &tried).into_iter();
@@ -256,7 +259,7 @@ impl Task {
     }
 
     pub(crate) fn why_quarantined(&self, local: &Local) -> String {
-        let step = self.newest_here(local).map_or(0, |newest| newest.position.seq) + 1;
+        let step = self.newest_checkpoint(local).map_or(0, |newest| newest.position.seq) + 1;
         format!(
             "{} died while it was in step {step} ({}): that step (the first after its \
              checkpoint) or a following step may crash the process, or may take longer than the \
@@ -288,22 +291,22 @@ impl Machine {
         )));
     }
 
-    pub(super) fn start_next_retry(&mut self) {
+    pub(super) fn start_next_suspect(&mut self) {
         self.review_suspects();
         self.pass_isolated_retry_on();
         if !self.has_isolated_retry() {
-            self.env.isolated_retries.current = None;
+            self.env.isolated_retries.current_task = None;
         }
         if self.env.isolated_retries.queued.is_empty() || self.env.status.state != NodeState::Up {
             return;
         }
-        if self.env.isolated_retries.current.is_some()
-            || !self.env.isolated_retries.started_early.is_empty()
+        if self.env.isolated_retries.current_task.is_some()
+            || !self.env.isolated_retries.early_starters.is_empty()
         {
             return self.overlap_retries();
         }
         let may_begin = self.env.may_begin_isolated_retry();
-        let is_blocked = self.env.is_last_copy();
+        let is_blocked = self.env.is_last_survivor();
         if is_blocked
             != std::mem::replace(&mut self.env.isolated_retries.has_warned_of_wait, is_blocked)
             && is_blocked
@@ -320,7 +323,7 @@ impl Machine {
                  `resume` a task to run it anyway"
             )));
         }
-        if !may_begin || !self.tasks.locals().all(|task| self.env.is_safe_from_crash(task)) {
+        if !may_begin || !self.tasks.locals().all(|task| self.env.is_state_safe(task)) {
             return;
         }
         while let Some(name) = self.next_suspect() {
@@ -344,7 +347,7 @@ impl Machine {
 
     pub(super) fn end_current_retry(&mut self) {
         if let Some(name) =
-            self.env.isolated_retries.current.clone().filter(|_| self.has_isolated_retry())
+            self.env.isolated_retries.current_task.clone().filter(|_| self.has_isolated_retry())
         {
             self.update(&name, Task::end_isolated_retry);
         }
@@ -352,7 +355,7 @@ impl Machine {
 
     fn has_isolated_retry(&self) -> bool {
         let mine =
-            self.env.isolated_retries.current.as_ref().and_then(|name| self.tasks.local(name));
+            self.env.isolated_retries.current_task.as_ref().and_then(|name| self.tasks.local(name));
         mine.is_some_and(|local| {
             local.draft.deaths.is_in_isolated_retry() && local.phase().holds_name()
         })
@@ -416,18 +419,18 @@ impl Env {
     fn may_retry_alone(&self) -> bool {
         let is_given_up = |at: &Time| self.now.at.since(*at) >= self.config.timing.silence_floor;
         self.staying_peer_count() == 0
-            && !self.is_last_copy()
+            && !self.is_last_survivor()
             && self.lost_nodes().values().all(is_given_up)
     }
 
     /// The nodes that crashed or that the disk lists, and that have not come back, with the time since each is missing.
     pub(super) fn lost_nodes(&self) -> BTreeMap<NodeId, Time> {
-        self.crashed_nodes().into_iter().chain(self.boot.missing()).collect()
+        self.crashed_nodes().into_iter().chain(self.boot.missing_nodes()).collect()
     }
 
     /// Whether a task's state lets an isolated retry begin: a peer has a copy, there is nothing to copy, or no peer has
     /// accepted the copy for a failure timeout.
-    fn is_safe_from_crash(&self, local: &Local) -> bool {
+    fn is_state_safe(&self, local: &Local) -> bool {
         let is_here = matches!(local.activity, Activity::Running | Activity::Kept(_));
         !is_here
             || local.latest.is_none()

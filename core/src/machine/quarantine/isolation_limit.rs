@@ -19,7 +19,7 @@ impl Task {
         let Some(local) = self.local.as_deref() else { return false };
         let deaths = &local.draft.deaths;
         // Losing the only copy of every task's state is worse than a wait, which the operator can see.
-        let is_too_risky = env.is_last_copy() && deaths.have_similar_lifetimes();
+        let is_too_risky = env.is_last_survivor() && deaths.have_similar_lifetimes();
         if is_too_risky || local.draft.is_likely_poison() || planted(Bug::BystandersWait) {
             self.blame.retry_deadline = None;
             return false;
@@ -49,7 +49,7 @@ impl Task {
 
 impl Env {
     /// Whether this is the last of three or more nodes, and neither a disk nor a store would outlive its process.
-    pub(super) fn is_last_copy(&self) -> bool {
+    pub(super) fn is_last_survivor(&self) -> bool {
         self.staying_peer_count() == 0
             && !self.states_survive_crash()
             && self.lost_nodes().len() > 1

@@ -34,13 +34,13 @@ impl Task {
         self.forgive_after_handover();
         let untried =
             self.local.as_deref().is_some_and(|local| self.crashed_on_untried_revision(local));
-        self.edit_local(|local| local.loop_state.is_untried = untried);
+        self.edit_local(|local| local.loop_state.is_revision_untried = untried);
         let has_run =
             self.local.as_deref().is_some_and(|local| local.loop_state.start_epoch.is_some());
         match self.crash_status(env) {
             CrashStatus::Quarantined => {
                 self.record_command_version();
-                self.keep_as(env, StoppedPhase::QUARANTINED, String::new());
+                self.suspend_as(env, StoppedPhase::QUARANTINED, String::new());
                 return true;
             }
             // A suspect that stopped only to be reconciled has already run here without crashing this process.
@@ -53,7 +53,7 @@ impl Task {
 
     /// Quarantines a task that the external store has found to be a poison task. The task counts as having crashed this
     /// revision in an isolated retry, so `resume` or another revision tries it again.
-    pub(super) fn quarantine_for_store(&mut self, env: &mut Env, why: String) {
+    pub(super) fn quarantine_by_store(&mut self, env: &mut Env, why: String) {
         let (node, revision) =
             (env.config.me.node.clone(), revision_hash(&env.config.record.revision));
         self.edit_local(|local| {
@@ -75,17 +75,17 @@ impl Task {
     }
 
     /// Restarts the task's running time: time spent waiting for the external store does not show that it is harmless.
-    pub(super) fn on_granted(&mut self, env: &Env) {
+    pub(super) fn on_row_granted(&mut self, env: &Env) {
         self.edit_local(|local| local.loop_state.started_at = env.now.at);
     }
 
     pub(super) fn evaluate_quarantine(&mut self, env: &mut Env) {
         self.evaluate_isolated_retry(env);
-        self.evaluate_quarantined(env);
+        self.retry_on_new_revision(env);
     }
 
     /// Returns whether the parked task has to wait for its isolated retry.
-    pub(super) fn waits_for_retry(&mut self, env: &mut Env) -> bool {
+    pub(super) fn queue_if_suspect(&mut self, env: &mut Env) -> bool {
         let waits = self.is_suspect(env) && !self.is_too_late_for_retry(env);
         if waits {
             env.queue_for_retry(&self.name);
@@ -94,7 +94,7 @@ impl Task {
     }
 
     /// A suspect that resumes without its isolated retry needs none until its next crash.
-    pub(super) fn stop_waiting_for_retry(&mut self, env: &mut Env, purpose: Purpose) {
+    pub(super) fn dequeue_suspect(&mut self, env: &mut Env, purpose: Purpose) {
         env.isolated_retries.queued.remove(&self.name);
         if purpose == Purpose::Run && self.is_suspect(env) {
             self.edit_local(|local| local.draft.deaths.waive_retry(local.draft.epoch.next()));
@@ -104,21 +104,21 @@ impl Task {
 
     /// Whether a suspect waits without a deadline, until another node joins.
     pub(super) fn needs_node_for_retry(&self, env: &Env) -> bool {
-        env.is_last_copy() && self.blame.retry_deadline.is_none()
+        env.is_last_survivor() && self.blame.retry_deadline.is_none()
     }
 }
 
 impl Machine {
     pub(super) fn tick_quarantine(&mut self) {
-        self.start_next_retry();
+        self.start_next_suspect();
         self.warn_of_frequent_deaths();
     }
 
     /// Returns whether an isolated retry had ended.
-    pub(super) fn start_due_retry(&mut self) -> bool {
+    pub(super) fn start_suspect_if_due(&mut self) -> bool {
         let is_due = std::mem::take(&mut self.env.isolated_retries.is_next_due);
         if is_due {
-            self.start_next_retry();
+            self.start_next_suspect();
         }
         is_due
     }
@@ -133,11 +133,11 @@ impl Blame {
 
 impl IsolatedRetries {
     /// Called when the task in this node's isolated retry has committed.
-    pub(super) const fn on_passed(&mut self) {
+    pub(super) const fn on_retry_passed(&mut self) {
         self.is_next_due = true;
     }
 
     pub(super) fn on_quarantined(&mut self, name: &Name, now: Time) {
-        self.quarantined.entry(name.clone()).or_insert(now);
+        self.quarantined_at.entry(name.clone()).or_insert(now);
     }
 }

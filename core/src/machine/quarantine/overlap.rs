@@ -43,16 +43,16 @@ impl Machine {
         self.env.isolated_retries.queued.remove(&name);
         if self.update(&name, |task, env| task.start_suspect(env, Purpose::Run)) {
             self.env.isolated_retries.expected_crash_at = Some(expected);
-            self.env.isolated_retries.started_early.push_back((name, turn));
+            self.env.isolated_retries.early_starters.push_back((name, turn));
         }
     }
 
     pub(super) fn pass_isolated_retry_on(&mut self) {
-        while let Some((name, turn)) = self.env.isolated_retries.started_early.front().cloned() {
+        while let Some((name, turn)) = self.env.isolated_retries.early_starters.front().cloned() {
             if self.env.now.at < turn {
                 return self.env.set_alarm(&name, turn);
             }
-            self.env.isolated_retries.started_early.pop_front();
+            self.env.isolated_retries.early_starters.pop_front();
             self.end_current_retry();
             self.update(&name, Task::take_over_isolated_retry);
         }
@@ -64,7 +64,7 @@ impl Task {
         let Some(local) = self.local.as_deref_mut() else { return };
         if matches!(local.activity, Activity::Running)
             && local.draft.is_blamed()
-            && !local.draft.resting
+            && !local.draft.is_waiting
         {
             local.set_isolated_retry(true);
             env.isolated_retries.begin(&self.name, env.isolated_retries.expected_crash_at);
@@ -76,7 +76,7 @@ impl Task {
 impl Env {
     /// Schedules [`Machine::pass_isolated_retry_on`] if this task is the next to take over the isolated retry.
     pub(super) fn schedule_retry_turn(&mut self, name: &Name) {
-        let next: Option<&(Name, Time)> = self.isolated_retries.started_early.front();
+        let next: Option<&(Name, Time)> = self.isolated_retries.early_starters.front();
         match next.filter(|(next, _)| next == name) {
             Some((_, turn)) if self.now.at < *turn => self.set_alarm(name, *turn),
             Some(_) => self.isolated_retries.is_next_due = true,

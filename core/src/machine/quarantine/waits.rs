@@ -12,17 +12,17 @@ use crate::planted::{Bug, planted};
 
 impl Task {
     /// `resting` is true when the task begins to wait, and false when it asks to leave its wait.
-    pub(crate) fn on_resting(&mut self, env: &mut Env, epoch: Epoch, resting: bool) {
+    pub(crate) fn on_wait_changed(&mut self, env: &mut Env, epoch: Epoch, resting: bool) {
         let Some(local) = self.local.as_deref_mut().filter(|it| it.is_loop_epoch(epoch)) else {
             return;
         };
         if !resting {
             return self.leave_wait(env);
         }
-        if local.draft.resting || !local.draft.is_blamed() || planted(Bug::BystandersWait) {
+        if local.draft.is_waiting || !local.draft.is_blamed() || planted(Bug::BystandersWait) {
             return;
         }
-        local.draft.resting = true;
+        local.draft.is_waiting = true;
         if local.draft.deaths.is_in_isolated_retry() {
             // Let another suspect have its turn. The isolated retry can start again when the task wakes.
             return self.end_isolated_retry(env);
@@ -34,14 +34,14 @@ impl Task {
     fn leave_wait(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref_mut() else { return };
         local.loop_state.is_waking = true;
-        if !std::mem::take(&mut local.draft.resting) {
+        if !std::mem::take(&mut local.draft.is_waiting) {
             return self.wake(env);
         }
         (local.loop_state.woke_at, local.loop_state.progressed_at) = (env.now.at, env.now.at);
         self.blame.retry_deadline = None;
         // An isolated retry at the task's start cannot find a crash that a message causes.
         let begins_retry = self.needs_retry_when_awake()
-            && env.isolated_retries.current.is_none()
+            && env.isolated_retries.current_task.is_none()
             && env.may_begin_isolated_retry();
         if begins_retry {
             self.edit_local(|local| local.set_isolated_retry(true));
@@ -63,7 +63,7 @@ impl Task {
     }
 
     /// Without replicas, wakes the task once the disk records the wake for this node's next process.
-    pub(super) fn wake_if_alone(&mut self, env: &mut Env) {
+    pub(super) fn wake_if_no_replicas(&mut self, env: &mut Env) {
         let is_waking = self.local.as_deref().is_some_and(|local| local.loop_state.is_waking);
         if is_waking && self.replica_targets(env).is_empty() {
             self.wake(env);
@@ -73,7 +73,10 @@ impl Task {
     pub(crate) fn wake(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref_mut() else { return };
         if std::mem::take(&mut local.loop_state.is_waking) {
-            env.push(Action::Wake { name: self.name.clone(), is_blamed: local.draft.is_blamed() });
+            env.push(Action::EndWait {
+                name: self.name.clone(),
+                is_blamed: local.draft.is_blamed(),
+            });
         }
     }
 }

@@ -26,7 +26,7 @@ impl Task {
 
     /// Whether the tombstone of an earlier sleep overrides the claim of the task that runs here, as can happen after a
     /// stall. The external store lets such a task run, but the peers drop its claim as late gossip.
-    pub(crate) fn is_hidden_by_sleep(&self, env: &Env) -> bool {
+    pub(crate) fn has_stale_sleep_tombstone(&self, env: &Env) -> bool {
         let running =
             self.local.as_deref().filter(|local| matches!(local.activity, Activity::Running));
         let Some(local) = running.filter(|_| self.is_in_ledger(env)) else { return false };
@@ -34,7 +34,7 @@ impl Task {
             sleep.phase == Phase::Released
                 && sleep.run.uuid == local.draft.run.uuid
                 && sleep.age > env.now.at.since(local.loop_state.started_at)
-                && sleep.covers(&local.claim())
+                && sleep.covers_claim(&local.claim())
         })
     }
 
@@ -64,10 +64,10 @@ impl Task {
         self.answer_callers(env, Ok(run));
         // Do not publish the release, because a peer would take the task over.
         self.edit_local(|local| local.activity = Activity::closed(FinalPhase::RELEASED));
-        let Some(mut tombstone) = self.tombstone(env) else { return };
+        let Some(mut tombstone) = self.make_tombstone(env) else { return };
         tombstone.body.iter_mut().for_each(|body| body.progress.clone_from(&progress));
         self.retire(env, tombstone);
         // Send the tombstone at once, or peers would see the stopped claim in the next datagram and take the task over.
-        env.send_retired();
+        env.flush_tombstones();
     }
 }

@@ -18,10 +18,10 @@ impl Task {
             return;
         };
         let earlier =
-            local.draft.failed_attempts.take().filter(|failed| !failed.is_before(backoff.seq));
+            local.draft.failed_attempts.take().filter(|failed| !failed.is_resolved_by(backoff.seq));
         let nodes = earlier.map(|failed| failed.nodes).unwrap_or_default();
         local.draft.failed_attempts =
-            Some(Box::new(FailedAttempts { times, nodes, delay: Some(backoff) }));
+            Some(Box::new(FailedAttempts { count: times, nodes, delay: Some(backoff) }));
         self.publish(env);
         self.store_run_record(env);
     }
@@ -36,7 +36,7 @@ impl Task {
             claims.filter_map(|it| it.failed_attempts.as_deref()).chain(stored.map(|(_, it)| it));
         let order = |failed: &FailedAttempts| {
             let RetryDelay { seq, began_ms, .. } = failed.delay.as_ref()?;
-            Some((*seq, failed.times, *began_ms, failed.nodes.len()))
+            Some((*seq, failed.count, *began_ms, failed.nodes.len()))
         };
         all.filter(|it| it.delay.is_some()).max_by_key(|it| order(it)).cloned().map(Box::new)
     }
@@ -46,16 +46,16 @@ impl Task {
         let last = self.local.as_deref().and_then(|local| self.last_backoff(local.draft.run));
         self.edit_local(|local| {
             let known = local.draft.failed_attempts.take();
-            local.draft.failed_attempts = match last.filter(|failed| !failed.is_before(seq)) {
+            local.draft.failed_attempts = match last.filter(|failed| !failed.is_resolved_by(seq)) {
                 // Keep a higher failure count that an older release has passed on without a backoff.
                 Some(last)
                     if known
                         .as_ref()
-                        .is_some_and(|it| it.delay.is_none() && it.times > last.times) =>
+                        .is_some_and(|it| it.delay.is_none() && it.count > last.count) =>
                 {
                     known
                 }
-                last => last.or(known).filter(|failed| !failed.is_before(seq)),
+                last => last.or(known).filter(|failed| !failed.is_resolved_by(seq)),
             };
         });
     }
@@ -63,7 +63,7 @@ impl Task {
 
 impl FailedAttempts {
     /// Whether the failing step is known to have succeeded once `seq` steps are done.
-    pub(crate) fn is_before(&self, seq: u64) -> bool {
+    pub(crate) fn is_resolved_by(&self, seq: u64) -> bool {
         self.delay.as_ref().is_some_and(|backoff| backoff.seq < seq)
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::branch::{Header, Position};
 use crate::ids::{Name, SessionId};
-use crate::machine::begin::recover::transfer_time;
+use crate::machine::begin::recover::transfer_timeout;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::time::Time;
@@ -30,11 +30,11 @@ pub(crate) struct Backpressure(BTreeMap<SessionId, [SendQueue; 2]>);
 
 #[derive(Clone, Debug, Default)]
 struct SendQueue {
-    sent: VecDeque<SentCheckpoint>,
-    sent_bytes: u64,
-    narrowed_by: usize,
+    in_flight: VecDeque<SentCheckpoint>,
+    in_flight_bytes: u64,
+    window_reduction: usize,
     unsent: BTreeMap<Name, (Header, Bytes)>,
-    order: VecDeque<Name>,
+    unsent_order: VecDeque<Name>,
 }
 
 #[derive(Clone, Debug)]
@@ -42,29 +42,30 @@ struct SentCheckpoint {
     name: Name,
     position: Position,
     len: u64,
-    at: Time,
+    sent_at: Time,
     /// At this time an unanswered checkpoint counts as lost, and leaves the window.
-    expires: Time,
+    expires_at: Time,
 }
 
 impl SendQueue {
     fn has_capacity(&self) -> bool {
-        self.sent.len() + self.narrowed_by < MAX_WINDOW && self.sent_bytes < MAX_WINDOW_BYTES
+        self.in_flight.len() + self.window_reduction < MAX_WINDOW
+            && self.in_flight_bytes < MAX_WINDOW_BYTES
     }
 
-    fn next(&mut self) -> Option<(Header, Bytes)> {
-        let name = self.has_capacity().then(|| self.order.pop_front())??;
+    fn pop_sendable(&mut self) -> Option<(Header, Bytes)> {
+        let name = self.has_capacity().then(|| self.unsent_order.pop_front())??;
         self.unsent.remove(&name)
     }
 
     /// Takes the first matching checkpoint out of the window, and adapts the window's size. False if none matches.
-    fn release(&mut self, now: Time, matches: impl Fn(&SentCheckpoint) -> bool) -> bool {
-        let sent = self.sent.iter().position(matches).and_then(|at| self.sent.remove(at));
+    fn remove_in_flight(&mut self, now: Time, matches: impl Fn(&SentCheckpoint) -> bool) -> bool {
+        let sent = self.in_flight.iter().position(matches).and_then(|at| self.in_flight.remove(at));
         let Some(sent) = sent else { return false };
-        self.sent_bytes -= sent.len;
-        self.narrowed_by = match now.since(sent.at) > SLOW_ANSWER_THRESHOLD {
-            true => (self.narrowed_by + 1).min(MAX_WINDOW - MIN_WINDOW),
-            false => self.narrowed_by.saturating_sub(1),
+        self.in_flight_bytes -= sent.len;
+        self.window_reduction = match now.since(sent.sent_at) > SLOW_ANSWER_THRESHOLD {
+            true => (self.window_reduction + 1).min(MAX_WINDOW - MIN_WINDOW),
+            false => self.window_reduction.saturating_sub(1),
         };
         true
     }
@@ -72,7 +73,7 @@ impl SendQueue {
 
 impl Backpressure {
     /// Returns true if the checkpoint may be sent now. Otherwise queues it.
-    pub(crate) fn admit(
+    pub(crate) fn admit_or_queue(
         &mut self,
         now: Time,
         to: &SessionId,
@@ -83,38 +84,38 @@ impl Backpressure {
             &mut self.0.entry(to.clone()).or_default()[usize::from(header.len > SMALL_STATE_BYTES)];
         let (name, is_open) = (header.name.clone(), queue.has_capacity());
         if is_open {
-            queue.sent_bytes += header.len;
-            let expires = now + transfer_time(queue.sent_bytes) * 2;
-            queue.sent.push_back(SentCheckpoint {
+            queue.in_flight_bytes += header.len;
+            let expires = now + transfer_timeout(queue.in_flight_bytes) * 2;
+            queue.in_flight.push_back(SentCheckpoint {
                 name,
                 position: header.position,
                 len: header.len,
-                at: now,
-                expires,
+                sent_at: now,
+                expires_at: expires,
             });
         } else if queue.unsent.insert(name.clone(), (header.clone(), state.clone())).is_none() {
-            queue.order.push_back(name);
+            queue.unsent_order.push_back(name);
         }
-        debug_assert_eq!(queue.order.len(), queue.unsent.len());
+        debug_assert_eq!(queue.unsent_order.len(), queue.unsent.len());
         is_open
     }
 
     pub(crate) fn on_answer(&mut self, now: Time, by: &SessionId, name: &Name, position: Position) {
         let mut queues = self.0.get_mut(by).into_iter().flatten();
         _ = queues.any(|queue| {
-            queue.release(now, |sent| sent.position == position && sent.name == *name)
+            queue.remove_in_flight(now, |sent| sent.position == position && sent.name == *name)
         });
     }
 
     /// Whether a checkpoint of the task waits for the peer, or is on its way there.
     pub(crate) fn has_pending(&self, to: &SessionId, name: &Name) -> bool {
         self.0.get(to).into_iter().flatten().any(|queue| {
-            queue.unsent.contains_key(name) || queue.sent.iter().any(|sent| sent.name == *name)
+            queue.unsent.contains_key(name) || queue.in_flight.iter().any(|sent| sent.name == *name)
         })
     }
 
-    fn is_sent(&self, to: &SessionId, header: &Header) -> bool {
-        let mut sent = self.0.get(to).into_iter().flatten().flat_map(|queue| &queue.sent);
+    fn is_in_flight(&self, to: &SessionId, header: &Header) -> bool {
+        let mut sent = self.0.get(to).into_iter().flatten().flat_map(|queue| &queue.in_flight);
         sent.any(|sent| sent.position == header.position && sent.name == header.name)
     }
 
@@ -129,8 +130,8 @@ impl Backpressure {
         self.0.remove(peer);
     }
 
-    fn next(&mut self, to: &SessionId) -> Option<(Header, Bytes)> {
-        self.0.get_mut(to)?.iter_mut().find_map(SendQueue::next)
+    fn pop_sendable(&mut self, to: &SessionId) -> Option<(Header, Bytes)> {
+        self.0.get_mut(to)?.iter_mut().find_map(SendQueue::pop_sendable)
     }
 }
 
@@ -140,16 +141,17 @@ impl Task {
         let Some(local) = &self.local else { return false };
         let copies = &local.replicas.copies;
         let holders = copies.to.iter().filter(|to| {
-            copies.has(to, header.position)
-                || (env.backpressure.is_sent(to, header) && !env.unresponsive.contains(to))
+            copies.has_acked(to, header.position)
+                || (env.backpressure.is_in_flight(to, header)
+                    && !env.unresponsive.is_unresponsive(to))
         });
-        self.spread(env).covers(holders, peer)
+        self.replica_picker(env).covers(holders, peer)
     }
 }
 
 impl Machine {
     pub(crate) fn send_waiting_checkpoints(&mut self, to: &SessionId) {
-        while let Some((header, state)) = self.env.backpressure.next(to) {
+        while let Some((header, state)) = self.env.backpressure.pop_sendable(to) {
             self.update(&header.name, |task, env| {
                 // In a hurried drain, one copy of every state is worth more than two copies of half of them.
                 if !(env.is_short_of_time() && task.has_other_copy(env, &header, to)) {
@@ -164,13 +166,13 @@ impl Machine {
         self.env.backpressure.0.retain(|peer, queues| {
             let now = self.env.now.at.back(self.env.members.extra_timeout(peer));
             for queue in queues.iter_mut() {
-                while queue.release(now, |sent| sent.expires <= now) {}
+                while queue.remove_in_flight(now, |sent| sent.expires_at <= now) {}
                 // A narrow window favours handover offers, but a drain that is short of time puts checkpoints first.
                 if is_short_of_time {
-                    queue.narrowed_by = 0;
+                    queue.window_reduction = 0;
                 }
             }
-            queues.iter().any(|queue| !queue.sent.is_empty() || !queue.unsent.is_empty())
+            queues.iter().any(|queue| !queue.in_flight.is_empty() || !queue.unsent.is_empty())
         });
         for peer in self.env.backpressure.0.keys().cloned().collect::<Vec<_>>() {
             self.send_waiting_checkpoints(&peer);

@@ -22,7 +22,7 @@ struct Family {
     /// The parent's children, and the further descendants that its cancel reaches.
     descendants: BTreeSet<Name>,
     /// The parent has failed, and was moved to a second name to free its own for the next run (Rule 33).
-    is_set_aside: bool,
+    is_parent_set_aside: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl Families {
 }
 
 /// A task's parent, and its further ancestors whose cancel reaches it.
-fn families_of(name: &Name) -> impl Iterator<Item = Parent> {
+fn ancestors_of(name: &Name) -> impl Iterator<Item = Parent> {
     let parent = family::parent_of(name).map(|(parent, _)| parent);
     let further = parent.is_some().then(|| family::attached_ancestors(name).skip(1));
     parent.into_iter().chain(further.into_iter().flatten())
@@ -51,15 +51,17 @@ fn families_of(name: &Name) -> impl Iterator<Item = Parent> {
 
 impl Env {
     pub(crate) fn add_child(&mut self, name: &Name) {
-        for parent in families_of(name) {
+        for parent in ancestors_of(name) {
             let family = self.families.0.entry(parent.clone()).or_insert_with(|| {
-                self.agenda.dirty.extend([aside::name(&parent.name, parent.run), parent.name]);
+                self.agenda
+                    .dirty
+                    .extend([aside::new_name(&parent.name, parent.run_tag), parent.name]);
                 let state = ParentState::Unknown(self.now.at);
                 Family {
                     parent_state: state,
                     is_cancelled: false,
                     descendants: BTreeSet::new(),
-                    is_set_aside: false,
+                    is_parent_set_aside: false,
                 }
             });
             family.descendants.insert(name.clone());
@@ -67,7 +69,7 @@ impl Env {
     }
 
     pub(crate) fn remove_child(&mut self, name: &Name) {
-        for parent in families_of(name) {
+        for parent in ancestors_of(name) {
             let Some(family) = self.families.0.get_mut(&parent) else { continue };
             family.descendants.remove(name);
             if family.descendants.is_empty() {
@@ -84,7 +86,7 @@ impl Env {
 
     /// Whether any run of a name has descendants that are known here.
     pub(crate) fn has_children(&self, name: &Name) -> bool {
-        let of = |run| Parent { name: name.clone(), run };
+        let of = |run| Parent { name: name.clone(), run_tag: run };
         self.families.0.range(of(0)..=of(u32::MAX)).next().is_some()
             || aside::as_parent(name).is_some_and(|it| self.families.0.contains_key(&it))
     }
@@ -102,17 +104,17 @@ impl Env {
 
 impl Task {
     /// Records this task's state as a parent, and schedules an evaluation of its descendants if that state has changed.
-    pub(crate) fn evaluate_children(&mut self, env: &mut Env) {
+    pub(crate) fn update_families(&mut self, env: &mut Env) {
         if env.families.0.is_empty() {
             return;
         }
-        let of = |run| Parent { name: self.name.clone(), run };
+        let of = |run| Parent { name: self.name.clone(), run_tag: run };
         let families = env.families.0.range(of(0)..=of(u32::MAX));
         let parents =
             families.map(|(parent, _)| parent.clone()).chain(aside::as_parent(&self.name));
         for parent in Vec::from_iter(parents) {
             let Some(before) = self.recorded_parent_state(env, &parent) else { continue };
-            let (state, is_cancelled) = self.state_as_parent(env, parent.run, before);
+            let (state, is_cancelled) = self.state_as_parent(env, parent.run_tag, before);
             if let Some(family) = env.families.0.get_mut(&parent)
                 && (state != before || (is_cancelled && !family.is_cancelled))
             {
@@ -127,10 +129,10 @@ impl Task {
     fn recorded_parent_state(&self, env: &mut Env, parent: &Parent) -> Option<ParentState> {
         let run = self.claims.owner().map(|claim| claim.run);
         let run = run.or_else(|| Some(env.tombstone(&self.name)?.run));
-        let has_run = run.is_some_and(|run| family::tag(run) == parent.run);
+        let has_run = run.is_some_and(|run| family::tag(run) == parent.run_tag);
         let (family, is_second) = (env.families.0.get_mut(parent)?, parent.name != self.name);
-        family.is_set_aside |= is_second && has_run;
-        (has_run || family.is_set_aside == is_second).then_some(family.parent_state)
+        family.is_parent_set_aside |= is_second && has_run;
+        (has_run || family.is_parent_set_aside == is_second).then_some(family.parent_state)
     }
 
     /// Returns the present state of the parent's run, and whether that run is cancelled.
@@ -145,7 +147,7 @@ impl Task {
         let retired = retired.map(|tombstone| tombstone.claim());
         let claim = retired.as_ref().or(self.claims.owner());
         let claim = claim.filter(|claim| family::tag(claim.run) == run);
-        let is_expired = retired.as_ref().map_or(!self.is_retained(env), |end| end.expired);
+        let is_expired = retired.as_ref().map_or(!self.is_retained(env), |end| end.output_expired);
         let is_cancelled = self
             .command
             .as_deref()
@@ -175,7 +177,7 @@ impl Task {
     }
 
     /// Cancels this child task once its parent is cancelled. If the parent has ended, the next ancestor counts.
-    pub(crate) fn evaluate_parent(&mut self, env: &mut Env) {
+    pub(crate) fn follow_parent_cancel(&mut self, env: &mut Env) {
         let own = self.active_local().map(|local| local.draft.run);
         let Some(run) = own.or_else(|| self.own_failure_with_undos(env)) else { return };
         let follows = family::attached_ancestors(&self.name)

@@ -12,7 +12,7 @@ use crate::pauses::RunPauses;
 use crate::record::NodeState;
 
 /// How many answered commands an owner remembers, to recognize one that is sent again.
-const MAX_ANSWERED: usize = 8;
+const MAX_ANSWERED_COMMANDS: usize = 8;
 
 /// The run that a command is for, as far as this node knows.
 pub(super) enum CommandTarget {
@@ -37,7 +37,7 @@ impl Task {
         }
         let result = match self.command_target(env, run, run_command) {
             CommandTarget::Live(run, _) => {
-                let command = match self.command_for(run, run_command) {
+                let command = match self.command_to_write(run, run_command) {
                     Some(run_command) if !run_command.is_cancel() && self.is_cancelled(run) => None,
                     Some(run_command) => Some(self.write_command(env, run, run_command)),
                     None => self.command_of(run).cloned(),
@@ -51,7 +51,7 @@ impl Task {
             CommandTarget::Ended(_, Phase::Cancelled) => Err(CallError::Cancelled),
             CommandTarget::Ended(..) => Err(CallError::Ended),
             CommandTarget::Superseded => Err(CallError::Superseded),
-            CommandTarget::Unknown => Err(CallError::Unknown),
+            CommandTarget::Unknown => Err(CallError::UnknownName),
         };
         env.reply_to(Caller::Here(call), result);
     }
@@ -64,7 +64,8 @@ impl Task {
         run_command: RunCommand,
     ) -> CommandTarget {
         let retired = self.last_tombstone(env).map(|it| it.claim());
-        let holder = retired.as_ref().filter(|it| it.phase.is_terminal()).or(self.claims.holder());
+        let holder =
+            retired.as_ref().filter(|it| it.phase.is_terminal()).or(self.claims.addressee());
         match (holder, run) {
             (Some(holder), Some(run)) if run.is_replaced_by(holder.run) => {
                 CommandTarget::Superseded
@@ -126,7 +127,7 @@ impl Task {
         let next = self.command_of(run).map_or(0, |known| known.version).saturating_add(1);
         let version = next.max(lowest);
         let (name, writer) = (self.name.clone(), env.config.me.clone());
-        let pauses = self.pauses_of(run).after(run_command, env.now.wall_ms);
+        let pauses = self.pauses_of(run).after_command(run_command, env.now.wall_ms);
         let mut log = self.commands(env, run);
         if !logged.is_empty() {
             log.push(logged, env.now.wall_ms);
@@ -162,7 +163,8 @@ impl Task {
         // The sender repeats a command whose answer is slow, and may get that answer meanwhile.
         let is_new = is_owner && !is_repeated;
         if is_new {
-            let earlier = self.rare.answered_commands.iter().take(MAX_ANSWERED - 1).cloned();
+            let earlier =
+                self.rare.answered_commands.iter().take(MAX_ANSWERED_COMMANDS - 1).cloned();
             self.rare.answered_commands = [command].into_iter().chain(earlier).collect();
         }
         let wins = |known: &&DesiredState| {
@@ -203,7 +205,7 @@ impl Task {
         let name = command.name.clone();
         let newer = match self.command.as_deref() {
             Some(known) => command.replaces(known),
-            None => self.is_known() || env.has_name_capacity(env.known.remembered),
+            None => self.counts_as_name() || env.has_name_capacity(env.known.record_count),
         };
         if newer {
             // The first node in the name's rendezvous order publishes it too, in case the caller's node exits.
@@ -271,7 +273,7 @@ impl Task {
                 let lost = local.parking.as_ref().is_some_and(|parking| parking.is_state_lost);
                 let was_quarantined = local.needs_isolated_retry();
                 if was_quarantined && !self.may_take(env, &local.spec, self.state_version(local)) {
-                    let why = self.why_kept(env, local);
+                    let why = self.why_parked(env, local);
                     self.edit_local(Local::lift_quarantine);
                     return self.park(env, false, &why);
                 }
@@ -313,7 +315,7 @@ impl Task {
             // It also lets a task that is suspected of crashing its process skip its isolated retry.
             Phase::Parked { until_resumed: false } => {
                 let unread = local.draft.unreadable_by.is_some();
-                (unread && self.is_resumed(&local.spec, local.draft.parked_at_version))
+                (unread && self.is_resumed_since(&local.spec, local.draft.parked_at_version))
                     || (self.is_suspect(env) && has_newer_command())
             }
             _ => false,

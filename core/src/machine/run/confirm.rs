@@ -14,7 +14,7 @@ use crate::placement;
 use crate::time::Time;
 
 /// The call number that marks the library's own commands, which need no answer.
-const OWN_CALL: u64 = 0;
+const INTERNAL_CALL: u64 = 0;
 
 /// The last command that was given on this node, while callers wait for its confirmation.
 #[derive(Clone, Debug)]
@@ -29,28 +29,28 @@ pub(crate) struct UnconfirmedCommand {
     has_reached_owner: bool,
     /// This node's disk has the command.
     is_stored: bool,
-    rounds: u32,
-    next_round: Time,
+    failed_rounds: u32,
+    next_round_at: Time,
 }
 
 impl UnconfirmedCommand {
-    fn new(env: &Env, desired: DesiredState) -> Self {
+    fn new(env: &Env, command: DesiredState) -> Self {
         Self {
-            command: desired,
+            command,
             callers: Vec::new(),
             sent_to: BTreeSet::new(),
             holders: BTreeSet::new(),
             has_reached_owner: false,
             is_stored: false,
-            rounds: 0,
-            next_round: env.now.at + env.config.timing.gossip_interval,
+            failed_rounds: 0,
+            next_round_at: env.now.at + env.config.timing.gossip_interval,
         }
     }
 
     /// Sends the command to the owner and, until a second node has it, to one peer (to all after the first round).
     fn send(&mut self, env: &mut Env, owner: Option<&SessionId>) {
         let has_second = self.holders.iter().any(|it| Some(it) != owner && env.is_live_peer(it));
-        let extra_peers = match (has_second, self.rounds) {
+        let extra_peers = match (has_second, self.failed_rounds) {
             (true, _) => 0,
             (false, 0) => 1,
             (false, _) => usize::MAX,
@@ -63,7 +63,7 @@ impl UnconfirmedCommand {
         env.send_all(&to, &Message::Command { desired: self.command.clone() });
     }
 
-    fn is_safe(&self, env: &Env, owner: &SessionId, needs_disk: bool) -> bool {
+    fn survives_a_crash(&self, env: &Env, owner: &SessionId, needs_disk: bool) -> bool {
         if !self.holders.contains(owner) || env.members.is_gone(owner) {
             return false;
         }
@@ -73,7 +73,7 @@ impl UnconfirmedCommand {
             return is_remote || self.is_stored || !needs_disk;
         }
         // This node is the last choice for the second copy, because a caller often exits next.
-        peers.any(|it| self.holders.contains(it)) || (is_remote && self.rounds > 0)
+        peers.any(|it| self.holders.contains(it)) || (is_remote && self.failed_rounds > 0)
     }
 
     fn answer(self, env: &mut Env, result: &Result<(), CallError>) {
@@ -93,7 +93,7 @@ impl Task {
     /// Sends a command that this node has just written, and lets its caller wait for the confirmation.
     pub(super) fn spread_command(&mut self, env: &mut Env, call: u64, desired: DesiredState) {
         let mut command = UnconfirmedCommand::new(env, desired);
-        if call == OWN_CALL {
+        if call == INTERNAL_CALL {
             let owner = self.owner_for(env, &command.command);
             return command.send(env, owner.as_ref());
         }
@@ -197,13 +197,13 @@ impl Task {
             }
             CommandTarget::Live(run, owner) => {
                 let is_here = owner.as_ref() == Some(&env.config.me);
-                let is_round_over = env.now.at >= command.next_round;
+                let is_round_over = env.now.at >= command.next_round_at;
                 let is_overruled =
                     self.command_of(run).is_none_or(|known| !known.command.fulfils(run_command));
                 if is_overruled && !command.has_reached_owner && (is_here || is_round_over) {
                     // In the first round, the overruling command is an earlier one that this node had missed. Later it
                     // may be a newer one, which must not be overwritten.
-                    if command.rounds > 0 && !is_here {
+                    if command.failed_rounds > 0 && !is_here {
                         return Some(Err(CallError::Unconfirmed));
                     }
                     (command.command, command.is_stored) =
@@ -216,13 +216,16 @@ impl Task {
                     command.has_reached_owner = true;
                 }
                 if is_round_over {
-                    command.rounds += 1;
+                    command.failed_rounds += 1;
                     let interval = env.config.timing.gossip_interval;
-                    command.next_round = env.now.at + interval * command.rounds.min(4);
+                    command.next_round_at = env.now.at + interval * command.failed_rounds.min(4);
                     command.sent_to.clear();
                 }
                 let needs_disk = env.config.durable && self.active_local().is_some();
-                if owner.as_ref().is_some_and(|owner| command.is_safe(env, owner, needs_disk)) {
+                if owner
+                    .as_ref()
+                    .is_some_and(|owner| command.survives_a_crash(env, owner, needs_disk))
+                {
                     return Some(Ok(()));
                 }
                 command.send(env, owner.as_ref());
@@ -237,7 +240,7 @@ impl Task {
             CommandTarget::Ended(_, Phase::Cancelled) => CallError::Cancelled,
             CommandTarget::Ended(..) => CallError::Ended,
             CommandTarget::Superseded => CallError::Superseded,
-            CommandTarget::Unknown => CallError::Unknown,
+            CommandTarget::Unknown => CallError::UnknownName,
         };
         // The run is over, so a command that its owner had in time needs no second copy.
         Some(if command.has_reached_owner { Ok(()) } else { Err(refusal) })
@@ -245,7 +248,7 @@ impl Task {
 }
 
 impl Machine {
-    pub(crate) fn tick_commands(&mut self) {
+    pub(crate) fn tick_unconfirmed_commands(&mut self) {
         for name in std::mem::take(&mut self.env.agenda.unconfirmed_commands) {
             self.update(&name, |task, env| {
                 if let Some(command) = task.take_unconfirmed() {

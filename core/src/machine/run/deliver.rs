@@ -51,13 +51,13 @@ impl Task {
         rare.drain_copy.as_deref_mut().into_iter().chain(pending)
     }
 
-    /// Sends a checkpoint to all its receivers, as soon as its bytes are in memory. A successful [`Action::Load`] ends
+    /// Sends a checkpoint to all its receivers, as soon as its bytes are in memory. A successful [`Action::LoadState`] ends
     /// in [`Task::on_loaded`], which calls [`Task::deliver_loaded`].
-    pub(crate) fn deliver(&mut self, env: &mut Env, header: Header) {
+    pub(crate) fn deliver_checkpoint(&mut self, env: &mut Env, header: Header) {
         let local = self.local.as_deref().filter(|local| local.latest.as_deref() == Some(&header));
-        match local.and_then(|local| local.latest_bytes.clone()) {
+        match local.and_then(|local| local.latest_state.clone()) {
             Some(state) => self.deliver_loaded(env, &header, &state),
-            None => env.push(Action::Load { header }),
+            None => env.push(Action::LoadState { header }),
         }
     }
 
@@ -85,11 +85,14 @@ impl Task {
                 )
         });
         for (to, claim) in self.receivers_of(header).into_iter().filter(|(to, _)| test(to)) {
-            if may_wait && !env.backpressure.admit(env.now.at, &to, header, state) {
+            if may_wait && !env.backpressure.admit_or_queue(env.now.at, &to, header, state) {
                 continue;
             }
             let (spec, header, state) = (spec.clone(), header.clone(), state.clone());
-            env.send(&to, Message::Checkpoint { claim, spec, header, state, in_step });
+            env.send(
+                &to,
+                Message::Checkpoint { claim, spec, header, state, time_in_step: in_step },
+            );
         }
     }
 
@@ -118,11 +121,11 @@ impl Task {
             | Activity::Releasing { .. }
                 if is_newest =>
             {
-                local.replicas.copies.lacking(header.position).for_each(add);
+                local.replicas.copies.peers_lacking(header.position).for_each(add);
             }
             // Checkpoints for a rollback, and unreconciled branches, go along with the newest (Rules 19 and 22).
             _ if self.is_extra_checkpoint(header) => {
-                local.replicas.copies.to.iter().chain(local.target()).for_each(add);
+                local.replicas.copies.to.iter().chain(local.accepted_target()).for_each(add);
             }
             _ => {}
         }
@@ -130,7 +133,7 @@ impl Task {
     }
 
     /// Resends unacknowledged checkpoints over a new link, because they may have been lost with the old one.
-    pub(crate) fn deliver_again(&self, env: &mut Env, session: &SessionId) {
+    pub(crate) fn resend_checkpoints(&self, env: &mut Env, session: &SessionId) {
         let local = self.local.as_deref();
         let newest =
             local.and_then(|local| Some((local.latest.as_deref()?, &local.replicas.copies)));
@@ -138,8 +141,8 @@ impl Task {
             .forwarded_checkpoints()
             .map(|(forwarded, _)| (&forwarded.header, &forwarded.copies));
         for (header, copies) in newest.into_iter().chain(all_forwarded) {
-            if copies.lacking(header.position).any(|to| to == session) {
-                env.push(Action::Load { header: header.clone() });
+            if copies.peers_lacking(header.position).any(|to| to == session) {
+                env.push(Action::LoadState { header: header.clone() });
             }
         }
     }

@@ -14,13 +14,13 @@ use crate::machine::task::Task;
 
 impl Task {
     /// Offers the task to a node on which it has not failed yet, if there is one.
-    pub(crate) fn on_failing(&mut self, env: &mut Env, epoch: Epoch, times: u32) {
+    pub(crate) fn move_failing_task(&mut self, env: &mut Env, epoch: Epoch, times: u32) {
         let stays = |local: &&Local| {
             matches!(local.activity, Activity::Running)
                 && local.is_loop_epoch(epoch)
                 && local.handover.is_none()
                 // A task that must finish here depends on a resource of this machine.
-                && !env.config.finish_here.contains(&local.spec.kind)
+                && !env.config.finish_on_drain.contains(&local.spec.kind)
         };
         // A draining node moves the task anyway.
         let Some(local) = self.local.as_deref().filter(stays).filter(|_| env.drain.is_none())
@@ -50,8 +50,8 @@ impl Task {
 
 impl FailedAttempts {
     fn add(&mut self, times: u32, node: NodeId) {
-        self.times = times;
-        let surplus = (self.nodes.len() + 1).saturating_sub(limits::OF_ONE);
+        self.count = times;
+        let surplus = (self.nodes.len() + 1).saturating_sub(limits::PER_NAME);
         self.nodes.drain(..surplus);
         self.nodes.push(node);
     }

@@ -16,7 +16,7 @@ use crate::machine::activity::{Activity, StopReason};
 use crate::machine::task::Task;
 use crate::message::{Message, Rejection};
 
-pub(crate) const MAX_RUNS: usize = 4;
+pub(crate) const MAX_RUNS_PER_NAME: usize = 4;
 
 impl Task {
     /// `in_step` is how long the task has been in a step since the commit. Without it, each commit that is resent to a
@@ -34,11 +34,11 @@ impl Task {
         if spec.name != name || claim.name != name || spec.run != run || header.kind != spec.kind {
             return;
         }
-        if self.is_late_gossip(env, &claim) {
+        if self.absorb_late_gossip(env, &claim) {
             return;
         }
         // This message may be very late, so leave released claims to gossip, which also forgets them in time.
-        let is_old = self.claims.epoch().is_some_and(|seen| seen > claim.epoch);
+        let is_old = self.claims.highest_epoch().is_some_and(|seen| seen > claim.epoch);
         if claim.session == *from && !claim.phase.is_free() && !is_old {
             self.learn_claim(env, claim.clone());
             self.blame.on_commit(env.now.at.back(in_step));
@@ -75,8 +75,8 @@ impl Task {
         }
         match kept {
             // A checkpoint that is still being written is acknowledged when the write ends.
-            Admission::Known if self.rare.writing.contains_key(&id) => {}
-            Admission::Known => env.send(from, reply(Ok(()))),
+            Admission::Redundant if self.rare.pending_writes.contains_key(&id) => {}
+            Admission::Redundant => env.send(from, reply(Ok(()))),
             Admission::Full => {
                 let why = "the node keeps too many unreconciled branches of this run".to_owned();
                 env.send(from, reply(Err(Rejection::Unavailable(why))));
@@ -95,7 +95,9 @@ impl Task {
         }
         self.claims
             .iter()
-            .find(|claim| claim.ends(writer) || (claim.run > writer.run && claim.has_won()))
+            .find(|claim| {
+                claim.ends_run_of(writer) || (claim.run > writer.run && claim.is_established())
+            })
             .cloned()
     }
 
@@ -114,7 +116,7 @@ impl Task {
             end.run == header.run && !above
         };
         if self.end.as_deref().is_some_and(|end| over(&end.claim)) {
-            return Admission::Known;
+            return Admission::Redundant;
         }
         if !self.make_space_for_run(env, header.run) {
             return Admission::Full;
@@ -129,9 +131,9 @@ impl Task {
         let header_writer = header.writer.clone();
         if let Admission::Kept { superseded } = &admission {
             let run = header.run;
-            self.rare.writing.insert(checkpoint_id(&header), superseded.clone());
+            self.rare.pending_writes.insert(checkpoint_id(&header), superseded.clone());
             // The checkpoint store drops the checkpoint's ancestors in the same write.
-            env.push(Action::Store { spec: spec.clone(), header, state, from });
+            env.push(Action::StoreState { spec: spec.clone(), header, state, from });
             self.note_pins(env, run);
             if header_writer != env.config.me {
                 self.schedule_reconcile(env);
@@ -143,7 +145,7 @@ impl Task {
     /// Whether checkpoints of `run` can be kept. At the limit, evicts the lowest run other than the current one.
     fn make_space_for_run(&mut self, env: &mut Env, run: RunId) -> bool {
         let runs = &self.branches;
-        if runs.contains_key(&run) || runs.len() < MAX_RUNS {
+        if runs.contains_key(&run) || runs.len() < MAX_RUNS_PER_NAME {
             return true;
         }
         // Without a current run, evict nothing: these checkpoints may be all that is left of the task.
@@ -153,14 +155,15 @@ impl Task {
             return false;
         };
         self.branches.remove(&lowest);
-        self.rare.outdated.remove(&lowest);
+        self.rare.replaced_runs.remove(&lowest);
         self.discard_run(env, lowest);
         true
     }
 
     pub(crate) fn is_stored(&self, header: &Header) -> bool {
         // A failed write has removed the checkpoint from `Task::branches`.
-        self.has_checkpoint(header) && !self.rare.writing.contains_key(&checkpoint_id(header))
+        self.has_checkpoint(header)
+            && !self.rare.pending_writes.contains_key(&checkpoint_id(header))
     }
 
     pub(crate) fn on_stored(
@@ -171,13 +174,14 @@ impl Task {
         error: Option<String>,
     ) {
         let (name, run, position) = (header.name.clone(), header.run, header.position);
-        let superseded = self.rare.writing.remove(&checkpoint_id(&header)).unwrap_or_default();
+        let superseded =
+            self.rare.pending_writes.remove(&checkpoint_id(&header)).unwrap_or_default();
         if error.is_none() {
             // The checkpoint store has dropped only the ancestors, which do not include merged branches.
             let is_left = |old: &Header| !header.descends_from(old);
             let headers: Vec<Header> = superseded.iter().filter(|h| is_left(h)).cloned().collect();
             if !headers.is_empty() {
-                env.push(Action::Discard { name: name.clone(), run, headers });
+                env.push(Action::DiscardStates { name: name.clone(), run, headers });
             }
         }
         if error.is_none() && from.is_none() {
@@ -187,15 +191,15 @@ impl Task {
         if let Some(why) = &error {
             self.on_write_failed(&header, superseded);
             let text = format!("a checkpoint of {name} could not be stored: {why}");
-            env.notify(Notice::WriteFailed { text, elsewhere: false });
+            env.notify(Notice::WriteFailed { text, on_peer: false });
         }
         if from.is_some() && self.rare.reconcile_at.is_some() {
             env.agenda.dirty.insert(name.clone());
             // Replicate the peer's branch, because its writer and this node may both die before it is reconciled. A
             // node that is giving up the task does not reconcile.
-            let doing = self.local.as_deref().map(|local| &local.activity);
+            let activity = self.local.as_deref().map(|local| &local.activity);
             if !matches!(
-                doing,
+                activity,
                 None | Some(Activity::Stopping(StopReason::Yield { .. } | StopReason::Lost))
             ) {
                 self.send_extra_checkpoints(env);
@@ -212,7 +216,8 @@ impl Task {
 
     /// Forgets a checkpoint whose write has failed, and restores the checkpoints that it would have replaced.
     fn on_write_failed(&mut self, header: &Header, superseded: Vec<Header>) {
-        let mut later = self.rare.writing.iter_mut().filter(|((of, ..), _)| *of == header.run);
+        let mut later =
+            self.rare.pending_writes.iter_mut().filter(|((of, ..), _)| *of == header.run);
         if let Some((_, before)) = later.find(|(_, before)| before.contains(header)) {
             before.retain(|old| old != header);
             return before.extend(superseded);
@@ -223,7 +228,7 @@ impl Task {
         }
     }
 
-    pub(crate) fn on_fell_back(&mut self, damaged: &Header, to: Header) {
+    pub(crate) fn replace_damaged_checkpoint(&mut self, damaged: &Header, to: Header) {
         self.claims.raise_epoch(to.position.epoch);
         if self.branches.is_empty() {
             // Nearly every task has one run, and the map would allocate for four.
@@ -235,7 +240,7 @@ impl Task {
     }
 
     /// Drops `header`'s checkpoint and those that it contains, because this node is no longer a replica.
-    pub(crate) fn on_obsolete(&mut self, env: &mut Env, header: &Header) {
+    pub(crate) fn drop_obsolete_copies(&mut self, env: &mut Env, header: &Header) {
         if self.needs_own_checkpoints(header) || env.is_draining_last_disk() {
             return;
         }
@@ -251,7 +256,7 @@ impl Task {
         }
         if replaced {
             let (name, run) = (header.name.clone(), header.run);
-            env.push(Action::Discard { name, run, headers });
+            env.push(Action::DiscardStates { name, run, headers });
         }
     }
 

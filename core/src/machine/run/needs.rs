@@ -14,7 +14,7 @@ use crate::placement::Candidate;
 
 /// What a parked or quarantined task waits for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Needs {
+pub enum ParkedFor {
     /// A node that runs the kind and, if the task has a state, reads this version of it.
     Node(Kind, Option<u32>),
     /// Another build, because the present builds of this kind could not read the run.
@@ -27,7 +27,7 @@ pub enum Needs {
     IsolatedRetry,
 }
 
-impl Needs {
+impl ParkedFor {
     /// The reason for the wait, in one word.
     pub const fn reason(&self) -> &'static str {
         match self {
@@ -40,7 +40,7 @@ impl Needs {
     }
 }
 
-impl fmt::Display for Needs {
+impl fmt::Display for ParkedFor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Node(kind, Some(version)) => write!(f, "{kind}@{version}"),
@@ -92,21 +92,21 @@ impl Task {
     }
 
     /// What a task that is parked here waits for. `None` if it is not parked, or is only paused.
-    pub(crate) fn needs(&self, env: &Env) -> Option<Needs> {
+    pub(crate) fn needs(&self, env: &Env) -> Option<ParkedFor> {
         let local =
             self.local.as_deref().filter(|local| matches!(local.activity, Activity::Kept(_)))?;
         // A task that is suspected of crashes and cannot run here waits for a node, not for its isolated retry.
         let may_run = || self.may_take(env, &local.spec, self.state_version(local));
         match *local.phase() {
-            _ if self.is_suspect(env) && may_run() => Some(Needs::IsolatedRetry),
+            _ if self.is_suspect(env) && may_run() => Some(ParkedFor::IsolatedRetry),
             Phase::Parked { until_resumed: false } if local.draft.unreadable_by.is_some() => {
-                Some(Needs::Build(local.spec.kind.clone()))
+                Some(ParkedFor::Build(local.spec.kind.clone()))
             }
             Phase::Parked { until_resumed: false } => {
-                Some(Needs::Node(local.spec.kind.clone(), self.state_version(local)))
+                Some(ParkedFor::Node(local.spec.kind.clone(), self.state_version(local)))
             }
-            Phase::Parked { until_resumed: true } => Some(Needs::State),
-            Phase::Quarantined => Some(Needs::Quarantine),
+            Phase::Parked { until_resumed: true } => Some(ParkedFor::State),
+            Phase::Quarantined => Some(ParkedFor::Quarantine),
             _ => None,
         }
     }

@@ -17,7 +17,7 @@ use crate::undo::UndoStage;
 impl Task {
     /// Cancels, pauses or parks a task that has just become this node's, if it is not to run. Returns false if its
     /// state must be found first: to run the task, or to replicate what may be its last copy.
-    pub(crate) fn cancel_or_keep(&mut self, env: &mut Env) -> bool {
+    pub(crate) fn cancel_or_suspend(&mut self, env: &mut Env) -> bool {
         if self.cancel_on_arrival(env) {
             return true;
         }
@@ -27,30 +27,30 @@ impl Task {
         // Only its newest state tells whether a cancelled run has undos.
         let is_known =
             (is_here || !local.prior.checkpointed) && self.current_command() != RunCommand::Cancel;
-        is_known && self.keep_if_not_to_run(env)
+        is_known && self.suspend_if_needed(env)
     }
 
     /// Pauses or parks a task that is not to run, once the search for its state is over. Returns whether it did.
-    pub(crate) fn keep_if_not_to_run(&mut self, env: &mut Env) -> bool {
+    pub(crate) fn suspend_if_needed(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return true };
         let (phase, note) = match (self.current_command(), &local.arrival.keep_as) {
             (_, Some(keep)) if keep.waits_for_resume() => {
-                let note = Some(local.draft.failed_undo()).filter(|note| !note.is_empty());
+                let note = Some(local.draft.failed_undo_note()).filter(|note| !note.is_empty());
                 (
                     keep.clone(),
                     note.unwrap_or_else(|| "it is parked until `resume` is called".to_owned()),
                 )
             }
             (RunCommand::Pause, _) => (StoppedPhase::PAUSED, String::new()),
-            (_, Some(keep)) => (keep.clone(), self.why_kept(env, local)),
+            (_, Some(keep)) => (keep.clone(), self.why_parked(env, local)),
             (_, None) => return false,
         };
-        self.keep_as(env, phase, note);
+        self.suspend_as(env, phase, note);
         true
     }
 
     /// Like `Task::set_kept`, and also reports a parking or quarantine.
-    pub(crate) fn keep_as(&mut self, env: &mut Env, phase: StoppedPhase, note: String) {
+    pub(crate) fn suspend_as(&mut self, env: &mut Env, phase: StoppedPhase, note: String) {
         let note = match self.local.as_deref() {
             Some(local) if *phase == Phase::Quarantined => self.why_quarantined(local),
             _ => note,
@@ -89,7 +89,7 @@ impl Task {
     /// Parks the task until a node can run it, or with `until_resumed` until a later `resume`.
     pub(crate) fn park(&mut self, env: &mut Env, until_resumed: bool, why: &str) {
         self.record_command_version();
-        self.keep_as(env, StoppedPhase::parked(until_resumed), why.to_owned());
+        self.suspend_as(env, StoppedPhase::parked(until_resumed), why.to_owned());
     }
 
     /// Starts a paused or parked task here. If this node cannot take it, parks it for a node that can.
@@ -103,11 +103,11 @@ impl Task {
             // Claim a new epoch, because a task never starts twice under one.
             return self.claim_kept(env, spec, purpose);
         }
-        let why = self.why_kept(env, local);
+        let why = self.why_parked(env, local);
         // The task was resumed after builds could not read it, so a peer with such a build may try again.
         if local.draft.unreadable_by.is_some()
             && local.handover.is_none()
-            && self.offer_to_best(env)
+            && self.offer_to_best_node(env)
         {
             return self.record_command_version();
         }
@@ -117,7 +117,7 @@ impl Task {
 
     /// Claims a parked task again. A task that is suspected of crashes starts even if `purpose` is no isolated retry.
     pub(crate) fn unpark_for(&mut self, env: &mut Env, spec: Spec, purpose: Purpose) {
-        self.stop_waiting_for_retry(env, purpose);
+        self.dequeue_suspect(env, purpose);
         self.claim_kept(env, spec, purpose);
     }
 
@@ -149,7 +149,7 @@ impl Task {
 
     /// Asks all peers again for a lost state, because its holder may only have been unreachable or fenced. Also called
     /// when a node returns.
-    fn evaluate_lost(&mut self, env: &mut Env) {
+    fn search_lost_state(&mut self, env: &mut Env) {
         let (now, every) = (env.now.at, env.config.timing.silence_floor);
         let Some(local) = &mut self.local else { return };
         let (run, floor) = (local.draft.run, local.draft.floor.as_ref());
@@ -169,7 +169,7 @@ impl Task {
     }
 
     /// Unparks a task whose state was lost, if a peer reports a checkpoint that descends from the last confirmed one.
-    pub(crate) fn on_lost_state_found(&mut self, env: &mut Env, headers: &[Header]) {
+    pub(crate) fn unpark_if_state_found(&mut self, env: &mut Env, headers: &[Header]) {
         if !self.is_state_lost(env) {
             return;
         }
@@ -184,7 +184,7 @@ impl Task {
     /// Starts a parked task here, or offers it to a node that can run it.
     pub(crate) fn evaluate_parked(&mut self, env: &mut Env) {
         if self.is_state_lost(env) {
-            return self.evaluate_lost(env);
+            return self.search_lost_state(env);
         }
         let Some(local) = &self.local else { return };
         if local.is_kept_unoffered() && !local.phase().is_suspended() {
@@ -196,9 +196,9 @@ impl Task {
         }
         let version = self.state_version(local);
         let spec = local.spec.clone();
-        self.evaluate_unread_args(env);
+        self.evaluate_unreadable_args(env);
         if self.may_take(env, &spec, version) {
-            if self.waits_for_retry(env) {
+            if self.queue_if_suspect(env) {
                 return;
             }
             return self.unpark_for(env, spec, Purpose::Run);
@@ -206,14 +206,14 @@ impl Task {
         if self.is_full_here(env, &spec) {
             env.agenda.waiting_for_slot.insert(self.name.clone());
         }
-        if !self.offer_to_best(env) {
-            self.evaluate_older(env);
+        if !self.offer_to_best_node(env) {
+            self.try_older_version(env);
         }
     }
 
     /// Falls back to a checkpoint of an older state version, once no live node could read the newest for a failure
     /// timeout. That checkpoint must descend from the last confirmed one. The newest state stays as a branch.
-    fn evaluate_older(&mut self, env: &mut Env) {
+    fn try_older_version(&mut self, env: &mut Env) {
         let timeout = env.config.timing.silence_floor;
         let Some(local) = &self.local else { return };
         let Some(newest) = self.state_version(local) else { return };
@@ -230,7 +230,8 @@ impl Task {
             return env.set_alarm_in(&self.name, timeout);
         }
         let (spec, floor) = (local.spec.clone(), local.draft.floor.clone());
-        let mut known = parking.map(|parking| parking.found.clone()).unwrap_or_default();
+        let mut known =
+            parking.map(|parking| parking.found_checkpoints.clone()).unwrap_or_default();
         self.checkpoints(spec.run).for_each(|h| drop(known.admit(h.clone())));
         let read = |version: u32| version != newest && env.has_reader(&spec.kind, version);
         let Some(older) = known.best_readable(floor.as_ref(), read).cloned() else { return };
@@ -241,9 +242,9 @@ impl Task {
         env.report_older_version(&self.name, newest, &older);
         if let Some(local) = &mut self.local {
             local.latest = here.then(|| older.into());
-            local.latest_bytes = None;
+            local.latest_state = None;
         }
-        if !self.offer_to_best(env) {
+        if !self.offer_to_best_node(env) {
             env.set_alarm_in(&self.name, timeout);
         }
     }
@@ -264,6 +265,6 @@ impl Env {
             "continued from its last checkpoint of version {}: no live node reads version {newest}",
             older.state_version
         );
-        self.notify(Notice::StateLost { name: name.clone(), what });
+        self.notify(Notice::StateLost { name: name.clone(), fallback: what });
     }
 }

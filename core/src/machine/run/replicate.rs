@@ -15,7 +15,7 @@ use crate::io::{Action, Notice};
 use crate::limits;
 use crate::machine::Env;
 use crate::machine::activity::{Activity, StopReason};
-use crate::machine::begin::recover::transfer_time;
+use crate::machine::begin::recover::transfer_timeout;
 use crate::machine::copies::Copies;
 use crate::machine::local::Local;
 use crate::machine::spread::Doubts;
@@ -26,7 +26,7 @@ use crate::time::Time;
 use crate::undo::UndoStage;
 
 /// After this many failure timeouts, a failed replica is tried again, unless a working one protects the task as well.
-const RETRY_AFTER_TIMEOUTS: u32 = 6;
+const REPLICA_RETRY_TIMEOUTS: u32 = 6;
 
 /// The replicas of a task that this node owns.
 #[derive(Clone, Debug, Default)]
@@ -34,18 +34,18 @@ pub(crate) struct Replicas {
     /// Which peers have which commit. Includes the target of a handover, once the target has a commit.
     pub copies: Copies,
     /// The peers that could not store a commit.
-    refused: BTreeSet<SessionId>,
+    refused_by: BTreeSet<SessionId>,
     /// The peers that let a commit time out.
-    slow: BTreeSet<SessionId>,
+    slow_peers: BTreeSet<SessionId>,
     /// When a replica last refused a commit, or was found slow.
     failed_at: Time,
     /// The newest commit that replicas have, but that is not reported as replicated yet: a replica that protects the
     /// task better (by zone or disk) lacks it, or a later owner runs the task.
-    withheld: Option<Position>,
+    withheld_commit: Option<Position>,
     /// The replicas that were asked to store the run before its first commit.
-    asked_to_record: Vec<SessionId>,
+    asked_to_store_run: Vec<SessionId>,
     /// A forced commit that waits for its acknowledgement.
-    pub forced: Option<Position>,
+    pub forced_commit: Option<Position>,
     /// The task has just started from another node's state. Its replication is deferred, because after a crash the
     /// start of other tasks is more urgent.
     pub is_just_started: bool,
@@ -54,16 +54,16 @@ pub(crate) struct Replicas {
 impl Replicas {
     /// The number of replicas that have not refused a commit. Only those are waited for.
     pub(crate) fn accepting_count(&self) -> usize {
-        self.copies.to.iter().filter(|to| !self.refused.contains(*to)).count()
+        self.copies.to.iter().filter(|to| !self.refused_by.contains(*to)).count()
     }
 
     /// Whether a forced commit has reached a replica, but is not yet reported as replicated.
     pub(crate) fn delays_forced_commit(&self) -> bool {
-        self.forced.is_some() && self.withheld >= self.forced
+        self.forced_commit.is_some() && self.withheld_commit >= self.forced_commit
     }
 
     pub(crate) fn has_failed(&self, peer: &SessionId) -> bool {
-        self.refused.contains(peer) || self.slow.contains(peer)
+        self.refused_by.contains(peer) || self.slow_peers.contains(peer)
     }
 
     /// Adds this task's failures with a peer to the node's `general` reasons for avoiding that peer as a replica.
@@ -71,30 +71,30 @@ impl Replicas {
         // Keep an unresponsive replica for now: moving all copies at each short stall would add to an overload.
         let may_replace = || self.delays_forced_commit() || !self.copies.to.contains(peer);
         Doubts {
-            refused: self.refused.contains(peer),
-            slow: self.slow.contains(peer),
-            unresponsive: general.unresponsive && may_replace(),
+            has_store_error: self.refused_by.contains(peer),
+            is_slow: self.slow_peers.contains(peer),
+            is_unresponsive: general.is_unresponsive && may_replace(),
             ..general
         }
     }
 
     /// Restores a replica that was dropped as slow and has stored a commit after all, in place of one that has not.
     fn restore_late_replica(&mut self, late: &SessionId, position: Position) {
-        if self.copies.to.contains(late) || !self.slow.contains(late) {
+        if self.copies.to.contains(late) || !self.slow_peers.contains(late) {
             return;
         }
-        let silent = self.copies.lacking(position).next().cloned();
+        let silent = self.copies.peers_lacking(position).next().cloned();
         if let Some(entry) = self.copies.to.iter_mut().find(|to| Some(&**to) == silent.as_ref()) {
-            self.slow.remove(late);
-            self.slow.insert(std::mem::replace(entry, late.clone()));
+            self.slow_peers.remove(late);
+            self.slow_peers.insert(std::mem::replace(entry, late.clone()));
         }
     }
 
     /// Forgets the copies of a session that has gone or joined. All refusals are reset, since peers may have space now.
     pub(crate) fn forget(&mut self, session: &SessionId) {
-        self.copies.forget(session);
-        self.refused.clear();
-        self.slow.remove(session);
+        self.copies.forget_ack(session);
+        self.refused_by.clear();
+        self.slow_peers.remove(session);
     }
 }
 
@@ -117,8 +117,8 @@ impl Task {
         local
             .draft
             .failed_attempts
-            .take_if(|it| it.delay.is_none() || it.is_before(header.position.seq));
-        if header.undo() == Some(UndoStage::Begun) {
+            .take_if(|it| it.delay.is_none() || it.is_resolved_by(header.position.seq));
+        if header.undo_stage() == Some(UndoStage::Begun) {
             env.agenda.dirty.insert(self.name.clone());
         }
         // The claim is published anyway when its first checkpoint is acknowledged.
@@ -126,12 +126,13 @@ impl Task {
             !local.draft.checkpointed && header.wait.is_some_and(Wait::is_long);
         // Measure the running time now, because the acknowledgement may come much later.
         let ran = env.now.at.since(local.loop_state.started_at);
-        if local.loop_state.survival_commit.is_none() && ran >= env.survival_time(local, header.len)
+        if local.loop_state.survival_commit.is_none()
+            && ran >= env.min_survival_time(local, header.len)
         {
             local.loop_state.survival_commit = Some(header.position);
         }
         if forced {
-            local.replicas.forced = Some(header.position);
+            local.replicas.forced_commit = Some(header.position);
         }
         let spec = local.spec.clone();
         let have_targets_changed = local.replicas.copies.to != targets;
@@ -153,12 +154,12 @@ impl Task {
         let Some(local) = &mut self.local else { return };
         // Keep waiting for an unacknowledged commit, so that later commits do not restart its timeout.
         if local.replicas.copies.to != targets || local.replicas.copies.is_complete() {
-            local.replicas.copies.expect(header.position, env.now.at);
+            local.replicas.copies.await_position(header.position, env.now.at);
         }
         // Keep the bytes for a retry if the disk is the only copy, or if the task waits for this commit.
         let alone = targets.is_empty() && env.config.durable;
-        let waited_for = local.replicas.forced == Some(header.position);
-        local.latest_bytes = (alone || waited_for).then(|| state.clone());
+        let waited_for = local.replicas.forced_commit == Some(header.position);
+        local.latest_state = (alone || waited_for).then(|| state.clone());
         if local.replicas.copies.to != targets {
             // Clone rather than move, because a clone has no spare capacity and so saves memory.
             local.replicas.copies.to = targets.clone();
@@ -174,12 +175,13 @@ impl Task {
     pub(crate) fn replica_targets(&self, env: &Env) -> Vec<SessionId> {
         let survives = env.replica_filter();
         let replicas = self.local.as_deref().map(|local| &local.replicas);
-        let mut targets = self.spread(env).choose(&[], env.config.replicas, |session, peer| {
-            let doubts = survives(peer).then(|| env.doubts(session))?;
-            Some(replicas.map_or(doubts, |replicas| replicas.doubts(session, doubts)))
-        });
+        let mut targets =
+            self.replica_picker(env).choose(&[], env.config.replicas, |session, peer| {
+                let doubts = survives(peer).then(|| env.doubts_about(session))?;
+                Some(replicas.map_or(doubts, |replicas| replicas.doubts(session, doubts)))
+            });
         targets.extend(self.draining_replicas(env));
-        targets.truncate(limits::OF_ONE);
+        targets.truncate(limits::PER_NAME);
         targets
     }
 
@@ -191,9 +193,9 @@ impl Task {
         position: Position,
         result: Result<(), Rejection>,
     ) {
-        env.record_drain_answer(from);
+        env.record_drain_ack(from);
         if result.is_ok() {
-            env.note_saved(from, &self.name, position);
+            env.mark_state_saved(from, &self.name, position);
         }
         let is_same_checkpoint = |forwarded: &&mut ForwardedCheckpoint| {
             (forwarded.header.run, forwarded.header.position) == (run, position)
@@ -228,10 +230,10 @@ impl Task {
                 }
             }
             Err(Rejection::Unavailable(why)) => {
-                local.replicas.refused.insert(from.clone());
+                local.replicas.refused_by.insert(from.clone());
                 local.replicas.failed_at = env.now.at;
                 let text = format!("{from} keeps no checkpoint of {}: {why}", self.name);
-                env.notify(Notice::WriteFailed { text, elsewhere: true });
+                env.notify(Notice::WriteFailed { text, on_peer: true });
                 self.on_final_checkpoint_refused(env, from);
                 self.release_if_replicated(env);
                 self.accept_local_copy_if_refused(env);
@@ -245,8 +247,8 @@ impl Task {
         let targets = self.replica_targets(env);
         let Some(local) = &self.local else { return };
         let Some(latest) = &local.latest else { return };
-        let refused = targets.iter().all(|target| local.replicas.refused.contains(target));
-        if refused && self.is_stored(latest) && local.replicas.forced.is_some() {
+        let refused = targets.iter().all(|target| local.replicas.refused_by.contains(target));
+        if refused && self.is_stored(latest) && local.replicas.forced_commit.is_some() {
             let position = latest.position;
             self.on_replicated(env, position);
         }
@@ -259,31 +261,33 @@ impl Task {
             return false;
         };
         let recorded = || !local.draft.checkpointed && self.branches.contains_key(&local.draft.run);
-        self.newest_here(local).map_or_else(recorded, |newest| self.is_stored(newest))
+        self.newest_checkpoint(local).map_or_else(recorded, |newest| self.is_stored(newest))
     }
 
     /// Whether the task's newest state is still being written to the disk, and no peer has it.
     pub(crate) fn is_being_stored(&self, env: &Env, local: &Local) -> bool {
         let mine = local.phase().holds_name() || *local.phase() == Phase::Released;
-        let newest = self.newest_here(local);
+        let newest = self.newest_checkpoint(local);
         env.config.durable
             && mine
-            && newest.is_some_and(|newest| self.rare.writing.contains_key(&checkpoint_id(newest)))
-            && env.holder_count(local) == 0
+            && newest
+                .is_some_and(|newest| self.rare.pending_writes.contains_key(&checkpoint_id(newest)))
+            && env.commit_holder_count(local) == 0
     }
 
     /// The task's last commit on this node, or else the best checkpoint that this node has.
-    pub(crate) fn newest_here<'a>(&'a self, local: &'a Local) -> Option<&'a Header> {
+    pub(crate) fn newest_checkpoint<'a>(&'a self, local: &'a Local) -> Option<&'a Header> {
         let held = || self.branches.get(&local.draft.run)?.best_from(local.prior.floor.as_ref());
         local.latest.as_deref().or_else(held)
     }
 
     /// A replica that lacks a commit, and would protect it better (by zone or disk) than its holders do (Rule 35).
     fn awaited_replica(&self, env: &Env, position: Position) -> Option<&SessionId> {
-        let (replicas, spread) = (&self.local.as_deref()?.replicas, self.spread(env));
-        let holders = || replicas.copies.to.iter().filter(|to| replicas.copies.has(to, position));
+        let (replicas, spread) = (&self.local.as_deref()?.replicas, self.replica_picker(env));
+        let holders =
+            || replicas.copies.to.iter().filter(|to| replicas.copies.has_acked(to, position));
         holders().next()?;
-        let mut lacking = replicas.copies.lacking(position);
+        let mut lacking = replicas.copies.peers_lacking(position);
         lacking.find(|to| !replicas.has_failed(to) && !spread.covers(holders(), to))
     }
 
@@ -311,21 +315,21 @@ impl Task {
         let is_outranked = self.is_outranked(env);
         let Some(local) = &mut self.local else { return };
         if is_outranked {
-            local.replicas.withheld = local.replicas.withheld.max(Some(position));
+            local.replicas.withheld_commit = local.replicas.withheld_commit.max(Some(position));
             return;
         }
         if let Some(awaited) = awaited {
-            if local.replicas.withheld < Some(position) {
-                local.replicas.withheld = Some(position);
-                if env.unresponsive.contains(&awaited) {
+            if local.replicas.withheld_commit < Some(position) {
+                local.replicas.withheld_commit = Some(position);
+                if env.unresponsive.is_unresponsive(&awaited) {
                     env.agenda.dirty.insert(self.name.clone());
                 }
             }
             return;
         }
-        local.replicas.withheld.take_if(|withheld| *withheld <= position);
+        local.replicas.withheld_commit.take_if(|withheld| *withheld <= position);
         let copies = &local.replicas.copies;
-        let holders = copies.to.iter().filter(|to| copies.has(to, position));
+        let holders = copies.to.iter().filter(|to| copies.has_acked(to, position));
         let holders: Vec<SessionId> = holders.cloned().collect();
         let wanted = local.replicas.accepting_count();
         let (replicas, mut changed) = (holders.len(), false);
@@ -340,7 +344,7 @@ impl Task {
         let was_isolated_retry = local.draft.deaths.is_in_isolated_retry();
         let revision = deaths::revision_hash(&env.config.record.revision);
         let blamed =
-            local.draft.is_blamed() || local.draft.deaths.crashes_under(revision).is_some();
+            local.draft.is_blamed() || local.draft.deaths.crashes_on_revision(revision).is_some();
         let mut forgiven = false;
         if done_here
             && blamed
@@ -352,7 +356,7 @@ impl Task {
             forgiven = true;
         }
         // The task has continued without its last confirmed checkpoint, so this commit replaces that (Rule 20).
-        let lost = |floor: &Ancestor| latest.as_ref().is_some_and(|mine| !mine.contains(floor));
+        let lost = |floor: &Ancestor| latest.as_ref().is_some_and(|mine| !mine.has_ancestor(floor));
         if done_here && local.draft.floor.as_ref().is_some_and(lost) {
             let writer = env.config.me.clone();
             let point = Ancestor { epoch: position.epoch, writer, seq: position.seq };
@@ -375,14 +379,14 @@ impl Task {
                 changed = true;
             }
         }
-        if let Some(forced) = local.replicas.forced
+        if let Some(forced) = local.replicas.forced_commit
             && position >= forced
             && (replicas > 0 || wanted == 0)
         {
-            local.replicas.forced = None;
+            local.replicas.forced_commit = None;
             let is_latest = latest.as_ref().is_some_and(|latest| latest.position == position);
             let held_for_it = is_latest && matches!(local.activity, Activity::Running);
-            local.latest_bytes.take_if(|_| held_for_it);
+            local.latest_state.take_if(|_| held_for_it);
             if replicas > 0 || durable {
                 let point = Ancestor {
                     epoch: forced.epoch,
@@ -408,14 +412,14 @@ impl Task {
             self.store_run_record(env);
         }
         if was_isolated_retry {
-            env.isolated_retries.on_passed();
+            env.isolated_retries.on_retry_passed();
         }
     }
 
     /// Tells former replicas to drop this checkpoint and all that it contains, and stops counting them as holders.
     pub(crate) fn send_obsolete(&mut self, env: &mut Env, old: Vec<SessionId>, header: &Header) {
         for old in old {
-            self.edit_local(|local| _ = local.replicas.copies.forget(&old));
+            self.edit_local(|local| _ = local.replicas.copies.forget_ack(&old));
             env.send(
                 &old,
                 Message::Obsolete { header: Header { attachment: None, ..header.clone() } },
@@ -426,12 +430,14 @@ impl Task {
     pub(crate) fn evaluate_replicas(&mut self, env: &mut Env) {
         self.retry_failed_replicas(env);
         self.renew_replicas(env);
-        self.release_withheld(env);
+        self.recheck_withheld(env);
     }
 
     /// Checks a withheld commit again, because the awaited replica or the later owner may have failed or gone.
-    pub(crate) fn release_withheld(&mut self, env: &mut Env) {
-        if let Some(position) = self.local.as_deref().and_then(|local| local.replicas.withheld) {
+    pub(crate) fn recheck_withheld(&mut self, env: &mut Env) {
+        if let Some(position) =
+            self.local.as_deref().and_then(|local| local.replicas.withheld_commit)
+        {
             self.on_replicated(env, position);
         }
     }
@@ -439,36 +445,36 @@ impl Task {
     /// Tries failed replicas again, so that one failure does not cost a task its only other zone or disk for ever.
     fn retry_failed_replicas(&mut self, env: &mut Env) {
         let Some(Local { replicas, .. }) = self.local.as_deref() else { return };
-        let spread = self.spread(env);
+        let spread = self.replica_picker(env);
         let working = || replicas.copies.to.iter().filter(|to| !replicas.has_failed(to));
-        let failed = replicas.slow.union(&replicas.refused);
+        let failed = replicas.slow_peers.union(&replicas.refused_by);
         let missed: Vec<_> = failed.filter(|it| !spread.covers(working(), it)).cloned().collect();
-        // Without a working replica, `evaluate_unacknowledged` tries all peers in turn.
+        // Without a working replica, `resend_overdue_commit` tries all peers in turn.
         if missed.is_empty() || working().next().is_none() {
             return;
         }
-        let due = replicas.failed_at + env.config.timing.silence_floor * RETRY_AFTER_TIMEOUTS;
+        let due = replicas.failed_at + env.config.timing.silence_floor * REPLICA_RETRY_TIMEOUTS;
         if env.now.at < due {
             return env.set_alarm(&self.name, due);
         }
         self.edit_local(|local| {
-            local.replicas.slow.retain(|peer| !missed.contains(peer));
-            local.replicas.refused.retain(|peer| !missed.contains(peer));
+            local.replicas.slow_peers.retain(|peer| !missed.contains(peer));
+            local.replicas.refused_by.retain(|peer| !missed.contains(peer));
         });
         env.set_alarm_in(&self.name, env.config.timing.silence_floor);
     }
 
     /// Makes replicas with disks store a diskless node's run before its first commit, by asking about the claim.
-    fn record_on_disks(&mut self, env: &mut Env, mut targets: Vec<SessionId>) {
+    fn store_run_on_replicas(&mut self, env: &mut Env, mut targets: Vec<SessionId>) {
         let Some(local) = &mut self.local else { return };
         if env.config.durable || local.draft.terms.mode == Mode::External {
             return;
         }
         targets.retain(|to| env.has_disk(to) == Some(true));
-        for to in targets.iter().filter(|to| !local.replicas.asked_to_record.contains(to)) {
+        for to in targets.iter().filter(|to| !local.replicas.asked_to_store_run.contains(to)) {
             env.out.ask(to.clone(), local);
         }
-        local.replicas.asked_to_record = targets;
+        local.replicas.asked_to_store_run = targets;
     }
 
     /// Chooses the replicas again, and sends the newest commit to the new ones.
@@ -480,18 +486,19 @@ impl Task {
         }
         // A task that is stopping or moving needs no new replicas, as long as one peer that stays has its state.
         let leaving = local.handover.is_some() || matches!(local.activity, Activity::Stopping(_));
-        if leaving && env.holder_count(local) > 0 {
+        if leaving && env.commit_holder_count(local) > 0 {
             return;
         }
         let targets = self.replica_targets(env);
         let Some(local) = &mut self.local else { return };
         if local.replicas.copies.to == targets && local.latest.is_some() {
-            return self.evaluate_unacknowledged(env);
+            return self.resend_overdue_commit(env);
         }
         let Some(latest) = local.latest.as_deref().cloned() else {
-            return self.record_on_disks(env, targets);
+            return self.store_run_on_replicas(env, targets);
         };
-        let missing = targets.iter().any(|new| !local.replicas.copies.has(new, latest.position));
+        let missing =
+            targets.iter().any(|new| !local.replicas.copies.has_acked(new, latest.position));
         if std::mem::take(&mut local.replicas.is_just_started) && missing {
             env.agenda.deferred.insert(self.name.clone());
             return;
@@ -501,10 +508,10 @@ impl Task {
         }
         let Some(local) = &mut self.local else { return };
         local.replicas.copies.to = targets;
-        local.replicas.copies.expect(latest.position, env.now.at);
-        let waits = local.replicas.copies.to.is_empty() && local.replicas.forced.is_some();
+        local.replicas.copies.await_position(latest.position, env.now.at);
+        let waits = local.replicas.copies.to.is_empty() && local.replicas.forced_commit.is_some();
         if missing {
-            env.push(Action::Load { header: latest.clone() });
+            env.push(Action::LoadState { header: latest.clone() });
             self.send_extra_checkpoints(env);
         } else if waits {
             self.accept_local_copy_if_refused(env);
@@ -515,39 +522,39 @@ impl Task {
 
     /// Resends a commit that has timed out, to another node if there is one. It may have been lost or refused, or the
     /// replica's disk may hang.
-    fn evaluate_unacknowledged(&mut self, env: &mut Env) {
+    fn resend_overdue_commit(&mut self, env: &mut Env) {
         let now = env.now.at;
         let Some(local) = &mut self.local else { return };
         let Some(latest) = local.latest.as_deref().cloned() else { return };
-        if local.replicas.copies.lacking(latest.position).next().is_none()
-            && local.latest_bytes.is_none()
+        if local.replicas.copies.peers_lacking(latest.position).next().is_none()
+            && local.latest_state.is_none()
         {
             return;
         }
-        let timeout = env.config.timing.silence_floor.max(transfer_time(latest.len));
+        let timeout = env.config.timing.silence_floor.max(transfer_timeout(latest.len));
         let since = local.replicas.copies.sent_at;
         if now < since + timeout {
             return env.set_alarm(&self.name, since + timeout);
         }
         let silent: BTreeSet<SessionId> = local.replicas.copies.awaited_peers().cloned().collect();
-        local.replicas.copies.expect(latest.position, now);
-        if silent.is_empty() && local.latest_bytes.is_none() {
+        local.replicas.copies.await_position(latest.position, now);
+        if silent.is_empty() && local.latest_state.is_none() {
             return env.set_alarm_in(&self.name, timeout);
         }
         local.replicas.failed_at = now;
-        local.replicas.slow.append(&mut local.replicas.refused);
-        local.replicas.slow.extend(silent.iter().cloned());
+        local.replicas.slow_peers.append(&mut local.replicas.refused_by);
+        local.replicas.slow_peers.extend(silent.iter().cloned());
         let mut targets = self.replica_targets(env);
         let Some(local) = &mut self.local else { return };
-        if targets.iter().any(|to| local.replicas.slow.contains(to)) {
+        if targets.iter().any(|to| local.replicas.slow_peers.contains(to)) {
             // All peers have failed once. Start again, and try the latest failures last.
-            local.replicas.slow = silent;
+            local.replicas.slow_peers = silent;
             targets = self.replica_targets(env);
         }
         let Some(local) = &mut self.local else { return };
         let have_targets_changed = local.replicas.copies.to != targets;
         local.replicas.copies.to = targets;
-        let (bytes, spec) = (local.latest_bytes.clone(), local.spec.clone());
+        let (bytes, spec) = (local.latest_state.clone(), local.spec.clone());
         if have_targets_changed {
             self.send_extra_checkpoints(env);
         }
@@ -556,7 +563,7 @@ impl Task {
                 self.keep_checkpoint(env, &spec, latest.clone(), state.clone(), None);
                 self.deliver_loaded(env, &latest, &state);
             }
-            None => env.push(Action::Load { header: latest }),
+            None => env.push(Action::LoadState { header: latest }),
         }
         env.set_alarm_in(&self.name, timeout);
     }
@@ -567,7 +574,7 @@ impl Task {
         if local.latest.as_deref() == Some(header)
             && local.replicas.copies.to.is_empty()
             && matches!(local.activity, Activity::Running | Activity::Kept(_))
-            && local.latest_bytes.take().is_some()
+            && local.latest_state.take().is_some()
         {
             self.on_replicated(env, header.position);
         }

@@ -22,7 +22,7 @@ impl Task {
         version: u64,
     ) {
         let holder =
-            self.claims.holder().filter(|it| it.run.uuid == uuid && !it.phase.is_terminal());
+            self.claims.addressee().filter(|it| it.run.uuid == uuid && !it.phase.is_terminal());
         let own = self.active_local().map(|local| local.draft.run).filter(|run| run.uuid == uuid);
         let Some(run) = own.or(holder.map(|it| it.run)) else { return };
         // A row repeats its cancel with a higher, odd version if an operator resumes the undo.
@@ -65,7 +65,9 @@ impl Task {
 impl Machine {
     /// For how long commands have kept a run paused, as far as gossip knows.
     pub fn paused_for(&self, name: &Name, run: RunId) -> Duration {
-        Duration::from_millis(self.tasks.get(name).map_or(0, |task| task.pauses_of(run).ended_ms))
+        Duration::from_millis(
+            self.tasks.get(name).map_or(0, |task| task.pauses_of(run).ended_total_ms),
+        )
     }
 
     /// The last command that this node knows for a run, with its version.

@@ -36,7 +36,7 @@ impl Task {
     }
 
     fn undo_stage(&self, run: RunId) -> Option<UndoStage> {
-        self.known_states(run).find_map(Header::undo)
+        self.known_states(run).find_map(Header::undo_stage)
     }
 
     /// The error that made the run begin to undo its work, on this node or another.
@@ -47,7 +47,7 @@ impl Task {
 
     /// Whether this node's run is cancelled, and has nothing to undo. `is_state_known` is false while a newer state may
     /// be elsewhere.
-    fn ends_at_once(&self, env: &Env, is_state_known: impl FnOnce(&Local) -> bool) -> bool {
+    fn cancels_without_undo(&self, env: &Env, is_state_known: impl FnOnce(&Local) -> bool) -> bool {
         let Some(local) = self.local.as_deref() else { return false };
         match self.current_command() {
             RunCommand::Cancel => {
@@ -60,7 +60,7 @@ impl Task {
 
     /// Ends a cancelled run that has just become this node's, unless it may have undos. Returns whether it ended.
     pub(crate) fn cancel_on_arrival(&mut self, env: &mut Env) -> bool {
-        if self.ends_at_once(env, |_| false) {
+        if self.cancels_without_undo(env, |_| false) {
             self.end(env, Phase::Cancelled, None, String::new());
             return true;
         }
@@ -76,7 +76,7 @@ impl Task {
 
     /// Ends a cancelled run whose state is found, unless it has undos. In the mode `external`, only its loop can tell.
     pub(crate) fn cancel_before_start(&mut self, env: &mut Env) -> bool {
-        let ends = self.ends_at_once(env, |local| local.draft.terms.mode != Mode::External);
+        let ends = self.cancels_without_undo(env, |local| local.draft.terms.mode != Mode::External);
         if ends {
             self.end(env, Phase::Cancelled, None, String::new());
         }
@@ -85,7 +85,7 @@ impl Task {
 
     /// Ends a cancelled run whose loop has stopped, or starts a new loop that undoes its work.
     pub(crate) fn end_or_undo(&mut self, env: &mut Env) {
-        if self.ends_at_once(env, has_state) || !self.current_command().is_cancel() {
+        if self.cancels_without_undo(env, has_state) || !self.current_command().is_cancel() {
             return self.end(env, Phase::Cancelled, None, String::new());
         }
         self.convert_cancel_to_undo(env);
@@ -94,7 +94,7 @@ impl Task {
         }
         self.raise_epoch(env);
         let Some(local) = self.local.as_deref() else { return };
-        match (local.latest.as_deref().cloned(), local.latest_bytes.clone()) {
+        match (local.latest.as_deref().cloned(), local.latest_state.clone()) {
             (Some(header), Some(state)) => {
                 self.start_loop(env, Origin::Checkpoint { header, state })
             }
@@ -107,7 +107,8 @@ impl Task {
     /// ending the run. A run that has begun to undo by itself gets that command too.
     pub(super) fn convert_cancel_to_undo(&mut self, env: &mut Env) {
         let own = self.active_local().map(|local| (local.draft.run, local.draft.parked_at_version));
-        let Some((run, heeded)) = own.or(self.command.as_deref().map(|it| (it.run, 0))) else {
+        let Some((run, seen_version)) = own.or(self.command.as_deref().map(|it| (it.run, 0)))
+        else {
             return;
         };
         let run_command = self.command_of(run).map_or(RunCommand::Run, |it| it.command);
@@ -120,7 +121,12 @@ impl Task {
             _ => false,
         };
         if is_due && self.command.as_deref().is_none_or(|known| known.run <= run) {
-            self.write_command_from(env, run, (RunCommand::Undo, ""), heeded.saturating_add(1));
+            self.write_command_from(
+                env,
+                run,
+                (RunCommand::Undo, ""),
+                seen_version.saturating_add(1),
+            );
         }
     }
 
@@ -139,17 +145,17 @@ impl Task {
             Activity::Stopping(StopReason::Cancel) => false,
             // Another node's copy of the task has won, and runs any undos.
             Activity::Stopping(StopReason::Lost | StopReason::Yield { .. }) => {
-                self.ends_at_once(env, has_state)
+                self.cancels_without_undo(env, has_state)
             }
             Activity::Running if is_restarted => true,
             Activity::Running | Activity::Stopping(_) => {
                 !local.loop_state.is_undoing
                     || self.current_command() == RunCommand::CancelWithoutUndo
             }
-            Activity::Kept(_) if !self.ends_at_once(env, has_state) => return true,
+            Activity::Kept(_) if !self.cancels_without_undo(env, has_state) => return true,
             Activity::Kept(_) => true,
             Activity::Finding(_) | Activity::Fetching { .. } | Activity::Voting(_) => {
-                self.ends_at_once(env, |_| false)
+                self.cancels_without_undo(env, |_| false)
             }
             _ => false,
         };
@@ -162,7 +168,11 @@ impl Task {
 
     /// The command to write for a caller's `run_command`. `None` if the run has that command already, so that a repeated
     /// cancel does not retry an undo.
-    pub(super) fn command_for(&self, run: RunId, run_command: RunCommand) -> Option<RunCommand> {
+    pub(super) fn command_to_write(
+        &self,
+        run: RunId,
+        run_command: RunCommand,
+    ) -> Option<RunCommand> {
         let known = self.command_of(run).map_or(RunCommand::Run, |it| it.command);
         match run_command {
             RunCommand::Run if known.is_undo() => Some(RunCommand::RetryUndo),
@@ -187,19 +197,19 @@ impl Task {
         run: Option<RunId>,
         run_command: RunCommand,
     ) -> CommandTarget {
-        match (self.find_command_target(env, run, run_command), self.claims.holder()) {
+        match (self.find_command_target(env, run, run_command), self.claims.addressee()) {
             (CommandTarget::Ended(run, _), Some(end))
                 if run_command.is_cancel() && has_undos(end) && !self.is_in_ledger(env) =>
             {
                 CommandTarget::Live(run, Some(end.session.clone()))
             }
-            (addressee, _) => addressee,
+            (target, _) => target,
         }
     }
 
     /// The run, if it has failed with pending undos and this node publishes that failure.
     pub(super) fn own_failure_with_undos(&self, env: &Env) -> Option<RunId> {
-        let run = self.published_end().and(self.local.as_deref())?.draft.run;
+        let run = self.published_end_at().and(self.local.as_deref())?.draft.run;
         let stands = self.claims.owner().is_some_and(|end| end.run == run && has_undos(end));
         (stands && !self.is_in_ledger(env)).then_some(run)
     }
@@ -218,7 +228,12 @@ impl Task {
     }
 
     /// Runs the undos of a failed and then cancelled run, from its last state. False for any other run.
-    pub(crate) fn undo_failure(&mut self, env: &mut Env, header: &Header, state: &Bytes) -> bool {
+    pub(crate) fn start_undoing_failure(
+        &mut self,
+        env: &mut Env,
+        header: &Header,
+        state: &Bytes,
+    ) -> bool {
         let Some(run) = self.failure_to_undo(env) else { return false };
         // The call number 0 marks a call that needs no answer.
         self.continue_failed_run(env, Caller::Here(0), run, Some((header.clone(), state.clone())));
@@ -228,7 +243,7 @@ impl Task {
     /// Whether the name's next run has to wait until this run has undone its work or ended. If this run has failed with
     /// pending undos, cancels it. The external store's ledger does both itself.
     pub(crate) fn delays_next_run(&mut self, env: &mut Env) -> bool {
-        let Some(last) = self.claims.holder().filter(|_| !self.is_in_ledger(env)) else {
+        let Some(last) = self.claims.addressee().filter(|_| !self.is_in_ledger(env)) else {
             return false;
         };
         let (run, run_command) =

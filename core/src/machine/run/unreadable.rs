@@ -10,8 +10,8 @@ use crate::placement::Candidate;
 impl Task {
     /// The builds that could not read the run, and must not get it until it is resumed.
     fn unreadable_by(&self, spec: &Spec) -> Option<&UnreadableBy> {
-        let top = self.claims.top_of(spec.run)?;
-        top.unreadable_by.as_deref().filter(|_| !self.is_resumed(spec, top.parked_at_version))
+        let top = self.claims.highest_of(spec.run)?;
+        top.unreadable_by.as_deref().filter(|_| !self.is_resumed_since(spec, top.parked_at_version))
     }
 
     /// Whether a node has the kind, reads this version of the state, and is not of a build that could not read the run.
@@ -30,13 +30,13 @@ impl Task {
     pub(crate) fn has_failed_to_read(&self, spec: &Spec) -> bool {
         let here = self.rare.unreadable_run.as_deref();
         here.is_some_and(|(run, seen_version)| {
-            *run == spec.run && !self.is_resumed(spec, *seen_version)
+            *run == spec.run && !self.is_resumed_since(spec, *seen_version)
         })
     }
 
     /// Whether the run was resumed or cancelled after the command with the given version. A cancel counts, because a
     /// build that cannot continue a flow may still reach its undos.
-    pub(crate) fn is_resumed(&self, spec: &Spec, seen_version: u64) -> bool {
+    pub(crate) fn is_resumed_since(&self, spec: &Spec, seen_version: u64) -> bool {
         self.command.as_deref().is_some_and(|desired| {
             let resumes =
                 !matches!(desired.command, RunCommand::Pause | RunCommand::CancelWithoutUndo);
@@ -55,14 +55,14 @@ impl Task {
         let known = self.command.clone();
         let Some(local) = &mut self.local else { return why };
         let why = limits::clipped(format!("revision {revision}: {why}"), Claim::MAX_NOTE);
-        let new = || Box::new(UnreadableBy { revisions: Vec::new(), why, only_args });
-        let unread = local.draft.unreadable_by.get_or_insert_with(new);
-        unread.add(&revision);
-        unread.only_args = only_args;
-        let why = unread.why.clone();
+        let new = || Box::new(UnreadableBy { revisions: Vec::new(), error: why, only_args });
+        let unreadable = local.draft.unreadable_by.get_or_insert_with(new);
+        unreadable.add(&revision);
+        unreadable.only_args = only_args;
+        let why = unreadable.error.clone();
         let run = local.draft.run;
         let seen_version = known.filter(|known| known.run == run).map_or(0, |known| known.version);
-        if !only_args && env.known.remembered < env.config.max_names {
+        if !only_args && env.known.record_count < env.config.max_names {
             self.rare.unreadable_run = Some(Box::new((run, seen_version)));
         }
         why
@@ -81,7 +81,7 @@ impl Task {
 
     /// Restarts a run that is parked for unreadable args once no untried build is left. The run then fails, and so
     /// stops counting against its concurrency limit.
-    pub(crate) fn evaluate_unread_args(&mut self, env: &mut Env) {
+    pub(crate) fn evaluate_unreadable_args(&mut self, env: &mut Env) {
         let waits =
             |local: &&Local| local.draft.unreadable_by.as_ref().is_some_and(|it| it.only_args);
         let Some(local) = self.local.as_deref().filter(waits) else { return };
@@ -97,7 +97,7 @@ impl Task {
     pub(crate) fn retry_unreadable(&mut self) -> bool {
         let Some(local) = &self.local else { return false };
         let tries_again = local.draft.unreadable_by.is_some()
-            && self.is_resumed(&local.spec, local.draft.parked_at_version);
+            && self.is_resumed_since(&local.spec, local.draft.parked_at_version);
         if tries_again && let Some(local) = &mut self.local {
             local.draft.unreadable_by = None;
             self.rare.unreadable_run = None;
@@ -106,9 +106,9 @@ impl Task {
         tries_again && matches!(self.current_command(), RunCommand::Run | RunCommand::RetryUndo)
     }
 
-    pub(crate) fn why_kept(&self, env: &Env, local: &Local) -> String {
+    pub(crate) fn why_parked(&self, env: &Env, local: &Local) -> String {
         match &local.draft.unreadable_by {
-            Some(unread) => unread.why.clone(),
+            Some(unreadable) => unreadable.error.clone(),
             None => self.why_no_node(env, &local.spec, self.state_version(local)),
         }
     }

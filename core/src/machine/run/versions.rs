@@ -24,28 +24,28 @@ const MAX_RANGES: usize = 32;
 /// The builds in the cluster, and the state versions that they read.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Revisions {
-    pub readers: Readers,
+    pub readers: VersionReaders,
     /// When each revision was first seen, by the clocks of its nodes.
-    pub revisions: BTreeMap<String, u64>,
+    pub first_seen: BTreeMap<String, u64>,
 }
 
 /// For each kind, the ranges of state versions that peers read, and when a peer with each range was last seen.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Readers {
-    seen: BTreeMap<Kind, BTreeMap<(u32, u32), Time>>,
+pub(crate) struct VersionReaders {
+    last_seen: BTreeMap<Kind, BTreeMap<(u32, u32), Time>>,
     /// The version that each kind was last told to write.
     written_versions: BTreeMap<Kind, u32>,
     /// The names of the tasks for which this node keeps an older checkpoint for a rollback.
-    pinned: BTreeSet<Name>,
+    pinned_names: BTreeSet<Name>,
     checked_at: Option<Time>,
 }
 
-impl Readers {
+impl VersionReaders {
     pub(crate) fn observe(&mut self, now: Time, kind: &Kind, versions: Versions) {
-        if !self.seen.contains_key(kind) && self.seen.len() >= MAX_KINDS {
+        if !self.last_seen.contains_key(kind) && self.last_seen.len() >= MAX_KINDS {
             return;
         }
-        let ranges = self.seen.entry(kind.clone()).or_default();
+        let ranges = self.last_seen.entry(kind.clone()).or_default();
         let range = (versions.oldest, versions.newest);
         if ranges.len() < MAX_RANGES || ranges.contains_key(&range) {
             ranges.insert(range, now);
@@ -54,12 +54,12 @@ impl Readers {
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.seen.len() + self.written_versions.len() + self.pinned.len()
+        self.last_seen.len() + self.written_versions.len() + self.pinned_names.len()
     }
 
     /// The version ranges of a kind that present or recent peers read.
     fn ranges_of(&self, kind: &Kind) -> impl Iterator<Item = Versions> {
-        let ranges = self.seen.get(kind).into_iter().flat_map(BTreeMap::keys);
+        let ranges = self.last_seen.get(kind).into_iter().flat_map(BTreeMap::keys);
         ranges.map(|(oldest, newest)| Versions { oldest: *oldest, newest: *newest })
     }
 
@@ -69,7 +69,7 @@ impl Readers {
         newest.map_or(own.newest, |newest| newest.clamp(own.oldest, own.newest))
     }
 
-    fn all_read(&self, kind: &Kind, version: u32) -> bool {
+    fn can_all_read(&self, kind: &Kind, version: u32) -> bool {
         self.ranges_of(kind).all(|versions| versions.reads(version))
     }
 }
@@ -79,7 +79,7 @@ impl Task {
     pub(crate) fn note_pins(&mut self, env: &mut Env, run: RunId) {
         let branches = self.branches.get(&run);
         if branches.is_some_and(|branches| branches.pinned().next().is_some()) {
-            env.versions.readers.pinned.insert(self.name.clone());
+            env.versions.readers.pinned_names.insert(self.name.clone());
         }
     }
 
@@ -89,13 +89,13 @@ impl Task {
             return false;
         };
         let version = self.state_version(local);
-        version.is_some_and(|version| !env.versions.readers.all_read(&local.spec.kind, version))
+        version.is_some_and(|version| !env.versions.readers.can_all_read(&local.spec.kind, version))
     }
 
     /// Loads the task's pinned checkpoints and other branches, to send them to its replicas and its target.
     pub(crate) fn send_extra_checkpoints(&mut self, env: &mut Env) {
         for header in self.extra_checkpoints() {
-            env.push(Action::Load { header });
+            env.push(Action::LoadState { header });
         }
     }
 
@@ -110,7 +110,7 @@ impl Task {
     /// Discards the pinned checkpoints whose descendants all peers can read.
     fn unpin(&mut self, env: &mut Env) {
         let readers = &env.versions.readers;
-        let is_read = |h: &Header| readers.all_read(&h.kind, h.state_version);
+        let is_read = |h: &Header| readers.can_all_read(&h.kind, h.state_version);
         let mut obsolete: Vec<(RunId, Vec<Header>)> = Vec::new();
         let mut is_pinned = false;
         for (run, branches) in self.branches.iter_mut() {
@@ -124,10 +124,10 @@ impl Task {
             obsolete.push((*run, headers));
         }
         for (run, headers) in obsolete.into_iter().filter(|(_, headers)| !headers.is_empty()) {
-            env.push(Action::Discard { name: self.name.clone(), run, headers });
+            env.push(Action::DiscardStates { name: self.name.clone(), run, headers });
         }
         if !is_pinned {
-            env.versions.readers.pinned.remove(&self.name);
+            env.versions.readers.pinned_names.remove(&self.name);
         }
     }
 
@@ -150,17 +150,17 @@ impl Machine {
         }
         self.env.versions.readers.checked_at = Some(now);
         self.env.evaluate_readers();
-        self.unpin();
+        self.unpin_all();
     }
 
     /// Discards the pinned checkpoints that no rollback can need.
-    fn unpin(&mut self) {
+    fn unpin_all(&mut self) {
         // A node that has just started does not know which builds were present before.
         if self.env.now.at.since(self.env.health.started_at) < self.env.config.timing.finalize_after
         {
             return;
         }
-        for name in self.env.versions.readers.pinned.clone() {
+        for name in self.env.versions.readers.pinned_names.clone() {
             self.update(&name, Task::unpin);
         }
     }
@@ -188,7 +188,7 @@ impl Env {
             }
         }
         let finalize_after = self.config.timing.finalize_after;
-        self.versions.readers.seen.retain(|_, ranges| {
+        self.versions.readers.last_seen.retain(|_, ranges| {
             ranges.retain(|_, at| now.since(*at) < finalize_after);
             !ranges.is_empty()
         });
@@ -197,7 +197,7 @@ impl Env {
             let version = self.versions.readers.common_version(kind, own);
             let before = self.versions.readers.written_versions.insert(kind.clone(), version);
             if before.unwrap_or(own.newest) != version {
-                self.out.actions.push_back(Action::WriteVersion { kind: kind.clone(), version });
+                self.out.actions.push_back(Action::SetWriteVersion { kind: kind.clone(), version });
             }
         }
     }

@@ -8,12 +8,12 @@ use crate::message::Message;
 use crate::time::Time;
 
 /// The most departures reported to a newly linked peer, newest first. This covers an hour of the busiest deploys.
-const MAX_REPORTED: usize = 1024;
+const MAX_DEPARTURES: usize = 1024;
 
 impl Machine {
     pub(crate) fn on_reported_gone(&mut self, sessions: Vec<(SessionId, Gone)>) {
-        for (session, why) in sessions.into_iter().take(limits::LISTED) {
-            if is_reported(why)
+        for (session, why) in sessions.into_iter().take(limits::PER_MESSAGE) {
+            if is_told_to_peers(why)
                 && !self.env.is_forgotten(&session)
                 && self.env.members.on_reported_gone(self.env.now.at, &session, why)
             {
@@ -40,7 +40,7 @@ impl Env {
     pub(crate) fn send_departures(&mut self, to: &SessionId) {
         let mut gone: Vec<(Time, SessionId, Gone)> = Vec::new();
         for (session, peer) in self.members.iter() {
-            if let Some((why, at)) = peer.gone.filter(|(why, _)| is_reported(*why)) {
+            if let Some((why, at)) = peer.gone.filter(|(why, _)| is_told_to_peers(*why)) {
                 gone.push((at, session.clone(), why));
             }
         }
@@ -49,18 +49,18 @@ impl Env {
             .into_iter()
             .map(|(_, session, why)| (session, why))
             .filter(|(session, _)| session != to)
-            .take(MAX_REPORTED)
+            .take(MAX_DEPARTURES)
             .collect();
-        for sessions in gone.chunks(limits::LISTED) {
+        for sessions in gone.chunks(limits::PER_MESSAGE) {
             self.send_direct(to, Message::Gone { sessions: sessions.to_vec() });
         }
         // Declaring a session dead takes two observers, so pass on this node's own observations.
-        let refused: Vec<SessionId> = self.evidence.refused.iter().cloned().collect();
-        for session in refused.into_iter().filter(|session| session != to).take(MAX_REPORTED) {
+        let refused: Vec<SessionId> = self.evidence.refused_ports.iter().cloned().collect();
+        for session in refused.into_iter().filter(|session| session != to).take(MAX_DEPARTURES) {
             self.send_direct(to, Message::Dead { session });
         }
         let forgotten: Vec<SessionId> = self.forgotten.sessions.keys().cloned().collect();
-        for sessions in forgotten.chunks(limits::LISTED) {
+        for sessions in forgotten.chunks(limits::PER_MESSAGE) {
             self.send_direct(to, Message::Forgotten { sessions: sessions.to_vec() });
         }
     }
@@ -74,12 +74,12 @@ impl Env {
         if self.is_forgotten(session) {
             return Some(Message::Forgotten { sessions: vec![session.clone()] });
         }
-        let (why, _) = self.members.get(session)?.gone.filter(|(why, _)| is_reported(*why))?;
+        let (why, _) = self.members.get(session)?.gone.filter(|(why, _)| is_told_to_peers(*why))?;
         Some(Message::Gone { sessions: vec![(session.clone(), why)] })
     }
 }
 
 /// Silence is not reported, because each node must observe it itself.
-const fn is_reported(why: Gone) -> bool {
+const fn is_told_to_peers(why: Gone) -> bool {
     matches!(why, Gone::Left | Gone::Superseded | Gone::Dead)
 }

@@ -20,9 +20,9 @@ use crate::time::Time;
 
 /// Observations about peers and connectivity that `Members` does not track.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Evidence {
+pub(crate) struct PeerEvidence {
     /// The sessions whose ports have refused this node since their last sign of life. The peers were told of each.
-    pub refused: BTreeSet<SessionId>,
+    pub refused_ports: BTreeSet<SessionId>,
     /// A live process with this node's own id, about which a warning was logged.
     pub duplicate_node: Option<SessionId>,
     pub header_requests: HeaderRequests,
@@ -46,7 +46,7 @@ impl Machine {
         if self.env.forgotten.sessions.remove(from).is_some() {
             self.env.mark_claims_dirty(from);
         }
-        self.env.evidence.refused.remove(from);
+        self.env.evidence.refused_ports.remove(from);
         let before =
             self.env.members.get(from).filter(|peer| peer.has_sent_datagram).map(|peer| peer.state);
         let back = self.env.members.on_datagram(self.env.now.at, from, reported, echoed);
@@ -80,15 +80,15 @@ impl Machine {
         if !self.env.is_forgotten(session)
             && let Some(record) = self.env.forgotten.records.remove(session)
         {
-            self.on_record(session, record);
+            self.on_peer_record(session, record);
             // The failure detector's reports were ignored meanwhile. Assume suspicion, until it reports otherwise.
             self.env.members.set_suspected(self.env.now.at, session, true);
         }
     }
 
-    pub(crate) fn on_record(&mut self, of: &SessionId, record: NodeRecord) {
+    pub(crate) fn on_peer_record(&mut self, of: &SessionId, record: NodeRecord) {
         // `succeeds` names an earlier process of the same node, which the new process has proved to replace (Rule 6).
-        if let Some(old) = record.succeeds {
+        if let Some(old) = record.predecessor {
             let old = SessionId::new(of.node.clone(), old);
             if old == self.env.config.me {
                 self.fence_session("a newer process of this node holds its data directory");
@@ -99,12 +99,12 @@ impl Machine {
                 self.declare_gone(&old, Gone::Superseded);
             }
         }
-        let record = self.env.date_revision(of, record);
+        let record = self.env.backdate_revision(of, record);
         if let Some(peer) = self.env.members.entry_from_gossip(of, self.env.now.at) {
             peer.record = Some(record);
         }
         if of.node == self.env.config.me.node {
-            self.env.date_own_revision();
+            self.env.backdate_own_revision();
         }
         self.env.evaluate_readers();
         self.env.schedule_review();
@@ -128,7 +128,7 @@ impl Machine {
         }
     }
 
-    pub(crate) fn on_overruled(&mut self, claim: &Claim) {
+    pub(crate) fn on_claim_overruled(&mut self, claim: &Claim) {
         let Claim { session, name, .. } = claim;
         if *session != self.env.config.me && self.claim_of(session, name) == Some(claim) {
             self.update(name, |task, env| task.drop_claim(env, session));
@@ -141,8 +141,8 @@ impl Machine {
         if self.env.forgotten.sessions.remove(with).is_some() {
             self.env.mark_claims_dirty(with);
         }
-        self.env.evidence.refused.remove(with);
-        if self.env.members.link_up(self.env.now.at, with) {
+        self.env.evidence.refused_ports.remove(with);
+        if self.env.members.on_link_up(self.env.now.at, with) {
             self.on_peer_back(with);
         }
         self.restore_record(with);
@@ -151,22 +151,22 @@ impl Machine {
         }
         self.env.send_departures(with);
         self.send_found_runs(with);
-        self.env.restart.sent_to.remove(with);
+        self.env.restart.informed_peers.remove(with);
         self.env.tick_restart();
         self.env.resend_goodbye(with);
         self.env.retired.exchange.offer_again(with);
         self.env.expect_archive_of(with);
-        self.env.retired.reminders.send_again(with);
-        self.ask_again(with);
+        self.env.retired.relay.resend_all_to(with);
+        self.repeat_questions_to(with);
         self.env.backpressure.forget(with);
         self.update_all(|task, env| {
-            task.deliver_again(env, with);
+            task.resend_checkpoints(env, with);
             task.resend_transferred(env, with);
         });
     }
 
     pub(crate) fn on_link_down(&mut self, with: &SessionId, refused: bool) {
-        let mut dead = self.env.members.link_broke(self.env.now.at, with);
+        let mut dead = self.env.members.on_link_broke(self.env.now.at, with);
         if !refused {
             if dead {
                 self.on_gone(with, Gone::Dead);
@@ -180,7 +180,8 @@ impl Machine {
         dead |=
             self.env.members.on_death_observed(self.env.now.at, with, &self.env.config.me.clone());
         // Report only the first refusal, because every redial is refused again.
-        if self.env.members.has_broken_link(with) && self.env.evidence.refused.insert(with.clone())
+        if self.env.members.has_broken_link(with)
+            && self.env.evidence.refused_ports.insert(with.clone())
         {
             // Include joining peers: they too need two observers, and would get no later report.
             let others: Vec<SessionId> = self
@@ -206,8 +207,12 @@ impl Machine {
 
     /// Schedules the takeover of a gone session's tasks, and stops waiting for its answers.
     pub(crate) fn on_gone(&mut self, session: &SessionId, why: Gone) {
-        let announced = self.env.members.get(session).is_some_and(|peer| peer.announced);
-        self.env.notify(Notice::PeerGone { session: session.clone(), why, announced });
+        let announced = self.env.members.get(session).is_some_and(|peer| peer.is_announced);
+        self.env.notify(Notice::PeerGone {
+            session: session.clone(),
+            why,
+            was_announced: announced,
+        });
         self.env.evidence.conflicts.remove(session);
         self.env.note_instability();
         self.env.backpressure.forget(session);
@@ -218,7 +223,7 @@ impl Machine {
         self.retry_starts_sent_to(session);
         self.env.schedule_review();
         if why == Gone::Dead
-            && let Some(next) = self.env.members.next_dead(self.env.now.at)
+            && let Some(next) = self.env.members.mark_next_dead(self.env.now.at)
         {
             self.on_gone(&next, Gone::Dead);
         }
@@ -226,9 +231,9 @@ impl Machine {
 
     pub(crate) fn on_peer_back(&mut self, session: &SessionId) {
         self.env.expect_archive_of(session);
-        self.ask_again(session);
+        self.repeat_questions_to(session);
         if let Some(peer) = self.env.members.entry(session, self.env.now.at) {
-            peer.announced = false;
+            peer.is_announced = false;
         }
         self.env.report_peer_up(session);
         self.env.mark_claims_dirty(session);
@@ -243,15 +248,15 @@ impl Task {
     }
 
     pub(crate) fn on_peer_gone(&mut self, env: &mut Env, session: &SessionId) {
-        self.ask_beyond_witnesses(env);
+        self.ask_all_peers(env);
         let mut is_awaited = self.rare.askers.remove(session);
         if self
             .end
             .as_mut()
             .and_then(|end| end.copies.as_mut())
-            .is_some_and(|of| of.forget(session))
+            .is_some_and(|of| of.forget_ack(session))
         {
-            env.agenda.copies_due.insert(self.name.clone());
+            env.agenda.end_copies_due.insert(self.name.clone());
         }
         if let Some(local) = &mut self.local {
             is_awaited |= local.awaited_peers().is_some_and(|waiting| waiting.remove(session));
@@ -287,18 +292,23 @@ impl Env {
     }
 
     /// Backdates this node's `since_ms` to that of its previous process, if both have the same revision.
-    fn date_own_revision(&mut self) {
+    fn backdate_own_revision(&mut self) {
         let me = &self.config.me;
         let before = self.members.iter().filter(|(s, _)| s.node == me.node && *s < me);
         let last = before.filter_map(|(_, peer)| peer.record.as_ref()).last();
         let same = last.filter(|last| last.revision == self.config.record.revision);
-        let since =
-            same.map_or(self.status.since_ms, |last| last.since_ms.min(self.status.since_ms));
+        let since = same.map_or(self.status.revision_since_ms, |last| {
+            last.since_ms.min(self.status.revision_since_ms)
+        });
         self.config.record.since_ms = since;
     }
 
     /// Backdates `record` to when its node first had that revision, so that a mere restart is not a newer build.
-    pub(crate) fn date_revision(&mut self, of: &SessionId, mut record: NodeRecord) -> NodeRecord {
+    pub(crate) fn backdate_revision(
+        &mut self,
+        of: &SessionId,
+        mut record: NodeRecord,
+    ) -> NodeRecord {
         // Sessions sort by start time. Only the last one counts, so a rollback to an earlier revision counts as new.
         let before = self
             .members
@@ -308,10 +318,10 @@ impl Env {
         let last = before.last().filter(|before| before.revision == record.revision);
         let first = last.map(|before| before.since_ms);
         record.since_ms = first.map_or(record.since_ms, |first| first.min(record.since_ms));
-        if let Some(first) = self.versions.revisions.get_mut(&record.revision) {
+        if let Some(first) = self.versions.first_seen.get_mut(&record.revision) {
             *first = (*first).min(record.since_ms);
-        } else if self.versions.revisions.len() < MAX_REVISIONS {
-            self.versions.revisions.insert(record.revision.clone(), record.since_ms);
+        } else if self.versions.first_seen.len() < MAX_REVISIONS {
+            self.versions.first_seen.insert(record.revision.clone(), record.since_ms);
         }
         record
     }
@@ -319,7 +329,7 @@ impl Env {
     /// Whether `revision` appeared before this node's revision. Moving a task to such a node would undo a deploy.
     pub(crate) fn is_older_revision(&self, revision: &str) -> bool {
         let own = &self.config.record;
-        let first = |revision: &str| self.versions.revisions.get(revision).copied();
+        let first = |revision: &str| self.versions.first_seen.get(revision).copied();
         let mine = first(&own.revision).map_or(own.since_ms, |first| first.min(own.since_ms));
         revision != own.revision && first(revision).is_some_and(|first| first < mine)
     }
@@ -328,7 +338,7 @@ impl Env {
     pub(crate) fn report_peer_up(&mut self, session: &SessionId) {
         if let Some(peer) = self.members.entry(session, self.now.at)
             && peer.gone.is_none()
-            && !std::mem::replace(&mut peer.announced, true)
+            && !std::mem::replace(&mut peer.is_announced, true)
         {
             self.notify(Notice::PeerUp(session.clone()));
         }

@@ -40,7 +40,7 @@ use crate::machine::task::Task;
 use crate::machine::{Env, MAX_FORGOTTEN, Machine, TICK_INTERVAL};
 use crate::mode::Mode;
 use crate::placement;
-use crate::record::{Check, NodeRecord, NodeState};
+use crate::record::{CheckState, NodeRecord, NodeState};
 use crate::time::Time;
 
 /// The dead sessions that were removed from `Members`. Their claims are void on this node (Rule 24).
@@ -51,12 +51,12 @@ pub(crate) struct ForgottenSessions {
     /// The last records of those sessions. Gossip delivers a record only once, and a partitioned session may return.
     pub records: BTreeMap<SessionId, NodeRecord>,
     /// When the gone sessions were last scanned.
-    pub checked_at: Time,
+    pub scanned_at: Time,
 }
 
 impl ForgottenSessions {
     pub(crate) const fn new(checked_at: Time) -> Self {
-        Self { sessions: BTreeMap::new(), records: BTreeMap::new(), checked_at }
+        Self { sessions: BTreeMap::new(), records: BTreeMap::new(), scanned_at: checked_at }
     }
 }
 
@@ -66,7 +66,7 @@ impl Task {
         if env.status.state == NodeState::Cordoned {
             return self.warn_if_all_cordoned(env);
         }
-        if env.status.state != NodeState::Up || env.boot.check == Check::Pending {
+        if env.status.state != NodeState::Up || env.boot.check == CheckState::Pending {
             return;
         }
         if self.active_local().is_some() {
@@ -74,7 +74,7 @@ impl Task {
         }
         let Some((top, free_since, cause)) = self.vacant_claim(env) else {
             // Poll, because the target has no claim here, so its death would not trigger an evaluation.
-            if self.awaits_target(env) {
+            if self.awaits_target_claim(env) {
                 env.set_alarm_in(&self.name, env.config.timing.convergence());
             }
             return;
@@ -101,7 +101,9 @@ impl Task {
         if env.now.at < env.fencing.takeovers_from() {
             return env.set_alarm(&self.name, env.fencing.takeovers_from());
         }
-        if let Some(until) = self.awaits_tombstone(env, &top).filter(|until| env.now.at < *until) {
+        if let Some(until) =
+            self.tombstone_wait_until(env, &top).filter(|until| env.now.at < *until)
+        {
             return env.set_alarm(&self.name, until);
         }
         if let Some(until) = env.members.brake_until().filter(|until| env.now.at < *until)
@@ -135,7 +137,7 @@ impl Task {
         let Some(spec) = self.spec_of(top.run).cloned() else { return };
         self.claim(env, spec, cause, purpose);
         self.edit_local(|local| {
-            local.arrival.free_since = (cause == Cause::Released).then_some(free_since)
+            local.arrival.released_at = (cause == Cause::Released).then_some(free_since)
         });
     }
 
@@ -167,23 +169,24 @@ impl Task {
         let top = claims().max_by(|a, b| a.order(b))?;
         // If the highest claim is unsettled or released, take over another run that has really begun instead. But skip
         // a run that a later job with a checkpoint has replaced: its dead node's claim only looks active.
-        let has_begun = |c: &&Claim| c.run != top.run && c.phase.has_begun() && !top.succeeds(c);
-        let has_begun = claims().filter(|c| !top.has_won() && has_begun(c));
+        let has_begun =
+            |c: &&Claim| c.run != top.run && c.phase.is_settled_owner() && !top.is_later_job(c);
+        let has_begun = claims().filter(|c| !top.is_established() && has_begun(c));
         let top = has_begun.max_by(|a, b| a.order(b)).unwrap_or(top);
         if self.claims.ended().is_some() || self.end_covering(env, top).is_some() {
             return None;
         }
         // Do not claim a run that would lose to a live run or to a run on disk: the claim would repeat forever. Nor
         // claim a run whose duplicate continues elsewhere, and is about to be renumbered above it.
-        let other = |c: &Claim| {
-            let continues = env.is_dead_duplicate(top, c) && c.phase.has_begun();
+        let is_better_run = |c: &Claim| {
+            let continues = env.is_dead_duplicate(top, c) && c.phase.is_settled_owner();
             c.run != top.run
                 && c.phase.holds_name()
                 && !env.is_void(c)
-                && (!top.has_won() || continues)
+                && (!top.is_established() || continues)
         };
         let found = self.unclaimed_found_run().is_some_and(|found| found.run != top.run);
-        if found || claims().any(other) {
+        if found || claims().any(is_better_run) {
             return None;
         }
         let mut since = None;
@@ -197,7 +200,8 @@ impl Task {
                 Phase::Superseded => continue,
                 Phase::Released => continue,
                 // The handover has completed, so the source's claim is irrelevant.
-                Phase::Transferred { .. } if claim.epoch < top.epoch && top.phase.has_begun() => {}
+                Phase::Transferred { .. }
+                    if claim.epoch < top.epoch && top.phase.is_settled_owner() => {}
                 // The target has the task, or a live source will find another target.
                 Phase::Transferred { to, .. } => {
                     let source_lives = gone.is_none() && claim.session != env.config.me;
@@ -242,7 +246,7 @@ impl Task {
     }
 
     /// Whether the source of a handover is gone, and the target's claim has not arrived yet.
-    fn awaits_target(&self, env: &Env) -> bool {
+    fn awaits_target_claim(&self, env: &Env) -> bool {
         self.claims.iter().any(|claim| match &claim.phase {
             Phase::Transferred { to, .. } => {
                 env.members.is_gone(&claim.session)
@@ -267,7 +271,7 @@ impl Task {
     }
 
     /// Records when the task was first seen released. The takers' turns count from that time.
-    pub(crate) fn evaluate_free(&mut self, env: &mut Env) {
+    pub(crate) fn track_release_time(&mut self, env: &mut Env) {
         let free = self.claims.owner().is_some_and(|owner| owner.phase.is_free());
         if free {
             let now = env.now.at;
@@ -281,7 +285,7 @@ impl Task {
     /// [`Task::takeover_rank`], and decides only the order of work.
     pub(crate) fn has_peer_as_first_taker(&self, env: &Env) -> bool {
         let first = || {
-            let session = env.members.session_of(self.claims.top()?.replicas.first()?)?;
+            let session = env.members.session_of(self.claims.highest()?.replicas.first()?)?;
             let peer = env.members.get(session).filter(|peer| peer.is_up() && !peer.load.full)?;
             let first =
                 placement::Candidate { session, record: peer.record.as_ref()?, load: peer.load };
@@ -324,7 +328,7 @@ impl Task {
     }
 
     /// Whether a gone session's claim can be dropped, because a live claim or an end has replaced it.
-    fn no_longer_needs_claim(&self, env: &Env, session: &SessionId, is_second_hand: bool) -> bool {
+    fn may_drop_claim_of(&self, env: &Env, session: &SessionId, is_second_hand: bool) -> bool {
         let Some(dead) = self.claims.get(session) else { return false };
         // The ledger has this end. Its tombstone may have been lost, and no peer sends it again.
         if dead.phase.is_terminal() && dead.terms.mode == Mode::External && env.config.uses_ledger()
@@ -336,7 +340,7 @@ impl Task {
             || self.claims.iter().any(|other| {
                 !env.is_void(other)
                     && other.session != *session
-                    && (other.replaces(dead) || other.ends(dead))
+                    && (other.replaces(dead) || other.ends_run_of(dead))
             })
     }
 }
@@ -363,7 +367,7 @@ impl Env {
         if let Some(record) = self.members.get(session).and_then(|peer| peer.record.clone()) {
             self.forgotten.records.insert(session.clone(), record);
         }
-        self.evidence.refused.remove(session);
+        self.evidence.refused_ports.remove(session);
         self.members.forget(session);
         self.mark_claims_dirty(session);
     }
@@ -373,7 +377,7 @@ impl Machine {
     /// Drops a session that was known only from second-hand reports, without listing it as forgotten.
     pub(crate) fn drop_session(&mut self, session: &SessionId) {
         self.env.members.forget(session);
-        self.env.evidence.refused.remove(session);
+        self.env.evidence.refused_ports.remove(session);
         self.env.evidence.conflicts.remove(session);
         self.update_all(|task, env| task.on_peer_gone(env, session));
         self.drop_claims(session);
@@ -389,15 +393,15 @@ impl Machine {
     }
 
     /// Forgets the gone sessions whose claims have all been replaced, and drops those that were forgotten long ago.
-    pub(crate) fn tick_forgetting(&mut self) {
+    pub(crate) fn forget_gone_sessions(&mut self) {
         let timing = &self.env.config.timing;
         let (grace, retention) = (timing.dead_node_grace, timing.tombstone_retention);
         let now = self.env.now.at;
         // Scanning all claims of the dead sessions is too expensive for every tick.
-        if now.since(self.env.forgotten.checked_at) < timing.silence_floor {
+        if now.since(self.env.forgotten.scanned_at) < timing.silence_floor {
             return;
         }
-        self.env.forgotten.checked_at = now;
+        self.env.forgotten.scanned_at = now;
         let old: Vec<SessionId> = self
             .env
             .forgotten
@@ -421,7 +425,7 @@ impl Machine {
                 self.env.known.claims.names_of(session).iter().all(|name| {
                     let task = self.tasks.get(name);
                     task.is_some_and(|task| {
-                        task.no_longer_needs_claim(&self.env, session, *is_second_hand)
+                        task.may_drop_claim_of(&self.env, session, *is_second_hand)
                     })
                 })
             })
@@ -446,7 +450,7 @@ impl Env {
     /// that the session was gone, so later takers need not wait for that session (Rule 24).
     fn was_taken_over(&self, claim: &Claim, top: &Claim) -> bool {
         let lives = |session| self.members.get(session).is_some_and(|peer| peer.must_be_asked());
-        top.phase.has_begun() && top.beats(claim) && !lives(&claim.session)
+        top.phase.is_settled_owner() && top.outranks(claim) && !lives(&claim.session)
     }
 
     /// How long a taker must wait after declaring the owner gone, to honour the owner's mode and timeout (Rule 11).

@@ -15,8 +15,8 @@ use crate::time::Time;
 
 /// How many peers are asked at a time about a session without a known relay.
 const PEERS_PER_ROUND: usize = 3;
-const MAX_SESSIONS: usize = 64;
-const MAX_RELEASED: usize = limits::OF_ONE;
+const SESSIONS_PER_REQUEST: usize = 64;
+const MAX_RELEASED_CLAIMS: usize = limits::PER_NAME;
 
 /// The position in the rotation of requests for datagram headers.
 #[derive(Clone, Debug, Default)]
@@ -31,10 +31,11 @@ impl Machine {
     /// Answers a peer that cannot reach `sessions` with their newest datagram headers, or the news that they are gone.
     pub(crate) fn on_header_request(&mut self, from: &SessionId, sessions: &[SessionId]) {
         let cutoff = self.env.now.at.back(self.env.config.timing.silence_floor);
-        let known =
-            |peer: &&Peer| peer.version > 0 && peer.gone.is_none() && peer.header_at >= cutoff;
+        let known = |peer: &&Peer| {
+            peer.header_version > 0 && peer.gone.is_none() && peer.header_at >= cutoff
+        };
         let mut reports = Vec::new();
-        for session in sessions.iter().take(MAX_SESSIONS) {
+        for session in sessions.iter().take(SESSIONS_PER_REQUEST) {
             if let Some(end) = self.env.departure_report(session) {
                 self.env.send(from, end);
                 continue;
@@ -42,11 +43,11 @@ impl Machine {
             let Some(peer) = self.env.members.get(session).filter(known) else {
                 continue;
             };
-            let (watermark, mut released) = self.env.known.claims.released(session);
-            released.truncate(MAX_RELEASED);
+            let (watermark, mut released) = self.env.known.claims.releases(session);
+            released.truncate(MAX_RELEASED_CLAIMS);
             reports.push(RelayedHeader {
                 session: session.clone(),
-                version: peer.version,
+                version: peer.header_version,
                 state: peer.state,
                 watermark,
                 released,
@@ -60,7 +61,7 @@ impl Machine {
 
     /// Applies the datagram headers that a peer has relayed. They do not count as signs of life.
     pub(crate) fn on_relayed_headers(&mut self, from: &SessionId, said: Vec<RelayedHeader>) {
-        for mut said in said.into_iter().take(MAX_SESSIONS) {
+        for mut said in said.into_iter().take(SESSIONS_PER_REQUEST) {
             let session = said.session;
             if self.env.members.get(&session).is_none() {
                 continue;
@@ -68,7 +69,7 @@ impl Machine {
             let (now, state) = (self.env.now.at, (said.state, said.version));
             let changed =
                 self.env.members.on_relayed_header(now, &session, state, from, said.linked);
-            said.released.truncate(MAX_RELEASED);
+            said.released.truncate(MAX_RELEASED_CLAIMS);
             self.on_releases(&session, said.watermark, &said.released);
             if changed {
                 self.env.on_peer_state(&session);
@@ -91,7 +92,7 @@ impl Env {
         let unreachable = next_in_rotation(
             &unreachable,
             self.evidence.header_requests.last_session.as_ref(),
-            MAX_SESSIONS,
+            SESSIONS_PER_REQUEST,
         );
         if unreachable.is_empty() {
             return;

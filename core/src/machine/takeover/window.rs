@@ -17,7 +17,7 @@ const MAX_OPEN_CLAIMS: usize = 8;
 pub(crate) struct ClaimWindow {
     /// When the limit expires. Otherwise a silent peer could delay the claims until other nodes take the tasks over.
     pub until: Time,
-    open: BTreeSet<Name>,
+    open_claims: BTreeSet<Name>,
 }
 
 impl ClaimWindow {
@@ -26,20 +26,24 @@ impl ClaimWindow {
     }
 
     pub(crate) fn free_capacity(&self, now: Time) -> usize {
-        if now < self.until { MAX_OPEN_CLAIMS.saturating_sub(self.open.len()) } else { usize::MAX }
+        if now < self.until {
+            MAX_OPEN_CLAIMS.saturating_sub(self.open_claims.len())
+        } else {
+            usize::MAX
+        }
     }
 }
 
 impl Task {
     /// Counts the task's open claim, and lifts the limit once a claim starts or withdraws. Call after each change.
     pub(crate) fn count_open_claim(&self, env: &mut Env) {
-        let window = &mut env.agenda.window;
+        let window = &mut env.agenda.claim_window;
         if env.now.at >= window.until {
             return;
         }
         if self.local.as_deref().is_some_and(Local::is_claiming) {
-            window.open.insert(self.name.clone());
-        } else if window.open.contains(&self.name) {
+            window.open_claims.insert(self.name.clone());
+        } else if window.open_claims.contains(&self.name) {
             *window = ClaimWindow::default();
         }
     }

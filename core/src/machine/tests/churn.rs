@@ -10,11 +10,11 @@ use crate::io::{Event, Notice};
 use crate::machine::agenda::Agenda;
 use crate::machine::env::Outbox;
 use crate::machine::fence::stall::ProcessHealth;
-use crate::machine::knowledge::Known;
+use crate::machine::knowledge::KnownNames;
 use crate::machine::own_claims::OwnClaims;
 use crate::machine::run::versions::Revisions;
 use crate::machine::takeover::ForgottenSessions;
-use crate::machine::takeover::evidence::Evidence;
+use crate::machine::takeover::evidence::PeerEvidence;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::time::Time;
@@ -28,10 +28,10 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
     let Env {
         import: _,
         members,
-        forgotten: ForgottenSessions { sessions: buried, records: epitaphs, checked_at: _ },
+        forgotten: ForgottenSessions { sessions: buried, records: epitaphs, scanned_at: _ },
         evidence:
-            Evidence {
-                refused,
+            PeerEvidence {
+                refused_ports: refused,
                 conflicts: rivalries,
                 isolation,
                 header_requests: _,
@@ -39,16 +39,16 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
                 stable_since: _,
             },
         known:
-            Known {
+            KnownNames {
                 claims,
-                names: _,
-                ended: _,
-                remembered: _,
+                name_count: _,
+                ended_count: _,
+                record_count: _,
                 warned_of_limit: _,
                 warned_of_cordons: _,
             },
         own_claims: OwnClaims { held: holding, released: recently_released, next_number: _ },
-        versions: Revisions { readers, revisions },
+        versions: Revisions { readers, first_seen: revisions },
         boot,
         restart,
         spreading: _,
@@ -58,7 +58,7 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
         fencing: _,
         health:
             ProcessHealth {
-                stall: standstill,
+                unreported_stall: standstill,
                 started_at: _,
                 ticked_at: _,
                 punctual_until: _,
@@ -72,14 +72,14 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
                 alarms,
                 alarm_of,
                 waiting_for_slot: passed_over,
-                copies_due,
-                found,
-                starts,
+                end_copies_due: copies_due,
+                found_on_disk: found,
+                remote_starts: starts,
                 unconfirmed_commands: orders,
                 next_start_id: _,
-                review: _,
+                review_window: _,
                 takeover_until: _,
-                window: _,
+                claim_window: _,
                 postponed: _,
             },
         out: Outbox { actions, replies, questions: asks },
@@ -98,7 +98,7 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
     let count = |has: fn(&&Task) -> bool| tasks.iter().filter(has).count();
     vec![
         ("tasks", count(|_| true)),
-        ("of them known", count(|task| task.is_known())),
+        ("of them known", count(|task| task.counts_as_name())),
         ("sessions with claims", by_session),
         ("sessions' releases", released),
         ("members", members.iter().count()),
@@ -109,7 +109,7 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
         ("readers", readers.len()),
         ("revisions", revisions.len()),
         ("boot", boot.len()),
-        ("restart", restart.peers.len() + restart.sent_to.len()),
+        ("restart", restart.peer_statuses.len() + restart.informed_peers.len()),
         ("families", families.len()),
         ("trials", trials.len()),
         ("refused", refused.len()),

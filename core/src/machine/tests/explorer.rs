@@ -193,7 +193,14 @@ fn stabilize(machine: &mut Machine, me: usize, nodes: usize) {
 
 fn datagram(from: usize, state: NodeState, echoed: Time) -> Event {
     let (from, echoed) = (session(from), Some(echoed));
-    Event::Datagram { from, state, version: 1, watermark: 0, released: Vec::new(), echoed }
+    Event::Datagram {
+        from,
+        state,
+        version: 1,
+        watermark: 0,
+        released: Vec::new(),
+        echoed_at: echoed,
+    }
 }
 
 pub(super) fn spec(uuid: u128, number: u64) -> Spec {
@@ -298,7 +305,7 @@ impl State {
                 epoch: claim.epoch,
                 verdict: Verdict::Ok,
                 askers: Vec::new(),
-                known: Vec::new(),
+                known_claims: Vec::new(),
             };
             let answers = asks.iter().map(|ask| ok(&ask.claim)).collect();
             return self.send(to, from, Message::Answers { answers });
@@ -340,11 +347,11 @@ impl State {
                     self.started.insert((at, spec.run));
                     self.is_witnessed |= !self.asked_all.contains(&at);
                 }
-                Action::Publish(claim) => {
+                Action::PublishClaim(claim) => {
                     let published = &mut self.published[at];
                     *published = (published.0 + 1, Some(claim));
                 }
-                Action::Retract(_) => {
+                Action::RetractClaim(_) => {
                     let published = &mut self.published[at];
                     *published = (published.0 + 1, None);
                 }

@@ -125,7 +125,7 @@ fn wait_survives_another_stop_and_a_crash() {
     let mut it = Cluster::stopped_in_turn(durable());
     it.start(&[0, 1]);
     let holdup = it.world.nodes[&it.nodes[1]].machine.blocker(&name("a"));
-    assert_eq!(holdup, Some(Blocker::LastNodes(vec![it.nodes[2].node.clone()])));
+    assert_eq!(holdup, Some(Blocker::AwaitsLastNodes(vec![it.nodes[2].node.clone()])));
     it.stop(&[1]);
     it.world.crash(&it.nodes[0]);
     it.start(&[0, 1]);
@@ -373,7 +373,7 @@ fn pause_applies_to_a_run_that_the_store_hands_out_while_a_disk_has_it() {
     // Each poll repeats the row's command.
     for _ in 0..4000 {
         let pause =
-            Event::StoreCommand { name: name("a"), run, command: RunCommand::Pause, version: 1 };
+            Event::RowCommand { name: name("a"), run, command: RunCommand::Pause, version: 1 };
         it.world.give(&empty, pause);
         it.world.run_for(MS / 10);
     }

@@ -87,7 +87,7 @@ fn question() -> impl Strategy<Value = Question> {
         needs_testimony: claim.number % 2 == 0,
         claim,
         spec,
-        from,
+        previous_owner: from,
     })
 }
 
@@ -150,7 +150,7 @@ fn plain() -> impl Strategy<Value = Message> {
                 epoch,
                 verdict: verdict.clone(),
                 askers: askers.clone(),
-                known,
+                known_claims: known,
             })
         });
     let all: Vec<BoxedStrategy<Message>> = vec![
@@ -190,7 +190,7 @@ fn plain() -> impl Strategy<Value = Message> {
                 spec,
                 desired,
                 idle,
-                version: idle.then_some(1),
+                state_version: idle.then_some(1),
                 cause,
             })
             .boxed(),
@@ -204,7 +204,7 @@ fn plain() -> impl Strategy<Value = Message> {
                 spec,
                 header,
                 state,
-                in_step,
+                time_in_step: in_step,
             })
             .boxed(),
         (name(), run(), position(), kept)
@@ -254,7 +254,7 @@ fn plain() -> impl Strategy<Value = Message> {
         desired().prop_map(|desired| Message::Command { desired }).boxed(),
         desired().prop_map(|desired| Message::CommandReply { desired }).boxed(),
         prop::collection::vec((name(), run(), prop::option::of(position())), 0..4)
-            .prop_map(|offers| Message::FoundOnDisk { offers })
+            .prop_map(|offers| Message::FoundOnDisk { runs: offers })
             .boxed(),
     ];
     Union::new(all)
@@ -332,7 +332,7 @@ fn run_and_pause(machine: &mut Machine, mut now: Now, nodes: &[SessionId]) -> Re
             match action {
                 Action::Reply { call: 1, result } => replies.run = Some(result),
                 Action::Reply { call: 2, result } => replies.pause = Some(result),
-                Action::Stop { name, how: Stop::Boundary { .. } } if name == steady => {
+                Action::Stop { name, how: Stop::AtStepEnd { .. } } if name == steady => {
                     replies.stops = true;
                 }
                 Action::Send { to, message: Message::Start { call, spec } } => {
@@ -352,7 +352,7 @@ fn run_and_pause(machine: &mut Machine, mut now: Now, nodes: &[SessionId]) -> Re
                         epoch: ask.claim.epoch,
                         verdict: Verdict::Ok,
                         askers: Vec::new(),
-                        known: Vec::new(),
+                        known_claims: Vec::new(),
                     };
                     let answers_all = asks.iter().map(ok).collect();
                     answers.push((to, Message::Answers { answers: answers_all }));
@@ -370,7 +370,7 @@ fn run_and_pause(machine: &mut Machine, mut now: Now, nodes: &[SessionId]) -> Re
                 version: u64::MAX,
                 watermark: 0,
                 released: Vec::new(),
-                echoed: Some(now.at),
+                echoed_at: Some(now.at),
             };
             machine.handle(now, heard);
         }
@@ -445,11 +445,11 @@ fn a_flood_of_names_sessions_and_askers_does_not_fill_memory() {
                 asks: vec![Question {
                     claim: claim.clone(),
                     spec: spec.clone(),
-                    from: None,
+                    previous_owner: None,
                     needs_testimony: false,
                 }],
             },
-            Message::FoundOnDisk { offers: vec![(name.clone(), run, None)] },
+            Message::FoundOnDisk { runs: vec![(name.clone(), run, None)] },
             Message::Ended {
                 claim,
                 spec,
@@ -506,7 +506,7 @@ fn a_relayed_goodbye_does_not_outweigh_the_senders_own_datagrams() {
         version,
         watermark: 0,
         released: Vec::new(),
-        echoed: None,
+        echoed_at: None,
     };
     let heard = |machine: &mut Machine| {
         std::iter::from_fn(|| machine.poll())
@@ -538,7 +538,7 @@ fn one_peer_cannot_stand_for_two_observers_of_a_death() {
         version: 1,
         watermark: 0,
         released: Vec::new(),
-        echoed: Some(now.at),
+        echoed_at: Some(now.at),
     };
     machine.handle(now, up(&third));
     assert!(machine.env.members.get(&third).is_some_and(|peer| peer.is_live()));
@@ -578,7 +578,13 @@ fn invented_runs_of_a_name_evict_nothing_of_the_current_run() {
             let claim = Claim { run, session: invented, ..claim.clone() };
             let state = Bytes::from(vec![0; latest.len as usize]);
             let in_step = Duration::ZERO;
-            let message = Message::Checkpoint { claim, spec: spec.clone(), header, state, in_step };
+            let message = Message::Checkpoint {
+                claim,
+                spec: spec.clone(),
+                header,
+                state,
+                time_in_step: in_step,
+            };
             machine.handle(now, Event::Message { from: from.clone(), message });
             machine.handle(now, Event::Specs { specs: vec![spec] });
             while machine.poll().is_some() {}

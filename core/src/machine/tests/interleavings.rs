@@ -328,7 +328,7 @@ impl Run {
         let replaced = last.map(|row| row.spec.run.uuid);
         let mut spec = self.world.new_spec(task, "count");
         if replaced.is_some() {
-            spec.context.get_or_insert_default().replaced = replaced;
+            spec.context.get_or_insert_default().replaced_run = replaced;
         }
         self.poll(at, spec);
     }

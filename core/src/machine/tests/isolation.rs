@@ -29,7 +29,7 @@ fn an_isolated_node_reports_it_once_after_the_fence_timeout() {
         assert_eq!(isolation_notices(&world, &nodes[0]), 0, "{mode}: a hiccup is none");
         world.run_for(S + MS * 200);
         let missed = nodes[1..].iter().map(|node| node.node.clone()).collect();
-        let told = Notice::Isolated { missed };
+        let told = Notice::Isolated { silent_peers: missed };
         assert_eq!(world.count_notices(&nodes[0], |notice| *notice == told), 1, "{mode}");
         // No second report follows when the other nodes are forgotten.
         world.run_for(S * 800);

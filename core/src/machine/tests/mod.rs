@@ -65,7 +65,7 @@ mod world;
 use super::activity::Activity;
 use super::local::Local;
 use super::task::Task;
-use super::{Machine, Needs, OwnTask};
+use super::{Machine, OwnTask, ParkedFor};
 use crate::claim::{Claim, Spec};
 use crate::ids::{Name, SessionId};
 use crate::lease::Epoch;
@@ -90,16 +90,16 @@ impl Machine {
         self.tasks.get(name)?.spec.as_ref()
     }
 
-    fn needs(&self, name: &Name) -> Option<Needs> {
-        self.own(name)?.needs()
+    fn needs(&self, name: &Name) -> Option<ParkedFor> {
+        self.own_task(name)?.needs()
     }
 
     fn is_on_disk(&self, name: &Name) -> bool {
-        self.own(name).is_some_and(OwnTask::is_on_disk)
+        self.own_task(name).is_some_and(OwnTask::is_on_disk)
     }
 
     fn is_one_way(&self, name: &Name) -> bool {
-        self.own(name).is_some_and(OwnTask::is_rollback_lossy)
+        self.own_task(name).is_some_and(OwnTask::is_rollback_lossy)
     }
 
     /// Whether this node's claim waits only for the witnesses of the name.
@@ -130,7 +130,7 @@ impl<'a> Known<'a> {
     }
 
     fn epoch(&self, name: &Name) -> Option<Epoch> {
-        self.0.tasks.get(name)?.claims.epoch()
+        self.0.tasks.get(name)?.claims.highest_epoch()
     }
 
     fn names_of(&self, session: &SessionId) -> Vec<Name> {
@@ -138,6 +138,6 @@ impl<'a> Known<'a> {
     }
 
     fn len(&self) -> usize {
-        self.0.tasks.claimed().count()
+        self.0.tasks.claimed_names().count()
     }
 }

@@ -34,7 +34,7 @@ fn later_messages_take_only_a_relay_that_reads_them() {
         let is_relayed = |it: &Message| matches!(it, Message::Relay { .. }) && is_later(it);
         let was_asked = world.sent.iter().any(|(_, _, to, it)| to == relay && is_relayed(it));
         assert_eq!(was_asked, reads);
-        let has_status = |w: &World| w.nodes[&b].machine.env.restart.peers.contains_key(&a);
+        let has_status = |w: &World| w.nodes[&b].machine.env.restart.peer_statuses.contains_key(&a);
         assert_eq!(has_status(&world), reads);
 
         world.heal();

@@ -82,7 +82,9 @@ fn a_stalled_process_reports_for_how_long_and_which_tasks_moved() {
         let notices = world.nodes[&owner].notices.iter();
         let told: Vec<_> = notices
             .filter_map(|(_, notice)| match notice {
-                Notice::Stalled { lasted, elsewhere } => Some((*lasted, elsewhere.clone())),
+                Notice::Stalled { lasted, taken_over: elsewhere } => {
+                    Some((*lasted, elsewhere.clone()))
+                }
                 _ => None,
             })
             .collect();

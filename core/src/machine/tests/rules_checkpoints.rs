@@ -66,11 +66,11 @@ fn a_forced_checkpoint_that_no_peer_stores_waits_for_the_local_store() {
     let refused = Event::Message { from: others[0].clone(), message };
     for fails in [false, true] {
         let error = fails.then(|| "no space left".to_owned());
-        let stored = Event::Stored { header: header.clone(), from: None, error };
+        let stored = Event::StoredState { header: header.clone(), from: None, error };
         for answers in [[&refused, &stored], [&stored, &refused]] {
             let mut machine = world.nodes[&owner].machine.clone();
             let (header, state) = (header.clone(), state.clone());
-            machine.handle(world.clock(), Event::Committed { header, state, forced: true });
+            machine.handle(world.clock(), Event::Committed { header, state, is_forced: true });
             let continues = answers.map(|answer| {
                 machine.handle(world.clock(), answer.clone());
                 let mut actions = std::iter::from_fn(|| machine.poll());
@@ -108,7 +108,7 @@ fn a_forced_checkpoint_that_no_node_could_store_is_retried() {
         assert_eq!(world.nodes[&owner].durable_seq[&name("a")], waits, "{leaves} {heals}");
         let task = world.nodes[&owner].machine.local("a").unwrap();
         assert!(
-            task.latest_bytes.is_none() && task.replicas.forced.is_none(),
+            task.latest_state.is_none() && task.replicas.forced_commit.is_none(),
             "it is in memory no longer"
         );
         let floor = world.claim_of(&owner, "a").unwrap().floor.as_ref();
@@ -138,7 +138,7 @@ fn a_replica_rejects_a_stale_owners_checkpoint_as_superseded() {
         spec: spec.clone(),
         header,
         state,
-        in_step: Duration::ZERO,
+        time_in_step: Duration::ZERO,
     };
     world.give(&replica, Event::Message { from: third.clone(), message });
     world.run_for(MS * 100);
@@ -260,8 +260,7 @@ fn a_replica_whose_disk_is_full_is_passed_over() {
     world.run_for(S);
     assert_eq!(world.claim_of(&owner, "a").unwrap().replicas, vec![third.node.clone()]);
     assert!(
-        world.count_notices(&owner, |n| matches!(n, Notice::WriteFailed { elsewhere: true, .. }))
-            > 0
+        world.count_notices(&owner, |n| matches!(n, Notice::WriteFailed { on_peer: true, .. })) > 0
     );
 }
 
@@ -346,12 +345,13 @@ fn a_checkpoint_is_acknowledged_once_it_is_written_and_not_before() {
         Message::Checkpoint { .. } if *from == owner && *to == replica => Some(message.clone()),
         _ => None,
     });
-    let Some(Message::Checkpoint { claim, spec, mut header, state, in_step }) = sent else {
+    let Some(Message::Checkpoint { claim, spec, mut header, state, time_in_step: in_step }) = sent
+    else {
         panic!("checkpoints are sent");
     };
     header.position.seq += 1_000_000;
     let position = header.position;
-    let again = Message::Checkpoint { claim, spec, header, state, in_step };
+    let again = Message::Checkpoint { claim, spec, header, state, time_in_step: in_step };
     world.nodes.get_mut(&replica).unwrap().disk_full = true;
     for _ in 0..2 {
         let message = again.clone();
@@ -407,7 +407,7 @@ fn a_read_that_fails_once_does_not_make_a_replica_forget() {
     let held = runs.flat_map(|run| &run.checkpoints).map(|(header, _)| header.clone());
     let header = held.max_by_key(|header| header.position).unwrap();
     assert!(header.position.seq >= acknowledged);
-    world.give(&others[0], Event::Loaded { header, state: None, failed: true });
+    world.give(&others[0], Event::LoadedState { header, state: None, read_failed: true });
     // The owner dies before its next commit.
     let died = world.now;
     world.crash(&owner);

@@ -25,7 +25,7 @@ fn with_parent() -> (World, Vec<SessionId>) {
 
 fn start_child(world: &mut World, at: &SessionId, parent: &str, bond: Bond) -> String {
     let run = world.owner(at, parent).unwrap().run;
-    let child = family::child(&name(parent), run, bond, "c").unwrap().unwrap().to_string();
+    let child = family::child_name(&name(parent), run, bond, "c").unwrap().unwrap().to_string();
     world.start(at, &child);
     world.run_for(S * 2);
     child
@@ -92,7 +92,8 @@ fn a_child_whose_node_died_or_that_starts_late_is_cancelled_all_the_same() {
     world.command(&at, "p", RunCommand::Cancel);
     world.run_for(S * 4);
     let run = world.owner(&at, "p").unwrap().run;
-    let late = family::child(&name("p"), run, Bond::Attached, "late").unwrap().unwrap().to_string();
+    let late =
+        family::child_name(&name("p"), run, Bond::Attached, "late").unwrap().unwrap().to_string();
     world.start(&at, &late);
     world.run_for(S * 2);
     for task in [&child, &late] {

@@ -38,9 +38,9 @@ pub(super) fn claim(task: &str, run: RunId, epoch: u64, of: &str, phase: Phase) 
         deaths: Deaths::default(),
         note: String::new(),
         parked_at_version: 0,
-        expired: false,
+        output_expired: false,
         release_reported: false,
-        resting: false,
+        is_waiting: false,
         mostly_waits: false,
         state_lost: false,
         interrupted_step: None,
@@ -264,12 +264,12 @@ fn two_finished_copies_end_as_one_with_an_event() {
 #[test]
 fn the_clock_bounds_the_first_epoch_of_a_name_only() {
     let (mut world, nodes) = World::cluster(9, 2);
-    let before = world.clock().unix();
+    let before = world.clock().unix_secs();
     world.goal = 5;
     world.start(&nodes[0], "a");
     world.run_for(S * 2);
     let first = world.owner(&nodes[0], "a").unwrap().epoch;
-    assert!(first.0 >= before && first.0 <= world.clock().unix());
+    assert!(first.0 >= before && first.0 <= world.clock().unix_secs());
     world.run_for(S * 20);
     world.start_kind(&nodes[0], "a", "count", true);
     world.run_for(S * 2);
@@ -379,7 +379,7 @@ fn a_takeover_from_a_target_whose_claim_is_unknown_claims_above_its_epoch() {
     world.crash(target);
     world.run_until(S * 5, "it is taken over", |world| {
         let claims = rest.iter().filter_map(|node| world.claim_of(node, "a"));
-        claims.into_iter().any(|claim| claim.phase.has_begun())
+        claims.into_iter().any(|claim| claim.phase.is_settled_owner())
     });
     let taken = rest.iter().filter_map(|node| world.claim_of(node, "a")).map(|c| c.epoch).max();
     let taken = taken.unwrap();
@@ -408,7 +408,7 @@ fn only_a_live_claim_above_it_revokes_a_failure() {
         assert_eq!(
             {
                 let machine = &world.nodes[at].machine;
-                machine.at(failed.name.as_str()).is_revoked(&machine.env, &failed)
+                machine.at(failed.name.as_str()).is_failure_revoked(&machine.env, &failed)
             },
             revoked,
             "{other:?}"
@@ -438,7 +438,7 @@ fn the_winner_of_a_tie_claims_above_it() {
     let owner = world.runner("a");
     let mine = world.claim_of(&owner, "a").unwrap().clone();
     let loser = claim("a", mine.run, mine.epoch.0, "a-ghost", Phase::Running);
-    assert!(mine.beats(&loser));
+    assert!(mine.outranks(&loser));
     publish(&mut world, &nodes, &loser);
     world.run_for(S);
     assert!(world.claim_of(&owner, "a").unwrap().epoch > loser.epoch);

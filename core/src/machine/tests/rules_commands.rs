@@ -338,7 +338,7 @@ fn a_task_that_fails_again_and_again_is_tried_on_every_node() {
     for (times, moves) in [(8, true), (16, true), (24, false)] {
         let owner = tried.last().cloned().unwrap();
         let epoch = world.claim_of(&owner, "a").unwrap().epoch;
-        world.give(&owner, Event::Failing { name: name("a"), epoch, times });
+        world.give(&owner, Event::Failing { name: name("a"), epoch, failures: times });
         // Steps end after a second, so a move shows only then.
         for _ in 0..if moves { 200 } else { 5 } {
             world.run_for(MS * 10);
@@ -506,7 +506,7 @@ fn a_command_is_republished_by_the_home_of_its_name() {
     for node in &live {
         let mut machine = world.nodes[node].machine.clone();
         let desires = vec![desired.clone()];
-        machine.handle(world.clock(), Event::DesiredStates { desires });
+        machine.handle(world.clock(), Event::DesiredStates { states: desires });
         let mut actions = std::iter::from_fn(|| machine.poll());
         let published = actions.any(|action| matches!(action, Action::PublishDesired(_)));
         assert_eq!(published, *node == home, "{node}, the home is {home}");
@@ -785,7 +785,7 @@ fn task_that_arrived_paused_may_take_the_row_from_its_source_when_resumed() {
     for expected in [Some(&source), None] {
         world.command(target, "a", RunCommand::Run);
         world.run_for(S * 2);
-        let own = world.nodes[target].machine.own(&name("a")).unwrap();
+        let own = world.nodes[target].machine.own_task(&name("a")).unwrap();
         assert_eq!((&own.claim().phase, own.stopped_predecessor()), (&Phase::Running, expected));
         world.command(target, "a", RunCommand::Pause);
         world.run_for(S * 2);

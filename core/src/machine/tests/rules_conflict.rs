@@ -413,7 +413,7 @@ fn an_unacknowledged_branch_is_resent_on_a_new_link_to_the_winner() {
             let mut machine = world.nodes[&old].machine.clone();
             machine.handle(world.clock(), Event::LinkUp { with: with.clone() });
             let actions = std::iter::from_fn(|| machine.poll());
-            actions.filter(|action| matches!(action, Action::Load { .. })).count()
+            actions.filter(|action| matches!(action, Action::LoadState { .. })).count()
         };
         assert_eq!(sent(third), 0);
         assert_eq!(sent(&new), usize::from(!acknowledged));
@@ -611,7 +611,7 @@ fn a_claimant_that_still_waits_for_answers_asks_the_owner_that_is_back() {
             version: u64::MAX >> 8,
             watermark: 0,
             released: Vec::new(),
-            echoed: Some(world.clock().at),
+            echoed_at: Some(world.clock().at),
         };
         let mut asked = false;
         for event in [heard, Event::LinkUp { with: owner.clone() }] {

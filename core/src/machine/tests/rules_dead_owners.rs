@@ -204,7 +204,7 @@ fn a_forgotten_session_that_comes_back_counts_again() {
         version: 1,
         watermark: 0,
         released: Vec::new(),
-        echoed,
+        echoed_at: echoed,
     };
     world.give(at, heard(None));
     assert!(world.nodes[at].machine.members().get(&runner).is_none(), "not echoed");

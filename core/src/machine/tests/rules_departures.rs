@@ -168,7 +168,7 @@ fn an_echo_refutes_a_report_of_departure_and_a_replayed_datagram_does_not() {
     assert!(!members.is_gone(&b));
     assert!(!members.on_reported_gone(START + S, &b, Gone::Left), "it was heard just now");
     assert!(members.on_reported_gone(START + S * 5, &b, Gone::Left));
-    assert!(members.link_up(START + S * 5, &b));
+    assert!(members.on_link_up(START + S * 5, &b));
     assert!(!members.is_gone(&b));
 }
 
@@ -180,7 +180,7 @@ fn a_sessions_own_goodbye_is_final() {
     members.on_datagram(START, &a, (NodeState::Up, 1), Some(START));
     members.mark_gone(START, &a, Gone::Left);
     assert!(!members.on_datagram(START, &a, (NodeState::Up, 1), Some(START)));
-    assert!(!members.link_up(START, &a));
+    assert!(!members.on_link_up(START, &a));
     assert!(members.is_gone(&a));
 }
 
@@ -376,7 +376,10 @@ fn a_forgotten_session_that_returns_briefly_is_declared_gone_again() {
     assert!(world.nodes[&nodes[0]].machine.env.forgotten.sessions.contains_key(&nodes[2]));
     let (state, version, watermark, released) = world.nodes[&nodes[2]].header.clone();
     let (from, echoed) = (nodes[2].clone(), Some(world.now));
-    world.give(&nodes[0], Event::Datagram { from, state, version, watermark, released, echoed });
+    world.give(
+        &nodes[0],
+        Event::Datagram { from, state, version, watermark, released, echoed_at: echoed },
+    );
     world.run_for(S * 5);
     let peer = world.nodes[&nodes[0]].machine.members().get(&nodes[2]);
     assert!(peer.is_none_or(|peer| peer.gone.is_some()));

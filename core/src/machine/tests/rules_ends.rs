@@ -114,7 +114,7 @@ fn an_end_outlives_a_run_above_it_that_stepped_back() {
         phase: Phase::Superseded,
         ..end.clone()
     };
-    assert!(stepped_back.beats(&end));
+    assert!(stepped_back.outranks(&end));
     publish(&mut world, &[&publisher[..], &others[1..]].concat(), &stepped_back);
     world.run_for(S * 20);
     assert_eq!(world.owner(&others[1], "t0"), Some(&end), "its writer publishes it still");
@@ -365,7 +365,7 @@ fn an_output_and_a_higher_record_of_its_end_are_kept_together() {
     let end = world.owner(&nodes[0], "t0").unwrap().clone();
     let later = SessionId::new(NodeId::new("n9").unwrap(), Uuid::from_u128(9));
     let later = Claim { session: later, ..end.clone() };
-    assert!(later.beats(&end));
+    assert!(later.outranks(&end));
     let has_it = holders(&world, "t0");
     let lacks = nodes.iter().find(|node| !has_it.contains(node)).unwrap().clone();
     let spec = world.nodes[&has_it[0]].machine.at("t0").spec_of(end.run).unwrap().clone();
@@ -637,7 +637,10 @@ fn a_failure_on_disk_below_a_checkpoint_is_no_end() {
         assert!(run.checkpoints.iter().all(|(header, _)| header.position.epoch == mine.epoch));
         let epoch = Epoch(mine.epoch.0 - 1);
         let claim = Claim { epoch, phase: Phase::Failed, ..mine.clone() };
-        run.end = Some((StoredEnd { claim, at: world.clock().unix(), record: None }, None));
+        run.end = Some((
+            StoredEnd { claim, at_unix_secs: world.clock().unix_secs(), record: None },
+            None,
+        ));
     }
     nodes.iter().for_each(|node| world.crash(node));
     let before = world.now;
@@ -760,14 +763,14 @@ fn a_failure_whose_claim_arrives_late_causes_no_takeover() {
             world.run_for(MS / 10);
         }
         let replica = others.iter().find(|node| keeps(&world, node)).unwrap();
-        let said = world.nodes[replica].machine.members().get(&owner).unwrap().version;
+        let said = world.nodes[replica].machine.members().get(&owner).unwrap().header_version;
         let heard = Event::Datagram {
             from: owner.clone(),
             state: NodeState::Up,
             version: said + 1,
             watermark: claim.number,
             released: Vec::new(),
-            echoed: None,
+            echoed_at: None,
         };
         world.give(replica, heard);
         world.run_for(S * 3);

@@ -301,7 +301,7 @@ fn a_fenced_session_falls_silent_however_much_it_sends() {
         let (fenced, other) = (session("fenced"), session("other"));
         let mut members = Members::new(START, session("me"), Timing::default(), true, &[]);
         members.on_datagram(START, &fenced, (NodeState::Up, 1), Some(START));
-        members.link_up(START, &fenced);
+        members.on_link_up(START, &fenced);
         members.set_suspected(START, &fenced, true);
         let mut now = START;
         for _ in 0..20 {
@@ -325,18 +325,18 @@ fn steps_start_a_gossip_interval_after_the_first_echo_sent_after_a_gap() {
     let interval = Timing::default().gossip_interval;
     members.on_datagram(START, &b, (NodeState::Up, 1), Some(START));
     members.tick(START);
-    assert!(members.may_step(START));
+    assert!(members.may_start_steps(START));
     let woken = START + S * 6;
     members.tick(woken);
     // The echo of an earlier datagram arrives first.
     members.on_datagram(woken + MS, &b, (NodeState::Up, 1), Some(START));
-    assert!(!members.may_step(woken + interval * 2));
+    assert!(!members.may_start_steps(woken + interval * 2));
     let echoed = woken + interval * 3;
     members.on_datagram(echoed, &b, (NodeState::Up, 1), Some(echoed.back(MS)));
     for wait in [Duration::ZERO, MS, interval / 2, interval - MS] {
-        assert!(!members.may_step(echoed + wait), "after {wait:?}");
+        assert!(!members.may_start_steps(echoed + wait), "after {wait:?}");
     }
-    assert!(members.may_step(echoed + interval));
+    assert!(members.may_start_steps(echoed + interval));
 }
 
 /// Rule 17: a store may have given the tasks to a node that started during the gap.
@@ -345,8 +345,8 @@ fn a_node_without_peers_starts_no_step_for_a_gossip_interval_after_a_gap() {
     let mut members = Members::new(START, session("me"), Timing::default(), true, &[]);
     let woken = START + S * 14;
     members.tick(woken);
-    assert!(!members.may_step(woken));
-    assert!(members.may_step(woken + Timing::default().gossip_interval));
+    assert!(!members.may_start_steps(woken));
+    assert!(members.may_start_steps(woken + Timing::default().gossip_interval));
 }
 
 /// The successor may never have seen the former process, and so has not marked it as gone.
@@ -361,7 +361,10 @@ fn a_late_datagram_of_a_former_process_does_not_make_it_a_peer() {
     world.run_for(Duration::from_secs(1));
     let (state, version, watermark) = (NodeState::Up, 9, 0);
     let (from, released, echoed) = (before.clone(), Vec::new(), None);
-    world.give(&after, Event::Datagram { from, state, version, watermark, released, echoed });
+    world.give(
+        &after,
+        Event::Datagram { from, state, version, watermark, released, echoed_at: echoed },
+    );
     assert_eq!(
         world.count_notices(&after, |n| matches!(n, Notice::PeerUp(peer) if *peer == before)),
         0

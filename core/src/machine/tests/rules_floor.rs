@@ -224,7 +224,8 @@ fn a_state_below_the_floor_is_used_only_where_configured() {
             Header { position: Position { epoch: old.0.position.epoch, seq: 3 }, hash: 3, ..old.0 };
         let state = Bytes::copy_from_slice(&3u64.to_le_bytes());
         let spec = world.nodes[&replica].disk.runs[&key].spec.clone();
-        let message = Message::Checkpoint { claim, spec, header, state, in_step: Duration::ZERO };
+        let message =
+            Message::Checkpoint { claim, spec, header, state, time_in_step: Duration::ZERO };
         world.give(&third, Event::Message { from: owner.clone(), message });
         world.run_for(MS * 50);
         let died = world.now;
@@ -325,7 +326,7 @@ fn give_old(world: &mut World, to: &SessionId, owner: &SessionId, replica: &Sess
     let position = Position { epoch: newest.position.epoch, seq };
     let header = Header { position, len: 8, hash: Header::hash_of(&state), ..newest };
     let claim = world.claim_of(owner, "a").unwrap().clone();
-    let message = Message::Checkpoint { claim, spec, header, state, in_step: Duration::ZERO };
+    let message = Message::Checkpoint { claim, spec, header, state, time_in_step: Duration::ZERO };
     world.give(to, Event::Message { from: owner.clone(), message });
     world.run_for(MS * 20);
 }

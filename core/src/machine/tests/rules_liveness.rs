@@ -33,8 +33,8 @@ fn members(peers: &[&str], known_dead: bool, persisted: &[&str]) -> Members {
     for peer in peers {
         members.on_datagram(START, &session(peer), (NodeState::Up, 1), Some(START));
         members.set_suspected(START, &session(peer), true);
-        members.link_up(START, &session(peer));
-        members.link_broke(START, &session(peer));
+        members.on_link_up(START, &session(peer));
+        members.on_link_broke(START, &session(peer));
     }
     members
 }
@@ -105,9 +105,9 @@ fn a_watermark_releases_every_claim_up_to_it() {
         deaths: Deaths::default(),
         note: String::new(),
         parked_at_version: 0,
-        expired: false,
+        output_expired: false,
         release_reported: false,
-        resting: false,
+        is_waiting: false,
         mostly_waits: false,
         state_lost: false,
         interrupted_step: None,
@@ -234,7 +234,7 @@ fn the_silence_of_a_second_hand_session_counts_from_its_first_report() {
             members.entry(&session("c"), now);
             members.set_suspected(now, &session("c"), true);
         }
-        let silent = members.tick(now).silent;
+        let silent = members.tick(now).newly_silent;
         assert_eq!(silent.contains(&session("c")), second == 24, "after {second} s");
     }
 }
@@ -264,7 +264,7 @@ fn a_working_link_outweighs_reports_of_death() {
     members.entry(&session("b"), START).unwrap().linked = true;
     assert!(!members.on_death_observed(START, &session("b"), &session("c")));
     assert!(!members.on_death_observed(START, &session("b"), &session("d")));
-    assert!(members.link_broke(START, &session("b")));
+    assert!(members.on_link_broke(START, &session("b")));
 }
 
 /// Rule 5: a dead node is redialled for a long time, and refuses each connection.
@@ -272,7 +272,7 @@ fn a_working_link_outweighs_reports_of_death() {
 fn a_refused_connection_is_reported_once_until_the_session_is_seen_again() {
     let (mut world, nodes) = World::cluster(7, 3);
     let [suspect, witness, other] = [&nodes[0], &nodes[1], &nodes[2]];
-    let refused = Event::LinkDown { with: suspect.clone(), refused: true };
+    let refused = Event::LinkDown { with: suspect.clone(), port_refused: true };
     let told = |world: &World| {
         let dead = |m: &Message| matches!(m, Message::Dead { session } if session == suspect);
         world.sent.iter().filter(|(_, from, _, m)| from == witness && dead(m)).count()
@@ -332,8 +332,8 @@ fn a_refusal_by_something_else_is_no_death() {
     assert!(members.on_death_observed(START + MS, &b, &me));
     assert!(members.on_datagram(START + MS * 3, &b, (NodeState::Up, 1), Some(START + MS * 2)));
     assert!(!members.on_death_observed(START + MS * 4, &b, &me), "it has answered since");
-    members.link_up(START + S, &b);
-    members.link_broke(START + S * 2, &b);
+    members.on_link_up(START + S, &b);
+    members.on_link_broke(START + S * 2, &b);
     assert!(members.on_death_observed(START + S * 2, &b, &me));
 
     let c = session("c");
@@ -350,7 +350,7 @@ fn a_firewall_that_begins_to_reject_streams_costs_one_takeover_at_most() {
     let begun = world.now;
     for _ in 0..200 {
         for (at, with) in pairs {
-            world.give(at, Event::LinkDown { with: with.clone(), refused: true });
+            world.give(at, Event::LinkDown { with: with.clone(), port_refused: true });
         }
         world.run_for(MS * 50);
     }

@@ -579,7 +579,7 @@ fn a_task_that_crashes_each_target_of_its_handover_spares_the_last_node() {
         cluster.world.drain(&source, S);
         // Each target dies before any peer learns that it has the task.
         cluster.world.push_delay = MS * 100;
-        let begins = |_: &SessionId, _, action: &Action| matches!(action, Action::Publish(claim) if claim.phase == Phase::Running);
+        let begins = |_: &SessionId, _, action: &Action| matches!(action, Action::PublishClaim(claim) if claim.phase == Phase::Running);
         for _ in 0..12_000 {
             let trip = CrashTrigger { task: "fuse", at: begins, victim: None };
             cluster.world.crash_trigger.get_or_insert(trip);

@@ -42,7 +42,7 @@ fn branches(world: &World, at: &SessionId) -> usize {
 
 fn merge(mine: &Side, theirs: &Side) -> Choice {
     let seq = mine.seq.max(theirs.seq) + 1;
-    Choice::Merged(mine.version, Bytes::copy_from_slice(&seq.to_le_bytes()))
+    Choice::Merged(mine.state_version, Bytes::copy_from_slice(&seq.to_le_bytes()))
 }
 
 /// By default the branch with more progress wins. Here that is the loser's, which had a head start.

@@ -196,14 +196,17 @@ fn a_node_known_only_second_hand_is_asked_by_relay() {
 fn a_node_without_a_link_to_a_reachable_peer_finds_a_relay() {
     let (mut world, nodes) = World::cluster(7, 3);
     let (a, b, c) = (&nodes[0], &nodes[1], &nodes[2]);
-    assert!(world.nodes[a].machine.unlinked().is_empty());
+    assert!(world.nodes[a].machine.unlinked_peers().is_empty());
     for (at, with) in [(a, c), (c, a)] {
-        world.give(at, Event::LinkDown { with: with.clone(), refused: false });
+        world.give(at, Event::LinkDown { with: with.clone(), port_refused: false });
     }
     world.run_for(S);
     for (at, of) in [(a, c), (c, a)] {
         assert_eq!(world.nodes[at].machine.relay_to(of), Some(b), "{of} at {at}");
-        assert_eq!(world.nodes[at].machine.unlinked(), [(of.clone(), Some(b.clone()))].into());
+        assert_eq!(
+            world.nodes[at].machine.unlinked_peers(),
+            [(of.clone(), Some(b.clone()))].into()
+        );
     }
     world.give(a, Event::LinkUp { with: c.clone() });
     assert_eq!(world.nodes[a].machine.relay_to(c), None, "it needs none");

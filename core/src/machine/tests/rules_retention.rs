@@ -133,7 +133,7 @@ fn all_nodes_know_when_the_retention_of_an_end_is_over() {
     let keeps = |node: &SessionId| world.nodes[node].disk.runs.keys().any(|(n, _)| *n == name("a"));
     let stranger =
         nodes.iter().find(|node| !keeps(node)).expect("two nodes keep the record").clone();
-    assert!(world.owner(&stranger, "a").unwrap().expired);
+    assert!(world.owner(&stranger, "a").unwrap().output_expired);
     let call = world.start(&stranger, "a");
     world.run_for(S);
     let again = world.nodes[&stranger].replies[&call].clone().unwrap();

@@ -60,8 +60,12 @@ fn assert_only_tombstones(world: &World) {
         let (at, env) = (&node.session, &node.machine.env);
         let left = node.machine.tasks.iter().next();
         assert!(left.is_none(), "{at}: {left:#?}");
-        let (alarms, whole) = (env.agenda.alarms.len(), env.retired.unretired.len());
-        assert_eq!((alarms, whole, env.known.ended, env.families.len()), (0, 0, 0, 0), "{at}");
+        let (alarms, whole) = (env.agenda.alarms.len(), env.retired.unretired_ends.len());
+        assert_eq!(
+            (alarms, whole, env.known.ended_count, env.families.len()),
+            (0, 0, 0, 0),
+            "{at}"
+        );
         assert_eq!((node.disk.runs.len(), node.owners.len()), (0, 0), "{at}");
         assert!(world.publishes_nothing(at), "{at}");
     }
@@ -104,7 +108,7 @@ fn pause_from_before_the_retirement_does_not_stop_a_retried_run() {
         failure: None,
     };
     for at in &nodes {
-        world.give(at, Event::DesiredStates { desires: vec![pause.clone()] });
+        world.give(at, Event::DesiredStates { states: vec![pause.clone()] });
     }
     world.run_for(S);
     assert_eq!(world.running("a").len(), 1);
@@ -283,7 +287,7 @@ fn nothing_is_retired_beside_an_older_node_and_its_ends_are_retired_after_it() {
     world.record_messages = true;
     churn(&mut world, &nodes[0], 0..400);
     assert_eq!(
-        world.nodes[&nodes[0]].machine.older_node(Feature::Retirement),
+        world.nodes[&nodes[0]].machine.node_lacking(Feature::Retirement),
         Some(old.node.clone())
     );
     assert_eq!(
@@ -406,7 +410,7 @@ fn loop_that_began_after_a_missed_sleep_steps_over_its_tombstone() {
         let (mut world, owner, others) = World::owned(7, 3, &with_ledger());
         world.run_for(S * 2);
         let machine = &mut world.nodes.get_mut(&owner).unwrap().machine;
-        let own = machine.update(&name("a"), |task, env| task.tombstone(env).unwrap());
+        let own = machine.update(&name("a"), |task, env| task.make_tombstone(env).unwrap());
         let (from, epoch) = (&others[0], own.epoch.next());
         let sleep = Tombstone { session: from.clone(), epoch, phase: Phase::Released, age, ..own };
         for at in [&others[1], &owner] {

@@ -212,7 +212,7 @@ fn a_retry_that_ends_its_process_at_once_keeps_its_state() {
     for seed in 0..4 {
         let (mut world, owner, others, done) = failed(seed, &Setup::default());
         let (at, before) = (if seed % 2 == 0 { &owner } else { &others[0] }, world.now);
-        let begins = |_: &SessionId, _, action: &Action| matches!(action, Action::Publish(claim) if claim.phase == Phase::Running);
+        let begins = |_: &SessionId, _, action: &Action| matches!(action, Action::PublishClaim(claim) if claim.phase == Phase::Running);
         world.crash_trigger = Some(CrashTrigger { task: "a", at: begins, victim: None });
         world.retry(&[at], "a");
         world.run_for(S * 20);
@@ -231,7 +231,7 @@ fn the_header_releases_a_failed_claim_only_after_gossip_has_spread_the_failure()
         let failure = world.claim_of(&owner, "a").unwrap();
         assert_eq!(failure.phase, Phase::Failed);
         assert_eq!(
-            world.nodes[&others[0]].machine.env.known.claims.is_covered(failure),
+            world.nodes[&others[0]].machine.env.known.claims.is_released(failure),
             is_released
         );
     }

@@ -64,7 +64,7 @@ fn an_ended_job_is_not_repeated_for_a_released_run_of_the_same_number() {
         let of = run(end.run.number, 0);
         let (number, epoch) = (1_000, end.epoch.next());
         let released = Claim { number, epoch, ..claim("a", of, 0, "gone", Phase::Released) };
-        assert!(released.beats(&end));
+        assert!(released.outranks(&end));
         let spec = world.nodes[&end.session].machine.spec(&name("a")).unwrap().clone();
         let taker = nodes.iter().find(|node| **node != end.session).unwrap();
         if !known {
@@ -323,7 +323,7 @@ fn a_stale_copy_of_an_older_run_ends_no_newer_one() {
         epoch: claim.epoch,
         verdict: Verdict::Held(Box::new(held)),
         askers: Vec::new(),
-        known: Vec::new(),
+        known_claims: Vec::new(),
     };
     let message = Message::Answers { answers: vec![answer] };
     world.give(&asker, Event::Message { from: zombie, message });

@@ -121,7 +121,7 @@ fn a_node_that_answered_ok_refuses_lower_offers() {
         asks: vec![Question {
             claim: asked,
             spec: spec.clone(),
-            from: None,
+            previous_owner: None,
             needs_testimony: false,
         }],
     };
@@ -134,7 +134,7 @@ fn a_node_that_answered_ok_refuses_lower_offers() {
             spec: spec.clone(),
             desired: None,
             idle: false,
-            version: None,
+            state_version: None,
             cause: Cause::Drain,
         };
         world.give(&others[1], Event::Message { from: owner.clone(), message: offer });
@@ -259,7 +259,12 @@ fn a_header_that_overtakes_an_end_causes_no_second_run() {
     };
     let claimed = Claim { session: claimant.clone(), ..claim("a", run, 5, "n1", Phase::Claimed) };
     let ask = Message::Ask {
-        asks: vec![Question { claim: claimed.clone(), spec, from: None, needs_testimony: false }],
+        asks: vec![Question {
+            claim: claimed.clone(),
+            spec,
+            previous_owner: None,
+            needs_testimony: false,
+        }],
     };
     world.give(at, Event::Message { from: claimant.clone(), message: ask });
     let call = world.start(at, "a");
@@ -271,7 +276,7 @@ fn a_header_that_overtakes_an_end_causes_no_second_run() {
         version: 1_000,
         watermark: 1,
         released: Vec::new(),
-        echoed: None,
+        echoed_at: None,
     };
     world.give(at, heard);
     world.run_for(MS * 100);
@@ -363,7 +368,7 @@ fn an_answer_to_an_earlier_claim_does_not_settle_a_later_one() {
         epoch: first.epoch,
         verdict: Verdict::Ok,
         askers: Vec::new(),
-        known: Vec::new(),
+        known_claims: Vec::new(),
     };
     let message = Message::Answers { answers: vec![late] };
     world.give(&claimant, Event::Message { from: peer, message });
@@ -398,8 +403,12 @@ fn a_claimant_asks_every_node_that_has_asked_it() {
         number: 2,
         ..claim("a", spec(7).run, 5, "stranger", Phase::Claimed)
     };
-    let question =
-        Question { claim: theirs.clone(), spec: spec(7), from: None, needs_testimony: false };
+    let question = Question {
+        claim: theirs.clone(),
+        spec: spec(7),
+        previous_owner: None,
+        needs_testimony: false,
+    };
     let message = relayed(Message::Ask { asks: vec![question] });
     machine.handle(now, Event::Message { from: peer.clone(), message });
     // The stranger had retracted an earlier claim of the name.
@@ -424,7 +433,7 @@ fn a_claimant_asks_every_node_that_has_asked_it() {
             epoch: mine.epoch,
             verdict,
             askers: Vec::new(),
-            known: Vec::new(),
+            known_claims: Vec::new(),
         }],
     };
     let message = answer(Verdict::Ok);
@@ -491,7 +500,7 @@ fn answered(claim: &Claim, verdict: Verdict, askers: Vec<SessionId>) -> Message 
             epoch,
             verdict,
             askers,
-            known: Vec::new(),
+            known_claims: Vec::new(),
         }],
     }
 }

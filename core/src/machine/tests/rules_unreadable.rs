@@ -116,7 +116,15 @@ fn a_build_that_could_not_read_a_task_refuses_every_later_offer_of_it() {
     let (idle, version, desired) = (false, Some(1), None);
     let cause = crate::io::Cause::Moved;
     world.record_messages = true;
-    let offer = Message::Offer { claim: forgetful, epoch, spec, desired, idle, version, cause };
+    let offer = Message::Offer {
+        claim: forgetful,
+        epoch,
+        spec,
+        desired,
+        idle,
+        state_version: version,
+        cause,
+    };
     world.give(&canary, Event::Message { from: home, message: offer });
     let refuses = |message: &Message| matches!(message, Message::OfferReply { result: Err(_), .. });
     assert!(world.sent.iter().any(|(.., message)| refuses(message)), "{:?}", world.sent);

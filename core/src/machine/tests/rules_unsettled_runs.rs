@@ -17,7 +17,7 @@ const S: Duration = Duration::from_secs(1);
 /// Returns a dead claimant's unsettled claim of a rival run of `begun`.
 fn unsettled_claim(begun: &Claim, of: &str) -> Claim {
     let asked = claim("a", run(begun.run.number, 0), begun.epoch.0 - 1, of, Phase::Claimed);
-    assert!(asked.beats(begun));
+    assert!(asked.outranks(begun));
     asked
 }
 
@@ -96,7 +96,7 @@ fn a_claimant_that_stepped_back_waits_before_it_claims_again() {
             epoch: mine.epoch,
             verdict: Verdict::Held(Box::new(held.clone())),
             askers: Vec::new(),
-            known: Vec::new(),
+            known_claims: Vec::new(),
             newest_copy: None,
             only_copy_hash: None,
             testimony: None,

@@ -363,11 +363,14 @@ fn a_process_is_not_ended_before_its_code_has_had_its_time() {
         world.ends_late = S * 2;
         world.partition_pair(&owner, &others[1]);
         let peer = world.nodes[&owner].machine.members().get(&others[1]).unwrap();
-        let (last, version) = (peer.echoed.unwrap(), peer.version);
+        let (last, version) = (peer.last_echoed_at.unwrap(), peer.header_version);
         world.run_for((last + F + MS).since(world.now));
         let (from, echoed) = (others[1].clone(), Some(world.now));
         let (state, watermark, released) = (NodeState::Up, 0, Vec::new());
-        world.give(&owner, Event::Datagram { from, state, version, watermark, released, echoed });
+        world.give(
+            &owner,
+            Event::Datagram { from, state, version, watermark, released, echoed_at: echoed },
+        );
         world.heal();
         world.run_for(S * 4);
         assert!(world.living().contains(&owner), "seed {seed}");

@@ -47,7 +47,7 @@ fn second_hand_sessions_are_evicted_for_real_ones_and_never_the_reverse() {
     for i in 0..1_000 {
         members.on_heartbeat(START, &of("gossiped", i));
         members.on_datagram(START, &of("heard", i), (NodeState::Up, 1), None);
-        members.link_up(START, &of("linked", i));
+        members.on_link_up(START, &of("linked", i));
     }
     assert!(!members.take_evicted().is_empty());
     for i in 5_000..10_000 {
@@ -89,7 +89,7 @@ fn a_session_known_only_from_reports_is_declared_silent_and_forgotten_with_its_c
         epoch: live.epoch,
         verdict: Verdict::Ok,
         askers: Vec::new(),
-        known: (0..10).map(known).collect(),
+        known_claims: (0..10).map(known).collect(),
     };
     let said = [
         Message::Answers { answers: vec![answer] },

@@ -98,7 +98,7 @@ fn the_only_other_eligible_node_resumes_a_task_that_gossip_never_carried() {
 fn a_node_that_has_the_name_on_its_disk_is_asked() {
     let (mut world, order) = stable(6);
     let run = crate::ids::RunId { number: 1, uuid: uuid::Uuid::from_u128(1) };
-    let message = Message::FoundOnDisk { offers: vec![(name("a"), run, None)] };
+    let message = Message::FoundOnDisk { runs: vec![(name("a"), run, None)] };
     world.give(&order[8], crate::io::Event::Message { from: order[7].clone(), message });
     world.run_for(S * 30);
     start_on(&mut world, &order[8], &order[8..]);

@@ -8,7 +8,7 @@ use crate::names::io::Action;
 use crate::names::message::Message;
 
 /// The most unacknowledged deltas per peer. Together they must fit into a link's buffer.
-const WINDOW: u32 = 32;
+const MAX_IN_FLIGHT: u32 = 32;
 /// A peer that lacks this many changes gets them at once, without the delay for batching.
 const BATCH_LIMIT: u64 = 256;
 /// The number of peers to which each round reports this node's position in their tables.
@@ -16,40 +16,43 @@ const PEERS_PER_ROUND: usize = 3;
 
 impl Registrar {
     /// Sends each peer the entries of this node's table that it lacks, unless too many deltas are unacknowledged.
-    pub(super) fn push(&mut self) {
+    pub(super) fn push_changes(&mut self) {
         let head = self.own_table.head;
         // Skip the delay for batching while a caller waits for peers to receive the table.
         let is_batching =
-            self.now.since(self.last_push) < BATCH_DELAY && self.awaiting_peers.is_empty();
+            self.now.since(self.last_push_at) < BATCH_DELAY && self.awaiting_peers.is_empty();
         let is_delayed = |peer: &Peer| {
-            is_batching && !peer.wants_reply && head.saturating_sub(peer.sent.0) < BATCH_LIMIT
+            is_batching
+                && !peer.wants_reply
+                && head.saturating_sub(peer.send_cursor.0) < BATCH_LIMIT
         };
         self.is_batching = false;
         loop {
             // Group the peers by position. Nearly always they share one, so one message serves them all.
             let mut behind: BTreeMap<(u64, u64), Vec<SessionId>> = BTreeMap::new();
             for (session, peer) in &self.peers {
-                let ready = peer.is_linked && peer.acked.is_some() && peer.in_flight < WINDOW;
-                if !ready || (peer.sent.0 >= head && !peer.wants_reply) {
+                let ready =
+                    peer.is_linked && peer.acked_upto.is_some() && peer.in_flight < MAX_IN_FLIGHT;
+                if !ready || (peer.send_cursor.0 >= head && !peer.wants_reply) {
                     continue;
                 }
                 if is_delayed(peer) {
                     self.is_batching = true;
                 } else {
-                    behind.entry(peer.sent).or_default().push(session.clone());
+                    behind.entry(peer.send_cursor).or_default().push(session.clone());
                 }
             }
             let Some(((position, start_head), to)) = behind.pop_first() else {
                 return;
             };
             if !is_batching {
-                self.last_push = self.now;
+                self.last_push_at = self.now;
             }
             let next = self.own_table.delta_after(position, start_head);
             let ack = next.upto < head || !self.awaiting_peers.is_empty();
             for session in &to {
                 if let Some(peer) = self.peers.get_mut(session) {
-                    peer.sent = (next.upto, next.start_head);
+                    peer.send_cursor = (next.upto, next.start_head);
                     peer.wants_reply &= next.upto < head;
                     peer.in_flight += u32::from(ack);
                 }
@@ -63,7 +66,9 @@ impl Registrar {
     pub(super) fn request_acks(&mut self) {
         let head = self.own_table.head;
         let open = |peer: &&mut Peer| {
-            peer.is_linked && peer.sent.0 == head && peer.acked.is_some_and(|has| has < head)
+            peer.is_linked
+                && peer.send_cursor.0 == head
+                && peer.acked_upto.is_some_and(|has| has < head)
         };
         let open = self.peers.iter_mut().filter(|(_, peer)| open(peer));
         let to: Vec<SessionId> = open
@@ -93,7 +98,7 @@ impl Registrar {
         let after = |last: &Option<SessionId>| {
             linked.partition_point(|session| last.as_ref().is_some_and(|last| session <= last))
         };
-        let first = after(&self.last_asked);
+        let first = after(&self.last_asked_peer);
         let turn: Vec<SessionId> = linked
             .iter()
             .cycle()
@@ -111,13 +116,13 @@ impl Registrar {
         let unlinked: Vec<Message> =
             unlinked.map(|(session, peer)| position_message(session, peer)).collect();
         // Rotate the relay, because any one peer may also lack a link to those sessions.
-        self.relay = linked.get(after(&self.relay)).or(linked.first()).cloned();
-        if let Some(relay) = self.relay.clone() {
+        self.last_relay = linked.get(after(&self.last_relay)).or(linked.first()).cloned();
+        if let Some(relay) = self.last_relay.clone() {
             for have in unlinked {
                 self.send(&relay, have);
             }
         }
-        self.last_asked = turn.last().cloned();
+        self.last_asked_peer = turn.last().cloned();
     }
 
     pub(super) fn end_waits(&mut self) {
@@ -125,7 +130,7 @@ impl Registrar {
             let far = self
                 .peers
                 .values()
-                .filter(|peer| peer.acked.is_some_and(|peers_at| peers_at >= position));
+                .filter(|peer| peer.acked_upto.is_some_and(|peers_at| peers_at >= position));
             far.count()
         };
         let (done, open): (Vec<_>, Vec<_>) = self
@@ -134,7 +139,7 @@ impl Registrar {
             .partition(|(_, position, peers)| peers_at(*position) >= *peers);
         self.awaiting_peers = open;
         for (call, ..) in done {
-            self.act(Action::WaitEnded { call });
+            self.emit(Action::WaitEnded { call });
         }
         let (now, timeout) = (self.now, self.timing.timeout);
         // The table of an unlinked peer is awaited only until the timeout.
@@ -144,7 +149,7 @@ impl Registrar {
         };
         if !self.awaiting_names.is_empty() && self.peers.values().all(is_up_to_date) {
             for call in std::mem::take(&mut self.awaiting_names) {
-                self.act(Action::WaitEnded { call });
+                self.emit(Action::WaitEnded { call });
             }
         }
     }

@@ -152,7 +152,7 @@ impl World {
     /// Makes each node declare its unlinked peers dead.
     fn declare_unlinked_dead(&mut self) {
         for (one, other) in self.broken_links.clone() {
-            self.handle(&one, Event::Gone(other, Gone::Silent));
+            self.handle(&one, Event::PeerGone(other, Gone::Silent));
         }
     }
 
@@ -169,7 +169,7 @@ impl World {
         self.links.retain(|(from, to), _| from != node && to != node);
         for other in self.nodes.keys().cloned().collect::<Vec<_>>() {
             self.handle(&other, Event::Unlinked(node.clone()));
-            self.handle(&other, Event::Gone(node.clone(), Gone::Dead));
+            self.handle(&other, Event::PeerGone(node.clone(), Gone::Dead));
         }
     }
 
@@ -259,7 +259,7 @@ impl World {
                 }
                 Action::WaitEnded { call } => drop(node.ended_waits.insert(call)),
                 Action::Notify(change) => node.changes.push(change),
-                Action::OverLimit { names, .. } => node.left_out += names,
+                Action::OverLimit { ignored: names, .. } => node.left_out += names,
                 Action::Released(_) => {}
             }
         }
@@ -343,7 +343,7 @@ fn all_nodes_see_registrations_updates_and_releases_in_order() {
         assert_eq!(world.holder(node, "a").as_ref(), Some(&nodes[0]));
     }
     let meta = Meta::copied(b"new");
-    world.handle(&nodes[0], Event::Update { name: name("a"), registered_at: born, meta });
+    world.handle(&nodes[0], Event::UpdateMeta { name: name("a"), registered_at: born, meta });
     world.handle(&nodes[0], Event::Release { names: vec![(name("b"), born)] });
     // A release with another registration time has no effect.
     world.handle(&nodes[0], Event::Release { names: vec![(name("a"), born + 1)] });
@@ -1191,7 +1191,7 @@ fn random_message(rng: &mut SmallRng, nodes: &[SessionId]) -> Message {
         1 => u64::MAX - rng.random_range(0..2),
         _ => rng.random_range(0..1 << 40),
     };
-    let time = |rng: &mut SmallRng| number(rng).min(limits::COUNT);
+    let time = |rng: &mut SmallRng| number(rng).min(limits::MAX_COUNTER);
     let named = |rng: &mut SmallRng| name(["a", "b", "c", "x/~1"][rng.random_range(0..4)]);
     let names = |rng: &mut SmallRng| (0..rng.random_range(0..4)).map(|_| named(rng)).collect();
     let of = nodes[rng.random_range(0..3)].clone();

@@ -96,7 +96,7 @@ fn a_holder_refuses_requests_before_its_dead_rival_is_swept() {
     while world.nodes[c].registrar.contested.is_empty() {
         world.run(1);
     }
-    world.handle(c, Event::Gone(b.clone(), Gone::Dead));
+    world.handle(c, Event::PeerGone(b.clone(), Gone::Dead));
     let (born, names) = (u64::from(u32::MAX), vec![name("x")]);
     world.handle(
         c,
@@ -151,7 +151,7 @@ fn a_position_over_the_limit_is_not_decoded() {
     let reads = |message: &Message| {
         rmp_serde::from_slice::<Message>(&rmp_serde::to_vec(message).unwrap()).is_ok()
     };
-    assert!(reads(&have(limits::COUNT, limits::COUNT)));
+    assert!(reads(&have(limits::MAX_COUNTER, limits::MAX_COUNTER)));
     assert!(!reads(&have(u64::MAX, 0)) && !reads(&have(0, u64::MAX)));
 }
 

@@ -58,7 +58,7 @@ impl Driver {
 
     fn with(mut self, change: ControlChange) -> Self {
         let mut settings = Settings::default();
-        settings.change(&change, 1);
+        settings.record_change(&change, 1);
         self.controls = settings.controls();
         self
     }
@@ -173,7 +173,7 @@ fn the_next_pass_comes_when_a_delayed_task_is_due() {
 #[test]
 fn a_task_outlasts_the_undo_of_the_run_before_it() {
     let mut driver = Driver::new([]);
-    driver.queue.follow_up(waiter("a1", 0), Some(FAILED));
+    driver.queue.add_follow_up(waiter("a1", 0), Some(FAILED));
     for is_first in [true, false] {
         let mut pass = driver.begin();
         pass.follow_undo(&mut driver.queue, &name("a1"), FAILED);

@@ -48,7 +48,7 @@ impl Node {
             kind,
             slots,
             waiting_for_slot: 0,
-            share: Share::Short { at_least: 2 },
+            share: PollShare::Short { at_least: 2 },
             new_short_ends: 0,
             short_ends: 0,
             is_paused: false,
@@ -64,7 +64,8 @@ impl Node {
 
     /// Answers the poll that must be due.
     fn answer(&mut self, ms: u64, answer: Answer) -> (Poll, Vec<Output>) {
-        let (poll, answer) = (self.poll(ms).unwrap(), Answer { received: at(ms).timer, ..answer });
+        let (poll, answer) =
+            (self.poll(ms).unwrap(), Answer { received_at: at(ms).timer, ..answer });
         let mut outputs = self.reconciler.handle(at(ms), Input::Answered(poll.clone(), answer));
         let Some(Output::ExchangeCommands { fetched, .. }) = outputs.pop() else { panic!() };
         let exchanged = Input::CommandsExchanged { fetched, has_stored_pause: false };
@@ -172,7 +173,7 @@ fn a_polls_grant_is_released_while_the_node_may_miss_a_pause() {
     for knows_controls in [false, true] {
         let (_, outputs) =
             Node::new().answer(0, Answer { knows_controls, ..assigned(RUN, Some(Epoch(1))) });
-        assert_eq!(outputs.contains(&Output::Release(name(), RUN)), !knows_controls);
+        assert_eq!(outputs.contains(&Output::ReleaseGrant(name(), RUN)), !knows_controls);
     }
 }
 

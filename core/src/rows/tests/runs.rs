@@ -6,7 +6,7 @@ use crate::rows::placement::{Origin, Placement, PlacementResult, Step};
 use crate::rows::stale::{ClaimReview, Verdict};
 
 fn gossiped(run: Uuid, state: GossipedState) -> GossipedRun {
-    GossipedRun { run, state, has_row: true, expired: false }
+    GossipedRun { run, state, has_row: true, is_expired: false }
 }
 
 fn row(run: Uuid, session: &str) -> Row {
@@ -54,7 +54,8 @@ fn a_claimant_overrides_only_a_holder_that_gossip_has_reached_throughout() {
             let (now, is_reachable) = (at(second * 1000).boot, is_reachable(*second));
             let claim = claimant.step(now, claimant::Input::Ready);
             claimant.step(now, claimant::Input::HeldBy { holder: "b".into(), is_reachable });
-            claim == claimant::Step::Claim { take_from: Some("b".into()), revives: false }
+            claim
+                == claimant::Step::Claim { take_from: Some("b".into()), reopens_failed_run: false }
         })
     };
     assert_eq!(overrides_at(|_| true), Some(12));
@@ -67,7 +68,7 @@ fn a_placement_after_a_suspend_asks_the_store_again() {
     let mut placement = Placement::new(RUN, Origin::Queued, Time::ZERO, true);
     let resumed = Clocks { boot: at(6000).boot, ..at(10) };
     assert!(placement.may_use_grant(at(10), None) && !placement.may_use_grant(resumed, None));
-    assert_eq!(placement.step(resumed, None), Step::End(PlacementResult::Doubtful));
+    assert_eq!(placement.step(resumed, None), Step::End(PlacementResult::Unverified));
 }
 
 #[test]
@@ -84,15 +85,15 @@ fn a_placement_drops_a_running_claim_only_if_its_run_has_slept_or_was_replaced()
 #[test]
 fn an_earlier_run_replaces_a_followed_run_only_once_that_was_seen() {
     let (mut observer, earlier) = (Observer::default(), gossiped(EARLIER, GossipedState::Running));
-    assert_eq!(observer.by_gossip(Some(RUN), earlier), Owner::Unknown);
-    assert_eq!(observer.by_row(Some(RUN), &row(EARLIER, "a")), RowMatch::EarlierRun);
+    assert_eq!(observer.owner_by_gossip(Some(RUN), earlier), Owner::Unknown);
+    assert_eq!(observer.match_row(Some(RUN), &row(EARLIER, "a")), RowMatch::EarlierRun);
     assert_eq!(
-        observer.by_gossip(Some(RUN), gossiped(RUN, GossipedState::Running)),
+        observer.owner_by_gossip(Some(RUN), gossiped(RUN, GossipedState::Running)),
         Owner::RunningOnNode
     );
-    observer.saw_open_row();
-    assert_eq!(observer.by_gossip(Some(RUN), earlier), Owner::Replaced);
-    assert_eq!(observer.by_row(Some(RUN), &row(EARLIER, "a")), RowMatch::OtherRun);
+    observer.record_open_row();
+    assert_eq!(observer.owner_by_gossip(Some(RUN), earlier), Owner::Replaced);
+    assert_eq!(observer.match_row(Some(RUN), &row(EARLIER, "a")), RowMatch::OtherRun);
 }
 
 #[test]

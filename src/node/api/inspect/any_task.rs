@@ -46,7 +46,7 @@ impl AnyTask {
         if info.state.is_ended()
             && !is_recorded(&info)
             && let Ok(Some(record)) = timeout(ANSWER_TIMEOUT, backend.flow_record(&info)).await
-            && (record.evicted.is_none() || info.timeline.is_none())
+            && (record.evicted_steps.is_none() || info.timeline.is_none())
         {
             info.timeline = Some(Box::new(Timeline::of(&record, &info)));
         }
@@ -69,7 +69,7 @@ impl AnyTask {
                 timeout(ANSWER_TIMEOUT, self.last_header(&info)).await
         {
             if let Some(trail) = trail {
-                info.add_steps(&trail, wait.map_or(0, |wait| wait.failed));
+                info.add_steps(&trail, wait.map_or(0, |wait| wait.failures));
                 let record = FlowRecord { trail, ..FlowRecord::default() };
                 let timeline = Box::new(Timeline::of(&record, &info));
                 info.timeline.get_or_insert(timeline);

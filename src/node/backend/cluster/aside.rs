@@ -24,7 +24,7 @@ pub(crate) async fn set_aside(
     let Some(Entry { run, .. }) = registry.get(name).filter(needs_operator) else {
         return Ok(true);
     };
-    let new_name = aside::name(name, family::tag(run));
+    let new_name = aside::new_name(name, family::tag(run));
     if let Some(kept) = registry.get(&new_name) {
         // It is parked until its end is replicated.
         return Ok(kept.state != TaskState::Parked || is_overdue);

@@ -40,7 +40,8 @@ pub(crate) async fn dismiss(backend: &dyn Backend, task: &TaskRef) -> Result<(),
         let older = RunError::OlderNode { feature: "`dismiss`", node };
         return Err(HandleError::Refused(older.to_string()));
     }
-    let dismissal = node.read(move |control| control.machine().dismissal(entry.failure())).await?;
+    let dismissal =
+        node.read(move |control| control.machine().dismissal_tombstone(entry.failure())).await?;
     let question = Question::Dismiss(Box::new(dismissal.ok_or(HandleError::Unknown)?));
     let copies = node.inquire_with(Feature::Dismissals, question).await?.len();
     // Nodes that have missed the dismissal get it when they compare their archives.

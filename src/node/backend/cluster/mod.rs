@@ -62,7 +62,7 @@ pub(super) async fn place_again(node: &LocalNode, spec: Spec) -> Result<RunId, R
     let mut changes = node.registry().changes_of(&spec.name);
     let until = Instant::now() + node.call_timeout;
     loop {
-        let over = node.last_run(&spec.name, Intent::Again).await?.filter(|last| last.is_over);
+        let over = node.last_run(&spec.name, Intent::RunAgain).await?.filter(|last| last.is_over);
         match (super::undo::place(node, spec.clone(), true).await, over) {
             (Ok(run), Some(over)) if run == over.run => {}
             (Err(RunError::OtherKind { running, .. }), Some(over)) if running == over.kind => {}

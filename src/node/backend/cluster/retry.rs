@@ -28,7 +28,7 @@ pub(crate) async fn failure(backend: &dyn Backend, task: &TaskRef) -> Result<Fou
         let run = entry.run;
         // The run that replaces it may still wait in the queue.
         let is_set_aside =
-            task.node.registry().get(&aside::name(&name, family::tag(run))).is_some();
+            task.node.registry().get(&aside::new_name(&name, family::tag(run))).is_some();
         if is_set_aside || task.run.is_some_and(|asked| asked.is_replaced_by(run)) {
             return Err(HandleError::Superseded);
         }

@@ -184,7 +184,7 @@ impl Source {
     async fn look(&mut self, entry: Option<&Entry>, round: u64, is_synced: bool) -> Next {
         let Some(entry) = entry else { return self.look_in_store(None, round).await };
         let (run, gossiped) = (self.run(), entry.facts());
-        let owner = self.observer.by_gossip(run, gossiped);
+        let owner = self.observer.owner_by_gossip(run, gossiped);
         if owner.has_open_run() {
             self.bind(entry.run.uuid);
             self.missing_since.take_if(|_| entry.is_active());
@@ -192,7 +192,7 @@ impl Source {
         match owner {
             Owner::RunningOnNode => self.follow_loop(entry, round, is_synced).await,
             Owner::HaltedOnNode => self.read_halted(entry, round).await,
-            Owner::Store => self.read_sleeper(entry, round).await,
+            Owner::AsleepInStore => self.read_sleeper(entry, round).await,
             Owner::NextNode | Owner::Contested => Next::Retry,
             Owner::LastNode { may_be_outdated } => {
                 let row = if may_be_outdated { self.describe().await.flatten() } else { None };
@@ -273,7 +273,8 @@ impl Source {
         if has_last_events && !self.was_isolated() {
             return Next::End(End::Complete);
         }
-        let end = Next::End(if self.observer.was_open() { End::Incomplete } else { End::Empty });
+        let end =
+            Next::End(if self.observer.has_seen_open() { End::Incomplete } else { End::Empty });
         self.follow_rival(queued).unwrap_or(end)
     }
 
@@ -359,7 +360,7 @@ impl Source {
         let Some(row) = self.describe().await else { return Next::Retry };
         let discovery_time = self.node.local.discovery_time();
         let row = match (row, self.run()) {
-            (Some(row), run) => match self.observer.by_row(run, &row.facts()) {
+            (Some(row), run) => match self.observer.match_row(run, &row.facts()) {
                 RowMatch::ThisRun => row,
                 RowMatch::EarlierRun => {
                     self.has_not_begun();
@@ -394,7 +395,8 @@ impl Source {
             return if is_settled { Next::End(End::Empty) } else { Next::Retry };
         }
         // Gossip is about to name the node that has the last events.
-        let was_awaited = self.observer.was_open() || self.buffer.read(|state| state.log.is_some());
+        let was_awaited =
+            self.observer.has_seen_open() || self.buffer.read(|state| state.log.is_some());
         match (was_awaited, self.has_been_missing_for(discovery_time)) {
             (true, false) => Next::Retry,
             (true, true) => Next::End(End::Incomplete),
@@ -405,7 +407,7 @@ impl Source {
     /// Takes the events from the row of a run that has not ended.
     async fn read_row(&mut self, row: &Summary, entry: Option<&Entry>, round: u64) -> Next {
         self.bind(row.run);
-        self.observer.saw_open_row();
+        self.observer.record_open_row();
         self.missing_since = None;
         let origin =
             if matches!(row.status, Status::Sleeping(_)) { Origin::Asleep } else { Origin::Row };

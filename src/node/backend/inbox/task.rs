@@ -105,7 +105,7 @@ impl Task for InboxTask {
         // The node ends with its last handle, so none is held while the step waits.
         let board = Arc::clone(&Inner::of(cx)?.local.board);
         let mut changes = board.registry.changes_of(task);
-        let second_name = aside::name(task, family::tag(cx.run()));
+        let second_name = aside::new_name(task, family::tag(cx.run()));
         let mut second_changes = board.registry.changes_of(&second_name);
         let mut audit = Instant::now() + AUDIT_INTERVAL;
         loop {

@@ -88,7 +88,7 @@ impl Operations for LedgerBackend {
             return self.join(spec, summary).await;
         }
         // A retry goes through the store's queue, which then keeps the bound.
-        let how = match spec.bound().zip(split_position(name.as_str())) {
+        let how = match spec.fan_out_limit().zip(split_position(name.as_str())) {
             Some((bound, (fan_out, _))) => Enqueue::default().limit(fan_out, bound)?,
             None => Enqueue::default(),
         };

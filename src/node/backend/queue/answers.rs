@@ -148,12 +148,12 @@ impl QueueState {
         } else if let Some(last) = missed {
             // As a follow-up, the task stays if late gossip shows that run as live.
             if add.follow.is_some() {
-                self.queue.follow_up(waiter, (!last.is_over).then_some(last.run.uuid));
+                self.queue.add_follow_up(waiter, (!last.is_over).then_some(last.run.uuid));
             } else if last.is_expired {
                 self.queue.add(waiter);
             }
         } else if follow.any_run || is_cancelled {
-            self.queue.follow_up(waiter, live.filter(|_| !is_cancelled));
+            self.queue.add_follow_up(waiter, live.filter(|_| !is_cancelled));
             self.observe(node, name);
         } else if !known.as_ref().is_some_and(|entry| joins(entry, call)) {
             if !again && known.is_none() {
@@ -194,7 +194,7 @@ impl QueueState {
         }
         let has_run =
             node.registry().get(&spec.name).is_some() || self.queue.cancelled(&spec.name).is_some();
-        let child = self.queue.child(spec.clone());
+        let child = self.queue.child_task(spec.clone());
         let must_wait = *is_refused || !self.queue.would_be_next(&child);
         (!has_run && must_wait && self.queue.has_capacity_for(&child)).then(|| {
             self.queue.add(child);

@@ -172,7 +172,7 @@ impl QueueBackend {
 pub(super) fn found(queue: &Queue, waiter: &QueuedTask, now_ms: u64) -> Found {
     Found {
         not_before_ms: Some(waiter.not_before_ms).filter(|at| *at > now_ms),
-        limit: waiter.limit.clone().filter(|_| queue.is_blocked(waiter)),
+        limit: waiter.limit.clone().filter(|_| queue.is_limited(waiter)),
         key: waiter.key().cloned(),
         nodes: Work::of(&waiter.spec).nodes,
         ..Found::ready(waiter.spec.run.uuid, waiter.spec.kind.clone())
@@ -225,7 +225,7 @@ fn count(queue: &Queue, node: &LocalNode) -> Page {
             Some(waiter) if waiter.not_before_ms > now_ms => tally.sleeping += 1,
             Some(waiter) => {
                 tally.blocked +=
-                    usize::from(queue.is_blocked(waiter) || waiter.key().is_some_and(is_gated));
+                    usize::from(queue.is_limited(waiter) || waiter.key().is_some_and(is_gated));
                 tally.due_since_ms =
                     Some(waiter.due_ms().min(tally.due_since_ms.unwrap_or(u64::MAX)));
             }

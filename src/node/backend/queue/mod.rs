@@ -57,7 +57,7 @@ impl Operations for QueueBackend {
     async fn enqueue(&self, spec: Spec, how: Enqueue) -> Result<(Uuid, Kind), RunError> {
         self.node().until_resumed().await.map_err(RunError::Refused)?;
         let (name, run) = (spec.name.clone(), spec.run.uuid);
-        let intent = if how.again { Intent::Again } else { Intent::Enqueue };
+        let intent = if how.again { Intent::RunAgain } else { Intent::Enqueue };
         // The queue's node may not have heard of that run yet, or of its end or cancellation.
         let last = self.node().last_run(&name, intent).await?;
         let cancelled = last.as_ref().filter(|it| how.again && it.is_over).map(|it| it.run.uuid);

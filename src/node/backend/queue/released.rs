@@ -64,12 +64,12 @@ fn queue_state_of_the_second_release_keeps_its_meaning() {
     let [empty, QueueState { mut queue, .. }] = round_trip("queue_states", states);
     assert_eq!((empty.queue.queued(), queue.queued()), (0, 4));
 
-    assert_eq!(queue.advance(LATER_MS - 1), Some(LATER_MS));
+    assert_eq!(queue.release_due(LATER_MS - 1), Some(LATER_MS));
     assert_eq!(starts(&queue), ["urgent", "older"].map(name));
     assert_eq!(queue.get(&name("older")).unwrap().spec, spec("older", 1));
     assert_eq!(queue.cancelled(&name("cancelled")), Some((run(), &spec("t", 1).kind)));
 
-    let is_blocked = |queue: &Queue| queue.is_blocked(queue.get(&name("blocked")).unwrap());
+    let is_blocked = |queue: &Queue| queue.is_limited(queue.get(&name("blocked")).unwrap());
     assert!(is_blocked(&queue));
     queue.catch_up(|task| (*task == name("started")).then(|| ObservedRun::Ended(run())));
     assert!(!is_blocked(&queue), "the end of `started` frees its slot");
@@ -127,7 +127,7 @@ fn queue_state_of_the_third_release_keeps_its_meaning() {
         kept.queue.add(keyed);
         kept.queue.add(waiter("urgent", 5, 0, None));
         kept.queue.observe(&name("urgent"), Some(ObservedRun::Live(run())));
-        kept.queue.follow_up(waiter("followed", 0, 0, None), Some(Uuid::from_u128(9)));
+        kept.queue.add_follow_up(waiter("followed", 0, 0, None), Some(Uuid::from_u128(9)));
         [("key_priority_and_follow_up", kept)]
     });
     let keyed = queue.get(&name("keyed")).unwrap();

@@ -157,7 +157,7 @@ impl QueueState {
             && priority >= lowest
         {
             let delay = match line.undoes {
-                _ if self.queue.is_full(&line.key, line.max) => continue,
+                _ if self.queue.is_at_limit(&line.key, line.max) => continue,
                 true => self.gates.until_turn(&line.key, &controls, now),
                 false => self.gates.delay(&line.key, &controls, now),
             };
@@ -168,7 +168,7 @@ impl QueueState {
             let Some((_, request)) = self.retries.remove(&name) else { continue };
             if let Some(run) = request.message.run.filter(|_| is_live(node, &request.message)) {
                 if !self.queue.is_counted(&name, run) {
-                    self.queue.readmit(name, run, line.key.clone());
+                    self.queue.count_retry(name, run, line.key.clone());
                 }
                 self.gates.started(&line.key, &controls, now);
                 self.unsaved.push(request, Duration::ZERO);

@@ -309,9 +309,11 @@ async fn follows_cancelled_run(
 async fn has_cancelled_ancestor(node: &LocalNode, name: &Name) -> Result<bool, NodeClosed> {
     let attached = family::ancestors(name).take_while(|(_, bond)| *bond == Bond::Attached);
     for (parent, _) in attached {
-        let find =
-            |name: &Name| node.registry().get(name).filter(|it| family::tag(it.run) == parent.run);
-        let known = find(&parent.name).or_else(|| find(&aside::name(&parent.name, parent.run)));
+        let find = |name: &Name| {
+            node.registry().get(name).filter(|it| family::tag(it.run) == parent.run_tag)
+        };
+        let known =
+            find(&parent.name).or_else(|| find(&aside::new_name(&parent.name, parent.run_tag)));
         let is_cancelled = match known {
             Some(known) if known.state.is_ended() => known.state == TaskState::Cancelled,
             Some(known) => cancelled_run(node, &known.name).await? == Some(known.run.uuid),

@@ -169,7 +169,7 @@ impl<'a> Retries<'a> {
     async fn is_orphan(&self, task: &TaskRef) -> bool {
         let Some((parent, Bond::Attached)) = family::parent_of(&task.name) else { return false };
         self.backend.row(&parent.name).await.is_some_and(|row| {
-            family::tag(RunId { number: 0, uuid: row.run }) == parent.run
+            family::tag(RunId { number: 0, uuid: row.run }) == parent.run_tag
                 && matches!(row.status, Status::Cancelled | Status::Cancelling)
         })
     }

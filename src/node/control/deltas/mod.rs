@@ -60,7 +60,9 @@ impl Control {
 
     pub(super) fn expire_deltas(&mut self, now: Time) {
         let may_commit = |own: OwnTask<'_>| !own.claim().phase.is_terminal();
-        self.deltas.outgoing.expire(now, |name| self.machine.own(name).is_some_and(may_commit));
+        self.deltas
+            .outgoing
+            .expire(now, |name| self.machine.own_task(name).is_some_and(may_commit));
     }
 
     pub(super) fn on_delta(&mut self, from: SessionId, delta: CheckpointDelta) {

@@ -78,7 +78,8 @@ impl Outgoing {
         to: &SessionId,
         message: &Message,
     ) -> Option<(CheckpointDelta, usize)> {
-        let Message::Checkpoint { claim, spec, header, state, in_step } = message else {
+        let Message::Checkpoint { claim, spec, header, state, time_in_step: in_step } = message
+        else {
             return None;
         };
         let (run, position) = (header.run, header.position);

@@ -20,7 +20,7 @@ fn version(seq: u64) -> (Header, Bytes) {
 fn checkpoint(seq: u64) -> Message {
     let (claim, spec, (header, state)) =
         (claim("t", 1, Phase::Running), spec("t", 1), version(seq));
-    Message::Checkpoint { claim, spec, header, state, in_step: Duration::from_secs(seq) }
+    Message::Checkpoint { claim, spec, header, state, time_in_step: Duration::from_secs(seq) }
 }
 
 fn send(outgoing: &mut Outgoing, to: &str, seq: u64) -> Option<CheckpointDelta> {
@@ -98,7 +98,7 @@ fn another_base_or_a_damaged_delta_gives_no_other_checkpoint() {
         if let Ok(Wire::Delta(delta)) = Wire::read(damaged)
             && let Some(Message::Checkpoint { header, state, .. }) = delta.apply(&base, &state)
         {
-            assert!(header == expected && header.describes(&state));
+            assert!(header == expected && header.matches_state(&state));
         }
     });
 }

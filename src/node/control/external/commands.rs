@@ -41,7 +41,7 @@ impl Control {
         if let Some((later, of_gossip)) = known.filter(|it| it.0 != command && it.1 >= version) {
             self.write_back(&name, run, later, of_gossip.max(version.saturating_add(1)));
         }
-        self.feed(Event::StoreCommand { name, run, command, version });
+        self.feed(Event::RowCommand { name, run, command, version });
     }
 
     /// Records in its row that the cluster has paused a run.
@@ -127,7 +127,7 @@ impl Control {
             // No caller has the number 0.
             let (run, command) = (Some(entry.run), RunCommand::CancelWithoutUndo);
             self.feed(Event::Command { call: 0, name: name.clone(), run, command });
-            self.runner.stop(&name, Stop::Boundary { grace: Duration::ZERO });
+            self.runner.stop(&name, Stop::AtStepEnd { grace: Duration::ZERO });
         }
     }
 }

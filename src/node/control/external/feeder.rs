@@ -72,7 +72,7 @@ impl Driver<'_> {
             let wait = self.reconciler.wait(feeder.now(), feeder.client.trouble().is_none());
             let input = tokio::select! {
                 biased;
-                () = feeder.client.heartbeats.task_starts.notified(), if wait.for_task => Input::TaskStarted,
+                () = feeder.client.heartbeats.task_starts.notified(), if wait.for_task_start => Input::TaskStarted,
                 () = sleep_until(feeder.instant_of(wait.until)) => Input::Timeout,
                 () = changed(&mut self.notifications) => Input::Notified,
                 Some(placed) = self.placements.join_next(), if wait.for_slot => placed.ok()??,
@@ -123,10 +123,10 @@ impl Driver<'_> {
                     sleep(delay).await;
                 }
             }
-            Output::KeepGrant { name, run, kind, epoch, sent } => {
+            Output::KeepGrant { name, run, kind, epoch, sent_at: sent } => {
                 client.keep_poll_claim((name, run), &kind, epoch, sent);
             }
-            Output::Release(name, run) => drop(client.return_poll_claim(&name, run)),
+            Output::ReleaseGrant(name, run) => drop(client.return_poll_claim(&name, run)),
             Output::ReleaseAndReport(name, run) => {
                 if client.has_poll_claim(&name, run) {
                     self.releases.spawn(client.return_poll_claim(&name, run));
@@ -144,7 +144,7 @@ impl Driver<'_> {
                     Some(Input::Placed(spec.name, placed))
                 });
             }
-            Output::Fail(name, run, why) => {
+            Output::FailRun(name, run, why) => {
                 tracing::error!(target: "handover::store", ?name, "a task from the store cannot start, and is marked as failed: {why}");
                 let change = ended(End::Failed(why), client::retention(None));
                 client.send(Write { name, run, change }, drop);
@@ -164,7 +164,7 @@ impl Driver<'_> {
                 }
                 self.give(Input::CommandsExchanged { fetched, has_stored_pause });
             }
-            Output::Evicting(session) => {
+            Output::LogEviction(session) => {
                 tracing::info!(target: "handover::store", session = one_line(session), "a session is gone, so other nodes may take over its tasks");
             }
             Output::ReviewPauses => {
@@ -176,7 +176,7 @@ impl Driver<'_> {
                 self.claims_review = Some(AbortOnDropHandle::new(review));
             }
             Output::CheckGrants => feeder.read(|it| it.runner.check_holds()).await?,
-            Output::AnnounceBeat { sent, reachable, older_node } => {
+            Output::AnnounceBeat { sent_at: sent, reachable, older_node } => {
                 client.saw(sent, reachable, older_node);
             }
         }

@@ -28,7 +28,7 @@ impl Control {
         if !(peer.supports(Feature::QuietRuns) && self.board.registry.has_watchers()) {
             return;
         }
-        let silent_for = self.clock.boot().since(peer.last_heartbeat);
+        let silent_for = self.clock.boot().since(peer.heartbeat_at);
         let last_seen_ms = self.clock.wall_ms().saturating_sub(ms(silent_for));
         let filter = Filter {
             states: vec![State::Finished],

@@ -136,7 +136,7 @@ impl Control {
         let config = self.machine.config();
         let stored =
             self.external.as_ref().filter(|_| config.mode_of(&spec.kind) == Mode::External)?;
-        let own = self.machine.own(&spec.name);
+        let own = self.machine.own_task(&spec.name);
         // The claim dates from before the import, and the loop starts again under a new claim.
         if own.is_some_and(|own| own.claim().terms.mode != Mode::External) {
             return None;
@@ -154,7 +154,7 @@ impl Control {
             poll_claim: stored.client.take_poll_claim(&spec.name, spec.run.uuid, is_new),
             client: stored.client.clone(),
             over: own.and_then(|own| own.stopped_predecessor().cloned()),
-            follows_refusal: own.is_some_and(OwnTask::follows_refusal),
+            follows_refusal: own.is_some_and(OwnTask::owner_port_refused),
             fresh,
             is_sole: own.is_some_and(OwnTask::is_sole_claimant),
             foreign,
@@ -191,7 +191,7 @@ impl Control {
         let Some(Stored { losers, .. }) = &mut self.external else { return false };
         let before = losers.len();
         losers.retain(|name| {
-            self.machine.own(name).is_some_and(|it| it.claim().phase == Phase::Running)
+            self.machine.own_task(name).is_some_and(|it| it.claim().phase == Phase::Running)
         });
         losers.len() < before
     }

@@ -76,13 +76,13 @@ impl Control {
             Question::Ends => {
                 let end =
                     |own: OwnTask<'_>| self.ended_ms(own).map(|at| (own.claim().name.clone(), at));
-                Reply::Ends(self.machine.all_own().filter_map(end).take(MAX_TROUBLED).collect())
+                Reply::Ends(self.machine.own_tasks().filter_map(end).take(MAX_TROUBLED).collect())
             }
             Question::Samples { first, minutes } => Reply::Samples(
                 self.board.samples.read(first, minutes).into_iter().take(MAX_COUNTS).collect(),
             ),
             Question::Dismiss(dismissal) => {
-                self.feed(Event::Dismissed(*dismissal));
+                self.feed(Event::FailureDismissed(*dismissal));
                 Reply::Done
             }
             Question::Reveal(name) => {
@@ -107,7 +107,7 @@ impl Control {
             return Some(Timeline::of(&self.machine.flow_record(name, *run)?, task));
         }
         let running = self.runner.read_account(name, |account| account.trail.clone());
-        let trail = running.unwrap_or_else(|| self.machine.own(name)?.trail())?;
+        let trail = running.unwrap_or_else(|| self.machine.own_task(name)?.trail())?;
         let commands = self.machine.commands(name, *run);
         let record = FlowRecord { trail, commands, ..FlowRecord::default() };
         task.activity.is_some().then(|| Timeline::of(&record, task))
@@ -127,18 +127,18 @@ impl Control {
         let is_own = entry.session == self.me;
         let account = self.runner.account(name).filter(|_| is_own);
         let step = account.as_ref().map(|(account, _)| account.step);
-        let interrupted = self.machine.own(name).and_then(|own| own.claim().interrupted_step);
+        let interrupted = self.machine.own_task(name).and_then(|own| own.claim().interrupted_step);
         let blocker = self.machine.blocker(name);
         let error =
             account.as_ref().and_then(|(account, _)| account.failure.as_ref()?.error.as_ref());
         let child = child_in(error.unwrap_or(&entry.note)).filter(|child| {
             family::parent_of(child).is_some_and(|(parent, _)| {
-                parent.name.as_str() == aside::first_name(name, entry.run)
+                parent.name.as_str() == aside::original_name(name, entry.run)
             })
         });
         let (trail, failed) = match &account {
             Some((account, _)) => (account.trail.clone(), account.attempts),
-            None => (self.machine.own(name).and_then(OwnTask::trail), 0),
+            None => (self.machine.own_task(name).and_then(OwnTask::trail), 0),
         };
         let trail = trail.filter(|_| is_own && !entry.state.is_ended());
         let facts = Facts {
@@ -146,7 +146,7 @@ impl Control {
             entry: &entry,
             cordoned: blocker
                 .as_ref()
-                .map_or_else(Vec::new, |_| self.machine.cordoned_for(name, entry.run)),
+                .map_or_else(Vec::new, |_| self.machine.cordoned_candidates(name, entry.run)),
             blocker,
             child: child.and_then(|child| self.board.registry.get(&child)),
             account,
@@ -190,7 +190,7 @@ impl Control {
                 None => facts.why(unanswered),
             },
             rest: account.map(Rest::of).unwrap_or_default(),
-            ended_unix_ms: match self.machine.own(name).filter(|_| is_own) {
+            ended_unix_ms: match self.machine.own_task(name).filter(|_| is_own) {
                 Some(own) => self.ended_ms(own),
                 None => self.board.registry.ended_ms(&entry),
             },
@@ -241,7 +241,7 @@ impl Control {
             }
             _ => false,
         };
-        let claims = self.machine.all_own().map(OwnTask::claim);
+        let claims = self.machine.own_tasks().map(OwnTask::claim);
         names.extend(claims.filter(|claim| !is_well(claim)).map(|claim| claim.name.clone()));
         names.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
         names.dedup();
@@ -302,7 +302,8 @@ impl Control {
             if self.shutdown.draining.is_some() { 0 } else { ms(self.shutdown.drain_budget) };
         let usual = self.usual_steps();
         self.runner.each_account(|name, account| {
-            let of_kind = self.machine.own(name).and_then(|own| usual.get(own.kind()).copied());
+            let of_kind =
+                self.machine.own_task(name).and_then(|own| usual.get(own.kind()).copied());
             let step_ms = ms(account.keeps_drain(now, of_kind));
             if step_ms > least {
                 steps.push(LongStep { task: name.clone(), step_ms });

@@ -69,7 +69,7 @@ impl Control {
         let registered =
             config.record.kinds.keys().map(|kind| ((kind, TaskState::Running, Rest::Awake), 0));
         let mut counts: BTreeMap<_, u32> = registered.collect();
-        for own in self.machine.all_own() {
+        for own in self.machine.own_tasks() {
             let Some(entry) = self.board.registry.get(&own.claim().name) else { continue };
             let is_counted =
                 entry.retired.is_some() || (config.uses_ledger() && is_in_ledger(&entry));

@@ -103,7 +103,7 @@ impl Control {
         let mute = self.mute.then(|| {
             Why::urgent("gossip_ended", "has stopped gossiping, and will be declared dead", restart)
         });
-        let overloaded = self.shedding.overload.lasting_lag().map(|lag| {
+        let overloaded = self.shedding.overload.overload_lag().map(|lag| {
             let lag = span(ms(lag));
             Why::urgent(
                 "overloaded",
@@ -199,7 +199,9 @@ impl Control {
     fn of_other_voters(&self) -> Vec<&NodeId> {
         let config = self.machine.config();
         let differs = |peer: &Peer| {
-            peer.record.as_ref().is_some_and(|record| record.voters != config.record.voters)
+            peer.record
+                .as_ref()
+                .is_some_and(|record| record.voters_digest != config.record.voters_digest)
         };
         let others = self.machine.members().iter().filter(|(session, peer)| {
             peer.is_present() && config.voters.contains(&session.node) && differs(peer)
@@ -234,7 +236,7 @@ impl Control {
                 "knows {} and has reached `max_names`, so no new task can start",
                 count(names, "task", "tasks")
             );
-            let next = match self.machine.older_node(Feature::Retirement) {
+            let next = match self.machine.node_lacking(Feature::Retirement) {
                 Some(node) => format!(
                     "raise `max_names`, or upgrade {node}: its release makes ended tasks count"
                 ),
@@ -290,8 +292,10 @@ impl Control {
                     false => waits_for_nodes(&awaited, &self.me.node),
                 }
             });
-        let unmerged =
-            self.machine.unmerged_states().filter(|it| now.since(it.at) < SINGLE_SYMPTOM_TTL);
+        let unmerged = self
+            .machine
+            .unmerged_states()
+            .filter(|it| now.since(it.last_found_at) < SINGLE_SYMPTOM_TTL);
         vec![waits, unmerged.map(unmerged_states), unstored, damage]
     }
 }

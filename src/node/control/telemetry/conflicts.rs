@@ -31,8 +31,10 @@ impl Control {
         tracing::warn!(target: "handover::conflict", ?name, %kept, %stopped, "two nodes held the task");
         if stopped == self.me && !self.telemetry.tally.losing(self.clock.boot(), &name, &kept) {
             // Both may have run it to its end, apart.
-            let finished =
-                self.machine.own(&name).is_some_and(|own| own.claim().phase == Phase::Finished);
+            let finished = self
+                .machine
+                .own_task(&name)
+                .is_some_and(|own| own.claim().phase == Phase::Finished);
             self.tell_conflict(name, kept, Duration::ZERO, finished);
         }
     }
@@ -58,7 +60,8 @@ impl Control {
         self.record_conflict(&conflict, self.me.node.clone(), twice);
         let now = self.clock.boot();
         // A session that is silent may be back.
-        let others = self.peers.sessions().filter(|session| !self.machine.has_ended(session));
+        let others =
+            self.peers.sessions().filter(|session| !self.machine.has_session_ended(session));
         self.telemetry.conflicts.lost(now, conflict.clone(), others.cloned());
         self.tell_conflicts(now);
         self.show_conflict(conflict, self.me.clone());

@@ -27,7 +27,7 @@ impl Control {
     /// Passes a notice of the machine on to the log, the metrics and the node's events.
     pub(crate) fn tell(&mut self, notice: Notice) {
         let event = match notice {
-            Notice::State(state) => {
+            Notice::StateChanged(state) => {
                 if state == NodeState::Leaving {
                     self.names.close();
                 }
@@ -43,7 +43,7 @@ impl Control {
                 self.fence(mode, false);
                 NodeEvent::Unfenced { mode }
             }
-            Notice::Isolated { missed } => {
+            Notice::Isolated { silent_peers: missed } => {
                 self.on_isolated(&missed);
                 NodeEvent::CutOff { missed }
             }
@@ -53,19 +53,19 @@ impl Control {
                 NodeEvent::CutOffEnded
             }
             Notice::PeerUp(peer) => self.on_peer_up(peer),
-            Notice::PeerGone { session, why, announced } => {
+            Notice::PeerGone { session, why, was_announced: announced } => {
                 match self.on_peer_gone(session, why, announced) {
                     Some(event) => event,
                     None => return,
                 }
             }
-            Notice::Started { name, epoch, cause, reason, from, freed } => {
+            Notice::Started { name, epoch, cause, reason, from, freed_at: freed } => {
                 let started = self.on_started(name.clone(), epoch, (cause, reason), from, freed);
                 let Some(reason) = reason else { return self.board.tell(started) };
                 self.board.tell(started);
                 NodeEvent::StartReason { name, reason }
             }
-            Notice::Stalled { lasted, elsewhere } => {
+            Notice::Stalled { lasted, taken_over: elsewhere } => {
                 let tasks = elsewhere.iter().map(Name::as_str).take(LOGGED).collect::<Vec<_>>();
                 let then = match tasks.is_empty() {
                     true => "all its tasks stayed on this node",
@@ -122,7 +122,7 @@ impl Control {
                 tracing::warn!(target: "handover::conflict", ?name, branches, seq, "branches were reconciled");
                 NodeEvent::Reconciled { name, branches }
             }
-            Notice::StateLost { name, what } => {
+            Notice::StateLost { name, fallback: what } => {
                 tracing::error!(target: "handover::takeover", ?name, what = one_line(&what), "the task's newest state could not be recovered");
                 NodeEvent::StateLost { name, what }
             }
@@ -135,7 +135,9 @@ impl Control {
                 tracing::warn!(target: "handover::takeover", ?pause, "too many nodes became unreachable at once: takeovers are paused");
                 NodeEvent::Brake { pause }
             }
-            Notice::WriteFailed { text, elsewhere } => return self.warn_unstored(text, elsewhere),
+            Notice::WriteFailed { text, on_peer: elsewhere } => {
+                return self.warn_unstored(text, elsewhere);
+            }
             Notice::Warning(text) => return self.warn(text),
         };
         self.announce(event);
@@ -215,7 +217,7 @@ impl Control {
 
     /// Nothing to tell of one that was gone before this node ever met it.
     fn on_peer_gone(&mut self, peer: SessionId, why: Gone, listed: bool) -> Option<NodeEvent> {
-        self.names.feed(&*self.clock, || names::Event::Gone(peer.clone(), why));
+        self.names.feed(&*self.clock, || names::Event::PeerGone(peer.clone(), why));
         if why != Gone::Left {
             self.board.offices.report_casts_in_doubt(&peer);
         }
@@ -330,7 +332,7 @@ impl Control {
     fn on_task_ended(&mut self, name: Name, phase: &Phase) -> NodeEvent {
         let state = TaskState::of(phase);
         tracing::info!(target: "handover::task", ?name, %state, "ended");
-        if let Some(own) = self.machine.own(&name).filter(|_| state == TaskState::Failed) {
+        if let Some(own) = self.machine.own_task(&name).filter(|_| state == TaskState::Failed) {
             self.record_halt(&name, state, &own.claim().note.clone());
         }
         if let Some(draining) = &mut self.shutdown.draining {

@@ -12,7 +12,7 @@ impl Control {
         let finished = u64::from(matches!(outcome, Outcome::Done(_)));
         let failed = u64::from(matches!(outcome, Outcome::Failed(_)));
         let stats = Stats { finished, failed, ..Stats::default() };
-        self.machine.own(name).inspect(|own| self.count(own.kind(), stats));
+        self.machine.own_task(name).inspect(|own| self.count(own.kind(), stats));
     }
 
     /// Also creates each kind's counters at zero, without which an alert would miss the first failure.

@@ -9,7 +9,7 @@ use crate::rules::branch::Header;
 use crate::rules::claim::{Claim, Phase};
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
 use crate::rules::io::{Cause, Origin};
-use crate::rules::machine::{Machine, Needs};
+use crate::rules::machine::{Machine, ParkedFor};
 use crate::rules::time::Time;
 
 /// Two moves of a task within this time count as a double move.
@@ -36,7 +36,7 @@ pub(crate) struct Tally {
     moved: BTreeMap<Name, Time>,
     /// The gauges that were set, to be zeroed when nothing is counted under them.
     tasks: BTreeMap<(Kind, TaskState), usize>,
-    parked: BTreeMap<Needs, usize>,
+    parked: BTreeMap<ParkedFor, usize>,
     one_way: BTreeMap<Kind, usize>,
     expired: Time,
 }
@@ -104,7 +104,7 @@ impl Tally {
         let written_ms = match from {
             Origin::Initial => None,
             // The time of a wait is no work that a crash repeats.
-            Origin::Checkpoint { header, .. } => header.wakes_ms().or(Some(header.wall_ms)),
+            Origin::Checkpoint { header, .. } => header.wakes_at_ms().or(Some(header.wall_ms)),
         };
         self.stopped.remove(name);
         // Bounded by what runs.
@@ -318,7 +318,7 @@ impl Tally {
     pub(crate) fn gauge(&mut self, machine: &Machine) {
         let counts = self.tasks.values_mut().chain(self.parked.values_mut());
         counts.chain(self.one_way.values_mut()).for_each(|count| *count = 0);
-        for own in machine.all_own().filter(|own| own.claim().phase.holds_name()) {
+        for own in machine.own_tasks().filter(|own| own.claim().phase.holds_name()) {
             if let Some(needs) = own.needs() {
                 *self.parked.entry(needs).or_default() += 1;
             }
@@ -449,9 +449,9 @@ mod tests {
             deaths: Deaths::default(),
             note: String::new(),
             parked_at_version: 0,
-            expired: false,
+            output_expired: false,
             release_reported: false,
-            resting: false,
+            is_waiting: false,
             mostly_waits: false,
             state_lost: false,
             interrupted_step: None,

@@ -191,7 +191,7 @@ async fn claim_that_gossip_never_retracts_delays_no_sleeper_and_no_later_run() {
         let of = name.clone();
         let claim = a
             .local()
-            .read(move |it| it.machine().own(&of).map(|own| own.claim().clone()))
+            .read(move |it| it.machine().own_task(&of).map(|own| own.claim().clone()))
             .await
             .unwrap();
         shop.until_asleep("t").await;
@@ -229,7 +229,7 @@ async fn lose_to_stale_claim(raise: fn(&mut Claim, Entry)) {
     let task = a.run::<Planned>("t", Plan { work_s: 5, ..sleeper(15) }).await.unwrap();
     let name = Name::new("t").unwrap();
     let of = name.clone();
-    let claim = a.local().read(move |it| it.machine().own(&of).map(|own| own.claim().clone()));
+    let claim = a.local().read(move |it| it.machine().own_task(&of).map(|own| own.claim().clone()));
     let mut claim = claim.await.unwrap().unwrap();
     shop.until_asleep("t").await;
     sleep(Duration::from_secs(3)).await;
@@ -273,7 +273,7 @@ async fn claim_of_an_ended_run_is_dropped_when_its_link_comes_back() {
         a.run::<Planned>("t", Plan { steps: 1, work_s: 2, ..Plan::default() }).await.unwrap();
     let name = Name::new("t").unwrap();
     let of = name.clone();
-    let claim = a.local().read(move |it| it.machine().own(&of).map(|own| own.claim().clone()));
+    let claim = a.local().read(move |it| it.machine().own_task(&of).map(|own| own.claim().clone()));
     let claim = claim.await.unwrap();
     task.output().await.unwrap();
     sleep(Duration::from_secs(10)).await;
@@ -352,7 +352,7 @@ async fn call_reaches_a_sleeper_whose_only_copy_in_gossip_was_superseded() {
     a.run::<Planned>("t", plan).await.unwrap();
     let name = Name::new("t").unwrap();
     let of = name.clone();
-    let claim = a.local().read(move |it| it.machine().own(&of).map(|own| own.claim().clone()));
+    let claim = a.local().read(move |it| it.machine().own_task(&of).map(|own| own.claim().clone()));
     let mut claim = claim.await.unwrap().unwrap();
     shop.until_asleep("t").await;
     sleep(Duration::from_secs(3)).await;

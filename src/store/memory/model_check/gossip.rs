@@ -51,7 +51,7 @@ impl World {
             Node { sees_end: true, .. } => GossipedState::Finished,
             _ => return None,
         };
-        Some(GossipedRun { run: RUN, state, has_row: true, expired: false })
+        Some(GossipedRun { run: RUN, state, has_row: true, is_expired: false })
     }
 
     pub(super) fn allows(&self, event: Event, at: usize) -> bool {

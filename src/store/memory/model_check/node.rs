@@ -152,7 +152,7 @@ impl World {
             kind: WORK.kind.clone(),
             slots,
             waiting_for_slot: 0,
-            share: crate::rules::rows::Share::Short { at_least: self.share },
+            share: crate::rules::rows::PollShare::Short { at_least: self.share },
             new_short_ends: 0,
             short_ends: 0,
             is_paused: false,
@@ -199,7 +199,7 @@ impl World {
                 self.give(at, Input::Surveyed(beat, cluster));
             }
             Output::KeepGrant { epoch, .. } => node.kept_grant = Some(epoch),
-            Output::Release(..) => node.release_kept_grant(Waiter::Nobody),
+            Output::ReleaseGrant(..) => node.release_kept_grant(Waiter::Nobody),
             Output::ReleaseAndReport(..) => node.release_kept_grant(Waiter::Feeder),
             Output::ReleaseUnused(grants) => {
                 let is_used = node.kept_grant.is_some()
@@ -230,7 +230,7 @@ impl World {
                     self.tell_claimant(at, claimant::Input::Ready);
                 }
             }
-            Output::RefreshSignals(_) | Output::Evicting(_) | Output::ReviewPauses => {}
+            Output::RefreshSignals(_) | Output::LogEviction(_) | Output::ReviewPauses => {}
             other => unreachable!("nothing in this model causes {other:?}"),
         }
     }
@@ -334,7 +334,7 @@ impl World {
             Step::Claim { .. } if task.is_granted_by_poll => {
                 self.tell_claimant(at, claimant::Input::Granted);
             }
-            Step::Claim { take_from: over, revives } => {
+            Step::Claim { take_from: over, reopens_failed_run: revives } => {
                 let over = match self.bug {
                     Some(Bug::NeverOverrides) => None,
                     Some(Bug::AlwaysOverrides) => Some(SESSIONS[1 - at].into()),

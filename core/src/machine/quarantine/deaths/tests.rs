@@ -30,7 +30,7 @@ pub(crate) fn deaths() -> impl Strategy<Value = Deaths> {
         |(list, passed, on, reopened)| {
             let mut deaths = Deaths::default();
             list.into_iter().for_each(|death| deaths.add(death));
-            deaths.reopen(Epoch(reopened.saturating_sub(6)));
+            deaths.lift_quarantine(Epoch(reopened.saturating_sub(6)));
             deaths.waive_retry(Epoch((passed * 5 + reopened) % 12));
             if passed > 6 {
                 deaths.forgive_before(Epoch(passed - 6), on);
@@ -69,7 +69,7 @@ proptest! {
         let next = Death { epoch: Epoch(20), ..next };
         let mut after = a.clone();
         after.add(next.clone());
-        let marked = u8::from(after.crashes_under(next.revision).is_some());
+        let marked = u8::from(after.crashes_on_revision(next.revision).is_some());
         let expected = match (next.in_isolated_retry, after.count() + marked) {
             (true, _) => CrashStatus::Quarantined,
             (_, SUSPECT_THRESHOLD..) => CrashStatus::Suspect,
@@ -94,7 +94,7 @@ proptest! {
     #[test]
     fn reopened_deaths_count_no_longer_and_stay_listed(a in deaths()) {
         let mut reopened = a.clone();
-        reopened.reopen(Epoch(12));
+        reopened.lift_quarantine(Epoch(12));
         let known = joined(&reopened, &a);
         prop_assert!((0..3).all(|revision| known.status(0, revision) != CrashStatus::Quarantined));
         prop_assert_eq!((known.count(), known.longest_lifetime_ms()), (0, a.longest_lifetime_ms()));

@@ -117,7 +117,7 @@ fn loaded_with_waiting_tasks(seed: u64) -> (World, SessionId) {
     for task in (1..TASKS).map(|task| format!("t{task}")) {
         let claim = world.claim_of(&source, &task).unwrap();
         let event =
-            Event::MostlyWaiting { name: claim.name.clone(), epoch: claim.epoch, waits: true };
+            Event::MostlyWaiting { name: claim.name.clone(), epoch: claim.epoch, is_waiting: true };
         world.give(&source, event);
     }
     world.run_for(S * 5);

@@ -66,7 +66,7 @@ const POINTS: [(&str, Point); 8] = [
     }),
     (
         "decide",
-        |_, _, a| matches!(a, Action::Publish(claim) if matches!(claim.phase, Phase::Transferred { .. })),
+        |_, _, a| matches!(a, Action::PublishClaim(claim) if matches!(claim.phase, Phase::Transferred { .. })),
     ),
     ("tell", sends_decision),
     ("run", |_, _, a| matches!(a, Action::Start { .. })),

@@ -231,8 +231,14 @@ fn a_header_that_overtakes_the_claim_of_a_next_target_does_not_undo_the_decision
         |phase: &Phase| matches!(phase, Phase::Transferred { to, .. } if *to == second);
     assert!(phase(&world, &owner).as_ref().is_some_and(is_decided));
     let (state, version, watermark, released) = world.nodes[&second].header.clone();
-    let heard =
-        Event::Datagram { from: second.clone(), state, version, watermark, released, echoed: None };
+    let heard = Event::Datagram {
+        from: second.clone(),
+        state,
+        version,
+        watermark,
+        released,
+        echoed_at: None,
+    };
     source.handle(world.clock(), heard);
     let mine = source.view().get(&name("a"), &owner).unwrap();
     assert!(is_decided(&mine.phase), "released, and its report says so");

@@ -85,7 +85,12 @@ fn a_source_that_has_decided_answers_for_its_target() {
     for asker in [&third, &target] {
         let epoch = Epoch(mine.epoch.0 + 10);
         let claim = Claim { session: asker.clone(), epoch, phase: Phase::Claimed, ..mine.clone() };
-        let asks = vec![Question { claim, spec: spec.clone(), from: None, needs_testimony: false }];
+        let asks = vec![Question {
+            claim,
+            spec: spec.clone(),
+            previous_owner: None,
+            needs_testimony: false,
+        }];
         let message = Message::Ask { asks };
         world.give(&owner, Event::Message { from: asker.clone(), message });
     }
@@ -116,7 +121,7 @@ fn an_offer_of_the_sources_own_epoch_is_refused() {
         spec,
         desired: None,
         idle: false,
-        version: None,
+        state_version: None,
         cause: Cause::Drain,
     };
     let decision = Message::Transferred {
@@ -300,7 +305,7 @@ fn offer(world: &World, claim: &Claim, epoch: Epoch) -> Message {
         spec: world.nodes[&claim.session].machine.spec(&name("a")).unwrap().clone(),
         desired: None,
         idle: false,
-        version: None,
+        state_version: None,
         cause: Cause::Drain,
     }
 }
@@ -376,8 +381,14 @@ fn a_header_that_overtakes_a_decision_does_not_undo_it() {
     let (state, version, watermark, released) = world.nodes[&owner].header.clone();
     assert!(watermark < number && !released.contains(&number));
     let echoed = None;
-    let heard =
-        Event::Datagram { from: owner.clone(), state, version, watermark, released, echoed };
+    let heard = Event::Datagram {
+        from: owner.clone(),
+        state,
+        version,
+        watermark,
+        released,
+        echoed_at: echoed,
+    };
     late.handle(world.clock(), heard);
     let theirs = late.view().get(&name("a"), &target).unwrap();
     assert!(matches!(theirs.phase, Phase::Incoming { .. }), "{:?}", theirs.phase);

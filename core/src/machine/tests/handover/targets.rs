@@ -113,7 +113,7 @@ fn a_receiver_that_cannot_run_it_after_all_refuses_before_the_task_stops() {
     };
     world.steps.insert(name("a"), S * 60);
     let state = Bytes::from_static(b"5");
-    world.give(&owner, Event::Committed { header, state, forced: false });
+    world.give(&owner, Event::Committed { header, state, is_forced: false });
     let ran = world.stretches.iter().position(|s| s.name == name("a")).unwrap();
     world.drain(&owner, S * 25);
     world.run_for(MS * 5);

@@ -193,8 +193,8 @@ impl Cluster {
         break_off(self);
         self.in_flight.retain(|flying| flying.from != at && flying.to != at);
         for other in peers {
-            self.give(other, Event::LinkDown { with: session(at), refused });
-            self.give(at, Event::LinkDown { with: session(other), refused });
+            self.give(other, Event::LinkDown { with: session(at), port_refused: refused });
+            self.give(at, Event::LinkDown { with: session(other), port_refused: refused });
         }
     }
 

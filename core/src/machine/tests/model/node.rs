@@ -240,11 +240,11 @@ impl Cluster {
                     follows.extend([(of, asks), (at, answers)]);
                 }
             }
-            Action::Publish(claim) => {
+            Action::PublishClaim(claim) => {
                 self.observed.publishes(at, &claim, self.nodes[at].copy.is_some());
                 self.publish(at, |mine| mine.claim = Some(claim));
             }
-            Action::Retract(_) => self.publish(at, |mine| mine.claim = None),
+            Action::RetractClaim(_) => self.publish(at, |mine| mine.claim = None),
             Action::PublishSpec(spec) => self.publish(at, |mine| mine.spec = Some(spec)),
             Action::RetractSpec(_) => self.publish(at, |mine| mine.spec = None),
             Action::PublishDesired(desired) => {
@@ -252,7 +252,7 @@ impl Cluster {
             }
             Action::RetractDesired(_) => self.publish(at, |mine| mine.desired = None),
             Action::PublishLoad(load) => self.publish(at, |mine| mine.load = load),
-            Action::ImportStage(_) | Action::Resuming(_) => {}
+            Action::ImportStage(_) | Action::SetResuming(_) => {}
             Action::SetHeader { state, version, watermark, released } => {
                 self.nodes[at].header = (state, version, watermark, released);
             }
@@ -278,8 +278,8 @@ impl Cluster {
                 if let Some(copy) = &mut self.nodes[at].copy {
                     let never = Time::from_micros(u64::MAX);
                     let by = match how {
-                        Stop::WithSlot => never,
-                        Stop::Boundary { grace } => self.now + grace,
+                        Stop::WhenSlotFree => never,
+                        Stop::AtStepEnd { grace } => self.now + grace,
                     };
                     copy.stop = Some(copy.stop.unwrap_or(never).min(by));
                 }
@@ -288,17 +288,17 @@ impl Cluster {
                 let chosen = reconcile(branches, |_, _| Choice::MoreProgress);
                 follows.push_back((at, Event::Reconciled { name: spec.name, epoch, chosen }));
             }
-            Action::Store { header, from, .. } => {
+            Action::StoreState { header, from, .. } => {
                 let header = Header::clone(&header);
-                follows.push_back((at, Event::Stored { header, from, error: None }));
+                follows.push_back((at, Event::StoredState { header, from, error: None }));
             }
             Action::StoreEnd { spec, from, .. } => {
                 let (name, run) = (spec.name, spec.run);
                 follows.push_back((at, Event::StoredEnd { name, run, from, error: None }));
             }
-            Action::Load { header } => {
+            Action::LoadState { header } => {
                 let state = Some(state_of(header.position.seq));
-                follows.push_back((at, Event::Loaded { header, state, failed: false }));
+                follows.push_back((at, Event::LoadedState { header, state, read_failed: false }));
             }
             Action::LoadEnd { name, run } => {
                 follows
@@ -348,7 +348,7 @@ impl Cluster {
         if let Some(copy) = &mut self.nodes[at].copy {
             copy.last_commit = Some((header.clone(), state.clone()));
         }
-        self.give(at, Event::Committed { header, state, forced: false });
+        self.give(at, Event::Committed { header, state, is_forced: false });
     }
 
     /// A step ends, and the loop with it.

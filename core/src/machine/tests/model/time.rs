@@ -127,7 +127,7 @@ impl Cluster {
         self.nodes[to].received[from] = self.now;
         let (state, version, watermark, released) = self.nodes[from].header.clone();
         let (from, echoed) = (session(from), Some(echoed));
-        Event::Datagram { from, state, version, watermark, released, echoed }
+        Event::Datagram { from, state, version, watermark, released, echoed_at: echoed }
     }
 
     /// Delivers everything new that `from` knows, also about third nodes.
@@ -146,7 +146,7 @@ impl Cluster {
                 self.give(to, Event::Specs { specs: vec![spec] });
             }
             if let Some(desired) = new.desired.clone().filter(|d| Some(d) != old.desired.as_ref()) {
-                self.give(to, Event::DesiredStates { desires: vec![desired] });
+                self.give(to, Event::DesiredStates { states: vec![desired] });
             }
             if new.claim != old.claim {
                 let changes = vec![(name("a"), new.claim.clone())];

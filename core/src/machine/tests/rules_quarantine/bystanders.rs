@@ -31,7 +31,8 @@ impl Supervised {
     fn report(&mut self, task: &str, resting: bool) {
         for at in self.world.running(task) {
             let epoch = self.world.claim_of(&at, task).unwrap().epoch;
-            self.world.give(&at, Event::Resting { name: name(task), epoch, resting });
+            self.world
+                .give(&at, Event::BlamedWait { name: name(task), epoch, is_waiting: resting });
         }
     }
 
@@ -98,7 +99,7 @@ fn the_last_node_asks_for_another_node_before_it_runs_a_likely_poison_task() {
         let living = cluster.living();
         let holdup = cluster.world.nodes[&living[0]].machine.blocker(&name("p"));
         assert!(
-            matches!(holdup, Some(Blocker::IsolatedRetry { needs_node: true, .. })),
+            matches!(holdup, Some(Blocker::AwaitsIsolatedRetry { needs_node: true, .. })),
             "{holdup:?}"
         );
         assert_eq!(cluster.stalled(NEIGHBOURS), [""; 0], "after {after:?}");

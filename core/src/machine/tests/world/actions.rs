@@ -69,14 +69,14 @@ impl World {
             Action::Probe(of) => {
                 self.datagram(session, &of, true);
             }
-            Action::Publish(claim) => {
+            Action::PublishClaim(claim) => {
                 self.changed(session, &claim.name);
                 self.check_epoch(session, &claim);
                 self.publish(session, |mine| {
                     mine.claims.insert(claim.name.clone(), claim);
                 });
             }
-            Action::Retract(name) => {
+            Action::RetractClaim(name) => {
                 self.changed(session, &name);
                 self.publish(session, |mine| {
                     mine.claims.remove(&name);
@@ -95,7 +95,7 @@ impl World {
                 mine.desires.remove(&name);
             }),
             Action::PublishLoad(load) => self.publish(session, |mine| mine.load = load),
-            Action::ImportStage(_) | Action::Resuming(_) => {}
+            Action::ImportStage(_) | Action::SetResuming(_) => {}
             Action::Start {
                 spec,
                 lease,
@@ -103,13 +103,13 @@ impl World {
                 lineage,
                 seq,
                 commit_all_for: closely,
-                prove_after: proof,
+                survival_time: proof,
                 ..
             } => {
                 self.changed(session, &spec.name);
                 self.start_loop(session, spec, lease, from, lineage, (seq, closely, proof));
             }
-            Action::Store { spec, header, state, from } => {
+            Action::StoreState { spec, header, state, from } => {
                 self.store(session, spec, Header::clone(&header), state, from);
             }
             Action::StoreRun { spec, desired, deaths } => {
@@ -139,10 +139,10 @@ impl World {
                     // Like the real store, keep the better end, and the output of any end with the same phase.
                     let known = node.disk.runs.remove(&(name.clone(), run));
                     let known = known.and_then(|run| run.end).filter(|(known, _)| {
-                        known.claim.phase == end.claim.phase || known.claim.beats(&end.claim)
+                        known.claim.phase == end.claim.phase || known.claim.outranks(&end.claim)
                     });
                     let end = match known {
-                        Some((known, had)) if known.claim.beats(&end.claim) => {
+                        Some((known, had)) if known.claim.outranks(&end.claim) => {
                             let same = known.claim.phase == end.claim.phase;
                             (known, had.or(output.filter(|_| same)))
                         }
@@ -203,7 +203,7 @@ impl World {
                 if let Some(task) = node.loops.get_mut(&name) {
                     task.stop = Some(how);
                     let generation = task.generation;
-                    if let Stop::Boundary { grace } = how
+                    if let Stop::AtStepEnd { grace } = how
                         && !task.stuck
                     {
                         let node = session.clone();
@@ -221,12 +221,14 @@ impl World {
                 let take = self.choosing_takes;
                 self.at(take, Due::Deliver { to: session.clone(), event });
             }
-            Action::FreeSlot(name) => node.slots.free(&name),
-            Action::Congestion(congestion) => node.congestion = congestion,
-            Action::Wake { name, .. } if self.crash_on_wake.contains(&name) => self.crash(session),
-            Action::Wake { name, .. } => *self.wakes.entry(name).or_default() += 1,
+            Action::FreeTransferSlot(name) => node.slots.free(&name),
+            Action::SetCongestion(congestion) => node.congestion = congestion,
+            Action::EndWait { name, .. } if self.crash_on_wake.contains(&name) => {
+                self.crash(session)
+            }
+            Action::EndWait { name, .. } => *self.wakes.entry(name).or_default() += 1,
             Action::EndProcess { .. } => self.crash(session),
-            Action::Permit { until, fences } => (node.permit, node.fences) = (until, fences),
+            Action::PermitSteps { until, fences } => (node.permit, node.fences) = (until, fences),
             Action::Replicated { name, position, replicas, wanted } => {
                 if replicas >= wanted.min(1) {
                     node.durable_seq.insert(name.clone(), position.seq);
@@ -240,15 +242,15 @@ impl World {
                     *known = (*known).max((run, position.seq));
                 }
             }
-            Action::WriteVersion { kind, version } => {
+            Action::SetWriteVersion { kind, version } => {
                 node.writes.insert(kind, version);
             }
-            Action::Load { header } => {
+            Action::LoadState { header } => {
                 let key = (header.name.clone(), header.run);
                 let state = node.disk.runs.get(&key).and_then(|run| {
                     run.checkpoints.iter().find(|(h, _)| *h == header).map(|(_, s)| s.clone())
                 });
-                let event = Event::Loaded { header, state, failed: false };
+                let event = Event::LoadedState { header, state, read_failed: false };
                 let take = self.reads_take;
                 self.at(take, Due::Deliver { to: session.clone(), event });
             }
@@ -267,21 +269,21 @@ impl World {
                     self.at(MS / 10, Due::Deliver { to: session.clone(), event });
                 }
             }
-            Action::Discard { name, run, headers } => {
+            Action::DiscardStates { name, run, headers } => {
                 if headers.is_empty() {
                     node.disk.runs.remove(&(name, run));
                 } else if let Some(stored) = node.disk.runs.get_mut(&(name, run)) {
                     stored.checkpoints.retain(|(h, _)| !headers.contains(h));
                 }
             }
-            Action::Archive { number, changes } => {
+            Action::WriteArchive { number, changes } => {
                 for change in changes {
                     match change {
                         Change::Put(it) => node.disk.tombstones.insert(it.name.clone(), (now, it)),
                         Change::Removed(name) => node.disk.tombstones.remove(&name),
                     };
                 }
-                let event = Event::Archived { number };
+                let event = Event::ArchiveWritten { number };
                 self.at(self.writes_take, Due::Deliver { to: session.clone(), event });
             }
             Action::DropOutput { name, run } => {
@@ -354,7 +356,7 @@ impl World {
             stored.checkpoints.retain(|(old, _)| !header.replaces(old));
             stored.checkpoints.push((header.clone(), state));
         }
-        let event = Event::Stored { header, from, error };
+        let event = Event::StoredState { header, from, error };
         self.at(self.writes_take, Due::Deliver { to: session.clone(), event });
     }
 }

@@ -99,7 +99,7 @@ impl World {
         self.partitions.insert((b.node.clone(), a.node.clone()));
         self.unlink(a, b);
         for (to, with) in [(a, b), (b, a)] {
-            let event = Event::LinkDown { with: with.clone(), refused: true };
+            let event = Event::LinkDown { with: with.clone(), port_refused: true };
             self.at(MS, Due::Deliver { to: to.clone(), event });
         }
     }
@@ -127,7 +127,7 @@ impl World {
         let Some(trip) = &self.crash_trigger else { return };
         let name = match action {
             Action::Send { message, .. } => subject(message),
-            Action::Publish(claim) => Some(&claim.name),
+            Action::PublishClaim(claim) => Some(&claim.name),
             Action::Start { spec, .. } => Some(&spec.name),
             Action::Stop { name, .. } => Some(name),
             _ => None,

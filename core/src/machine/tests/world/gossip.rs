@@ -222,7 +222,7 @@ fn diff(of: &SessionId, old: &Published, new: &Published) -> Vec<Event> {
         .map(|(_, desired)| desired.clone())
         .collect();
     if !desires.is_empty() {
-        events.push(Event::DesiredStates { desires });
+        events.push(Event::DesiredStates { states: desires });
     }
     let mut changes: Vec<(Name, Option<Claim>)> = new
         .claims

@@ -41,7 +41,7 @@ impl World {
             (false, true) => {
                 self.unlink(a, b);
                 for (to, with) in [(a, b), (b, a)] {
-                    let event = Event::LinkDown { with: with.clone(), refused: false };
+                    let event = Event::LinkDown { with: with.clone(), port_refused: false };
                     self.at(MS, Due::Deliver { to: to.clone(), event });
                 }
             }

@@ -84,7 +84,7 @@ impl World {
         let by_revision = self.unreadable_by.contains(&(spec.name.clone(), revision));
         if by_revision || self.unreadable.contains(&spec.name) {
             *self.refused.entry(spec.name.clone()).or_default() += 1;
-            let why = Stuck::Unreadable("it does not fit".to_owned());
+            let why = Stuck::UnreadableState("it does not fit".to_owned());
             let checkpoint = match from {
                 Origin::Initial => None,
                 Origin::Checkpoint { header, state } => Some((header, state)),
@@ -178,14 +178,14 @@ impl World {
         // After the permit has lapsed, no step commits and none starts.
         let mut stopping = task.stop.is_some();
         // The loop takes a transfer slot at a step's boundary. If none is free, it runs another step.
-        if task.stop == Some(Stop::WithSlot) && !node.slots.contains(name) {
+        if task.stop == Some(Stop::WhenSlotFree) && !node.slots.contains(name) {
             stopping = node.slots.admits(name);
             if stopping {
                 node.slots.charge(name, self.state_len);
             }
         }
         let own = setup.kind_mode.filter(|_| kind.as_str() == "count");
-        let fence = fences.of(own.unwrap_or(setup.mode));
+        let fence = fences.for_mode(own.unwrap_or(setup.mode));
         if (now > permit || now >= fence) && !stopping {
             return self.at(step, again);
         }
@@ -254,7 +254,7 @@ impl World {
             self.at(step, again);
             let forced = self.forced;
             if commits {
-                self.give(session, Event::Committed { header, state, forced });
+                self.give(session, Event::Committed { header, state, is_forced: forced });
             }
             return;
         };

@@ -48,7 +48,7 @@ impl World {
                 let asks = asks.iter().filter(|ask| machine.asks_witnesses(&ask.claim.name));
                 self.coverage.witness_questions += asks.count();
             }
-            Action::RanQuietly(_) => self.coverage.quiet_ends += 1,
+            Action::QuietRunRetired(_) => self.coverage.quiet_ends += 1,
             _ => {}
         }
     }

@@ -27,7 +27,7 @@ use crate::restart::StopRecord;
 use crate::stored::{SIGN_OF_LIFE_INTERVAL, StoredDeaths, StoredEnd, StoredRun};
 use crate::time::Time;
 use crate::timing::Timing;
-use crate::window::{SLOTS, TransferWindow};
+use crate::window::{DEFAULT_TRANSFERS, TransferWindow};
 
 /// The release whose features a node announces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,9 +51,9 @@ impl Release {
                 rollout: None,
                 kinds: BTreeMap::new(),
                 max_running: 0,
-                succeeds: None,
+                predecessor: None,
                 durable: None,
-                voters: None,
+                voters_digest: None,
                 labels: Vec::new(),
                 location: Location::default(),
                 retention: BTreeMap::new(),
@@ -184,16 +184,16 @@ impl Setup {
             rollout: self.rollout,
             kinds,
             max_running: self.max_running,
-            succeeds: disk.nonce.filter(|_| self.durable),
+            predecessor: disk.nonce.filter(|_| self.durable),
             durable: Some(self.durable),
-            voters: voters.digest(),
+            voters_digest: voters.digest(),
             labels: self.labels.iter().map(|label| Label::new(label).unwrap()).collect(),
             ..self.release.record(([127, 0, 0, self.ip], 1).into())
         };
         let stored = disk.runs.values().map(|run| StoredRun {
             spec: run.spec.clone(),
             desired: run.desired.clone(),
-            damaged: run.damaged,
+            has_damaged: run.damaged,
             deaths: run.deaths.clone(),
             checkpoints: run.checkpoints.iter().map(|(header, _)| header.clone()).collect(),
             end: run.end.as_ref().map(|(end, output)| (end.clone(), output.is_some())),
@@ -217,21 +217,21 @@ impl Setup {
                 .collect(),
             voters,
             replicas: self.replicas,
-            seeds: self.seeds,
+            has_seeds: self.seeds,
             members: disk.members.iter().cloned().collect(),
             last_stop: if self.durable { disk.last_stop.clone() } else { StopRecord::default() },
-            boot: if self.durable { stored.collect() } else { Vec::new() },
-            alive_ms: disk.alive_ms,
+            stored_runs: if self.durable { stored.collect() } else { Vec::new() },
+            last_alive_ms: disk.alive_ms,
             durable: self.durable,
             has_ledger: self.has_ledger,
             archive,
-            known_dead: self.known_dead,
+            trusts_refusals: self.known_dead,
             kind_limits: self
                 .kind_limit
                 .map(|limit| (Kind::new("count").unwrap(), limit))
                 .into_iter()
                 .collect(),
-            finish_here,
+            finish_on_drain: finish_here,
             max_names: self.max_names,
             on_lost_state: self.on_lost_state,
             strategy: Strategy::default(),
@@ -303,7 +303,7 @@ impl World {
             disk_full: false,
             paused: None,
             durable_seq: BTreeMap::new(),
-            slots: TransferWindow::new(SLOTS),
+            slots: TransferWindow::new(DEFAULT_TRANSFERS),
             congestion: Default::default(),
             epochs: BTreeMap::new(),
             changed: BTreeSet::new(),
@@ -341,7 +341,7 @@ impl World {
             if self.unlink(session, &other) && !self.is_partitioned(&other, session) {
                 // The peer redials, because a last datagram can arrive after the link broke.
                 for after in [MS, MS * 200] {
-                    let event = Event::LinkDown { with: session.clone(), refused: true };
+                    let event = Event::LinkDown { with: session.clone(), port_refused: true };
                     self.at(after, Due::Deliver { to: other.clone(), event });
                 }
             }

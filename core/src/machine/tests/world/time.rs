@@ -116,7 +116,7 @@ impl World {
                 let (state, version, watermark, released) = header;
                 let sender = from.clone();
                 let event =
-                    Event::Datagram { from, state, version, watermark, released, echoed: echo };
+                    Event::Datagram { from, state, version, watermark, released, echoed_at: echo };
                 self.give(&to, event);
                 if probe {
                     self.datagram(&to, &sender, false);

@@ -26,7 +26,7 @@ fn inbox_state_of_the_third_release_keeps_its_meaning() {
     assert_eq!(empty.inbox.ids().count(), 0);
     assert_eq!(Vec::from_iter(used.inbox.ids()), [read.id, unread.id]);
     assert_eq!(Vec::from_iter(used.inbox.missing_signals(&SignalFilter::default())), [&unread]);
-    let again = SignalFilter { again: vec![read.id], ..SignalFilter::default() };
+    let again = SignalFilter { redeliver: vec![read.id], ..SignalFilter::default() };
     assert_eq!(Vec::from_iter(used.inbox.missing_signals(&again)), [&read, &unread]);
 
     let [args]: [<InboxTask as Task>::Args; 1] =
@@ -39,7 +39,7 @@ fn inbox_state_of_the_third_release_keeps_its_meaning() {
 #[test]
 fn inbox_messages_of_the_third_release_keep_their_meaning() {
     let [send, consume, fetch, watch] = round_trip("5d8bce0/inbox_requests", || {
-        let filter = || SignalFilter { known: [-1].into(), again: vec![2] };
+        let filter = || SignalFilter { known: [-1].into(), redeliver: vec![2] };
         [
             ("send", InboxRequest::Send(signal("unread"))),
             ("consume", InboxRequest::Consume(vec![-1])),
@@ -50,7 +50,7 @@ fn inbox_messages_of_the_third_release_keep_their_meaning() {
     assert!(matches!(send, InboxRequest::Send(it) if it == signal("unread")));
     assert!(matches!(consume, InboxRequest::Consume(ids) if ids == [-1]));
     assert!(matches!(fetch, InboxRequest::Fetch(it) if it.known.contains(&-1)));
-    assert!(matches!(watch, InboxRequest::Watch(it) if it.again == [2]));
+    assert!(matches!(watch, InboxRequest::Watch(it) if it.redeliver == [2]));
 
     let [full, page] = round_trip("5d8bce0/inbox_replies", || {
         let page =

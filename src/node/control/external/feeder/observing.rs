@@ -12,8 +12,10 @@ use crate::rules::ids::Kind;
 use crate::rules::io::Gone;
 use crate::rules::machine::OwnTask;
 use crate::rules::mode::Mode;
-use crate::rules::record::Check;
-use crate::rules::rows::{BEAT_INTERVAL, Capacity, ClusterSurvey, KindCapacity, Liveness, Share};
+use crate::rules::record::CheckState;
+use crate::rules::rows::{
+    BEAT_INTERVAL, Capacity, ClusterSurvey, KindCapacity, Liveness, PollShare,
+};
 use crate::store::Session;
 use crate::store::client::{Client, session_text};
 use crate::store::timings::LIVENESS_TIMEOUT;
@@ -27,7 +29,7 @@ impl Control {
         let (machine, controls) = (&self.machine, self.board.controls.get());
         let (slots, mut kinds) = machine.free_slots_in(Mode::External);
         // An unchecked worker polls for no kind, so one that does may have passed its check (Rule 45).
-        let is_checked = machine.check() == Check::Passed;
+        let is_checked = machine.check() == CheckState::Passed;
         kinds.retain(|(kind, _)| {
             machine.may_fetch(kind) && (is_checked || !shared.contains_key(kind))
         });
@@ -38,7 +40,7 @@ impl Control {
                 waiting_for_slot: self.runner.queued(&kind),
                 new_short_ends,
                 share: match self.shedding.delays_starts() {
-                    true => Share::None,
+                    true => PollShare::None,
                     false => machine.share_of_poll(&kind),
                 },
                 short_ends,
@@ -50,7 +52,7 @@ impl Control {
         Capacity {
             slots: slots.min(machine.config().max_names.saturating_sub(machine.name_count())),
             kinds: kinds.collect(),
-            takes_sleepers: machine.takes_sleepers(),
+            takes_sleepers: machine.accepts_waking_tasks(),
             is_store_up: client.trouble().is_none(),
         }
     }
@@ -62,11 +64,12 @@ impl Control {
 
     /// Leaves out the facts about writes and reviews, which the feeder has.
     pub(super) fn survey(&mut self) -> ClusterSurvey {
-        self.runner
-            .note_sole_claims(|name| self.machine.own(name).is_some_and(OwnTask::is_sole_claimant));
+        self.runner.note_sole_claims(|name| {
+            self.machine.own_task(name).is_some_and(OwnTask::is_sole_claimant)
+        });
         let peers = self.machine.members().iter().map(|(session, peer)| {
             let reachable = match peer.gone {
-                None if peer.announced => Liveness::Reachable,
+                None if peer.is_announced => Liveness::Reachable,
                 None | Some((Gone::Silent, _)) => Liveness::Silent,
                 Some(_) => Liveness::Ended,
             };
@@ -75,13 +78,13 @@ impl Control {
         ClusterSurvey {
             sessions: peers.chain([(session_text(&self.me), Liveness::Reachable)]).collect(),
             relinked: self.take_relinked(),
-            older_node: self.machine.older_node(Feature::LargePayloads),
+            older_node: self.machine.node_lacking(Feature::LargePayloads),
             silence_floor: self.silence_floor,
-            trusts_refusals: self.machine.config().known_dead,
+            trusts_refusals: self.machine.config().trusts_refusals,
             has_tasks: self.runner.has_holds(),
             is_draining: self.shutdown.draining.is_some(),
             has_lost_task: self.take_stopped_losers(),
-            has_settled_disk: self.machine.has_settled_disk(),
+            has_settled_disk: self.machine.has_resolved_found_runs(),
             ..ClusterSurvey::default()
         }
     }

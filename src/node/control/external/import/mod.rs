@@ -109,7 +109,7 @@ impl Control {
         self.machine.add_archived_work(&mut work, bucket, ROUND.0);
 
         let own = matches!(stage, ImportStage::Copying | ImportStage::Finishing)
-            .then(|| self.machine.all_own().filter(|own| own.claim().phase.holds_name()));
+            .then(|| self.machine.own_tasks().filter(|own| own.claim().phase.holds_name()));
         for own in own.into_iter().flatten() {
             let (name, phase) = (&own.claim().name, &own.claim().phase);
             let is_awaited = match own.kind().as_str() {
@@ -119,12 +119,12 @@ impl Control {
             };
             if is_awaited && !state.staying.contains(name) {
                 let queued = self.checkpoints.progress.get(name).filter(|_| name.as_str() == QUEUE);
-                work.left += queued.map_or(1, |(_, progress)| progress.total.max(1) as usize);
-                work.example.get_or_insert_with(|| name.clone());
+                work.tasks_left += queued.map_or(1, |(_, progress)| progress.total.max(1) as usize);
+                work.example_task.get_or_insert_with(|| name.clone());
             }
         }
         let lacks_controls = stage == ImportStage::Copying && !progress.has_copied_controls;
-        work.left += match stage {
+        work.tasks_left += match stage {
             ImportStage::Waiting | ImportStage::Claiming => usize::from(client.trouble().is_some()),
             // A caller may have stopped polling its call.
             ImportStage::Closing if now.since(progress.left.1) < self.silence_floor => state.calls,
@@ -132,16 +132,18 @@ impl Control {
         };
         // While calls wait, the whole stage counts as a stall.
         let do_calls_wait = matches!(stage, ImportStage::Closing | ImportStage::Copying);
-        if std::mem::replace(&mut progress.left.0, work.left) != work.left && !do_calls_wait {
+        if std::mem::replace(&mut progress.left.0, work.tasks_left) != work.tasks_left
+            && !do_calls_wait
+        {
             progress.left.1 = now;
         }
         if progress.reported.0 != state.started_without_store.len() {
             progress.reported = (state.started_without_store.len(), now);
         }
-        progress.example = work.example;
-        progress.has_unwritten_runs = work.unwritten > 0 && stage >= ImportStage::Finishing;
+        progress.example = work.example_task;
+        progress.has_unwritten_runs = work.rows_to_write > 0 && stage >= ImportStage::Finishing;
         drop(state);
-        self.feed(Event::ImportProgress { left: work.left });
+        self.feed(Event::ImportProgress { remaining: work.tasks_left });
         Some((work.runs, lacks_controls))
     }
 

@@ -82,7 +82,7 @@ impl Feeder {
                 let resume = move |control: &mut Control| {
                     let known =
                         control.machine.command_of(&name, run).map_or(0, |(_, version)| version);
-                    control.feed(Event::StoreCommand {
+                    control.feed(Event::RowCommand {
                         name,
                         run,
                         command: RunCommand::Run,
@@ -101,7 +101,7 @@ impl Feeder {
                 return self.read(|control| control.feed(cancel)).await.and(None);
             }
         }
-        self.read(|control| control.feed(Event::Imported(Box::new(run.claim)))).await
+        self.read(|control| control.feed(Event::ClaimImported(Box::new(run.claim)))).await
     }
 
     /// Only a row's holder can save a state. The inner `None` means that the row needs no state from here.
@@ -231,7 +231,7 @@ impl Feeder {
 /// The last state of a failed run. Only a retry continues from it, and that lifts the run's time limit.
 fn for_retry(packed: &Bytes) -> Option<Checkpoint> {
     let (mut header, state) = envelope::decode(packed).ok()?;
-    header.start.iter_mut().for_each(|start| start.retried = true);
+    header.start.iter_mut().for_each(|start| start.was_retried = true);
     let bytes = envelope::encode(&header, &state).ok()?.into();
     Some(Checkpoint { seq: header.position.seq, bytes })
 }
