@@ -426,6 +426,26 @@ impl Task {
         for run in replaced {
             self.clean_replaced(env, run);
         }
+        self.clean_withdrawn(env, won);
+    }
+
+    /// Removes the stored record of a run that has no checkpoint, and has withdrawn for a lower run of the same number
+    /// (Rule 8). The end and the tombstone of that lower run remove only the runs up to their own.
+    fn clean_withdrawn(&mut self, env: &mut Env, won: Option<RunId>) {
+        let is_needed = |run: RunId| {
+            self.claims.iter().any(|claim| claim.run == run && claim.phase != Phase::Superseded)
+                || self.found_run() == Some(run)
+                || self.end.as_deref().is_some_and(|end| end.claim.run == run)
+        };
+        let has_lost = |run: RunId| {
+            let won = won.or_else(|| Some(env.tombstone(&self.name)?.run));
+            won.is_some_and(|won| run > won && run.number == won.number)
+        };
+        let empty = self.branches.iter().filter(|(_, it)| it.is_empty()).map(|(run, _)| *run);
+        for run in empty.filter(|run| !is_needed(*run) && has_lost(*run)).collect::<Vec<_>>() {
+            self.branches.remove(&run);
+            self.discard_run(env, run);
+        }
     }
 
     /// The checkpoints of a run that lost against another are kept for the retention (Rule 8).

@@ -352,6 +352,25 @@ fn assert_forgotten(world: &World) {
     }
 }
 
+/// A suspended node claims its own run when it wakes, and stores it beside the checkpoints of the run that has won.
+#[test]
+fn older_run_that_withdrew_leaves_nothing_in_memory_or_on_disk() {
+    let durable = Setup { durable: true, timing: short(), ..Setup::default() };
+    for setup in [durable.clone().retiring(), durable] {
+        let (mut world, nodes) = cluster(1, &setup);
+        (world.goal, world.step) = (3, MS * 50);
+        world.await_no_late_answers();
+        world.pause(&nodes[0], MS * 1_800);
+        for (call, at) in [(100, &nodes[0]), (101, &nodes[1])] {
+            let spec = world.new_spec("a", "count");
+            world.give(at, Event::RunHere { call, spec, is_short: false });
+        }
+        world.run_for(S * 60);
+        assert_eq!(world.stretches.len(), 1);
+        assert_forgotten(&world);
+    }
+}
+
 #[test]
 fn replica_that_sees_only_the_retraction_drops_its_checkpoint() {
     let (mut world, owner, others) = World::owned(8, 3, &with_ledger());
