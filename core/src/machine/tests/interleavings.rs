@@ -21,6 +21,8 @@ use crate::ids::{Name, RunId, SessionId};
 use crate::io::Event;
 use crate::machine::OnLostState;
 use crate::record::NodeState;
+use crate::rows;
+use crate::rows::stale::{ClaimReview, ROW_READ_INTERVAL, Verdict};
 use crate::time::Time;
 use crate::timing::Timing;
 
@@ -117,6 +119,8 @@ struct Run {
     cluster: Cluster,
     setup: Setup,
     rows: BTreeMap<Name, Row>,
+    /// The claims that a node compares with their rows, each with the time of the next read.
+    reviews: Vec<(Time, SessionId, Claim, ClaimReview)>,
     /// The draining nodes, each with the end of its budget.
     draining: BTreeMap<SessionId, Time>,
     dead: BTreeSet<SessionId>,
@@ -152,6 +156,7 @@ impl Run {
             cluster,
             setup: Setup { on_lost_state: lost, ..cluster.setup(seed) },
             rows: BTreeMap::new(),
+            reviews: Vec::new(),
             draining: BTreeMap::new(),
             dead: BTreeSet::new(),
             calls: Vec::new(),
@@ -353,12 +358,40 @@ impl Run {
         }
     }
 
+    /// When a link is back, each end compares the other's claims with their rows, as a real node does (Rule 32).
+    fn review_claims(&mut self) {
+        let now = self.world.now;
+        for (at, peer) in self.world.take_relinked() {
+            for claim in self.world.nodes[&at].machine.external_claims_of(&peer) {
+                let review = ClaimReview::begin(claim.run.uuid, peer.to_string(), &claim.phase);
+                self.reviews.extend(review.map(|review| (now, at.clone(), claim, review)));
+            }
+        }
+        let due: Vec<_> = self.reviews.extract_if(.., |(due, ..)| *due <= now).collect();
+        for (_, at, claim, review) in due {
+            let row = self.rows.get(&claim.name).map(|row| rows::Row {
+                run: row.spec.run.uuid,
+                is_ended: self.has_ended(row),
+                is_asleep: false,
+                session: None,
+            });
+            match review.judge(row.as_ref(), None) {
+                Verdict::Keep => {}
+                Verdict::Drop => self.world.give(&at, Event::ClaimOverruled(Box::new(claim))),
+                Verdict::ReadAgain(review) => {
+                    self.reviews.push((now + ROW_READ_INTERVAL, at, claim, review));
+                }
+            }
+        }
+    }
+
     /// Lets time pass. Drained nodes leave, and nodes that have left exit.
     fn pass(&mut self, time: Duration) {
         let end = self.world.now + time;
         while self.world.now < end {
             self.world.run_for((MS * 100).min(end.since(self.world.now)));
             self.reassign_lost_rows();
+            self.review_claims();
             for (who, deadline) in self.draining.clone() {
                 let node = &self.world.nodes[&who];
                 let late = self.world.now.since(deadline);

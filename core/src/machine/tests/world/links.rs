@@ -1,5 +1,7 @@
 //! Links between two sessions, and the messages on them.
 
+use std::collections::BTreeSet;
+
 use rand::Rng;
 
 use super::time::Due;
@@ -18,7 +20,17 @@ impl World {
     }
 
     pub(super) fn unlink(&mut self, a: &SessionId, b: &SessionId) -> bool {
+        self.broken_links.extend(self.links.get(&Self::pair(a, b)).cloned());
         self.links.remove(&Self::pair(a, b))
+    }
+
+    /// Returns the links that are back after a break, once in each direction.
+    pub(in super::super) fn take_relinked(&mut self) -> Vec<(SessionId, SessionId)> {
+        let (back, broken): (BTreeSet<_>, _) = std::mem::take(&mut self.broken_links)
+            .into_iter()
+            .partition(|(a, b)| self.linked(a, b) && !self.is_paused(a) && !self.is_paused(b));
+        self.broken_links = broken;
+        back.into_iter().flat_map(|(a, b)| [(a.clone(), b.clone()), (b, a)]).collect()
     }
 
     pub(super) fn link_check(&mut self, a: &SessionId, b: &SessionId) {

@@ -113,6 +113,8 @@ pub(super) struct World {
     /// Gossip pushes in flight. Changes within two milliseconds travel together.
     pushes: BTreeSet<(SessionId, SessionId)>,
     links: BTreeSet<(SessionId, SessionId)>,
+    /// The links that have broken since [`World::take_relinked`] last returned them.
+    broken_links: BTreeSet<(SessionId, SessionId)>,
     pub rng: SmallRng,
     calls: u64,
     boot_count: u64,
@@ -209,6 +211,7 @@ impl World {
             implausible: BTreeSet::new(),
             pushes: BTreeSet::new(),
             links: BTreeSet::new(),
+            broken_links: BTreeSet::new(),
             rng: SmallRng::seed_from_u64(seed),
             calls: 0,
             boot_count: 0,

@@ -354,6 +354,11 @@ impl World {
         if let Some(node) = self.nodes.get_mut(session) {
             node.paused = Some(until);
             node.wakes = until;
+            // Real peers close a silent link before they give its node up. Here its messages still arrive.
+            if for_how_long >= node.setup.timing.silence_floor / 2 {
+                let links = self.links.iter().filter(|(a, b)| a == session || b == session);
+                self.broken_links.extend(links.cloned());
+            }
         }
         self.at(for_how_long, Due::Wake { node: session.clone() });
     }
