@@ -160,7 +160,7 @@ impl Pacer {
         self.next_turn(key, rate).map_or(Duration::ZERO, |turn| turn.since(now))
     }
 
-    /// Uses a turn that is due. A use that is late by less than [`TOLERANCE`] does not delay the following turns.
+    /// Uses a turn that is due. A use that is late by less than [`PERMIT_TTL`] does not delay the following turns.
     pub fn take_turn(&mut self, key: &Name, rate: Rate, now: Time) {
         let turn = self.next_turn(key, rate).filter(|turn| now.since(*turn) < PERMIT_TTL);
         self.record_turn(key, rate, turn.unwrap_or(now), now);

@@ -87,7 +87,7 @@ impl Machine {
     }
 
     pub(crate) fn on_peer_record(&mut self, of: &SessionId, record: NodeRecord) {
-        // `succeeds` names an earlier process of the same node, which the new process has proved to replace (Rule 6).
+        // `predecessor` names an earlier process of the same node, which the new process has proved to replace (Rule 6).
         if let Some(old) = record.predecessor {
             let old = SessionId::new(of.node.clone(), old);
             if old == self.env.config.me {

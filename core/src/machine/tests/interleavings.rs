@@ -582,7 +582,7 @@ impl Run {
     }
 }
 
-/// The booted nodes of one [`ClusterSurvey`], by their number and [`ClusterSurvey::retires_at_once`].
+/// The booted nodes of one [`Cluster`], by their number and [`Cluster::retires_at_once`].
 type Templates = BTreeMap<(usize, bool), World>;
 
 /// A refactoring must change no decision. After a change of behaviour, HANDOVER_RECORD=1 rewrites the file. With
