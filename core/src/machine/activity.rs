@@ -19,7 +19,7 @@ use crate::time::Time;
 
 /// The state of a task on this node.
 ///
-/// A claim normally passes `Settling`, `Finding`, `Fetching` and `Voting`, as far as it needs them, and then runs.
+/// A claim passes through `Settling`, `Finding`, `Fetching` and `Voting`, skipping those it does not need, and runs.
 ///
 /// Peers see a coarser [`Phase`], which lags on purpose. For example, a task that has stopped for a handover still
 /// publishes `Running`, because no other node may take it before the transfer. Such a state stores its earlier phase.
@@ -38,7 +38,7 @@ pub(crate) enum Activity {
         /// The peers that failed to deliver a checkpoint. Other holders are asked first.
         failed_peers: BTreeSet<SessionId>,
     },
-    /// The task is ready to start, but waits for votes (Rule 25), or for the disk to record the start (Rule 28).
+    /// The task waits to start: for votes in `quorum` (Rule 25), and in any mode for the disk to record it (Rule 28).
     Voting(Box<Voting>),
     Running,
     /// The task's loop was asked to stop, and has not stopped yet.
@@ -66,7 +66,7 @@ pub(crate) enum Activity {
         phase: OpenPhase,
         until: Time,
     },
-    /// The phase `Transferred` is published, so this epoch never runs again. The target has yet to take the task.
+    /// This node has published `Transferred`, and never runs this epoch again. The target has yet to take the task.
     Transferring {
         phase: TransferredPhase,
         sent_at: Time,

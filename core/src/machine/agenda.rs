@@ -19,7 +19,7 @@ use crate::time::Time;
 /// The most names from [`Agenda::vacant`] or [`Agenda::deferred`] that are evaluated in one batch.
 pub(super) const BATCH_SIZE: usize = 64;
 
-/// The names that need evaluation, and when. What an evaluation does follows from the task's own record.
+/// The names whose tasks need evaluation, and when each is due.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Agenda {
     /// Names to evaluate before `handle` returns.
@@ -48,7 +48,6 @@ pub(crate) struct Agenda {
 }
 
 impl Task {
-    /// Applies every rule to the current knowledge about this task.
     fn evaluate(&mut self, env: &mut Env) {
         if self.runs_safely_elsewhere(env) {
             self.update_families(env);
@@ -76,8 +75,8 @@ impl Task {
         self.report_owner(env);
     }
 
-    /// Whether a live peer runs the task, and this node has at most copies of it, so that no rule applies. This is a
-    /// fast path: after a crash all names are evaluated repeatedly, and it soon covers most of them.
+    /// Whether a live peer runs the task and this node stores at most its checkpoints, so that no rule applies. This
+    /// fast path matters after a crash, when all names are evaluated repeatedly.
     fn runs_safely_elsewhere(&self, env: &Env) -> bool {
         let has_no_part = self.local.is_none()
             && self.end.is_none()
@@ -159,7 +158,6 @@ impl Task {
 }
 
 impl Machine {
-    /// Evaluates all dirty names, and then sends the batched messages and replies.
     pub(crate) fn evaluate_and_flush(&mut self) {
         self.evaluate_dirty();
         while self.start_suspect_if_due()
@@ -199,7 +197,7 @@ impl Machine {
         self.env.mark_batch_dirty();
     }
 
-    /// Whether a session with many tasks has just gone. Other work should then wait, if it can.
+    /// Whether a takeover of many tasks has just begun. The caller should then postpone work that is not urgent.
     pub fn is_taking_over(&self) -> bool {
         self.env.now.at < self.env.agenda.takeover_until
     }
@@ -263,7 +261,7 @@ impl Env {
         self.agenda.dirty.extend(self.known.claims.names_of(session));
     }
 
-    /// Handles a change of a peer's state. The review is for the tasks that wait for a node.
+    /// Re-evaluates a peer's claims after its state has changed, and later the tasks here that may wait for a node.
     pub(crate) fn on_peer_state(&mut self, of: &SessionId) {
         self.mark_claims_dirty(of);
         self.schedule_review();

@@ -117,7 +117,7 @@ impl Machine {
         .collect()
     }
 
-    /// When this node started to run a task or to keep it without a loop, or when the task ended here.
+    /// When the task began to run here, was paused, parked or quarantined here, or ended here.
     pub fn phase_since(&self, name: &Name) -> Option<Time> {
         let task = self.tasks.get(name)?;
         let local = task.local.as_deref()?;
@@ -164,7 +164,7 @@ impl Task {
                     needs_node: self.needs_node_for_retry(env),
                 },
                 ParkedFor::State if local.draft.state_lost => Blocker::StateLost,
-                // The claim's note explains these cases on every node.
+                // The note in the published claim already gives this reason to every node.
                 ParkedFor::State | ParkedFor::Quarantine => return None,
             },
         })

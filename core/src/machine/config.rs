@@ -26,7 +26,7 @@ pub enum OnLostState {
     UseOlder,
 }
 
-/// The rules that keep a bad rollout from losing tasks. All are off for a program that sets none.
+/// The safeguards that keep a bad rollout from losing tasks. All are off by default.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RolloutRules {
     /// The node is not up until it has met its cluster (Rule 44).
@@ -60,17 +60,17 @@ pub struct MachineConfig {
     /// The data directory's record of the last stop.
     pub last_stop: StopRecord,
     pub stored_runs: Vec<StoredRun>,
-    /// The tombstones of retired runs that the data directory holds, and their budget.
+    /// The tombstones of retired runs that the data directory holds, and the limit on their memory.
     pub archive: Archive,
-    /// The previous process's last sign of life on the disk, in Unix milliseconds.
+    /// The last time that the previous process recorded on disk that it was alive, in Unix milliseconds.
     pub last_alive_ms: Option<u64>,
     /// Whether checkpoints survive this process.
     pub durable: bool,
-    /// Whether the external store has a ledger, which keeps the tasks that have ended or sleep.
+    /// Whether the external store has a ledger: its record of the tasks that have ended or are asleep.
     pub has_ledger: bool,
     /// The stage of this node's import into the ledger (Rule 43). The machine advances it.
     pub import: ImportStage,
-    /// Whether a refused reconnect proves death (Rule 5).
+    /// Whether a peer counts as dead when its port refuses a reconnection (Rule 5).
     pub trusts_refusals: bool,
     /// The most tasks of each kind that this node runs. A kind without an entry has no limit.
     pub kind_limits: BTreeMap<Kind, usize>,
@@ -79,6 +79,7 @@ pub struct MachineConfig {
     /// The most task names that this node tracks.
     pub max_names: usize,
     pub on_lost_state: OnLostState,
+    /// How the node for a task is chosen among the eligible nodes.
     pub strategy: Strategy,
     /// Whether and how tasks move to less loaded nodes.
     pub rebalancing: Option<Rebalancing>,
@@ -98,7 +99,7 @@ impl MachineConfig {
         self.has_ledger && !self.import.is_before_switch()
     }
 
-    /// Whether the external store has the runs of a kind, so that they need no node's memory or disk.
+    /// Whether the external store records the runs of a kind, so that no node must keep them in memory or on disk.
     pub(crate) fn is_in_store(&self, kind: &Kind) -> bool {
         self.mode_of(kind) == Mode::External && !self.import.is_before_switch()
     }
@@ -108,7 +109,7 @@ impl MachineConfig {
         self.kind_modes.get(kind).copied().unwrap_or(self.mode)
     }
 
-    /// The modes of all kinds that this node can run.
+    /// The modes of all kinds that this node can run, or only the default mode if it runs none.
     pub fn modes(&self) -> BTreeSet<Mode> {
         // A node with a ledger has the internal kinds (the queue and the inboxes) only for an import, so skip them.
         let is_for_import = |kind: &Kind| {

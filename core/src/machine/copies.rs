@@ -1,7 +1,7 @@
 //! Tracks replication: which peers should get a copy, and which have acknowledged one.
 //!
-//! It serves commits, final checkpoints of handovers, branches that lost a conflict, a draining node's copies and end
-//! records. Their rules differ only in the choice of peers, and in the number of acknowledgements that they wait for.
+//! `Copies` is used for commits, handovers' final checkpoints, branches that lost a conflict, a draining node's copies
+//! and end records. These uses differ only in the choice of peers, and in how many acknowledgements they wait for.
 
 use litemap::LiteMap;
 
@@ -19,7 +19,7 @@ pub(crate) const END_POSITION: Position = Position { epoch: Epoch(u64::MAX), seq
 pub(crate) struct Copies {
     /// The peers that should get a copy.
     pub to: Vec<SessionId>,
-    /// The position that those peers must acknowledge.
+    /// The checkpoint position that the peers in `to` must acknowledge.
     pub awaited: Position,
     pub sent_at: Time,
     /// The newest position that each peer has acknowledged, whether or not it is in `to`.

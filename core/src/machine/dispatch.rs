@@ -220,14 +220,14 @@ impl Machine {
 
     fn on_message(&mut self, from: &SessionId, message: Message) {
         self.env.note_response(from);
-        // A message is a sign of life. Otherwise two nodes that consider each other silent would raise epochs forever.
+        // A message counts as a sign of life, or two nodes that deem each other silent would raise epochs forever.
         if self.env.members.on_frame(self.env.now.at, from) {
             self.on_peer_back(from);
         }
         match message {
             Message::Relay { from: writer, to, message } => {
                 if to == self.env.config.me {
-                    // One hop only: a relayed relay is dropped.
+                    // Messages are relayed over one hop only, so a `Relay` inside a `Relay` is dropped.
                     if message.may_be_relayed() {
                         self.on_relayed(from, &writer, *message);
                     }
@@ -254,7 +254,7 @@ impl Machine {
             Message::Leave => {
                 self.env.send(from, Message::LeaveAck);
                 self.declare_gone(from, Gone::Left);
-                // A peer that leaves will not acknowledge this node's own goodbye, so stop waiting for it.
+                // A peer that leaves will not acknowledge this node's own `Leave`, so stop waiting for that.
                 self.env.on_goodbye_acked(from);
             }
             Message::LeaveAck => self.env.on_goodbye_acked(from),
@@ -383,7 +383,7 @@ impl Machine {
         if !matches!(message, Message::Leave) {
             return self.on_message(writer, message);
         }
-        // A goodbye frees all of its writer's tasks, so direct signs of life outweigh a relayed goodbye.
+        // `Leave` frees all of its writer's tasks, so a relayed one is ignored if the writer is evidently alive.
         if self.env.members.on_reported_gone(self.env.now.at, writer, Gone::Left) {
             self.on_gone(writer, Gone::Left);
         }

@@ -62,7 +62,7 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    /// Asks a peer about this node's claim (Rule 13).
+    /// Queues the question whether a peer objects to this node's new claim (Rule 13).
     pub(crate) fn ask(&mut self, to: SessionId, local: &Local) {
         self.questions.entry(to).or_default().push(local.settling_question());
     }

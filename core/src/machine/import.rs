@@ -23,7 +23,7 @@ use crate::time::Time;
 
 const BUCKETS_PER_SEARCH: u32 = 512;
 
-/// This node's progress within its stage, which is [`MachineConfig::import`](super::MachineConfig::import).
+/// This node's progress within the import's current stage, [`MachineConfig::import`](super::MachineConfig::import).
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Import {
     /// The amount of work that remains in this stage. `None` before the first report.
@@ -35,14 +35,14 @@ pub(crate) struct Import {
     was_done: bool,
     /// Since when all nodes have been done with this stage.
     complete_since: Option<Time>,
-    /// One of this node's claims may lack a row. Saves a pass over all tasks in the stage `Done`.
+    /// One of this node's claims may lack a ledger row. While false, the stage `Done` skips its scan of all tasks.
     may_lack_rows: bool,
 }
 
-/// A run without a loop, which needs a row.
+/// A run that is not running, and that the import must write to the ledger.
 #[derive(Clone, Debug)]
 pub struct ImportedRun {
-    /// This node's claim, or the claim that a tombstone stands for.
+    /// This node's claim, or for a retired run the claim rebuilt from its tombstone.
     pub claim: Claim,
     pub spec: Spec,
     /// The newest checkpoint of a run that has not ended.
@@ -67,7 +67,7 @@ pub struct ImportWork {
     pub runs: Vec<ImportedRun>,
     /// The number of tasks that the stage still waits for, including `runs`.
     pub tasks_left: usize,
-    /// How many of the tasks in `ImportWork::tasks_left` this node has to write.
+    /// For how many of the tasks in `ImportWork::tasks_left` this node must write a row.
     pub rows_to_write: usize,
     pub example_task: Option<Name>,
 }
@@ -122,8 +122,8 @@ fn is_member(peer: &Peer) -> bool {
 }
 
 impl Task {
-    /// Makes sure that a claim without a loop names the mode `external` only if its run has a row.
-    /// Call this before the claim is published.
+    /// Sets a stopped task's claim to the mode `available` if its run has no ledger row, because `external` tells
+    /// peers that the row exists. Call this before the claim is published.
     pub(crate) fn mark_if_without_row(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref_mut().filter(|it| env.imports_kind(&it.spec.kind))
         else {
@@ -156,10 +156,10 @@ impl Task {
         })
     }
 
-    /// Whether the stage waits for a run to get an owner that has its state, and could import it.
+    /// Whether the import's stage must wait for this task, because no owner is ready to write its row yet.
     fn delays_import_stage(&self, env: &Env) -> bool {
         let stage = env.config.import;
-        // A run that the stage stops waiting for gets its row later, when it has an owner.
+        // If the stage times out, the run gets its row later, once it has an owner.
         let has_time = env.stage_has_time_left();
         let is_awaited = match stage {
             _ if env.import.is_catching_up && stage.is_before_switch() => {
@@ -188,9 +188,9 @@ impl Task {
                         has_time && !owner.output_expired && !self.claims.iter().any(is_published)
                     }
                     _ if env.is_void(owner) || owner.state_lost => true,
-                    // Under traffic, some task is always starting or stopping until calls are blocked.
+                    // Until a later stage blocks users' calls, some task is always starting or stopping.
                     _ if stage == ImportStage::Claiming => false,
-                    // The row lacks a pause or a cancel until the task has stopped.
+                    // Wait for a paused or cancelled task to stop, because only then does its row show that command.
                     Phase::Running => self.command_of(owner.run).is_some_and(is_stopping),
                     phase => !phase.is_suspended(),
                 },
@@ -341,7 +341,7 @@ impl Machine {
         open.filter_map(|it| it.spec.clone()).filter(|it| self.env.imports_kind(&it.kind)).collect()
     }
 
-    /// Chooses the stage of a node that has just joined.
+    /// Chooses the import stage of this node, which has just joined, from the stages of its peers.
     pub(crate) fn join_import(&mut self) {
         let peers = self.env.members.iter().filter(|(_, peer)| is_member(peer));
         let peers = Vec::from_iter(peers.map(|(_, peer)| peer.load.import));
@@ -388,7 +388,7 @@ impl Machine {
             // A draining node waits, or the tasks that it has released would get no rows before the switch to the
             // ledger.
             _ if env.drain.is_some() && !env.has_peer_past_stage(stage) => false,
-            // A peer in a later stage has seen this stage complete. New work must not keep this node's calls blocked.
+            // Follow a peer that has seen this stage complete, or new work could block users' calls here forever.
             _ => has_lasted || (env.import.was_done && env.has_peer_past_stage(stage)),
         };
         if advances {

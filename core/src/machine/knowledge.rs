@@ -11,7 +11,7 @@ use crate::published::ClaimIndex;
 pub(crate) struct KnownNames {
     /// Which session claims which names.
     pub claims: ClaimIndex,
-    /// How many names count as known, against [`super::MachineConfig::max_names`].
+    /// How many names have a claim, a checkpoint or an end record here. See [`super::MachineConfig::max_names`].
     pub name_count: usize,
     pub ended_count: usize,
     /// The number of all task records, including those that hold only an epoch, a spec or a command.
@@ -70,12 +70,12 @@ impl Task {
         false
     }
 
-    /// Removes a session's claim and its dependent data, such as a withdrawn run's spec, which no call may join.
+    /// Removes a session's claim and the data that depends on it, such as the spec of a run that has withdrawn.
     pub(crate) fn drop_claim(&mut self, env: &mut Env, session: &SessionId) {
         let Some(dropped) = env.known.claims.remove(&mut self.claims, session) else { return };
         env.agenda.dirty.insert(self.name.clone());
         self.expect_tombstone(env, &dropped);
-        // Only the publisher of an end record knows its true age, so this node's copy goes when the expired claim does.
+        // Only an end record's publisher knows its true age, so drop the copy here when the expired claim is removed.
         let is_expired = dropped.output_expired && self.claims.is_empty();
         // Likewise drop an end that is in the ledger, in case its tombstone was lost. Otherwise this node would refuse
         // every takeover of a released claim, and its peers would ask forever.
@@ -99,7 +99,7 @@ impl Task {
         {
             self.discard_run(env, dropped.run);
         }
-        // When the last claim of an ended run goes, forget the whole run, as the holders of its end record do.
+        // Once the last claim of an ended run is removed, forget the run, as the nodes with its end record do.
         if dropped.phase.is_terminal() && !self.is_in_use() {
             return self.forget(env);
         }

@@ -50,7 +50,7 @@ pub(crate) struct Local {
     pub votes: Votes,
     /// An import has written the row for this claim (Rule 43).
     pub is_imported: bool,
-    /// While this is set, the claim stays out of gossip. It is published at this time at the latest (Rule 30).
+    /// Set while a short job's claim is withheld from gossip: the latest time to publish it (Rule 30).
     pub quiet_until: Option<Time>,
 }
 
@@ -63,7 +63,7 @@ pub(crate) struct Arrival {
     pub from: Option<SessionId>,
     /// When this node first saw the task released, if it took over a released task.
     pub released_at: Option<Time>,
-    /// The phase in which to keep the task, such as paused, instead of running it.
+    /// If set, the task does not run here, but stays in this phase, such as paused.
     pub keep_as: Option<StoppedPhase>,
     /// Set if a user's `resume` caused this claim.
     pub resumed: Option<Resumed>,
@@ -83,7 +83,7 @@ pub(crate) enum Resumed {
     WithoutState,
 }
 
-/// The task's loop on this node.
+/// The state of the loop that runs the task's steps on this node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LoopState {
     /// The epoch under which the loop started, if it has started. The claim's epoch may have been raised since.
@@ -95,7 +95,7 @@ pub(crate) struct LoopState {
     pub is_waking: bool,
     /// When the loop last started, woke or committed.
     pub progressed_at: Time,
-    /// The first commit after the loop ran long enough to show that it no longer crashes its process (Rule 28).
+    /// The first commit made after the task had run long enough to be cleared of crashing its process (Rule 28).
     pub survival_commit: Option<Position>,
     /// The disk has recorded that the task runs here, or the wait for that write has timed out (Rule 28).
     pub is_start_recorded: bool,
@@ -260,7 +260,6 @@ impl Local {
         matches!(self.activity, Activity::Settling(_))
     }
 
-    /// Whether this node has finished with the task, and only its last claim remains.
     pub(crate) const fn is_closed(&self) -> bool {
         matches!(self.activity, Activity::Closed { .. })
     }
@@ -339,7 +338,7 @@ impl Local {
         matches!(self.activity, Activity::Running | Activity::Stopping(StopReason::Transfer))
     }
 
-    /// Whether the task is kept here without a loop, and no handover is in progress.
+    /// Whether the task is paused, parked or quarantined here, and no handover is in progress.
     pub(crate) const fn is_kept_unoffered(&self) -> bool {
         matches!(self.activity, Activity::Kept(_)) && self.handover.is_none()
     }

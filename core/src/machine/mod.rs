@@ -92,7 +92,7 @@ pub struct Machine {
 
 /// The rules that depend on time alone are evaluated at this interval.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
-/// The most forgotten sessions whose ids this node keeps, so that their claims stay void.
+/// The most forgotten sessions whose ids this node keeps, in order to ignore their claims.
 const MAX_FORGOTTEN: usize = 10_000;
 /// The most specs that are kept for a name's older runs.
 const MAX_OTHER_SPECS: usize = 4;
@@ -160,8 +160,8 @@ impl Machine {
         self.env.out.actions.pop_front()
     }
 
-    /// The latest time at which to call `handle` with [`Event::Tick`]. It is the present time if a batch of names still
-    /// awaits evaluation: the caller can carry out actions and deliver events between batches.
+    /// The latest time at which to call `handle` with [`Event::Tick`]. Returns the current time while names still await
+    /// evaluation: they are evaluated in batches, so that the caller can handle actions and events in between.
     pub fn next_timeout(&self) -> Time {
         let has_deferred = !self.env.agenda.deferred.is_empty();
         let (has_vacant, window) =
@@ -187,7 +187,7 @@ impl Machine {
         .fold(tick, Time::min)
     }
 
-    /// A live node whose release lacks a feature, if there is one.
+    /// Returns a live peer whose version of this library lacks `feature`, if there is one.
     pub fn node_lacking(&self, feature: Feature) -> Option<NodeId> {
         self.env.members.peer_lacking(feature).map(|session| session.node.clone())
     }

@@ -21,9 +21,9 @@ impl Default for OwnClaims {
 /// How a claim counts against `max_running`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SlotUse {
-    /// The task is kept without a loop, or is one of the library's own.
+    /// The task is paused, parked or quarantined, or is internal to the library.
     Uncounted,
-    /// The task has no loop here, and is expected to wait: it adds to the load, and takes no slot.
+    /// The task is not running here, and mostly waits. It adds to the node's load, but takes no slot.
     LoadOnly,
     /// The task takes a slot, unless its loop is idle.
     TakesSlot,
@@ -82,7 +82,7 @@ impl HeldClaims {
         true
     }
 
-    /// All claims below this number have stopped.
+    /// The lowest number of a claim that is held or unconfirmed. Datagram headers release all claims below it.
     pub(crate) fn lowest_unreleased(&self) -> Option<u64> {
         let held = self.by_number.keys().next();
         held.into_iter().chain(self.unconfirmed.first()).min().copied()

@@ -55,7 +55,7 @@ subset! {
 }
 
 subset! {
-    /// The task has stopped for a handover. It stays `Transferred` to an earlier target until the next transfer.
+    /// The task has stopped for a handover. Includes `Transferred`, which stays published if a target has failed.
     HandoverPhase: |phase| StoppedPhase::of(phase).is_some() || TransferredPhase::of(phase).is_some()
 }
 

@@ -19,14 +19,14 @@ use crate::votes::Votes;
 
 /// The most claim numbers that a datagram header lists as released individually.
 const MAX_RELEASED_CLAIMS: usize = 32;
-/// A message of this many claims is small, so later messages do not overtake it.
+/// The most claims in one message. Later messages could overtake a larger one.
 pub(super) const CLAIMS_PER_MESSAGE: usize = 12;
 
 /// What this node has published about itself.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OwnStatus {
     pub state: NodeState,
-    /// When this node started with its revision, before any correction from its predecessor's record.
+    /// Since when this node has had its revision, in Unix milliseconds, before peers' records have backdated it.
     pub revision_since_ms: u64,
     /// The last published datagram header: state, watermark and released numbers. Each change increments `version`.
     pub header: Option<(NodeState, u64, Vec<u64>)>,

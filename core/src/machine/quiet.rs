@@ -18,7 +18,7 @@ use crate::ids::Name;
 use crate::io::{Action, Notice};
 use crate::record::NodeState;
 
-/// A quiet run enters gossip after this time. A push may delay any other claim as long.
+/// How long a short job's claim may be withheld from gossip. Batching may delay any other claim just as long.
 pub const QUIET_PERIOD: Duration = Duration::from_millis(100);
 
 impl Local {
@@ -43,8 +43,8 @@ impl Task {
             && env.allows_quiet_runs()
     }
 
-    /// Whether the run before this one may still be quiet on a peer. If that peer revealed it later,
-    /// both runs would have one number, and the older would win (Rule 8).
+    /// Whether a peer may still withhold the name's previous run from gossip. If that peer published it later, both
+    /// runs would have the same number, and the older would win (Rule 8).
     pub(crate) fn may_miss_previous_run(&self, env: &Env, spec: &Spec) -> bool {
         let replaced = spec.context.as_ref().and_then(|it| it.replaced_run);
         replaced.is_some_and(|run| env.tombstone(&self.name).is_none_or(|it| it.run.uuid != run))
@@ -57,11 +57,11 @@ impl Task {
             && self.claims.iter().all(|claim| claim.session == env.config.me)
     }
 
-    /// Publishes a quiet run once its time is up, or it commits, fails, waits or moves. Call after each change.
+    /// Publishes a withheld claim once it is due, or the task commits, fails, waits or moves. Call after each change.
     pub(crate) fn reveal_if_due(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref() else { return };
         let Some(until) = local.quiet_until else { return };
-        // `Voting` is allowed, because there a quiet run only waits for the disk to record its start.
+        // `Voting` does not force publication, because here it only means waiting for the disk to record the start.
         let only_runs = matches!(
             local.activity,
             Activity::Settling(_) | Activity::Voting(_) | Activity::Running
@@ -75,8 +75,8 @@ impl Task {
         }
     }
 
-    /// Publishes a quiet run, and sends each peer a question about it. The question arrives before gossip, and makes
-    /// the peer drop any tombstone that would hide the run.
+    /// Publishes a claim that was withheld from gossip, and sends each peer a question about it. The question arrives
+    /// before gossip, and makes the peer drop any tombstone that would hide the run.
     fn reveal_quiet_run(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref_mut().filter(|local| local.is_quiet()) else {
             return;
@@ -89,7 +89,7 @@ impl Task {
         }
     }
 
-    /// Replaces a quiet run by its tombstone. The external store has the end, so no replica needs it.
+    /// Ends a run that never entered gossip, leaving only a tombstone. The external store has the end record.
     pub(crate) fn finish_quietly(&mut self, env: &mut Env, output: Bytes) {
         self.close_claim(env, FinalPhase::FINISHED);
         self.report_owner(env);
@@ -103,14 +103,14 @@ impl Task {
 }
 
 impl Env {
-    /// Watchers on a node with an older release would miss quiet runs.
+    /// Whether short jobs may stay out of gossip. Watchers on a node with an older release would miss them.
     fn allows_quiet_runs(&self) -> bool {
         self.members.all_support(Feature::QuietRuns)
     }
 }
 
 impl Machine {
-    /// Publishes the quiet run of `name`, or all quiet runs, ahead of any later message.
+    /// Publishes the withheld claim of `name`, or with `None` all withheld claims, ahead of any later message.
     pub(crate) fn reveal_quiet_runs(&mut self, name: Option<&Name>) {
         let is_quiet = |task: &Task| task.local.as_deref().is_some_and(Local::is_quiet);
         match name {

@@ -32,7 +32,7 @@ pub(crate) struct RareFacts {
     pub pending_writes: LiteMap<CheckpointId, Vec<Header>>,
     /// Peers that wait for a checkpoint to be read from the checkpoint store.
     pub pending_reads: BTreeSet<(CheckpointId, SessionId)>,
-    /// This node publishes the end, and is about to retire it (Rule 32).
+    /// Set while this node replaces the end record that it publishes by a tombstone (Rule 32).
     pub retiring: Option<RetireStage>,
     /// The last progress of a run whose end this node publishes, for the run's tombstone.
     pub last_progress: Option<Box<(RunId, Progress)>>,
@@ -48,11 +48,11 @@ pub(crate) struct RareFacts {
     pub reconciled_writers: Option<BTreeSet<SessionId>>,
     /// Since when the record has been unused. An unused record is eventually dropped.
     pub unused_since: Option<Time>,
-    /// The sessions that asked about the name, each until its claim is visible or it is gone (Rule 13).
+    /// The sessions that have asked to claim the name. Each stays until its claim arrives or it is gone (Rule 13).
     pub askers: BTreeSet<SessionId>,
     /// A run that this build could not read, with the version of the run's command at that time.
     pub unreadable_run: Option<Box<(RunId, u64)>>,
-    /// This node's last claim lost to another node. It does not try to take the task over before this time.
+    /// Set after this node's claim lost to another node: the earliest time for another attempt at a takeover.
     pub claim_again_at: Option<Time>,
     /// When this node first saw that the task was released, if no node has claimed it since.
     pub free_since: Option<Time>,

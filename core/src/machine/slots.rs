@@ -95,7 +95,7 @@ impl Env {
 }
 
 impl Machine {
-    /// How many limits are reached, counting `max_running` and each kind's limit.
+    /// How many limits on running tasks are reached, counting `max_running` and each kind's limit.
     pub fn limits_reached(&self) -> usize {
         self.env.limits_reached()
     }

@@ -34,7 +34,7 @@ pub(crate) struct Doubts {
 }
 
 impl Doubts {
-    /// Unresponsiveness does not count: a short silence is no reason to give up the only other zone or disk.
+    /// Whether to avoid the peer even if it offers the only other zone or disk. A short silence is not enough for that.
     const fn are_serious(self) -> bool {
         self.has_store_error || self.may_be_dead || self.is_slow
     }
@@ -63,7 +63,7 @@ struct ReplicaChoice<'a> {
     doubts: Doubts,
     protection: Protection,
     nearby: NearbyCopies,
-    /// A peer that has a copy already protects the task at least as well as this peer would.
+    /// Some peer with a copy already protects the task at least as well as this peer would.
     is_covered: bool,
     rendezvous_weight: u64,
 }
@@ -86,7 +86,7 @@ impl NearbyCopies {
 }
 
 impl ReplicaChoice<'_> {
-    /// The lowest rank gets the next copy.
+    /// The sort key for choosing replicas. The peer with the lowest key gets the next copy.
     fn rank(&self) -> impl Ord {
         let Protection { can_run, has_disk, distance } = self.protection;
         let tie = (
@@ -192,7 +192,7 @@ impl<'a> ReplicaPicker<'a> {
         }
     }
 
-    /// Ignores load and state versions, which change too often to move copies for them.
+    /// How well a copy on `peer` protects the task. Load and state versions change too often, and are ignored.
     fn protection(&self, session: &SessionId, peer: &Peer) -> Protection {
         let Some(record) = &peer.record else { return Protection::default() };
         let node = Candidate { session, record, load: peer.load };

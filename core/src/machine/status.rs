@@ -36,7 +36,7 @@ impl<'a> OwnTask<'a> {
         self.kind
     }
 
-    /// What a task that is kept here needs in order to run. `None` if it needs nothing, or only a user's command.
+    /// What a task that is parked here needs in order to run. `None` if it needs nothing, or only a user's command.
     pub fn needs(self) -> Option<ParkedFor> {
         self.task.needs(self.env)
     }
@@ -68,7 +68,7 @@ impl<'a> OwnTask<'a> {
         self.task.is_cancelled(self.claim.run)
     }
 
-    /// The error with which the run ends after its undos, unless a cancel has caused them.
+    /// The error with which the run will end once its work is undone. `None` if a cancel caused the undo.
     pub fn final_failure(self) -> Option<crate::undo::FinalFailure> {
         self.task.final_failure(self.claim.run)
     }

@@ -103,7 +103,7 @@ impl Task {
         !self.claims.is_empty() || self.has_copies()
     }
 
-    /// Whether the task has a claim, or data on this node. Otherwise only its epoch, spec and command remain.
+    /// Whether the task has a claim, or data on this node. An unused record has at most an epoch, a spec and a command.
     pub(crate) fn is_in_use(&self) -> bool {
         self.counts_as_name() || self.local.is_some() || self.found_on_disk.is_some()
     }

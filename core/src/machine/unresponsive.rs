@@ -1,6 +1,6 @@
 //! Finds the peers that have stopped answering, long before they are declared dead (Rule 36).
 //!
-//! Starts and new copies avoid such a peer. It keeps its tasks.
+//! New tasks and new replicas are not placed on such a peer, but its tasks are not taken over.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::ids::SessionId;
 use crate::io::Action;
 use crate::time::Time;
 
-/// The unanswered probes that make a peer unresponsive. Each takes a tick, so this node's own stall does not count.
+/// After this many unanswered probes a peer is unresponsive. One is sent per tick, so a local stall cannot cause that.
 const MAX_PROBES: u8 = 3;
 
 /// The peers from which this node expects a sign of life.
@@ -78,7 +78,7 @@ impl Env {
                 return false;
             };
             let is_overdue = now.since(watch.since) >= round / 2;
-            // Other nodes relay a peer's last heartbeats for a while, so at first those prove nothing.
+            // Gossip repeats a dead peer's last heartbeats for a while, so at first count only its own datagrams.
             let may_be_stale = is_overdue && now.since(peer.datagram_at) < round * 3;
             let quiet_for = now.since(if may_be_stale { peer.datagram_at } else { peer.last_seen });
             let is_unresponsive = watch.probes_sent == MAX_PROBES

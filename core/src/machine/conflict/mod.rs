@@ -4,16 +4,16 @@
 //! `Claim::order` ranks them alike everywhere: by run, then cancelled above finished above all else, then by *epoch*
 //! (which rises with each new owner) and session. So a taker normally outranks the owner that it replaced.
 //!
-//! 1. **Compare.** `Env::compare_claims` compares this node's claim with each other claim. A higher claim in the phase
-//!    `Running` is a *rival*. If a higher claim of the same run has a gone session, or is not running, this node
-//!    instead raises its own epoch above that claim, and keeps running.
-//! 2. **Probe.** The lower copy keeps running until the rival proves that it is alive, by echoing (acknowledging) a
-//!    datagram sent after its claim was seen. Otherwise a dead node's claim could stop the only live copy.
-//! 3. **Yield.** The loser stops when its step ends, or after `stop_grace`, and releases its claim. Its last checkpoint
-//!    is the tip of its own *branch* of the task's history. The loser sends that checkpoint to the winner, and keeps
-//!    it.
-//! 4. **Reconcile.** The winner stops briefly, has the task's `reconcile` hook choose or merge the states, and resumes
-//!    under a higher epoch (`reconcile.rs`). Once a replica has the result, the loser may drop its branch.
+//! 1. **Compare** (`Activity::Running` or `Kept`). A higher claim in the phase `Running` is a *rival*. If a higher
+//!    claim of the same run has a gone session, or is not running, this node instead raises its own epoch above it.
+//! 2. **Probe** (same activity). The lower copy continues until the rival proves alive, or a dead node's claim could
+//!    stop the only live copy. The rival must acknowledge a datagram sent after its claim was seen, or its heartbeat
+//!    must arrive more than a gossip convergence time after the claim.
+//! 3. **Yield** (`Stopping`, then `Closed`). The loser stops when its step ends, or after `stop_grace`, and releases
+//!    its claim. It sends the winner its last checkpoint, the tip of its own *branch* of the task's history.
+//! 4. **Reconcile** (`Stopping`, then `Reconciling`). The task's `reconcile` hook chooses or merges the states, and
+//!    the winner resumes under a higher epoch (`reconcile.rs`). The loser keeps its branch until a replica has the
+//!    result.
 //!
 //! So the order of claims decides only which node continues. The state that survives may be the loser's. A copy that
 //! loses to another run, or whose run has ended elsewhere, just stops: different runs are never reconciled.
@@ -44,7 +44,7 @@ use crate::time::Time;
 enum Verdict {
     /// The other claim is lower, or does not compete for the task.
     NoConflict,
-    /// Stop without asking for proof of life: the run has ended, or a higher run has ended or lost its node.
+    /// Stop without probing: this run has finished or was cancelled elsewhere, or a higher run has replaced it.
     Lost,
     /// The other claim is higher and active. Stop once its session proves that it is alive.
     Rival,
@@ -77,11 +77,11 @@ pub(crate) struct PeerConflicts {
     probed_at: Option<Time>,
 }
 
-/// A session is asked for proof of life this long after its claim was seen. The proof must be later
-/// than the claim, and a datagram's time is known only to the millisecond.
+/// The delay between seeing a rival's claim and probing the rival. The probe must be provably later than the claim, and
+/// a datagram's time is known only to the millisecond.
 const PROOF_DELAY: Duration = Duration::from_millis(2);
 
-/// How often the delay between two sends of a branch doubles at most.
+/// The most times that the delay between two sends of a losing branch is doubled.
 const MAX_DOUBLINGS: u32 = 5;
 
 impl Task {
@@ -145,10 +145,10 @@ impl Task {
                 .insert(self.name.clone());
         }
         if was_failed {
-            // Replicas that took the failure for final have dropped their copies.
+            // Replicas that saw the run fail have dropped their checkpoints, so their acknowledgements no longer hold.
             local.replicas.copies.forget_acks();
         }
-        // Wait for gossip to converge: the dead run's node may return, or a taker or further branches may appear.
+        // Renumber only after gossip converges: the dead duplicate may return, be taken over, or have more branches.
         let renumber_at = now + env.config.timing.convergence();
         local.renumber_at =
             (must_renumber && !has_live_copy).then(|| local.renumber_at.unwrap_or(renumber_at));
@@ -183,8 +183,8 @@ impl Task {
         }
     }
 
-    /// Stops the task if `rival` has proved to be alive since its claim was first seen, and otherwise probes it. The
-    /// proof is an echo of a later datagram, or a heartbeat that is too recent to be old gossip.
+    /// Stops the task if `rival` has acknowledged a datagram sent after its claim was first seen, or if its heartbeat
+    /// arrived more than a gossip convergence time after that. Otherwise probes the rival.
     fn yield_if_rival_alive(&mut self, env: &mut Env, rival: &SessionId) {
         let Some(local) = &self.local else { return };
         let Some(seen) = local.rivals.get(rival).copied() else { return };
@@ -313,7 +313,7 @@ impl Machine {
 }
 
 impl Env {
-    /// Decides what `other` means for this node's claim `mine`. A *kept* task is owned here, but has no loop.
+    /// Decides what `other` means for this node's claim `mine`. `is_kept` means paused, parked or quarantined here.
     fn compare_claims(&self, mine: &Claim, is_kept: bool, other: &Claim) -> Verdict {
         if other.run > mine.run {
             // A higher run wins only once it runs or has ended, and not while its claim is still settling.
@@ -333,8 +333,8 @@ impl Env {
             return Verdict::Lost;
         }
         if !other.outranks(mine) && !planted(Bug::BothStop) {
-            // Storage may already have seen the other copy's fencing token with this epoch, so go above it. A kept task
-            // has used no token, and raising its epoch would only make the other node do the same.
+            // On equal epochs, go higher: storage may have seen the other copy's fencing token. A task that is not
+            // running has used no token, and raising its epoch would only make the other node do the same.
             let tie = !is_kept && other.epoch == mine.epoch && other.phase == Phase::Running;
             return if tie { Verdict::RaiseEpoch } else { Verdict::NoConflict };
         }
@@ -343,8 +343,8 @@ impl Env {
             Phase::Incoming { from } if *from == mine.session => Verdict::NoConflict,
             _ if self.is_void(other) => Verdict::RaiseEpoch,
             Phase::Running => Verdict::Rival,
-            // A kept task yields to a higher claim that holds the name, or both would raise their epochs forever. It
-            // does not yield to a claim that is still settling, which is answered with `Held`.
+            // A paused, parked or quarantined task yields to any higher claim that holds the name, or both would raise
+            // their epochs forever. The exception is a claim that is still settling, which is answered with `Held`.
             Phase::Claimed if is_kept => Verdict::NoConflict,
             phase if is_kept && phase.holds_name() => Verdict::Rival,
             _ => Verdict::RaiseEpoch,

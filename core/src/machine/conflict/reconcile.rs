@@ -179,7 +179,7 @@ impl Task {
         self.call_reconcile_hook(env);
     }
 
-    /// Records a loaded branch. A branch that could not be loaded is left out.
+    /// Records a branch's state for the reconciliation, or leaves the branch out if it could not be loaded.
     pub(crate) fn on_branch_loaded(
         &mut self,
         env: &mut Env,
@@ -315,7 +315,7 @@ impl Task {
 
     /// Raises this run's number above a duplicate whose node has died, so that the surviving copy wins on every node
     /// (Rule 8). Such duplicates arise when both sides of a partition start the same job. If this run has `ended`, it
-    /// is enough that the other node has not proved to be alive.
+    /// is renumbered above any duplicate that holds the name, whether or not that node is alive.
     pub(crate) fn renumber_run(&mut self, env: &mut Env, ended: bool) {
         let Some(mine) = self.local.as_deref().map(Local::claim) else { return };
         let higher =

@@ -1,4 +1,4 @@
-//! Reports when no peer echoes this node's datagrams, and when that ends. This applies in every mode (Rule 7).
+//! Reports, in every mode, when no peer acknowledges this node's datagrams, and when one does again (Rule 7).
 
 use std::collections::BTreeSet;
 
@@ -11,9 +11,9 @@ use crate::time::Time;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Isolation {
-    /// Missing echoes count only from this time. Until then this node had no peers, was not up, or was stalled.
+    /// The timeout for isolation starts no earlier than this. Before, this node had no peers, was not up, or stalled.
     counts_from: Time,
-    /// The set is empty unless this node is cut off from all peers.
+    /// While this node is cut off from all peers, the peers that it has lost. Empty at other times.
     silent_peers: BTreeSet<SessionId>,
 }
 
@@ -25,10 +25,10 @@ impl Isolation {
 }
 
 impl Env {
-    /// Reports `Isolated` after `fence_after` without an echo, and later its end. `last` is the previous tick's time.
+    /// Reports `Isolated` if no datagram is acknowledged for `fence_after`, and later its end. `last` is the last tick.
     pub(crate) fn tick_isolation(&mut self, last: Time) {
         let timing = &self.config.timing;
-        // Echoes arrive with gossip, so allow at least four gossip intervals.
+        // Acknowledgements arrive with gossip, so allow at least four gossip intervals.
         let (now, window) = (self.now.at, timing.fence_after.max(timing.gossip_interval * 4));
         let echoed_at = self.members.last_echoed_at();
         if !self.evidence.isolation.silent_peers.is_empty() {

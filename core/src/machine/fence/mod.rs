@@ -83,7 +83,7 @@ impl Fencing {
 }
 
 impl Task {
-    /// Stops the task within `fence_after` plus `stop_grace` from `echoed_at`, and releases it.
+    /// Stops and releases the task, within `fence_after` plus `stop_grace` of the last confirmed contact, `echoed_at`.
     fn fence_task(&mut self, env: &mut Env, echoed_at: Time) {
         // A task that waits for `resume` runs no code. If released, it would run elsewhere without that command.
         if self.local.as_deref().is_some_and(Local::waits_for_resume) {
@@ -119,7 +119,7 @@ impl Task {
     /// Whether this node can keep the guarantee of the owner's mode, and so may take the task over (Rule 11).
     pub(crate) fn supports_mode_of(&self, env: &Env, owner: &Claim) -> bool {
         let own = || self.spec_of(owner.run).map(|spec| env.config.mode_of(&spec.kind));
-        // A node that does not run the kind can only take custody, which is safe in any mode (Rule 24).
+        // A node that does not run the kind would only keep the task parked, which is safe in any mode (Rule 24).
         let runs = || {
             let spec = self.spec_of(owner.run);
             spec.is_some_and(|spec| env.config.record.kinds.contains_key(&spec.kind))
@@ -140,7 +140,7 @@ impl Machine {
         self.env.fencing.may_run_alone()
     }
 
-    /// Fences or unfences each mode, by the age of its echoes. After a stall, this must come first (invariant F5).
+    /// Fences or unfences each mode, by when peers last acknowledged. After a stall this must run first (invariant F5).
     pub(crate) fn tick_fence(&mut self, last: Time) {
         if self.env.fencing.is_superseded {
             return self.end_process_if_overdue();
@@ -167,7 +167,7 @@ impl Machine {
         self.env.warn_of_two_nodes();
     }
 
-    /// The time from which no task code may run in `mode`, unless further echoes arrive (Rule 17).
+    /// When this node must self-fence in `mode`, unless peers acknowledge further datagrams (Rule 17).
     pub(crate) fn fence_deadline(&self, mode: Mode) -> Time {
         let never = Time::from_micros(u64::MAX);
         if !self.env.fencing.may_fence() || !self.env.fencing.modes.contains(&mode) {
@@ -196,8 +196,8 @@ impl Machine {
         });
     }
 
-    /// Stops all tasks in `mode`, because too few peers echo this node. The node announces the fence and stops its
-    /// heartbeat only if all its modes are fenced: while some tasks continue, it must not look dead.
+    /// Stops all tasks in `mode`, because too few peers acknowledge datagrams. The node announces the fence and stops
+    /// its heartbeat only if all its modes are fenced: while some tasks continue, it must not look dead.
     fn fence_mode(&mut self, mode: Mode, echoed_at: Time) {
         self.env.fencing.fenced_modes.insert(mode);
         self.env.notify(Notice::Fenced(mode));
@@ -212,13 +212,13 @@ impl Machine {
         });
     }
 
-    /// Stops each task in `quorum` whose own voters no longer echo, even if the node still reaches a majority.
+    /// Stops each task in `quorum` that has lost contact with its own voters, even if the node reaches a majority.
     fn fence_lapsed_claims(&mut self, last: Time) {
         if !self.env.fencing.modes.contains(&Mode::Quorum) {
             return;
         }
         let (now, window) = (self.env.now.at, self.env.config.timing.fence_after);
-        // A vote can lapse abruptly. It was still valid at the last tick, so the time to stop counts from there.
+        // A vote can expire abruptly, but was valid at the last tick, so the grace period counts from that tick.
         let fresh = last.back(window);
         let needs_votes = |task: &Task| task.local.as_deref().is_some_and(needs_votes_renewed);
         self.tasks.update_matching(&mut self.env, needs_votes, |task, env| {
@@ -249,8 +249,8 @@ impl Machine {
         }
     }
 
-    /// Ends the fence of `mode`, because echoes have returned. Any node may claim the stopped tasks again: a fenced
-    /// lease is never resumed (invariant A7).
+    /// Ends the fence of `mode`, because peers acknowledge datagrams again. Any node may claim the stopped tasks anew:
+    /// a fenced lease is never resumed (invariant A7).
     fn unfence(&mut self, mode: Mode) {
         self.env.fencing.fenced_modes.remove(&mode);
         self.env.fencing.takeovers_from = self.env.now.at + self.env.config.timing.convergence();
@@ -268,7 +268,7 @@ impl Machine {
 }
 
 impl Env {
-    /// When this node sent the newest datagram that enough peers for `mode` have echoed (invariant F3).
+    /// When this node sent the newest datagram that enough peers for `mode` have acknowledged (invariant F3).
     fn mode_echoed_at(&self, mode: Mode) -> Time {
         let now = self.now.at;
         match mode {
@@ -279,7 +279,7 @@ impl Env {
                 let digest = voters.digest();
                 let echoed_at =
                     self.members.echoed_by_at(voters.quorum() - mine, |session, peer| {
-                        // Count a voter without a record, which may not arrive while this node is fenced.
+                        // Count a voter whose record is unknown, because it may not arrive while this node is fenced.
                         let same = peer
                             .record
                             .as_ref()
@@ -307,8 +307,8 @@ impl Env {
         self.fencing.is_fenced(local.draft.terms.mode)
     }
 
-    /// Probes peers for echoes, because gossip's random contacts are too rare (Rule 3). `quorum` probes all voters.
-    /// `lonely` probes the peer that echoed last, and others in turn.
+    /// Sends probes for peers to acknowledge, because gossip's random contacts are too rare (Rule 3). `quorum` probes
+    /// all voters. `lonely` probes the peer that answered last, and others in turn.
     fn ask_for_echoes(&mut self) {
         let now = self.now.at;
         if now.since(self.fencing.probed_at) < self.config.timing.fence_after / PROBES_PER_TIMEOUT {

@@ -42,7 +42,7 @@ pub(crate) struct Stall {
 }
 
 impl Machine {
-    /// `last` is the time of the previous tick.
+    /// Detects a stall from the time since the previous tick, `last`, and reports it once gossip has caught up.
     pub(crate) fn tick_stall(&mut self, last: Time) {
         let now = self.env.now.at;
         let gap = now.since(last);
@@ -52,7 +52,7 @@ impl Machine {
             stall.running_tasks.extend(self.tasks.local_names(Local::runs));
             stall.report_at = now + self.env.config.timing.convergence();
         }
-        // The peers' claims arrive only after their first echo, so keep postponing the report until then.
+        // Postpone the report until a peer acknowledges a datagram, because no new claims arrive before that.
         if !self.env.members.may_start_steps(now)
             && let Some(stall) = &mut self.env.health.unreported_stall
         {

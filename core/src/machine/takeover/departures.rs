@@ -79,7 +79,7 @@ impl Env {
     }
 }
 
-/// Silence is not reported, because each node must observe it itself.
+/// Whether this reason for a departure is passed on to peers. Silence is not, because each node must observe it itself.
 const fn is_told_to_peers(why: Gone) -> bool {
     matches!(why, Gone::Left | Gone::Superseded | Gone::Dead)
 }

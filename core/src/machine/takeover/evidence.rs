@@ -81,7 +81,7 @@ impl Machine {
             && let Some(record) = self.env.forgotten.records.remove(session)
         {
             self.on_peer_record(session, record);
-            // The failure detector's reports were ignored meanwhile. Assume suspicion, until it reports otherwise.
+            // Suspicions of a forgotten session were ignored, so assume one until the failure detector reports.
             self.env.members.set_suspected(self.env.now.at, session, true);
         }
     }
@@ -173,7 +173,7 @@ impl Machine {
             }
             return;
         }
-        // A leaving peer has stopped all its tasks, so the refusal means that its goodbye was lost.
+        // A leaving peer has stopped all its tasks, so a refused connection only means that its `Leave` was lost.
         if self.env.members.get(with).is_some_and(|peer| peer.state == NodeState::Leaving) {
             return self.declare_gone(with, Gone::Left);
         }
@@ -183,7 +183,7 @@ impl Machine {
         if self.env.members.has_broken_link(with)
             && self.env.evidence.refused_ports.insert(with.clone())
         {
-            // Include joining peers: they too need two observers, and would get no later report.
+            // Tell joining peers too: they also need two observers to declare a death, and this is sent only once.
             let others: Vec<SessionId> = self
                 .env
                 .members
@@ -309,7 +309,7 @@ impl Env {
         of: &SessionId,
         mut record: NodeRecord,
     ) -> NodeRecord {
-        // Sessions sort by start time. Only the last one counts, so a rollback to an earlier revision counts as new.
+        // Compare only with the node's latest session, so that a rollback to an earlier revision counts as new.
         let before = self
             .members
             .iter()

@@ -5,7 +5,7 @@
 //!
 //! 1. **Gone.** `Members` declares the owner gone: it was silent for the failure timeout, its port refuses
 //!    connections (to two observers, if there are two), a new process has replaced it, or it has left. Its claims are
-//!    then void, and `Machine::on_gone` in `evidence.rs` schedules their names for evaluation.
+//!    then *void* (they no longer count), and `Machine::on_gone` in `evidence.rs` schedules their names for evaluation.
 //! 2. **Vacant.** `Task::vacant_claim` confirms that the run has not ended, and that no live session holds it.
 //! 3. **Waiting for its turn.** `Task::takeover_rank` orders the eligible nodes: the task's replicas first, then the
 //!    others in rendezvous order. Rank 0 waits only as long as the owner's mode requires, and each further rank one
@@ -21,7 +21,8 @@
 //! A silent owner may be alive behind a partition. In `quorum`, and in `lonely` if it reaches no peer, it stops its own
 //! tasks first (`fence/`). Otherwise two copies can run until the nodes reconnect (`conflict/`).
 //!
-//! Start reading at `Task::evaluate_takeover`.
+//! Start reading at `Task::evaluate_takeover`. `departures.rs` tells new peers which sessions are gone, `reason.rs`
+//! reports why a task moved, `relayed_headers.rs` asks peers about unreachable sessions, and `window.rs` paces claims.
 
 pub(crate) mod departures;
 pub(crate) mod evidence;
@@ -43,14 +44,14 @@ use crate::placement;
 use crate::record::{CheckState, NodeRecord, NodeState};
 use crate::time::Time;
 
-/// The dead sessions that were removed from `Members`. Their claims are void on this node (Rule 24).
+/// The dead sessions that were removed from `Members`. This node ignores their claims (Rule 24).
 #[derive(Clone, Debug)]
 pub(crate) struct ForgottenSessions {
     /// When each session was forgotten.
     pub sessions: BTreeMap<SessionId, Time>,
     /// The last records of those sessions. Gossip delivers a record only once, and a partitioned session may return.
     pub records: BTreeMap<SessionId, NodeRecord>,
-    /// When the gone sessions were last scanned.
+    /// When `Machine::forget_gone_sessions` last searched for sessions to forget.
     pub scanned_at: Time,
 }
 
@@ -61,7 +62,7 @@ impl ForgottenSessions {
 }
 
 impl Task {
-    /// Claims the task if it is vacant, and this node's turn has come. Otherwise sets an alarm for that turn.
+    /// Claims a vacant task if this node's turn has come, or sets an alarm for that turn.
     pub(crate) fn evaluate_takeover(&mut self, env: &mut Env) {
         if env.status.state == NodeState::Cordoned {
             return self.warn_if_all_cordoned(env);
@@ -73,7 +74,7 @@ impl Task {
             return;
         }
         let Some((top, free_since, cause)) = self.vacant_claim(env) else {
-            // Poll, because the target has no claim here, so its death would not trigger an evaluation.
+            // Poll while a handover's target has no known claim, because its death would not trigger an evaluation.
             if self.awaits_target_claim(env) {
                 env.set_alarm_in(&self.name, env.config.timing.convergence());
             }
@@ -116,7 +117,7 @@ impl Task {
             let until = *until;
             return env.set_alarm(&self.name, until);
         }
-        // If no peer acknowledges this node's datagrams, then this node may be cut off, and the owner alive (S2).
+        // If no peer acknowledges this node's datagrams, it may be cut off while the owner lives (invariant S2).
         if !env.members.may_take_over(env.now.at, self.takeover_mode(env, &top)) {
             return env.set_alarm_in(&self.name, TICK_INTERVAL * 5);
         }
@@ -199,10 +200,10 @@ impl Task {
             match &claim.phase {
                 Phase::Superseded => continue,
                 Phase::Released => continue,
-                // The handover has completed, so the source's claim is irrelevant.
+                // A later owner has settled its claim, so this older transfer cannot block the takeover.
                 Phase::Transferred { .. }
                     if claim.epoch < top.epoch && top.phase.is_settled_owner() => {}
-                // The target has the task, or a live source will find another target.
+                // Do not take over while the handover's target has the task, or a live source can find another target.
                 Phase::Transferred { to, .. } => {
                     let source_lives = gone.is_none() && claim.session != env.config.me;
                     let target_lives = *to != env.config.me && !env.members.is_gone(to);
@@ -220,7 +221,7 @@ impl Task {
                         None => (Gone::Silent, env.fenced_stop_deadline(claim)?),
                     };
                     since = since.max(Some(at));
-                    // A session that has left guarantees that its tasks have stopped. Any other loss counts as a crash.
+                    // Only a session that announced its leaving is sure to have stopped its tasks.
                     if why != Gone::Left {
                         cause = Cause::Crash;
                     }
@@ -281,8 +282,8 @@ impl Task {
         }
     }
 
-    /// Whether the first replica is a peer that can take the task over. This is a cheap estimate of
-    /// [`Task::takeover_rank`], and decides only the order of work.
+    /// Whether the task's first replica is a peer that can take it over. This is a cheap estimate of
+    /// [`Task::takeover_rank`], and decides only which names are evaluated first.
     pub(crate) fn has_peer_as_first_taker(&self, env: &Env) -> bool {
         let first = || {
             let session = env.members.session_of(self.claims.highest()?.replicas.first()?)?;
@@ -294,8 +295,8 @@ impl Task {
         self.local.is_none() && first() == Some(true)
     }
 
-    /// This node's rank among the takers, and whether it would run the task or only take custody. The replicas come
-    /// first, as the claim lists them, and then the other nodes in rendezvous order.
+    /// This node's rank among the nodes that could take over, and whether it would run the task or keep it parked. The
+    /// replicas come first, as the claim lists them, and then the other nodes in rendezvous order.
     fn takeover_rank(&self, env: &Env, top: &Claim) -> Option<(u32, Purpose)> {
         let spec = self.spec_of(top.run)?;
         let (me, version) = (&env.config.me, self.best_state_version(top.run));
@@ -323,19 +324,18 @@ impl Task {
         let all = up.map(|(session, _)| session).chain([me]);
         let rank =
             placement::rendezvous(&self.name, all).iter().position(|session| *session == me)?;
-        // This node would only keep the task parked. That also applies to a parked task whose holder has left.
         Some((u32::try_from(before + rank).ok()?, Purpose::Custody))
     }
 
     /// Whether a gone session's claim can be dropped, because a live claim or an end has replaced it.
     fn may_drop_claim_of(&self, env: &Env, session: &SessionId, is_second_hand: bool) -> bool {
         let Some(dead) = self.claims.get(session) else { return false };
-        // The ledger has this end. Its tombstone may have been lost, and no peer sends it again.
+        // The ledger has recorded this run's end, so do not wait for a tombstone: a lost one is never sent again.
         if dead.phase.is_terminal() && dead.terms.mode == Mode::External && env.config.uses_ledger()
         {
             return true;
         }
-        // No node could take over a run without a spec, whose session is known only from second-hand reports.
+        // Also drop a claim that no node could take over: its spec is unknown, and its session was only reported.
         (is_second_hand && self.spec_of(dead.run).is_none())
             || self.claims.iter().any(|other| {
                 !env.is_void(other)
@@ -346,7 +346,7 @@ impl Task {
 }
 
 impl Env {
-    /// Whether a session was declared dead or silent, as opposed to having left or been superseded.
+    /// Whether a session is `Gone::Dead` or `Gone::Silent`, as opposed to having left or been superseded.
     pub(crate) fn has_died(&self, session: &SessionId) -> bool {
         let gone = self.members.get(session).and_then(|peer| peer.gone);
         matches!(gone, Some((Gone::Dead | Gone::Silent, _)))
@@ -361,7 +361,7 @@ impl Env {
         self.forgotten.sessions.contains_key(session)
     }
 
-    /// Moves a dead session from `members` to the forgotten sessions, which voids its claims (Rule 24).
+    /// Moves a dead session from `members` to the forgotten sessions, whose claims are ignored (Rule 24).
     pub(crate) fn mark_forgotten(&mut self, session: &SessionId) {
         self.forgotten.sessions.insert(session.clone(), self.now.at);
         if let Some(record) = self.members.get(session).and_then(|peer| peer.record.clone()) {
@@ -458,7 +458,7 @@ impl Env {
         let terms = &claim.terms;
         match why {
             Gone::Silent => terms.silence_floor.saturating_sub(self.config.timing.silence_floor),
-            // Neither a refusal (perhaps a firewall's) nor a successor proves that the owner stopped (Rules 5 and 6).
+            // A refused connection (perhaps by a firewall) or a newer process does not prove a stop (Rules 5 and 6).
             Gone::Dead if terms.mode.fences() => terms.silence_floor,
             Gone::Superseded if terms.mode == Mode::Quorum => terms.silence_floor,
             _ => Duration::ZERO,

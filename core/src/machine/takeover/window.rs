@@ -9,7 +9,7 @@ use crate::machine::local::Local;
 use crate::machine::task::Task;
 use crate::time::Time;
 
-/// The most open claims until the first one starts or withdraws. A limit that grew slowly would delay most tasks.
+/// How many claims may be pending until the first starts or withdraws. A slowly growing limit would delay most tasks.
 const MAX_OPEN_CLAIMS: usize = 8;
 
 /// Limits the number of open claims at the beginning of a large takeover.
