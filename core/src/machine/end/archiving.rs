@@ -25,10 +25,10 @@ const CACHE_BYTES: usize = 4 << 20;
 const BUCKETS_PER_TICK: usize = 32;
 /// The most entries in [`Retirement::kinds`].
 const MAX_KINDS: usize = 4096;
-/// A batch of tombstones is sent when its outputs and records have this many bytes.
+/// A batch of tombstones is sent to the peers once its outputs and flow records have this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
 
-/// The shortest time between two batches with quiet runs, whose callers may wait for them.
+/// The shortest time between two batches of tombstones of runs that were never in gossip. Callers may wait for them.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The archives, and this node's progress in retiring ended runs (Rule 32).
@@ -51,7 +51,7 @@ pub(crate) struct Retirement {
     kinds: BTreeSet<Kind>,
     /// The next batch of tombstones for the peers, each with the time of its end, and the batch's size in bytes.
     unsent_batch: (Vec<(Time, Tombstone)>, usize),
-    /// Set if the batch has a run that was never in gossip. Any other batch waits for the next tick.
+    /// When `unsent_batch` is due, if it has a run that was never in gossip. Otherwise it waits for the next tick.
     pub batch_due_at: Option<Time>,
     batch_sent_at: Time,
     has_warned_of_budget: bool,
@@ -85,7 +85,7 @@ impl Env {
         self.retired.archives.get(name)
     }
 
-    /// Returns whether the tombstone is new.
+    /// Adds a tombstone to the archive for its mode. Returns whether the tombstone is new.
     pub(crate) fn archive(&mut self, tombstone: &Tombstone) -> bool {
         if self.retired.kinds.len() < MAX_KINDS {
             self.retired.kinds.insert(tombstone.kind.clone());
@@ -233,7 +233,7 @@ impl Machine {
         }
         match self.env.tombstone(name).filter(|it| is_parent(it.run)) {
             Some(it) => !it.phase.is_terminal() || it.phase == Phase::Failed && !it.is_expired(),
-            // Gossip or a disk may still bring the parent.
+            // The parent is unknown, but soon after this node's start it may still arrive by gossip or from a disk.
             None => {
                 let since =
                     self.env.boot.up_since().map(|up| up.max(self.env.restart.wait_ends_at));

@@ -42,13 +42,13 @@ impl Machine {
                 version: 0,
                 replicas: Vec::new(),
                 note: String::new(),
-                // The new name has had no command.
+                // Command versions start anew under the second name.
                 parked_at_version: 0,
                 ..failure
             };
             let spec = Spec { name: task.name.clone(), ..spec };
             task.set_spec(spec.clone());
-            // If this node dies before the end is replicated, no peer starts the run.
+            // Claim the run as parked, so that no peer starts it if this node dies before the end is replicated.
             let activity = Activity::Kept(StoppedPhase::parked(true));
             let arrival = Arrival::new(Cause::Start, Purpose::Custody);
             let local = Local::new(claim.with_phase(()), spec, activity, arrival);

@@ -57,7 +57,7 @@ impl Task {
         // This node's own claim prevents republishing, unless the node has given that claim up.
         let is_active = |local: &Local| {
             let phase = local.phase();
-            // A released claim may be replaced by an end that covers it.
+            // A released claim counts as given up only if a known end covers it.
             let open =
                 *phase == Phase::Released && self.end_covering(env, &local.claim()).is_none();
             let over = local.is_closed();
@@ -105,7 +105,7 @@ impl Task {
         let gone = ends.filter_map(|claim| env.members.get(&claim.session)?.gone);
         let gone = gone.map(|(_, at)| at).max();
         let (Some(at), false) = (gone, self.has_live_publisher(env, &end)) else { return };
-        // Give the end's replicas time to republish it first.
+        // Give the end's replicas time to republish it first, because they have its output.
         let due = at + env.config.timing.silence_floor;
         if env.now.at < due {
             return env.set_alarm(&self.name, due);
@@ -152,8 +152,8 @@ impl Task {
         self.store_end(env, spec.clone(), None, None);
     }
 
-    /// This node's copy of the end, if that end applies to `claim`. An end past all retention does not apply to a later
-    /// run, because nodes that have forgotten the name restart its run numbers.
+    /// This node's copy of the end, if that end applies to `claim`. Once even its tombstone would have expired, it does
+    /// not apply to a run that began later, because nodes that have forgotten the name restart its run numbers.
     pub(crate) fn end_covering(&self, env: &Env, claim: &Claim) -> Option<&Claim> {
         let End { claim: end, ended_at: at, .. } = self.end.as_deref()?;
         let keep_for = self.retention(env) + env.config.timing.tombstone_retention;
@@ -300,7 +300,7 @@ impl Task {
                     && above.epoch != local.draft.epoch
             })
             .map(|above| above.session.clone());
-        // A superseded claim is also retracted after that delay, unless another claimant is still undecided.
+        // A superseded claim is retracted after `delay` even if none replaces it, unless a claimant is still undecided.
         let is_obsolete = *local.phase() == Phase::Superseded
             && self.claims.iter().all(|other| {
                 other.session == env.config.me
@@ -431,8 +431,8 @@ impl Task {
         self.clean_withdrawn(env, won);
     }
 
-    /// Removes the stored record of a run that has no checkpoint, and has withdrawn for a lower run of the same number
-    /// (Rule 8). The end and the tombstone of that lower run remove only the runs up to their own.
+    /// Removes the stored record of a run without checkpoints that has withdrawn in favour of a lower run of the same
+    /// number (Rule 8). The winner's end and tombstone do not remove it, because they cover no higher run.
     fn clean_withdrawn(&mut self, env: &mut Env, won: Option<RunId>) {
         let is_needed = |run: RunId| {
             self.claims.iter().any(|claim| claim.run == run && claim.phase != Phase::Superseded)
@@ -485,7 +485,7 @@ impl Task {
             if is_remembered { timing.silence_floor } else { timing.tombstone_retention };
         let due = *self.rare.unused_since.get_or_insert(env.now.at) + keep_for;
         if env.now.at < due {
-            // Check again soon, because a node that is still joining will then be allowed to retire runs.
+            // Check again soon: once this node may retire runs, as after joining, the shorter `keep_for` applies.
             let again = self.is_in_ledger(env).then(|| env.now.at + timing.silence_floor);
             return env.set_alarm(&self.name, again.map_or(due, |again| again.min(due)));
         }

@@ -14,7 +14,7 @@ use crate::message::Message;
 use crate::record::NodeState;
 use crate::time::Time;
 
-/// A page ends with the bucket that brings it to this many bytes.
+/// A page of tombstones takes whole buckets until it has this many bytes.
 const PAGE_BYTES: usize = 128 << 10;
 /// Offers are repeated this often, since a link can drop a [`Message::Retired`].
 const OFFER_INTERVAL: Duration = Duration::from_secs(300);
@@ -29,7 +29,7 @@ pub(crate) struct ArchiveExchange {
     has_full_archive: bool,
     /// The peers that have pulled from the first bucket on since the drain began.
     pulling_peers: BTreeSet<SessionId>,
-    /// The peers in `ArchiveExchange::pulling_peers` that have gone on to reach the last bucket.
+    /// The peers that have pulled the whole archive, from first to last bucket, since the drain began.
     synced_peers: BTreeSet<SessionId>,
 }
 
@@ -39,7 +39,7 @@ enum PullState {
     Idle,
     /// A page is awaited from this peer, until this deadline.
     AwaitingPage(SessionId, Time),
-    /// The last page is being stored, by the archive write with this number.
+    /// The page just received is being stored, by the archive write with this number.
     Storing(u64),
 }
 
@@ -143,7 +143,7 @@ impl Env {
             let digests = buckets.map(|bucket| archive.digest(bucket, up_to)).collect();
             Message::ArchivePull { from, digests, max_age: up_to }
         };
-        // The pull past the last bucket is the acknowledgement, and has no answer.
+        // A pull past the last bucket acknowledges the whole archive, and gets no answer.
         if from == BUCKETS {
             exchange.cursors.remove(&of);
             exchange.has_full_archive = true;

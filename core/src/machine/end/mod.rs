@@ -1,11 +1,12 @@
 //! A task's loop stops, or its run ends (Rules 12 and 15).
 //!
-//! A run's *end* is its terminal claim with its output. It is stored and replicated in `Activity::Ending`, and only
-//! then published and reported. Start at `Task::stop_for` and `Task::end`.
+//! Start at `Task::stop_for` and `Task::end`. A loop that was told to stop is in `Activity::Stopping`. A run's *end* is
+//! its terminal claim with its output. It is stored and replicated in `Ending`, and then published in `Closed`.
 //!
-//! `outputs.rs` maintains the end's copies, `retry.rs` continues a failed run, and `cleanup.rs` removes expired
-//! records. `retire.rs` replaces the end with a tombstone, which `archiving.rs` keeps, `exchange.rs` sends to new
-//! peers, and `restore.rs` turns back into an end.
+//! `outputs.rs` maintains the end's copies, `records.rs` adds a flow's record, `retry.rs` continues a failed run,
+//! `aside.rs` keeps a failure under a second name, and `cleanup.rs` removes expired records. `retire.rs` replaces the
+//! end with a tombstone, which `archiving.rs` keeps, `exchange.rs` and `reminders.rs` send to new peers, and
+//! `restore.rs` turns back into an end.
 
 pub(crate) mod archiving;
 mod aside;
@@ -194,7 +195,7 @@ impl Task {
         }
         self.keep_final_checkpoint(env, final_checkpoint);
         let Some(local) = &self.local else { return };
-        // These reasons only need the loop to stop, so there is nothing to park.
+        // The task is being given up or cancelled anyway, so do not park it.
         if let Activity::Stopping(
             reason @ (StopReason::Lost | StopReason::Yield { .. } | StopReason::Cancel),
         ) = &local.activity
@@ -203,7 +204,7 @@ impl Task {
             return self.finish_stop(env, reason);
         }
         let (until_resumed, why) = match why {
-            // Another build may read the run, which then continues there without a `resume`.
+            // Another build may be able to read the state or args, so the run does not wait for `resume`.
             Stuck::UnreadableState(why) => (false, self.record_unreadable(env, why, false)),
             Stuck::UnreadableArgs(why) => (false, self.record_unreadable(env, why, true)),
             Stuck::Unsavable(why) => (true, why),
@@ -234,7 +235,7 @@ impl Task {
             && let Some(local) = &mut self.local
         {
             let spec = local.spec.clone();
-            // Build the record now, because a paused flow can be cancelled when its state is no longer in memory.
+            // Build the flow record now, because a paused flow can be cancelled after its state has left memory.
             local.flow_record = FlowRecord::from_checkpoint(&header, Some(&state)).map(Box::new);
             local.latest = Some(header.clone().into());
             local.latest_state = Some(state.clone());
@@ -248,7 +249,7 @@ impl Task {
             self.outrank_offers(env);
         }
         self.withdraw_offer(env);
-        // Outrank a duplicate run, which would repeat the work. A failure does not, as the other may succeed (Rule 9).
+        // Outrank any duplicate, which would repeat the work, but not after a failure: it may yet succeed (Rule 9).
         if phase != Phase::Failed {
             self.renumber_run(env, true);
         }
@@ -353,7 +354,7 @@ impl Task {
         env.set_alarm_in(&self.name, env.config.timing.convergence());
     }
 
-    /// Retries an end that neither the checkpoint store nor any peer has taken.
+    /// Stores and sends the end again, because neither the checkpoint store nor any peer has taken it.
     fn store_end_again(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         let Activity::Ending { copies, .. } = &mut local.activity else { return };
@@ -438,7 +439,7 @@ impl Task {
         if self.covering_tombstone(env, &claim).is_some() {
             return env.send(from, Message::EndedReply { name, run: claim.run });
         }
-        // Do not answer a failure that a live claim overrides. Its sender learns of that claim by gossip.
+        // Do not acknowledge a failure that a live claim overrides. Its sender learns of that claim by gossip.
         if !self.admit_name(env)
             || self.is_failure_revoked(env, &claim)
             || self.is_failure_contested(env, &claim)
@@ -461,7 +462,7 @@ impl Task {
             self.record_end_holder(env, from, claim.run);
         }
         if has_all && self.end.as_deref().is_some_and(|end| !end.is_stored) {
-            // The acknowledgement follows the write.
+            // The end is not stored yet. `on_stored_end` acknowledges it once it is.
             return self.store_end(env, spec, output, Some(from.clone()));
         }
         if has_all {
@@ -493,7 +494,7 @@ impl Task {
     }
 
     pub(crate) fn is_retained(&self, env: &Env) -> bool {
-        // A node without a copy of the end does not know its age, and relies on the claim's `expired` flag.
+        // A node without a copy of the end does not know its age, and relies on `Claim::output_expired`.
         let ended = self.claims.ended();
         // Ignore this node's copy if it is the end of another run.
         let same = |end: &Claim| ended.is_none_or(|known| known.run == end.run);

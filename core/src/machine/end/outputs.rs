@@ -28,7 +28,7 @@ pub(crate) struct End {
     pub lacks_output: bool,
     /// The peers that have a copy too. Set only if this node is responsible for the copies.
     pub copies: Option<Copies>,
-    /// The publisher, if it knows of this node's copy.
+    /// The session that publishes the end, once it knows of this node's copy.
     pub informed_publisher: Option<SessionId>,
     pub flow_record: Option<Bytes>,
 }
@@ -47,11 +47,11 @@ impl End {
     }
 }
 
-/// Copies of ends are not urgent, and there may be very many.
+/// The most ends that are copied to peers in one tick. These copies are not urgent, and there may be very many.
 const ENDS_PER_TICK: usize = 64;
 
 impl Task {
-    /// `copies` lists the peers that have the end already.
+    /// Makes this node responsible for the end's copies. `copies` lists the peers that have the end already.
     pub(crate) fn start_replicating_end(&mut self, env: &mut Env, copies: Copies) {
         if let Some(end) = self.end.as_deref_mut() {
             end.copies = Some(copies);
@@ -66,7 +66,7 @@ impl Task {
 
     fn load_end_to_send(&mut self, env: &mut Env) {
         let Some(run) = self.run_with_output(env) else {
-            // A node that has the output sends it to the publisher, which is responsible for the copies from then on.
+            // This node cannot send the output. Any node that can sends it to the publisher, which makes the copies.
             if let Some(end) = self.end.as_deref_mut().filter(|end| !end.lacks_output) {
                 (end.copies, end.informed_publisher) = (None, None);
             }
@@ -99,8 +99,8 @@ impl Task {
         self.uninformed_publisher(env).into_iter().chain(self.new_end_holders(env)).collect()
     }
 
-    /// The further peers that should have an end that this node publishes. A draining node wants one more, and counts
-    /// only peers that it knows to be alive, because it cannot replace a dead one later.
+    /// The further peers that should get an end that this node publishes. A draining node aims for one more copy, and
+    /// counts only peers that it knows to be alive, because it cannot replace a dead one later.
     fn new_end_holders(&self, env: &Env) -> Vec<SessionId> {
         let Some(copies) = self.end_copies() else { return Vec::new() };
         let staying = copies

@@ -1,4 +1,4 @@
-//! The record of a flow without a ledger. It travels with the run's end, and then with its tombstone.
+//! A flow's record (`FlowRecord`) when no ledger stores it: it travels with the run's end, and then with its tombstone.
 
 use bytes::Bytes;
 
@@ -34,7 +34,7 @@ impl Task {
         record.encode()
     }
 
-    /// The commands that a run has been given so far. For a retried run, its tombstone may have the longer log.
+    /// The commands that a run has been given. After a retry, the log in the run's tombstone is used if it is longer.
     pub(crate) fn commands(&self, env: &Env, run: RunId) -> CommandLog {
         let logged = self.command_of(run).map(|desired| desired.log.clone());
         let retired = env.retired_flow_record(&self.name, run).map(|record| record.commands);

@@ -18,7 +18,7 @@ use crate::members::Peer;
 use crate::message::Message;
 use crate::time::Time;
 
-/// The limit for each peer.
+/// The most messages with tombstones that one peer is sent in one tick.
 const MESSAGES_PER_TICK: usize = 4;
 const TOMBSTONE_WAIT_TICKS: u32 = 5;
 
@@ -34,7 +34,7 @@ pub(crate) struct TombstoneRelay {
 struct RelayedTombstone {
     tombstone: Tombstone,
     age_measured_at: Time,
-    /// By this time, gossip has forgotten the claim.
+    /// When the tombstone is dropped. By then, gossip has forgotten the claim that it replaced.
     expires_at: Time,
 }
 
@@ -46,7 +46,7 @@ impl TombstoneRelay {
         }
     }
 
-    /// Replaces a tombstone with that of a later sleep or end, so that new peers learn nothing outdated.
+    /// Updates a relayed tombstone if the task has slept again or ended, so that new peers learn nothing outdated.
     pub(crate) fn update(&mut self, later: &Tombstone, now: Time) {
         if let Some(known) = self.by_name.get_mut(&later.name)
             && later.in_ledger

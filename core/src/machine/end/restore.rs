@@ -1,5 +1,5 @@
-//! Handles claims and retries of a retired run (Rule 32). Late gossip is dropped. For a stale copy or a retry, the end
-//! is restored from the tombstone, so that the ordinary rules apply.
+//! Handles claims and retries of a retired run (Rule 32). Late gossip is dropped. If a node still runs the run, or it
+//! is retried, the end is restored from the tombstone, so that the ordinary rules apply.
 
 use super::outputs::End;
 use crate::archive::Tombstone;
@@ -18,8 +18,8 @@ impl Task {
         (!is_restored).then_some(tombstone)
     }
 
-    /// Whether a peer's claim is only late gossip of a retired run. If the claim shows that a stale copy is alive, the
-    /// end is restored and the claim counts.
+    /// Whether a peer's claim is only late gossip of a retired run, and can be dropped. If the peer still runs that
+    /// run, this restores the end and returns false.
     pub(crate) fn absorb_late_gossip(&mut self, env: &mut Env, claim: &Claim) -> bool {
         let Some(tombstone) = self.covering_tombstone(env, claim) else { return false };
         let has_stopped = !claim.phase.holds_name()
@@ -41,7 +41,7 @@ impl Task {
         if (&claim.session, claim.run) == (&tombstone.session, tombstone.run) {
             return;
         }
-        // The peer may have been granted the task without knowing the tombstone, so let the external store decide.
+        // The external store may have granted the peer the task, so drop the tombstone and let the store decide.
         if tombstone.in_ledger {
             env.unarchive(&self.name);
         } else {
@@ -49,8 +49,8 @@ impl Task {
         }
     }
 
-    /// Drops an old end of a ledger's run that no node publishes. A suspended replica can miss both the claim and the
-    /// tombstone, and would otherwise refuse every claim for ever.
+    /// For a task that a ledger records: drops an old end that no node publishes. A replica whose process was suspended
+    /// can miss both the terminal claim and the tombstone, and would then refuse every claim for ever.
     fn drop_unpublished_end(&mut self, env: &mut Env) {
         let is_old = |end: &&End| env.now.at.since(end.ended_at) >= env.config.timing.convergence();
         if let Some(run) = self.end.as_deref().filter(is_old).map(|end| end.claim.run)
@@ -80,7 +80,7 @@ impl Task {
         let (mut claim, spec) = (tombstone.claim(), tombstone.spec());
         claim.terms = env.config.takeover_terms(&spec.kind);
         if env.config.has_ledger && claim.terms.mode == Mode::External {
-            // The run has no row until it is imported.
+            // The run ended outside the external store, which has no row for it until it is imported.
             claim.terms.mode = Mode::Available;
         }
         let output = tombstone.body.as_ref().and_then(|body| body.output.clone());

@@ -30,7 +30,7 @@ const RETIREMENTS_PER_TICK: usize = 512;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetireStage {
-    /// The end has been due for retirement since this time, because too many newer ones exist.
+    /// The end has been due for retirement since this time, because this node publishes too many newer ends.
     Due(Time),
     /// The output was requested from the checkpoint store at this time.
     LoadingOutput(Time),
@@ -50,7 +50,7 @@ impl Task {
     pub(crate) fn is_in_ledger(&self, env: &Env) -> bool {
         let is_external = match (self.local.as_deref(), &self.spec) {
             (Some(local), _) if local.draft.terms.mode == Mode::External => true,
-            // The run has no row until it is imported.
+            // This node runs the task in another mode, so the store has no row for it until it is imported.
             (Some(_), _) => false,
             (_, Some(spec)) => env.config.mode_of(&spec.kind) == Mode::External,
             (_, None) => false,
@@ -131,7 +131,7 @@ impl Task {
             Phase::Superseded => true,
             _ if claim.session == mine.session || env.is_forgotten(&claim.session) => true,
             _ if claim.run > mine.run => false,
-            // After a rollback, an older node would see this failure and need its state for a retry.
+            // After a rollback, a node of an older release would see this failure and need its state for a retry.
             Phase::Failed
                 if claim.run == mine.run && env.is_void(claim) && self.is_in_ledger(env) =>
             {
@@ -238,7 +238,7 @@ impl Task {
         if self.has_stale_sleep_tombstone(env) {
             env.agenda.dirty.insert(self.name.clone());
         }
-        // With a ledger, the external store itself stops this node's outdated run of the task.
+        // If a ledger records the task, the external store stops this node's outdated run, so nothing is done here.
         if !tombstone.in_ledger {
             self.restore_end(env, tombstone);
             self.purge_when_stopped = true;
@@ -269,7 +269,8 @@ impl Task {
             }
             if let Some(local) = self.local.take_if(|_| session == env.config.me) {
                 env.own_claims.held.remove(local.draft.number);
-                // A sleeping run needs the retraction, which frees its slot, even if its claim was never published.
+                // Retract the claim, unless the run ended without ever being in gossip. A run that goes to sleep needs
+                // the retraction even then, to free its slot.
                 if !(local.is_quiet() && local.phase().is_terminal()) {
                     env.retract_later(&self.name);
                 }
@@ -333,7 +334,7 @@ impl Task {
             .flatten()
             .all(|run| run.number <= tombstone.run.number && !tombstone.was_quiet_before(*run));
         if is_retired {
-            // The spec is retracted with the claim.
+            // Clear the spec first, so that `forget` does not retract it: it is retracted later, with the claim.
             self.spec = None;
             self.forget(env);
         }
@@ -342,7 +343,7 @@ impl Task {
 }
 
 impl MachineConfig {
-    /// Ended names that are not retired yet may exceed `max_names` by this many.
+    /// How far the number of names may exceed `max_names`, counting only ended runs that are not retired yet.
     pub(crate) fn max_ended_names(&self) -> usize {
         if self.record.supports(Feature::Retirement) {
             self.max_names.max(MAX_UNRETIRED_ENDS * 16)
@@ -353,7 +354,7 @@ impl MachineConfig {
 }
 
 impl Env {
-    /// Whether runs may leave gossip now. An older release would resume a run that has left.
+    /// Whether runs may leave gossip now. All nodes must support it: an older release would resume a retired run.
     pub(crate) fn may_retire(&self) -> bool {
         let is_member =
             matches!(self.status.state, NodeState::Up | NodeState::Cordoned | NodeState::Draining);

@@ -80,11 +80,11 @@ impl Task {
             true => Purpose::Run,
             false => Purpose::Custody,
         };
-        // A failed run accepts no pause, so any pause is from before the failure, and is overridden. A retired run has
-        // forgotten its commands, but a departed node's gossip can bring one back.
+        // Write a `Run` command to override any pause, which must be from before the failure. A retired run always
+        // needs one: its commands are forgotten, but a departed node's gossip can bring a pause back.
         let was_retired =
             env.tombstone(&self.name).is_some_and(|it| it.run == run && !it.in_ledger);
-        // A flow's record shows each retry.
+        // A flow's record lists each retry, so a flow needs the command too.
         let is_logged = last.as_ref().is_some_and(|(header, _)| header.trail.is_some())
             && !self.is_in_ledger(env)
             && !self.is_cancelled(run);

@@ -29,14 +29,14 @@ pub(crate) struct Balance {
     /// The earliest end of the one-time rebalance: by then all tasks have run for `min_stay`, and gossip has the loads.
     lasts_until: Time,
     checked_since_move: usize,
-    /// The next round continues after this task.
+    /// The last task that was considered for a move. The next round continues after it.
     cursor: Option<Name>,
     /// The tasks that this node has placed on itself.
     pub own_placements: RecentPlacements,
 }
 
 impl Task {
-    /// The reply says only whether the move is attempted.
+    /// Handles a request to move the task to `node`. The reply says only whether the move is attempted.
     pub(crate) fn on_move_request(
         &mut self,
         env: &mut Env,
@@ -72,7 +72,7 @@ impl Task {
         let peer_session = env.members.live().find(|session| session.node == *node);
         let target = peer_session.or(here.then_some(&env.config.me)).cloned();
         let target = target.ok_or(CallError::NoNode(Refusal::NotUp))?;
-        // Check here, because the owner does not report why a move failed.
+        // Predict a refusal here, because the owner does not report why a move failed.
         let refusal = self
             .spec_of(current_run)
             .and_then(|spec| self.expected_refusal(env, &target, spec, None));
@@ -86,7 +86,7 @@ impl Task {
         Ok(current_run)
     }
 
-    /// There is no reply: the peer that got the request watches where the task runs.
+    /// Handles a move request that a peer forwarded. There is no reply: that peer watches where the task runs.
     pub(crate) fn on_forwarded_move(&mut self, env: &mut Env, run: RunId, to: SessionId) {
         if self.local.as_deref().is_some_and(|local| local.draft.run == run) {
             let _ = self.offer_only_to(env, to);
@@ -139,7 +139,7 @@ impl Task {
         }
     }
 
-    /// Offers the task to a node with clearly less load, not counting `moving` tasks here. False if there is none.
+    /// Offers the task to a node with clearly less load, given that `moving` tasks are leaving. False if there is none.
     fn offer_to_less_loaded(&mut self, env: &mut Env, moving: usize) -> bool {
         let Some(local) = &self.local else { return false };
         let (spec, version) = (local.spec.clone(), self.state_version(local));

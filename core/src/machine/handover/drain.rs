@@ -30,11 +30,11 @@ pub(crate) struct Drain {
     /// When the drain stopped waiting for steps to end.
     hurried_at: Option<Time>,
     is_finished: bool,
-    /// The disk has recorded that the drain is long, so a kill of this process counts against no task.
+    /// The drain has lasted `MIN_KILL_DELAY`, and the disk was told to blame no task if this process is killed.
     is_recorded_as_long: bool,
-    /// The unfinished task that the last search found. The next search starts there.
+    /// The task that the last search found to delay the drain. The next search starts there.
     task_cursor: Option<Name>,
-    /// The task that the last search found to still need this node's copy.
+    /// The task whose copy on this node the last search found still needed. The next search starts there.
     copy_cursor: Option<Name>,
     /// The earliest time of the next search for unfinished tasks.
     next_search_at: Time,
@@ -61,8 +61,7 @@ pub(crate) struct Goodbye {
     is_done: bool,
 }
 
-/// Once the budget is spent, a target gets only this long to answer, which leaves time to ask
-/// another.
+/// In a hurried drain, a peer gets only this long to answer, which leaves time to ask another.
 const HURRIED_ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
 /// The last node of a revision stays this long after it has given its tasks to the next revision.
 const ROLLOUT_WATCH_TIME: Duration = Duration::from_secs(1);
@@ -74,7 +73,7 @@ const MANY_NAMES: usize = 500;
 pub const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Drain {
-    /// Whether the drain can still afford to wait before it stops running tasks.
+    /// Whether the drain can still afford to wait: it is not hurried, and `finish_until` has not passed.
     pub(crate) fn has_time(&self, now: Time) -> bool {
         !self.is_hurried() && now < self.finish_until
     }
@@ -132,7 +131,7 @@ impl Task {
         }
     }
 
-    /// Withdraws this node's acceptance of an offer that the source has not decided yet (Rule 18).
+    /// Withdraws this node's acceptance of an offer whose source has not sent `Transferred` yet (Rule 18).
     fn withdraw_acceptance(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let (source, epoch) = (local.arrival.from.clone(), local.draft.epoch);
@@ -152,7 +151,7 @@ impl Task {
                 self.stop_now(env);
             }
             _ if local.is_claiming() => self.replicate_and_release(env),
-            // The target has the task already.
+            // The target has accepted the task, and `Transferred` is published.
             Activity::Transferring { .. } if env.has_live_target(local) => {}
             Activity::Kept(_)
             | Activity::Reconciling(_)
@@ -178,7 +177,7 @@ impl Task {
         }
     }
 
-    /// With `late`, the drain no longer waits for peers or the disk.
+    /// Whether the drain must wait for this task. With `late`, it no longer waits for peers or the disk.
     fn delays_drain(&self, env: &Env, late: bool) -> bool {
         let Some(local) = &self.local else { return false };
         match &local.activity {
@@ -221,7 +220,7 @@ impl Machine {
         if self.env.drain.is_some() {
             return;
         }
-        // Reserve the end of the budget, for the last step to end and the task to move.
+        // Reserve the end of the drain's time, for the last step to end and the task to move.
         let budget = deadline.since(self.env.now.at);
         let finish_until = deadline.back(self.env.config.timing.stop_grace.min(budget / 2));
         self.env.drain = Some(Drain {
@@ -313,8 +312,8 @@ impl Machine {
         if drain.is_finished || self.env.now.at < drain.next_search_at {
             return;
         }
-        // A hurried drain gives up once replicas have stopped acknowledging last states. An unacknowledged transfer to
-        // a live target is safe then, because the target has the state.
+        // A hurried drain stops waiting (`late`) once replicas have stopped acknowledging checkpoints. A transfer that
+        // a live target has not confirmed is safe to leave then, because the target has the state.
         let active =
             drain.hurried_at.map(|at| drain.last_ack_at.values().copied().fold(at, Time::max));
         let members = &self.env.members;
@@ -346,7 +345,7 @@ impl Machine {
             return;
         }
         let is_hurried = drain.is_hurried();
-        // A search that finds nothing visits all tasks, and each replaced copy would trigger another one.
+        // A search for unfinished tasks may visit all tasks, so do not repeat it after every event.
         if self.env.known.name_count > MANY_NAMES {
             self.env.search_again_in(TICK_INTERVAL);
         }
@@ -458,7 +457,7 @@ impl Env {
         self.drain.iter_mut().for_each(|drain| drain.next_search_at = self.now.at + pause);
     }
 
-    /// How long a step may take to end if no node takes its task: the rest of the budget, and at least `stop_grace`.
+    /// How long a step may take to end if no node takes its task: the drain's remaining time, at least `stop_grace`.
     pub(crate) fn release_grace(&self) -> Duration {
         let left = self.drain.as_ref().map(|drain| drain.deadline.since(self.now.at));
         left.unwrap_or_default().max(self.config.timing.stop_grace)
@@ -474,8 +473,8 @@ impl Env {
         self.drain.as_ref().is_some_and(|drain| drain.has_time(self.now.at))
     }
 
-    /// Whether this diskless node stays a moment longer, because only diskless nodes of other revisions remain and have
-    /// just taken tasks. If their build crashes, this node has the only states.
+    /// Whether this diskless node delays its exit because a node of another revision has just taken a task, and all
+    /// remaining peers are diskless and of other revisions. If their build crashes, this node has the only states.
     fn waits_for_new_revision(&self) -> bool {
         let revision = &self.config.record.revision;
         let outlasts = |peer: &Peer| {
@@ -525,7 +524,7 @@ impl Env {
         if hurried { wait.min(HURRIED_ANSWER_TIMEOUT) } else { wait }
     }
 
-    /// The extra time for a slow peer's answer. A drain caps it at 40% of its budget, to have time to ask another peer.
+    /// The extra time for a slow peer's answer. A drain caps it at 40% of its time limit, so it can ask another peer.
     pub(crate) fn extra_timeout(&self, peer: &SessionId) -> Duration {
         let most = self.drain.as_ref().map(|drain| drain.deadline.since(drain.began_at) / 5 * 2);
         self.members.extra_timeout(peer).min(most.unwrap_or(Duration::MAX))
@@ -549,8 +548,8 @@ impl Env {
         self.drain.is_some() && !self.config.durable && peer.linked && peer.is_live() && has_disk()
     }
 
-    /// Returns a test for the peers that may hold copies beyond this process's life. If there are too few, joining
-    /// peers count too: a platform may stop this node as soon as they are ready.
+    /// Returns a test for the peers that may hold copies after this process exits. If there are too few, joining peers
+    /// count too, because a platform may stop this node as soon as they are ready.
     pub(crate) fn replica_filter(&self) -> impl Fn(&Peer) -> bool {
         let holder_count =
             self.members.iter().filter(|(_, peer)| self.may_hold_copies(peer)).count();
@@ -596,7 +595,7 @@ impl Env {
         local.accepted_target().is_some_and(|to| !self.members.is_gone(to))
     }
 
-    /// Repeats the goodbye to a peer that has not acknowledged it. A second-hand report of the goodbye is not enough.
+    /// Repeats the goodbye to a peer that has not acknowledged it, even if another node may have told that peer.
     pub(crate) fn resend_goodbye(&mut self, peer: &SessionId) {
         let waits = |goodbye: &Goodbye| !goodbye.is_done && goodbye.awaited_peers.contains(peer);
         if self.goodbye.as_ref().is_some_and(waits) {

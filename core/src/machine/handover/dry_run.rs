@@ -53,12 +53,12 @@ struct DrainTargets<'a> {
     nodes: Vec<Candidate<'a>>,
     /// Task counts by node and limited kind. Peers do not publish their limits, so this node's are assumed.
     tasks_by_kind: BTreeMap<(&'a SessionId, &'a Kind), usize>,
-    /// The number of each node's tasks that wait, and so take none of its slots.
+    /// For each node, the number of its tasks that are waiting and so occupy no slot.
     slotless_counts: BTreeMap<&'a SessionId, u32>,
 }
 
 impl Machine {
-    /// Takes time linear in this node's tasks, or with [`ForecastDetail::Full`] in all tasks.
+    /// Predicts a drain. Takes time linear in this node's tasks, or with [`ForecastDetail::Full`] in all tasks.
     pub fn forecast_drain(&self, detail: ForecastDetail) -> DrainForecast {
         let env = &self.env;
         let nodes = |which: &dyn Fn(&Peer) -> bool| -> Vec<NodeId> {

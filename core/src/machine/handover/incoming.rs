@@ -68,7 +68,7 @@ impl Task {
         env.send(to, Message::OfferReply { name: self.name.clone(), epoch, result });
     }
 
-    /// Whether the source has decided the transfer. `None` unless this node has accepted that offer and still waits.
+    /// Whether the source has published `Transferred`. `None` unless this node is `Incoming` for that offer.
     fn transfer_decision(&self, source: &SessionId, epoch: Epoch) -> Option<bool> {
         let local = self.local.as_ref().filter(|local| local.draft.epoch == epoch)?;
         let Activity::Incoming { is_transferred: transferred, .. } = local.activity else {
@@ -89,7 +89,7 @@ impl Task {
         if env.status.state != NodeState::Up {
             return Some(Refusal::NotUp);
         }
-        // Only an outline of a newer release's claim is known here, which lacks the checkpoint to start from.
+        // The claim is from a newer release and only partly readable, so the checkpoint to start from is unknown.
         if claim.terms.mode == Mode::Unknown {
             return Some(Refusal::Incompatible);
         }
@@ -128,7 +128,7 @@ impl Task {
         details: &OfferDetails,
     ) {
         let &OfferDetails { epoch, is_idle: idle, cause, .. } = details;
-        // A count of failed attempts without a backoff names no step, so it may be outdated. Only a move keeps it.
+        // Failed attempts without a backoff may be those of an earlier step. Keep them only for `Cause::Moved`.
         let failed =
             source.failed_attempts.clone().filter(|it| it.delay.is_some() || cause == Cause::Moved);
         let keep = StoppedPhase::if_awaiting_resume(&source.phase);
@@ -153,7 +153,7 @@ impl Task {
             session: Some(from.clone()),
             ..PriorState::default()
         };
-        // A task that waits for `resume` is not taken out of parking by an offer.
+        // An offer must not unpark a task that waits for `resume`, so replace the cause `Unparked`.
         let cause = if keep.is_some() { Cause::Drain } else { cause };
         let arrival = Arrival {
             keep_as: keep,
@@ -223,7 +223,7 @@ impl Task {
             | Activity::Finding(_)
             | Activity::Releasing { .. } => {}
             _ if planted(Bug::StartedTwice) => self.take_ownership(env, final_checkpoint),
-            // Gossip has not shown this node's claim to the source yet.
+            // The source repeats `Transferred`, so it has not yet seen that this node took the task.
             _ => {
                 env.send(from, Message::Taken { name: self.name.clone(), epoch });
                 let mine = self.claims.get(&env.config.me).filter(|it| it.phase.is_settled_owner());
@@ -235,7 +235,7 @@ impl Task {
     fn take_ownership(&mut self, env: &mut Env, final_checkpoint: Option<Header>) {
         if let Some(local) = &mut self.local {
             if final_checkpoint.is_some() {
-                // The claim's replicas had earlier commits. Only the source is known to have the final checkpoint.
+                // The claim's replicas have only earlier commits. List the source, which has the final checkpoint.
                 let source = local.arrival.from.iter().map(|source| source.node.clone());
                 local.draft.replicas = source.collect();
             }
@@ -293,11 +293,11 @@ impl Task {
             |claim| matches!(&claim.phase, Phase::Transferred { to, .. } if *to == env.config.me),
         );
         if !*transferred {
-            // The source is gone without a decision, so this is an ordinary takeover, with this node first in line.
+            // The source is gone without publishing `Transferred`, so take the task over as after any crash.
             return self.claim_again(env, Cause::Crash, Purpose::Run);
         }
-        // The transfer was decided, but the final checkpoint may be missing. This is the one case in which a handover
-        // may continue from an earlier checkpoint (invariant H4).
+        // The source published `Transferred` before it went, but its final checkpoint may be missing. Only in this case
+        // may a handover continue from an earlier checkpoint (invariant H4).
         if self.checkpoints(run).next().is_none() {
             let what = "the previous owner is gone: continued from the best available checkpoint"
                 .to_owned();

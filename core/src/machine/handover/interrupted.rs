@@ -1,4 +1,4 @@
-//! Steps that drains interrupt. The count travels in the claim, so that a step that never gets to finish is reported.
+//! Counts in the claim how often drains interrupt a step, so that a step that never gets to finish is reported.
 
 use std::time::Duration;
 

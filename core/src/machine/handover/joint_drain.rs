@@ -22,7 +22,7 @@ impl Machine {
     pub fn stop_record(&self) -> StopRecord {
         let env = &self.env;
         let mut record = env.restart.own_status.record.clone();
-        // A node that still waits for its former peers has learned nothing since its last stop.
+        // A node that still waits for its former peers after a restart keeps the record of its previous stop.
         let Some(drain) = env.drain.as_ref().filter(|_| env.restart.own_status.is_current) else {
             return record;
         };

@@ -12,7 +12,7 @@ use crate::record::NodeState;
 const BUDGET_RESERVE: Duration = Duration::from_secs(2);
 
 impl Task {
-    /// Keeps an internal task running until [`Env::drain_internal_tasks`]. Returns whether it does.
+    /// Keeps an internal task running until [`Env::drain_internal_tasks`]. Returns whether its stop was deferred.
     pub(super) fn defer_internal_stop(&self, env: &mut Env) -> bool {
         let can_serve = |local: &Local| {
             local.spec.kind.is_internal() && matches!(local.activity, Activity::Running)
@@ -41,7 +41,7 @@ impl Env {
                 }))
     }
 
-    /// Lets the drain stop the internal tasks once the users' last steps are over. Returns whether there were any.
+    /// Lets the drain stop the internal tasks once users' tasks have stopped. Returns whether any stop was deferred.
     pub(crate) fn drain_internal_tasks(&mut self) -> bool {
         let is_due = self.drain.as_ref().is_some_and(|drain| !drain.stop_last_tasks.is_empty())
             && !self.awaits_user_tasks();

@@ -1,11 +1,13 @@
 //! Handovers: the owner moves a task to another node (Rule 18).
 //!
-//! `drain.rs`, `balance.rs` or `spreading.rs` decides to move a task. Start at `transfer.rs`, the source's side, where
-//! the task's `Activity` goes from `Running` through `Stopping` and `SendingCheckpoint` to `Transferring`. On the
-//! target's side, `incoming.rs`, it is `Incoming`. A task that no node takes is released (`release.rs`).
+//! Start at `Task::offer_to` in `transfer.rs`, the source's side, where the task's `Activity` goes from `Running`
+//! through `Stopping` and `SendingCheckpoint` to `Transferring`. On the target (`incoming.rs`) it is `Incoming`. A task
+//! that no node takes is `Releasing` until a replica has its state (`release.rs`).
 //!
-//! The other files mostly refine the drain: `pacing.rs` limits its offers, `replace_copies.rs` replaces the node's
-//! copies, `successor.rs` is the last node's wait for another, and `dry_run.rs` predicts the outcome.
+//! `drain.rs`, `balance.rs`, `spreading.rs` (after a full restart) and `newer_build.rs` decide to move tasks. The other
+//! files refine the drain: its offer rate (`pacing.rs`), its copies (`replace_copies.rs`, `postponed.rs`), the last
+//! nodes to stop (`successor.rs`, `joint_drain.rs`, `failures.rs`), its tasks' final steps (`last_steps.rs`,
+//! `interrupted.rs`), and its forecast (`dry_run.rs`).
 
 pub(crate) mod balance;
 pub(crate) mod drain;

@@ -11,13 +11,13 @@ use crate::placement::Candidate;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NewerBuild {
-    /// The task should move to this node.
+    /// The task should move to the given session.
     On(SessionId),
     /// The task is leaving this node already.
     Leaving,
     /// Each node of a newer build is full, is still joining, or has been tried.
     Busy,
-    /// The sender is too new for this node to know its build, or whether it takes tasks.
+    /// The sender has only just joined, so this node does not know its build yet, or whether it takes tasks.
     Unknown,
     /// The task stays, and the message is refused.
     None,

@@ -15,14 +15,14 @@ use crate::machine::task::Task;
 use crate::time::Time;
 use crate::window::DEFAULT_TRANSFERS;
 
-/// A working task is offered only while fewer answers than this are pending. Each pending answer lengthens the downtime
-/// of the tasks that have stopped.
+/// A busy task, one that does not mostly wait, is offered only while fewer answers than this are pending. Each pending
+/// answer lengthens the downtime of the tasks that have stopped.
 pub(crate) const MAX_WORKING_IN_FLIGHT: usize = 32;
 /// The limit of pending answers for a task that mostly waits, and for all tasks of a congested drain.
 pub(crate) const MAX_IN_FLIGHT: usize = 256;
 /// A drain is congested once offers have been unanswered for this long without a break.
 const CONGESTION_THRESHOLD: Duration = Duration::from_secs(1);
-/// A shorter time without unanswered offers, as between two batches, does not count as a break.
+/// Congestion is measured across pauses shorter than this, as occur between two batches of offers.
 const MIN_BREAK: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug, Default)]
@@ -41,7 +41,7 @@ pub(crate) struct Pacing {
     has_sent_commit_all: bool,
 }
 
-/// A task whose offer must wait. Working tasks sort first, and within each group the most recently active.
+/// A task whose offer must wait. Busy tasks sort before idle ones, and then the most recently active first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct DeferredOffer {
     is_idle: bool,
@@ -57,8 +57,8 @@ impl Pacing {
 }
 
 impl Drain {
-    /// Whether half of the budget is spent. Half of a short budget may not suffice to save all
-    /// states, so in the last `stop_grace` a drain is also late if its offers are behind schedule.
+    /// Whether half of the drain's time is spent, or its offers are behind schedule in the last `stop_grace`. The
+    /// second test is for short drains, where half of the time may not suffice to save all states.
     fn is_late(&self, now: Time, stop_grace: Duration) -> bool {
         let (spent, left) = (self.elapsed(now), self.time_left(now));
         let waiting = self.pacing.deferred.len() as u128;
@@ -95,7 +95,7 @@ impl Task {
         defers
     }
 
-    /// Must be called after each change to the task.
+    /// Updates the set of tasks that await their target's answer. Must be called after each change to the task.
     pub(crate) fn track_offer_in_flight(&self, env: &mut Env) {
         let Some(drain) = &mut env.drain else { return };
         if self.local.as_deref().is_some_and(Local::awaits_target) {
@@ -130,7 +130,7 @@ impl Env {
         }
         let is_wide = waits || pacing.congestion != Congestion::None;
         pacing.in_flight.len() < if is_wide { MAX_IN_FLIGHT } else { MAX_WORKING_IN_FLIGHT }
-            // No time is left to wait for each batch of offers to time out.
+            // A target is timing out, and the drain has no time left to wait for that, so lift the limit.
             || (!pacing.late_targets.is_empty() && !self.has_time_to_drain())
     }
 
@@ -158,8 +158,8 @@ impl Env {
         answered.map_or(sent, |at| sent.max(*at)) + self.extra_timeout(target)
     }
 
-    /// Tells all tasks to commit, once per drain, in case the process is killed. If offers queue, this waits a moment:
-    /// most tasks leave by then, and commits would only delay them.
+    /// Tells all tasks to commit, once per drain, in case the process is killed. If offers are deferred, this waits for
+    /// `CONGESTION_THRESHOLD`: most tasks leave by then, and commits would only delay them.
     pub(crate) fn commit_for_drain(&mut self) {
         let Some(drain) = &mut self.drain else { return };
         let elapsed = drain.elapsed(self.now.at);

@@ -11,12 +11,12 @@ use crate::machine::task::Task;
 use crate::members::Peer;
 use crate::time::Time;
 
-/// A drain that has moved no task for this long waits for steps, which leaves time for the copies.
+/// A drain that has moved no task for this long is waiting for steps to end, so postponed copies are sent.
 const STALL_THRESHOLD: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PostponedCopies {
-    /// The tasks that need other replicas.
+    /// The tasks whose checkpoints have yet to be copied to new replicas.
     pub names: BTreeSet<Name>,
     /// When the load of a draining node last fell.
     pub last_move_at: Time,
@@ -32,7 +32,7 @@ impl Task {
         postpones
     }
 
-    /// Whether the newest commit has as many holders as `targets`, and those that stay protect it equally well.
+    /// Whether the newest commit has as many reachable holders as `targets`, and those that stay are as well placed.
     fn has_equivalent_holders(&self, env: &Env, targets: &[SessionId]) -> bool {
         let Some(local) = self.local.as_deref().filter(|it| it.replicas.forced_commit.is_none())
         else {

@@ -31,7 +31,7 @@ impl Task {
         }
         let targets = self.replica_targets(env);
         let Some(local) = &self.local else { return };
-        // This node may have the only state of a task that was about to start here.
+        // A task that was about to start has no commit here yet, but this node may have its only checkpoint.
         let latest = if local.is_claiming() {
             self.newest_checkpoint(local)
         } else {
@@ -40,7 +40,7 @@ impl Task {
         let Some(latest) = latest.cloned() else {
             return self.release(env);
         };
-        // The replicas that an earlier owner has named may have only older states.
+        // Without a commit here, the listed replicas are an earlier owner's, and may have only older states.
         if targets.is_empty()
             || (local.latest.is_some() && self.is_last_commit_replicated(env, local))
         {
@@ -67,7 +67,7 @@ impl Task {
         self.deliver_checkpoint(env, latest);
     }
 
-    /// Whether a peer that stays has the last commit. In a joint drain, every replica needs it,
+    /// Whether a peer that stays has the last commit. If all nodes with disks drain together, every replica needs it,
     /// because any one of them may be the only one to return.
     fn is_last_commit_replicated(&self, env: &Env, local: &Local) -> bool {
         let has_failed = |to: &SessionId| {
@@ -81,7 +81,7 @@ impl Task {
             && self.lagging_replicas(env, local).iter().all(has_failed)
     }
 
-    /// Keeps the task, or lets its start continue, if a node that can take it may soon join. Returns whether it did.
+    /// Delays the release if a node that can take the task may soon join. Returns whether it did.
     fn keep_for_joiners(&mut self, env: &mut Env) -> bool {
         if !self.expects_target(env) {
             return false;
@@ -169,7 +169,7 @@ impl Task {
             // All chosen replicas have gone. Choose others.
             return self.replicate_and_release(env);
         }
-        // A replica that answers earlier checkpoints is only busy.
+        // Extend the wait for a replica that still acknowledges earlier checkpoints: it is busy, not dead.
         let answered = asked.iter().filter_map(|to| env.drain.as_ref()?.last_ack_at.get(to)).max();
         let is_queued = asked.iter().any(|to| env.backpressure.has_pending(to, &self.name));
         let busy_until = answered.filter(|_| is_queued).map(|at| *at + transfer_timeout(0));
@@ -184,7 +184,7 @@ impl Task {
         }
         let others = self.replica_targets(env);
         let open = |drain: &Drain| others.iter().any(|to| !drain.silent_peers.contains(to));
-        // While the budget lasts, a late replica is better than none.
+        // Until the drain is hurried, also ask again a replica that timed out but is still reachable.
         let lives = others.iter().any(|to| env.members.is_reachable(env.now.at, to));
         if env.drain.as_ref().is_some_and(|drain| open(drain) || (lives && !drain.is_hurried())) {
             self.replicate_and_release(env);

@@ -36,7 +36,7 @@ pub(crate) struct CopyReplacement {
     pass_began_at: Option<Time>,
 }
 
-/// Limits memory, because each copy is read whole.
+/// The most replacement copies sent at once. This limits memory, because each copy is read whole.
 const MAX_COPIES_IN_FLIGHT: usize = 64;
 const MAX_COPIES_IN_OVERLOAD: usize = 8;
 /// The time between two passes over this node's tasks.
@@ -53,8 +53,8 @@ impl Drain {
 }
 
 impl Task {
-    /// The owner's claim, or a later release by this node or naming it as a replica. An owner can leave before gossip
-    /// has spread its last claims, and its outdated claim would then hide that release.
+    /// The owner's claim or, if the owner is absent, a later release that is this node's or names it as a replica. An
+    /// owner can leave before gossip has spread its last claims, and its outdated claim would hide that release.
     fn current_claim(&self, env: &Env) -> Option<&Claim> {
         let (owner, me) = (self.claims.owner()?, &env.config.me);
         let is_absent = |peer: &Peer| peer.has_ended() || !peer.was_met();
@@ -77,8 +77,8 @@ impl Task {
         if replicas == 0 || peer_count == 0 {
             return false;
         }
-        // The owner may have died before it published the end. A lost output makes nothing run twice, so once there has
-        // been time to send copies, one live copy is enough.
+        // The owner may have died before it published the run's end, so a drain first aims for all copies of it. Later
+        // one live copy is enough, because a lost output makes nothing run twice.
         if self.run_with_output(env) == Some(owner.run) {
             let time = env.config.timing.convergence() * 2;
             let fresh = env
@@ -89,7 +89,7 @@ impl Task {
             return self.live_end_holder_count(env, owner.run) < wanted;
         }
         if owner.phase.holds_name() && owner.session != env.config.me {
-            // A checkpoint that does not descend from the claim's `floor` is unusable, and needs no replacement.
+            // A checkpoint that does not descend from `Claim::floor` can never be resumed, so it needs no replacement.
             return self.usable_checkpoint(owner).is_some_and(|best| {
                 env.staying_copy_count(owner) + self.replacement_holders(env, owner, best).count()
                     < (replicas + 1).min(peer_count)
@@ -102,8 +102,8 @@ impl Task {
             && !self.has_staying_replica(env, owner)
     }
 
-    /// Whether a replica of a released task stays. The claim names nodes, and no owner corrects it
-    /// when one of them restarts without its copy.
+    /// Whether a replica of a released task stays, and has not restarted lately. A restarted node may have lost its
+    /// copy, and a released task has no owner to correct the claim's list of replicas.
     fn has_staying_replica(&self, env: &Env, released: &Claim) -> bool {
         let since =
             self.rare.free_since.unwrap_or(env.now.at).back(env.config.timing.convergence());
@@ -187,7 +187,7 @@ impl Task {
         }
     }
 
-    /// At least `wanted` peers to which this draining node should send its copy (Rule 35).
+    /// Chooses the peers to which this draining node sends its copy: at least `wanted`, if available (Rule 35).
     fn replacement_targets(
         &self,
         env: &Env,
@@ -355,7 +355,7 @@ impl Machine {
         }
     }
 
-    /// Takes over the replication of the ends whose other holders may be dead.
+    /// Starts to replicate the ends of runs that too few live peers are known to have.
     fn replace_end_copies(&mut self) {
         let mut quota = MAX_COPIES_IN_FLIGHT;
         let is_open = |task: &Task| task.end.is_some() && task.end_copies().is_none();
@@ -375,8 +375,8 @@ impl Env {
             && !owner.replicas.contains(&session.node)
     }
 
-    /// The number of nodes that stay and have the state of a claim. The owner counts only once it has started: an owner
-    /// that is recovering or has released the task may lack the state.
+    /// The number of nodes that stay and have the task's state. The owner counts only once it has started, because an
+    /// owner that is recovering or has released the task may lack the state.
     fn staying_copy_count(&self, owner: &Claim) -> usize {
         let stays = |session: &SessionId| self.is_staying(session);
         let others = owner.replicas.iter().filter(|node| **node != owner.session.node);
@@ -386,7 +386,7 @@ impl Env {
         replicas.count() + usize::from(has && stays(&owner.session))
     }
 
-    /// A replica that drains counts too.
+    /// Whether any replica that the claim lists is still a member, even a draining one.
     fn has_present_replica(&self, owner: &Claim) -> bool {
         owner.replicas.iter().any(|node| self.members.session_of(node).is_some())
     }

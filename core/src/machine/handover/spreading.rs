@@ -17,14 +17,14 @@ use crate::placement::Candidate;
 use crate::record::{Load, NodeState};
 use crate::time::Time;
 
-/// A node that returns within this time gets its share.
+/// A node that returns within this time of the restart is given a share of the tasks.
 const SPREADING_WINDOW: Duration = Duration::from_secs(600);
 const MAX_CONCURRENT_MOVES: usize = 64;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Spreading {
     open_until: Time,
-    /// Passes stop at this time. A node that joins or a task that moves away extends it.
+    /// No tasks are offered after this time. It is extended when a node joins or a task moves away.
     active_until: Time,
     next_pass_at: Time,
     own_task_count: u32,
@@ -97,7 +97,7 @@ impl Machine {
     }
 }
 
-/// A task that has moved once may have to move again when a third node returns.
+/// Whether the task may be offered. One that has moved once may move again, when a third node returns.
 fn may_spread(local: &Local) -> bool {
     matches!(local.activity, Activity::Running)
         && matches!(local.arrival.cause, Cause::Boot | Cause::Moved)
@@ -123,7 +123,7 @@ impl Task {
         let mine = env.as_candidate(load(&env.config.me));
         let mut others = self.candidates(env, &spec, version, &BTreeSet::new());
         others.iter_mut().for_each(|it| it.load = load(it.session));
-        // In a deploy, the drains move the tasks.
+        // Skip nodes of other revisions: during a deploy, the drains move the tasks.
         let is_alike = |it: &Candidate<'_>| it.record.revision == mine.record.revision;
         others.retain(|it| is_alike(it) && mine.is_clearly_fuller(it));
         if others.is_empty() {

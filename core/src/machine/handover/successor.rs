@@ -1,5 +1,4 @@
-//! The last node keeps running the tasks that would end with it, until a successor comes or the
-//! drain's budget is spent (Rule 46).
+//! The last node keeps running the tasks that only it has, until another node joins or the drain times out (Rule 46).
 
 use crate::claim::Phase;
 use crate::io::{Cause, Notice};
@@ -10,13 +9,13 @@ use crate::machine::{Env, Machine};
 use crate::queue;
 
 impl Task {
-    /// Resumes a task that has stopped for a peer which then began to drain too. Returns whether it did.
+    /// Restarts a task that stopped for a handover, if no node remains to take it. Returns whether it did.
     pub(super) fn resume_if_no_successor(&mut self, env: &mut Env) -> bool {
         let Some(local) = self.local.as_deref() else { return false };
         let has_stopped_in_vain = local.handover.is_none()
             && match (&local.activity, local.phase()) {
                 (Activity::Kept(_), phase) => !phase.is_suspended(),
-                // A target that is gone may have started the task.
+                // Do not restart if the target is gone, because the task may have started there.
                 (Activity::Transferring { .. }, Phase::Transferred { to, .. }) => {
                     !env.members.is_gone(to)
                 }
@@ -38,7 +37,7 @@ impl Task {
 }
 
 impl Env {
-    /// Whether the drain may still wait, and no disk or peer would keep what this node has.
+    /// Whether the drain may still wait for a new node, and no disk or peer would keep this node's states.
     fn lacks_successor(&self) -> bool {
         self.config.rollout.waits_for_successor
             && !self.config.durable

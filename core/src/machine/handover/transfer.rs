@@ -26,12 +26,12 @@ use crate::message::{Message, Refusal};
 use crate::placement::Candidate;
 use crate::planted::{Bug, planted};
 
-/// A decision is resent at this interval. An offer that is unanswered for twice as long goes to the
-/// next node, or is repeated if there is none.
+/// `Transferred` is resent at this interval. An offer that is unanswered for twice as long goes to the next node, or is
+/// repeated if there is none.
 pub(crate) const RESEND_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Task {
-    /// Returns false if all suitable nodes have been tried.
+    /// Offers the task to the best node that has not been tried. Returns false if no offer was made.
     pub(crate) fn offer_to_best_node(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return false };
         let mut tried = local
@@ -50,7 +50,7 @@ impl Task {
         self.offer_to(env, to, tried)
     }
 
-    /// Returns false if the epochs are exhausted.
+    /// Offers the task to `to` under a new epoch. Returns false if there is no higher epoch, or no local claim.
     pub(crate) fn offer_to(
         &mut self,
         env: &mut Env,
@@ -110,8 +110,8 @@ impl Task {
             && self.candidates(env, &local.spec, version, &handover.tried_peers).is_empty()
     }
 
-    /// Raises the epoch above this node's offers: the open one, and those whose targets have released their claims. A
-    /// failure below such a release would not end the run (Rule 9).
+    /// Raises the claim's epoch above that of its open offer, and of any released claim of the run, such as a former
+    /// target's. A failure at a lower epoch than such a release would not end the run (Rule 9).
     pub(crate) fn outrank_offers(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         let is_release = |it: &&Claim| it.run == local.draft.run && it.phase == Phase::Released;
@@ -177,7 +177,7 @@ impl Task {
                         }
                     }
                     Activity::Kept(_) => self.send_final_checkpoint(env),
-                    // The target of a decided transfer is gone, and the next target has accepted.
+                    // `Transferred` named an earlier target that dropped out, and the next target has accepted.
                     Activity::Transferring { .. } => self.send_final_checkpoint(env),
                     _ => {}
                 }
@@ -220,7 +220,7 @@ impl Task {
         env.out.actions.push_back(Action::FreeTransferSlot(self.name.clone()));
         match local.activity {
             Activity::Transferring { .. } => {
-                // The transfer was decided, and its target is gone. Release the task for any node to take (Rule 18).
+                // `Transferred` is published, but its target dropped out. Release the task to any node (Rule 18).
                 self.replicate_and_release(env);
             }
             Activity::Running | Activity::Kept(_) | Activity::Stopping(StopReason::Transfer)
@@ -229,7 +229,7 @@ impl Task {
                 let grace = env.release_grace();
                 self.stop_for(env, StopReason::Release, grace);
             }
-            // The task stopped for a move that failed, so restart it. A task that is still stopping gets here later.
+            // The task stopped for a move that failed, so restart it. One that is still stopping is restarted later.
             Activity::Kept(_) if !local.phase().is_suspended() => {
                 self.claim_again(env, Cause::Unparked, Purpose::Run);
             }
@@ -237,8 +237,8 @@ impl Task {
         }
     }
 
-    /// Whether the drain should wait for a node that is joining, unchecked or expected soon. When a whole service is
-    /// replaced at once, there is no other. If so, sets an alarm to check again.
+    /// Whether the drain should wait for a target that is joining, has yet to pass its readiness check, or is expected
+    /// soon, as when all nodes are replaced at once. If so, sets an alarm to check again.
     pub(crate) fn expects_target(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return false };
         let version = local.state_version();
@@ -267,7 +267,7 @@ impl Task {
         let Some(local) = &mut self.local else { return };
         let Some(handover) = local.handover.as_deref().filter(|handover| handover.is_accepted)
         else {
-            // The offer failed while the step ended.
+            // No target has accepted: the offer failed while the task was stopping.
             let Some(phase) = local.activity.phase_as() else { return };
             local.activity = Activity::Kept(phase);
             let open = local.handover.is_some();
@@ -305,7 +305,7 @@ impl Task {
         }
     }
 
-    /// Drops a target that could not store the final checkpoint, because it would wait for that state in vain.
+    /// Drops a target that could not store the final checkpoint, because the transfer cannot complete without it.
     pub(crate) fn on_final_checkpoint_refused(&mut self, env: &mut Env, from: &SessionId) {
         let is_sending =
             |local: &Local| matches!(local.activity, Activity::SendingCheckpoint { .. });
@@ -325,7 +325,7 @@ impl Task {
         self.try_next_target(env);
     }
 
-    /// Writes `Transferred`, the single decision: this node never runs this epoch again, and the next is the target's.
+    /// Publishes `Transferred`: this node never runs this epoch again, and the offered epoch belongs to the target.
     fn decide_transfer(&mut self, env: &mut Env) {
         let now = env.now.at;
         let Some(local) = &mut self.local else { return };
@@ -370,7 +370,7 @@ impl Task {
             final_checkpoint: local.latest.as_deref().cloned(),
         };
         let (to, run) = (handover.to.clone(), local.draft.run);
-        // Send the claim too, because attempts may have failed since the offer.
+        // If the task is in a retry backoff, send the claim too: attempts may have failed since the offer.
         let has_backoff =
             |claim: &&Claim| claim.failed_attempts.as_ref().is_some_and(|it| it.delay.is_some());
         env.send_claims(&to, self.claims.get(&env.config.me).filter(has_backoff));
@@ -386,7 +386,7 @@ impl Task {
             if let Some(latest) =
                 local.latest.as_deref().cloned().filter(|_| planted(Bug::TransferredIgnored))
             {
-                // The planted bug restarts the task as if the source had forgotten its decision.
+                // A deliberate bug for tests: restart the task here, although this node has published `Transferred`.
                 let (phase, header, until) =
                     (HeldPhase::RECOVERING, Box::new(latest.clone()), env.now.at);
                 let failed = BTreeSet::new();
@@ -416,8 +416,8 @@ impl Task {
             Activity::Transferring { sent_at: sent, .. } => {
                 let sent = env.timeout_start(&to, *sent);
                 let theirs = self.claims.get(&to).filter(|c| c.epoch >= epoch);
-                // If the target released the task before it got the decision, try the next node. If only a datagram
-                // header implies the release, ask the target: it may have made a later claim.
+                // If the target released the task before it got `Transferred`, try the next node. If the release is
+                // only inferred from a datagram header, keep asking the target: it may have made a later claim.
                 let has_released = |c: &Claim| c.phase.is_free();
                 if let Some(theirs) = theirs.filter(|theirs| has_released(theirs)) {
                     if !env.known.claims.is_released(theirs) {
@@ -474,11 +474,11 @@ impl Task {
         }
     }
 
-    /// Counts the death of a target that never confirmed a decided transfer. The task may have started there and
-    /// crashed the process (Rule 28).
+    /// Counts against the task the death of a target that never confirmed `Transferred`. The task may have started
+    /// there and crashed the process (Rule 28).
     fn count_target_death(&mut self, env: &mut Env, to: &SessionId, epoch: Epoch) {
         let Some(local) = &self.local else { return };
-        // The target would not have run a paused, parked or suspect task, so that task did not crash it.
+        // The target would not have run a paused, parked or suspect task, so such a task did not crash it.
         let revision = env.record_of(to).map_or("", |record| record.revision.as_str());
         let is_kept = local.arrival.keep_as.as_ref().is_some_and(|keep| keep.waits_for_resume())
             || self.current_command() == RunCommand::Pause
@@ -505,7 +505,8 @@ impl Task {
             local.handover = None;
             local.activity = Activity::closed(phase);
             let (number, run) = (local.draft.number, local.draft.run);
-            // Not in a drain: the datagram header would overtake gossip, and peers would see a task without an owner.
+            // Announce the release in datagram headers, except in a drain: a header would overtake the gossip of the
+            // new claim, and peers would see a task without an owner.
             if env.drain.is_none() && env.own_claims.held.remove(number) {
                 env.note_released(number);
             }
@@ -558,7 +559,7 @@ impl Task {
     }
 }
 
-/// Whether a target has accepted the task, but has not started it. After a second offer it first settles its claim.
+/// Whether a target's phase shows a task that it has yet to start. `Claimed` occurs if it claims the task anew.
 const fn is_about_to_start(phase: &Phase) -> bool {
     matches!(phase, Phase::Incoming { .. } | Phase::Claimed)
 }

@@ -62,7 +62,7 @@ impl Task {
 
     /// Returns the crash count and the crash record for the claim that follows `top`, the run's highest claim.
     pub(crate) fn deaths_after_claim(&self, env: &Env, top: &Claim, cause: Cause) -> (u8, Deaths) {
-        // In an undecided handover, the source was the node that ran the task.
+        // This node's `Incoming` claim never ran the task, so use the claim of the handover's source.
         let source = match &top.phase {
             Phase::Incoming { from } if top.session == env.config.me => self.claims.get(from),
             _ => None,
@@ -98,10 +98,9 @@ impl Task {
         (strikes.max(deaths.count()), deaths)
     }
 
-    /// Reports the crashes that this node witnessed, for a claimant that knows them only from gossip. Gossip does not
-    /// show how long a step ran, and misses the last moments of a process.
-    /// Without the report, a task that only one node can run would always seem to have crashed at once, and would pass
-    /// every isolated retry.
+    /// Reports the crashes that this node witnessed to a claimant that knows them only from gossip, which lacks how
+    /// long a step ran and the last moments of a process. Without the report, a task that only one node can run would
+    /// always seem to have crashed at once, and would pass every isolated retry.
     pub(crate) fn crash_report(&self, env: &Env, asker: &Claim) -> Option<Testimony> {
         let top = self.claims.highest_of(asker.run)?;
         let gone = env.members.get(&top.session)?.gone;
@@ -155,7 +154,7 @@ impl Task {
         }
     }
 
-    /// `longest` is the task's longest lifetime in earlier crashes, in milliseconds.
+    /// Describes the death of the claim's process. `longest` is the task's longest lifetime in earlier crashes, in ms.
     fn death_record(&self, env: &Env, Claim { session, epoch, .. }: &Claim, longest: u64) -> Death {
         let now = env.now.at;
         let lived =
@@ -189,8 +188,8 @@ impl Task {
         self.wake_if_no_replicas(env);
     }
 
-    /// Resets the crash count of a task that was handed over with a state written after its last crash. A task that
-    /// serves messages in one long step never commits otherwise, and would collect the crashes of months.
+    /// Resets the crash count of a task that was handed over with a state written after its last crash. Otherwise a
+    /// task that serves messages in one long step, and so never commits, would add up unrelated crashes for ever.
     pub(super) fn forgive_after_handover(&mut self) {
         let Some(local) = self.local.as_deref_mut() else { return };
         let Some(state) = local.latest.as_deref() else { return };
@@ -255,7 +254,7 @@ impl Env {
             .min_survival_time(transfer_timeout(len), revision_hash(&self.config.record.revision))
     }
 
-    /// Whether an immediate crash would be counted against the task. Until then, a node with a disk does not start it.
+    /// Whether an immediate crash would be counted against the task. A node with a disk starts it only once this holds.
     pub(crate) fn would_count_crash(&self, local: &Local) -> bool {
         let known_elsewhere = local.draft.strikes == 0 && self.staying_peer_count() > 0;
         !self.config.durable || local.loop_state.is_start_recorded || known_elsewhere
@@ -267,7 +266,7 @@ impl Env {
             self.isolated_retries.on_peers.get(session).is_some_and(|(_, tried)| tried != name);
         let blocking = self.members.get(session).map(|peer| &peer.blocking);
         let others_block = blocking.is_some_and(|by| !by.is_empty() && !by.contains(name));
-        // A waiting suspect does not run. Any other task runs beside the retry, and may be a second poison task.
+        // A suspect that awaits its turn was not running. Any other task was, and may be a second poison task.
         let waits = retries_other_task
             && claim.strikes >= SUSPECT_THRESHOLD
             && claim.phase != Phase::Running;

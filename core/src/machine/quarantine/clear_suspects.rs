@@ -36,7 +36,7 @@ impl Machine {
     }
 
     fn clear_suspects(&mut self, poison_tasks: &[&Deaths]) {
-        // A second poison task among the suspects would crash two more processes. Without a disk, a third must survive.
+        // A second poison task among the suspects would crash two more nodes, so a diskless node needs two peers.
         let is_safe = self.env.config.durable
             || self.env.staying_peer_count() >= usize::from(SUSPECT_THRESHOLD);
         if poison_tasks.is_empty() || self.env.isolated_retries.queued.is_empty() || !is_safe {
@@ -78,7 +78,7 @@ impl Task {
     fn clear_suspect(&mut self, env: &mut Env, poison_tasks: &[&Deaths]) {
         let is_suspect = self.is_suspect(env);
         let Some(local) = self.local.as_deref_mut() else { return };
-        // Without a disk, quick isolated retries get time first: they find a second poison task with only one crash.
+        // A diskless node waits first, so that short isolated retries can find a second poison task with one crash.
         let since = local.parking.as_ref().and_then(|parking| parking.since);
         let has_waited = since
             .is_some_and(|since| env.now.at.since(since) >= env.config.timing.silence_floor / 2);

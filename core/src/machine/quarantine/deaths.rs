@@ -99,8 +99,8 @@ pub enum CrashStatus {
     Quarantined,
 }
 
-/// The deaths that count against a task. Two records of one run can be merged in any order.
-/// Builds without this record still count crashes (the claim's field `x`), and quarantine a task at its fourth start.
+/// The deaths that count against a task. Two records of one run can be merged in any order. Releases without this
+/// record still count crashes (`Claim::strikes`), and quarantine a task at its fourth start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deaths {
     /// Deaths under epochs below this one are dropped: the task has since made progress, or was resumed.
@@ -319,9 +319,8 @@ impl Deaths {
     }
 
     /// Gives a task that is quarantined under `epoch` another isolated retry. Its deaths no longer count, but stay
-    /// listed to explain its neighbours' deaths if it crashes again.
-    /// The task stays a suspect on any node, or it would start elsewhere without isolation and crash three more
-    /// processes.
+    /// listed to explain other tasks' deaths if it crashes again. The task stays a suspect on any node, or it would
+    /// start elsewhere without isolation and crash three more processes.
     pub fn lift_quarantine(&mut self, epoch: Epoch) {
         self.uncounted_below = self.uncounted_below.max(epoch);
         self.by_revision

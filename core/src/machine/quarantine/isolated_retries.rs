@@ -16,7 +16,7 @@ use crate::members::Peer;
 use crate::record::NodeState;
 use crate::time::Time;
 
-/// At this many deaths in a run's life, and at each doubling, the log names the tasks with the most deaths.
+/// When a run's total of deaths reaches this number, or doubles from it, a warning names the worst-hit tasks.
 const DEATHS_BEFORE_WARNING: u16 = 5;
 /// The warning about frequent deaths is left out if it would name more tasks than this.
 const MAX_TASKS_IN_WARNING: usize = 3;
@@ -30,7 +30,7 @@ pub(crate) struct IsolatedRetries {
     pub(super) current_task: Option<Name>,
     /// When the suspect that started last is expected to crash this process. `None` if no other may overlap with it.
     pub(super) expected_crash_at: Option<Time>,
-    /// Suspects that started during another's isolated retry, each with the time at which its own begins.
+    /// Suspects that started during another task's isolated retry, each with the time at which its own retry begins.
     pub(super) early_starters: VecDeque<(Name, Time)>,
     /// The suspects that are parked here until their isolated retry.
     pub(super) queued: BTreeSet<Name>,
@@ -174,10 +174,10 @@ impl Task {
 
     /// Checks a starting task's total of deaths: a task may advance a few steps in each process and still crash it.
     pub(super) fn check_total_deaths(&mut self, env: &mut Env) {
-        // Check whether this node's isolated retry is still needed.
+        // This start may make the current isolated retry unnecessary, so evaluate that task again.
         env.agenda.dirty.extend(env.isolated_retries.current_task.clone());
         let all = self.local.as_deref().map_or(0, |local| local.draft.deaths.total());
-        // Warn at each doubling, because the process that warns next does not know of earlier warnings.
+        // Warn only when the total doubles. This limits warnings without any record of those by earlier processes.
         if all.is_multiple_of(DEATHS_BEFORE_WARNING)
             && (all / DEATHS_BEFORE_WARNING).is_power_of_two()
         {
@@ -224,7 +224,7 @@ impl Task {
         }
         let until = local.loop_state.woke_at + local.draft.deaths.retry_duration();
         let until = self.blame.retry_deadline.map_or(until, |deadline| until.min(deadline));
-        // The task was a suspect only for lack of peers. Tasks with the same crash count now start beside it.
+        // End the retry early if the task was a suspect only because few peers were left, and no longer is one.
         let is_pointless = local.draft.strikes > 0
             && !local.draft.deaths.is_retry_waived()
             && self.crash_status(env) == CrashStatus::Normal;
@@ -272,8 +272,8 @@ impl Task {
 }
 
 impl Machine {
-    /// Warns of the tasks with clearly more deaths than the rest. There may be several, since bystanders move with the
-    /// faulty task. They are not quarantined: they make progress, and a long step is also hit by every external kill.
+    /// Warns of the tasks with clearly more deaths than the rest, which may include innocent ones that moved with the
+    /// faulty task. None is quarantined: they make progress, and a long step is also hit by every external kill.
     pub(super) fn warn_of_frequent_deaths(&mut self) {
         let Some(most) = self.env.isolated_retries.deaths_to_report.take() else { return };
         let is_near = |claim: &Claim| claim.deaths.total() > most / 4 * 3;
@@ -366,7 +366,7 @@ impl Env {
     /// Whether more nodes have just died than one poison task explains, and at most one peer is left. A task with a
     /// single crash could then crash the last node. A node with a data directory takes that risk.
     fn is_cluster_collapsing(&self) -> bool {
-        // A node that joins learns of all earlier crashes at once, without their times.
+        // Count only nodes that this node has met: on joining, it learns of all earlier crashes as if they were new.
         let was_met = |node: &NodeId| {
             self.members.iter().any(|(session, peer)| session.node == *node && peer.was_met())
         };

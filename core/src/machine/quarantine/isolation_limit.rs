@@ -8,8 +8,7 @@ use crate::machine::task::Task;
 use crate::mode::Mode;
 use crate::planted::{Bug, planted};
 
-/// Isolated retries end this long after a crash. The remaining suspects have one more second to
-/// start.
+/// Isolated retries end this long after a crash, which leaves the remaining suspects one second to start.
 const MAX_ISOLATION_TIME: Duration = Duration::from_secs(29);
 
 impl Task {
@@ -18,7 +17,7 @@ impl Task {
     pub(super) fn is_too_late_for_retry(&mut self, env: &mut Env) -> bool {
         let Some(local) = self.local.as_deref() else { return false };
         let deaths = &local.draft.deaths;
-        // Losing the only copy of every task's state is worse than a wait, which the operator can see.
+        // A crash of the last node would lose every task's state. Waiting is better, and the operator can see it.
         let is_too_risky = env.is_last_survivor() && deaths.have_similar_lifetimes();
         if is_too_risky || local.draft.is_likely_poison() || planted(Bug::BystandersWait) {
             self.blame.retry_deadline = None;
@@ -27,7 +26,7 @@ impl Task {
         let now = env.now.at;
         let crashed = local.arrival.from.as_ref().and_then(|from| env.died_at(from));
         let elapsed = crashed.map_or(Duration::ZERO, |crashed| now.since(crashed));
-        // A takeover after silence comes late, so leave some time to find a task that crashes at once.
+        // A takeover from a silent node comes late, so always leave some time to find a task that crashes at once.
         let left = MAX_ISOLATION_TIME.saturating_sub(elapsed).max(MAX_ISOLATION_TIME / 3);
         let last_start =
             self.blame.retry_deadline.get_or_insert(now + left).back(deaths.min_retry_duration());

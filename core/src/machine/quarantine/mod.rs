@@ -1,9 +1,9 @@
 //! Poison tasks: tasks that crash their process (Rule 28).
 //!
 //! A crash counts against each task that was in a step (`blame.rs`, `waits.rs`). A task with repeated crashes is a
-//! suspect, and gets an *isolated retry*: a node tests one suspect at a time (`isolated_retries.rs`, `overlap.rs`). If
-//! the process crashes then, the task is quarantined, and the other suspects resume (`clear_suspects.rs`).
-//! `CrashStatus` lists these states, and `Deaths` is the crash record in a claim.
+//! suspect, and gets an *isolated retry*: a node tests one suspect at a time (`isolated_retries.rs`, `overlap.rs`), for
+//! a limited time (`isolation_limit.rs`). If the process crashes then, the task is quarantined, and the other suspects
+//! resume (`clear_suspects.rs`). `deaths.rs` has these states (`CrashStatus`) and a claim's crash record (`Deaths`).
 //!
 //! Start at `Task::isolate_if_needed`. The rule's state is private to this folder: other rules use the methods below,
 //! count crashes through `blame.rs`, and report waits to `waits.rs`.
@@ -74,7 +74,7 @@ impl Task {
         env.notify(Notice::Quarantined { name: self.name.clone(), why });
     }
 
-    /// Restarts the task's running time: time spent waiting for the external store does not show that it is harmless.
+    /// Resets the task's start time, because time spent waiting for the external store does not show it is harmless.
     pub(super) fn on_row_granted(&mut self, env: &Env) {
         self.edit_local(|local| local.loop_state.started_at = env.now.at);
     }
@@ -93,7 +93,7 @@ impl Task {
         waits
     }
 
-    /// A suspect that resumes without its isolated retry needs none until its next crash.
+    /// Removes the task from the retry queue. A suspect that starts normally needs no retry until its next crash.
     pub(super) fn dequeue_suspect(&mut self, env: &mut Env, purpose: Purpose) {
         env.isolated_retries.queued.remove(&self.name);
         if purpose == Purpose::Run && self.is_suspect(env) {
@@ -114,7 +114,7 @@ impl Machine {
         self.warn_of_frequent_deaths();
     }
 
-    /// Returns whether an isolated retry had ended.
+    /// Tries to start the next suspect if an isolated retry has just ended. Returns whether one had.
     pub(super) fn start_suspect_if_due(&mut self) -> bool {
         let is_due = std::mem::take(&mut self.env.isolated_retries.is_next_due);
         if is_due {

@@ -1,6 +1,6 @@
 //! Tasks that wait are not blamed for a crash (Rule 28).
 //!
-//! A task can wake and crash its process before gossip says that it woke. So a claim says `resting` only if the task
+//! A task can wake and crash its process before gossip says that it woke. So a claim sets `is_waiting` only if the task
 //! notifies a replica before it leaves its wait. That costs a round trip, which only tasks with a crash against them
 //! pay: the first crash counts against every task, and delays none.
 
@@ -39,7 +39,7 @@ impl Task {
         }
         (local.loop_state.woke_at, local.loop_state.progressed_at) = (env.now.at, env.now.at);
         self.blame.retry_deadline = None;
-        // An isolated retry at the task's start cannot find a crash that a message causes.
+        // A message may cause the crash, and the retry at the task's start got none. So retry in isolation on waking.
         let begins_retry = self.needs_retry_when_awake()
             && env.isolated_retries.current_task.is_none()
             && env.may_begin_isolated_retry();
