@@ -40,7 +40,7 @@ impl Task {
         let only = self.branches.get(&claim.run).and_then(Branches::single);
         answer.only_copy_hash =
             only.filter(|header| self.is_stored(header)).map(Header::short_hash);
-        // List the inactive claims that outrank or end the asker's claim. Live claimants answer for themselves.
+        // List the inactive claims that outrank the asker's claim or end its run. Live claimants answer for themselves.
         answer.known_claims = (self.claims.iter())
             .filter(|known| known.session != claim.session)
             .filter(|known| !known.phase.holds_name() || env.is_void(known))
@@ -51,7 +51,7 @@ impl Task {
             .collect();
         answer.deaths = self.deaths_on_disk(spec.run);
         self.learn_spec(env, spec);
-        // Store the claim as if gossiped. The asker also stays in `askers`: later claimants may not see its claim yet.
+        // Merge the claim as if gossip had brought it. `askers` is still needed: later claimants may not see the claim.
         let (asker, run) = (claim.session.clone(), claim.run);
         self.merge_claim(env, claim);
         self.send_command_to_next_owner(env, &asker, run);
@@ -76,14 +76,14 @@ impl Task {
             && self.claims.owner().is_some_and(is_unsaved)
             && let Some(spec) = self.spec_of(run).cloned()
         {
-            // The empty entry makes the clean-up remove the stored run, as it does for checkpoints.
+            // The clean-up of checkpoints only visits runs in `branches`, so add an empty entry for the stored run.
             self.branches.entry(run).or_default();
             let desired = self.command_of(run).cloned();
             env.push(Action::StoreRun { spec, desired, deaths: Default::default() });
         }
     }
 
-    /// Remembers the asker, and returns the other sessions that it must ask too.
+    /// Remembers the asking session, and returns the name's other askers and claimants, which it must ask too.
     fn remember_asker(&mut self, env: &mut Env, claim: &Claim) -> Vec<SessionId> {
         if self.rare.askers.is_empty() && !env.has_name_capacity(env.known.record_count) {
             return Vec::new();
@@ -106,7 +106,7 @@ impl Task {
         if let Some(end) = self.end_covering(env, claim) {
             return (Verdict::Held(Box::new(end.clone())), None);
         }
-        // A run found on disk is outdated if it has ended, or the external store gave it a higher number.
+        // A run found on disk is outdated if the claim has a higher run number, and a checkpoint or the same UUID.
         let is_outdated = |run: RunId| {
             claim.run.number > run.number && (claim.checkpointed || claim.run.uuid == run.uuid)
         };
@@ -123,7 +123,7 @@ impl Task {
             Activity::Settling(_) if claim.yields_to(mine) => held(),
             Activity::Settling(_) if mine.outranks(claim) && !mine.yields_to(claim) => held(),
             Activity::Settling(_) => (Verdict::Yields, Some(claim.clone())),
-            // A handover's source answers for the task until the target runs it or is gone.
+            // The source of a handover reports the name as held to all but the target, unless the target is gone.
             Activity::Transferring { .. } => match &local.handover {
                 Some(hand) if hand.to != claim.session && !env.members.is_gone(&hand.to) => {
                     match self.claims.get(&hand.to) {

@@ -24,7 +24,7 @@ pub(crate) struct Boot {
     last_return_at: Time,
     up_since: Option<Time>,
     has_sent_found: bool,
-    /// When the peers were last asked whether they still wait for a former member.
+    /// When the peers were last asked whether they still wait for a node of their saved member lists.
     asked_peers_at: Time,
     /// The latest answers of the seeds, while the node waits for its cluster.
     pub(crate) seed_answers: Vec<SeedAnswer>,
@@ -37,7 +37,7 @@ impl Boot {
         self.up_since
     }
 
-    /// The former members that have not returned, each with the time at which the wait began.
+    /// The nodes of the saved member list that have not returned, each with the time at which the wait began.
     pub(crate) fn missing_nodes(&self) -> impl Iterator<Item = (NodeId, Time)> {
         let since = self.up_since.unwrap_or_default();
         self.missing_nodes.iter().map(move |node| (node.clone(), since))
@@ -52,14 +52,14 @@ impl Boot {
         self.starts_cordoned = on;
     }
 
-    /// Ends the joining of a node that must stop before it is up, so that it can still hand over the runs on its disk.
+    /// Treats a node that is stopped while joining as up, so that it can still hand over the runs on its disk.
     pub(crate) fn skip_joining(&mut self, now: Time) {
         if self.up_since.is_none() {
             (self.up_since, self.last_return_at) = (Some(now), now);
         }
     }
 
-    /// How well this node knows the names from before its start. After being up for `timeout`, it knows them all.
+    /// How well this node knows the task names from before its start. Once up for `timeout`, it counts as knowing all.
     pub(crate) fn name_history(&self, now: Time, timeout: Duration) -> NameHistory {
         let is_new = self.up_since.is_none_or(|up| now.since(up) < timeout);
         match self.missing_nodes.is_empty() {
@@ -117,7 +117,7 @@ impl Machine {
                 })
                 && waited >= timing.gossip_interval
         } else if self.env.config.rollout.waits_for_cluster {
-            // The seeds list this node alone.
+            // The seeds list no other node, so there is none to wait for.
             true
         } else {
             match self.env.config.has_seeds {
@@ -151,7 +151,7 @@ impl Machine {
             members.get(session).is_some_and(|it| it.has_synced && it.gone.is_none())
         };
         let is_alone = !members.iter().any(|(_, peer)| peer.gone.is_none());
-        // The modes that fence promise not to run alone, unless this node is the only voter.
+        // In a mode with self-fencing, a node must not run alone, unless it is the only voter.
         let is_only_voter = config.voters.quorum() == 1 && config.voters.contains(&config.me.node);
         let may_found = seeds::may_found_cluster(&boot.seed_answers, has_met)
             && (!is_alone || fencing.may_run_alone() || is_only_voter);
@@ -166,7 +166,7 @@ impl Machine {
         self.finish_joining();
     }
 
-    /// Claims the runs found on disk, once the former members, which may have newer states, are back or overdue.
+    /// Claims the runs found on disk once the former members, which may have newer states, return or time out.
     pub(crate) fn tick_found_runs(&mut self) {
         let Some(up_since) = self.env.boot.up_since else { return };
         let now = self.env.now.at;
@@ -193,8 +193,8 @@ impl Machine {
         }
     }
 
-    /// Asks the peers again about new claims that wait only because a peer reported a former member missing. That
-    /// member may be back, and each waiting claim takes a slot.
+    /// Asks the peers again about claims that cannot settle only because a peer was waiting for a former member to
+    /// return. That member may be back by now, and each waiting claim occupies a slot.
     fn recheck_delayed_claims(&mut self, up_since: Time) {
         let (now, timing, boot) = (self.env.now.at, &self.env.config.timing, &mut self.env.boot);
         if boot.name_history(now, timing.boot_wait) != NameHistory::Unknown
@@ -229,16 +229,16 @@ impl Env {
         let Some(up_since) = self.boot.up_since else { return false };
         let (now, timing) = (self.now.at, &self.config.timing);
         let are_back = self.boot.missing_nodes.is_empty();
-        // After a planned stop, `restart.rs` waits for the nodes that matter, so `boot_wait` suffices here.
+        // After a planned stop, `restart.rs` waits for the nodes that stopped last, so `boot_wait` suffices here.
         let may_be_isolated =
             !(are_back || self.members.is_connected(now) || self.config.last_stop.is_planned);
         let timeout = if may_be_isolated { timing.alone_after } else { timing.boot_wait };
-        // Wait one extra gossip interval, so that the last node's knowledge has arrived too.
+        // Wait two gossip intervals after the last node's return, so that its claims have arrived too.
         let settled = now.since(self.boot.last_return_at) >= timing.gossip_interval * 2;
         (are_back && settled) || now.since(up_since) >= timeout
     }
 
-    /// Whether a drain must hand over the found runs now, without waiting for further nodes.
+    /// Whether this node drains and is short of time, so that it hands over the runs on its disk without waiting.
     pub(crate) fn is_drain_out_of_time(&self) -> bool {
         self.status.state == NodeState::Draining && !self.has_time_to_drain()
     }

@@ -28,7 +28,7 @@ impl Task {
         }
     }
 
-    /// Whether the run was neither found on a disk nor claimed by another session.
+    /// Whether no unclaimed run of the name was found on a disk, and no other session has claimed this run.
     fn is_new_run(&self, env: &Env, spec: &Spec) -> bool {
         let mut claims = self.claims.iter().filter(|claim| claim.run == spec.run);
         self.unclaimed_found_run().is_none() && claims.all(|claim| claim.session == env.config.me)

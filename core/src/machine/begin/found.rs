@@ -25,9 +25,9 @@ pub(crate) struct FoundRun {
     pub spec: Spec,
     /// The best checkpoint that this node's disk had at the start.
     pub best_position: Option<Position>,
-    /// When to ask the run's owner whether its state contains the checkpoint `best`.
+    /// When to next ask the run's owner whether its state contains the checkpoint at `best_position`.
     pub next_compare_at: Time,
-    /// The newest checkpoint that a planned stop has left on any disk. Older ones may lack confirmed work (Rule 20).
+    /// The run must resume from this checkpoint or a descendant: older ones may lack confirmed work (Rule 20).
     pub floor: Option<Ancestor>,
     location: FoundAt,
     /// The peers that have found a run of the name on their disks: that run, and its best checkpoint there.
@@ -73,7 +73,7 @@ impl Task {
         let end = end.filter(|_| !planted(Bug::EndForgotten));
         let damaged = stored.has_damaged && stored.checkpoints.is_empty();
         for header in stored.checkpoints {
-            // Some build reads this version, and a rollback may bring it back, even if all nodes were replaced at once.
+            // Count the build that wrote this version as a recent reader, because a rollback may bring that build back.
             let read = Versions { oldest: 0, newest: header.state_version };
             env.versions.readers.observe(env.now.at, &header.kind, read);
             self.claims.raise_epoch(header.position.epoch);
@@ -132,7 +132,7 @@ impl Task {
         env.push(Action::FoundOnDisk { name: self.name.clone(), run, best });
     }
 
-    /// Keeps a found run from resuming from a state that lacks the newest of these checkpoints.
+    /// Raises `FoundRun::floor`, so that the run resumes only from the newest readable of `headers`, or a descendant.
     pub(crate) fn raise_found_floor(&mut self, env: &Env, headers: &[Header]) {
         let needs_disks = self.was_found_without_store(env);
         let Some(found) = self.found_on_disk.as_deref_mut().filter(|_| needs_disks) else { return };
@@ -160,7 +160,7 @@ impl Task {
         self.learn_spec(env, spec);
     }
 
-    /// Handles a run that a peer has found on its disk. The two nodes compete only if the name was found here too.
+    /// Handles a run that a peer has found on its disk. The two compete only if this node has a found run too.
     pub(crate) fn on_peer_found_run(
         &mut self,
         env: &mut Env,
@@ -173,7 +173,7 @@ impl Task {
         if !self.is_in_use() && env.has_name_capacity(env.known.record_count) {
             self.rare.askers.insert(from.clone());
         }
-        // Evaluate the task to publish its end or its newer owner, so that the finder does not restart its stale copy.
+        // Evaluating the task publishes its end or current owner, so that the peer does not restart its stale copy.
         env.agenda.dirty.insert(self.name.clone());
         if let Some(found) = self.found_on_disk.as_mut().filter(|_| env.members.get(from).is_some())
         {
@@ -188,7 +188,7 @@ impl Task {
         }
     }
 
-    /// Remembers a run if it is newer than any found so far. Returns whether it is.
+    /// Records a run that was found on a disk, unless it or a later run is recorded already. Returns whether it did.
     fn note_found_run(&mut self, env: &mut Env, spec: &Spec, location: FoundAt) -> bool {
         if self.found_run() >= Some(spec.run) {
             return false;
@@ -216,7 +216,7 @@ impl Task {
     pub(crate) fn claim_found_run(&mut self, env: &mut Env, since: Time) {
         let Some(found) = self.found_on_disk.as_deref() else { return };
         if self.is_taken_or_ended(&found.spec) || self.active_local().is_some() {
-            // The run has an owner, or the ordinary takeover rules apply. The local files only count as a replica.
+            // The run has ended or is claimed, so ordinary takeover rules apply. The local files are a replica.
             return self.yield_found_run(env);
         }
         let since = match self.was_found_without_store(env) {
@@ -278,7 +278,7 @@ impl Task {
     /// Whether some node has claimed or ended the found run, or has begun a later run. A later run that is still
     /// settling, or has withdrawn, does not count.
     fn is_taken_or_ended(&self, found: &Spec) -> bool {
-        // A failure does not count if the run was retried since: it may come from an older disk.
+        // Ignore the claim of a failure if the run was retried since. Such a claim may come from an outdated disk.
         let continues = |c: &Claim| {
             (c.run == found.run && !self.has_passed_failure(c))
                 || (c.run > found.run && c.is_established())
@@ -293,7 +293,7 @@ impl Task {
         Some(&self.found_on_disk.as_ref()?.spec).filter(|spec| !self.is_taken_or_ended(spec))
     }
 
-    /// Whether a found run outranks `claim`, which is then unsettled, withdrawn, or an earlier run's end.
+    /// Whether an unclaimed run found on disk takes precedence over an unsettled or withdrawn claim, or an earlier end.
     pub(crate) fn found_run_outranks(&self, claim: &Claim) -> bool {
         self.unclaimed_found_run().is_some_and(|it| match claim.is_established() {
             true => claim.phase.is_terminal() && claim.run.number < it.run.number,

@@ -1,5 +1,5 @@
-//! A start depends on the last run of its name, and gossip may not have brought the latest news of
-//! that run. This file chooses the peers that the caller's node asks first (Rule 8).
+//! Whether a call joins a run or starts one depends on the name's last run, and gossip about that run may be late. This
+//! file chooses the peers that the caller's node asks first (Rule 8).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,9 +35,9 @@ pub struct LastRun {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Intent {
-    /// Claim the name. The peers that the claimant asks report a live run, but may not report a retired one.
+    /// Claim the name. Settling the claim reveals a live run, but may miss a retired one.
     Claim,
-    /// Promise a run that starts later, unless the name has one.
+    /// Enqueue a run, unless the name has a live or retained run.
     Enqueue,
     /// Join a live run, or start the next one if the last is over.
     RunAgain,
@@ -46,7 +46,7 @@ pub enum Intent {
 /// Signs that a peer knows of ended runs that this node has missed. Each entry has its expiry time.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MissedEnds {
-    /// Peers that have just become reachable, and have yet to offer their archives.
+    /// Peers that have just become reachable, and have yet to offer their archives of ended runs.
     peers: BTreeMap<SessionId, Time>,
     /// Names whose last claim a peer has retracted before any tombstone arrived.
     names: BTreeMap<Name, (SessionId, Time)>,
@@ -69,8 +69,8 @@ impl Env {
 }
 
 impl Task {
-    /// Notes that a tombstone may be on its way. After a partition, datagrams recover before links do, so a claim's
-    /// retraction can arrive first.
+    /// Notes that the tombstone for a retracted claim may still be on its way. After a partition, gossip datagrams
+    /// recover before links do, so the retraction can overtake the tombstone.
     pub(crate) fn expect_tombstone(&self, env: &mut Env, retracted: &Claim) {
         if self.claims.is_empty()
             && !retracted.output_expired
@@ -114,7 +114,7 @@ impl Machine {
     }
 
     /// The peers whose [last run](Self::last_run) of a name could change the outcome of a call.
-    /// A peer whose link or record is about to arrive is among them.
+    /// This includes peers that are still connecting, or whose node record has yet to arrive.
     pub fn peers_to_consult(&self, name: &Name, intent: Intent) -> BTreeSet<&SessionId> {
         let (env, last) = (&self.env, self.last_run(name));
         if intent != Intent::RunAgain && last.as_ref().is_some_and(|it| !it.is_expired) {

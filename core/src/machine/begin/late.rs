@@ -1,4 +1,4 @@
-//! A node returns after the cluster has resumed its tasks from other directories (Rule 14).
+//! A node returns after the cluster has resumed its tasks from other nodes' disks (Rule 14).
 //!
 //! The node compares each of its checkpoints with the owner's. If the owner's history lacks a checkpoint, the node
 //! sends it like the loser of a conflict, and the owner reconciles it (Rule 22).
@@ -17,7 +17,7 @@ use crate::time::Time;
 
 const MAX_NAMES_LISTED: usize = 3;
 
-/// The checkpoints that this node has brought too late to be reconciled.
+/// The tasks whose checkpoints on this node's disk could not be reconciled, because the node returned too late.
 #[derive(Clone, Debug)]
 pub struct UnmergedStates {
     /// The names of the first few affected tasks.

@@ -4,14 +4,14 @@
 //!
 //! 1. `Settling`: `settle` asks the peers, or only the `witnesses`, whether the name is free. `answer` is their side.
 //! 2. `Finding` and `Fetching`: `recover` gets the best checkpoint, unless the run is new.
-//! 3. `Voting`: in the mode `quorum`, `voting` collects a majority.
+//! 3. `Voting`: `voting` collects a majority in the mode `quorum`, and in any mode may wait for the start to be stored.
 //! 4. `Running`: `recover` starts the loop.
 //!
-//! Start reading at `Task::on_run`, and continue at `Task::claim`.
+//! Start reading at `Task::on_run`, and continue at `Task::claim`. Before a start, `last_run` chooses the peers to ask
+//! about the name's last run, and `share` limits how many runs a node claims by polling the external store.
 //!
-//! `boot` and `found` resume tasks from disk after a restart, `restart` makes them wait for the nodes that stopped
-//! last, and `late` handles a node that returns after that wait. `check` keeps tasks from a node whose service is not
-//! ready.
+//! `boot` and `found` resume tasks from disk, `restart` makes them wait for the nodes that stopped last, and `late`
+//! handles a node that returns after that wait. `check` keeps tasks away from a node whose service is not ready.
 
 pub(crate) mod answer;
 pub(crate) mod boot;

@@ -1,7 +1,7 @@
 //! Finds and fetches the checkpoint from which a claimed task resumes (Rule 20), and starts the task's loop.
 //!
 //! The search asks the replicas first, and then all peers. It accepts only a checkpoint that descends from the *floor*:
-//! the last forced checkpoint that a replica or the disk has confirmed.
+//! the last checkpoint that the task waited for (`checkpoint_now`), and that a replica or the disk confirmed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -47,7 +47,7 @@ impl Task {
         let only = own.and_then(Branches::single);
         let is_mine = |held: &PeerCopy| only.is_some_and(|mine| held.is_only_copy_of(mine));
         let replicas = replicas.filter(|s| !local.prior.holders.get(*s).is_some_and(is_mine));
-        // Compare the steps too, because the branch with the lower epoch may be the longer one.
+        // Compare step counts as well as epochs, because a branch with a lower epoch may have more steps.
         let mine = || own.into_iter().flat_map(Branches::iter).map(|header| header.position);
         let is_ahead = |held: &PeerCopy| {
             let held = held.position;
@@ -109,8 +109,8 @@ impl Task {
         env.agenda.dirty.insert(self.name.clone());
     }
 
-    /// Once the answers are in, fetches the best checkpoint that descends from the floor. If there is none, asks all
-    /// peers, and finally treats the state as lost.
+    /// Once the peers have answered, fetches the best checkpoint that contains all confirmed work
+    /// (`PriorState::floor`). If there is none, asks all peers, and finally treats the state as lost.
     pub(crate) fn evaluate_finding(&mut self, env: &mut Env) {
         if self.withdraw_if_beaten(env) {
             return;
@@ -165,7 +165,7 @@ impl Task {
                 _ => self.fetch_checkpoint(env, best),
             };
         }
-        // The external store has the state (Rule 30).
+        // Pass `Origin::Initial`, because the loop itself loads the state from the external store (Rule 30).
         if local.draft.terms.mode == Mode::External && !env.config.import.is_before_switch() {
             return self.start_loop(env, io::Origin::Initial);
         }
@@ -214,7 +214,7 @@ impl Task {
         env.set_alarm(&self.name, until);
     }
 
-    /// Applies the setting `on_lost_state`, because no checkpoint that descends from the floor was found.
+    /// Applies the setting `on_lost_state`, because no checkpoint that contains all confirmed work was found.
     fn on_state_lost(&mut self, env: &mut Env, older: Option<Header>) {
         // A task that stays paused or parked needs no state yet. The search is repeated when it is to run.
         if self.suspend_if_needed(env) {
@@ -313,7 +313,7 @@ impl Task {
         writer: &SessionId,
     ) {
         let header = self.checkpoints(run).find(|held| held.key() == (position, writer)).cloned();
-        // Ignore an unknown checkpoint, which keeps `readers` bounded. The asker tries elsewhere after its timeout.
+        // Ignore an unknown checkpoint, which keeps `pending_reads` bounded. The asker times out and tries elsewhere.
         if let Some(header) = header {
             self.rare.pending_reads.insert((checkpoint_id(&header), from.clone()));
             env.push(Action::LoadState { header });
@@ -427,7 +427,7 @@ impl Task {
     /// Starts the task's loop, unless the task must be cancelled, paused, parked or voted on first. The claim is
     /// published before the loop starts.
     pub(crate) fn start_loop(&mut self, env: &mut Env, mut from: io::Origin) {
-        // Retrying a failed run ends every earlier wait, even in a checkpoint whose writer did not know of the retry.
+        // A retry of a failed run cancels the waits in all earlier checkpoints, whose writers may not have known of it.
         if let io::Origin::Checkpoint { header, .. } = &mut from
             && self.claims.retried_epoch(header.run) >= Some(header.position.epoch)
         {
@@ -435,7 +435,7 @@ impl Task {
         }
         let header = from.header().cloned();
         let Some(local) = &self.local else { return };
-        // The checkpoint may be from a later owner than was known at the claim. New commits need a higher epoch.
+        // New commits need a higher epoch than the checkpoint, whose writer may have been unknown at the claim.
         if header.as_ref().is_some_and(|header| header.position.epoch >= local.draft.epoch) {
             self.raise_epoch(env);
         }

@@ -1,6 +1,6 @@
 //! After a stop of all nodes, tasks wait for the nodes that stopped last (Rule 14).
 //!
-//! [`crate::restart`] computes which nodes are missing. This file exchanges the records, and applies the result.
+//! [`crate::restart`] computes which nodes are missing. This file exchanges the stop records, and applies the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,7 +88,7 @@ impl Env {
         self.restart.missing_nodes().cloned().collect()
     }
 
-    /// Whether a new run must wait for an absent node that may have its name. The external store knows its names.
+    /// Whether a new run must wait for an absent node whose disk may have its name. Kinds in the external store do not.
     pub(crate) fn delays_new_run(&self, kind: &Kind) -> bool {
         self.restart.missing_nodes().next().is_some() && !self.config.is_in_store(kind)
     }
@@ -114,7 +114,7 @@ impl Env {
             self.schedule_spreading();
         }
         self.open_spread_window(status.spreading_time_left);
-        // Adopt the cluster's origin now: the peer may leave early, and must recognize this node's directory on return.
+        // Copy the cluster's id (`origin`) now, so that a peer that leaves early recognizes this disk when it returns.
         if status.is_current {
             let own = &mut self.restart.own_status.record;
             own.origin = own.origin.or(status.record.origin);
@@ -153,7 +153,7 @@ impl Env {
         self.report_resuming();
         let Some(up_since) = self.boot.up_since() else { return self.send_restart_status() };
         if self.has_stale_files() {
-            // Gossip needs this time to bring the ends and commands that a returning node has.
+            // Give gossip time to bring a returning node's commands and ended runs before any run resumes.
             self.restart.wait_ends_at = self.now.at + self.config.timing.convergence();
         }
         if self.restart.missing_successors.is_empty() {
@@ -172,7 +172,7 @@ impl Env {
     }
 
     fn report_resuming(&mut self) {
-        // A node that joins a running cluster has yet to learn that its runs have owners.
+        // Count only peers that are up: one that joins a running cluster has yet to learn that its runs have owners.
         let counts = |peer| self.members.get(peer).is_some_and(|it| it.is_live());
         let uses_store =
             self.config.mode == Mode::External && !self.config.import.is_before_switch();
@@ -194,7 +194,7 @@ impl Env {
     }
 
     fn present_nodes(&self) -> PresentNodes<'_> {
-        // A joining node's stop record counts at once. If its files are awaited, it counts only once it is up.
+        // A joining node counts as present, unless its files are awaited: such a node must be up first.
         let is_present = |session: &SessionId| {
             let is_awaited = || self.restart.missing_nodes().any(|node| *node == session.node);
             self.members
@@ -208,7 +208,7 @@ impl Env {
 
     fn update_missing_nodes(&mut self) {
         let present = self.present_nodes();
-        // A node of an older release resumes tasks without waiting, and sends no record.
+        // While a node of an older release is live, wait for none: it sends no stop record, and resumes at once.
         let is_mixed = self.members.iter().any(|(_, peer)| {
             peer.is_live() && peer.record.is_some() && !peer.supports(Feature::Restarts)
         });
@@ -228,7 +228,7 @@ impl Env {
         (self.restart.missing_successors, self.restart.missing_companions) = missing;
     }
 
-    /// Marks this node as part of the running cluster once a peer is, or the wait is over. No successor may be missing.
+    /// Marks this node as part of the running cluster once a peer is, or the wait ends. No successor may be absent.
     fn try_become_current(&mut self) {
         let own = &self.restart.own_status;
         if own.is_current
@@ -244,7 +244,7 @@ impl Env {
     fn become_current(&mut self, without: BTreeSet<NodeId>) {
         let present = self.present_nodes();
         let origin = present.values().filter_map(|it| it.record.origin).min();
-        // A skipped node stays on the list until it has returned, and has read the list.
+        // A node that the cluster resumed without stays in `skipped` until it has returned and seen itself there.
         let sources = present.values().filter(|_| !self.restart.own_status.is_current).copied();
         let skipped = sources.chain([&self.restart.own_status]).flat_map(|it| &it.record.skipped);
         let has_rejoined = |it: &&RestartStatus| it.is_current && it.record.origin == origin;

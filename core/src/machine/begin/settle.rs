@@ -1,9 +1,9 @@
 //! Settling: before a task starts, its claimant makes sure that no peer runs or claims it too (Rule 13).
 //!
 //! `Task::claim` publishes a claim, and asks all live peers in parallel. `Task::evaluate_settling` withdraws the claim
-//! if a better one appears. Otherwise the claim is settled when all peers have answered, or normally once gossip has
-//! had time to reach all nodes. Slow peers extend that wait up to `alone_after`, and a takeover by an isolated node
-//! waits longer still. For a new name, the [`witnesses`] may answer for all peers.
+//! if a better one appears. The claim is settled when all peers have answered or, normally, once gossip has had time to
+//! reach all nodes. Slow peers extend that wait up to `alone_after`, and a takeover by an isolated node waits longer
+//! still. For a new name, the [`witnesses`] may answer for all peers.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ impl Task {
         self.claim_maybe_quiet(env, spec, (cause, purpose), None);
     }
 
-    /// Like [`Self::claim`], but with `quiet_until` the claim is kept from the peers for a short time (Rule 30).
+    /// Like [`Self::claim`], but if `quiet_until` is set, the claim stays out of gossip until that time (Rule 30).
     pub(super) fn claim_maybe_quiet(
         &mut self,
         env: &mut Env,
@@ -54,7 +54,7 @@ impl Task {
                 (strikes, deaths) = (old.draft.strikes, old.draft.deaths.clone());
             }
             old => {
-                // A node that only kept the task parked has not run it, so the earlier epoch still applies.
+                // If the task was only paused or parked here, keep the epoch under which it last ran elsewhere.
                 let kept = old.filter(|old| matches!(old.activity, Activity::Kept(_)));
                 prior.epoch = kept.and_then(|old| old.prior.epoch).or(prior.epoch);
                 prior.needs_crash_report = is_takeover(cause) && !self.has_witnessed_step(env);
@@ -160,10 +160,10 @@ impl Task {
         }
     }
 
-    /// Returns an epoch above all that were seen for the name. If no claim is known, it is at least the Unix time,
-    /// because a checkpoint does not show how often the owner changed afterwards (Rule 10).
+    /// Returns an epoch above all that were seen for the name. If no claim is known, the epoch is at least the Unix
+    /// time in seconds, because later owners may have used epochs that no checkpoint shows (Rule 10).
     pub(crate) fn next_epoch(&self, env: &Env) -> Epoch {
-        // `claims.epoch()` also covers the epochs of all local checkpoints.
+        // `Claims::highest_epoch` also covers the epochs of all local checkpoints.
         let retired = env.tombstone(&self.name).map(|tombstone| tombstone.epoch);
         let above = self.claims.highest_epoch().max(retired).map_or(Epoch(1), Epoch::next);
         match self.claims.highest() {
@@ -180,7 +180,7 @@ impl Task {
         let ran_here = mine.is_some_and(|local| local.loop_state.start_epoch.is_some());
         let counts =
             |claim: &&Claim| claim.run == run && (ran_here || claim.session != env.config.me);
-        // Also skip a live node that accepted the dead owner's offer, and then released the task.
+        // In a crash takeover, skip a live node that accepted the dead owner's offer and then released the task.
         let has_released =
             |claim: &Claim| cause == Cause::Crash && claim.phase.is_free() && !env.is_void(claim);
         let last = self
@@ -197,7 +197,6 @@ impl Task {
             let held = self.branches.get(&run);
             let held = held.is_some_and(|branches| !branches.is_empty());
             let found = self.found_on_disk.as_deref();
-            // Another run on the disk says nothing about this one.
             let on_disk = found.filter(|found| found.spec.run == run);
             // A peer that has reported a checkpoint counts, even if it is gone by now.
             let replicas = found.map(|found| found.holders(run)).unwrap_or_default();
@@ -206,7 +205,7 @@ impl Task {
             let floor = on_disk.and_then(|found| found.floor.clone());
             return PriorState { checkpointed, replicas, floor, ..PriorState::default() };
         };
-        // The claims of one run can differ in what they know about its state, so combine them in the safest way.
+        // The claims of one run can know different things about its state, so merge what all of them know.
         let same = || self.claims.iter().filter(|claim| claim.run == top.run);
         let mut replicas = top.replicas.clone();
         for claim in same() {
@@ -324,7 +323,7 @@ impl Task {
         settling.has_rival |= has_rival;
         match &answer.verdict {
             Verdict::Held(claim) if claim.name != name => return,
-            // The peer holds an earlier run that is known to have ended, so the peer's copy is the one to stop.
+            // The peer still holds an earlier run, which has ended. Keep this claim: the peer is the one to stop.
             Verdict::Held(claim) if claim.run.number < run.number => {
                 settling.has_answer |= settling.awaited.remove(from);
                 self.learn_claim(env, (**claim).clone());
@@ -351,7 +350,7 @@ impl Task {
         env.agenda.dirty.insert(name);
     }
 
-    /// Withdraws the claim for a run that a peer has found on its disk. The callers join that run.
+    /// Withdraws the claim in favour of a run that a peer has found on its disk. The callers join that run.
     fn withdraw_for_found_run(
         &mut self,
         env: &mut Env,
@@ -434,7 +433,7 @@ impl Task {
             return self.claim_again(env, local.arrival.cause, local.arrival.purpose);
         }
         let (until, unanswered) = (settling.until, !settling.awaited.is_empty());
-        // This node has yet to fetch the archive, so only its peers know whether the name's run has ended (Rule 32).
+        // Without the archive of ended runs, this node needs a peer's answer to know if the run has ended (Rule 32).
         let may_have_ended = !settling.has_answer && env.lacks_archive();
         if let Some(at) = settling.ask_all_at.filter(|_| unanswered) {
             match env.now.at < at {
@@ -462,8 +461,8 @@ impl Task {
         }
     }
 
-    /// Whether a new run may start without the missing answers (Rule 36). A majority must have
-    /// answered, so that at most one side of a partition skips the wait.
+    /// Whether a new run may start without the answers of unresponsive peers (Rule 36). With this node, those that have
+    /// answered must be a majority, so that at most one side of a partition skips the wait.
     fn may_skip_unresponsive(&self, env: &Env, local: &Local, settling: &Settling) -> bool {
         let is_bystander = |peer: &SessionId| {
             env.unresponsive.is_unresponsive(peer)
@@ -616,7 +615,7 @@ impl Env {
                     || (self.members.is_slow(session) && now >= settling.until)
             })
         };
-        // A draining node that claims a run only to pass it on runs nothing, and has no time to wait.
+        // Do not wait if this node drains and claims the run only to pass it on: it will not run the task.
         (self.drain.is_none() || arrival.purpose != Purpose::Custody)
             && now.since(settling.claimed_at) < timing.alone_after
             && settling.awaited.iter().any(is_late)

@@ -7,10 +7,10 @@ use crate::placement::{Candidate, Strategy, of_newest_revision};
 use crate::rows::PollShare;
 
 impl Machine {
-    /// The runs of a kind that the next poll may claim for this node.
+    /// How many runs of a kind this node may claim for itself at its next poll of the external store.
     pub fn share_of_poll(&self, kind: &Kind) -> PollShare {
         let env = &self.env;
-        // A pause issued on an older node reaches a task only by gossip, or through the task's published claim.
+        // An older node does not write pauses to the store, so a run that is claimed by a poll could miss its pause.
         if self.node_lacking(Feature::StoreCommands).is_some() {
             return PollShare::None;
         }

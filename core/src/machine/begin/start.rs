@@ -36,7 +36,7 @@ impl WaitingCalls {
 
 #[derive(Clone, Debug)]
 struct ClaimWaiters {
-    /// The run to start if the awaited claim leads to no run with at least this spec's run number.
+    /// The run to start here if the awaited claim does not result in a run with this run number or a higher one.
     spec: Spec,
     callers: Vec<Caller>,
     /// When the awaited claim was first seen withdrawn, or its session gone.
@@ -107,8 +107,8 @@ impl Task {
             let ended = standing.is_some_and(|claim| claim.phase.is_terminal());
             let superseded = self.claims.highest().is_some_and(|c| c.phase == Phase::Superseded);
             let forgotten = ended && !self.is_retained(env);
-            // A node that joins or stalls while a run moves to the external store learns the run's spec, but gets no
-            // tombstone. The store then hands out that run again, or a later one.
+            // A node that joins or stalls while a run moves to the external store has the run's spec, but no claim or
+            // tombstone. Treat that run as ended here, because the store will hand it, or a later run, out again.
             let has_left =
                 standing.is_none() && run.uuid <= spec.run.uuid && self.is_in_ledger(env);
             if !(superseded || forgotten || ((ended || has_left) && again)) {
@@ -150,7 +150,7 @@ impl Task {
         let commanded = self.command.as_deref().map(|desired| desired.run);
         let returns = |run: &RunId| env.config.has_ledger && run.uuid == spec.run.uuid;
         let last = last.max(commanded.filter(returns));
-        // Reuse the number of a withdrawn run, so as not to outrank the run that beat it, which may be active.
+        // Reuse the number of a withdrawn run, so that the new run does not outrank the winner, which may be running.
         let has_withdrawn = |run| {
             let top = self.claims.highest();
             top.is_some_and(|c| c.run == run && c.phase == Phase::Superseded)
@@ -160,8 +160,8 @@ impl Task {
         self.place(env, spec, callers);
     }
 
-    /// A peer's claim of a new run whose outcome is still open: the claim is settling, so it may withdraw for a run
-    /// unknown here, or it was given up and gossip has yet to say why. A dead node's claim may be taken over.
+    /// A peer's claim of a new run whose outcome is unknown here: the claim is still settling, or it was withdrawn and
+    /// gossip has not brought the winner yet. A dead node's settling claim counts, because it may be taken over.
     fn unsettled_peer_claim(&self, env: &Env) -> Option<&Claim> {
         let owner = self.claims.owner()?;
         let unsettled = match &owner.phase {
@@ -205,7 +205,7 @@ impl Task {
                 let result = self.join_run(run, &spec.kind);
                 env.reply_to_all(callers, result);
             }
-            // The claim led to no run. Reuse its number, because it may have withdrawn for a run on a disk (Rule 14).
+            // The awaited claim led to no run. Keep its number, so as not to outrank a run on a disk (Rule 14).
             (None, None) => self.place(env, spec, callers),
         }
     }
@@ -319,7 +319,7 @@ impl Task {
         }
     }
 
-    /// Whether a task that wakes from the external store may wait for a slot here, as a sleeper in memory would.
+    /// Whether a task that wakes from the external store may be claimed here now, and then wait for a slot.
     fn may_wake_here(&self, env: &Env, spec: &Spec, callers: &[Caller]) -> bool {
         callers.iter().any(|caller| matches!(caller, Caller::Waking(_)))
             && env.health.blocked_by.is_none()
@@ -385,7 +385,7 @@ impl Task {
             .collect();
         if self.may_take(env, spec, state_version) && !tried.contains(&env.config.me) {
             let load = env.load_now();
-            // Count this node's recent placements as for peers. Otherwise all short tasks would stay on this node.
+            // Count this node's recent placements as for peers, or all short tasks would stay on this node.
             let running = load.running.max(env.balance.own_placements.unreported(now, late));
             candidates.push(env.as_candidate(Load { running, ..load }));
         }
@@ -428,7 +428,7 @@ impl Task {
             let result = require_same_kind(&spec.kind, &found.kind).map(|()| found.run);
             return env.reply_to_all(callers, result);
         }
-        // The node that placed the run did not have the tombstone.
+        // The node that placed the run may have lacked the name's tombstone, and so chosen a run number that is taken.
         let retired = self.last_tombstone(env).filter(|it| it.run.number >= spec.run.number);
         if let Some(retired) = retired {
             // A late `Start` must not repeat its own run, which another node has finished meanwhile.
@@ -493,8 +493,8 @@ impl Machine {
         self.update(&name, |task, env| task.on_placement_result(env, id, is_asked, result));
     }
 
-    /// Sends the open starts to other nodes, because their target is gone or unreachable. If both nodes claim a run,
-    /// settling picks one.
+    /// Sends the unanswered start requests of a gone or unreachable target to other nodes. If both the old and the new
+    /// target claim a run, settling picks one.
     pub(crate) fn retry_starts_sent_to(&mut self, session: &SessionId) {
         self.retry_starts_where(|placing| placing.target.as_ref() == Some(session));
     }

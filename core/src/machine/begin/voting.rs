@@ -37,7 +37,7 @@ pub(crate) struct Voting {
 #[derive(Clone, Debug)]
 pub(crate) struct Ballots {
     voter: Voter,
-    /// The ballots and releases for each voter, batched until the end of `handle`.
+    /// The ballots and releases for each voter, collected until `Machine::handle` ends, and then sent together.
     outbox: BTreeMap<SessionId, VoterBatch>,
 }
 
@@ -74,7 +74,7 @@ impl Task {
     /// Enters the state `Voting`. The task starts from the state `from` once it has the votes and its start is on disk.
     pub(crate) fn ask_for_votes(&mut self, env: &mut Env, from: io::Origin) {
         let until = env.now.at + VOTE_TIMEOUT;
-        // Store a new run now: `run` has returned, voting can take long, and no checkpoint has put the run on a disk.
+        // Store a new run now: the call of `run` has returned, voting can be slow, and no checkpoint is on disk yet.
         let is_new = from.header().is_none();
         let Some(local) = &mut self.local else { return };
         let Some(phase) = local.activity.phase_as() else { return };
@@ -137,7 +137,7 @@ impl Task {
             return;
         }
         let mut stopped = self.stopped_claims(env);
-        // The source of a handover has stopped, and this ballot may be the voters' first news of that.
+        // List the handover's source as stopped, because the voters may not know that yet.
         if let Phase::Incoming { from } = local.phase() {
             let theirs = self.claims.get(from).map(Claim::lease);
             stopped.extend(theirs.map(|lease| (lease.session, lease.epoch)));
@@ -284,15 +284,14 @@ impl Env {
             || echoed_at().is_some_and(|at| self.now.at.since(at) < self.config.timing.fence_after)
     }
 
-    /// The send time of the newest datagram whose receipt a majority of the voters has confirmed, counting only voters
-    /// that granted the name. `None` without such a majority.
+    /// The send time of this node's newest datagram that a majority of the voters has acknowledged. Only voters that
+    /// granted the name count. `None` without such a majority.
     pub(crate) fn majority_echoed_at(&self, local: &Local) -> Option<Time> {
         local.votes.quorum_echoed_at(self.config.voters.quorum(), |voter| self.echoes_of(voter))
     }
 
     fn echoes_of(&self, voter: &SessionId) -> Option<Echoes> {
         if *voter == self.config.me {
-            // This node's own vote is always fresh.
             return Some(Echoes { echoed_at: self.now.at, unbroken_since: Time::ZERO });
         }
         self.members.get(voter)?.echo_times()

@@ -26,7 +26,7 @@ pub(crate) const WITNESS_TIMEOUT: Duration = Duration::from_millis(250);
 impl Task {
     /// The peers to ask about a new run, or `None` if all peers must be asked.
     pub(crate) fn witnesses(&self, env: &Env, spec: &Spec) -> Option<BTreeSet<SessionId>> {
-        // If the name had a run, unasked nodes would return that run until gossip arrives, unless they read the ledger.
+        // If the name had a run, ask all peers: the unasked would still report that run, unless they read the ledger.
         let is_new = || {
             !self.is_in_use()
                 && self.rare.askers.is_empty()
@@ -88,13 +88,13 @@ impl Env {
             && self.members.iter().all(|(_, peer)| peer.gone.is_some() || is_reached(peer))
     }
 
-    /// Whether a restart of all nodes may be under way, so that a peer's disk may list an absent member (Rule 14).
+    /// Whether a restart of all nodes may be under way, so that an absent node's disk may have unknown runs (Rule 14).
     pub(super) fn may_miss_a_disk(&self) -> bool {
         self.boot.name_history(self.now.at, self.config.timing.boot_wait) != NameHistory::Known
             && self.members.iter().any(|(session, _)| self.has_disk(session) == Some(true))
     }
 
-    /// Whether the cluster has been stable long enough for gossip to deliver the claims that other witnesses settled.
+    /// Whether the cluster is large, and was stable long enough for gossip to bring claims that other witnesses saw.
     fn is_stable(&self) -> bool {
         let (now, timing) = (self.now.at, &self.config.timing);
         self.members.live().count() > limits::ASK_ALL_UP_TO
@@ -105,7 +105,7 @@ impl Env {
             // Older releases expect every node to know a name as soon as it has started.
             && self.config.record.supports(Feature::Witnesses)
             && self.members.all_support(Feature::Witnesses)
-            // A witness at its limit of names remembers no claimant.
+            // A witness at `max_names` cannot remember claimants, so require a tenth of that limit to be free.
             && self.has_name_capacity(self.known.record_count + self.config.max_names / 10)
     }
 }

@@ -11,8 +11,8 @@ use crate::machine::phases::FinalPhase;
 use crate::machine::task::Task;
 
 impl Task {
-    /// Whether no other live node claims the task, as a handover's source does until it learns of the success. Claims
-    /// of nodes that are gone do not matter, because the task's tombstone will override them.
+    /// Whether this node is the task's only live claimant. A handover's source keeps its claim until it learns of the
+    /// success. Claims of nodes that are gone do not matter, because the task's tombstone will override them.
     pub(crate) fn has_sole_claim(&self, env: &Env) -> bool {
         let run = self.local.as_deref().map(|local| local.draft.run);
         let is_harmless = |claim: &Claim| {

@@ -41,7 +41,7 @@ impl Task {
         all.filter(|it| it.delay.is_some()).max_by_key(|it| order(it)).cloned().map(Box::new)
     }
 
-    /// Adopts a backoff that has become known since this node's claim. Called before a start from step `seq`.
+    /// Adopts any backoff that this node learned of after it claimed the task. Called before a start from step `seq`.
     pub(crate) fn inherit_backoff(&mut self, seq: u64) {
         let last = self.local.as_deref().and_then(|local| self.last_backoff(local.draft.run));
         self.edit_local(|local| {

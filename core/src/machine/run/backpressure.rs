@@ -153,7 +153,7 @@ impl Machine {
     pub(crate) fn send_waiting_checkpoints(&mut self, to: &SessionId) {
         while let Some((header, state)) = self.env.backpressure.pop_sendable(to) {
             self.update(&header.name, |task, env| {
-                // In a hurried drain, one copy of every state is worth more than two copies of half of them.
+                // A drain that is short of time skips redundant copies, so that every state gets at least one.
                 if !(env.is_short_of_time() && task.has_other_copy(env, &header, to)) {
                     task.deliver_to(env, &header, &state, |it| it == to);
                 }
@@ -167,7 +167,7 @@ impl Machine {
             let now = self.env.now.at.back(self.env.members.extra_timeout(peer));
             for queue in queues.iter_mut() {
                 while queue.remove_in_flight(now, |sent| sent.expires_at <= now) {}
-                // A narrow window favours handover offers, but a drain that is short of time puts checkpoints first.
+                // A narrow window lets handover offers pass sooner, but a hurried drain puts checkpoints first.
                 if is_short_of_time {
                     queue.window_reduction = 0;
                 }

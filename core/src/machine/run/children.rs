@@ -125,7 +125,7 @@ impl Task {
         }
     }
 
-    /// The parent's recorded state. A failed run can have two names (Rule 33): `None` if the other one tracks this run.
+    /// The parent's recorded state. `None` if the run is tracked under its other name: a failed run has two (Rule 33).
     fn recorded_parent_state(&self, env: &mut Env, parent: &Parent) -> Option<ParentState> {
         let run = self.claims.owner().map(|claim| claim.run);
         let run = run.or_else(|| Some(env.tombstone(&self.name)?.run));
@@ -176,7 +176,7 @@ impl Task {
         (state, is_cancelled)
     }
 
-    /// Cancels this child task once its parent is cancelled. If the parent has ended, the next ancestor counts.
+    /// Cancels this child task if its parent is cancelled. If the parent has failed or ended, checks the next ancestor.
     pub(crate) fn follow_parent_cancel(&mut self, env: &mut Env) {
         let own = self.active_local().map(|local| local.draft.run);
         let Some(run) = own.or_else(|| self.own_failure_with_undos(env)) else { return };

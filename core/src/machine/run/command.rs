@@ -82,9 +82,9 @@ impl Task {
                 Phase::Transferred { to, .. } => CommandTarget::Live(holder.run, Some(to.clone())),
                 _ => CommandTarget::Live(holder.run, Some(holder.session.clone())),
             },
-            // The run is on this node's disk. The node that resumes it asks this one first.
+            // No claim is known, but the run may be on a disk. The node that resumes it asks this node first.
             (None, _) => self.found_run().map_or(CommandTarget::Unknown, |run| {
-                // Only an owner can order the pauses and resumes of several nodes. A cancel always wins.
+                // This node acts as the owner only if it is alone, or for a cancel: pauses and resumes need ordering.
                 let is_alone =
                     env.status.state != NodeState::Joining && env.members.live().next().is_none();
                 CommandTarget::Live(
@@ -153,14 +153,14 @@ impl Task {
         let (run, version, run_command) = (command.run, command.version, command.command);
         let is_repeated = self.rare.answered_commands.contains(&command);
         self.merge_command(env, command.clone());
-        // If the command loses to one that its sender had not seen, it was in fact issued later, and gets a higher
-        // version. Only the owner can tell, because it answers all commands: on other nodes the message may just be
-        // late. The target of a handover is not the owner until the transfer.
+        // If the command loses to one that its sender had not seen, it was in fact issued later, so the owner writes it
+        // again with a higher version. Only the owner can tell, because it answers all commands: on other nodes the
+        // message may just be late. The target of a handover is not the owner until the transfer.
         let local =
             self.local.as_deref().filter(|it| !matches!(it.activity, Activity::Incoming { .. }));
         let is_owner =
             local.is_some_and(|local| local.draft.run == run && local.phase().holds_name());
-        // The sender repeats a command whose answer is slow, and may get that answer meanwhile.
+        // A sender repeats a command if the answer is slow. The repeat must not overrule a later command.
         let is_new = is_owner && !is_repeated;
         if is_new {
             let earlier =
@@ -208,7 +208,7 @@ impl Task {
             None => self.counts_as_name() || env.has_name_capacity(env.known.record_count),
         };
         if newer {
-            // The first node in the name's rendezvous order publishes it too, in case the caller's node exits.
+            // The name's first node in rendezvous order publishes the command too, in case the caller's node exits.
             if env.is_home_of(&name) {
                 env.push(Action::PublishDesired(command.clone()));
             }
@@ -242,7 +242,7 @@ impl Task {
         }
         let Some(spec) = self.spec_of(run).cloned() else { return };
         let deaths = mine.map(|local| env.deaths_to_store(local)).unwrap_or_default();
-        // This empty entry lets the cleanup of checkpoints remove the record too.
+        // The clean-up of checkpoints only visits runs in `branches`, so add an empty entry for the stored run.
         self.branches.entry(run).or_default();
         let command = command.filter(|command| command.run == run);
         env.push(Action::StoreRun { spec, desired: command, deaths });
@@ -293,7 +293,7 @@ impl Task {
         }
     }
 
-    /// Whether the command to run ends the task's present pause or parking.
+    /// Whether the run's current command, which asks it to run, ends its pause, parking or quarantine.
     fn should_resume(&self, env: &Env) -> bool {
         let Some(local) = &self.local else { return false };
         let has_newer_command = || {

@@ -1,4 +1,4 @@
-//! A command is answered once the run's owner and a second node have it (Rule 23).
+//! Answers the caller of a pause, resume or cancel once the run's owner and a second node have the command (Rule 23).
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ pub(crate) struct UnconfirmedCommand {
     command: DesiredState,
     /// Each call with its deadline. The callers of an earlier command wait for the one that replaced it.
     callers: Vec<(u64, Time)>,
-    /// The nodes that were sent the command in this round.
+    /// The nodes that were sent the command since the last round of resending began.
     sent_to: BTreeSet<SessionId>,
     /// The nodes that have acknowledged the command.
     holders: BTreeSet<SessionId>,
@@ -72,7 +72,7 @@ impl UnconfirmedCommand {
         if peers.peek().is_none() {
             return is_remote || self.is_stored || !needs_disk;
         }
-        // This node is the last choice for the second copy, because a caller often exits next.
+        // Count this node as the second copy only after a failed round, because a caller's process often exits next.
         peers.any(|it| self.holders.contains(it)) || (is_remote && self.failed_rounds > 0)
     }
 
@@ -132,7 +132,7 @@ impl Task {
         let Some(mut command) = self.take_unconfirmed() else { return };
         let own = &command.command;
         let is_same = known.command.fulfils(own.command);
-        // A different command counts only if the owner has put it after this one.
+        // A report of a different command is an acknowledgement only once the owner has accepted this node's command.
         if known.run.uuid == own.run.uuid
             && (known.version >= own.version
                 || known.command.rank() > own.command.rank()
@@ -140,7 +140,7 @@ impl Task {
             && (is_same || command.has_reached_owner)
         {
             if is_same && self.owner_for(env, own).as_ref() == Some(from) {
-                // The owner has raised the version above a command that the other nodes may know.
+                // The owner has rewritten the command with a higher version, so the other nodes need it again.
                 if known != *own {
                     command.sent_to.clear();
                 }
@@ -242,7 +242,7 @@ impl Task {
             CommandTarget::Superseded => CallError::Superseded,
             CommandTarget::Unknown => CallError::UnknownName,
         };
-        // The run is over, so a command that its owner had in time needs no second copy.
+        // The run is over. A command that reached its owner before then has succeeded, and needs no second copy.
         Some(if command.has_reached_owner { Ok(()) } else { Err(refusal) })
     }
 }

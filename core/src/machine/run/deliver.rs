@@ -123,7 +123,7 @@ impl Task {
             {
                 local.replicas.copies.peers_lacking(header.position).for_each(add);
             }
-            // Checkpoints for a rollback, and unreconciled branches, go along with the newest (Rules 19 and 22).
+            // Also send the checkpoints that are pinned for a rollback, and unreconciled branches (Rules 19 and 22).
             _ if self.is_extra_checkpoint(header) => {
                 local.replicas.copies.to.iter().chain(local.accepted_target()).for_each(add);
             }

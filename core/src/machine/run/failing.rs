@@ -19,7 +19,7 @@ impl Task {
             matches!(local.activity, Activity::Running)
                 && local.is_loop_epoch(epoch)
                 && local.handover.is_none()
-                // A task that must finish here depends on a resource of this machine.
+                // A kind in `finish_on_drain` depends on a resource of this machine, so it cannot move.
                 && !env.config.finish_on_drain.contains(&local.spec.kind)
         };
         // A draining node moves the task anyway.

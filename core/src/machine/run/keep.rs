@@ -19,8 +19,8 @@ use crate::message::{Message, Rejection};
 pub(crate) const MAX_RUNS_PER_NAME: usize = 4;
 
 impl Task {
-    /// `in_step` is how long the task has been in a step since the commit. Without it, each commit that is resent to a
-    /// returning process would hide how long the task had run before a crash (Rule 28).
+    /// Handles a peer's checkpoint. `in_step` is the time since the task committed it. Without that, a commit that is
+    /// resent to a restarted process would look new, and hide how long the task had run before a crash (Rule 28).
     pub(crate) fn on_checkpoint(
         &mut self,
         env: &mut Env,
@@ -37,7 +37,7 @@ impl Task {
         if self.absorb_late_gossip(env, &claim) {
             return;
         }
-        // This message may be very late, so leave released claims to gossip, which also forgets them in time.
+        // Do not learn a released claim from this message, which may be very late. Gossip brings and expires those.
         let is_old = self.claims.highest_epoch().is_some_and(|seen| seen > claim.epoch);
         if claim.session == *from && !claim.phase.is_free() && !is_old {
             self.learn_claim(env, claim.clone());
@@ -53,7 +53,7 @@ impl Task {
             return env.send(from, reply(Err(Rejection::Superseded(Box::new(over)))));
         }
         self.learn_spec(env, spec.clone());
-        // A superseded writer (a zombie) is told of the new owner. Its checkpoint is still kept, as a branch.
+        // Tell a writer that has lost the task (a zombie) of the new owner. Its checkpoint is still kept, as a branch.
         let zombie = self
             .claims
             .owner()
@@ -177,7 +177,7 @@ impl Task {
         let superseded =
             self.rare.pending_writes.remove(&checkpoint_id(&header)).unwrap_or_default();
         if error.is_none() {
-            // The checkpoint store has dropped only the ancestors, which do not include merged branches.
+            // The write dropped only the checkpoint's ancestors, so discard the branches that it merged too.
             let is_left = |old: &Header| !header.descends_from(old);
             let headers: Vec<Header> = superseded.iter().filter(|h| is_left(h)).cloned().collect();
             if !headers.is_empty() {
@@ -249,7 +249,7 @@ impl Task {
         let replaced = !headers.is_empty();
         if branches.is_empty() {
             self.branches.remove(&header.run);
-            // An empty list discards the whole run, so use it only if no end of the run is stored.
+            // An empty `headers` discards all files of the run, so use it only if no end record of the run is stored.
             if self.end.as_deref().is_none_or(|end| end.claim.run != header.run) {
                 headers.clear();
             }
@@ -260,8 +260,8 @@ impl Task {
         }
     }
 
-    /// Whether this node has the task at the checkpoint's epoch or above. The loser of a conflict may not know that it
-    /// has lost, and may ask the winner, like a former replica, to drop the loser's checkpoints.
+    /// Whether this node has an open claim of the run at the checkpoint's epoch or above. It then keeps its copies: a
+    /// conflict's loser, unaware that it has lost, may tell the winner to drop them as if it were a former replica.
     fn needs_own_checkpoints(&self, header: &Header) -> bool {
         self.local.as_deref().is_some_and(|local| {
             let is_live = !local.is_closed();

@@ -1,9 +1,10 @@
-//! A task that this node owns: it is `Activity::Running`, or is *kept* (`Activity::Kept`) while paused or parked.
+//! A task that this node owns: it is `Activity::Running`, or `Activity::Kept` while paused, parked or quarantined.
 //!
-//! - Commits: start at `replicate.rs`, the owner's side. `deliver.rs` sends them, and `keep.rs` stores them.
-//! - Commands: start at `command.rs`. `confirm.rs` answers the caller, and `undo.rs` continues a cancelled run.
-//! - Parking: every start asks `parked.rs` whether to park the task instead. `failing.rs`, `needs.rs`, `unreadable.rs`
-//!   and `versions.rs` cover a task that this node cannot run.
+//! - Commits: start at `Task::on_committed` in `replicate`. `deliver` sends, `backpressure` paces, `keep` stores them.
+//! - Commands: start at `Task::on_local_command` in `command`. `confirm` answers the caller, `store_commands` takes
+//!   commands from the external store, `children` passes a cancel on to child tasks, and `undo` runs the undos.
+//! - `parked` holds a task that is not to run, and `needs` says why. `unreadable` and `versions` handle mixed builds.
+//! - `backoff` records failed attempts, `failing` moves a task that keeps failing, and `asleep` retires a long sleeper.
 
 mod asleep;
 mod backoff;

@@ -23,7 +23,7 @@ pub enum ParkedFor {
     State,
     /// `resume` or another revision, because the process died during the task's isolated retry (Rule 28).
     Quarantine,
-    /// The task's turn for an isolated retry (Rule 28).
+    /// The task's turn to run in isolation, because it is suspected of crashing its process (Rule 28).
     IsolatedRetry,
 }
 

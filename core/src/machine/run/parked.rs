@@ -1,4 +1,4 @@
-//! Tasks that this node owns but does not run (Rule 24). Each starts, or is offered, as soon as a node can run it.
+//! Paused, parked and quarantined tasks: this node owns them, but does not run them until they are resumed or can run.
 
 use crate::branch::{Branches, Header};
 use crate::claim::{Claim, Phase, RunCommand, Spec};
@@ -15,8 +15,8 @@ use crate::message::Message;
 use crate::undo::UndoStage;
 
 impl Task {
-    /// Cancels, pauses or parks a task that has just become this node's, if it is not to run. Returns false if its
-    /// state must be found first: to run the task, or to replicate what may be its last copy.
+    /// Cancels, pauses or parks a newly claimed task that is not to run. Returns false if the task's state must be
+    /// found first, either to run the task or to replicate what may be its last copy.
     pub(crate) fn cancel_or_suspend(&mut self, env: &mut Env) -> bool {
         if self.cancel_on_arrival(env) {
             return true;
@@ -49,7 +49,7 @@ impl Task {
         true
     }
 
-    /// Like `Task::set_kept`, and also reports a parking or quarantine.
+    /// Like `Task::set_kept`, but also emits a notice if the task is parked or quarantined.
     pub(crate) fn suspend_as(&mut self, env: &mut Env, phase: StoppedPhase, note: String) {
         let note = match self.local.as_deref() {
             Some(local) if *phase == Phase::Quarantined => self.why_quarantined(local),
@@ -97,14 +97,14 @@ impl Task {
         let Some(local) = &self.local else { return };
         let (spec, version) = (local.spec.clone(), self.state_version(local));
         if self.may_take(env, &spec, version) {
-            // Peers learn of an isolated retry when asked about the claim, because a crash can be faster than gossip.
+            // Put an isolated retry in the claim that peers are asked about, because gossip may not outrun a crash.
             let purpose =
                 if local.needs_isolated_retry() { Purpose::IsolatedRetry } else { Purpose::Run };
             // Claim a new epoch, because a task never starts twice under one.
             return self.claim_kept(env, spec, purpose);
         }
         let why = self.why_parked(env, local);
-        // The task was resumed after builds could not read it, so a peer with such a build may try again.
+        // The task was resumed after some builds failed to read it, so offer it to a peer even with such a build.
         if local.draft.unreadable_by.is_some()
             && local.handover.is_none()
             && self.offer_to_best_node(env)
@@ -115,7 +115,7 @@ impl Task {
         self.park(env, false, &why);
     }
 
-    /// Claims a parked task again. A task that is suspected of crashes starts even if `purpose` is no isolated retry.
+    /// Claims a parked task again. A task suspected of crashes stops waiting for an isolated retry, for any `purpose`.
     pub(crate) fn unpark_for(&mut self, env: &mut Env, spec: Spec, purpose: Purpose) {
         self.dequeue_suspect(env, purpose);
         self.claim_kept(env, spec, purpose);
@@ -211,8 +211,8 @@ impl Task {
         }
     }
 
-    /// Falls back to a checkpoint of an older state version, once no live node could read the newest for a failure
-    /// timeout. That checkpoint must descend from the last confirmed one. The newest state stays as a branch.
+    /// Falls back to a checkpoint of an older state version, if the task was parked for a failure timeout and no live
+    /// node reads the newest. That checkpoint must contain all confirmed work. The newest state stays as a branch.
     fn try_older_version(&mut self, env: &mut Env) {
         let timeout = env.config.timing.silence_floor;
         let Some(local) = &self.local else { return };

@@ -44,7 +44,7 @@ pub(crate) struct Replicas {
     withheld_commit: Option<Position>,
     /// The replicas that were asked to store the run before its first commit.
     asked_to_store_run: Vec<SessionId>,
-    /// A forced commit that waits for its acknowledgement.
+    /// A commit that the task waits for: it continues only once the commit is reported as replicated.
     pub forced_commit: Option<Position>,
     /// The task has just started from another node's state. Its replication is deferred, because after a crash the
     /// start of other tasks is more urgent.
@@ -57,7 +57,7 @@ impl Replicas {
         self.copies.to.iter().filter(|to| !self.refused_by.contains(*to)).count()
     }
 
-    /// Whether a forced commit has reached a replica, but is not yet reported as replicated.
+    /// Whether the commit that the task waits for has reached a replica, but is not yet reported as replicated.
     pub(crate) fn delays_forced_commit(&self) -> bool {
         self.forced_commit.is_some() && self.withheld_commit >= self.forced_commit
     }
@@ -68,7 +68,7 @@ impl Replicas {
 
     /// Adds this task's failures with a peer to the node's `general` reasons for avoiding that peer as a replica.
     fn doubts(&self, peer: &SessionId, general: Doubts) -> Doubts {
-        // Keep an unresponsive replica for now: moving all copies at each short stall would add to an overload.
+        // Replace an unresponsive replica only if it delays the task: moving copies at each stall adds to an overload.
         let may_replace = || self.delays_forced_commit() || !self.copies.to.contains(peer);
         Doubts {
             has_store_error: self.refused_by.contains(peer),
@@ -121,7 +121,7 @@ impl Task {
         if header.undo_stage() == Some(UndoStage::Begun) {
             env.agenda.dirty.insert(self.name.clone());
         }
-        // The claim is published anyway when its first checkpoint is acknowledged.
+        // This change needs no `publish`, because the claim is published when its first checkpoint is acknowledged.
         local.draft.mostly_waits |=
             !local.draft.checkpointed && header.wait.is_some_and(Wait::is_long);
         // Measure the running time now, because the acknowledgement may come much later.
@@ -242,7 +242,7 @@ impl Task {
         }
     }
 
-    /// Lets a forced commit succeed with only this node's copy if all replicas have refused it, as on a single node.
+    /// Lets a commit that the task waits for succeed with only the local copy, if all replicas have refused it.
     pub(crate) fn accept_local_copy_if_refused(&mut self, env: &mut Env) {
         let targets = self.replica_targets(env);
         let Some(local) = &self.local else { return };
@@ -254,8 +254,7 @@ impl Task {
         }
     }
 
-    /// Whether the task's newest state is on this node's disk. Before the first commit, the run's record counts, which
-    /// was written when the run began.
+    /// Whether the task's newest state is on this node's disk. Before the first commit, the stored run record counts.
     pub(crate) fn is_on_disk(&self, env: &Env) -> bool {
         let Some(local) = self.local.as_deref().filter(|_| env.config.durable) else {
             return false;
@@ -291,8 +290,8 @@ impl Task {
         lacking.find(|to| !replicas.has_failed(to) && !spread.covers(holders(), to))
     }
 
-    /// Whether a later owner runs the task while it still has a loop here. Replicas then store this node's commits only
-    /// as a branch that may be dropped, so the loop must not rely on them (Rule 42).
+    /// Whether a later owner runs the task while its loop is still alive on this node. Replicas then store this node's
+    /// commits only as a branch that may be dropped, so the loop must not rely on them (Rule 42).
     fn is_outranked(&self, env: &Env) -> bool {
         let Some(local) = self.local.as_deref() else { return false };
         let is_later = |other: &Claim| {
@@ -308,7 +307,7 @@ impl Task {
         }
     }
 
-    /// Handles a commit that has reached a replica, or has none to reach. Updates the claim before it tells the task.
+    /// Handles a commit that has reached a replica, or needs none. Updates the claim before it notifies the task.
     fn on_replicated(&mut self, env: &mut Env, position: Position) {
         let durable = env.config.durable;
         let awaited = self.awaited_replica(env, position).cloned();
@@ -355,7 +354,7 @@ impl Task {
             changed = true;
             forgiven = true;
         }
-        // The task has continued without its last confirmed checkpoint, so this commit replaces that (Rule 20).
+        // The task resumed without its last confirmed checkpoint (`floor`), so this commit becomes the floor (Rule 20).
         let lost = |floor: &Ancestor| latest.as_ref().is_some_and(|mine| !mine.has_ancestor(floor));
         if done_here && local.draft.floor.as_ref().is_some_and(lost) {
             let writer = env.config.me.clone();
@@ -433,7 +432,7 @@ impl Task {
         self.recheck_withheld(env);
     }
 
-    /// Checks a withheld commit again, because the awaited replica or the later owner may have failed or gone.
+    /// Checks whether `withheld_commit` can be reported, because the awaited replica or later owner may be gone.
     pub(crate) fn recheck_withheld(&mut self, env: &mut Env) {
         if let Some(position) =
             self.local.as_deref().and_then(|local| local.replicas.withheld_commit)
@@ -464,7 +463,7 @@ impl Task {
         env.set_alarm_in(&self.name, env.config.timing.silence_floor);
     }
 
-    /// Makes replicas with disks store a diskless node's run before its first commit, by asking about the claim.
+    /// Makes replicas with disks store a diskless owner's run before its first commit, by asking them about the claim.
     fn store_run_on_replicas(&mut self, env: &mut Env, mut targets: Vec<SessionId>) {
         let Some(local) = &mut self.local else { return };
         if env.config.durable || local.draft.terms.mode == Mode::External {
@@ -547,7 +546,7 @@ impl Task {
         let mut targets = self.replica_targets(env);
         let Some(local) = &mut self.local else { return };
         if targets.iter().any(|to| local.replicas.slow_peers.contains(to)) {
-            // All peers have failed once. Start again, and try the latest failures last.
+            // Every candidate has failed once. Try them all again, except that those that just timed out come last.
             local.replicas.slow_peers = silent;
             targets = self.replica_targets(env);
         }

@@ -55,7 +55,7 @@ impl Task {
         env.push(Action::PublishDesired(command.clone()));
         let owner = holder.map(|it| it.session.clone());
         if let Some(owner) = owner.filter(|it| *it != env.config.me && !env.members.is_gone(it)) {
-            // Do not send `Message::Command`, because the owner would order it after a later command.
+            // Do not send `Message::Command`: the owner would take it as new, and let it overrule a later command.
             env.send(&owner, Message::CommandReply { desired: command.clone() });
         }
         self.merge_command(env, command);

@@ -28,7 +28,7 @@ impl Env {
 }
 
 impl Task {
-    /// The states of a run that are known here, this node's own first.
+    /// The checkpoints of a run that this node knows, starting with its own latest commit.
     fn known_states(&self, run: RunId) -> impl Iterator<Item = &Header> {
         let own = self.active_local().filter(|local| local.draft.run == run);
         let latest = own.and_then(|local| local.latest.as_deref());
@@ -103,8 +103,8 @@ impl Task {
         }
     }
 
-    /// Turns the cancel of a run with undos into the command to undo, because an older node would obey a cancel by
-    /// ending the run. A run that has begun to undo by itself gets that command too.
+    /// Replaces `Cancel` by `Undo` for a run with undos, because a node of an older release would end the run on
+    /// `Cancel`. A run that has begun to undo by itself gets `Undo` too.
     pub(super) fn convert_cancel_to_undo(&mut self, env: &mut Env) {
         let own = self.active_local().map(|local| (local.draft.run, local.draft.parked_at_version));
         let Some((run, seen_version)) = own.or(self.command.as_deref().map(|it| (it.run, 0)))
@@ -135,8 +135,8 @@ impl Task {
         command.map_or(0, |it| it.version)
     }
 
-    /// Stops a cancelled run, unless it is undoing its work and was not resumed since. Returns true
-    /// if the run is kept here, and has to run again for its undos.
+    /// Stops a cancelled run, unless it is undoing its work and was not resumed since. Returns true if the run is
+    /// paused or parked here, and has to start again to run its undos.
     pub(super) fn obey_cancel(&mut self, env: &mut Env) -> bool {
         let Some(local) = self.local.as_deref() else { return false };
         let is_restarted = self.current_command() == RunCommand::RetryUndo
@@ -265,7 +265,7 @@ fn has_undos(end: &Claim) -> bool {
     end.phase == Phase::Failed && undo::is_pending(&end.note)
 }
 
-/// False if the loop has stopped before the external store gave it the state.
+/// Whether the task's state is known. In the mode `external`, a loop can stop before it has loaded the state.
 fn has_state(local: &Local) -> bool {
     local.latest.is_some() || local.draft.terms.mode != Mode::External
 }

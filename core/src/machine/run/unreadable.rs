@@ -25,8 +25,8 @@ impl Task {
             && self.unreadable_by(spec).is_none_or(|by| !by.contains(node.revision()))
     }
 
-    /// Whether this process remembers that it could not read a run. An owner of an older release does not pass on the
-    /// list of such builds, and would offer the run here again and again.
+    /// Whether this process remembers that it could not read a run. `Claim::unreadable_by` is not enough: an owner of
+    /// an older release drops that list, and would offer the run here again and again.
     pub(crate) fn has_failed_to_read(&self, spec: &Spec) -> bool {
         let here = self.rare.unreadable_run.as_deref();
         here.is_some_and(|(run, seen_version)| {
@@ -102,7 +102,7 @@ impl Task {
             local.draft.unreadable_by = None;
             self.rare.unreadable_run = None;
         }
-        // A cancel is no consent to drop a field that an undo may need.
+        // Only a `resume` allows dropping unknown fields. After a cancel, an undo may need them.
         tries_again && matches!(self.current_command(), RunCommand::Run | RunCommand::RetryUndo)
     }
 

@@ -25,7 +25,7 @@ const MAX_RANGES: usize = 32;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Revisions {
     pub readers: VersionReaders,
-    /// When each revision was first seen, by the clocks of its nodes.
+    /// When each revision was first seen, by the clocks of the nodes that run it.
     pub first_seen: BTreeMap<String, u64>,
 }
 
@@ -75,7 +75,7 @@ impl VersionReaders {
 }
 
 impl Task {
-    /// Lists the task for later unpinning, if the run has a pinned checkpoint.
+    /// Adds the task to `pinned_names` if the run has a checkpoint that is pinned for a rollback.
     pub(crate) fn note_pins(&mut self, env: &mut Env, run: RunId) {
         let branches = self.branches.get(&run);
         if branches.is_some_and(|branches| branches.pinned().next().is_some()) {
@@ -92,7 +92,7 @@ impl Task {
         version.is_some_and(|version| !env.versions.readers.can_all_read(&local.spec.kind, version))
     }
 
-    /// Loads the task's pinned checkpoints and other branches, to send them to its replicas and its target.
+    /// Loads the task's pinned checkpoints and unreconciled branches, to send them to its replicas and handover target.
     pub(crate) fn send_extra_checkpoints(&mut self, env: &mut Env) {
         for header in self.extra_checkpoints() {
             env.push(Action::LoadState { header });
@@ -103,7 +103,7 @@ impl Task {
         let local = self.local.as_deref();
         let branches = local.and_then(|local| self.branches.get(&local.draft.run));
         let pinned = branches.into_iter().flat_map(|branches| branches.pinned());
-        // Other branches travel too, because only the node that runs the task can reconcile them (Rule 22).
+        // Unreconciled branches must follow the task, because only the node that runs it can merge them (Rule 22).
         pinned.cloned().chain(self.foreign_branches()).collect()
     }
 
