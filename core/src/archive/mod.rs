@@ -1,7 +1,8 @@
-//! The tombstones of retired runs, in about 130 bytes each (Rule 32).
+//! Stores the tombstones of retired runs, in about 130 bytes each (Rule 32). Start reading at `Archive::insert`.
 //!
-//! A name's hash picks one of a fixed number of buckets, and each bucket is one byte string. So no index takes memory,
+//! A name's hash picks one of a fixed number of buckets, each one byte string (`packed.rs`). So no index takes memory,
 //! expiry visits a few buckets at a time, and two nodes find their differences by comparing a digest of each bucket.
+//! `records.rs` limits the step histories of flows, `dismissal.rs` marks dismissed failures, `shared.rs` adds a lock.
 
 mod dismissal;
 mod packed;
@@ -31,7 +32,7 @@ use crate::time::Time;
 pub const BUCKETS: u32 = 1 << 14;
 /// The default memory limit of an archive, in bytes.
 pub const DEFAULT_BUDGET: usize = 256 << 20;
-/// The number of tombstones that are sampled to choose the end time up to which to evict.
+/// How many tombstones are sampled to estimate which ones are the oldest, for eviction.
 const SAMPLE_SIZE: usize = 1024;
 
 /// A change to an archive, for the disk and for watchers.
@@ -56,9 +57,9 @@ pub struct Archive {
     extra_retention: Duration,
     now: Time,
     sweep_cursor: u32,
-    /// The tombstones of runs that ended up to this time are evicted, to stay within the budget.
+    /// The tombstones of runs that ended up to this time are evicted, to stay within the memory limit.
     evict_horizon: Option<Time>,
-    /// The number of buckets to sweep until all tombstones up to the horizon are evicted.
+    /// The number of buckets still to sweep until all tombstones up to `evict_horizon` are evicted.
     buckets_left: usize,
     evicted_count: u64,
     records: RecordUsage,
@@ -72,7 +73,7 @@ const fn bucket_of(name: &Name) -> u32 {
 }
 
 impl Archive {
-    /// An empty archive of at most `budget` bytes, plus an eighth of that for the records of flows.
+    /// An empty archive of at most `budget` bytes, plus an eighth of that for the step histories of flows.
     pub const fn new(budget: usize, extra_retention: Duration, now: Time) -> Self {
         Self {
             buckets: BTreeMap::new(),
@@ -98,7 +99,7 @@ impl Archive {
         self.bytes
     }
 
-    /// The limit of [`Archive::bytes`], without the records of flows.
+    /// The memory limit in bytes. The step histories of flows count in [`Archive::bytes`], but not against this limit.
     pub const fn budget(&self) -> usize {
         self.budget
     }
@@ -141,7 +142,7 @@ impl Archive {
         self.evict_horizon.is_some_and(|horizon| it.ended_at() <= horizon)
     }
 
-    /// The time from which the ages of tombstones are counted back.
+    /// The archive's current time, to which the ages of its tombstones refer.
     pub const fn time(&self) -> Time {
         self.now
     }
@@ -150,7 +151,7 @@ impl Archive {
         self.now = now;
     }
 
-    /// Adds a tombstone unless it is too old or its name has a better one, and returns whether it was added.
+    /// Adds a tombstone unless it is too old or the name's present one takes precedence. Returns whether it was added.
     pub fn insert(&mut self, tombstone: &Tombstone) -> bool {
         let bytes = packed::pack(tombstone, self.now);
         if self.has_expired(Packed(&bytes))
@@ -174,7 +175,7 @@ impl Archive {
         self.take(&tombstone.name);
         self.edit_bucket(bucket_of(&tombstone.name), |bucket| {
             if bucket.capacity() < bucket.len() + bytes.len() {
-                // Doubling would waste a third of the memory.
+                // Grow by an eighth only, because doubling would waste a third of the memory.
                 bucket.reserve_exact(bytes.len() + bucket.len() / 8);
             }
             bucket.extend_from_slice(bytes);
@@ -241,7 +242,7 @@ impl Archive {
         self.buckets_left = self.buckets.len();
     }
 
-    /// Frees what has expired in the next `buckets` buckets. Returns their children that only a pin keeps from expiry.
+    /// Frees expired data in the next `buckets` buckets. Returns the pinned names there whose retention has passed.
     pub fn sweep(&mut self, buckets: usize) -> Vec<Name> {
         let mut pinned = Vec::new();
         for _ in 0..buckets.min(self.buckets.len()) {
@@ -276,7 +277,7 @@ impl Archive {
                     self.evicted_count += u64::from(!self.has_expired(it));
                     self.changes.push(Change::Removed(tombstone.name));
                 } else {
-                    // Either the body has expired, or only the flow's record is being evicted.
+                    // Either the body has expired, or only the flow's step history is being evicted.
                     tombstone.evict_record();
                     self.adjust_count(&tombstone, isize::from(!tombstone.is_expired()));
                     kept.extend(packed::pack(&tombstone, self.now));
@@ -299,7 +300,7 @@ impl Archive {
         std::mem::take(&mut self.changes)
     }
 
-    /// The age up to which to compare this archive with a peer's: two full archives never agree on the oldest entries.
+    /// The age up to which to compare tombstones with a peer's, since full archives evict different ones. `None`: all.
     pub fn max_compared_age(&self) -> Option<Duration> {
         self.evict_horizon.map(|horizon| self.now.since(horizon) / 4 * 3)
     }
@@ -312,7 +313,6 @@ impl Archive {
         compared.fold(0, |digest, (_, it)| digest.wrapping_add(it.identity_hash()))
     }
 
-    /// The size of a bucket in bytes.
     pub fn bucket_size(&self, bucket: u32) -> usize {
         self.buckets.get(&bucket).map_or(0, Vec::len)
     }

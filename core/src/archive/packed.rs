@@ -19,7 +19,7 @@ const HAS_BODY: u8 = 1;
 const PINNED: u8 = 2;
 const CHECKPOINTED: u8 = 4;
 const IN_LEDGER: u8 = 8;
-/// With this flag, the packed tombstone's last four bytes are the length of its flow record.
+/// With this flag, the packed tombstone's last four bytes are the length of its `FlowRecord`.
 const HAS_RECORD: u8 = 16;
 const WAS_QUIET: u8 = 32;
 
@@ -41,7 +41,7 @@ pub(super) fn entries(bucket: &[u8]) -> impl Iterator<Item = (usize, Packed<'_>)
     })
 }
 
-/// Packs a tombstone whose age was taken at `now`.
+/// Encodes a tombstone. Its `age` is relative to `now`.
 pub(super) fn pack(it: &Tombstone, now: Time) -> Vec<u8> {
     let (run, SessionId { node, nonce }) = (it.run, &it.session);
     let mut bytes = vec![0; HEAD_LEN];
@@ -85,7 +85,7 @@ impl Packed<'_> {
         u8::from_le_bytes(self.field(28)) & flag != 0
     }
 
-    /// A quick test by hash. It is true for the name's own tombstone, and rarely for another.
+    /// Compares only the name's hash, without decoding: true for the name's own tombstone, and rarely for another.
     pub(super) fn may_match(self, name: &Name) -> bool {
         u32::from_le_bytes(self.field(4)) == name.digest() as u32
     }

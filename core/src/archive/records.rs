@@ -1,11 +1,11 @@
-//! The step records of flows in an archive. They have their own budget, so they never cause a tombstone's eviction.
+//! The step histories (*records*) of flows in an archive. They have their own memory limit, and evict no tombstone.
 
 use super::packed::{self, Packed};
 use super::{Archive, SAMPLE_SIZE, Tombstone};
 use crate::time::Time;
 use crate::timeline::FlowRecord;
 
-/// Flow records may take the archive's budget divided by this, on top of that budget.
+/// Flow records may use `Archive::budget` divided by this, in addition to the memory for tombstones.
 const BUDGET_DIVISOR: usize = 8;
 
 /// The memory use of the flow records in an archive, and the state of their eviction.
@@ -14,7 +14,7 @@ pub(super) struct RecordUsage {
     pub(super) bytes: usize,
     /// The records of runs that ended up to this time are evicted.
     evict_horizon: Option<Time>,
-    /// The number of buckets to sweep until all records up to the horizon are evicted.
+    /// The number of buckets still to sweep until all flow records up to `evict_horizon` are evicted.
     buckets_left: usize,
 }
 
@@ -27,7 +27,7 @@ impl RecordUsage {
 }
 
 impl Archive {
-    /// Evicts the oldest records until the others fit.
+    /// Evicts the oldest flow records until the others fit into their memory limit.
     pub(super) fn trim_records(&mut self) {
         while self.records.bytes > self.budget / BUDGET_DIVISOR {
             if self.records.buckets_left == 0 {
@@ -48,7 +48,7 @@ impl Archive {
 }
 
 impl Tombstone {
-    /// The bytes that an eviction of the record would free.
+    /// The bytes that an eviction of the flow record would free.
     pub(super) fn record_len(&self) -> usize {
         let len = self.body.as_ref().and_then(|body| body.record.as_ref()).map(|it| it.len());
         len.filter(|len| *len > FlowRecord::MAX_EVICTED).unwrap_or(0)

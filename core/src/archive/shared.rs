@@ -37,7 +37,7 @@ impl SharedArchives {
         failure.dismissal_name().is_some_and(|name| self.read().replicated.get(&name).is_some())
     }
 
-    /// Locks the archives. The machine may have to wait meanwhile, so be quick.
+    /// Locks the archives for reading. The lock blocks the machine's writes, so hold it only briefly.
     pub fn read(&self) -> RwLockReadGuard<'_, Archives> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }

@@ -29,7 +29,7 @@ pub struct Tombstone {
     /// A terminal phase, or `Released` for a run that waits in the external store.
     #[serde(rename = "p")]
     pub phase: Phase,
-    /// The epoch under which the run ended, or the highest epoch seen if no claim above the end can be valid.
+    /// The epoch under which the run ended, or the highest epoch seen if no claim with a higher one can be valid.
     #[serde(rename = "e")]
     pub epoch: Epoch,
     /// The session that retired the run.
@@ -44,7 +44,7 @@ pub struct Tombstone {
     /// A checkpoint of the run has been acknowledged, so the run must not restart from its initial state.
     #[serde(rename = "c", default, skip_serializing_if = "Not::not")]
     pub checkpointed: bool,
-    /// The run is a child whose parent may still ask for the result, so nothing expires.
+    /// The run is a child whose parent may still ask for the result, so neither the tombstone nor its body expires.
     #[serde(rename = "f", default, skip_serializing_if = "Not::not")]
     pub pinned: bool,
     /// The external store has the authoritative record of the run, and this tombstone is only a cache.
@@ -77,7 +77,7 @@ pub struct Body {
         deserialize_with = "limits::text::<_, { Claim::MAX_NOTE }>"
     )]
     pub note: String,
-    /// The args of a failed run, for a retry, or the short args of a child, for its parent.
+    /// The args of a failed run, for a retry. A child's args are also kept for its parent, if they are short.
     #[serde(
         rename = "a",
         default,
@@ -125,7 +125,7 @@ impl Tombstone {
         }
     }
 
-    /// The run's spec. Only a failed run can start again, so any other may lack its args.
+    /// The run's spec. Its args may be missing unless the run has failed, because only a failed run can start again.
     pub fn spec(&self) -> Spec {
         let Body { args, nodes, context, .. } = self.body.clone().unwrap_or_default();
         Spec {
@@ -144,8 +144,8 @@ impl Tombstone {
         self.was_quiet && self.run.uuid < run.uuid
     }
 
-    /// Whether `run` began after this run had expired, or after this quiet run. Its number can still be lower, if its
-    /// nodes lacked the tombstone, as older releases do after a rollback.
+    /// Whether `run` is later than this run, even if its number is lower: it began after this run had expired, or this
+    /// run was never in gossip. A number is lower if its node lacked the tombstone, as after a rollback.
     fn predates(&self, run: RunId) -> bool {
         if self.was_quiet_before(run) {
             return true;
@@ -157,7 +157,7 @@ impl Tombstone {
             && later_by.is_some_and(|ms| Duration::from_millis(ms) >= self.retention)
     }
 
-    /// Whether a run is the retired one, or an earlier one.
+    /// Whether `run` is this tombstone's run, or an earlier run of the name.
     pub fn includes_run(&self, run: RunId) -> bool {
         run <= self.run && !self.predates(run)
     }
@@ -195,7 +195,7 @@ impl Tombstone {
             return old.predates(self.run);
         }
         if key(self) != key(old) {
-            // Run numbers start again on a node that has no tombstone, but epochs rise.
+            // For runs in a ledger, compare epochs: run numbers start again on a node that has no tombstone.
             return if self.in_ledger {
                 self.epoch >= old.epoch
             } else {

@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_128;
 pub use self::signature::Signature;
 use crate::limits;
 
-/// Bytes up to this length always travel whole: a delta would cost more than it saves.
+/// Data up to this many bytes is always sent whole: a delta would cost more than it saves.
 pub const MAX_WHOLE: usize = 4 << 10;
 /// The longest base or result: the largest state, plus space for its header.
 pub const MAX_LEN: usize = limits::STATE + (1 << 20);
@@ -60,7 +60,7 @@ pub enum InvalidDelta {
 }
 
 impl Delta {
-    /// Returns the new bytes.
+    /// Applies the delta to `base`, and returns the result.
     ///
     /// # Errors
     /// See [`InvalidDelta`]. The result is allocated only after all pieces are checked.

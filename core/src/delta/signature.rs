@@ -19,7 +19,7 @@ const BOUNDARY_BITS: u32 = 6;
 /// The number of bytes on which the rolling hash depends.
 const HASH_WINDOW: usize = u32::BITS as usize;
 
-/// After this many versions in a row without a useful delta, only every [`PROBE_EVERY`]th is tried.
+/// After this many versions in a row without a useful delta, only one version in [`PROBE_EVERY`] is scanned.
 const MAX_MISSES: u32 = 4;
 const PROBE_EVERY: u32 = 16;
 
@@ -40,7 +40,7 @@ static GEAR_TABLE: [u32; 256] = {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Signature {
     seed: u64,
-    /// The hash of each chunk, and below its end offset.
+    /// The hash of each chunk. `chunk_ends` has each chunk's end offset.
     hashes: Vec<u64>,
     chunk_ends: Vec<u32>,
     /// The number of versions in a row, up to this one, that had no useful delta.
@@ -59,7 +59,7 @@ impl Signature {
     pub fn diff(&self, bytes: &[u8]) -> (Option<Delta>, Self) {
         let misses = self.misses.wrapping_add(1);
         let mut next = Self::empty(self.seed, misses);
-        // A state that is compressed or encrypted changes throughout, and would be scanned in vain.
+        // Scan rarely after many misses: a compressed or encrypted state changes throughout, and has no useful delta.
         let is_paused = self.hashes.is_empty() && misses > MAX_MISSES;
         if bytes.len() > MAX_LEN || (is_paused && !misses.is_multiple_of(PROBE_EVERY)) {
             return (None, next);
@@ -78,7 +78,7 @@ impl Signature {
         Self { seed, hashes: Vec::new(), chunk_ends: Vec::new(), misses }
     }
 
-    /// Returns the pieces of `bytes`, and adds their chunks to `next`.
+    /// Splits `bytes` into pieces that are copied from the base or literal, and records their chunks in `next`.
     fn scan(&self, bytes: &[u8], next: &mut Self) -> Vec<Piece> {
         let hash_of = |chunk| xxh3_64_with_seed(chunk, self.seed);
         let (mut pieces, mut index, mut expected, mut at) = (Vec::new(), None, 0, 0);
@@ -115,7 +115,7 @@ impl Signature {
         start as usize..self.chunk_ends[chunk] as usize
     }
 
-    /// The first chunk with each hash.
+    /// Maps each hash to the index of the first chunk that has it.
     fn by_hash(&self) -> HashMap<u64, usize, FixedState> {
         self.hashes.iter().copied().enumerate().rev().map(|(chunk, hash)| (hash, chunk)).collect()
     }
@@ -129,7 +129,7 @@ impl Signature {
 
 fn chunk_len(bytes: &[u8]) -> usize {
     let (end, mut hash) = (bytes.len().min(MAX_CHUNK), 0_u32);
-    // A short repeating pattern may have no boundary. Its lowest hash still marks the same position each time.
+    // A short repeating pattern may have no boundary. Then cut at the lowest hash, which also depends only on content.
     let (mut lowest, mut fallback) = (u32::MAX, end);
     for (at, byte) in bytes[..end].iter().enumerate().skip(MIN_CHUNK - HASH_WINDOW) {
         hash = (hash << 1).wrapping_add(GEAR_TABLE[usize::from(*byte)]);

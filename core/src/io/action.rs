@@ -46,9 +46,9 @@ pub enum Action {
         released: Vec<u64>,
     },
     PublishLoad(Load),
-    /// This node's import has entered a stage (Rule 43).
+    /// This node has entered the given stage of importing its tasks into the external store (Rule 43).
     ImportStage(crate::import::ImportStage),
-    /// Set whether lookups may still lack runs that exist only on some node's disk, after a restart (Rule 14).
+    /// Set whether the cluster is still resuming from its disks, so that lookups may miss some runs (Rule 14).
     SetResuming(bool),
     /// Start a task's loop on this node.
     Start {
@@ -57,7 +57,7 @@ pub enum Action {
         from: Origin,
         /// The earlier checkpoints from which the state descends. Each new checkpoint's header lists them.
         lineage: Vec<Ancestor>,
-        /// The sequence number of the last commit that the task continues from.
+        /// The sequence number of the commit from which the task continues.
         seq: u64,
         /// The task may lose the state fields that this build does not know, because an operator has resumed it anyway.
         may_drop_fields: bool,
@@ -65,7 +65,7 @@ pub enum Action {
         failed_attempts: u32,
         /// For this long, every state is committed, so that a crash can be traced to one step.
         commit_all_for: Duration,
-        /// The first state after this long is committed at once, as proof that the task did not crash the last process.
+        /// The first state after this long is committed at once, to prove that the task does not crash its process.
         survival_time: Duration,
     },
     /// Let a task continue under a higher epoch from its next step on, without stopping it (Rule 9).
@@ -88,9 +88,9 @@ pub enum Action {
     },
     /// Commit every task's state at the end of its current step, even if no checkpoint is due.
     CommitAll,
-    /// Let another task begin its handover, because this task's has succeeded or failed.
+    /// This task's handover has succeeded or failed, so another task may begin its own.
     FreeTransferSlot(Name),
-    /// Let a task leave its wait, because a replica or the disk has recorded that it wakes (Rule 28).
+    /// Let a task that is blamed for a crash stop waiting: a replica or the disk has recorded that it wakes (Rule 28).
     EndWait {
         name: Name,
         /// The task is still blamed for a crash, and must report its next wait too.
@@ -102,7 +102,7 @@ pub enum Action {
         name: Name,
         position: Position,
         replicas: usize,
-        /// The number of replicas that the commit could have. Zero if there is no peer.
+        /// The number of replicas that should get a copy. Zero if there is no peer.
         wanted: usize,
     },
     /// From now on, write a kind's states in this format version if possible: the newest that all nodes read.
@@ -114,7 +114,7 @@ pub enum Action {
     PermitSteps {
         /// No step starts after this time.
         until: Time,
-        /// After these times, the code of a self-fencing task runs only if the task was told to stop.
+        /// After these times, a self-fencing task's code is suspended, unless the task has been told to stop.
         fences: FenceDeadlines,
     },
     /// End the process at once: the code of these tasks does not stop, and other nodes are about to run them (Rule 15).
@@ -176,7 +176,7 @@ pub enum Action {
         /// In the order in which they must be applied.
         changes: Vec<Change>,
     },
-    /// A peer has started and retired this run, which was never in gossip.
+    /// A peer has retired this run, which was never published in gossip.
     QuietRunRetired(Box<Tombstone>),
     TombstonesRemoved {
         /// Some of these names may have a later run by now.
@@ -188,7 +188,7 @@ pub enum Action {
         /// The highest valid claim. `None` if the name is forgotten or retired.
         claim: Option<Claim>,
     },
-    /// A name on disk has no claim yet. Lookups answer with these facts until an `Action::OwnerChanged` (Rule 14).
+    /// A run was found on a disk, and has no claim yet. Lookups report it until an `Action::OwnerChanged` (Rule 14).
     FoundOnDisk {
         name: Name,
         /// The name's newest run.
@@ -235,13 +235,13 @@ impl Origin {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// Stop at the first end of a step at which a transfer slot is free. Steps continue until then (Rule 18).
+    /// Stop after the first step that ends while another handover may begin. Steps continue until then (Rule 18).
     WhenSlotFree,
     /// Stop when the current step ends, or interrupt the step after `grace`.
     AtStepEnd { grace: Duration },
 }
 
-/// For each self-fencing mode, the time from which its tasks' code is no longer polled, unless echoes arrive.
+/// For each self-fencing mode, when its tasks' code is suspended, unless peers acknowledge newer datagrams first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FenceDeadlines {
     pub lonely: Time,
@@ -264,8 +264,8 @@ impl FenceDeadlines {
 pub enum Congestion {
     #[default]
     None,
-    /// Handovers queue, so more tasks move at once.
+    /// Handovers are waiting for their targets, so more tasks may move at once.
     Queued,
-    /// Handovers queue, and may outlast the drain's deadline. No step may begin, and the states are saved first.
+    /// The waiting handovers may miss the drain's deadline. No step may begin, and the states are saved first.
     ShortOfTime,
 }

@@ -37,7 +37,7 @@ pub enum Event {
         watermark: u64,
         /// The numbers of stopped claims above the watermark.
         released: Vec<u64>,
-        /// When this node sent the newest datagram that the sender echoes.
+        /// When this node sent the newest datagram that the sender acknowledges.
         echoed_at: Option<Time>,
     },
     /// The `watermark` and `released` of an [`Event::Datagram`] that was handled earlier without them (Rule 37).
@@ -52,7 +52,7 @@ pub enum Event {
     Heartbeat {
         of: SessionId,
     },
-    /// The phi-accrual failure detector began or ceased to suspect a session. It can only delay a takeover.
+    /// The phi-accrual failure detector began or ceased to suspect a session. Its opinion can only delay a takeover.
     Suspicion {
         of: SessionId,
         suspected: bool,
@@ -81,7 +81,7 @@ pub enum Event {
     DesiredStates {
         states: Vec<DesiredState>,
     },
-    /// This node has a session's gossip records up to the version that the session's first reply announced (Rule 14).
+    /// This node has received all gossip records that a session had when it first replied (Rule 14).
     CaughtUp {
         of: SessionId,
     },
@@ -118,7 +118,7 @@ pub enum Event {
         /// The run is expected to end soon, so it may stay out of gossip.
         is_short: bool,
     },
-    /// Publish a quiet run (one kept out of gossip), because something depends on it. `None` means all (Rule 30).
+    /// Publish a run that was kept out of gossip, as something depends on it. `None` means all such runs (Rule 30).
     RevealQuiet(Option<Name>),
     /// The user pauses, resumes or cancels a task.
     Command {
@@ -128,9 +128,9 @@ pub enum Event {
         run: Option<RunId>,
         command: RunCommand,
     },
-    /// The node reports on its stage of an import (Rule 43).
+    /// This node's progress in importing its tasks into the external store (Rule 43).
     ImportProgress {
-        /// The number of things that the stage still waits for on this node.
+        /// The number of items that this node has yet to finish in the import's current stage.
         remaining: usize,
     },
     /// An import has written the row of this claim's run, which has no task loop, to the external store (Rule 43).
@@ -146,7 +146,7 @@ pub enum Event {
         /// Orders the command among all others of the run.
         version: u64,
     },
-    /// A failed run is about to be replaced, and is to be [set aside](crate::aside).
+    /// A new run is about to replace this failed run, so keep the failure under another name: see [`crate::aside`].
     SetAside {
         call: u64,
         name: Name,
@@ -180,13 +180,13 @@ pub enum Event {
     Rebalance(Rebalancing),
     /// The user cordons this node (`true`), or lets it accept tasks again (`false`).
     Cordon(bool),
-    /// The user stops waiting for the nodes that are absent after a full restart (Rule 14) or at a start (Rule 44).
+    /// The user stops waiting for absent nodes, after a full restart (Rule 14) or at this node's start (Rule 44).
     StopWaiting,
     /// The latest answer from each seed address (Rule 44).
     SeedAnswers(Vec<SeedAnswer>),
     /// The service's own readiness check has passed (Rule 45).
     ReadyCheckPassed,
-    /// The code of these tasks does not yield, and blocks the async runtime. `None` means that it runs again.
+    /// The code of these tasks does not yield, and blocks the async runtime. `None` means that the block has ended.
     RuntimeBlocked(Option<Vec<Name>>),
     Drain {
         deadline: Time,
@@ -207,7 +207,7 @@ pub enum Event {
         epoch: Epoch,
         /// The task's last commit, if it ever committed.
         final_checkpoint: Option<(Header, Bytes)>,
-        /// The duration of the work since that commit, if a step was interrupted.
+        /// The duration of the work since the last commit, if a step was interrupted.
         lost_work: Option<Duration>,
     },
     /// A task's loop has ended, because the task sleeps in the external store (Rule 30).
@@ -232,7 +232,7 @@ pub enum Event {
         /// `false` if the task asks to leave its wait.
         is_waiting: bool,
     },
-    /// The number of task loops of each kind that neither hold nor want a slot (Rule 29).
+    /// For each kind, the number of task loops that neither hold a slot nor wait for one (Rule 29).
     IdleCounts(BTreeMap<Kind, usize>),
     /// A task has begun, or ceased, to spend most of its time waiting (Rule 29).
     MostlyWaiting {
@@ -240,11 +240,11 @@ pub enum Event {
         epoch: Epoch,
         is_waiting: bool,
     },
-    /// The external store has granted this node a task that is blamed for a crash. None of its code has run here yet.
+    /// The external store has let this node run a task that is blamed for a crash. None of its code has run here yet.
     RowGranted {
         name: Name,
     },
-    /// A task waits for its next attempt. The loop reports long delays at once, and the last one when it stops.
+    /// A task waits to retry a step. A long delay is reported at once, and the current delay when the task stops.
     RetryDelay {
         name: Name,
         epoch: Epoch,
@@ -310,7 +310,7 @@ pub enum Event {
         header: Header,
         state: Bytes,
     },
-    /// A flow's record of its steps, sent just before `Ended` or `Stopped`, because no checkpoint has the last step.
+    /// A flow's step history, sent just before `Ended` or `Stopped`, because no checkpoint includes the last step.
     FlowRecorded {
         name: Name,
         epoch: Epoch,

@@ -1,4 +1,4 @@
-//! The machine's whole interface: an `Event` goes in, and `Action`s come out.
+//! The machine's whole interface: an `Event` goes in, and `Action`s come out. Some carry a `Notice` for users.
 
 mod action;
 mod event;

@@ -18,16 +18,16 @@ use crate::time::Time;
 #[derive(Clone, Debug, PartialEq)]
 pub enum Notice {
     StateChanged(NodeState),
-    /// Too few peers echo this node's datagrams, so it stops its tasks of this mode.
+    /// Too few peers acknowledge this node's datagrams, so this node stops its tasks of the given mode.
     Fenced(Mode),
-    /// Enough peers echo this node again, so it may run tasks of this mode.
+    /// Enough peers acknowledge this node's datagrams again, so it may run tasks of the given mode.
     Unfenced(Mode),
-    /// No peer has echoed this node's datagrams for `fence_after`. Reported in every mode.
+    /// No peer has acknowledged this node's datagrams for `fence_after`. Reported in every mode.
     Isolated {
         /// The peers that do not answer, and may be alive.
         silent_peers: Vec<NodeId>,
     },
-    /// A peer echoes this node again, or no peer is left that could.
+    /// A peer acknowledges this node's datagrams again, or no peer is left that could.
     IsolationEnded,
     /// This process did not run for a while, for example because it was suspended.
     Stalled {
@@ -40,7 +40,7 @@ pub enum Notice {
     PeerGone {
         session: SessionId,
         why: Gone,
-        /// A [`Notice::PeerUp`] was reported. False for a session that ended before this node began, but is in gossip.
+        /// Whether `PeerUp` was reported for the session. Not so if it had ended before this node started.
         was_announced: bool,
     },
     /// A task has started on this node.
@@ -98,12 +98,12 @@ pub enum Notice {
         kept: SessionId,
         stopped: SessionId,
     },
-    /// A task's newest state could not be recovered. The text says what was done instead.
+    /// A task's newest state could not be recovered. `fallback` says what was done instead.
     StateLost {
         name: Name,
         fallback: String,
     },
-    /// A finished run had been started again, and that copy was stopped.
+    /// A run that had already ended was started again, and that second copy was stopped.
     EndedRunRestarted {
         name: Name,
     },
@@ -144,7 +144,7 @@ pub struct CutStep {
 pub enum Cause {
     /// The task is new.
     Start,
-    /// A draining node handed the task over, or took the task into its keeping.
+    /// A draining node handed the task over, or claimed it only to pass it on.
     #[default]
     Drain,
     /// A node that stays up handed the task over, on request or to rebalance its load.
@@ -199,7 +199,7 @@ pub enum Gone {
     Silent,
 }
 
-// An unknown reason is read as silence, which a node never accepts from a peer's report.
+// An unknown reason is decoded as `Silent`, which is safe: no node acts on a peer's report of silence.
 impl later::Public for Gone {
     const UNKNOWN: &'static str = "silent";
 }
@@ -223,7 +223,7 @@ pub enum CallError {
     /// Another run of the name won (Rule 8).
     #[error("another run with this name exists")]
     Superseded,
-    /// This node is joining or fenced and cannot answer for the cluster. Nothing was started.
+    /// This node is still joining, or has fenced itself, so it cannot answer for the cluster. Nothing was started.
     #[error("this node has not joined its cluster yet: wait until it is ready")]
     NotReady,
     /// An absent node may know more about the name (Rule 14). The call had no effect.
@@ -244,7 +244,7 @@ pub enum CallError {
     /// Only a running task can be moved.
     #[error("the task is not running: it is waiting, paused or moving")]
     NotRunning,
-    /// The owner or a second node has not acknowledged a command. It may still take effect (Rule 23).
+    /// The task's owner or a second node has not acknowledged the command, which may still take effect (Rule 23).
     #[error("the command was not confirmed in time, and may still take effect: repeat it")]
     Unconfirmed,
 }

@@ -1,4 +1,4 @@
-//! Keeps the `NameIndex` in step with the tables, and resolves conflicts between the holders of one name (Rule 21).
+//! Keeps the `NameIndex` in step with the tables, and resolves conflicts between the holders of one name (Rule 27).
 //! The earliest registration wins, unless a resolver overrules it. A loser asks the winner to confirm before releasing.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +28,7 @@ impl Registrar {
         if alone && before.as_ref().is_none_or(|winning| same(winning) || winning.holder.is_gone())
         {
             self.index.put(Arc::clone(&record));
-            // A table that is sent again repeats known records, which are no change for watchers.
+            // A table that is sent again repeats known records. Do not report those to watchers.
             let is_known =
                 before.as_ref().is_some_and(|winning| same(winning) && winning.seq == record.seq);
             if !is_known {
@@ -65,7 +65,7 @@ impl Registrar {
     /// Raises this node's epoch of a name above `epoch`, under which a rival held the name unnoticed.
     pub(super) fn raise_epoch_above(&mut self, name: &Name, epoch: Epoch) {
         let mine = self.record_of(&Arc::clone(&self.me), name);
-        // `learn_time` ignores absurdly high epochs, so one above the clock cannot be exceeded.
+        // `learn_time` ignores absurdly high epochs, so `next_epoch` could not exceed an epoch above the clock.
         if let Some(mine) = mine.filter(|mine| mine.epoch <= epoch && epoch.0 <= self.clock()) {
             let above = self.next_epoch();
             self.put_own(name.clone(), mine.registered_at, above, mine.meta.clone());
@@ -217,7 +217,7 @@ impl Registrar {
             if Arc::ptr_eq(&winning.holder, &self.me) {
                 let rivals = self.rivals.get(name).into_iter().flat_map(|rivals| &rivals.losers);
                 let above = rivals.map(|record| record.epoch).max();
-                // `learn_time` ignores absurdly high epochs, so one above the clock cannot be exceeded.
+                // `learn_time` ignores absurdly high epochs, so `next_epoch` could not exceed an epoch above the clock.
                 if above.is_some_and(|above| above >= winning.epoch && above.0 <= clock) {
                     kept.push(winning);
                 }
@@ -228,7 +228,7 @@ impl Registrar {
             }
             if winning.holder.reachability() == Reachability::Linked {
                 concede.entry(winning.holder.session.clone()).or_default().push(name.clone());
-                // Repeat the message after a round without an answer.
+                // Ask again if no answer arrives within an interval.
                 (conflict.ask_at, conflict.waiting_since) =
                     (self.now + self.timing.interval, self.now);
                 conflict.may_have_won |= has_resolver;

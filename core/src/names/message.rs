@@ -17,7 +17,7 @@ pub const MAX_NAMES: usize = 4096;
 /// The most bytes of names and metadata in one message. A larger message would delay the others on its link.
 const MAX_BYTES: usize = 256 << 10;
 
-/// A message between two registrars. It is lost if the link breaks, so every exchange is repeated.
+/// A message between two registrars. It may be lost when a link breaks, so unanswered messages are sent again.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Message {
     /// Reports how far the sender has read a session's table. That session, or a relay, replies with the later entries.

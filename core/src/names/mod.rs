@@ -6,7 +6,7 @@
 //!
 //! A name is *requested* while the peers are asked for it (`requests.rs`, Rule 13; `Consent::Local` skips this), and
 //! then *held*. If several sessions hold it, the name is *contested* until only the *winner* is left (`conflicts.rs`).
-//! Start reading at `Registrar::handle` and `Registrar::turn`.
+//! `registrar/push.rs` sends the tables, and `index.rs` serves lookups. Start at `Registrar::handle`, then `turn`.
 
 mod conflicts;
 mod index;

@@ -53,7 +53,7 @@ impl Holder {
         }
     }
 
-    /// Since when this node may have missed changes: from the link's failure, or from the first news of the holder.
+    /// Since when this node may have missed the holder's changes: since its link broke, or it first became known.
     pub fn behind_since(&self) -> Option<Time> {
         let behind = self.behind_since.load(Memory::Relaxed);
         (behind > 0).then_some(Time::from_micros(behind))
@@ -87,9 +87,9 @@ impl Holder {
 pub struct Record {
     pub name: Name,
     pub holder: Arc<Holder>,
-    /// The registration time, on the logical clock that all nodes advance (L. Lamport, 1978).
+    /// The registration time in microseconds, on a hybrid logical clock (see `Registrar::wall_offset`).
     pub registered_at: u64,
-    /// The fencing epoch. It exceeds those of all known earlier holders, and is raised if another one turns up.
+    /// The fencing epoch. It exceeds those of all known earlier holders, and is raised if another holder is found.
     pub epoch: Epoch,
     /// The record's sequence number in the holder's table.
     pub seq: u64,

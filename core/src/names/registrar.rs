@@ -19,7 +19,7 @@ use crate::lease::Epoch;
 use crate::limits;
 use crate::time::Time;
 
-/// The most records of departed sessions that one turn removes.
+/// The most records of departed sessions that one call of `Registrar::turn` removes.
 const SWEEP_BATCH: usize = 8192;
 /// Changes within this time after a message are sent together, because a message costs as much as a
 /// hundred changes in it (Nagle's algorithm, RFC 896).
@@ -34,14 +34,14 @@ pub(super) struct Peer {
     pub(super) table: Table,
     /// What this node remembers from the peer's last departure, if it has returned.
     history: PeerHistory,
-    /// `Registrar::departed_epoch` when the present link came up. The peer was sent that epoch if it lacked it.
+    /// The value of `Registrar::departed_epoch` when the current link came up. The peer was sent it, unless it had it.
     sent_departed_epoch: Epoch,
-    /// The peer's records from before its table was restarted. They are removed when the new copy is complete.
+    /// The peer's records from before this node began to copy its table anew. They are removed when that is complete.
     stale_records: Vec<Arc<Record>>,
     is_linked: bool,
     /// The peer's confirmed position in this node's table. `None` until it has reported one over the present link.
     acked_upto: Option<u64>,
-    /// The position up to which the peer was sent this node's table, and that table's last position when it began.
+    /// The position up to which this node's table was sent to the peer, and the peer's `Table::start_head` for it.
     send_cursor: (u64, u64),
     /// When the peer's position last advanced, or entries were last resent to it.
     progressed_at: Time,
@@ -68,7 +68,7 @@ pub struct Registrar {
     /// The most names that one session may hold.
     pub(super) max_names: usize,
     pub(super) now: Time,
-    /// The logical clock: the highest registration time or epoch that this node knows of (L. Lamport).
+    /// The logical clock: the highest registration time or epoch that this node knows of.
     clock: u64,
     /// The wall clock minus the monotonic clock, in microseconds. Registration times follow the wall clock, so they
     /// also order registrations across a partition (S. Kulkarni et al., 2014: hybrid logical clocks).
@@ -84,10 +84,10 @@ pub struct Registrar {
     departed: VecDeque<(SessionId, PeerHistory)>,
     /// The highest epoch of any name that a departed session held.
     departed_epoch: Epoch,
-    /// This node has raised all its epochs above this one, because other sessions may have held its names unnoticed.
+    /// This node has raised its names' epochs above this epoch, under which other sessions may have held them.
     exceeded_epoch: Epoch,
     epoch_to_exceed: Epoch,
-    /// The requests to relay a table: (reader, table's writer) to the reader's (position, `Table::start_head`).
+    /// Peers' requests to relay another session's table. Maps (reader, writer) to (position, `Table::start_head`).
     relay_requests: BTreeMap<(SessionId, SessionId), (u64, u64)>,
     /// For each name with several holders, the records that do not win.
     pub(super) rivals: BTreeMap<Name, Rivals>,
@@ -103,7 +103,7 @@ pub struct Registrar {
     to_sweep: VecDeque<(Gone, std::vec::IntoIter<Arc<Record>>)>,
     last_round_at: Time,
     last_turn_at: Time,
-    /// Further changes are batched for a short time after each push.
+    /// When changes were last sent without batching. Further changes are batched for `BATCH_DELAY` from then.
     last_push_at: Time,
     is_batching: bool,
     last_asked_peer: Option<SessionId>,
@@ -162,7 +162,7 @@ impl Registrar {
         }
     }
 
-    /// Takes a reading of the wall clock, in microseconds. That clock may jump at any time.
+    /// Records the wall clock's reading at `now`, in microseconds. The wall clock may jump at any time.
     pub const fn set_clock(&mut self, now: Time, clock: u64) {
         self.wall_offset = clock.saturating_sub(now.as_micros());
     }
@@ -202,7 +202,7 @@ impl Registrar {
         }
     }
 
-    /// Decides on the actions for all events since the last turn together, and for the timers that are due.
+    /// Acts on all events since the last call together, and on the timers that are due.
     pub fn turn(&mut self, now: Time) {
         let has_stalled =
             now.since(self.last_turn_at) > MAX_TURN_INTERVAL.max(self.timing.timeout / 2);
@@ -230,7 +230,7 @@ impl Registrar {
         self.actions.pop_front()
     }
 
-    /// When the next turn is needed even without an event, apart from the regular turns.
+    /// When pending work needs a call of `turn`, in addition to the calls after events and at regular intervals.
     pub fn next_turn_at(&self) -> Option<Time> {
         match self.to_sweep.is_empty() {
             false => Some(self.now),
@@ -277,7 +277,7 @@ impl Registrar {
         self.clock
     }
 
-    /// Returns a clock for this session's next registrar in the scope, above all times and sequence numbers so far.
+    /// Returns the initial clock for a registrar that replaces this one: above all times and sequence numbers so far.
     pub fn successor_clock(&self) -> u64 {
         self.clock.max(self.own_table.head) + 1
     }
@@ -369,7 +369,7 @@ impl Registrar {
                     self.relay_requests.insert((from.clone(), of), (upto, start_head));
                 }
             }
-            // A relayed copy must not restart a table if it is older than this node's, or if the writer is linked.
+            // Ignore a relayed copy of a whole table if it is older than this node's copy, or the writer is linked.
             Message::Delta { of, after: 0, start_head, .. }
                 if of != *from
                     && self
@@ -432,7 +432,7 @@ impl Registrar {
             peer.history.departed_epoch = peer.sent_departed_epoch;
         }
         peer.in_flight = peer.in_flight.saturating_sub(1);
-        // Resend after the link's first report, if the peer has started over, or after a round without progress.
+        // Resend after the link's first report, if the peer's position fell, or if it has stalled for an interval.
         let must_resend = peer.acked_upto.is_none_or(|before| {
             upto < before || (upto == before && now.since(peer.progressed_at) >= every)
         });
@@ -454,7 +454,7 @@ impl Registrar {
         }
     }
 
-    /// Raises this node's epochs where that was planned. This may republish every name, so it runs once per turn.
+    /// Raises this node's epochs above `epoch_to_exceed`. This may republish every name, so it runs once per turn.
     fn raise_all_epochs(&mut self) {
         let epoch = std::mem::replace(&mut self.epoch_to_exceed, Epoch(0));
         if epoch <= self.exceeded_epoch {
@@ -497,7 +497,7 @@ impl Registrar {
         if after == 0 {
             stale.extend(peer.table.take_records().into_values());
             peer.table.start_copy(start_head, pruned_epoch);
-            // Keep only the records in use, so that repeated restarts of the table do not pile up copies.
+            // Keep only the old records that lookups still use, so that repeated full copies do not pile up.
             let is_in_use = |old: &Arc<Record>| {
                 let now = self.record_of(&old.holder, &old.name);
                 now.is_some_and(|now| Arc::ptr_eq(&now, old))

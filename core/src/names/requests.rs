@@ -16,7 +16,7 @@ pub(super) struct Requests {
     unsent: Vec<RequestedName>,
     open: BTreeMap<u64, Request>,
     last_id: u64,
-    /// For each requested name, the id of its request (`None` before that is sent) and its index there.
+    /// For each requested name, its request's id and its index in that request. Without an id, it indexes `unsent`.
     by_name: BTreeMap<Name, (Option<u64>, usize)>,
     calls: BTreeMap<u64, Call>,
     /// The names that this node has allowed a peer to register, until the peer's record arrives.
@@ -154,7 +154,7 @@ impl Registrar {
     }
 
     /// Restarts the open requests after this process has stalled: answers may be unread, and a peer that agreed may
-    /// since have allowed the name to another session.
+    /// since have reserved the name for another session.
     pub(super) fn restart_requests(&mut self) {
         for (id, mut request) in std::mem::take(&mut self.requests.open) {
             if request.restarts < MAX_RESTARTS {
@@ -194,7 +194,7 @@ impl Registrar {
             if refused.is_some() {
                 withdrawn.push(name.clone());
             } else {
-                // The answers have advanced the clock, so this epoch exceeds all that those peers know.
+                // The answers have advanced the clock, so this epoch exceeds every epoch that the answering peers know.
                 let epoch = self.next_epoch();
                 self.put_own(name.clone(), request.registered_at, epoch, meta);
             }
@@ -258,7 +258,7 @@ impl Registrar {
         (is_valid && is_earlier).then(|| reservation.to.clone())
     }
 
-    /// Reserves a name for a peer, and sends a refusal to any peer that it displaces: the two may have no link.
+    /// Reserves a name for a peer. A peer that loses its reservation is sent a refusal, as the two may have no link.
     fn reserve(&mut self, to: &SessionId, registered_at: u64, name: &Name, request: (u64, u32)) {
         let until = self.now + self.timing.timeout * 2;
         let reservation = Reservation { registered_at, to: to.clone(), until, request };

@@ -52,7 +52,7 @@ pub(super) struct TableDelta {
 }
 
 impl Table {
-    /// Creates an empty table whose head is `at`, which must exceed the head of any earlier table of the session.
+    /// Creates an empty table at position `at`, which must exceed all positions in the session's earlier tables.
     pub(super) fn starting_at(at: u64) -> Self {
         Self { head: at, pruned_upto: at, ..Self::default() }
     }
@@ -99,7 +99,7 @@ impl Table {
         held.map(|record| record.name.clone()).collect()
     }
 
-    /// Returns one message's worth of entries after `position`, for a reader that began when the head was `start_head`.
+    /// Returns the entries after `position` that fit into one message, for a reader with this `Table::start_head`.
     pub(super) fn delta_after(&self, position: u64, start_head: u64) -> TableDelta {
         // A reader that has missed a pruned release starts over. Releases from before its start do not matter, because
         // it never had those records.

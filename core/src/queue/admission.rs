@@ -21,7 +21,7 @@ use crate::time::Time;
 
 /// The maximum number of steps in one pass, including the tasks that it skips.
 const MAX_STEPS: usize = 256;
-/// A pass begins no further start after this time, because the queue answers no request during a pass.
+/// A pass starts no more tasks once it has lasted this long, because the queue answers no request during a pass.
 const MAX_PASS_TIME: Duration = Duration::from_millis(200);
 /// The delay before another pass, while a due task finds no node. A task that begins to sleep frees
 /// its slot without any change in the registry.
@@ -31,9 +31,9 @@ pub const REFUSED_BACKOFF: Backoff =
 /// A step that the queue task has to perform.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Gives the retried runs from this priority on their turns, ahead of the queued tasks.
+    /// Let the retried runs with at least this priority start, ahead of the queued tasks.
     Readmit(i32),
-    /// Places a task on a node. With `again`, it replaces a run that has ended.
+    /// Place a task on a node. If `again` is set, the task replaces an ended run of its name.
     Start { spec: Spec, again: bool, key: Option<Name>, due_ms: u64 },
 }
 
@@ -45,18 +45,18 @@ pub struct Pass {
     has_new_follow_up: bool,
     /// The time until the next delayed task is due.
     until_due: Option<Duration>,
-    /// The retried runs from this priority on have had their chance of a turn.
+    /// This pass has already returned `Next::Readmit` for the retried runs with at least this priority.
     readmitted: Option<i32>,
     /// The kinds that the pass skips.
     refused: BTreeSet<Kind>,
-    /// The kinds that have found all nodes full.
+    /// The kinds for which a start has found no node with a free slot.
     full: BTreeSet<Kind>,
-    /// Those of them that have had another chance after a later start.
+    /// The kinds in `full` that have had their one extra attempt, after another task's start succeeded.
     reopened: BTreeSet<Kind>,
 }
 
 impl Pass {
-    /// Lets the tasks whose time has come take turns. `now_ms` is in Unix milliseconds.
+    /// Begins a pass, and makes the delayed tasks that are due eligible to start. `now_ms` is in Unix milliseconds.
     pub fn begin(queue: &mut Queue, now_ms: u64) -> Self {
         let until_due = queue.release_due(now_ms).map(|at| Duration::from_millis(at - now_ms));
         Self { queued_before: queue.queued(), until_due, ..Self::default() }
@@ -68,7 +68,7 @@ impl Pass {
         elapsed >= MAX_PASS_TIME && queue.queued() < self.queued_before
     }
 
-    /// Returns `None` when the pass is over. Skips paused kinds, and keys that are paused or at their rate.
+    /// Returns the next step, or `None` when the pass is over. Skips paused kinds, and paused or rate-limited keys.
     pub fn next(
         &mut self,
         queue: &mut Queue,
@@ -98,8 +98,8 @@ impl Pass {
         None
     }
 
-    /// Makes a task the follow-up of `failed`, the name's run with pending undos. The task's start has
-    /// that run undone, which then ends as cancelled. The task must neither join it nor be dropped with it.
+    /// Makes a queued task wait for `failed`, the name's run that must first undo its work. That run then ends as
+    /// cancelled, and the queued task must neither join it nor be cancelled with it.
     pub fn follow_undo(&mut self, queue: &mut Queue, name: &Name, failed: Uuid) {
         if (!queue.is_follow_up(name) || queue.follow_up_of(name, failed).is_some())
             && let Some(waiter) = queue.get(name).cloned()
@@ -109,28 +109,28 @@ impl Pass {
         }
     }
 
-    /// Records a start. Its slot may have been freed after a kind found all nodes full, and so may
-    /// the next ones, so each such kind gets one more chance.
+    /// Records a successful start. It suggests that slots have become free, so each kind that found all nodes full gets
+    /// one more attempt in this pass.
     pub fn started(&mut self, queue: &mut Queue, name: &Name, run: Uuid) {
         self.refused
             .retain(|kind| !(self.full.contains(kind) && self.reopened.insert(kind.clone())));
         queue.observe(name, Some(ObservedRun::Live(run)));
     }
 
-    /// Records that all nodes were full. The first such start of a kind is repeated, because a slot
-    /// that was freed while the refusal travelled must not go to the next kind.
+    /// Records that no node had a slot for a kind. The kind is skipped only the second time, because a slot that was
+    /// freed while the refusal was in transit must not go to a task further back in the queue.
     pub fn found_full(&mut self, kind: Kind) {
         if !self.full.insert(kind.clone()) {
             self.refuse(kind);
         }
     }
 
-    /// Skips a kind from here on.
+    /// Skips a kind for the rest of the pass.
     pub fn refuse(&mut self, kind: Kind) {
         self.refused.insert(kind);
     }
 
-    /// Whether the pass has changed the stored state.
+    /// Whether the pass has changed the part of the queue that is saved in its checkpoint.
     pub fn has_changed(&self, queue: &Queue) -> bool {
         queue.queued() < self.queued_before || self.has_new_follow_up
     }

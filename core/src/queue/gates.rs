@@ -1,4 +1,4 @@
-//! Applies the pauses and rates of keys to the queue's starts.
+//! Keeps queued tasks from starting while their limit key is paused, or has reached its rate limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,13 +9,13 @@ use crate::ids::{Kind, Name};
 use crate::rates::Pacer;
 use crate::time::Time;
 
-/// Not stored, so a key can get one extra start each time that the queue task moves.
+/// The rate-limiting state of the keys. It is not saved, so each move of the queue task can allow a key an extra start.
 #[derive(Debug, Default)]
 pub struct Gates {
     pacer: Pacer,
-    /// The keys that are closed in the queue.
+    /// The keys whose tasks the queue skips, because the key is paused or at its rate limit.
     closed: BTreeSet<Name>,
-    /// The kinds and keys that nodes have held back, and until when.
+    /// Until when no task of a kind and key starts, because a node has too many of them waiting for the rate limit.
     deferred: BTreeMap<(Kind, Name), Time>,
 }
 
@@ -28,12 +28,12 @@ impl Gates {
         }
     }
 
-    /// The same, whether or not the key is paused.
+    /// The time until the key's rate limit allows a start, even if the key is paused.
     pub fn until_turn(&self, key: &Name, controls: &Controls, now: Time) -> Duration {
         controls.rates.get(key).map_or(Duration::ZERO, |rate| self.pacer.delay(key, *rate, now))
     }
 
-    /// Opens the keys whose time has come. Returns the time until the next key may open.
+    /// Unblocks the keys whose tasks may start again. Returns the time until the next key may be unblocked.
     pub fn reopen(&mut self, queue: &mut Queue, controls: &Controls, now: Time) -> Duration {
         let mut next = Duration::MAX;
         for key in std::mem::take(&mut self.closed) {
@@ -55,14 +55,14 @@ impl Gates {
         next
     }
 
-    /// Starts no task of a kind with a key before this time.
+    /// Keeps the tasks with this kind and key from starting before `until`.
     pub fn hold_back(&mut self, queue: &mut Queue, kind: &Kind, key: &Name, until: Time) {
         queue.set_deferred(kind, key, true);
         let known = self.deferred.entry((kind.clone(), key.clone())).or_insert(until);
         *known = until.max(*known);
     }
 
-    /// Closes a key if none of its tasks may start now. Returns whether the key is closed.
+    /// Makes the queue skip a key if it is paused or at its rate limit. Returns whether that is the case.
     pub(super) fn closes(
         &mut self,
         queue: &mut Queue,

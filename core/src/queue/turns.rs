@@ -54,7 +54,7 @@ impl LimitGroup {
 /// An index of the queued tasks, which finds the next one to start.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Turns {
-    /// Tasks with a start time up to this one are due.
+    /// The current time in Unix milliseconds. Tasks whose start time is not later are due.
     now_ms: u64,
     /// The tasks that are not due, by start time and arrival.
     not_yet_due: BTreeMap<(u64, u64), Name>,
@@ -129,7 +129,7 @@ impl Turns {
         });
     }
 
-    /// Applies `change` to a group, and updates the index of heads.
+    /// Applies `change` to a group, and keeps `Turns::heads` up to date.
     fn edit_group(&mut self, key: Option<Name>, change: impl FnOnce(&mut LimitGroup)) {
         let group = self.groups.entry(key.clone()).or_default();
         group.heads().for_each(|(kind, turn, _)| remove_from(&mut self.heads, kind, turn));

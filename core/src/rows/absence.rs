@@ -1,4 +1,4 @@
-//! Decides when to evict a session, which takes its runs from it in the external store (Rule 30).
+//! Decides when to evict a session: to make the external store unassign that session's runs (Rule 30).
 //!
 //! Each session increments a heartbeat counter in the store every second. The counter only decides when to evict:
 //! safety rests on the epochs, by which the store accepts writes. Stalls are measured in this node's own answered
@@ -16,7 +16,7 @@ pub enum Liveness {
     Silent,
 }
 
-/// A dead session is evicted after this many polls without its heartbeat, as a firewall can make a live one look dead.
+/// An ended session is evicted only after this many polls without its heartbeat: a firewall can fake a death.
 const POLLS_AFTER_DEATH: u32 = 2;
 
 /// Each session's heartbeat counter, and the number of polls for which the counter has not changed.

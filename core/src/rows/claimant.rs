@@ -63,13 +63,13 @@ pub enum Pause {
 pub enum Step {
     /// Watch this session's heartbeat counter until it is clear whether the session has stopped.
     WatchHeartbeat(String),
-    /// Claim the row, even if the session `take_from` has its grant.
+    /// Claim the row, even if the session `take_from` holds it.
     Claim {
         take_from: Option<String>,
         reopens_failed_run: bool,
     },
     ReadPause,
-    /// Report the news to the cluster, if there is any, and wait for the node's next beat.
+    /// Report the news to the cluster, if there is any, and wait for the node's next heartbeat poll.
     Standby(Option<RowNews>),
     Run,
     /// End the run in gossip.
@@ -81,7 +81,7 @@ pub enum Step {
 /// A fact from the row that the cluster may not know.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RowNews {
-    /// The given session has the grant.
+    /// The given session holds the row: it has the permission to write it.
     Holder(String),
     /// The run is paused, by a command without a version. A store without a ledger does not record the cause.
     Paused { is_cause_known: bool },
@@ -89,13 +89,13 @@ pub enum RowNews {
     Command { run: Uuid, command: RunCommand, version: u64 },
 }
 
-/// Decides how one task loop gets its row's grant, before the task's first step.
+/// Decides how one task loop gets the permission to write its row, before the task's first step.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Claimant {
     context: ClaimContext,
     /// The session from which the next claim may take the row.
     take_from: Option<String>,
-    /// The session that the last refusal named.
+    /// The row's holder according to the store's last refusal.
     holder: Option<String>,
     /// Since when the holder has been reachable by gossip at every refusal.
     reachable_since: Option<Time>,
@@ -133,7 +133,7 @@ impl Claimant {
             Input::PauseRead(Some(Pause::Commanded { run, version })) => {
                 standby(RowNews::Command { run, command: RunCommand::Pause, version })
             }
-            // The cancel needs a version, because a node that also knows the run as retired ignores one without.
+            // The cancel needs a version: a node that also knows the run as retired ignores an unversioned command.
             Input::Ended(Outcome::Cancelled) => standby(RowNews::Command {
                 run: self.context.run,
                 command: RunCommand::CancelWithoutUndo,

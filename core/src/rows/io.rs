@@ -45,7 +45,7 @@ pub enum Output {
     Survey(Beat),
     /// Wait for [`delay_for_others`](super::delay_for_others), so that less busy workers poll first.
     DelayForOthers,
-    /// Keep a poll's permission to write a row until the run's task takes it. The time is on the boot clock.
+    /// Keep the permission to write a row (a grant) until the run's task takes it. `sent_at` is on the boot clock.
     KeepGrant {
         name: Name,
         run: Uuid,
@@ -53,11 +53,11 @@ pub enum Output {
         epoch: Epoch,
         sent_at: Time,
     },
-    /// Release the grant that is kept for this run, if there is one.
+    /// Give back the write permission that [`Output::KeepGrant`] has stored for this run, if there is one.
     ReleaseGrant(Name, Uuid),
     /// Like [`Output::ReleaseGrant`], but reply with [`Input::Released`] if there was a grant.
     ReleaseAndReport(Name, Uuid),
-    /// Release those of these grants that are neither kept nor in use. If there are any, reply [`Input::Released`].
+    /// Release each of these grants that no task uses or is about to take. If there are any, reply [`Input::Released`].
     ReleaseUnused(Vec<(Name, Uuid, Epoch)>),
     /// Carry out the placement's steps in the background, and reply with [`Input::Placed`].
     Place(Spec, Placement),
@@ -67,8 +67,8 @@ pub enum Output {
     RefreshSignals(Option<Vec<Name>>),
     /// End these runs in gossip, because their rows are cancelled.
     DropCancelled(Vec<(Name, Uuid)>),
-    /// Pass the commands to the cluster. For each run in `unpaused` that gossip shows as paused, write a pause to its
-    /// row, which answers with a later resume if it has one. Reply with [`Input::CommandsExchanged`].
+    /// Pass the commands to the cluster. If gossip shows a run in `unpaused` as paused, write that pause to its row;
+    /// the store answers with any later resume. Reply with [`Input::CommandsExchanged`].
     ExchangeCommands {
         commands: Vec<Command>,
         unpaused: Vec<(Name, Uuid)>,
@@ -116,7 +116,7 @@ pub struct Capacity {
 pub enum PollShare {
     /// Every run needs a placement.
     None,
-    /// The runs that are expected to be short. Without a backlog, `at_least` runs need no credits.
+    /// As many runs as the kind's recent short runs justify, and no fewer than `at_least` unless there is a backlog.
     Short { at_least: usize },
     /// All runs, because placement would choose no other node.
     All,
@@ -147,13 +147,13 @@ pub struct Poll {
     pub beat: bool,
     /// The absent sessions whose runs the store is to unassign.
     pub evict: Vec<String>,
-    /// Unassign this session's runs that have no grant, so that they are fetched again.
+    /// Unassign this session's runs whose rows it has not claimed, so that they are fetched again.
     pub again: bool,
     /// The most runs to assign.
     pub room: usize,
     /// The most runs to assign of each kind.
     pub kinds: Vec<(Kind, usize)>,
-    /// The most runs to claim for each of `kinds`, or empty.
+    /// For each of `kinds`, the most runs whose rows the poll also claims. Empty if it claims none.
     pub claims: Vec<usize>,
     /// When the poll was sent, on the boot clock.
     pub sent: Time,
@@ -177,13 +177,13 @@ pub struct Answer {
     pub has_more_sleepers: bool,
     /// The time until another poll may find work.
     pub next_work_in: Option<Duration>,
-    /// The grants of earlier polls, whose answers may have been lost.
+    /// The write permissions that earlier polls obtained, in case their answers were lost.
     pub earlier_grants: Vec<(Name, Uuid, Epoch)>,
     pub signalled: Vec<Name>,
     pub cancelled: Vec<(Name, Uuid)>,
     /// The commands for this session's runs.
     pub commands: Vec<Command>,
-    /// This node's copy of the operators' pauses and rate limits is as new as the external store's was at this poll.
+    /// Whether this node has every pause and rate limit that the store had at this poll.
     pub knows_controls: bool,
 }
 
@@ -210,7 +210,7 @@ pub struct Command {
     pub version: u64,
 }
 
-/// The part of an [`Answer`] that has to wait until the cluster has the answer's commands.
+/// The part of an [`Answer`] that is handled only after the answer's commands were passed to the cluster.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Fetched {
     pub(super) runs: Vec<Assignment>,
@@ -227,7 +227,7 @@ pub struct Beat {
     pub(super) counters: Vec<(String, u64)>,
 }
 
-/// The state of this node and its peers, just after a regular beat.
+/// The state of this node and its peers, just after a regular heartbeat poll.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterSurvey {
     /// Each session that gossip knows, including this one.

@@ -14,7 +14,7 @@
 //!
 //! A node *claims* a task in gossip, and then claims its row. A *grant* is the store's permission to write that row. A
 //! *beat* is a poll that increments the session's heartbeat counter. Sessions are strings here, as the store names
-//! them.
+//! them. `beats.rs` and `absence.rs` evaluate the beats; `sharing.rs` and `short_runs.rs` limit what a poll fetches.
 
 mod absence;
 mod beats;
@@ -41,10 +41,10 @@ pub use self::io::{
 pub use self::reconciler::{Reconciler, Settings};
 pub use self::sharing::delay_for_others;
 
-/// The time between two regular beats, and the longest that work waits without a notification.
+/// The time between two regular heartbeat polls, and so the longest that work waits if no notification arrives.
 pub const BEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause between two beats of a node that has tasks and peers.
+/// The pause between two heartbeat polls of a node that has tasks, and whose peers could mistake it for dead.
 pub const QUICK_BEAT_INTERVAL: Duration = Duration::from_millis(150);
-/// A task must take a poll's grant within this time from the poll. After a longer stall, the store
-/// may have given the run to another node.
+/// A task must use the write permission from a poll within this time of that poll. After a longer stall, the store may
+/// have given the run to another node.
 pub const POLL_GRANT_TIMEOUT: Duration = Duration::from_secs(1);

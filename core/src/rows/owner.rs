@@ -104,7 +104,7 @@ impl Observer {
     }
 }
 
-/// Whether the row in the external store or the queue has a retry or the next run, while gossip still shows an end.
+/// Whether a retry or a later run is open in the external store or the queue, although gossip still shows an end.
 pub fn row_overrules_end(run: Option<Uuid>, end: GossipedRun, row: &Row) -> bool {
     // The cluster's own queue learns of an end later than gossip, so its open row of the same run proves nothing.
     let is_later = end.has_row || row.run != end.run;

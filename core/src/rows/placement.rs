@@ -11,12 +11,12 @@ use crate::time::Time;
 
 /// The delay before a run that no node has taken is offered again.
 pub const OFFER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
-/// A task that runs has its row's grant. So if the store assigns that task, the task is moving, or
-/// this node has not yet learnt that it sleeps or has failed. The node waits this long for gossip
-/// to show that.
+/// How long a node waits for gossip to catch up, when the store assigns it a task that gossip shows as running. Such a
+/// task is moving, or has fallen asleep or failed, because the store assigns no task whose node may still write its
+/// row.
 const GOSSIP_UPDATE_TIMEOUT: Duration = Duration::from_secs(2);
-/// After a stall this long, the store may have evicted this session, given its runs to other nodes,
-/// and forgotten what it watches.
+/// After a stall this long, the store may have evicted this session, given its runs to other nodes, and forgotten which
+/// runs the session watches.
 pub const MAX_POLL_GAP: Duration = Duration::from_secs(5);
 
 /// The reason why the store has assigned a run.
@@ -101,8 +101,8 @@ impl Placement {
         self.origin
     }
 
-    /// Whether the run may start on this node under its poll's grant. Otherwise the node releases
-    /// that grant before the first [`step`](Self::step).
+    /// Whether the run may start on this node with the write permission (grant) from its poll. If not, the node must
+    /// release that grant before the first [`step`](Self::step).
     pub fn may_use_grant(&self, now: Clocks, gossiped: Option<GossipedRun>) -> bool {
         now.boot.since(self.last_step_at) < POLL_GRANT_TIMEOUT
             && gossiped.is_none_or(|it| it.run < self.run && it.state.is_ended())
@@ -151,8 +151,8 @@ impl Placement {
             | GossipedState::Released
             | GossipedState::Halted => Step::End(PlacementResult::Taken),
             GossipedState::Asleep | GossipedState::Superseded => Step::Offer,
-            // The failure in gossip may predate a retry that this node has missed. If instead the store's failover has
-            // lost the failure, the run must fail again, because only its task loop writes the state for a retry.
+            // The failure in gossip may predate a retry that this node has missed. Or a failover of the store has lost
+            // it: then the run must fail again, because only its task loop writes the state for a retry.
             GossipedState::Failed if is_retried || (has_row && self.has_ledger) => Step::Offer,
             GossipedState::Failed | GossipedState::Finished => {
                 Step::StoreEnd { unless_undoing: false }

@@ -17,7 +17,7 @@ use super::{
 use crate::ids::{Kind, Name};
 use crate::time::Time;
 
-/// The most runs that one poll fetches. Runs that are still being placed count against their kind's share of this.
+/// The most runs that one poll fetches. For each kind, the runs that are still being placed are deducted from this.
 const MAX_FETCHED: usize = 256;
 /// A node without capacity polls only for commands, and at most this often.
 const COMMAND_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -55,7 +55,7 @@ pub struct Reconciler {
     placing: BTreeMap<Name, OpenPlacement>,
     /// Each poll repeats these evictions until a poll is answered.
     to_evict: Vec<String>,
-    /// This session's runs without a grant must be fetched again. Each poll asks for that until one is answered.
+    /// This session's unclaimed runs must be fetched again. Each poll asks for that until one is answered.
     must_refetch: bool,
     /// The store may have runs that this node has not asked for.
     may_have_runs: bool,
@@ -81,7 +81,7 @@ struct OpenPlacement {
 }
 
 impl Reconciler {
-    /// Creates a reconciler whose first beat is due at once.
+    /// Creates a reconciler whose first heartbeat poll is due at once.
     pub fn new(settings: Settings) -> Self {
         Self {
             to_evict: settings.predecessors.clone(),
@@ -208,7 +208,7 @@ impl Reconciler {
     fn max_claims(&self, KindCapacity { kind, share, slots, .. }: &KindCapacity) -> usize {
         match *share {
             PollShare::None => 0,
-            // In a backlog, ignore `at_least`: the batch's other runs need a write anyway.
+            // In a backlog `at_least` saves no store write, because the poll's unclaimed runs need one anyway.
             PollShare::Short { .. } if self.short_runs.has_backlog && *slots > 1 => {
                 self.short_runs.credits(kind)
             }
@@ -231,7 +231,7 @@ impl Reconciler {
     }
 
     fn subtract_placing(&self, now: Time, capacity: &mut Capacity) {
-        // A run that is unplaced after a `BEAT` blocks only its own kind, because no node may be able to take it.
+        // A run still unplaced after `BEAT_INTERVAL` may fit no node, so it counts only against its own kind's slots.
         let recent =
             self.placing.values().filter(|it| now.since(it.began_at) < BEAT_INTERVAL).count();
         capacity.slots = capacity.slots.saturating_sub(recent).min(MAX_FETCHED);
@@ -247,7 +247,7 @@ impl Reconciler {
         if !answer.earlier_grants.is_empty() {
             out.push(Output::ReleaseUnused(answer.earlier_grants));
         }
-        // The lost answer to a poll may have reported a signal for any task.
+        // A poll whose answer was lost may have reported a signal for any task.
         if take(&mut self.last_poll_failed) || (poll.again && self.beats.take_late_poll()) {
             out.push(Output::RefreshSignals(None));
         } else if !answer.signalled.is_empty() {
@@ -298,7 +298,7 @@ impl Reconciler {
             if let Assignment { ref name, run, ref kind, grant: Some(epoch), .. } = assignment {
                 let kind = kind.clone();
                 out.push(Output::KeepGrant { name: name.clone(), run, kind, epoch, sent_at });
-                // The node may have missed a pause, so let the task claim the row itself, which checks (Rule 34).
+                // This node may have missed a pause, so the task must claim its row anew, which checks that (Rule 34).
                 out.extend((!knows_controls).then(|| Output::ReleaseGrant(name.clone(), run)));
             }
             self.place(now, sent_at, assignment, is_short, out);

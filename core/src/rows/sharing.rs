@@ -1,7 +1,7 @@
 //! Leaves a share of the work to the workers to which this node has no link.
 //!
-//! No task can move to those workers later. The store wakes all of them at once, so each takes a
-//! burst in small rounds. The rounds grow with the recent intake, so a steady load is not delayed.
+//! No task can move to those workers later. The store notifies all workers at once, so each fetches a burst of runs in
+//! small *rounds*. A round grows with the number of recently fetched runs, so a steady load is not delayed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -16,7 +16,7 @@ const INTAKE_DIVISOR: usize = 5;
 const RECENT_WINDOW: Duration = Duration::from_secs(1);
 /// Each short run that has ended allows this many more runs in a round, because short runs do not affect the balance.
 const RUNS_PER_SHORT_END: usize = 4;
-/// A node answers a notification this much later for each busy task, up to a round.
+/// A node delays its poll after a notification by this much for each busy task, up to [`ROUND_INTERVAL`].
 const DELAY_PER_TASK: Duration = Duration::from_millis(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -1,7 +1,7 @@
-//! Lets a node keep the short runs that it fetches, while long ones are still placed (Rule 30).
+//! Lets a node run the short runs that it fetches itself, while long runs are spread over the cluster (Rule 30).
 //!
-//! Nobody knows in advance how long a run takes. So the end of a short run earns a *credit*, with
-//! which a poll claims another run of its kind. A long run uses a credit, and earns none.
+//! A run's duration is not known in advance. So the end of a short run earns a *credit*, which lets a poll claim one
+//! more run of its kind for this node. A long run uses a credit, and earns none.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,13 +10,13 @@ use super::Assignment;
 use crate::ids::Kind;
 use crate::time::Time;
 
-/// The most credits of a kind while the queue is empty. The limit is low, so that a burst of long runs is still spread.
+/// The most credits (runs that polls may claim) of a kind without a backlog. Few, so long runs are still spread.
 const IDLE_CREDITS: usize = 8;
-/// The most credits of a kind during a backlog: one batch runs while a poll fetches the next.
+/// The most credits of a kind in a backlog: enough for one poll's runs to execute while the next are fetched.
 const MAX_CREDITS: usize = 2 * MAX_BATCH;
-/// The most short runs in one poll. Small batches let nodes take turns, and let runs end before they enter gossip.
+/// The most short runs in one poll. With few, nodes take turns, and the runs end before they enter gossip.
 const MAX_BATCH: usize = 32;
-/// A node that has used its credits on a backlog waits this long for new ones.
+/// In a backlog, a node that may claim few more runs waits up to this long for short runs to end before it polls.
 const CREDIT_TIMEOUT: Duration = Duration::from_millis(100);
 /// A node expects further short runs for this long after it has fetched some, or one has ended.
 const BUSY_WINDOW: Duration = Duration::from_millis(250);
@@ -26,9 +26,9 @@ pub(super) struct ShortRuns {
     credits: BTreeMap<Kind, Credits>,
     /// The last poll that asked for runs got as many as it asked for.
     pub(super) has_backlog: bool,
-    /// The last poll that asked for runs was a heartbeat, which claims nothing, so its runs used no credits.
+    /// The last poll that asked for runs was a heartbeat, which never claims the runs that it fetches.
     pub(super) last_was_beat: bool,
-    /// The last fetched batch, if it was mostly short runs.
+    /// The last poll that fetched runs, if most of them were of kinds with short runs.
     last_batch: Option<Batch>,
 }
 
@@ -55,10 +55,10 @@ impl ShortRuns {
         self.credits.get(kind).map_or(0, |it| it.count)
     }
 
-    /// Counts the ends of short runs. In a backlog each earns two credits, so that batches grow.
+    /// Allows one more claim (a credit) for each short run that has ended, or two in a backlog, so that polls grow.
     pub(super) fn earn_credits(&mut self, now: Time, kind: &Kind, ends: usize) {
         let (each, most) = if self.has_backlog { (2, MAX_CREDITS) } else { (1, IDLE_CREDITS) };
-        // After a lull the next runs may be long, so keep only one credit. One long run does not upset the balance.
+        // After a pause the next runs may be long, so allow only one claim: one long run does not unbalance the nodes.
         if let Some(old) = self.credits.get_mut(kind).filter(|it| now >= it.earned_at + BUSY_WINDOW)
         {
             old.count = old.count.min(1);
@@ -67,7 +67,7 @@ impl ShortRuns {
             let count = most.min(self.credits(kind) + ends * each);
             self.credits.insert(kind.clone(), Credits { count, earned_at: now });
             if !self.has_backlog {
-                // Expect more short runs even without a fetched batch: other nodes may have placed these here.
+                // Expect more short runs even if this node has fetched none: other nodes may have placed these here.
                 self.last_batch.get_or_insert_with(|| Batch {
                     fetched_at: Time::ZERO,
                     used_credits: [(kind.clone(), 0)].into(),
@@ -76,7 +76,7 @@ impl ShortRuns {
         }
     }
 
-    /// Returns for each fetched run whether it has used a credit.
+    /// Deducts a credit for each run that the poll has claimed, while any are left. Returns which runs used one.
     pub(super) fn spend_credits(&mut self, now: Time, runs: &[Assignment]) -> Vec<bool> {
         let mut used = BTreeMap::new();
         let mut spend = |Assignment { kind, grant, .. }: &Assignment| {

@@ -12,8 +12,8 @@ use uuid::Uuid;
 use super::Row;
 use crate::claim::Phase;
 
-/// Between two reads of a row, a run that has just started gets its row, and the report of one that
-/// has just ended arrives. A failed read is repeated after the same time.
+/// The time between two reads of a row, also after a failed read. It is long enough for a run that has just started to
+/// get its row, and for the news of a run's end to arrive.
 pub const ROW_READ_INTERVAL: Duration = Duration::from_secs(2);
 /// The most reads of a row in one review. A row can stay inconclusive while its task moves to another node.
 const MAX_READS: u8 = 5;
@@ -39,7 +39,7 @@ pub enum Verdict {
 }
 
 impl ClaimReview {
-    /// Starts a review, unless the claim's phase is part of a handover, or outlasts the run's sleep or end.
+    /// Starts a review, except for a claim that is in a handover, or that stays valid after its run sleeps or ends.
     pub fn begin(run: Uuid, session: String, phase: &Phase) -> Option<Self> {
         matches!(phase, Phase::Claimed | Phase::Recovering | Phase::Running | Phase::Released)
             .then_some(Self { run, session, read_count: 0, seemed_stale: false })

@@ -8,17 +8,17 @@ use crate::ids::SessionId;
 use crate::lease::Epoch;
 use crate::time::Time;
 
-/// A peer's echoes of this node's datagrams, which prove that the peer receives them.
+/// A peer's acknowledgements (*echoes*) of this node's datagrams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Echoes {
-    /// The send time of the newest datagram that the peer has echoed.
+    /// The send time of the newest datagram that the peer has acknowledged.
     pub echoed_at: Time,
-    /// Since when no gap between echoes has reached the self-fencing timeout, `fence_after`.
+    /// Since this time, no gap between acknowledgements has reached the self-fencing timeout, `fence_after`.
     pub unbroken_since: Time,
 }
 
 impl Echoes {
-    /// Adds an echo that arrived `now`, of a datagram sent at `sent`. A lapse of `fence_after` starts a new period,
+    /// Records that a datagram sent at `sent` was acknowledged `now`. A gap of `fence_after` resets `unbroken_since`,
     /// because the peer may meanwhile have given its votes to another session.
     #[must_use]
     pub fn updated(before: Option<Self>, now: Time, sent: Time, fence_after: Duration) -> Self {
@@ -77,14 +77,14 @@ impl Votes {
         self.by_voter.keys()
     }
 
-    /// Whether a voter has granted the claim, and its echoes have not lapsed since that request.
+    /// Whether a voter has granted the claim, and has acknowledged this node's datagrams without a lapse since then.
     pub fn is_vote_valid(&self, voter: &SessionId, echoes: Option<Echoes>) -> bool {
         let granted = self.by_voter.get(voter).and_then(|request| request.granted_at);
         granted.zip(echoes).is_some_and(|(granted, echoes)| echoes.unbroken_since <= granted)
     }
 
-    /// Returns the latest send time up to which `quorum` granting voters have echoed this node's datagrams, or `None`
-    /// if fewer votes count. The self-fencing timeout runs from that time (Rule 25).
+    /// Returns the latest send time up to which `quorum` voters with valid votes have acknowledged this node's
+    /// datagrams, or `None` if too few votes are valid. The self-fencing timeout runs from that time (Rule 25).
     pub fn quorum_echoed_at(
         &self,
         quorum: usize,

@@ -35,7 +35,7 @@ pub enum Denial {
     Held(SessionId),
     /// The voter has seen this epoch of the name, which is at least the ballot's.
     Outbid(Epoch),
-    /// The voter has just started, and votes of its previous process may still count. Ask again after this time.
+    /// The voter has just started, and votes of its previous process may still count. Ask again after this delay.
     Later(Duration),
     /// The voter has reached its limit of names.
     Full,
@@ -55,7 +55,7 @@ pub struct RivalClaims {
 #[derive(Clone, Debug)]
 pub struct Voter {
     failure_timeout: Duration,
-    /// The voter does not know the votes that its previous process gave before this time.
+    /// When this process started. The votes that the node gave before then are unknown.
     started_at: Time,
     /// The most names for which votes are remembered.
     max_names: usize,
@@ -117,7 +117,7 @@ impl Voter {
             now.since(seen_at) < failure_timeout.max(self.failure_timeout)
         };
         if let Some(vote) = self.granted.get(&ballot.name) {
-            // The holder asks again, because an answer was lost or its echoes have lapsed.
+            // The holder asks again, because an answer was lost or this voter's acknowledgements have lapsed.
             if vote.to == *to && vote.epoch == ballot.epoch && !vote.is_released {
                 return Ok(());
             }
@@ -155,7 +155,7 @@ impl Voter {
         Ok(())
     }
 
-    /// Records that a session has released a name, or never had it, under `epoch` and all lower epochs.
+    /// Records that a session does not hold a name under `epoch` or any lower epoch, which frees its vote.
     pub fn record_release(&mut self, name: &Name, of: &SessionId, epoch: Epoch) {
         if let Some(vote) = self.granted.get_mut(name)
             && vote.to == *of
@@ -165,7 +165,7 @@ impl Voter {
         }
     }
 
-    /// Forgets a retired name, unless a session still counts on the vote.
+    /// Forgets the vote for a retired name, but only if its holder has released the name.
     pub fn forget(&mut self, name: &Name) {
         if self.granted.get(name).is_some_and(|vote| vote.is_released) {
             self.granted.remove(name);

@@ -11,7 +11,7 @@ use crate::names::message::Message;
 const MAX_IN_FLIGHT: u32 = 32;
 /// A peer that lacks this many changes gets them at once, without the delay for batching.
 const BATCH_LIMIT: u64 = 256;
-/// The number of peers to which each round reports this node's position in their tables.
+/// The number of peers that each call of `Registrar::report_positions` reports to.
 const PEERS_PER_ROUND: usize = 3;
 
 impl Registrar {
@@ -90,8 +90,8 @@ impl Registrar {
         self.awaiting_names.retain(|call| waits(*call));
     }
 
-    /// Runs one anti-entropy round: reports this node's position in their tables to the next few linked peers, and asks
-    /// one of the linked peers to relay the tables of the unlinked ones.
+    /// Runs one anti-entropy round: tells the next few linked peers how much of their tables this node has, and asks
+    /// one linked peer to relay the tables of the unlinked peers.
     pub(super) fn report_positions(&mut self) {
         let linked = self.peers.iter().filter(|(_, peer)| peer.is_linked);
         let linked: Vec<SessionId> = linked.map(|(session, _)| session.clone()).collect();
