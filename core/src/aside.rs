@@ -8,9 +8,9 @@ use crate::ids::{Name, RunId};
 use crate::undo;
 
 const INFIX: &str = ".failed-";
-/// A long name is truncated to this many characters, so that the suffix fits even if each takes four bytes.
+/// A name that is too long is cut to this many characters, so that the suffix fits even at four bytes each.
 const CLIPPED_CHARS: usize = 59;
-/// Ends the error of a set-aside run whose steps are undone under its original name.
+/// The suffix of a set-aside run's error, if the run's steps are undone under its original name.
 const UNDONE_SUFFIX: &str = " (undone for the next run)";
 
 /// The name under which the run with this [tag](family::tag) is set aside.

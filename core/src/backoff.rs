@@ -33,12 +33,10 @@ impl Backoff {
         self.next = self.first;
     }
 
-    /// The first delay.
     pub const fn first(&self) -> Duration {
         self.first
     }
 
-    /// The maximum delay.
     pub const fn max(&self) -> Duration {
         self.max
     }

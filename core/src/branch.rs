@@ -39,12 +39,12 @@ pub struct Ancestor {
     /// Needed beside the epoch, because both sides of a partition can write under one epoch.
     #[serde(rename = "w")]
     pub writer: SessionId,
-    /// The last commit under that lease which belongs to the branch.
+    /// The sequence number of the branch's last commit under this epoch and writer.
     #[serde(rename = "s")]
     pub seq: u64,
 }
 
-/// The later of two checkpoints that serve as `Claim::floor`, by epoch and then by sequence number.
+/// The later of two values of `Claim::floor`, the oldest checkpoint from which a task may resume.
 pub fn higher_floor(a: Option<Ancestor>, b: Option<Ancestor>) -> Option<Ancestor> {
     let order = |floor: &Option<Ancestor>| floor.as_ref().map(|point| (point.epoch, point.seq));
     if order(&b) > order(&a) { b } else { a }
@@ -62,8 +62,8 @@ pub struct Progress {
     pub note: String,
 }
 
-/// The start of a run, for `Task::run_timeout`. It travels with the checkpoints, because nothing
-/// else of a run both changes after the `enqueue` and survives a restart of all nodes.
+/// The start of a run, for `Task::run_timeout`. It is kept in checkpoints, which are the only data of a run that can
+/// change after the `enqueue` and survives a restart of all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunStart {
     /// When the run's first step began, in Unix milliseconds.
@@ -75,7 +75,7 @@ pub struct RunStart {
 }
 
 impl RunStart {
-    /// For how long the run has counted against its time limit; none if the limit is lifted.
+    /// The time that counts against `Task::run_timeout`, or `None` if a retry has lifted that limit.
     pub fn elapsed(self, wall_ms: u64) -> Option<Duration> {
         (!self.was_retried).then(|| Duration::from_millis(wall_ms.saturating_sub(self.unix_ms)))
     }
@@ -113,7 +113,7 @@ impl Wait {
         Self { ms, reads_messages: listens, failures: 0, is_backoff: false }
     }
 
-    /// The rest of a wait that began at `began_ms`: at most the whole wait, whatever the clocks say.
+    /// The time left at `wall_ms` of a wait that began at `began_ms`. A clock that went back cannot lengthen the wait.
     pub const fn remaining(self, began_ms: u64, wall_ms: u64) -> Duration {
         // Both readings are rounded down, so their difference may be almost 1 ms too long.
         let elapsed = wall_ms.saturating_sub(began_ms).saturating_sub(1);
@@ -129,8 +129,8 @@ impl Wait {
     }
 }
 
-/// The last steps of a flow, the oldest first. Only operators read them. Add steps with
-/// [`Trail::push`], which keeps some earlier ones too.
+/// The last steps of a flow, the oldest first, for display to operators. Add steps with [`Trail::push`], which also
+/// keeps the run's first steps and those that had errors.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trail(
     #[serde(deserialize_with = "limits::list::<_, _, { Trail::MAX }>")] pub Vec<TrailStep>,
@@ -188,8 +188,8 @@ pub struct TrailStep {
     pub signal: String,
     #[serde(rename = "o", skip_serializing_if = "is_zero")]
     pub omitted_before: u64,
-    /// Only in a trail's first step: the steps that are kept from before it. They stay encoded,
-    /// because they seldom change and every commit copies them. Read them with [`Trail::kept_steps`].
+    /// Older steps that are still kept; set only on a trail's first entry. They stay encoded, because they seldom
+    /// change and every commit copies them. Read them with [`Trail::kept_steps`].
     #[serde(
         rename = "p",
         skip_serializing_if = "Bytes::is_empty",
@@ -226,8 +226,8 @@ pub struct Header {
     /// The wait before the next step. A node of 0.1.0 drops it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait: Option<Wait>,
-    /// The `Step::Wait` in which the run has failed. A retry ignores it, and a revoked failure continues it (Rule 9).
-    /// A node of 0.2.0 or older drops it.
+    /// The `Step::Wait` during which the run failed. A retry skips this wait, but it continues if a higher claim
+    /// overrides the failure (Rule 9). A node of 0.2.0 or older drops this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_wait: Option<Wait>,
     /// The signals that the state has read or waits for. A node of 0.1.0 drops them.
@@ -240,8 +240,8 @@ pub struct Header {
     /// drops it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub children: Option<Arc<HandledKeys>>,
-    /// Four bytes of the hash of each key that does not fit into `children`. Without this field, a full list counts as
-    /// having every key. A node of 0.3.0 or older drops it.
+    /// A four-byte hash of each handled child's key that does not fit into `children`. A node of 0.3.0 or older drops
+    /// this field; if `children` is full, every child then counts as handled.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
@@ -260,7 +260,7 @@ pub struct Header {
     pub attachment: Option<Bytes>,
 }
 
-/// Ignores the fields that an older node drops, because its copy is still the same checkpoint.
+/// Ignores the fields that older releases drop, so that a copy made by such a release still equals the original.
 impl PartialEq for Header {
     fn eq(&self, other: &Self) -> bool {
         let Self {
@@ -306,7 +306,7 @@ impl Header {
         xxh3_128(state)
     }
 
-    /// The start of the run. For a header of an older release, this is the time in the run's id.
+    /// The start of the run. If an older release has dropped `start`, falls back to the timestamp in the run's id.
     pub fn run_start(&self) -> Option<RunStart> {
         let asked = || Some(RunStart { unix_ms: self.run.started_unix_ms()?, was_retried: false });
         self.start.or_else(asked)
@@ -351,14 +351,14 @@ impl Header {
     /// Whether this checkpoint makes `other` obsolete: it descends from `other`, and every build that reads `other`
     /// also reads it. So the last checkpoint of an older state version stays, *pinned*, for a rollback to resume from.
     pub fn replaces(&self, other: &Self) -> bool {
-        // An older state lacks the undos, so no rollback may continue from it.
+        // A state from before the first undoable step lists no undos, so it is never kept for a rollback.
         (self.state_version <= other.state_version || self.undo_stage().is_some())
             && self.descends_from(other)
             || planted(Bug::BranchDropped) && self.position.epoch > other.position.epoch
     }
 
-    /// Whether this checkpoint descends from `point`. Also true if the lineage is full and begins after `point`, which
-    /// may then have been forgotten.
+    /// Whether this checkpoint descends from `point`. Also true if `point` is older than every entry of a full lineage,
+    /// because it may have been dropped from that list.
     pub fn has_ancestor(&self, point: &Ancestor) -> bool {
         let own = self.position.epoch == point.epoch
             && self.writer == point.writer
@@ -387,17 +387,17 @@ impl Header {
     }
 }
 
-/// The newest checkpoint of each branch of one run, and the pinned checkpoints of older state versions. They are sorted
-/// by position and writer, so equality does not depend on the order of arrival. The machine and the checkpoint store
-/// share each header.
+/// The newest checkpoint of each branch of one run, and those of older state versions that are kept for a rollback.
+/// They are sorted by position and writer, so equality does not depend on the order of arrival. Each header is in an
+/// `Arc`, which the machine shares with the checkpoint store.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Branches(Vec<Arc<Header>>);
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Admission {
     Kept {
-        /// The checkpoints to delete. These are whole headers, because both sides of a partition can write at one
-        /// position.
+        /// The checkpoints to delete. A position alone would not identify one, because both sides of a partition can
+        /// write at the same position.
         superseded: Vec<Header>,
     },
     /// A checkpoint that is already kept replaces the offered one.
@@ -436,7 +436,7 @@ impl Branches {
         }
         let mut superseded: Vec<Header> =
             self.0.extract_if(.., |kept| header.replaces(kept)).map(Arc::unwrap_or_clone).collect();
-        // At the limit, drop a pinned checkpoint rather than refuse new work.
+        // At the limit, drop a checkpoint that is kept only for a rollback, rather than refuse the new one.
         if self.0.len() >= Self::MAX
             && let Some(pin) =
                 self.0.iter().position(|old| header.descends_from(old) || self.has_descendant(old))

@@ -29,25 +29,25 @@ use crate::undo::FinalFailure;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum Phase {
-    /// The claimant asks its peers for permission before it starts the task (Rule 13).
+    /// The claimant has yet to start the task: it waits for its peers' consent (Rule 13), the state, or votes.
     Claimed,
     /// The claimant has accepted a handover. The source still runs the task, or the state is on its way (Rule 18).
     Incoming {
         from: SessionId,
     },
-    /// The claimant owns the name, and searches for the task's state (Rule 20).
+    /// The claimant owns the name, lacks a usable state, and asks all live peers for one (Rule 20).
     Recovering,
     Running,
     /// The claimant owns the task, which a command has paused (Rule 23).
     Paused,
-    /// The claimant keeps the task until a node can run it (Rule 24).
+    /// The task cannot run at present, and the claimant holds its name so that it is not forgotten (Rule 24).
     Parked {
         /// The task waits for `resume`, because its state is lost or unreadable. Finding a lost state also ends the
         /// wait.
         until_resumed: bool,
     },
-    /// The task's process died during its isolated retry (Rule 28). The task waits for `resume`, or for another
-    /// revision.
+    /// The task's process crashed again when the task was retried in isolation (Rule 28). The task waits for `resume`,
+    /// or for a build of another revision.
     Quarantined,
     /// The claimant has handed the task over, and has stopped for good under this claim (Rule 18).
     Transferred {
@@ -56,9 +56,9 @@ pub enum Phase {
         #[serde(default)]
         epoch: Epoch,
     },
-    /// The task has stopped, and any node may take it at once.
+    /// The task has stopped. Other nodes may take it over in the order of their ranks, without the failure timeout.
     Released,
-    /// This run has ended, because another run of the name has won (Rule 8).
+    /// The claim no longer counts: another run has won (Rule 8), the run ended elsewhere, or a takeover was abandoned.
     Superseded,
     Finished,
     Failed,
@@ -72,7 +72,7 @@ impl Phase {
         matches!(self, Self::Finished | Self::Failed | Self::Cancelled)
     }
 
-    /// Whether the claimant has given the name up, without a successor or an end.
+    /// Whether the claimant has given the name up, without handing the task over or ending the run.
     pub const fn is_free(&self) -> bool {
         matches!(self, Self::Released | Self::Superseded)
     }
@@ -82,7 +82,7 @@ impl Phase {
         !self.is_terminal() && !self.is_free() && !matches!(self, Self::Transferred { .. })
     }
 
-    /// Whether the claimant holds the name, and no longer waits for its peers' answers or for a handover.
+    /// Whether the claimant holds the name and is past the starting phases, `Claimed` and `Incoming`.
     pub const fn is_settled_owner(&self) -> bool {
         self.holds_name() && !matches!(self, Self::Claimed | Self::Incoming { .. })
     }
@@ -116,7 +116,7 @@ pub struct Claim<P = Phase> {
     /// The claimant.
     #[serde(rename = "s")]
     pub session: SessionId,
-    /// Rises with each claim of the session. Datagram headers announce stopped claims by this number (Rule 2).
+    /// The claim's serial number within its session. Datagram headers announce stopped claims by this number (Rule 2).
     #[serde(rename = "c")]
     pub number: u64,
     /// Counts the changes to this claim. Of two copies with one number, the higher version wins.
@@ -139,8 +139,8 @@ pub struct Claim<P = Phase> {
         deserialize_with = "limits::list::<_, _, { limits::PER_NAME }>"
     )]
     pub replicas: Vec<NodeId>,
-    /// The last forced checkpoint that a replica or the disk has confirmed. The task may resume only from a checkpoint
-    /// that descends from it (Rule 20).
+    /// The last checkpoint from `checkpoint_now` that a replica or the disk has confirmed. The task may resume only
+    /// from this checkpoint or one of its descendants (Rule 20).
     #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
     pub floor: Option<Ancestor>,
     /// A checkpoint of the run has been acknowledged, so the run must not restart from its initial state.
@@ -160,8 +160,8 @@ pub struct Claim<P = Phase> {
         deserialize_with = "limits::text::<_, { Claim::MAX_NOTE }>"
     )]
     pub note: String,
-    /// The version of the desired state at the time when the task was parked until `resume`. Only a command with a
-    /// higher version resumes it, on whichever node.
+    /// `DesiredState::version` at the time when the task was parked until `resume`. Only a command with a higher
+    /// version resumes the task, even after it has moved to another node.
     #[serde(rename = "h", default, skip_serializing_if = "is_default")]
     pub parked_at_version: u64,
     #[serde(rename = "g", default, skip_serializing_if = "is_default")]
@@ -169,14 +169,14 @@ pub struct Claim<P = Phase> {
     /// The task is in a wait, so a crash of its process does not count against it (Rule 28).
     #[serde(rename = "w", default, skip_serializing_if = "is_default")]
     pub is_waiting: bool,
-    /// The task has waited recently, so it needs no free slot to move (Rule 29). The hint stays set during short steps.
+    /// The task has waited recently, so it can move to a node without a free slot (Rule 29). Short steps keep this set.
     #[serde(rename = "id", default, skip_serializing_if = "is_default")]
     pub mostly_waits: bool,
     /// The task is parked because its state is lost. A node that finds the state continues the task (Rule 20).
     #[serde(rename = "l", default, skip_serializing_if = "is_default")]
     pub state_lost: bool,
-    /// The task was released with no peer left to take it, and its node has reported that to users, so other nodes do
-    /// not (Rule 18).
+    /// Other nodes neither report this released task as left without an owner nor take custody of its name (Rule 18).
+    /// Set by a node that found no peer for it and told its users, and for every release learnt from a datagram header.
     #[serde(rename = "uk", default, skip_serializing_if = "is_default")]
     pub release_reported: bool,
     /// The last step that a drain interrupted.
@@ -190,8 +190,8 @@ pub struct Claim<P = Phase> {
     /// The failed attempts since the task last made progress. Older builds drop this field, and count from zero.
     #[serde(rename = "q", default, skip_serializing_if = "Option::is_none")]
     pub failed_attempts: Option<Box<FailedAttempts>>,
-    /// The epoch of the run's last failure that was retried. Failures up to that epoch do not end the run, however long
-    /// gossip carries them. Each new owner copies this field; older builds drop it.
+    /// The epoch of the run's last failure that was retried. `Failed` claims up to this epoch no longer end the run,
+    /// even if gossip still carries them. Each new owner copies this field; older builds drop it.
     #[serde(rename = "y", default, skip_serializing_if = "Option::is_none")]
     pub retried_epoch: Option<Epoch>,
 }
@@ -212,7 +212,7 @@ pub struct FailedAttempts {
 /// The delay after a failed attempt, or after `Error::retry_after`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetryDelay {
-    /// The number of steps before the failing one. A state from a later step ends the delay.
+    /// The number of commits before the failing step. The delay no longer applies to a state with more commits.
     #[serde(rename = "s")]
     pub seq: u64,
     /// When the delay began, in Unix milliseconds.
@@ -220,7 +220,7 @@ pub struct RetryDelay {
     pub began_ms: u64,
     #[serde(rename = "m")]
     pub ms: u64,
-    /// The step has asked for the delay, and has not failed.
+    /// The step asked for this delay with `Error::retry_after`, which does not count as a failure.
     #[serde(rename = "r", default, skip_serializing_if = "is_default")]
     pub is_requested: bool,
     /// The step's error; empty if it is not known.
@@ -247,7 +247,7 @@ pub struct UnreadableBy {
     /// The first build's error, for operators.
     #[serde(rename = "o", deserialize_with = "limits::text::<_, { Claim::MAX_NOTE }>")]
     pub error: String,
-    /// The args are unreadable. The run has no state to be parked with, so it fails once no other build is left to try.
+    /// The args are unreadable. Such a run has no state to park, so it fails once no other build is left to try.
     #[serde(rename = "a", default, skip_serializing_if = "is_default")]
     pub only_args: bool,
 }
@@ -337,8 +337,8 @@ impl<P> Claim<P> {
         self.deaths.lift_quarantine(self.epoch);
     }
 
-    /// Forgives the task's crashes, because it has completed the step that caused them. `revision` is the hash of the
-    /// build that ran the step, or `None` if a command forgives them.
+    /// Resets the task's crash count, because it has completed the step that crashed. `revision` is the hash of the
+    /// build that ran the step, or `None` if an operator's command resets the count.
     pub fn clear_strikes(&mut self, revision: Option<u64>) {
         self.strikes = 0;
         if !self.deaths.is_empty() {
@@ -364,8 +364,8 @@ impl Claim {
             .then_with(|| self.session.cmp(&other.session))
     }
 
-    /// Whether this claim records an end that makes `other` obsolete: it ends the same run or a higher one, or `other`
-    /// only requests the same job again. A failure ends only the claims that do not outrank it.
+    /// Whether this claim records an end that makes `other` obsolete. A finish or cancel does so for its own run, lower
+    /// runs, and unstarted runs of the same number. A failure does so only for claims that do not outrank it.
     pub fn ends_run_of(&self, other: &Self) -> bool {
         match self.phase {
             Phase::Finished | Phase::Cancelled => {
@@ -376,15 +376,15 @@ impl Claim {
         }
     }
 
-    /// Whether this claim only requests the same job as `run`, and is not known to have run anything. Nodes that start
-    /// a name without knowing of each other create such runs (Rule 8).
+    /// Whether this claim's run has the same number as `run`, and is not known to have started. Such duplicates arise
+    /// when several nodes start a name without knowing of each other (Rule 8).
     const fn only_requests(&self, run: RunId) -> bool {
         let asked = matches!(self.phase, Phase::Claimed | Phase::Released);
         asked && !self.checkpointed && self.run.number == run.number
     }
 
-    /// Whether `higher` is a higher run with the same number: the same job, started on nodes that did not know of each
-    /// other.
+    /// Whether `higher` has a run that outranks this one but has the same number. Such duplicates arise when several
+    /// nodes start a name without knowing of each other.
     pub fn is_lower_duplicate(&self, higher: &Self) -> bool {
         let Self { run: RunId { number, .. }, .. } = *self;
         higher.run > self.run && higher.run.number == number && number < u64::MAX
@@ -395,7 +395,7 @@ impl Claim {
         self.checkpointed && self.run.number > other.run.number
     }
 
-    /// Whether this claim only requests a job of which `other` has a checkpoint from before a restart (Rule 14).
+    /// Whether this unstarted run duplicates the run of `other`, which has a checkpoint and so wins (Rule 14).
     pub fn yields_to(&self, other: &Self) -> bool {
         other.checkpointed && self.run != other.run && self.only_requests(other.run)
     }
@@ -406,8 +406,8 @@ impl Claim {
         !matches!(self.phase, Phase::Claimed) && !self.phase.is_free()
     }
 
-    /// Whether this claim makes `other` obsolete. It must be higher. A claim that is unsettled or withdrawn does not
-    /// replace the claim of another run, which continues or has ended without it (Rule 8).
+    /// Whether this claim outranks `other` and makes it obsolete. A claim in the phase `Claimed`, `Released` or
+    /// `Superseded` never replaces a claim of another run, which may still be running or have ended (Rule 8).
     pub fn replaces(&self, other: &Self) -> bool {
         let stands = if self.run == other.run {
             self.phase != Phase::Superseded || other.phase == Phase::Superseded
@@ -422,7 +422,7 @@ impl Claim {
     }
 }
 
-/// The fields of a claim that every build reads. This build may be unable to read the others.
+/// The fields of a claim that every build can read: the fallback for a claim that this build cannot decode in full.
 #[derive(Debug, Deserialize)]
 pub struct ClaimOutline {
     #[serde(rename = "n")]
@@ -447,7 +447,7 @@ impl ClaimOutline {
 }
 
 impl From<ClaimOutline> for Claim {
-    /// The session counts as running the task in an unknown mode, so this node never takes the task over (Rule 11).
+    /// Assumes that the session runs the task in an unknown mode, so this node never takes the task over (Rule 11).
     fn from(ClaimOutline { name, session, number, version, run, epoch }: ClaimOutline) -> Self {
         Self {
             name,
@@ -510,13 +510,13 @@ pub struct RunContext {
     /// The span that requested the run.
     #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]
     pub trace: Option<TraceContext>,
-    /// The concurrency limit of the key, for a retry through the nodes' queue. 0.2.0 drops it.
+    /// The concurrency limit of `key`, kept so that a retry through the task `handover.queue` obeys it. 0.2.0 drops it.
     #[serde(rename = "m", default, skip_serializing_if = "Option::is_none")]
     pub key_limit: Option<u32>,
-    /// The priority with which the run left the nodes' queue, for its row after an import. 0.3.0 drops it.
+    /// The priority that the run had in `handover.queue`, kept for an import into an external store. 0.3.0 drops it.
     #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<i32>,
-    /// The most children of this run's fan-out that may run at once, kept for a retry. 0.3.0 drops it.
+    /// The concurrency limit of the fan-out that started this child, kept for a retry. 0.3.0 drops it.
     #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
     pub fan_out_limit: Option<u32>,
     /// The session that was granted the run's row, and that the external store then evicted. 0.3.0 drops it.
@@ -589,8 +589,8 @@ impl Spec {
         Some((context.key.clone()?, context.key_limit.unwrap_or(u32::MAX)))
     }
 
-    /// Whether the task counts against `max_running`. Internal kinds do not: they start other tasks, even on full
-    /// nodes.
+    /// Whether the task counts against `max_running`. Internal kinds, such as the queue, do not: they must run even on
+    /// full nodes, because they start other tasks.
     pub fn needs_slot(&self) -> bool {
         !self.kind.is_internal()
     }
@@ -616,8 +616,8 @@ pub enum RunCommand {
     /// End the run. This overrides every pause and resume.
     #[serde(rename = "c")]
     Cancel,
-    /// Undo the run's work, and then end it. This command and the next two are encoded as older ones: see
-    /// [`crate::undo`].
+    /// Undo the run's work, and then end it. Older releases lack this command and the next two, so they are encoded as
+    /// `Run` or `Cancel`: see [`crate::undo`].
     #[serde(skip)]
     Undo,
     /// Like `Undo`, after an operator has resumed an undo that had failed.

@@ -85,8 +85,8 @@ impl Claims {
         highest(self.iter().filter(|claim| claim.run == run))
     }
 
-    /// The claim that owns the name: the highest one that holds or has ended the newest run, or else the highest of
-    /// all. A withdrawn claim never hides a running one below it, even of another run.
+    /// The claim that owns the name: the highest that holds or has ended the newest run. If there is none, a claim that
+    /// still runs the task, even in another run, is preferred to a higher claim that was given up.
     pub fn owner(&self) -> Option<&Claim> {
         // Ignore superseded runs, and runs that were only requested although the same job has already ended.
         let over =
@@ -121,7 +121,7 @@ impl Claims {
         claim.phase == Phase::Failed && self.iter().any(is_release)
     }
 
-    /// The highest claim, apart from those that are unsettled, released or superseded.
+    /// The highest claim, apart from those in the phases `Claimed`, `Released` and `Superseded`.
     pub fn established(&self) -> Option<&Claim> {
         self.iter().filter(|claim| claim.is_established()).max_by(|a, b| a.order(b))
     }

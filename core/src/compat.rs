@@ -12,19 +12,19 @@ use crate::record::NodeRecord;
 /// A capability that some releases lack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
-    /// Answers the questions of `inspect`, and keeps the history.
+    /// Answers the requests of `inspect`, and keeps a history of events.
     Inspection,
     /// Drops ended and sleeping runs from gossip, and exchanges tombstones (Rule 32).
     Retirement,
-    /// Asks a witness about a name that has just started, and answers as one (Rule 13).
+    /// Asks one designated peer (the witness) about a newly started name, and answers such requests (Rule 13).
     Witnesses,
     /// Delivers signals to its tasks (Rule 33).
     Signals,
-    /// Reports the signals that a run's last step has read, and forwards the others (Rule 33).
+    /// Reports which signals a run's last step has read, and forwards unread signals to the next run (Rule 33).
     Forwarding,
     /// Obeys and exchanges pauses and rates (Rule 34).
     Controls,
-    /// Starts the follow-up of a run.
+    /// Starts a follow-up: a run that is queued until the live run of its name has ended.
     FollowUps,
     /// Reads args and outputs that only the external store holds.
     LargePayloads,
@@ -36,11 +36,11 @@ pub enum Feature {
     StoreCommands,
     /// Remembers the failures that an operator has dismissed, and does not report them as problems.
     Dismissals,
-    /// Exchanges the order in which nodes stopped, and the final states of a joint drain (Rule 14).
+    /// Tells peers in which order nodes stopped, and shares final states when all nodes drain together (Rule 14).
     Restarts,
     /// Reports the last run of a name to a node that is about to start that name (Rule 8).
     LastRuns,
-    /// Derives the keys of a run that was set aside from its original name (Rule 33).
+    /// Derives the keys of a failed run that was renamed to `NAME.failed-TAG` from its original name (Rule 33).
     SetAside,
     /// Applies the deltas of checkpoints (Rule 38).
     Deltas,
@@ -80,11 +80,11 @@ impl NodeRecord {
     pub const fn supports(&self, feature: Feature) -> bool {
         match feature {
             Feature::Inspection => self.inspects,
-            // Both features came with 0.3.0.
+            // Both features were added in 0.3.0.
             Feature::StoreCommands | Feature::Forwarding => self.reads_commands,
             Feature::Dismissals => self.dismisses,
             Feature::Restarts => self.orders_restarts,
-            // These came with 0.4.0.
+            // These features were added in 0.4.0.
             Feature::LastRuns | Feature::SetAside | Feature::QuietRuns => self.tells_runs,
             Feature::Serving => self.serves,
             Feature::Deltas => self.applies_deltas,

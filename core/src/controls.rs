@@ -192,21 +192,21 @@ impl Controls {
     }
 }
 
-/// The capacity of [`Settings`]. The oldest removals are forgotten first.
+/// The most entries in [`Settings`]. Beyond that, the oldest entries that only record a removal are dropped first.
 const MAX_SETTINGS: usize = 4 * Controls::MAX;
 
 const MAX_TOPIC: usize = 32;
 
 const PAUSED_KIND: &str = "paused_kind";
 const PAUSED_KEY: &str = "paused_key";
-/// The topic `ended/TOPIC/SINCE` records a pause from `SINCE` to the entry's time. Such entries count as removals, so
-/// they never evict an active pause.
+/// An entry with the topic `ended/TOPIC/SINCE` records a past pause, from `SINCE` to the entry's `unix_ms`. Its
+/// `is_set` is false, so a full map drops it before any active pause.
 const ENDED: &str = "ended/";
 const RATE: &str = "rate";
 const LONG_STEPS: &str = "long_steps";
 const MISSED_STORE: &str = "missed_store";
 
-/// The latest value under one topic and name. Nodes pass on topics that they do not know.
+/// One entry of [`Settings`], identified by its topic and name. Nodes also pass on entries of unknown topics.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct Setting {
     #[serde(deserialize_with = "limits::text::<_, MAX_TOPIC>")]
@@ -232,8 +232,8 @@ impl Setting {
     }
 }
 
-/// A map that nodes exchange whole, and in which the last change of each entry wins. It holds the kinds with long steps
-/// and, in a cluster without a ledger, the [`Controls`].
+/// Cluster-wide settings, which nodes exchange whole; the last change of each entry wins. They list the kinds whose
+/// steps outlast a drain and, unless an external store keeps them, the pauses and rates ([`Controls`]).
 ///
 /// Other releases read this too: see "How formats may grow" in CONTRIBUTING.md before you change it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -297,12 +297,12 @@ impl Settings {
         controls
     }
 
-    /// Records that a kind's steps outlast the drain budget, or that they no longer do.
+    /// Records the length of a kind's steps if they take longer than a drain allows. `None` removes the entry.
     pub fn set_long_steps(&mut self, kind: &Kind, length: Option<Duration>, unix_ms: u64) {
         self.set(LONG_STEPS, kind.as_str(), length.map(|it| it.as_millis().to_string()), unix_ms);
     }
 
-    /// The length of a kind's steps, if a node has reported that they outlast the drain budget.
+    /// The length of a kind's steps, if a node has reported that they take longer than a drain allows.
     pub fn long_steps(&self, kind: &Kind) -> Option<Duration> {
         self.get(LONG_STEPS, kind.as_str())?.value.parse().ok().map(Duration::from_millis)
     }

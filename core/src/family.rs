@@ -1,5 +1,5 @@
-//! The names of children: `PARENT~RUN/KEY`. The name alone identifies the parent, so the relation needs no field in
-//! gossip or on disk, and nodes of the first release preserve it.
+//! The names of child tasks: `PARENT~RUN/KEY`. The name alone identifies the parent, so the relation needs no field in
+//! gossip or on disk, and even nodes of 0.1.0 preserve it.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +22,7 @@ pub struct Parent {
 }
 
 impl Parent {
-    /// The parent that a run's children refer to. A run that was set aside counts under its original name.
+    /// The parent that a run's children refer to. A run that was renamed to `NAME.failed-TAG` counts as `NAME`.
     pub fn of(name: &Name, run: u32) -> Self {
         let set_aside = aside::as_parent(name).filter(|it| it.run_tag == run);
         set_aside.unwrap_or_else(|| Self { name: name.clone(), run_tag: run })

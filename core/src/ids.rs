@@ -366,7 +366,7 @@ impl RunId {
         Some(seconds * 1000 + u64::from(nanos) / 1_000_000)
     }
 
-    /// Whether `now` is a different, higher run, and not this run under a higher number.
+    /// Whether `now` is a higher run with another uuid. With the same uuid, it is this run after renumbering.
     #[doc(hidden)]
     pub fn is_replaced_by(self, now: Self) -> bool {
         self < now && self.uuid != now.uuid

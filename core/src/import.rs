@@ -1,15 +1,15 @@
-//! The stages in which a cluster moves its tasks into a ledger (Rule 43).
+//! The stages in which a cluster imports its tasks into a ledger, an external store with a row per run (Rule 43).
 //!
 //! Other releases read this too: see "How formats may grow" in CONTRIBUTING.md before you change it.
 
 use serde::{Deserialize, Serialize};
 
-/// Where a node keeps the records of runs. A node with a ledger passes the stages from `Undecided`
-/// to `Done` in this order, and skips those between if there is nothing to import.
+/// How far a node is with importing its tasks into an external store. A node with a ledger goes through the stages from
+/// `Undecided` to `Done` in order, or straight to `Done` if there is nothing to import.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "u8", into = "u8")]
 pub enum ImportStage {
-    /// The node has another release, or an external store without a ledger.
+    /// The node's release publishes no stage that this build knows, or its external store has no ledger.
     #[default]
     Unknown = 0,
     /// The node has no external store.
@@ -18,15 +18,15 @@ pub enum ImportStage {
     Undecided = 2,
     /// A peer has no external store, so this node works as if it had none either.
     Waiting = 3,
-    /// Running tasks claim their rows. Calls still go to the nodes.
+    /// Running tasks claim their rows in the ledger. Calls of the API are still handled by the nodes alone.
     Claiming = 4,
-    /// New calls wait, and the calls in flight complete.
+    /// New calls of the API wait, while the calls in flight complete.
     Closing = 5,
-    /// Calls wait. Stopped, failed and queued runs get their rows, and so do pauses and rates.
+    /// Calls of the API still wait. Stopped, failed and queued runs, pauses and rates are copied to the ledger.
     Copying = 6,
-    /// Calls go to the ledger. Signals and the remaining ended runs get their rows.
+    /// Calls go to the ledger. Signals and the remaining ended runs are copied there.
     Finishing = 7,
-    /// The ledger has everything.
+    /// The import is complete, or there was nothing to import.
     Done = 8,
 }
 
@@ -77,7 +77,7 @@ impl ImportStage {
         if self.is_importing() { Self::from(self as u8 + 1) } else { self }
     }
 
-    /// Whether a node must stay in this stage for a peer that is in the stage `peer`, with `left` items to go.
+    /// Whether this stage must wait for a peer that is in the stage `peer`, where it still has `left` items to handle.
     pub fn waits_for(self, peer: Self, left: u32) -> bool {
         (Undecided..self).contains(&peer) || (peer == self && left > 0)
     }

@@ -1,4 +1,4 @@
-//! Durable signals: a run's inbox, and the marks with which a checkpoint records its reads (Rule 33).
+//! Durable signals: a run's inbox, and a checkpoint's record of the signals that the task has read (Rule 33).
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -18,12 +18,12 @@ pub const MAX_INBOX_BYTES: usize = 4 << 20;
 /// The maximum number of signal names that one wait can have.
 pub const MAX_AWAITED: usize = 64;
 
-/// The count and the bytes by which a signal with a new name may exceed a full inbox's limits.
+/// How far, in signals and in bytes, a full inbox may exceed its limits for a name that has no unread signal yet.
 const NEW_NAME_RESERVE: (usize, usize) = (64, 1 << 20);
-/// The number of read signals whose values are kept, for a branch of the task that has not read them.
+/// How many read signals keep their values, in case another copy of the task survives that has not read them.
 const MAX_RETAINED: usize = 32;
-/// The number of consumed signals that a checkpoint still lists. It exceeds [`MAX_RETAINED`], so that
-/// no branch asks again for a signal that it has read.
+/// How many ids of consumed signals a checkpoint still lists. This exceeds [`MAX_RETAINED`], so that a task never
+/// fetches a retained signal that it has already read.
 const MAX_LISTED: usize = 2 * MAX_RETAINED;
 
 /// A signal in an inbox.
@@ -116,7 +116,7 @@ impl Inbox {
         let known: BTreeSet<i64> = self.ids().collect();
         other.unread.retain(|signal| !known.contains(&signal.id));
         self.unread.append(&mut other.unread);
-        // Drop the values of signals that the other side read so long ago that its task may have forgotten them.
+        // Drop values that the other side has consumed and discarded: its task may not remember that it read them.
         self.retained.retain(|it| !theirs.contains(&it.id) || other.retained.contains(it));
         // Not trimmed, because the surviving branch of the task may need these signals.
         self.retained.extend(other.retained.into_iter().filter(|it| !mine.contains(&it.id)));
@@ -158,7 +158,7 @@ pub struct SignalFilter {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SignalMarks {
-    /// The signals that this state has read, the oldest first: all that the inbox may still offer.
+    /// The ids of the signals that the task has read, the oldest first. Lists all that the inbox could deliver again.
     #[serde(rename = "r", deserialize_with = "limits::list::<_, _, { SignalMarks::MAX_READ }>")]
     pub read: Vec<i64>,
     /// The signals that only a discarded branch has read. They are delivered again.
@@ -170,7 +170,7 @@ pub struct SignalMarks {
 }
 
 impl SignalMarks {
-    /// This exceeds the size of three full inboxes, merged after a partition.
+    /// The most entries of `read`: enough for three full inboxes that are merged after a partition.
     const MAX_READ: usize = 3500;
 
     /// Records a read. Forgets old reads, except those that the inbox has not consumed.

@@ -215,7 +215,7 @@ impl<'de, A: VariantAccess<'de>> EnumAccess<'de> for ChosenVariant<A> {
     }
 }
 
-/// The content of a variant that came without a value. Read as a string, it explains that the value is unknown.
+/// The content of an enum variant that came without a value. A string variant gets a text that says so.
 struct NoValue<E>(PhantomData<E>);
 
 impl<'de, E: Error> VariantAccess<'de> for NoValue<E> {

@@ -21,7 +21,7 @@ pub const PER_MESSAGE: usize = 256;
 pub const FOUND_RUNS: usize = 1000;
 /// The most tombstones in one `Message::ArchivePage`.
 pub const ARCHIVE_PAGE: usize = 1 << 16;
-/// The most entries in a list that belongs to one name or session, such as its releases, askers or claims.
+/// The most entries in a message's list about one name or session, such as its claims or replicas.
 pub const PER_NAME: usize = 64;
 /// With up to this many peers, a node asks all of them before it starts a task (Rule 13).
 pub const ASK_ALL_UP_TO: usize = 6;

@@ -29,23 +29,23 @@ pub struct Members {
     /// The other node, if the member list on disk shows that the cluster only ever had two (Rule 7).
     only_other_node: Option<NodeId>,
     peers: BTreeMap<SessionId, Peer>,
-    /// The second-hand sessions that were dropped to stay within the bounds.
+    /// The sessions, known only from peers' reports, that were dropped from `peers` to keep it within its size limits.
     evicted: Vec<SessionId>,
-    /// When this node sent the newest datagram that any peer has echoed.
+    /// When this node sent the newest datagram that any peer has acknowledged.
     last_echoed_at: Option<Time>,
-    /// Since when peers have echoed this node without interruption.
+    /// Since when peers have acknowledged this node's datagrams without interruption.
     connected_since: Time,
-    /// This process, or an earlier one, has forgotten a peer that never said goodbye, and no echo has come since.
+    /// A peer was forgotten without a goodbye, possibly before a restart, and no datagram was acknowledged since.
     has_lost_peer: bool,
-    /// The last time at which there was no peer that could have echoed this node.
+    /// The last time at which this node had no peer from which to expect acknowledgements.
     no_peers_until: Time,
-    /// Since when no peer has echoed this node.
+    /// Since when no peer has acknowledged this node's datagrams.
     alone_since: Time,
     brake_until: Option<Time>,
     last_tick_at: Time,
-    /// When this process last woke from a stall. Cleared when a peer echoes a datagram that was sent afterwards.
+    /// When this process last woke from a stall. Cleared when a peer acknowledges a datagram sent after that time.
     stall_ended_at: Option<Time>,
-    /// The time by which gossip should have delivered what peers published during the stall.
+    /// No step starts before this time, so that gossip can deliver what peers published while this process stalled.
     catch_up_until: Time,
     lag: Duration,
 }
@@ -97,8 +97,8 @@ impl Members {
         }
     }
 
-    /// How late this node handles its events while it is overloaded. That much of a peer's silence is excused (Rule
-    /// 37).
+    /// How late this node handles its events while it is overloaded. The timeouts for a peer's silence are extended by
+    /// this much (Rule 37).
     pub const fn lag(&self) -> Duration {
         self.lag
     }
@@ -123,8 +123,8 @@ impl Members {
         self.peers.get(session)
     }
 
-    /// Returns a session's record, and creates it if needed. Returns `None` for this node's own session, and for a new
-    /// one beyond the bounds, because peers can report sessions that never existed.
+    /// Returns a session's entry, and creates it if needed. Returns `None` for this node's own session, or if the table
+    /// is full. Its size is limited because peers can report sessions that never existed.
     pub fn entry(&mut self, session: &SessionId, now: Time) -> Option<&mut Peer> {
         if *session == self.me {
             return None;
@@ -142,8 +142,8 @@ impl Members {
         Some(self.peers.entry(session.clone()).or_insert_with(|| Peer::new(now)))
     }
 
-    /// Like [`Self::entry`], for a session that this node has seen itself. At a limit, evicts the oldest session that
-    /// is only known from reports.
+    /// Like [`Self::entry`], for a session that this node has seen itself. If the table is full, evicts the oldest
+    /// session that is only known from peers' reports.
     fn entry_first_hand(&mut self, session: &SessionId, now: Time) -> Option<&mut Peer> {
         if *session != self.me && !self.peers.contains_key(session) {
             let second_hand = self.peers.iter().filter(|(_, peer)| peer.is_second_hand());
@@ -199,7 +199,7 @@ impl Members {
         self.live().filter(|session| session.node == *node).last()
     }
 
-    /// Whether a peer has echoed a recent datagram of this node (Rule 4).
+    /// Whether a peer has acknowledged a recent datagram of this node (Rule 4).
     pub fn is_connected(&self, now: Time) -> bool {
         self.last_echoed_at.is_some_and(|sent| now.since(sent) < self.timing.echo_validity())
             || planted(Bug::TakeoverUnheard)
@@ -210,14 +210,14 @@ impl Members {
         self.brake_until
     }
 
-    /// Whether this node may take over tasks: a peer echoes it, it has been alone for long enough, or no peer is left
-    /// that could echo it (Rules 4 and 7).
+    /// Whether this node may take over tasks: a peer acknowledges its datagrams, no peer is left that could, or it has
+    /// been alone for long enough in a mode without self-fencing (Rules 4 and 7).
     pub fn may_take_over(&self, now: Time, mode: Mode) -> bool {
         self.is_connected(now) || self.may_act_alone(now, mode)
     }
 
-    /// Whether a claim may be settled without all answers, once gossip has had time to reach every node (Rule 13). A
-    /// peer must have echoed a datagram from within that time, unless this node may act alone.
+    /// Whether this node may start a task although some peers have not answered its claim (Rule 13). A peer must have
+    /// acknowledged a datagram sent within `Timing::convergence`, unless this node may act alone.
     pub fn may_settle_unanswered(&self, now: Time, mode: Mode) -> bool {
         let asked = self.timing.convergence();
         self.last_echoed_at.is_some_and(|sent| now.since(sent) <= asked)
@@ -240,8 +240,8 @@ impl Members {
         self.last_echoed_at.unwrap_or_default()
     }
 
-    /// The last time at which this node is known to have been reachable. Returns `now` if no peer could echo it,
-    /// because all have left or none was ever known (Rule 7).
+    /// The last time at which this node is known to have been reachable. Returns `now` if it expects no
+    /// acknowledgements, because all peers have left or none was ever known (Rule 7).
     pub fn reachable_at(&self, now: Time) -> Time {
         match self.expects_echoes() {
             true => self.last_echoed_at().max(self.no_peers_until),
@@ -249,8 +249,8 @@ impl Members {
         }
     }
 
-    /// The last time at which `nodes` different nodes that pass `counts` could all reach this node, judged by their
-    /// echoes. `None` if `nodes` is zero.
+    /// The latest time such that `nodes` different nodes have each acknowledged a datagram sent then or later. Only
+    /// peers that pass `counts` are considered. `None` if `nodes` is zero.
     pub fn echoed_by_at(
         &self,
         nodes: usize,
@@ -266,7 +266,7 @@ impl Members {
         Some(echoed.get(nodes.checked_sub(1)?).copied().unwrap_or_default())
     }
 
-    /// How long a node that no peer echoes waits before it takes over any task (Rule 7).
+    /// How long a node whose datagrams no peer acknowledges waits before it takes over any task (Rule 7).
     fn alone_timeout(&self) -> Duration {
         match self.only_other_node {
             Some(_) => self.timing.silence_floor,
@@ -274,9 +274,9 @@ impl Members {
         }
     }
 
-    /// Whether steps may start (Rule 17). After a stall, they wait for a fresh echo and one more gossip interval,
-    /// because an echo carries no claims, or else for `alone_after`. A node without peers waits one gossip interval, in
-    /// which its store or a new peer can report a takeover.
+    /// Whether steps may start (Rule 17). After a process stall, they wait until a peer acknowledges a new datagram,
+    /// and one more gossip interval for its claims to arrive; or else for `alone_after`. A node without peers waits one
+    /// gossip interval, in which its store or a new peer can report a takeover.
     pub fn may_start_steps(&self, now: Time) -> bool {
         now >= self.catch_up_until
             && self.stall_ended_at.is_none_or(|gap| {
@@ -305,7 +305,7 @@ impl Members {
         peer.has_sent_datagram = true;
         // Even a fenced sender's datagram disproves its death: it may still be stopping its tasks (Rule 5).
         let mut has_returned = peer.is_known_dead() && peer.revive();
-        // The peer's own datagram outweighs reports that it is gone, if an echo shows that it is no replay.
+        // A datagram disproves reports that its sender is gone, if it acknowledges one of ours and so is no replay.
         has_returned |=
             echoed.is_some() && peer.state != NodeState::Leaving && peer.undo_gone_report();
         peer.death_observers.clear();
@@ -322,7 +322,7 @@ impl Members {
                 self.stall_ended_at = None;
                 self.catch_up_until = now + self.timing.gossip_interval;
             }
-            // A new period of connectivity begins. `is_connected` decides whether this echo is recent enough to count.
+            // Restart the timeouts for silence. `is_connected` decides whether the acknowledged datagram is recent.
             if !connected {
                 self.connected_since = now;
             }
@@ -332,8 +332,8 @@ impl Members {
         has_returned
     }
 
-    /// Records a datagram header that `by` has passed on; `linked` says whether `by` has a link to the session. This is
-    /// no sign of life (Rule 4). Returns whether the session's state has changed.
+    /// Records a datagram header of the session `of` that the peer `by` has relayed; `linked` says whether those two
+    /// have a link. This does not prove that `of` is alive (Rule 4). Returns whether its state has changed.
     pub fn on_relayed_header(
         &mut self,
         now: Time,
@@ -417,8 +417,8 @@ impl Members {
 
     /// Handles a peer's report that a session is gone for good. Returns whether the session was marked as gone.
     ///
-    /// The report is ignored if the session is reachable from here, and a later echo reverses it. A reported death is
-    /// accepted only for a session that this node has never met, and so could not see die.
+    /// The report is ignored if the session is reachable from here, and reversed if it later acknowledges a datagram. A
+    /// reported death is accepted only for a session that this node has never met, and so could not see die.
     pub fn on_reported_gone(&mut self, now: Time, session: &SessionId, why: Gone) -> bool {
         let was_met =
             || self.peers.get(session).is_some_and(|p| p.was_met() || p.link_broke_at.is_some());
@@ -451,8 +451,8 @@ impl Members {
         has_returned
     }
 
-    /// Whether to accept a peer's report that a session is dead and forgotten: the session is unknown, has long been
-    /// gone, or appeared only recently and only in gossip, which also lists dead sessions.
+    /// Whether to believe a peer's report that a session is dead and forgotten. True if the session is unknown here,
+    /// has long been gone, or has only just appeared in gossip, which also lists dead sessions.
     pub fn may_be_forgotten(&self, now: Time, session: &SessionId) -> bool {
         self.peers.get(session).is_none_or(|peer| {
             let hardly_known = now.since(peer.datagram_at) <= self.timing.silence_floor;
@@ -461,8 +461,8 @@ impl Members {
         })
     }
 
-    /// Whether this node has seen the session within `dead_node_grace`. A peer that has forgotten the session lost
-    /// contact earlier, and does not know what the session did behind the partition.
+    /// Whether this node has seen the session within `dead_node_grace`. If so, a peer that has forgotten the session
+    /// must have lost contact with it earlier, and has out-of-date information.
     pub fn seen_within_grace(&self, now: Time, session: &SessionId) -> bool {
         let grace = self.timing.dead_node_grace;
         self.peers
@@ -493,7 +493,7 @@ impl Members {
         self.detect_death(now, suspect)
     }
 
-    /// Marks one more session as dead, if another session's death has lowered the number of observers that it needs.
+    /// Marks as dead, and returns, one suspect that has enough observers now that fewer live peers are left.
     pub fn mark_next_dead(&mut self, now: Time) -> Option<SessionId> {
         let refused = self
             .peers
@@ -503,8 +503,8 @@ impl Members {
         refused.into_iter().find(|session| self.detect_death(now, session))
     }
 
-    /// Records that this node's link to a session broke. Returns whether the session has become known dead: reports of
-    /// other observers do not count while the link is up.
+    /// Records that this node's link to a session broke. Returns whether the session now counts as dead, which can
+    /// happen because peers' reports of its death were ignored while the link was up.
     pub fn on_link_broke(&mut self, now: Time, with: &SessionId) -> bool {
         if let Some(peer) = self.entry(with, now) {
             peer.unlink(now);
@@ -513,8 +513,7 @@ impl Members {
     }
 
     fn detect_death(&mut self, now: Time, suspect: &SessionId) -> bool {
-        // A peer that also refuses this node's connections may have died with the suspect, so do not wait for its
-        // report.
+        // Do not wait for a report from a peer whose port also refuses connections: it may have died with the suspect.
         let refuses =
             |session| self.peers.get(session).is_some_and(|p| p.death_observers.contains(&self.me));
         let others = self.live().filter(|other| *other != suspect && !refuses(*other)).count() + 1;

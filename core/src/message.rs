@@ -89,7 +89,7 @@ pub enum Message {
     /// Tells a joining node which dead sessions the sender has forgotten (Rule 24).
     #[serde(rename = "Buried")]
     Forgotten {
-        /// The claims of these sessions are void.
+        /// The claims of these sessions no longer count.
         #[serde(deserialize_with = "limits::list::<_, _, { limits::PER_MESSAGE }>")]
         sessions: Vec<SessionId>,
     },
@@ -127,7 +127,7 @@ pub enum Message {
         epoch: Epoch,
         spec: Spec,
         desired: Option<DesiredState>,
-        /// The task does not run on the source: it has stopped, or never started under `claim`.
+        /// The task is not running on the source: it has stopped, or never started under `claim`.
         idle: bool,
         /// The format version of the task's newest state, if it has a state.
         #[serde(default)]
@@ -182,7 +182,7 @@ pub enum Message {
         /// The header of the source's final checkpoint. `None` if the task never committed.
         #[serde(rename = "sealed")]
         final_checkpoint: Option<Header>,
-        /// The other replicas that have the final checkpoint. Releases before 0.3.0 ignore this, and send it again.
+        /// The other replicas that have the final checkpoint. Releases before 0.3.0 ignore this, and copy it again.
         #[serde(
             default,
             skip_serializing_if = "Vec::is_empty",
@@ -237,7 +237,7 @@ pub enum Message {
         )]
         #[serde(rename = "last")]
         last_state: Option<Bytes>,
-        /// The time since the end as the sender knows it, so that a copy does not start its retention anew.
+        /// The time since the run ended, so that the replica does not count the retention period from zero again.
         #[serde(default)]
         age: Duration,
         #[serde(
@@ -284,7 +284,7 @@ pub enum Message {
         #[serde(rename = "offers")]
         runs: Vec<(Name, RunId, Option<Position>)>,
     },
-    /// The sender's part in a full stop or restart (Rule 14). Goes only to nodes with `Feature::Restarts`.
+    /// The sender's status for a stop or restart of all nodes (Rule 14). Sent only to nodes with `Feature::Restarts`.
     Restart {
         /// Replaces the sender's last status.
         status: Box<RestartStatus>,
@@ -297,8 +297,8 @@ pub enum Message {
     },
     /// Announces that the sender's archive may have tombstones that the recipient lacks.
     ArchiveOffer,
-    /// Asks for the buckets of the archive whose digests differ. A `from` past the last bucket confirms that the sender
-    /// has them all.
+    /// Asks for the tombstones in those hash buckets of the archive whose digests differ from the sender's. A `from`
+    /// past the last bucket confirms that the sender has them all.
     ArchivePull {
         /// The first bucket.
         from: u32,
@@ -354,7 +354,7 @@ impl Message {
         matches!(self, Self::Relay { .. } | Self::RelayedHeaders { .. })
     }
 
-    /// The feature that a node needs to decode the message, also as its relay.
+    /// The feature that a node needs in order to receive or relay this message.
     pub(crate) const fn needed_feature(&self) -> Option<Feature> {
         match self {
             Self::Restart { .. } => Some(Feature::Restarts),
@@ -429,7 +429,7 @@ pub struct Question {
     #[serde(default)]
     #[serde(rename = "from")]
     pub previous_owner: Option<SessionId>,
-    /// The claimant has not seen the task run on the previous owner, and asks for a [`Testimony`] about its crashes.
+    /// Asks for the task's crash count ([`Testimony`]), because the claimant never saw it run on the previous owner.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "unseen")]
     pub needs_testimony: bool,
@@ -449,8 +449,8 @@ pub struct Answer {
     #[serde(deserialize_with = "limits::list::<_, _, { limits::PER_NAME }>")]
     #[serde(rename = "known")]
     pub known_claims: Vec<Claim>,
-    /// The position of the peer's newest checkpoint of the run. The owner may have died before its claim mentioned that
-    /// checkpoint.
+    /// The position of the peer's newest checkpoint of the run. It is reported because the owner may have died before
+    /// it could publish that a checkpoint exists.
     #[serde(default)]
     #[serde(rename = "held")]
     pub newest_copy: Option<Position>,
@@ -494,8 +494,8 @@ pub struct Testimony {
     pub deaths: Deaths,
 }
 
-/// How much a node knows of the names that existed before it started (Rule 14). Of several answers, the greatest
-/// counts.
+/// How much a node knows of the task names that existed before it started (Rule 14). If peers answer differently, the
+/// variant that is declared last wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum NameHistory {
@@ -515,7 +515,7 @@ grows!(NameHistory, "Awaited");
 #[serde(remote = "Self")]
 pub enum Verdict {
     Ok,
-    /// The peer's own claim is lower and not settled, so the peer withdraws it.
+    /// The peer has a lower claim that still waits for answers, and withdraws it.
     Yields,
     /// The peer runs the task, or has a higher claim. Carries the peer's claim.
     Held(Box<Claim>),
@@ -532,7 +532,7 @@ pub enum Verdict {
 
 grows!(Verdict, "Later");
 
-/// Why a node refuses a task. The recipient checks for itself, because its gossiped record may be out of date.
+/// Why a node refuses to start or accept a task. The sender chose that node by gossip, which may be out of date.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(remote = "Self")]
 pub enum Refusal {

@@ -118,7 +118,7 @@ pub struct TakeoverTerms {
     /// The failure timeout: how long the owner must be silent before a takeover.
     #[serde(rename = "t")]
     pub silence_floor: Duration,
-    /// How long a self-fencing owner goes without an echo before it begins to stop the task. Zero in other modes.
+    /// How long the owner's heartbeats may go unacknowledged before it stops the task. Zero without self-fencing.
     #[serde(rename = "f", default, skip_serializing_if = "Duration::is_zero")]
     pub fence_after: Duration,
     /// How long a self-fencing owner may take to stop the task, once `fence_after` has passed. Zero in other modes.

@@ -4,20 +4,19 @@ use std::time::Duration;
 
 use crate::time::Time;
 
-/// The control loop is late with work that it completes after more than this.
+/// The control loop counts as late if it completes work more than this long after the work was ready.
 const LAG_THRESHOLD: Duration = Duration::from_millis(25);
-/// A period is bad if the loop was late for half of it.
+/// The lag is judged in periods of this length. A period is bad if the loop was late for at least half of it.
 const SAMPLE_PERIOD: Duration = Duration::from_secs(1);
-/// This many late periods in a row begin an overload. One stall, however long, makes at most two periods late.
+/// This many bad periods in a row begin an overload. One stall, however long, makes at most two periods bad.
 const BAD_PERIODS: u8 = 3;
 /// This many good periods in a row end an overload.
 const GOOD_PERIODS: u8 = 5;
 
-/// An overloaded node is behind from this lag on. A CPU limit stops a process for up to 100 ms
-/// even if its control loop keeps up.
+/// The lag from which an overloaded node delays steps. It is well above 100 ms, because a CPU limit can stop a process
+/// for that long even if its control loop keeps up.
 const BEHIND_THRESHOLD: Duration = Duration::from_millis(250);
-/// An overloaded node also counts as behind for this long after a handover, because more will
-/// follow.
+/// An overloaded node also delays steps for this long after a handover, because more handovers usually follow.
 const HANDOVER_COOLDOWN: Duration = Duration::from_secs(1);
 
 const ADMIT_INTERVAL: Duration = Duration::from_millis(100);
@@ -37,7 +36,7 @@ pub struct Overload {
     latest_lag: Duration,
     recorded_at: Time,
     is_overloaded: bool,
-    /// Periods in a row that contradict `is_overloaded`.
+    /// The number of consecutive good periods while overloaded, or of bad periods while not.
     streak: u8,
     handovers_until: Time,
 }
@@ -92,7 +91,7 @@ impl Overload {
     }
 }
 
-/// The steps that may begin until the next admission.
+/// How many steps may begin until the limit is next renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
     All,
@@ -102,7 +101,7 @@ pub enum Admission {
     None,
 }
 
-/// Halves the rate of steps while the node is behind, and raises it again until the limit is unused.
+/// Halves the rate of steps while the node is behind with its work, then raises it until no limit is needed.
 #[derive(Clone, Debug, Default)]
 pub struct StepRate {
     limit: Option<Limit>,
@@ -121,7 +120,7 @@ struct Limit {
 }
 
 impl StepRate {
-    /// Counts the steps that have `begun` since the last call. Returns an admission when one is due.
+    /// Counts the steps `begun` since the last call. Every `ADMIT_INTERVAL`, returns how many may begin next.
     pub fn admit(&mut self, now: Time, begun: usize, is_behind: bool) -> Option<Admission> {
         self.steps_begun += begun;
         self.was_behind |= is_behind;

@@ -1,6 +1,6 @@
-//! How long a run was paused, which `Task::run_timeout` leaves out.
+//! How long a run was paused. That time does not count against `Task::run_timeout`.
 //!
-//! A task that sleeps in an external store never notices its pause, so the record of the pause keeps the time.
+//! The time is recorded with the pause, because a task that sleeps in an external store never notices its pause.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -64,7 +64,7 @@ impl PartialEq for EndedPauses {
 
 impl Eq for EndedPauses {}
 
-/// The milliseconds within `window` that at least one of the spans covers.
+/// The milliseconds between `from` and `until` that at least one of the spans covers.
 pub(crate) fn covered_ms(mut spans: Vec<Span>, (mut from, until): Span) -> u64 {
     spans.sort_unstable();
     let mut total = 0;

@@ -73,9 +73,9 @@ impl Candidate<'_> {
             > part(other.running().saturating_add(1), other)
     }
 
-    /// A coarse measure of load: the used capacity in 1,024ths, and then its logarithm, which distinguishes nearly idle
-    /// nodes. Loads are known late, so with a finer measure, a node that is ahead by one task would get all starts
-    /// until its next report.
+    /// A coarse measure of load: the used capacity in 1,024ths, and its logarithm to tell nearly idle nodes apart.
+    /// Loads are reported late, so with a finer measure, a node with just one task fewer would get all starts until its
+    /// next report.
     fn load_class(&self) -> (u64, u32) {
         let running = u64::from(self.load.running);
         let of =
@@ -98,8 +98,8 @@ impl RecentPlacements {
         if now.since(self.counting_since) < report_delay { self.count } else { 0 }
     }
 
-    /// Subtracts the growth in the node's reported load, from `before` to `now`. The report predates the starts that
-    /// are still on their way, of which there are at most `unanswered`.
+    /// Stops counting the tasks that a new load report includes: the growth from `before` to `now`. At most
+    /// `unanswered`, the number of start requests still in flight, remain counted.
     pub(crate) fn subtract_reported(&mut self, before: Load, now: Load, unanswered: usize) {
         let growth = now.running.checked_sub(before.running);
         let unreported = growth.map_or(0, |growth| self.count.saturating_sub(growth));
@@ -205,8 +205,8 @@ impl Strategy {
     }
 }
 
-/// The candidates with the newest revision, which is that of the node with the highest deploy number, and then the
-/// latest `since_ms`. This handles a rollback, whose label is older but whose nodes are the newest.
+/// The candidates with the newest revision: that of the node with the highest `rollout`, and then the latest
+/// `since_ms`. Revision labels are not ordered, so after a rollback the older build counts as the newest.
 pub(crate) fn of_newest_revision<'a>(candidates: &[Candidate<'a>]) -> Vec<Candidate<'a>> {
     let newest = candidates.iter().max_by_key(|c| (c.record.rollout, c.record.since_ms, c.session));
     let newest = newest.map(|candidate| candidate.revision());

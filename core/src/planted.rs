@@ -6,7 +6,7 @@
 /// A deliberate violation of one rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// A node takes over tasks although no peer echoes it (Rule 4).
+    /// A node takes over tasks although no peer acknowledges its datagrams (Rule 4).
     TakeoverUnheard,
     /// A peer's silence counts even while this node is cut off from all peers (Rule 4).
     SilenceWhileIsolated,
@@ -18,13 +18,13 @@ pub enum Bug {
     MuteDrain,
     /// A replayed datagram counts as a sign of its sender's life (invariant X2).
     ReplayAccepted,
-    /// A node keeps running its tasks although too few peers echo it (invariant F2).
+    /// A node never self-fences: its tasks keep running although too few peers acknowledge it (invariant F2).
     NeverFenced,
     /// A fenced node keeps sending heartbeats (Rule 2).
     HeartbeatWhileFenced,
-    /// A voter grants a name to every requester (Rule 25). Settling is skipped too, because it would hide the bug.
+    /// A voter grants a name to every requester (Rule 25). Claimants also skip asking peers, which would hide the bug.
     TwoVotes,
-    /// A claim counts as settled before any peer is asked (Rule 13).
+    /// A node starts a claimed task without first asking its peers (Rule 13).
     Unsettled,
     /// A task is handed over while its step still runs (Rule 15).
     MovedBeforeStopped,
@@ -44,7 +44,7 @@ pub enum Bug {
     LoserNotStopped,
     /// The winner of a conflict stops as well (Rule 21).
     BothStop,
-    /// A higher claim stops a copy without proof that the claim's session is alive (Rule 21).
+    /// A running task stops for a higher claim, without proof that the claim's session is alive (Rule 21).
     CorpseStops,
     /// A checkpoint of a higher epoch replaces those of other branches (Rule 19).
     BranchDropped,
@@ -56,14 +56,14 @@ pub enum Bug {
     EndForgotten,
     /// A crash never counts against the tasks that the process ran (Rule 28).
     DeathsUncounted,
-    /// If a process dies during an isolated retry, all its tasks are blamed, not just the retried one (Rule 28).
+    /// If a process dies while a suspected task is retried in isolation, all its tasks are blamed (Rule 28).
     AllBlamed,
-    /// A crash also counts against waiting tasks, and suspected tasks wait for their isolated retries forever (Rule
-    /// 28).
+    /// A crash also counts against tasks that were sleeping, and suspected tasks wait forever to be retried in
+    /// isolation (Rule 28).
     BystandersWait,
-    /// A build resumes from a state although it drops some of its fields, and sets others to their defaults.
+    /// A build resumes from a state that it misreads: it drops some of the state's fields, and defaults others.
     FieldsDropped,
-    /// `Cx::effect_key` also hashes the number of the step.
+    /// `Cx::effect_key` also hashes the step's number, so the key of one effect can change.
     KeyFromStep,
     /// A run that times out before its first step on a node treats the timeout as an outdated fencing token, and asks
     /// the external store again forever (Rule 30).

@@ -31,7 +31,7 @@ impl Released {
 }
 
 impl ClaimIndex {
-    /// The most releases above the watermark that are remembered for one session.
+    /// The most entries of `Released::above_watermark` for one session.
     const MAX_LISTED: usize = 64;
 
     /// Adds a claim as `Claims::merge` does, and updates the index. Returns whether anything changed.
@@ -114,7 +114,7 @@ impl ClaimIndex {
         })
     }
 
-    /// Whether a datagram header has announced that this claim has stopped. Its phase may then be inferred.
+    /// Whether a datagram header has announced that this claim has stopped, possibly before gossip shows that.
     pub fn is_released(&self, claim: &Claim) -> bool {
         self.releases.get(&claim.session).is_some_and(|known| known.covers(claim.number))
     }

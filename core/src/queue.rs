@@ -22,14 +22,14 @@ use super::ids::{Kind, Name, RunId};
 pub const KIND: &str = "handover.queue";
 /// The number of tasks, and the bytes of arguments, at which the queue is full.
 pub const CAPACITY: (usize, usize) = (50_000, 16 << 20);
-/// The additional capacity for children, so that a queue full of parents cannot lock them out.
+/// Extra tasks and bytes beyond `CAPACITY` for child tasks, so that a queue full of parents still accepts children.
 const CHILD_RESERVE: (usize, usize) = (10_000, 4 << 20);
 const MAX_CANCELLED: usize = 10_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueuedTask {
-    /// The run that the task will have. Its number is 1 if the task [joins](Self::joins_any_run)
-    /// any run, 2 if it [is the first run](Self::mark_as_first_run) of its name, and otherwise 0.
+    /// The run that the task will have. While it is queued, the run's number serves as a flag: 1 for
+    /// [`Self::joins_any_run`], 2 for [`Self::mark_as_first_run`], and otherwise 0.
     #[serde(rename = "s")]
     pub spec: Spec,
     /// A task with a higher priority starts first.
@@ -53,7 +53,7 @@ impl QueuedTask {
         self.spec.run.started_unix_ms().unwrap_or(0).max(self.not_before_ms)
     }
 
-    /// Whether the task is dropped if its name has any run, even an expired or cancelled one. This holds for children.
+    /// Whether the task is dropped if its name has any run, even an expired or cancelled one. True for child tasks.
     pub const fn joins_any_run(&self) -> bool {
         self.spec.run.number == 1
     }
@@ -105,11 +105,11 @@ pub struct Queue {
     arrivals: u64,
     args_bytes: usize,
     started: BTreeMap<Name, StartedRun>,
-    /// The queued tasks that wait for the end of their name's live run. Each has the run whose cancellation also
-    /// cancels the task, or the nil uuid.
+    /// The queued tasks that wait for the end of their name's live run. The value is the run whose cancellation also
+    /// cancels the queued task, or the nil uuid.
     follow_ups: BTreeMap<Name, Uuid>,
     cancelled: VecDeque<(Name, Uuid, Kind)>,
-    /// An index of `Queue::queued`, without the follow-ups of live runs.
+    /// The order in which the queued tasks start. Omits tasks that wait for the end of their name's live run.
     turns: Turns,
     /// An index of the attached children in `Queue::queued`.
     children: BTreeMap<Parent, BTreeSet<Name>>,
@@ -148,7 +148,7 @@ impl Queue {
         self.follow_ups.contains_key(name)
     }
 
-    /// The run of the name's queued follow-up, if cancelling `run` also cancels the follow-up.
+    /// The id of the run that is queued to start after `run`, if cancelling `run` also cancels the queued run.
     pub fn follow_up_of(&self, name: &Name, run: Uuid) -> Option<Uuid> {
         self.follow_ups.get(name).filter(|of| **of == run)?;
         self.get(name).map(|task| task.spec.run.uuid)
@@ -210,8 +210,8 @@ impl Queue {
     /// Adds a task that starts after the live run of its name, if there is one. Cancelling the run
     /// `dropped_with` cancels the task too.
     ///
-    /// A queued follow-up keeps its id and its position, and takes the new arguments and options. Any other queued task
-    /// becomes the follow-up unchanged.
+    /// If the name already has a follow-up of the same kind, that keeps its id and position, and takes the new
+    /// arguments and options. Any other queued task of the name becomes the follow-up unchanged.
     pub fn add_follow_up(&mut self, mut task: QueuedTask, dropped_with: Option<Uuid>) {
         let name = task.spec.name.clone();
         let replaces = self.is_follow_up(&name)
@@ -281,8 +281,8 @@ impl Queue {
         self.started.iter().map(|(name, it)| (name, it.run))
     }
 
-    /// [Observes](Self::observe) every name that matters to the queue. Needed after missed changes,
-    /// and because a start may be missing from a checkpoint.
+    /// Calls [`Self::observe`] for every name that the queue knows. Needed after the queue has missed changes, and
+    /// because its last checkpoint may predate the start of a task.
     pub fn catch_up(&mut self, seen: impl Fn(&Name) -> Option<ObservedRun>) -> bool {
         let tracked = self.started.keys().chain(self.follow_ups.keys());
         let tracked = tracked.chain(self.children.keys().map(|parent| &parent.name));
@@ -301,7 +301,7 @@ impl Queue {
         self.turns.next_due_ms()
     }
 
-    /// Blocks or unblocks the start of all tasks with a key. The mark is not saved in checkpoints.
+    /// Blocks or unblocks the start of all tasks with a key. The block is not saved in checkpoints.
     pub fn set_key_closed(&mut self, key: &Name, is_closed: bool) {
         self.turns.set_closed(key, is_closed);
     }

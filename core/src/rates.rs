@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::ids::Name;
 use crate::time::Time;
 
-/// A permit that is not used within this time after its turn is lost.
+/// A permit for a rate-limited call expires if it is not used within this time after it became due.
 pub const PERMIT_TTL: Duration = Duration::from_millis(100);
-/// No permit is reserved further ahead, so that a changed rate applies soon.
+/// Permits are refused if the first would be due later than this, so that a changed rate applies soon.
 const RESERVATION_HORIZON: Duration = Duration::from_secs(1);
 
 const DAY_MS: u64 = 86_400_000;
@@ -35,7 +35,7 @@ pub struct Rate {
     period_ms: u64,
 }
 
-/// The text is no rate.
+/// The text is not a valid rate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is no rate: give a whole number above 0 and a period of up to 31 days, as in 10/s, \
@@ -119,13 +119,13 @@ impl fmt::Display for Rate {
     }
 }
 
-/// Reserved turns for calls, one [interval](Rate::interval) apart.
+/// Permits for rate-limited calls, which become due one [interval](Rate::interval) apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Permits {
-    /// The time until the first turn. If `count` is 0, the time until the next request.
+    /// The time until the first permit is due. If `count` is 0, the time to wait before asking again.
     pub delay: Duration,
-    /// The number of turns.
+    /// The number of permits.
     pub count: u32,
 }
 
@@ -139,13 +139,13 @@ impl Permits {
 /// Spaces out the calls of each key. A *turn* is the time at which one call may happen.
 #[derive(Clone, Debug, Default)]
 pub struct Pacer {
-    /// The last turn, and the time after which that turn delays nothing.
+    /// For each key, the time of its last permitted call, and the time after which the entry can be dropped.
     last_turns: BTreeMap<Name, (Time, Time)>,
     len_after_sweep: usize,
 }
 
 impl Pacer {
-    /// Reserves the next `wanted` turns of a key, unless the first is over a second away.
+    /// Reserves times for the next `wanted` calls of a key, or for none if the first is over a second away.
     pub fn reserve(&mut self, key: &Name, rate: Rate, wanted: u32, now: Time) -> Permits {
         let delay = self.delay(key, rate, now);
         if delay > RESERVATION_HORIZON {
@@ -160,7 +160,7 @@ impl Pacer {
         self.next_turn(key, rate).map_or(Duration::ZERO, |turn| turn.since(now))
     }
 
-    /// Uses a turn that is due. A use that is late by less than [`PERMIT_TTL`] does not delay the following turns.
+    /// Records a call that is due. A call that is late by less than [`PERMIT_TTL`] does not delay the following ones.
     pub fn take_turn(&mut self, key: &Name, rate: Rate, now: Time) {
         let turn = self.next_turn(key, rate).filter(|turn| now.since(*turn) < PERMIT_TTL);
         self.record_turn(key, rate, turn.unwrap_or(now), now);

@@ -1,5 +1,5 @@
-//! Chooses the state that continues after two copies of a run have met (Rule 22). The order of claims has already
-//! decided which node continues.
+//! Chooses the state that continues after a run was found running on two nodes (Rule 22). The order of claims has
+//! already decided which node continues.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::branch::{Ancestor, Header, Progress, Wait};
 pub struct Side {
     /// The checkpoint's header. A merged side has the header of the side that it was merged into.
     pub header: Header,
-    /// The number of commits. A merged side has one more than the higher of its two sources.
+    /// The number of commits. After a merge, one more than the higher count of the two merged states.
     pub seq: u64,
     /// The reported progress. `None` for a merged side.
     pub progress: Option<Progress>,
@@ -83,7 +83,7 @@ pub fn reconcile(
     }))
 }
 
-/// The wait of a merged state, counted from the time of `mine`: it ends when either side's would.
+/// The wait of a merged state, which ends when the earlier of the two waits would. It counts from `mine.wall_ms`.
 fn earlier_wait(mine: &Header, theirs: &Header) -> Option<Wait> {
     let (wait, wakes_ms) = (mine.wait?, theirs.wakes_at_ms()?);
     Some(Wait { ms: wait.ms.min(wakes_ms.saturating_sub(mine.wall_ms)), ..wait })

@@ -16,7 +16,7 @@ use super::location::Location;
 use crate::claim::is_default;
 use crate::import::ImportStage;
 
-/// Where a session stands in its life; carried by the header of every datagram (Rule 2).
+/// The stage of a node's lifecycle. The header of every datagram carries it (Rule 2).
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -111,7 +111,7 @@ pub struct NodeRecord {
     pub rollout: Option<u64>,
     pub kinds: BTreeMap<Kind, Versions>,
     pub max_running: u32,
-    /// The nonce of this node's earlier session that this one replaces, as the data directory's lock proves (Rule 6).
+    /// The nonce of the node's previous session. Holding the data directory's lock proves that it has ended (Rule 6).
     #[serde(rename = "succeeds")]
     pub predecessor: Option<Uuid>,
     /// Whether the node saves its checkpoints on a disk. `None` for builds that do not publish this.
@@ -129,7 +129,7 @@ pub struct NodeRecord {
     pub labels: Vec<Label>,
     #[serde(default, skip_serializing_if = "Location::is_unknown")]
     pub location: Location,
-    /// The retention of the kinds that have one of their own.
+    /// How long ended runs stay readable, for the kinds that override `Timing::retention`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub retention: BTreeMap<Kind, Duration>,
     /// This flag and the following ones announce features. Read them with [`NodeRecord::supports`].
@@ -156,7 +156,7 @@ pub struct NodeRecord {
 }
 
 impl NodeRecord {
-    /// Ten years: as good as for ever, and far from overflowing.
+    /// The longest retention: ten years, which is practically forever, but cannot overflow a sum of times.
     pub const MAX_RETENTION: Duration = Duration::from_secs(3650 * 24 * 3600);
 }
 
@@ -187,7 +187,7 @@ pub enum CheckState {
     Passed,
     /// The check has not passed. The node takes only new runs that no ready node can run.
     Pending,
-    /// The check is late, and may be waiting for a task. So the node takes any task that no ready node can run.
+    /// The check is overdue, perhaps because it waits for a task. The node takes any task that no ready node can run.
     Overdue,
 }
 

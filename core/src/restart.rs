@@ -15,15 +15,15 @@ use crate::limits;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StopRecord {
-    /// The nonce of the cluster's first session. Nodes that start empty during a full stop get a
-    /// later origin, which shows that they know nothing of the stopped cluster.
+    /// Identifies the cluster by the nonce of its first session. Nodes that start with empty disks while the cluster is
+    /// down get a later value, which shows that they know nothing of the stopped cluster.
     pub origin: Option<Uuid>,
-    /// The node had begun to drain, and so knew which nodes continued after it.
+    /// The node stopped by a drain, not a crash, and so knew which nodes kept running after it.
     pub is_planned: bool,
     /// The nodes with a data directory that continued after this node.
     #[serde(deserialize_with = "set")]
     pub successors: BTreeSet<NodeId>,
-    /// The nodes that stopped last together, and have not returned since.
+    /// The nodes that drained together when the whole cluster stopped, and have not returned since.
     #[serde(deserialize_with = "set")]
     pub companions: BTreeSet<NodeId>,
     /// The nodes without which the cluster has resumed. They may return with newer states.
@@ -60,7 +60,7 @@ pub struct RestartStatus {
     pub is_drained: bool,
     /// The drain has released a task whose final state has not reached a replica that also drains.
     pub has_unshared: bool,
-    /// For how much longer a returning node gets its share of the tasks.
+    /// For how much longer tasks are spread to nodes that return after a restart of the whole cluster.
     #[serde(rename = "spreads_for")]
     pub spreading_time_left: Duration,
     /// The node stopped last or crashed, and its disk has runs that no node has claimed yet.
@@ -68,7 +68,7 @@ pub struct RestartStatus {
 }
 
 impl RestartStatus {
-    /// Whether this node runs in the cluster in which `record` was written.
+    /// Whether the reporting node is a running member of the cluster in which `record` was written.
     pub(crate) fn continues_cluster(&self, record: &StopRecord) -> bool {
         self.is_current && !self.is_drained && self.shares_past_with(record)
     }
@@ -77,7 +77,7 @@ impl RestartStatus {
         self.record.origin.is_some_and(|own| record.origin.is_none_or(|other| own <= other))
     }
 
-    /// Whether `node` may have run after this node's last process.
+    /// Whether `node` may have kept running after the reporting node's last process stopped.
     fn may_precede(&self, node: &NodeId) -> bool {
         self.record.successors.contains(node) || self.peers_at_crash.contains(node)
     }
@@ -90,7 +90,7 @@ pub(crate) type PresentNodes<'a> = BTreeMap<&'a NodeId, &'a RestartStatus>;
 pub(crate) fn missing_successors(present: &PresentNodes<'_>) -> BTreeSet<NodeId> {
     let of_node = |(node, status): (&NodeId, &RestartStatus)| {
         let record = &status.record;
-        // A successor that has returned has newer information about which nodes ran after it.
+        // If a node that stopped later has returned, its record of the nodes that outlived it is more recent.
         let returned = |id| present.get(id).filter(|it| it.shares_past_with(record));
         let later =
             record.successors.iter().filter_map(returned).filter(|it| !it.may_precede(node));
@@ -101,7 +101,7 @@ pub(crate) fn missing_successors(present: &PresentNodes<'_>) -> BTreeSet<NodeId>
     truncated_set(not_superseded(present).flat_map(of_node))
 }
 
-/// The absent nodes that stopped last together, if they may have all copies of a task.
+/// The absent nodes among those that stopped last, if they outnumber `replicas` and so may hold all copies of a task.
 pub(crate) fn missing_companions(present: &PresentNodes<'_>, replicas: usize) -> BTreeSet<NodeId> {
     let of_node = |(_, status): (&NodeId, &RestartStatus)| {
         let current = present.values().filter(|it| it.continues_cluster(&status.record));
@@ -113,7 +113,7 @@ pub(crate) fn missing_companions(present: &PresentNodes<'_>, replicas: usize) ->
     truncated_set(not_superseded(present).map(of_node).filter(|it| it.len() > replicas).flatten())
 }
 
-/// Leaves out the nodes that return to a running cluster, whose records are out of date.
+/// The present nodes, except those that return to a running cluster, because their stop records are out of date.
 fn not_superseded<'a>(
     present: &'a PresentNodes<'_>,
 ) -> impl Iterator<Item = (&'a NodeId, &'a RestartStatus)> {

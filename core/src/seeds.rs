@@ -30,8 +30,8 @@ pub(crate) fn may_found_cluster(
         match answer {
             SeedAnswer::OwnAddress => {}
             SeedAnswer::Node(session) if has_met(session) => drop(met.insert(session)),
-            // Either answer may come from a cluster that already runs the tasks, so a majority of new nodes is not
-            // enough.
+            // Such a peer may belong to a cluster that already runs the tasks, so not even a majority of new nodes may
+            // found another.
             SeedAnswer::Node(_) | SeedAnswer::BadHandshake => return false,
             SeedAnswer::Refused | SeedAnswer::Silent | SeedAnswer::Unresolved => absent += 1,
         }

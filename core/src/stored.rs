@@ -70,7 +70,7 @@ pub struct RunningProcess {
     /// When the process began to run the task, in Unix seconds.
     #[serde(rename = "s")]
     pub since_secs: u64,
-    /// The milliseconds to add to `since`. A process that sets this also records regularly that it is alive.
+    /// The milliseconds to add to `since_secs`. A process that sets this also records regularly that it is alive.
     #[serde(rename = "m", default, skip_serializing_if = "Option::is_none")]
     pub subsec_ms: Option<u16>,
 }

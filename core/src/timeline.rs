@@ -19,7 +19,7 @@ use crate::limits;
 const KEPT_FIRST: usize = 8;
 /// The most steps that a trail keeps in addition to its last [`Trail::MAX`].
 const MAX_EARLIER: usize = 32;
-/// The byte budget for the errors of the last steps. The earlier steps have a second budget of the same size.
+/// The most bytes of error text in a trail's last steps together. `EarlierSteps` has the same limit of its own.
 const ERROR_BYTES: usize = 1536;
 
 /// Appended to a step's name to form the name of its undo.
@@ -43,7 +43,7 @@ pub enum CallKind {
     Child,
     #[serde(rename = "u")]
     Undo,
-    /// No call, but an error of the flow's function or of its run.
+    /// Not a call: an entry for an error of the flow's function or of its run.
     #[serde(rename = "e")]
     Error,
 }
@@ -70,7 +70,7 @@ impl EarlierSteps {
 }
 
 impl TrailStep {
-    /// How much the step explains about a run. Zero for a step that simply succeeded.
+    /// The step's priority when old steps are dropped from a trail. Zero for a step that simply succeeded.
     fn importance(&self) -> u8 {
         match self {
             Self { has_failed: true, .. } | Self { is_interrupted: true, .. } => 3,
@@ -107,8 +107,8 @@ impl Trail {
             .fold(0, |sum, step| step.omitted_before.saturating_add(1).saturating_add(sum))
     }
 
-    /// Adds a step. The step that drops out of the last [`Trail::MAX`] is still kept if it is among the first of the
-    /// run, or was more than a plain success.
+    /// Adds a step. A step that drops out of the last [`Trail::MAX`] is still kept if it is among the first of the run,
+    /// or if it was an undo, was interrupted, or had an error.
     pub fn push(&mut self, step: TrailStep) {
         self.0.push(step);
         if self.0.len() <= Self::MAX {
@@ -162,7 +162,7 @@ impl Trail {
     }
 }
 
-/// Shortens the longest errors until all fit, so that no step loses its error altogether.
+/// Shortens the longest errors until all fit into `ERROR_BYTES`, so that no step loses its error altogether.
 fn shorten_errors(steps: &mut [TrailStep]) {
     let mut most = Trail::MAX_ERROR;
     while steps.iter().map(|step| step.error.len()).sum::<usize>() > ERROR_BYTES {
@@ -210,8 +210,7 @@ impl CommandLog {
     /// The maximum number of commands.
     pub const MAX: usize = 16;
 
-    /// Adds a command, unless it only repeats the last one. Each `retry` counts, because a failure
-    /// lies between two.
+    /// Adds a command, unless it repeats the last one. Each `retry` is added, because each follows a new failure.
     pub fn push(&mut self, name: &str, at_unix_ms: u64) {
         if name != "retry" && self.last.last().is_some_and(|last| last.name == name) {
             return;

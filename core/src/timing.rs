@@ -156,7 +156,7 @@ impl Timing {
     /// The minimum of [`Timing::gossip_interval`]: 1 ms.
     pub const SHORTEST: Duration = Duration::from_millis(1);
 
-    /// An echo proves connectivity for this long after the echoed datagram was sent (Rule 4).
+    /// How long after a datagram was sent its acknowledgement still proves that this node is reachable (Rule 4).
     pub(crate) fn echo_validity(&self) -> Duration {
         self.fence_after.min(self.silence_floor / 2)
     }

@@ -1,7 +1,7 @@
 //! How a run's undo shows in its checkpoints, its error and its commands (Rule 39).
 //!
-//! Older releases drop new fields when they pass a record on. So each fact here is part of a field
-//! that they know.
+//! Older releases drop unknown fields when they pass a record on. So the undo is encoded in fields that they know: the
+//! state version, the error text and the command's version.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ impl UndoStage {
     /// The state version of a checkpoint in this stage.
     #[doc(hidden)]
     pub const fn version(self) -> u32 {
-        // The versions descend, because replicas keep the last checkpoint of a lower version for a rollback.
+        // Later stages have lower versions: a higher one would make replicas keep the earlier stage for a rollback.
         match self {
             Self::Pending => 1_000_003,
             Self::Begun => 1_000_002,
@@ -74,7 +74,7 @@ impl Versions {
     /// The versions of a kind whose runs can undo their work. Its other states have version 1.
     pub const UNDOING: Self = Self { oldest: 1, newest: UndoStage::Pending.version() };
 
-    /// Removes the reserved undo versions, which leaves the versions between which a deploy chooses.
+    /// The range without the versions that are reserved for undo stages, which are not formats of the task's state.
     #[must_use]
     pub fn without_undo(self) -> Self {
         if self == Self::UNDOING { Self { newest: self.oldest, ..self } } else { self }
@@ -140,7 +140,7 @@ impl RunCommand {
 /// The low bits of an encoded version that hold its value. The high bits mark a command that older releases lack.
 const VERSION_BITS: u32 = 52;
 
-/// Each command that older releases lack, with its mark and with the command that they read instead.
+/// Each command that older releases lack, the high bits that mark it in the version, and the command sent instead.
 ///
 /// An older node ends any run whose cancel it sees. So an undo is encoded as `Run` for the run with the next lower
 /// uuid, which ranks higher (Rule 9). On an older node, that record replaces the cancel, and applies to no real run.

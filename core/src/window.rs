@@ -1,11 +1,11 @@
-//! The bound on what a node has in transfer: tasks that have stopped, and whose targets do not
-//! have their states yet (Rule 18).
+//! Limits how many tasks a node hands over at once. A task is *in transfer* from when it stops until its target has its
+//! state (Rule 18).
 
 use std::collections::BTreeMap;
 
 use super::ids::Name;
 
-/// A transfer begins only while fewer bytes are in transfer, so that one more state still fits into a link's queue.
+/// A transfer begins only while less than this is in transfer, so that one more state still fits into a link's queue.
 pub const WINDOW_BYTES: usize = 16 << 20;
 
 /// How many small states are in transfer at once by default. A lower number shortens the longest downtime, but tasks
@@ -15,13 +15,13 @@ pub const DEFAULT_TRANSFERS: usize = 16;
 /// Replaces [`DEFAULT_TRANSFERS`] in a congested drain. Between nodes with CPU limits, a round trip takes hundreds of milliseconds.
 pub const WIDE_TRANSFERS: usize = 128;
 
-/// The transfers in progress, with the bytes that each is charged.
+/// The handovers in progress, each with the bytes that it counts against [`WINDOW_BYTES`].
 ///
 /// Whether a transfer may begin does not depend on its own size. So small states cannot starve a
 /// large one, and the window is exceeded by one state at most.
 #[derive(Clone, Debug)]
 pub struct TransferWindow {
-    /// The bytes that a transfer is charged beside its state, for its messages and claims.
+    /// The bytes that each transfer counts in addition to its state. This limits the number of small transfers.
     overhead: usize,
     charges: BTreeMap<Name, usize>,
     used_bytes: usize,
