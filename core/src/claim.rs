@@ -175,8 +175,8 @@ pub struct Claim<P = Phase> {
     /// The task is parked because its state is lost. A node that finds the state continues the task (Rule 20).
     #[serde(rename = "l", default, skip_serializing_if = "is_default")]
     pub state_lost: bool,
-    /// Other nodes neither report this released task as left without an owner nor take custody of its name (Rule 18).
-    /// Set by a node that found no peer for it and told its users, and for every release learnt from a datagram header.
+    /// Other nodes neither report this released task as lost, nor claim it during their own drain (Rule 18). Set by a
+    /// node that found no peer for the task and told its users, and for every release learnt from a datagram header.
     #[serde(rename = "uk", default, skip_serializing_if = "is_default")]
     pub release_reported: bool,
     /// The last step that a drain interrupted.
