@@ -108,9 +108,9 @@ impl Wait {
     pub const ENDLESS: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
     /// The record of a `Step::Wait`, whose length is rounded up to whole milliseconds.
-    pub fn new(length: Duration, listens: bool) -> Self {
+    pub fn new(length: Duration, reads_messages: bool) -> Self {
         let ms = u64::try_from(length.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
-        Self { ms, reads_messages: listens, failures: 0, is_backoff: false }
+        Self { ms, reads_messages, failures: 0, is_backoff: false }
     }
 
     /// The time left at `wall_ms` of a wait that began at `began_ms`. A clock that went back cannot lengthen the wait.

@@ -83,7 +83,7 @@ impl Phase {
     }
 
     /// Whether the claimant holds the name and is past the starting phases, `Claimed` and `Incoming`.
-    pub const fn is_settled_owner(&self) -> bool {
+    pub const fn is_active_owner(&self) -> bool {
         self.holds_name() && !matches!(self, Self::Claimed | Self::Incoming { .. })
     }
 

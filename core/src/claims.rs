@@ -104,7 +104,7 @@ impl Claims {
             .or_else(|| {
                 let top = self.highest()?;
                 self.iter()
-                    .filter(|claim| claim.phase.is_settled_owner() && !top.is_later_job(claim))
+                    .filter(|claim| claim.phase.is_active_owner() && !top.is_later_job(claim))
                     .max_by(|a, b| a.order(b))
                     .or(Some(top))
             })

@@ -139,7 +139,6 @@ impl TakeoverTerms {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Voters(BTreeSet<NodeId>);
 
-#[allow(dead_code, reason = "votes are counted with it")]
 impl Voters {
     pub fn quorum(&self) -> usize {
         self.0.len() / 2 + 1

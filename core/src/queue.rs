@@ -261,7 +261,7 @@ impl Queue {
             match (seen, follows) {
                 (Some(seen), _) if seen.run() == own => self.mark_started(name, seen),
                 (Some(ObservedRun::Cancelled(run)), Some(of)) if run == *of => {
-                    self.cancel(name, own)
+                    self.cancel(name, own);
                 }
                 (Some(ObservedRun::Live(_)), Some(_)) => self.turns.remove(*arrival, task),
                 (_, Some(_)) => self.turns.insert(*arrival, task),

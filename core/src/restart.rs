@@ -87,7 +87,7 @@ impl RestartStatus {
 pub(crate) type PresentNodes<'a> = BTreeMap<&'a NodeId, &'a RestartStatus>;
 
 /// The nodes that may have newer states than all present nodes, and are absent or lack their directories.
-pub(crate) fn missing_successors(present: &PresentNodes<'_>) -> BTreeSet<NodeId> {
+pub(crate) fn missing_later_nodes(present: &PresentNodes<'_>) -> BTreeSet<NodeId> {
     let of_node = |(node, status): (&NodeId, &RestartStatus)| {
         let record = &status.record;
         // If a node that stopped later has returned, its record of the nodes that outlived it is more recent.

@@ -70,7 +70,7 @@ pub(super) struct Screen {
     /// News of a live session arrives at least this often.
     beat: Duration,
     /// This node's clock when it started, Unix milliseconds, and the same moment in boot time. A
-    /// clock that is set while the node runs changes nothing (C4).
+    /// clock that is set while the node runs changes nothing.
     origin: (u64, Time),
     /// One digest can hold thousands of bad ids, and each comes again with every round.
     implausible: Seldom,

@@ -410,7 +410,7 @@ impl Runner {
         tasks.map(|(name, _)| name)
     }
 
-    /// Has a task's code choose what state goes on; it may take its time, and block.
+    /// Lets a task's code choose the state that continues. That code may be slow, and may block.
     pub(crate) fn reconcile(
         &self,
         spec: Spec,

@@ -344,7 +344,7 @@ impl Bench {
             Some((_, Timed::Signal(name, signal))) => _ = self.signal(&name, signal),
             Some((_, Timed::StopOldCopy(name, _released))) => {
                 self.old_copy.iter_mut().for_each(|it| {
-                    it.stop(&name, Stop::AtStepEnd { grace: Timing::default().stop_grace })
+                    it.stop(&name, Stop::AtStepEnd { grace: Timing::default().stop_grace });
                 });
             }
             None => {}
@@ -365,7 +365,7 @@ impl Bench {
         };
         match event {
             Event::Committed { header, state, is_forced: forced } => {
-                self.commit((header, state), forced)
+                self.commit((header, state), forced);
             }
             Event::Stopped { lost_work: Some(_), .. }
                 if task.dropping.is_none() && !task.is_cancelled =>

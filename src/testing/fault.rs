@@ -98,7 +98,7 @@ impl Bench {
             }
             // A run that has ended refuses the cancel.
             Fault::Cancel => {
-                _ = self.cancel_within(&self.setup.root.name.clone(), Timing::default().stop_grace)
+                _ = self.cancel_within(&self.setup.root.name.clone(), Timing::default().stop_grace);
             }
             Fault::CancelInStep => {
                 _ = self.cancel_within(&self.setup.root.name.clone(), Duration::ZERO);

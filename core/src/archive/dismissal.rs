@@ -58,6 +58,6 @@ impl Failure<'_> {
     }
 }
 
-pub(crate) fn is_dismissal(name: &Name) -> bool {
+pub(crate) fn is_dismissed_name(name: &Name) -> bool {
     name.as_str().rsplit_once('/').is_some_and(|(start, _)| start.ends_with(KIND))
 }

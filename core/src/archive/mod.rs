@@ -18,7 +18,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 pub use dismissal::Failure;
-pub(crate) use dismissal::is_dismissal;
+pub(crate) use dismissal::is_dismissed_name;
 use packed::Packed;
 use records::RecordUsage;
 pub use shared::{Archives, SharedArchives};

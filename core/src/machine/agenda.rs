@@ -149,7 +149,7 @@ impl Task {
                 self.evaluate_handover(env);
             }
             Activity::SendingCheckpoint { .. } | Activity::Transferring { .. } => {
-                self.evaluate_handover(env)
+                self.evaluate_handover(env);
             }
             Activity::Reconciling(_) => self.evaluate_reconciling(env),
             Activity::Closed { .. } => {}

@@ -20,7 +20,7 @@ impl Machine {
                 self.on_datagram(&from, (state, version), watermark, &released, echoed);
             }
             Event::StoppedClaims { of, watermark, released } => {
-                self.on_releases(&of, watermark, &released)
+                self.on_releases(&of, watermark, &released);
             }
             Event::Lag(lag) => {
                 self.env.status.must_announce |= self.env.members.lag().is_zero() != lag.is_zero();
@@ -59,7 +59,7 @@ impl Machine {
             Event::DesiredStates { states: commands } => {
                 commands.into_iter().for_each(|desired| {
                     self.update(&desired.name.clone(), |task, env| {
-                        task.merge_command(env, desired)
+                        task.merge_command(env, desired);
                     });
                 });
             }
@@ -74,7 +74,7 @@ impl Machine {
             Event::Run { call, spec, is_rerun } => {
                 let caller = Caller::Here(call);
                 self.update(&spec.name.clone(), |task, env| {
-                    task.on_run(env, caller, spec, is_rerun)
+                    task.on_run(env, caller, spec, is_rerun);
                 });
             }
             Event::WakeSleeper { call, spec } => {
@@ -98,16 +98,16 @@ impl Machine {
                 self.update(&name, |task, env| task.on_store_command(env, run, command, version));
             }
             Event::SetAside { call, name, run, payload: last } => {
-                self.set_failure_aside(call, &name, run, last)
+                self.set_failure_aside(call, &name, run, last);
             }
             Event::Retry { call, name, run, last_state: last } => {
                 self.update(&name, |task, env| {
-                    task.on_retry(env, call, run, last, RunCommand::Run)
+                    task.on_retry(env, call, run, last, RunCommand::Run);
                 });
             }
             Event::CancelFailure { call, name, run, last_state: last } => {
                 self.update(&name, |task, env| {
-                    task.on_retry(env, call, run, last, RunCommand::Cancel)
+                    task.on_retry(env, call, run, last, RunCommand::Cancel);
                 });
             }
             Event::Move { call, name, run, node } => {
@@ -135,7 +135,7 @@ impl Machine {
             }
             Event::Stopped { name, epoch, final_checkpoint, lost_work } => {
                 self.update(&name, |task, env| {
-                    task.on_stopped(env, epoch, final_checkpoint, lost_work)
+                    task.on_stopped(env, epoch, final_checkpoint, lost_work);
                 });
             }
             Event::FellAsleep { name, epoch, final_checkpoint } => {
@@ -145,16 +145,16 @@ impl Machine {
                 self.update(&name, |task, env| task.on_unstoppable(env, epoch));
             }
             Event::Warning { text } => self.env.notify(Notice::Warning(text)),
-            Event::RetryDelay { name, epoch, failures: times, delay } => {
-                self.update(&name, |task, env| task.on_backoff(env, epoch, times, *delay));
+            Event::RetryDelay { name, epoch, failures, delay } => {
+                self.update(&name, |task, env| task.on_backoff(env, epoch, failures, *delay));
             }
-            Event::Failing { name, epoch, failures: times } => {
-                self.update(&name, |task, env| task.move_failing_task(env, epoch, times));
+            Event::Failing { name, epoch, failures } => {
+                self.update(&name, |task, env| task.move_failing_task(env, epoch, failures));
             }
             Event::RowGranted { name } => self.update(&name, |task, env| task.on_row_granted(env)),
             Event::IdleCounts(idle) => self.env.on_idle_counts(idle),
-            Event::MostlyWaiting { name, epoch, is_waiting: waits } => {
-                self.update(&name, |task, env| task.on_mostly_waiting(env, epoch, waits));
+            Event::MostlyWaiting { name, epoch, is_waiting } => {
+                self.update(&name, |task, env| task.on_mostly_waiting(env, epoch, is_waiting));
             }
             Event::BlamedWait { name, epoch, is_waiting: resting } => {
                 self.update(&name, |task, env| task.on_wait_changed(env, epoch, resting));
@@ -167,7 +167,7 @@ impl Machine {
             }
             Event::StoredState { header, from, error } => {
                 self.update(&header.name.clone(), |task, env| {
-                    task.on_stored(env, header, from, error)
+                    task.on_stored(env, header, from, error);
                 });
             }
             Event::StoredRun { name } => self.update(&name, |task, env| {
@@ -196,11 +196,11 @@ impl Machine {
             }
             Event::LastProgress { name, run, progress } => {
                 self.update(&name, |task, _| {
-                    task.rare.last_progress = Some(Box::new((run, progress)))
+                    task.rare.last_progress = Some(Box::new((run, progress)));
                 });
             }
             Event::FailureDismissed(it) | Event::FetchedTombstone(it) => {
-                self.on_tombstones(vec![it])
+                self.on_tombstones(vec![it]);
             }
             Event::ArchiveWritten { number } => {
                 self.env.retired.archive_writes.1 = number;
@@ -208,7 +208,7 @@ impl Machine {
             }
             Event::StateDamaged { damaged, fallback: to } => {
                 self.update(&to.name.clone(), |task, _| {
-                    task.replace_damaged_checkpoint(&damaged, to)
+                    task.replace_damaged_checkpoint(&damaged, to);
                 });
             }
             Event::Reconciled { name, epoch, chosen } => {
@@ -267,7 +267,7 @@ impl Machine {
             Message::Forgotten { sessions } => self.on_reported_forgotten(sessions),
             Message::Start { call, spec } => {
                 self.update(&spec.name.clone(), |task, env| {
-                    task.on_start_request(env, from, call, spec)
+                    task.on_start_request(env, from, call, spec);
                 });
             }
             Message::StartReply { call, result } => self.on_start_reply(from, call, result),
@@ -275,7 +275,7 @@ impl Machine {
             Message::Answers { answers } => {
                 answers.into_iter().for_each(|answer| {
                     self.update(&answer.name.clone(), |task, env| {
-                        task.on_answer(env, from, answer)
+                        task.on_answer(env, from, answer);
                     });
                 });
             }
@@ -310,7 +310,7 @@ impl Machine {
             }
             Message::Obsolete { header } => {
                 self.update(&header.name.clone(), |task, env| {
-                    task.drop_obsolete_copies(env, &header)
+                    task.drop_obsolete_copies(env, &header);
                 });
             }
             Message::Transferred { name, run, epoch, final_checkpoint, holders } => {
@@ -329,14 +329,14 @@ impl Machine {
             }
             Message::GetState { name, run, position, writer } => {
                 self.update(&name, |task, env| {
-                    task.on_get_state(env, from, run, position, &writer)
+                    task.on_get_state(env, from, run, position, &writer);
                 });
             }
             Message::StateData { header, state } => {
                 // A state that does not match its checkpoint header counts as missing (invariant H4).
                 let state = state.filter(|state| header.matches_state(state));
                 self.update(&header.name.clone(), |task, env| {
-                    task.on_state_data(env, header, state)
+                    task.on_state_data(env, header, state);
                 });
             }
             Message::Ended { claim, spec, output, last_state: last, age, record } => {
@@ -349,12 +349,12 @@ impl Machine {
             }
             Message::Command { desired } => {
                 self.update(&desired.name.clone(), |task, env| {
-                    task.on_peer_command(env, from, desired)
+                    task.on_peer_command(env, from, desired);
                 });
             }
             Message::CommandReply { desired } => {
                 self.update(&desired.name.clone(), |task, env| {
-                    task.on_command_report(env, from, desired)
+                    task.on_command_report(env, from, desired);
                 });
             }
             Message::Vote { ballots, stopped } => self.on_ballots(from, ballots, stopped),
@@ -373,7 +373,7 @@ impl Machine {
             Message::FoundOnDisk { runs: offers } => {
                 offers.into_iter().for_each(|(name, run, best)| {
                     self.update(&name, |task, env| task.on_peer_found_run(env, from, run, best));
-                })
+                });
             }
         }
     }

@@ -406,7 +406,7 @@ impl Machine {
         let tasks = self.tasks.iter().filter(is_due).filter(|_| self.env.drain.is_none());
         for name in Vec::from_iter(tasks.map(|task| task.name.clone())) {
             self.update(&name, |task, _| {
-                task.edit_local(|it| it.activity = Activity::Stopping(StopReason::Transfer))
+                task.edit_local(|it| it.activity = Activity::Stopping(StopReason::Transfer));
             });
             self.env.push(Action::Stop { name, how: Stop::WhenSlotFree });
         }

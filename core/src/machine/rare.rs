@@ -85,7 +85,7 @@ impl RareFacts {
             other_specs,
             answered_commands,
             pending_writes: writing,
-            pending_reads: readers,
+            pending_reads,
             retiring,
             last_progress,
             replaced_runs: outdated,
@@ -102,7 +102,7 @@ impl RareFacts {
         other_specs.is_empty()
             && answered_commands.is_empty()
             && writing.is_empty()
-            && readers.is_empty()
+            && pending_reads.is_empty()
             && retiring.is_none()
             && last_progress.is_none()
             && outdated.is_empty()

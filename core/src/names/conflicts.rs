@@ -164,9 +164,9 @@ impl Registrar {
         &mut self,
         before: Option<Arc<Record>>,
         after: Option<Arc<Record>>,
-        why: ChangeCause,
+        cause: ChangeCause,
     ) {
-        self.emit(Action::Notify(Change { before, after, cause: why }));
+        self.emit(Action::Notify(Change { before, after, cause }));
     }
 
     /// Returns one session's record of a name, whether or not it wins.

@@ -406,7 +406,7 @@ impl Registrar {
                 }
             }
             Message::Ask { id: ask, registered_at, names } => {
-                self.on_ask(from, ask, registered_at, &names)
+                self.on_ask(from, ask, registered_at, &names);
             }
             Message::Answer { id: ask, clock, refused } => {
                 self.learn_time(clock);
@@ -416,7 +416,7 @@ impl Registrar {
             Message::Concede { names } => self.on_concede(from, names),
             Message::Kept { names } => self.on_kept(from, &names),
             Message::DepartedEpoch { epoch } => {
-                self.epoch_to_exceed = self.epoch_to_exceed.max(Epoch(epoch))
+                self.epoch_to_exceed = self.epoch_to_exceed.max(Epoch(epoch));
             }
         }
     }
@@ -606,18 +606,18 @@ impl Registrar {
             index,
             own_table,
             peers,
-            departed: former,
+            departed,
             departed_epoch: _,
             exceeded_epoch: _,
             epoch_to_exceed: _,
-            relay_requests: wanted,
+            relay_requests,
             rivals,
             contested,
             resolver: _,
-            requests: asking,
-            awaiting_peers: reaches,
-            awaiting_names: knowing,
-            to_sweep: swept,
+            requests,
+            awaiting_peers,
+            awaiting_names,
+            to_sweep,
             last_round_at: _,
             last_turn_at: _,
             last_push_at: _,
@@ -633,16 +633,16 @@ impl Registrar {
             ("stale", peers.values().map(|peer| peer.stale_records.len()).sum()),
             ("in the book", index.size() - self.record_count().min(index.size())),
             ("beside it", index.secondary_size()),
-            ("former", former.len()),
+            ("former", departed.len()),
             ("peers", peers.len()),
             ("rivals", rivals.len()),
             ("contested", contested.len()),
-            ("reaches", reaches.len() + knowing.len()),
-            ("swept", swept.len()),
+            ("reaches", awaiting_peers.len() + awaiting_names.len()),
+            ("swept", to_sweep.len()),
             ("actions", actions.len()),
-            ("wanted of others", wanted.len()),
+            ("wanted of others", relay_requests.len()),
         ];
-        sizes.extend(asking.sizes());
+        sizes.extend(requests.sizes());
         sizes
     }
 

@@ -303,7 +303,7 @@ impl Requests {
             last_id: _,
             by_name: pending,
             calls,
-            reservations: promised,
+            reservations,
             expiries: ends,
         } = self;
         [
@@ -311,7 +311,7 @@ impl Requests {
             ("asks", asks.len()),
             ("pending", pending.len()),
             ("calls", calls.len()),
-            ("promised", promised.len()),
+            ("promised", reservations.len()),
             ("ends of promises", ends.len()),
         ]
     }

@@ -46,10 +46,10 @@ impl HeartbeatCounters {
             match liveness(&session) {
                 Liveness::Reachable => {}
                 Liveness::Ended if stalled >= POLLS_AFTER_DEATH => {
-                    findings.to_evict.push(session.clone())
+                    findings.to_evict.push(session.clone());
                 }
                 Liveness::Silent if stalled >= timeout_polls => {
-                    findings.to_evict.push(session.clone())
+                    findings.to_evict.push(session.clone());
                 }
                 _ => findings.is_partitioned |= last.is_some() && stalled == 0,
             }

@@ -44,7 +44,7 @@ impl Control {
                 let call = self.calls.add(reply);
                 self.feed(Event::RunHere { call, spec, is_short });
             }
-            Command::CommandRun { name, run, command: run_command, reply } => {
+            Command::ControlRun { name, run, command: run_command, reply } => {
                 let call = self.calls.add(reply);
                 self.feed(Event::Command { call, name, run, command: run_command });
             }

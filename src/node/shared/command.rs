@@ -31,7 +31,7 @@ pub(crate) enum Command {
     /// Start a run on this node, whose poll has claimed it in the store.
     RunHere { spec: Spec, is_short: bool, reply: oneshot::Sender<Result<RunId, CallError>> },
     /// Pause, resume, cancel.
-    CommandRun {
+    ControlRun {
         name: Name,
         run: Option<RunId>,
         command: RunCommand,

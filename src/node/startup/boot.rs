@@ -358,7 +358,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
     let mut network = listen::open(config, &me, &disk, &board.offices, client.clone()).await?;
     let address = network.address;
     let record = publish_record(&parts, &disk, &network, &revision, since_ms, rollout, location)?;
-    // Not before it can be heard of: what nobody knows proves nothing to anybody.
+    // Only once peers can learn of this session: a session that no peer knows proves nothing.
     disk.is_of(me.nonce).await?;
     let recorded = disk.keep.import_stage();
     let import = match &client {

@@ -160,7 +160,7 @@ pub(crate) async fn events(node: &Node, name: &Name) -> (Vec<Bytes>, bool) {
 fn answer(command: Command, cluster: &mut dyn Cluster) {
     match command {
         Command::Run { spec, again, reply } => _ = reply.send(cluster.run(spec, again)),
-        Command::CommandRun {
+        Command::ControlRun {
             name,
             command: RunCommand::Cancel | RunCommand::CancelWithoutUndo,
             reply,

@@ -97,7 +97,7 @@ pub(super) fn unanswered(config: &Config, found: &[SocketAddr], now: Time) -> Op
     (seeds.any() || !found.is_empty()).then(|| Unanswered { tried: seeds.tried(found), until })
 }
 
-/// After that long a link over which nothing comes is cut: well before its peer may be given up.
+/// How long a silent link stays open. It closes well before its peer can be declared dead.
 pub(super) fn dead_after(timing: &crate::Timing) -> Duration {
     timing.silence_floor / 2
 }

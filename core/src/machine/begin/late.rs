@@ -102,7 +102,7 @@ impl Task {
         }
     }
 
-    fn report_unmerged(&self, env: &mut Env, what: String) {
+    fn report_unmerged(&self, env: &mut Env, fallback: String) {
         let at = env.now.at;
         let none = || UnmergedStates { names: Vec::new(), count: 0, last_found_at: at };
         let all = env.restart.unmerged.get_or_insert_with(none);
@@ -110,7 +110,7 @@ impl Task {
         if all.names.len() < MAX_NAMES_LISTED {
             all.names.push(self.name.clone());
         }
-        env.notify(Notice::StateLost { name: self.name.clone(), fallback: what });
+        env.notify(Notice::StateLost { name: self.name.clone(), fallback });
     }
 
     /// Compares the found checkpoint with the owner's list `theirs`, and sends it as a branch if the owner lacks it.

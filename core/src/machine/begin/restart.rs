@@ -23,7 +23,7 @@ pub(crate) struct Restart {
     /// The peers that were sent the current value of `Restart::own_status`.
     pub informed_peers: BTreeSet<SessionId>,
     /// Absent nodes that stopped later than the present ones, and so may have newer states.
-    missing_successors: BTreeSet<NodeId>,
+    missing_later_nodes: BTreeSet<NodeId>,
     /// Absent nodes that stopped last together, and may have all copies of a task.
     missing_companions: BTreeSet<NodeId>,
     /// Found runs may be claimed from this time on, when the wait for absent nodes is over.
@@ -53,7 +53,7 @@ impl Restart {
     }
 
     fn missing_nodes(&self) -> impl Iterator<Item = &NodeId> {
-        self.missing_successors.union(&self.missing_companions)
+        self.missing_later_nodes.union(&self.missing_companions)
     }
 }
 
@@ -96,7 +96,7 @@ impl Env {
     /// Whether an absent node may have newer states than this node's files.
     fn has_stale_files(&self) -> bool {
         let left_early = !self.config.last_stop.successors.is_empty();
-        !self.restart.missing_successors.is_empty()
+        !self.restart.missing_later_nodes.is_empty()
             || (left_early && !self.restart.missing_companions.is_empty())
     }
 
@@ -156,7 +156,7 @@ impl Env {
             // Give gossip time to bring a returning node's commands and ended runs before any run resumes.
             self.restart.wait_ends_at = self.now.at + self.config.timing.convergence();
         }
-        if self.restart.missing_successors.is_empty() {
+        if self.restart.missing_later_nodes.is_empty() {
             self.try_become_current();
         }
         self.send_restart_status();
@@ -215,7 +215,7 @@ impl Env {
         let missing = match is_mixed {
             true => Default::default(),
             false => (
-                restart::missing_successors(&present),
+                restart::missing_later_nodes(&present),
                 restart::missing_companions(&present, self.config.replicas),
             ),
         };
@@ -225,7 +225,7 @@ impl Env {
         let skipped =
             self.restart.missing_nodes().filter(is_skipped).chain(&self.restart.skipped_nodes);
         self.restart.skipped_nodes = truncated_set(skipped.cloned());
-        (self.restart.missing_successors, self.restart.missing_companions) = missing;
+        (self.restart.missing_later_nodes, self.restart.missing_companions) = missing;
     }
 
     /// Marks this node as part of the running cluster once a peer is, or the wait ends. No successor may be absent.
@@ -300,11 +300,11 @@ impl Task {
     /// Reports a run that is about to resume although an awaited node has not returned.
     pub(crate) fn report_stale_resume(&self, env: &mut Env) {
         if !env.restart.skipped_nodes.is_empty() && self.was_found_without_store(env) {
-            let what = format!(
+            let fallback = format!(
                 "continued from a checkpoint that may be older than the one on {}",
                 join_ids(&env.restart.skipped_nodes)
             );
-            env.notify(Notice::StateLost { name: self.name.clone(), fallback: what });
+            env.notify(Notice::StateLost { name: self.name.clone(), fallback });
         }
     }
 }

@@ -95,7 +95,8 @@ impl Task {
             retried_epoch: self.claims.retried_epoch(spec.run),
         };
         let until = env.now.at + env.answer_timeout(env.config.timing.convergence());
-        let (asked, awaited, past) = (BTreeSet::new(), BTreeSet::new(), NameHistory::Unknown);
+        let (asked, awaited, name_history) =
+            (BTreeSet::new(), BTreeSet::new(), NameHistory::Unknown);
         let ask_all_at =
             witnesses.is_some().then(|| until.min(env.now.at + witnesses::WITNESS_TIMEOUT));
         let activity = Activity::Settling(Box::new(Settling {
@@ -105,7 +106,7 @@ impl Task {
             has_answer: false,
             has_rival: false,
             claimed_at: env.now.at,
-            name_history: past,
+            name_history,
             until,
         }));
         self.set_spec(spec.clone());
@@ -480,7 +481,7 @@ impl Task {
     /// Whether a seemingly new name may be on the disk of a node that has not returned from a full restart (Rule 14).
     fn may_be_on_a_disk(&self, env: &Env, local: &Local, reported: NameHistory) -> bool {
         let past = env.boot.name_history(env.now.at, env.config.timing.boot_wait).max(reported);
-        let begun = |claim: &Claim| claim.run == local.draft.run && claim.phase.is_settled_owner();
+        let begun = |claim: &Claim| claim.run == local.draft.run && claim.phase.is_active_owner();
         // The external store's ledger would know of an existing run.
         let has_row = env.config.has_ledger && env.config.is_in_store(&local.spec.kind);
         ((past == NameHistory::Awaited && !has_row) || env.delays_new_run(&local.spec.kind))
@@ -535,7 +536,7 @@ impl Task {
         let local = self.local.as_deref();
         let better = local.and_then(|local| self.winning_claim(env, &local.claim()));
         let better =
-            better.filter(|other| other.phase.is_terminal() || other.phase.is_settled_owner());
+            better.filter(|other| other.phase.is_terminal() || other.phase.is_active_owner());
         better.map(|better| self.withdraw_claim(env, better)).is_some()
     }
 

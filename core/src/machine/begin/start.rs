@@ -293,7 +293,7 @@ impl Task {
                 env.reply_to_all(placing.callers, Err(CallError::OtherKind(kind)));
             }
             Err(refusal) => {
-                self.try_next_node(env, id, PendingStart { refusal: Some(refusal), ..placing })
+                self.try_next_node(env, id, PendingStart { refusal: Some(refusal), ..placing });
             }
         }
     }
@@ -512,7 +512,7 @@ impl Machine {
     fn retry_starts_where(&mut self, is_lost: impl Fn(&PendingStart) -> bool) {
         for (id, name) in self.env.agenda.remote_starts.clone() {
             self.update(&name, |task, env| {
-                task.on_placement_result(env, id, &is_lost, Err(Refusal::NoAnswer))
+                task.on_placement_result(env, id, &is_lost, Err(Refusal::NoAnswer));
             });
         }
     }

@@ -95,12 +95,12 @@ impl Task {
             return;
         }
         let mine = local.claim();
-        let kept = matches!(local.activity, Activity::Kept(_));
+        let is_kept = matches!(local.activity, Activity::Kept(_));
         let mut has_lost = false;
         let (mut must_raise_epoch, mut was_failed, mut must_renumber) = (false, false, false);
         let mut rivals: Vec<SessionId> = Vec::new();
         for other in self.claims.iter().filter(|other| other.session != mine.session) {
-            match env.compare_claims(&mine, kept, other) {
+            match env.compare_claims(&mine, is_kept, other) {
                 Verdict::NoConflict => {}
                 Verdict::Lost => has_lost = true,
                 Verdict::Rival => rivals.push(other.session.clone()),
@@ -111,27 +111,27 @@ impl Task {
                 Verdict::Renumber => must_renumber = true,
             }
         }
-        let end = self.end_covering(env, &mine).is_some_and(|end| {
+        let has_ended = self.end_covering(env, &mine).is_some_and(|end| {
             let was_failed = end.phase == Phase::Failed && end.run == mine.run;
             end.session != mine.session && !was_failed
         });
-        if has_lost || end {
+        if has_lost || has_ended {
             let grace = env.config.timing.stop_grace;
             let ended = |c: &&Claim| c.run == mine.run && c.phase.is_terminal();
             let ended = self.claims.iter().filter(ended).find(|c| c.session != mine.session);
             // Report a conflict only if a second copy really ran, and not for a stale run that was resumed from disk.
-            let copy = !kept
+            let has_run = !is_kept
                 && self.local.as_deref().is_some_and(|local| local.arrival.cause != Cause::Boot);
-            if let Some(kept) = ended.map(|claim| claim.session.clone()).filter(|_| copy) {
+            if let Some(kept) = ended.map(|claim| claim.session.clone()).filter(|_| has_run) {
                 let stopped = mine.session;
                 env.notify(Notice::Conflict { name: self.name.clone(), kept, stopped });
             }
             self.withdraw_offer(env);
             return self.stop_for(env, StopReason::Lost, grace);
         }
-        let copy =
+        let is_copy =
             |c: &Claim| c.run == mine.run && c.session != mine.session && c.phase.holds_name();
-        let has_live_copy = self.claims.iter().any(|claim| copy(claim) && !env.is_void(claim));
+        let has_live_copy = self.claims.iter().any(|claim| is_copy(claim) && !env.is_void(claim));
         let now = env.now.at;
         let Some(local) = &mut self.local else { return };
         local.rivals.retain(|session, _| rivals.contains(session));

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use super::exchange::ArchiveExchange;
 use super::reminders::TombstoneRelay;
-use crate::archive::{Archive, Archives, Change, Failure, SharedArchives, Tombstone, is_dismissal};
+use crate::archive::{
+    Archive, Archives, Change, Failure, SharedArchives, Tombstone, is_dismissed_name,
+};
 use crate::aside;
 use crate::claim::Phase;
 use crate::compat::Feature;
@@ -116,7 +118,7 @@ impl Env {
             (archives.replicated.take_changes(), archives.cached.take_changes())
         };
         let removed = changes.iter().chain(&cached).filter_map(|change| match change {
-            Change::Removed(name) if !is_dismissal(name) => Some(name.clone()),
+            Change::Removed(name) if !is_dismissed_name(name) => Some(name.clone()),
             _ => None,
         });
         let names: Vec<Name> = removed.collect();

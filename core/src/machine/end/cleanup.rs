@@ -205,7 +205,7 @@ impl Task {
         let lives = |claim: &Claim| {
             claim.session != end.session
                 && claim.run == end.run
-                && claim.phase.is_settled_owner()
+                && claim.phase.is_active_owner()
                 && !env.is_void(claim)
         };
         end.phase == Phase::Failed && self.claims.iter().any(lives)
@@ -213,7 +213,7 @@ impl Task {
 
     /// Marks overridden failures, so that they stay overridden when the node that continued the run stops too.
     fn mark_overridden_failures(&mut self, env: &mut Env) {
-        let lives = |claim: &&Claim| claim.phase.is_settled_owner() && !env.is_void(claim);
+        let lives = |claim: &&Claim| claim.phase.is_active_owner() && !env.is_void(claim);
         let top = self.claims.iter().filter(lives).max_by(|a, b| a.order(b));
         let below = |failed: &Claim| {
             top.is_some_and(|top| top.run == failed.run && top.outranks(failed))
@@ -286,7 +286,7 @@ impl Task {
         let now = env.now.at;
         let delay = env.config.timing.convergence();
         let Some(local) = &mut self.local else { return };
-        let Activity::Closed { outranked_since: dominated, .. } = &local.activity else { return };
+        let Activity::Closed { outranked_since, .. } = &local.activity else { return };
         let above = self
             .claims
             .iter()
@@ -312,9 +312,9 @@ impl Task {
             let has_moved = matches!(local.phase(), Phase::Transferred { .. });
             !drain.is_finished() && (has_moved || drain.unsaved_tasks.contains_key(&self.name))
         });
-        let (above, dominated) = (above.is_some() || is_obsolete, *dominated);
+        let (above, outranked_since) = (above.is_some() || is_obsolete, *outranked_since);
         let Activity::Closed { outranked_since: since, .. } = &mut local.activity else { return };
-        match (above, dominated) {
+        match (above, outranked_since) {
             (false, _) => *since = None,
             (true, None) => {
                 *since = Some(now);
@@ -329,7 +329,7 @@ impl Task {
             (true, Some(_)) if is_for_goodbye => env.set_alarm_in(&self.name, delay),
             // Wait until the end's publisher has this node's copy of the output.
             (true, Some(_)) if self.uninformed_publisher(env).is_some() => {
-                env.set_alarm_in(&self.name, delay)
+                env.set_alarm_in(&self.name, delay);
             }
             (true, Some(_)) => {
                 if let Some(local) = self.local.take() {

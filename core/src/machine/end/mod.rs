@@ -477,7 +477,7 @@ impl Task {
         match self.end.as_deref_mut().filter(|_| known) {
             // The end was known, and only its output or its flow record was missing.
             Some(end) => {
-                (end.lacks_output, end.flow_record) = (bare, end.flow_record.take().or(record))
+                (end.lacks_output, end.flow_record) = (bare, end.flow_record.take().or(record));
             }
             None => {
                 self.set_end(

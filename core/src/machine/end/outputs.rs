@@ -34,12 +34,12 @@ pub(crate) struct End {
 }
 
 impl End {
-    pub(crate) const fn new(claim: Claim, at: Time, bare: bool) -> Self {
+    pub(crate) const fn new(claim: Claim, at: Time, lacks_output: bool) -> Self {
         Self {
             claim,
             ended_at: at,
             is_stored: false,
-            lacks_output: bare,
+            lacks_output,
             copies: None,
             informed_publisher: None,
             flow_record: None,

@@ -66,7 +66,7 @@ impl Machine {
             let owner = self.tasks.get(name).and_then(|task| task.claims.owner());
             owner.is_some_and(|owner| owner.session != self.env.config.me)
         };
-        let elsewhere = stall.running_tasks.into_iter().filter(is_elsewhere).collect();
-        self.env.notify(Notice::Stalled { lasted: stall.duration, taken_over: elsewhere });
+        let taken_over = stall.running_tasks.into_iter().filter(is_elsewhere).collect();
+        self.env.notify(Notice::Stalled { lasted: stall.duration, taken_over });
     }
 }

@@ -226,7 +226,7 @@ impl Task {
             // The source repeats `Transferred`, so it has not yet seen that this node took the task.
             _ => {
                 env.send(from, Message::Taken { name: self.name.clone(), epoch });
-                let mine = self.claims.get(&env.config.me).filter(|it| it.phase.is_settled_owner());
+                let mine = self.claims.get(&env.config.me).filter(|it| it.phase.is_active_owner());
                 env.send_claims(from, mine);
             }
         }
@@ -299,9 +299,10 @@ impl Task {
         // The source published `Transferred` before it went, but its final checkpoint may be missing. Only in this case
         // may a handover continue from an earlier checkpoint (invariant H4).
         if self.checkpoints(run).next().is_none() {
-            let what = "the previous owner is gone: continued from the best available checkpoint"
-                .to_owned();
-            env.notify(Notice::StateLost { name: self.name.clone(), fallback: what });
+            let fallback =
+                "the previous owner is gone: continued from the best available checkpoint"
+                    .to_owned();
+            env.notify(Notice::StateLost { name: self.name.clone(), fallback });
         }
         self.recover_state(env);
     }

@@ -39,7 +39,7 @@ impl Task {
 
     /// Adopts an interrupted step from the old owner's last claim, which can arrive after the takeover.
     pub(crate) fn evaluate_interrupted_step(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref().filter(|local| local.phase().is_settled_owner())
+        let Some(local) = self.local.as_deref().filter(|local| local.phase().is_active_owner())
         else {
             return;
         };

@@ -80,16 +80,12 @@ impl Task {
     /// Returns whether the offer was deferred, because too many are in flight.
     pub(crate) fn defer_offer(&self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return false };
-        let (waits, active) =
+        let (is_idle, active) =
             (local.draft.mostly_waits || !local.runs(), Reverse(local.loop_state.progressed_at));
-        let defers = !env.may_offer(waits);
+        let defers = !env.may_offer(is_idle);
         if let Some(drain) = env.drain.as_mut().filter(|_| defers) {
             let Pacing { deferred, peak_deferred: most_deferred, .. } = &mut drain.pacing;
-            deferred.insert(DeferredOffer {
-                is_idle: waits,
-                active_at: active,
-                name: self.name.clone(),
-            });
+            deferred.insert(DeferredOffer { is_idle, active_at: active, name: self.name.clone() });
             *most_deferred = deferred.len().max(*most_deferred);
         }
         defers

@@ -138,7 +138,7 @@ impl Task {
         drain.unsaved_tasks.remove(&self.name);
         if !holders.is_empty() {
             self.edit_local(|local| {
-                (local.draft.replicas, local.draft.checkpointed) = (holders, true)
+                (local.draft.replicas, local.draft.checkpointed) = (holders, true);
             });
         }
     }

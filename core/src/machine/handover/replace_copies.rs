@@ -382,7 +382,7 @@ impl Env {
         let others = owner.replicas.iter().filter(|node| **node != owner.session.node);
         let replicas = others.filter(|node| self.members.session_of(node).is_some_and(stays));
         let has = owner.phase.is_terminal()
-            || (owner.phase.is_settled_owner() && owner.phase != Phase::Recovering);
+            || (owner.phase.is_active_owner() && owner.phase != Phase::Recovering);
         replicas.count() + usize::from(has && stays(&owner.session))
     }
 

@@ -462,7 +462,7 @@ impl Task {
                     self.drop_target(env);
                 } else if late {
                     self.edit_local(|local| {
-                        local.handover.iter_mut().for_each(|handover| handover.since = now)
+                        local.handover.iter_mut().for_each(|handover| handover.since = now);
                     });
                     self.send_offer(env);
                     env.set_alarm_in(&self.name, RESEND_INTERVAL * 2);

@@ -124,7 +124,7 @@ impl Task {
 
     /// Returns the crashes that the disk lists for a run, unless a node has started the run since.
     pub(crate) fn deaths_on_disk(&self, run: RunId) -> Deaths {
-        let begun = |claim: &Claim| claim.run == run && claim.phase.is_settled_owner();
+        let begun = |claim: &Claim| claim.run == run && claim.phase.is_active_owner();
         let stored = self.blame.stored_deaths.as_deref().filter(|(of, _)| *of == run);
         let stored = stored.filter(|_| !self.claims.iter().any(begun));
         stored.map(|(_, deaths)| deaths.clone()).unwrap_or_default()
@@ -175,7 +175,7 @@ impl Task {
 
     /// Whether this node was already up when the owner started the task or last committed.
     pub(crate) fn has_witnessed_step(&self, env: &Env) -> bool {
-        self.blame.step_began_at.zip(env.boot.up_since()).is_some_and(|(heard, up)| heard > up)
+        self.blame.step_began_at.zip(env.boot.up_since()).is_some_and(|(began, up)| began > up)
     }
 
     /// Lets a task start or wake once the write of its run record has succeeded or failed.

@@ -416,8 +416,8 @@ impl Deaths {
     /// Lists the node and the lifetime of each counted death, for messages to operators.
     pub fn describe(&self) -> String {
         let parts = self.counted_deaths().map(|death| {
-            let Death { node, lifetime_ms: lived, .. } = death;
-            format!("{node} after {}.{} s", lived / 1000, lived % 1000 / 100)
+            let Death { node, lifetime_ms, .. } = death;
+            format!("{node} after {}.{} s", lifetime_ms / 1000, lifetime_ms % 1000 / 100)
         });
         parts.collect::<Vec<_>>().join(", ")
     }

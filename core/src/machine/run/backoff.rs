@@ -11,7 +11,7 @@ impl Task {
         &mut self,
         env: &mut Env,
         epoch: Epoch,
-        times: u32,
+        count: u32,
         backoff: RetryDelay,
     ) {
         let Some(local) = self.local.as_deref_mut().filter(|it| it.is_loop_epoch(epoch)) else {
@@ -21,7 +21,7 @@ impl Task {
             local.draft.failed_attempts.take().filter(|failed| !failed.is_resolved_by(backoff.seq));
         let nodes = earlier.map(|failed| failed.nodes).unwrap_or_default();
         local.draft.failed_attempts =
-            Some(Box::new(FailedAttempts { count: times, nodes, delay: Some(backoff) }));
+            Some(Box::new(FailedAttempts { count, nodes, delay: Some(backoff) }));
         self.publish(env);
         self.store_run_record(env);
     }

@@ -111,7 +111,7 @@ impl Task {
         match &local.activity {
             Activity::Closed { .. } => {}
             Activity::SendingCheckpoint { .. } if is_newest => {
-                local.handover.iter().for_each(|handover| add(&handover.to))
+                local.handover.iter().for_each(|handover| add(&handover.to));
             }
             Activity::Settling(_)
             | Activity::Voting(_)

@@ -62,7 +62,7 @@ impl Task {
                 env.notify(Notice::Quarantined { name: self.name.clone(), why: note });
             }
             Phase::Parked { .. } => {
-                env.notify(Notice::Parked { name: self.name.clone(), why: note })
+                env.notify(Notice::Parked { name: self.name.clone(), why: note });
             }
             _ => {}
         }
@@ -261,10 +261,10 @@ impl Machine {
 
 impl Env {
     pub(crate) fn report_older_version(&mut self, name: &Name, newest: u32, older: &Header) {
-        let what = format!(
+        let fallback = format!(
             "continued from its last checkpoint of version {}: no live node reads version {newest}",
             older.state_version
         );
-        self.notify(Notice::StateLost { name: name.clone(), fallback: what });
+        self.notify(Notice::StateLost { name: name.clone(), fallback });
     }
 }

@@ -68,7 +68,7 @@ impl Task {
         let cannot_run = |local: &Local| !self.may_run_here(env, &local.spec, None);
         if self.current_command().is_cancel() && self.active_local().is_some_and(cannot_run) {
             self.edit_local(|local| {
-                _ = local.arrival.keep_as.get_or_insert(StoppedPhase::parked(false))
+                _ = local.arrival.keep_as.get_or_insert(StoppedPhase::parked(false));
             });
         }
         false
@@ -96,7 +96,7 @@ impl Task {
         let Some(local) = self.local.as_deref() else { return };
         match (local.latest.as_deref().cloned(), local.latest_state.clone()) {
             (Some(header), Some(state)) => {
-                self.start_loop(env, Origin::Checkpoint { header, state })
+                self.start_loop(env, Origin::Checkpoint { header, state });
             }
             (Some(header), None) => self.fetch_checkpoint(env, header),
             (None, _) => self.start_loop(env, Origin::Initial),

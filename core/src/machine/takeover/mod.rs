@@ -56,8 +56,8 @@ pub(crate) struct ForgottenSessions {
 }
 
 impl ForgottenSessions {
-    pub(crate) const fn new(checked_at: Time) -> Self {
-        Self { sessions: BTreeMap::new(), records: BTreeMap::new(), scanned_at: checked_at }
+    pub(crate) const fn new(scanned_at: Time) -> Self {
+        Self { sessions: BTreeMap::new(), records: BTreeMap::new(), scanned_at }
     }
 }
 
@@ -138,7 +138,7 @@ impl Task {
         let Some(spec) = self.spec_of(top.run).cloned() else { return };
         self.claim(env, spec, cause, purpose);
         self.edit_local(|local| {
-            local.arrival.released_at = (cause == Cause::Released).then_some(free_since)
+            local.arrival.released_at = (cause == Cause::Released).then_some(free_since);
         });
     }
 
@@ -171,16 +171,16 @@ impl Task {
         // If the highest claim is unsettled or released, take over another run that has really begun instead. But skip
         // a run that a later job with a checkpoint has replaced: its dead node's claim only looks active.
         let has_begun =
-            |c: &&Claim| c.run != top.run && c.phase.is_settled_owner() && !top.is_later_job(c);
-        let has_begun = claims().filter(|c| !top.is_established() && has_begun(c));
-        let top = has_begun.max_by(|a, b| a.order(b)).unwrap_or(top);
+            |c: &&Claim| c.run != top.run && c.phase.is_active_owner() && !top.is_later_job(c);
+        let begun = claims().filter(|c| !top.is_established() && has_begun(c));
+        let top = begun.max_by(|a, b| a.order(b)).unwrap_or(top);
         if self.claims.ended().is_some() || self.end_covering(env, top).is_some() {
             return None;
         }
         // Do not claim a run that would lose to a live run or to a run on disk: the claim would repeat forever. Nor
         // claim a run whose duplicate continues elsewhere, and is about to be renumbered above it.
         let is_better_run = |c: &Claim| {
-            let continues = env.is_dead_duplicate(top, c) && c.phase.is_settled_owner();
+            let continues = env.is_dead_duplicate(top, c) && c.phase.is_active_owner();
             c.run != top.run
                 && c.phase.holds_name()
                 && !env.is_void(c)
@@ -202,7 +202,7 @@ impl Task {
                 Phase::Released => continue,
                 // A later owner has settled its claim, so this older transfer cannot block the takeover.
                 Phase::Transferred { .. }
-                    if claim.epoch < top.epoch && top.phase.is_settled_owner() => {}
+                    if claim.epoch < top.epoch && top.phase.is_active_owner() => {}
                 // Do not take over while the handover's target has the task, or a live source can find another target.
                 Phase::Transferred { to, .. } => {
                     let source_lives = gone.is_none() && claim.session != env.config.me;
@@ -450,7 +450,7 @@ impl Env {
     /// that the session was gone, so later takers need not wait for that session (Rule 24).
     fn was_taken_over(&self, claim: &Claim, top: &Claim) -> bool {
         let lives = |session| self.members.get(session).is_some_and(|peer| peer.must_be_asked());
-        top.phase.is_settled_owner() && top.outranks(claim) && !lives(&claim.session)
+        top.phase.is_active_owner() && top.outranks(claim) && !lives(&claim.session)
     }
 
     /// How long a taker must wait after declaring the owner gone, to honour the owner's mode and timeout (Rule 11).

@@ -216,12 +216,12 @@ fn plain() -> impl Strategy<Value = Message> {
             })
             .boxed(),
         (name(), run(), epoch(), prop::option::of(header()))
-            .prop_map(|(name, run, epoch, sealed)| Message::Transferred {
+            .prop_map(|(name, run, epoch, final_checkpoint)| Message::Transferred {
                 holders: Vec::new(),
                 name,
                 run,
                 epoch,
-                final_checkpoint: sealed,
+                final_checkpoint,
             })
             .boxed(),
         (name(), epoch()).prop_map(|(name, epoch)| Message::Taken { name, epoch }).boxed(),

@@ -10,8 +10,8 @@ use crate::message::Message;
 
 const S: Duration = Duration::from_secs(1);
 
-fn delay(world: &mut World, by: Duration, hits: fn(&Message) -> bool) {
-    world.faults.push(Fault { matches: hits, fate: Fate::Late(by), times: usize::MAX });
+fn delay(world: &mut World, by: Duration, matches: fn(&Message) -> bool) {
+    world.faults.push(Fault { matches, fate: Fate::Late(by), times: usize::MAX });
 }
 
 fn is_checkpoint(message: &Message) -> bool {

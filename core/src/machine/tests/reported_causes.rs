@@ -82,15 +82,13 @@ fn a_stalled_process_reports_for_how_long_and_which_tasks_moved() {
         let notices = world.nodes[&owner].notices.iter();
         let told: Vec<_> = notices
             .filter_map(|(_, notice)| match notice {
-                Notice::Stalled { lasted, taken_over: elsewhere } => {
-                    Some((*lasted, elsewhere.clone()))
-                }
+                Notice::Stalled { lasted, taken_over } => Some((*lasted, taken_over.clone())),
                 _ => None,
             })
             .collect();
-        let [(lasted, elsewhere)] = told.as_slice() else { panic!("{told:?}") };
+        let [(lasted, taken_over)] = told.as_slice() else { panic!("{told:?}") };
         assert!(*lasted >= still && *lasted < still + S, "{lasted:?} of {still:?}");
-        assert_eq!(elsewhere.as_slice(), if moved { vec![name("a")] } else { Vec::new() });
+        assert_eq!(taken_over.as_slice(), if moved { vec![name("a")] } else { Vec::new() });
     }
 }
 

@@ -241,8 +241,8 @@ fn a_lost_checkpoint_is_sent_again() {
     world.run_for(S * 4);
     let owner = world.runner("a");
     let other = nodes.iter().find(|n| **n != owner).unwrap().clone();
-    let hits: fn(&Message) -> bool = |m| matches!(m, Message::Checkpoint { .. });
-    world.faults.push(Fault { matches: hits, fate: Fate::Lost, times: 1 });
+    let matches: fn(&Message) -> bool = |m| matches!(m, Message::Checkpoint { .. });
+    world.faults.push(Fault { matches, fate: Fate::Lost, times: 1 });
     world.run_for(S * 2);
     assert!(world.nodes[&other].disk.runs.is_empty());
     world.partition_pair(&owner, &other);
@@ -478,10 +478,10 @@ fn the_last_state_of_a_stuck_task_is_replicated_at_once() {
     world.end_loop(&owner, "a");
     header.position.seq += 1;
     let (position, why) = (header.position, Stuck::Unsavable("it is too large".to_owned()));
-    let sealed = Some((header, state));
+    let final_checkpoint = Some((header, state));
     world.give(
         &owner,
-        Event::Stuck { name: name("a"), epoch: position.epoch, final_checkpoint: sealed, why },
+        Event::Stuck { name: name("a"), epoch: position.epoch, final_checkpoint, why },
     );
     world.run_for(S);
     assert_eq!(newest(&world, &replica).0.position, position);
@@ -546,8 +546,8 @@ fn a_late_acknowledgement_of_a_slow_replica_completes_a_forced_checkpoint() {
     let number: usize = replica.node.as_str()[1..].parse().unwrap();
     world.blocked = Some(hangs[number]);
     world.run_for(S * 5);
-    let hits = |message: &Message| matches!(message, Message::CheckpointReply { .. });
-    world.faults.push(Fault { matches: hits, fate: Fate::Late(S * 12), times: 1_000 });
+    let matches = |message: &Message| matches!(message, Message::CheckpointReply { .. });
+    world.faults.push(Fault { matches, fate: Fate::Late(S * 12), times: 1_000 });
     world.run_for(S * 16);
     world.faults.clear();
     let waits = world.nodes[&owner].durable_seq[&name("a")];

@@ -379,7 +379,7 @@ fn a_takeover_from_a_target_whose_claim_is_unknown_claims_above_its_epoch() {
     world.crash(target);
     world.run_until(S * 5, "it is taken over", |world| {
         let claims = rest.iter().filter_map(|node| world.claim_of(node, "a"));
-        claims.into_iter().any(|claim| claim.phase.is_settled_owner())
+        claims.into_iter().any(|claim| claim.phase.is_active_owner())
     });
     let taken = rest.iter().filter_map(|node| world.claim_of(node, "a")).map(|c| c.epoch).max();
     let taken = taken.unwrap();

@@ -335,10 +335,10 @@ fn a_task_that_fails_again_and_again_is_tried_on_every_node() {
     world.start(&nodes[0], "a");
     world.run_for(MS * 100);
     let mut tried = world.running("a");
-    for (times, moves) in [(8, true), (16, true), (24, false)] {
+    for (failures, moves) in [(8, true), (16, true), (24, false)] {
         let owner = tried.last().cloned().unwrap();
         let epoch = world.claim_of(&owner, "a").unwrap().epoch;
-        world.give(&owner, Event::Failing { name: name("a"), epoch, failures: times });
+        world.give(&owner, Event::Failing { name: name("a"), epoch, failures });
         // Steps end after a second, so a move shows only then.
         for _ in 0..if moves { 200 } else { 5 } {
             world.run_for(MS * 10);
@@ -348,7 +348,7 @@ fn a_task_that_fails_again_and_again_is_tried_on_every_node() {
                 break;
             }
         }
-        assert_eq!(tried.last() != Some(&owner), moves, "after {times} attempts: {tried:?}");
+        assert_eq!(tried.last() != Some(&owner), moves, "after {failures} attempts: {tried:?}");
     }
     tried.sort();
     tried.dedup();
@@ -505,8 +505,8 @@ fn a_command_is_republished_by_the_home_of_its_name() {
     assert_ne!(home, owner);
     for node in &live {
         let mut machine = world.nodes[node].machine.clone();
-        let desires = vec![desired.clone()];
-        machine.handle(world.clock(), Event::DesiredStates { states: desires });
+        let states = vec![desired.clone()];
+        machine.handle(world.clock(), Event::DesiredStates { states });
         let mut actions = std::iter::from_fn(|| machine.poll());
         let published = actions.any(|action| matches!(action, Action::PublishDesired(_)));
         assert_eq!(published, *node == home, "{node}, the home is {home}");

@@ -342,13 +342,13 @@ fn after_peer_sent_number(number: u64) -> (World, SessionId, [u64; 2]) {
     world.run_for(S * 2);
     let of = world.owner(&nodes[0], "a").unwrap().run;
     let writer = nodes[1].clone();
-    let want = RunCommand::Pause;
+    let command = RunCommand::Pause;
     let desired = DesiredState {
         name: name("a"),
         run: of,
         version: number,
         writer: writer.clone(),
-        command: want,
+        command,
         log: Default::default(),
         pauses: Default::default(),
         failure: None,

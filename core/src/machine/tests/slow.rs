@@ -68,7 +68,7 @@ fn a_stop_moves_the_task_although_the_epoch_was_raised_meanwhile() {
     }
 }
 
-/// C4: the store answers in the end, and its checkpoints are not declared lost before that.
+/// The store answers in the end, and its checkpoints are not declared lost before that.
 #[test]
 fn a_slow_disk_loses_no_checkpoint() {
     for seed in 0..3 {
@@ -176,8 +176,8 @@ fn the_last_replica_reports_a_released_task_despite_an_outdated_claim() {
 /// the source, the target and a third node.
 fn decided(seed: u64, fate: Fate) -> (World, SessionId, SessionId, SessionId) {
     let (mut world, owner, others) = World::owned(seed, 3, &Setup::default());
-    let hits: fn(&Message) -> bool = |m| matches!(m, Message::Transferred { .. });
-    world.faults.push(Fault { matches: hits, fate, times: 1 });
+    let matches: fn(&Message) -> bool = |m| matches!(m, Message::Transferred { .. });
+    world.faults.push(Fault { matches, fate, times: 1 });
     world.drain(&owner, S * 10);
     let target = |w: &World| match &w.claim_of(&owner, "a")?.phase {
         Phase::Transferred { to, .. } => Some(to.clone()),

@@ -92,10 +92,10 @@ fn a_start_that_a_woken_node_reads_late_repeats_no_finished_task() {
         setup.timing.retention = retention;
         let (mut world, nodes) = cluster(&[(1, web(setup.clone())), (3, setup)]);
         (world.goal, world.record_messages) = (2, true);
-        let hits = |message: &Message| matches!(message, Message::Start { .. });
-        world.faults.push(Fault { matches: hits, fate: Fate::Late(delay), times: 1 });
+        let matches = |message: &Message| matches!(message, Message::Start { .. });
+        world.faults.push(Fault { matches, fate: Fate::Late(delay), times: 1 });
         world.start(&nodes[0], "a");
-        let target = world.sent.iter().find(|(.., message)| hits(message)).unwrap().2.clone();
+        let target = world.sent.iter().find(|(.., message)| matches(message)).unwrap().2.clone();
         world.pause(&target, S * 4);
         world.run_for(S * 12);
         assert_eq!(world.stretches.len(), 1, "{retention:?} {delay:?}");
@@ -135,9 +135,9 @@ fn late_messages_of_live_nodes_start_no_second_copy() {
         let (mut world, nodes) = cluster(&[(3, worker())]);
         // Datagrams arrive, but gossip carries no claims.
         world.implausible.extend(nodes.iter().cloned());
-        let hits =
+        let matches =
             |message: &Message| matches!(message, Message::Ask { .. } | Message::Answers { .. });
-        world.faults.push(Fault { matches: hits, fate: Fate::Late(delay), times: usize::MAX });
+        world.faults.push(Fault { matches, fate: Fate::Late(delay), times: usize::MAX });
         nodes[..2].iter().for_each(|node| start_at(&mut world, node, "a"));
         world.run_for(S * 30);
         assert_eq!(world.stretches.len(), 1, "{delay:?}");

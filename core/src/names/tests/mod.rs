@@ -254,8 +254,8 @@ impl World {
                         link.push_back((at, (*message).clone()));
                     }
                 }
-                Action::Registered { call, registered_at: born, refused } => {
-                    node.replies.insert(call, (born, refused));
+                Action::Registered { call, registered_at, refused } => {
+                    node.replies.insert(call, (registered_at, refused));
                 }
                 Action::WaitEnded { call } => drop(node.ended_waits.insert(call)),
                 Action::Notify(change) => node.changes.push(change),
@@ -337,16 +337,16 @@ fn all_nodes_see_registrations_updates_and_releases_in_order() {
     let (mut world, nodes) = World::new(1, 4);
     let call = world.register(&nodes[0], ["a", "b"], Consent::Arbitrated);
     world.run(50);
-    let (born, refused) = world.nodes[&nodes[0]].replies[&call].clone();
+    let (registered_at, refused) = world.nodes[&nodes[0]].replies[&call].clone();
     assert_eq!(refused, []);
     for node in &nodes {
         assert_eq!(world.holder(node, "a").as_ref(), Some(&nodes[0]));
     }
     let meta = Meta::copied(b"new");
-    world.handle(&nodes[0], Event::UpdateMeta { name: name("a"), registered_at: born, meta });
-    world.handle(&nodes[0], Event::Release { names: vec![(name("b"), born)] });
+    world.handle(&nodes[0], Event::UpdateMeta { name: name("a"), registered_at, meta });
+    world.handle(&nodes[0], Event::Release { names: vec![(name("b"), registered_at)] });
     // A release with another registration time has no effect.
-    world.handle(&nodes[0], Event::Release { names: vec![(name("a"), born + 1)] });
+    world.handle(&nodes[0], Event::Release { names: vec![(name("a"), registered_at + 1)] });
     world.run(50);
     world.assert_agreed("after all");
     for node in &nodes {

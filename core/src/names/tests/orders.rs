@@ -97,13 +97,10 @@ fn a_holder_refuses_requests_before_its_dead_rival_is_swept() {
         world.run(1);
     }
     world.handle(c, Event::PeerGone(b.clone(), Gone::Dead));
-    let (born, names) = (u64::from(u32::MAX), vec![name("x")]);
+    let (registered_at, names) = (u64::from(u32::MAX), vec![name("x")]);
     world.handle(
         c,
-        Event::Message {
-            from: d.clone(),
-            message: Message::Ask { id: 1, registered_at: born, names },
-        },
+        Event::Message { from: d.clone(), message: Message::Ask { id: 1, registered_at, names } },
     );
     let refuses = |message: &Message| matches!(message, Message::Answer { refused, .. } if refused[..] == [(0, c.clone())]);
     assert!(world.take_messages(c).iter().any(refuses));

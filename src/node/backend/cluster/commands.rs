@@ -60,7 +60,7 @@ pub(crate) async fn command_in_gossip(
         (_, Some(entry)) if task.uuid() == Some(entry.run.uuid) => Some(entry.run),
         _ => task.run,
     };
-    let answer = task.node.call(|reply| Command::CommandRun { name, run, command, reply }).await?;
+    let answer = task.node.call(|reply| Command::ControlRun { name, run, command, reply }).await?;
     command_result(answer)
 }
 

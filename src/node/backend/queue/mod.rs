@@ -262,6 +262,6 @@ async fn cancel_if_live(node: &LocalNode, name: &Name, run: Uuid) -> Result<(), 
     let live = node.registry().get(name).filter(|it| it.run.uuid == run && !it.state.is_ended());
     let Some(Entry { name, run, .. }) = live else { return Ok(()) };
     let (reply, _) = oneshot::channel();
-    node.send(Command::CommandRun { name, run: Some(run), command: RunCommand::Cancel, reply })
+    node.send(Command::ControlRun { name, run: Some(run), command: RunCommand::Cancel, reply })
         .await
 }

@@ -11,14 +11,14 @@ use crate::ids::NodeId;
 use crate::lease::Epoch;
 
 fn death() -> impl Strategy<Value = Death> {
-    let lived = prop_oneof![4 => 0..100_000u64, 1 => any::<u64>()];
-    (0..12u64, 0..3u8, lived, 0..3u64, any::<bool>()).prop_map(
-        |(epoch, node, lived, revision, tried)| Death {
+    let lifetime_ms = prop_oneof![4 => 0..100_000u64, 1 => any::<u64>()];
+    (0..12u64, 0..3u8, lifetime_ms, 0..3u64, any::<bool>()).prop_map(
+        |(epoch, node, lifetime_ms, revision, tried)| Death {
             process: u32::from(node) + 1,
             revision,
             epoch: Epoch(epoch),
             node: NodeId::new(format!("n{node}")).unwrap(),
-            lifetime_ms: lived,
+            lifetime_ms,
             in_isolated_retry: tried,
         },
     )

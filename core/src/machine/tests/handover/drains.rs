@@ -26,7 +26,7 @@ fn with_no_peer_a_drain_ends_at_once_and_loses_no_name() {
     assert!(world.stretches[1].from_seq >= seq, "{:?}", world.stretches);
 }
 
-/// C4: a drain ends only once a state without replicas is on disk. After a failed write, the state is not reported as
+/// A drain ends only once a state without replicas is on disk. After a failed write, the state is not reported as
 /// on disk.
 #[test]
 fn a_drain_waits_until_the_disk_has_written_or_refused_the_only_copy() {

@@ -23,15 +23,15 @@ fn any_message_of_a_handover_may_be_lost_doubled_or_late() {
         ("Taken", is_taken),
     ];
     let (world, owner, _) = World::owned(1, 3, &Setup::default());
-    for (what, hits) in messages {
+    for (what, matches) in messages {
         for fate in [Fate::Lost, Fate::Twice, Fate::Late(MS * 700), Fate::Late(S * 3)] {
             for times in [1, 3] {
                 let mut world = world.clone();
-                world.faults.push(Fault { matches: hits, fate, times });
+                world.faults.push(Fault { matches, fate, times });
                 if what == "Taken" {
                     // A target sends `Taken` only in answer to a repeated decision.
-                    let (hits, fate) = (is_transferred as Rule, Fate::Twice);
-                    world.faults.push(Fault { matches: hits, fate, times: 1 });
+                    let (matches, fate) = (is_transferred as Rule, Fate::Twice);
+                    world.faults.push(Fault { matches, fate, times: 1 });
                 }
                 world.drain(&owner, S * 25);
                 world.run_until(S * 25, &format!("drained; {what} {fate:?}"), |w| {

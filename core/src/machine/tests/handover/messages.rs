@@ -150,7 +150,7 @@ fn an_offer_of_the_sources_own_epoch_is_refused() {
 fn a_target_that_accepts_too_late_gets_a_withdrawal() {
     let (mut world, owner, _) = World::owned(54, 3, &Setup::default());
     let target = target_of(&world, &owner);
-    let fault = |hits, fate| Fault { matches: hits, fate, times: 1 };
+    let fault = |matches, fate| Fault { matches, fate, times: 1 };
     world.faults = vec![
         fault(|m| matches!(m, Message::OfferReply { .. }), Fate::Late(MS * 1_500)),
         fault(|m| matches!(m, Message::Withdraw { .. }), Fate::Lost),

@@ -270,9 +270,9 @@ fn a_decision_that_reaches_a_draining_target_is_passed_on() {
 /// remains, releasing the task would only turn its move into an outage.
 #[test]
 fn a_target_that_is_slow_to_answer_is_waited_for_where_there_is_no_other() {
-    for hits in [is_offer, is_offer_reply] {
+    for matches in [is_offer, is_offer_reply] {
         let (mut world, owner, others) = World::owned(3, 2, &Setup::default());
-        world.faults.push(Fault { matches: hits, fate: Fate::Lost, times: 4 });
+        world.faults.push(Fault { matches, fate: Fate::Lost, times: 4 });
         world.drain(&owner, S * 25);
         world.run_until(S * 12, "drained", |w| w.nodes[&owner].drained.is_some());
         assert!(world.faults.is_empty(), "none was lost");

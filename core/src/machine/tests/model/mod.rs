@@ -112,7 +112,7 @@ pub(super) enum Step {
     /// A node is isolated in both directions.
     Partition(usize),
     /// A stopping loop turns out to be in a long step.
-    LongStep(usize),
+    SlowStop(usize),
 }
 
 impl Cluster {
@@ -232,7 +232,7 @@ impl Cluster {
                 self.finish(at);
             }
             Step::TimePasses => self.pass(),
-            Step::LongStep(at) => self.nodes[at].linger(),
+            Step::SlowStop(at) => self.nodes[at].linger(),
             Step::Heal => self.heal(),
             Step::Lost(which) => {
                 let lost = self.in_flight.remove(which);
@@ -296,7 +296,7 @@ impl Step {
             Self::ArrivesTwice(_) => Fault::Twice,
             Self::Crash(_) => Fault::Crash,
             Self::Partition(_) => Fault::Partition,
-            Self::LongStep(_) => Fault::LongStep,
+            Self::SlowStop(_) => Fault::LongStep,
             _ => return None,
         })
     }
@@ -378,7 +378,7 @@ impl Model for Bound {
                 steps.push(Step::Boundary(at));
             }
             if node.is_about_to_stop() {
-                steps.push(Step::LongStep(at));
+                steps.push(Step::SlowStop(at));
             }
             if state.ends > 0 && node.copy.is_some() {
                 steps.push(Step::Finish(at));

@@ -28,11 +28,10 @@ impl Supervised {
     }
 
     /// Makes a running task report that it waits, or that it wants to wake.
-    fn report(&mut self, task: &str, resting: bool) {
+    fn report(&mut self, task: &str, is_waiting: bool) {
         for at in self.world.running(task) {
             let epoch = self.world.claim_of(&at, task).unwrap().epoch;
-            self.world
-                .give(&at, Event::BlamedWait { name: name(task), epoch, is_waiting: resting });
+            self.world.give(&at, Event::BlamedWait { name: name(task), epoch, is_waiting });
         }
     }
 

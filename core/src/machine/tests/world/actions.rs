@@ -102,12 +102,19 @@ impl World {
                 from,
                 lineage,
                 seq,
-                commit_all_for: closely,
-                survival_time: proof,
+                commit_all_for,
+                survival_time,
                 ..
             } => {
                 self.changed(session, &spec.name);
-                self.start_loop(session, spec, lease, from, lineage, (seq, closely, proof));
+                self.start_loop(
+                    session,
+                    spec,
+                    lease,
+                    from,
+                    lineage,
+                    (seq, commit_all_for, survival_time),
+                );
             }
             Action::StoreState { spec, header, state, from } => {
                 self.store(session, spec, Header::clone(&header), state, from);
@@ -224,7 +231,7 @@ impl World {
             Action::FreeTransferSlot(name) => node.slots.free(&name),
             Action::SetCongestion(congestion) => node.congestion = congestion,
             Action::EndWait { name, .. } if self.crash_on_wake.contains(&name) => {
-                self.crash(session)
+                self.crash(session);
             }
             Action::EndWait { name, .. } => *self.wakes.entry(name).or_default() += 1,
             Action::EndProcess { .. } => self.crash(session),
@@ -318,10 +325,10 @@ impl World {
                 node.replies.insert(call, result);
             }
             Action::Drained => node.drained = Some(now),
-            Action::Left { acknowledged: heard, notified: told } => {
+            Action::Left { acknowledged, notified } => {
                 node.left = Some(now);
                 node.disk.runs.values_mut().for_each(|run| run.deaths.running = None);
-                node.goodbye = Some((heard, told));
+                node.goodbye = Some((acknowledged, notified));
             }
             Action::Notify(notice) => {
                 if let Notice::PeerUp(peer) = &notice {

@@ -215,14 +215,14 @@ fn diff(of: &SessionId, old: &Published, new: &Published) -> Vec<Event> {
     if !specs.is_empty() {
         events.push(Event::Specs { specs });
     }
-    let desires: Vec<DesiredState> = new
+    let states: Vec<DesiredState> = new
         .desires
         .iter()
         .filter(|(name, desired)| old.desires.get(*name) != Some(*desired))
         .map(|(_, desired)| desired.clone())
         .collect();
-    if !desires.is_empty() {
-        events.push(Event::DesiredStates { states: desires });
+    if !states.is_empty() {
+        events.push(Event::DesiredStates { states });
     }
     let mut changes: Vec<(Name, Option<Claim>)> = new
         .claims

@@ -32,12 +32,12 @@ impl World {
         at: &SessionId,
         task: &str,
         kind: &str,
-        again: bool,
+        is_rerun: bool,
         nodes: Option<Nodes>,
     ) -> u64 {
         let spec = Spec { nodes: nodes.map(Box::new), ..self.new_spec(task, kind) };
         let call = self.calls;
-        self.give(at, Event::Run { call, spec, is_rerun: again });
+        self.give(at, Event::Run { call, spec, is_rerun });
         call
     }
 

@@ -94,7 +94,7 @@ impl Feeder {
 
     async fn cancel(&self, Entry { name, run, .. }: Entry) {
         let command = RunCommand::CancelWithoutUndo;
-        let cancel = |reply| Command::CommandRun { name, run: Some(run), command, reply };
+        let cancel = |reply| Command::ControlRun { name, run: Some(run), command, reply };
         let _ = timeout(ANSWER_TIMEOUT, self.request(cancel)).await;
     }
 
