@@ -321,7 +321,8 @@ impl<P> Claim<P> {
         }
     }
 
-    /// Whether the task is suspected of crashing its process. Its next commit ends the suspicion (Rule 28).
+    /// Whether the task is suspected of crashing its process. A commit after it has survived for long enough ends the
+    /// suspicion (Rule 28).
     pub fn is_blamed(&self) -> bool {
         self.strikes > 0 || self.deaths.is_quarantine_lifted()
     }

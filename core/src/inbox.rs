@@ -24,7 +24,7 @@ const NEW_NAME_RESERVE: (usize, usize) = (64, 1 << 20);
 const MAX_RETAINED: usize = 32;
 /// How many ids of consumed signals a checkpoint still lists. This exceeds [`MAX_RETAINED`], so that a task never
 /// fetches a retained signal that it has already read.
-const MAX_LISTED: usize = 2 * MAX_RETAINED;
+const MAX_LISTED_IDS: usize = 2 * MAX_RETAINED;
 
 /// A signal in an inbox.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -162,7 +162,7 @@ pub struct SignalMarks {
     #[serde(rename = "r", deserialize_with = "limits::list::<_, _, { SignalMarks::MAX_READ }>")]
     pub read: Vec<i64>,
     /// The signals that only a discarded branch has read. They are delivered again.
-    #[serde(rename = "a", deserialize_with = "limits::list::<_, _, MAX_LISTED>")]
+    #[serde(rename = "a", deserialize_with = "limits::list::<_, _, MAX_LISTED_IDS>")]
     pub redeliver: Vec<i64>,
     /// The names of the signals that end the checkpoint's wait.
     #[serde(rename = "w", deserialize_with = "limits::list::<_, _, MAX_AWAITED>")]
@@ -177,7 +177,7 @@ impl SignalMarks {
     pub fn record_read(&mut self, id: i64, is_unconsumed: impl Fn(i64) -> bool) {
         self.redeliver.retain(|other| *other != id);
         self.read.push(id);
-        let old = &self.read[..self.read.len().saturating_sub(MAX_LISTED)];
+        let old = &self.read[..self.read.len().saturating_sub(MAX_LISTED_IDS)];
         let consumed = old.iter().take_while(|id| !is_unconsumed(**id)).count();
         self.read.drain(..consumed);
         keep_last(&mut self.read, Self::MAX_READ);
@@ -193,7 +193,7 @@ impl SignalMarks {
         add_missing(&mut self.redeliver, &other.read);
         self.redeliver.retain(|id| !self.read.contains(id));
         keep_last(&mut self.read, Self::MAX_READ);
-        keep_last(&mut self.redeliver, MAX_LISTED);
+        keep_last(&mut self.redeliver, MAX_LISTED_IDS);
         keep_last(&mut self.awaited, MAX_AWAITED);
     }
 }
@@ -286,7 +286,7 @@ mod tests {
             (side.inbox.ids().count(), side.inbox.retained.len()),
             (MAX_SIGNALS, MAX_RETAINED)
         );
-        assert_eq!(side.marks.read.len(), MAX_LISTED);
+        assert_eq!(side.marks.read.len(), MAX_LISTED_IDS);
     }
 
     proptest! {

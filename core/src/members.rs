@@ -301,7 +301,7 @@ impl Members {
         };
         peer.apply_header(now, state, version);
         peer.datagram_at = now;
-        peer.header_at = now;
+        peer.last_datagram_at = now;
         peer.has_sent_datagram = true;
         // Even a fenced sender's datagram disproves its death: it may still be stopping its tasks (Rule 5).
         let mut has_returned = peer.is_known_dead() && peer.revive();

@@ -38,12 +38,13 @@ impl Candidate<'_> {
         &self.record.labels
     }
 
-    /// Returns the last known number of tasks that the node runs.
+    /// Returns the last known number of the node's tasks that run, wait or are about to start. It can exceed
+    /// `max_running`.
     pub fn running(&self) -> u32 {
         self.load.running
     }
 
-    /// Returns the maximum number of tasks that the node runs.
+    /// Returns the node's number of slots: how many steps it can run at once.
     pub fn max_running(&self) -> u32 {
         self.record.max_running
     }

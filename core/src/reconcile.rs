@@ -10,7 +10,7 @@ use super::branch::{Ancestor, Header, Progress, Wait};
 /// The state of one copy of a run, or the result of merging two.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Side {
-    /// The checkpoint's header. A merged side has the header of the side that it was merged into.
+    /// The checkpoint's header. A merged side has the first side's, with the earlier wait and both sides' signal marks.
     pub header: Header,
     /// The number of commits. After a merge, one more than the higher count of the two merged states.
     pub seq: u64,

@@ -34,14 +34,15 @@ pub struct Timing {
     #[doc(alias = "stop_after")]
     pub fence_after: Duration,
     /// How long a node that can reach no peer waits before it takes over any task. Default: 60 s.
+    /// It does not wait if all peers are known to have died or left, and a node that self-fences takes over nothing.
     pub alone_after: Duration,
     /// How long a node without seeds waits before it is up. Default: 5 s.
     pub solo_after: Duration,
     /// How long a restarted node waits for the members that it remembers. Default: 10 s, the same
     /// as `silence_floor`.
     pub boot_wait: Duration,
-    /// How long a node that takes over a task searches for a checkpoint at least as new as the last
-    /// acknowledged one. Default: 10 s, the same as `silence_floor`.
+    /// How long a node that takes over a task searches for a checkpoint that includes the last
+    /// confirmed `checkpoint_now`. Default: 10 s, the same as `silence_floor`.
     pub state_wait: Duration,
     /// How long the final state and output of an ended task stay readable. Default: 1 h.
     pub retention: Duration,

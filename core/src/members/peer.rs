@@ -18,7 +18,7 @@ pub struct Peer {
     /// The version of the newest known datagram header, or 0 before the first one.
     pub header_version: u64,
     /// When the last direct datagram header, or the last new relayed one, arrived.
-    pub header_at: Time,
+    pub last_datagram_at: Time,
     /// The node through which messages to the peer are relayed, and when it last reported a link to the peer.
     pub relay: Option<(SessionId, Time)>,
     /// `Notice::PeerUp` was reported for the peer.
@@ -69,7 +69,7 @@ impl Peer {
         Self {
             state: NodeState::Joining,
             header_version: 0,
-            header_at: now,
+            last_datagram_at: now,
             relay: None,
             is_announced: false,
             record: None,
@@ -193,7 +193,7 @@ impl Peer {
             return false;
         }
         if version > self.header_version {
-            self.header_at = now;
+            self.last_datagram_at = now;
         }
         self.header_version = version;
         self.fenced_since = state.is_fenced().then(|| self.fenced_since.unwrap_or(now));

@@ -101,8 +101,8 @@ impl Placement {
         self.origin
     }
 
-    /// Whether the run may start on this node with the write permission (grant) from its poll. If not, the node must
-    /// release that grant before the first [`step`](Self::step).
+    /// Whether the run may start on this node with the write permission (grant) that this node got when it polled
+    /// the store. If not, the node must release that grant before it calls [`step`](Self::step).
     pub fn may_use_grant(&self, now: Clocks, gossiped: Option<GossipedRun>) -> bool {
         now.boot.since(self.last_step_at) < POLL_GRANT_TIMEOUT
             && gossiped.is_none_or(|it| it.run < self.run && it.state.is_ended())

@@ -28,7 +28,8 @@ pub(super) struct Sharing {
 }
 
 impl Sharing {
-    /// Lowers each given kind's slots to one round's share, but never to 0, which would mean that the node is full.
+    /// Caps the runs of each kind that the next poll asks for, to leave some for other workers. The cap is never 0, which
+    /// would mean that the node is full.
     pub(super) fn limit_slots<'a>(
         &mut self,
         now: Time,

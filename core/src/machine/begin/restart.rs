@@ -172,7 +172,7 @@ impl Env {
     }
 
     fn report_resuming(&mut self) {
-        // Count only peers that are up: one that joins a running cluster has yet to learn that its runs have owners.
+        // Ignore joining peers: they report the runs on their disks as unclaimed until gossip shows them the owners.
         let counts = |peer| self.members.get(peer).is_some_and(|it| it.is_live());
         let uses_store =
             self.config.mode == Mode::External && !self.config.import.is_before_switch();

@@ -57,7 +57,7 @@ struct PendingStart {
 
 /// A target gets this long to answer before the next one is asked. Its settling takes at most
 /// `Timing::convergence`.
-const TARGET_TIMEOUT: Duration = Duration::from_secs(5);
+const REMOTE_START_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn require_same_kind(asked: &Kind, of: &Kind) -> Result<(), CallError> {
     if asked == of { Ok(()) } else { Err(CallError::OtherKind(of.clone())) }
@@ -263,7 +263,7 @@ impl Task {
         }
         env.send(&target, Message::Start { call: id, spec: placing.spec.clone() });
         placing.tried.insert(target.clone());
-        (placing.target, placing.deadline) = (Some(target), env.now.at + TARGET_TIMEOUT);
+        (placing.target, placing.deadline) = (Some(target), env.now.at + REMOTE_START_TIMEOUT);
         self.calls.get_or_insert_default().starts.insert(id, placing);
         env.agenda.remote_starts.insert(id, self.name.clone());
     }

@@ -5,7 +5,8 @@
 //! (which rises with each new owner) and session. So a taker normally outranks the owner that it replaced.
 //!
 //! 1. **Compare** (`Activity::Running` or `Kept`). A higher claim in the phase `Running` is a *rival*. If a higher
-//!    claim of the same run has a gone session, or is not running, this node instead raises its own epoch above it.
+//!    claim of the same run has a gone session, or neither runs nor has finished or cancelled the run, a running copy
+//!    instead raises its own epoch above it.
 //! 2. **Probe** (same activity). The lower copy continues until the rival proves alive, or a dead node's claim could
 //!    stop the only live copy. The rival must acknowledge a datagram sent after its claim was seen, or its heartbeat
 //!    must arrive more than a gossip convergence time after the claim.
@@ -44,7 +45,8 @@ use crate::time::Time;
 enum Verdict {
     /// The other claim is lower, or does not compete for the task.
     NoConflict,
-    /// Stop without probing: this run has finished or was cancelled elsewhere, or a higher run has replaced it.
+    /// Stop without probing: this run has finished or was cancelled elsewhere, or a higher run has replaced it and runs
+    /// on no live node.
     Lost,
     /// The other claim is higher and active. Stop once its session proves that it is alive.
     Rival,
@@ -82,7 +84,7 @@ pub(crate) struct PeerConflicts {
 const PROOF_DELAY: Duration = Duration::from_millis(2);
 
 /// The most times that the delay between two sends of a losing branch is doubled.
-const MAX_DOUBLINGS: u32 = 5;
+const MAX_RESEND_DOUBLINGS: u32 = 5;
 
 impl Task {
     /// Compares this node's claim with all others. Then stops the task, probes a rival or raises the epoch.
@@ -262,7 +264,7 @@ impl Task {
     fn send_branch(&mut self, env: &mut Env, to: SessionId) {
         let (now, min_timeout) = (env.now.at, env.config.timing.silence_floor);
         // Do not back off during a drain, which waits for this delivery.
-        let max_doublings = if env.drain.is_some() { 0 } else { MAX_DOUBLINGS };
+        let max_doublings = if env.drain.is_some() { 0 } else { MAX_RESEND_DOUBLINGS };
         let Some(pending) = self.rare.pending_branch.as_mut() else { return };
         let timeout = |pending: &PendingBranch| {
             let once = min_timeout.max(transfer_timeout(pending.delivery.header.len));

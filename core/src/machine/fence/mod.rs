@@ -109,7 +109,8 @@ impl Task {
         self.stop_for(env, StopReason::Release, grace);
     }
 
-    /// Stops a task that was claimed, started or parked after the fence began: a fenced node holds none (invariant F4).
+    /// Stops a task that was claimed, started or parked after the fence began. A fenced node holds only tasks that
+    /// wait for `resume` (invariant F4).
     pub(crate) fn evaluate_fenced(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let echoed_at = env.claim_echoed_at(local);

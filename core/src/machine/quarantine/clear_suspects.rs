@@ -71,7 +71,7 @@ impl Task {
                  crash for which this task was quarantined";
             env.notify(Notice::Warning(format!("{}: {note}", self.name)));
             self.edit_local(Local::lift_quarantine);
-            self.set_kept(env, StoppedPhase::parked(false), note.to_owned());
+            self.set_stopped_phase(env, StoppedPhase::parked(false), note.to_owned());
         }
     }
 

@@ -167,7 +167,7 @@ impl Task {
              only while a second node is up"
         );
         self.record_command_version();
-        self.set_kept(env, StoppedPhase::parked(false), note);
+        self.set_stopped_phase(env, StoppedPhase::parked(false), note);
         env.queue_for_retry(&self.name);
         true
     }
@@ -199,7 +199,7 @@ impl Task {
         {
             let note = "it is tried again: this revision differs from the revisions whose processes \
                  died with it";
-            self.set_kept(env, StoppedPhase::parked(false), note.to_owned());
+            self.set_stopped_phase(env, StoppedPhase::parked(false), note.to_owned());
             return env.queue_for_retry(&self.name);
         }
         let tried = BTreeSet::from([env.config.me.clone()]);

@@ -69,7 +69,7 @@ impl Task {
             local.draft.strikes = local.draft.strikes.max(SUSPECT_THRESHOLD);
         });
         self.record_command_version();
-        self.set_kept(env, StoppedPhase::QUARANTINED, why.clone());
+        self.set_stopped_phase(env, StoppedPhase::QUARANTINED, why.clone());
         env.isolated_retries.on_quarantined(&self.name, env.now.at);
         env.notify(Notice::Quarantined { name: self.name.clone(), why });
     }

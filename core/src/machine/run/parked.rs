@@ -49,13 +49,13 @@ impl Task {
         true
     }
 
-    /// Like `Task::set_kept`, but also emits a notice if the task is parked or quarantined.
+    /// Like `Task::set_stopped_phase`, but also emits a notice if the task is parked or quarantined.
     pub(crate) fn suspend_as(&mut self, env: &mut Env, phase: StoppedPhase, note: String) {
         let note = match self.local.as_deref() {
             Some(local) if *phase == Phase::Quarantined => self.why_quarantined(local),
             _ => note,
         };
-        self.set_kept(env, phase.clone(), note.clone());
+        self.set_stopped_phase(env, phase.clone(), note.clone());
         match *phase {
             Phase::Quarantined => {
                 env.isolated_retries.on_quarantined(&self.name, env.now.at);
@@ -69,7 +69,7 @@ impl Task {
     }
 
     /// Keeps the task in `phase` without running it, and publishes the claim.
-    pub(crate) fn set_kept(&mut self, env: &mut Env, phase: StoppedPhase, note: String) {
+    pub(crate) fn set_stopped_phase(&mut self, env: &mut Env, phase: StoppedPhase, note: String) {
         let Some(local) = &mut self.local else { return };
         local.draft.note = limits::clipped(note, Claim::MAX_NOTE);
         local.activity = Activity::Kept(phase);

@@ -108,7 +108,7 @@ impl Task {
     }
 
     /// Discards the pinned checkpoints whose descendants all peers can read.
-    fn unpin(&mut self, env: &mut Env) {
+    fn drop_rollback_copies(&mut self, env: &mut Env) {
         let readers = &env.versions.readers;
         let is_read = |h: &Header| readers.can_all_read(&h.kind, h.state_version);
         let mut obsolete: Vec<(RunId, Vec<Header>)> = Vec::new();
@@ -161,7 +161,7 @@ impl Machine {
             return;
         }
         for name in self.env.versions.readers.pinned_names.clone() {
-            self.update(&name, Task::unpin);
+            self.update(&name, Task::drop_rollback_copies);
         }
     }
 

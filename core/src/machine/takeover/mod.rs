@@ -18,8 +18,9 @@
 //! If no node can run the task, one node takes *custody*: it claims the task and keeps it parked. A gone session is
 //! *forgotten* after `dead_node_grace`, once its claims have been replaced.
 //!
-//! A silent owner may be alive behind a partition. In `quorum`, and in `lonely` if it reaches no peer, it stops its own
-//! tasks first (`fence/`). Otherwise two copies can run until the nodes reconnect (`conflict/`).
+//! A silent owner may be alive behind a partition. In `quorum`, it stops its own tasks first (`fence/`). In `lonely`, it
+//! stops them if it reaches no peer, but a long step can overlap the taker's. Otherwise two copies can run until the
+//! nodes reconnect (`conflict/`).
 //!
 //! Start reading at `Task::evaluate_takeover`. `departures.rs` tells new peers which sessions are gone, `reason.rs`
 //! reports why a task moved, `relayed_headers.rs` asks peers about unreachable sessions, and `window.rs` paces claims.

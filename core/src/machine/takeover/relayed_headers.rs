@@ -32,7 +32,7 @@ impl Machine {
     pub(crate) fn on_header_request(&mut self, from: &SessionId, sessions: &[SessionId]) {
         let cutoff = self.env.now.at.back(self.env.config.timing.silence_floor);
         let known = |peer: &&Peer| {
-            peer.header_version > 0 && peer.gone.is_none() && peer.header_at >= cutoff
+            peer.header_version > 0 && peer.gone.is_none() && peer.last_datagram_at >= cutoff
         };
         let mut reports = Vec::new();
         for session in sessions.iter().take(SESSIONS_PER_REQUEST) {
