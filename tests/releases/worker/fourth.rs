@@ -126,7 +126,19 @@ impl Worker {
             FourthWork::Book(name, trip) => drop(node.run::<Booking>(name, trip).await?),
             FourthWork::Output(name) => return Ok(node.get::<Booking>(&name).output().await?),
             FourthWork::CancelWithoutUndo(name) => node.task(name).cancel_without_undo().await?,
-            FourthWork::Dismiss(name) => node.task(name).dismiss().await?,
+            FourthWork::Dismiss(name) => {
+                let task = node.task(name);
+                let mut result = task.dismiss().await;
+                // 0.3.0 refuses a failed task as running until gossip has the failure. Later builds get one try.
+                for _ in 0..50 {
+                    if result.is_ok() || cfg!(feature = "fifth") {
+                        break;
+                    }
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                    result = task.dismiss().await;
+                }
+                result?;
+            }
             FourthWork::Forward(name) => {
                 let task = node.get::<Booking>(&name);
                 task.signal(NOTE, "forwarded".to_owned()).or_follow_up(Trip::ReadsNote).await?;
