@@ -24,7 +24,7 @@ use crate::pauses::RunPauses;
 use crate::planted::{Bug, planted};
 use crate::undo::FinalFailure;
 
-/// What the claimant does with the task. A phase that only a later build knows is read as `Running`, so the name counts
+/// The stage of a claim. A phase that only a later build knows is read as `Running`, so the name counts
 /// as held.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]

@@ -111,7 +111,7 @@ pub(crate) struct LoopState {
     pub stop_by: Option<Time>,
 }
 
-/// What this node does with a task once its claim is settled.
+/// The purpose of a claim: how this node treats the task once the claim is settled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Run,

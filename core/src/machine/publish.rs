@@ -22,7 +22,7 @@ const MAX_RELEASED_CLAIMS: usize = 32;
 /// The most claims in one message. Later messages could overtake a larger one.
 pub(super) const CLAIMS_PER_MESSAGE: usize = 12;
 
-/// What this node has published about itself.
+/// The state that this node has published about itself.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OwnStatus {
     pub state: NodeState,

@@ -36,7 +36,7 @@ impl<'a> OwnTask<'a> {
         self.kind
     }
 
-    /// What a task that is parked here needs in order to run. `None` if it needs nothing, or only a user's command.
+    /// The requirement that keeps a task parked here from running. `None` if it needs nothing, or only a user's command.
     pub fn needs(self) -> Option<ParkedFor> {
         self.task.needs(self.env)
     }

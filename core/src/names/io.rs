@@ -44,7 +44,7 @@ pub enum Event {
         names: Vec<(Name, Meta)>,
         consent: Consent,
     },
-    /// Replaces a name's metadata, unless the name was released or registered anew since `registered_at`.
+    /// Replaces a name's metadata, unless the name was released or registered again since `registered_at`.
     UpdateMeta {
         name: Name,
         registered_at: u64,

@@ -36,7 +36,7 @@ pub(super) struct Peer {
     history: PeerHistory,
     /// The value of `Registrar::departed_epoch` when the current link came up. The peer was sent it, unless it had it.
     sent_departed_epoch: Epoch,
-    /// The peer's records from before this node began to copy its table anew. They are removed when that is complete.
+    /// The peer's records from before this node began to copy its table again. They are removed when that is complete.
     stale_records: Vec<Arc<Record>>,
     is_linked: bool,
     /// The peer's confirmed position in this node's table. `None` until it has reported one over the present link.

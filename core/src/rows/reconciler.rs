@@ -298,7 +298,7 @@ impl Reconciler {
             if let Assignment { ref name, run, ref kind, grant: Some(epoch), .. } = assignment {
                 let kind = kind.clone();
                 out.push(Output::KeepGrant { name: name.clone(), run, kind, epoch, sent_at });
-                // This node may have missed a pause, so the task must claim its row anew, which checks that (Rule 34).
+                // This node may have missed a pause, so the task must claim its row again, which checks that (Rule 34).
                 out.extend((!knows_controls).then(|| Output::ReleaseGrant(name.clone(), run)));
             }
             self.place(now, sent_at, assignment, is_short, out);

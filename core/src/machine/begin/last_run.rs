@@ -31,7 +31,7 @@ pub struct LastRun {
     pub kind: Kind,
 }
 
-/// What a caller is about to do with a name.
+/// The operation that a caller is about to apply to a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Intent {

@@ -42,7 +42,7 @@ impl Machine {
                 version: 0,
                 replicas: Vec::new(),
                 note: String::new(),
-                // Command versions start anew under the second name.
+                // Command versions start again under the second name.
                 parked_at_version: 0,
                 ..failure
             };

@@ -38,7 +38,7 @@ pub(crate) enum RetireStage {
     TooLarge,
 }
 
-/// What this task last added to the counts and lists in [`Env`], so that [`Task::update_end_counts`] can correct them.
+/// The last contribution of this task to the counts and lists in [`Env`], so that [`Task::update_end_counts`] can correct them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EndAccounting {
     is_ended: bool,

@@ -250,7 +250,7 @@ impl Machine {
         }
     }
 
-    /// Ends the fence of `mode`, because peers acknowledge datagrams again. Any node may claim the stopped tasks anew:
+    /// Ends the fence of `mode`, because peers acknowledge datagrams again. Any node may claim the stopped tasks again:
     /// a fenced lease is never resumed (invariant A7).
     fn unfence(&mut self, mode: Mode) {
         self.env.fencing.fenced_modes.remove(&mode);

@@ -18,7 +18,7 @@ use crate::restart::{StopRecord, truncated_set};
 const MIN_DRAIN_TIME: Duration = Duration::from_millis(100);
 
 impl Machine {
-    /// What the data directory should record about this stop, if the process ended now.
+    /// The record of this stop that the data directory should hold, if the process ended now.
     pub fn stop_record(&self) -> StopRecord {
         let env = &self.env;
         let mut record = env.restart.own_status.record.clone();

@@ -559,7 +559,7 @@ impl Task {
     }
 }
 
-/// Whether a target's phase shows a task that it has yet to start. `Claimed` occurs if it claims the task anew.
+/// Whether a target's phase shows a task that it has yet to start. `Claimed` occurs if it claims the task again.
 const fn is_about_to_start(phase: &Phase) -> bool {
     matches!(phase, Phase::Incoming { .. } | Phase::Claimed)
 }

@@ -1,4 +1,4 @@
-//! What a quarantine means for other tasks (Rule 28): suspects resume without an isolated retry, and a task that may
+//! The effects of a quarantine on other tasks (Rule 28): suspects resume without an isolated retry, and a task that may
 //! have been quarantined by mistake is retried.
 
 use crate::claim::Phase;

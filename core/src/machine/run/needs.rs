@@ -12,7 +12,7 @@ use crate::machine::task::Task;
 use crate::message::Refusal;
 use crate::placement::Candidate;
 
-/// What a parked or quarantined task waits for.
+/// The condition that a parked or quarantined task waits for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ParkedFor {
     /// A node that runs the kind and, if the task has a state, reads this version of it.
@@ -91,7 +91,7 @@ impl Task {
         })
     }
 
-    /// What a task that is parked here waits for. `None` if it is not parked, or is only paused.
+    /// The condition that a task parked here waits for. `None` if it is not parked, or is only paused.
     pub(crate) fn needs(&self, env: &Env) -> Option<ParkedFor> {
         let local =
             self.local.as_deref().filter(|local| matches!(local.activity, Activity::Kept(_)))?;

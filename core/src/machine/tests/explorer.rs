@@ -143,7 +143,7 @@ fn later() -> Now {
     Now { at: now().at + Duration::from_secs(5), ..now() }
 }
 
-/// The settings of all explored nodes. A state that is lost starts anew, so that one copy must always run.
+/// The settings of all explored nodes. A state that is lost starts again, so that one copy must always run.
 pub(super) fn setup() -> Setup {
     Setup { on_lost_state: OnLostState::Restart, ..Setup::default() }
 }

@@ -48,7 +48,7 @@ fn tasks_of(world: &World, node: &SessionId) -> Vec<String> {
     all.filter(|task| world.running(task) == [node.clone()]).collect()
 }
 
-/// Rule 4: after an isolation, the failure timeout of each peer starts anew.
+/// Rule 4: after an isolation, the failure timeout of each peer starts again.
 #[test]
 fn a_node_back_from_isolation_gives_unreachable_peers_a_full_failure_timeout() {
     let (mut world, nodes) = busy(1, 3, &Setup::default());

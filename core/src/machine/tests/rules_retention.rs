@@ -325,7 +325,7 @@ fn a_retained_run_is_joined_also_where_the_end_of_an_earlier_one_is_kept() {
     assert_eq!(world.finished[&name("a")].len(), 2);
 }
 
-/// Returns a cluster in which "a" started anew while the node with its old end was away, with that node, which is back,
+/// Returns a cluster in which "a" started again while the node with its old end was away, with that node, which is back,
 /// and the others.
 fn long_away(goal: u64) -> (World, SessionId, Vec<SessionId>) {
     let timing = Timing { retention: S * 10, ..short() };

@@ -78,7 +78,7 @@ pub(super) struct Cluster {
     in_flight: Vec<InFlight>,
     /// The isolated node.
     partition: Option<usize>,
-    /// What remains of the bound.
+    /// The unused part of the bound.
     faults: Vec<Fault>,
     drains: u8,
     runs: u8,

@@ -55,7 +55,7 @@ pub(super) struct Node {
     pub copy: Option<Running>,
     /// State, version, watermark, released.
     pub header: (NodeState, u64, u64, Vec<u64>),
-    /// What gossip has brought of each node, including this one.
+    /// The gossip received from each node, including this one.
     pub known: Vec<Arc<Published>>,
     /// The send time of the newest datagram received from each node.
     pub received: Vec<Time>,
