@@ -48,6 +48,10 @@ pub enum Feature {
     Serving,
     /// Reports runs that were never in gossip to its watchers, and reveals such runs of its own to peers (Rule 30).
     QuietRuns,
+    /// Orders the holders of a name by how they have registered it (Rule 27).
+    HolderKinds,
+    /// Reads the announcements of waiters and of the successors of dead holders (Rule 27).
+    LockQueues,
 }
 
 impl NodeRecord {
@@ -74,6 +78,7 @@ impl NodeRecord {
             dismisses: true,
             orders_restarts: true,
             serves: true,
+            orders_holders: true,
         }
     }
 
@@ -86,6 +91,7 @@ impl NodeRecord {
             Feature::Restarts => self.orders_restarts,
             // These features were added in 0.4.0.
             Feature::LastRuns | Feature::SetAside | Feature::QuietRuns => self.tells_runs,
+            Feature::HolderKinds | Feature::LockQueues => self.orders_holders,
             Feature::Serving => self.serves,
             Feature::Deltas => self.applies_deltas,
             // 0.2.0 announces all of these with one flag.

@@ -368,6 +368,15 @@ impl Members {
         self.peers.get(session).is_some_and(is_reachable)
     }
 
+    /// Whether the peer has echoed nothing for the failure timeout since its link broke. Its heartbeats may still arrive.
+    pub fn receives_nothing(&self, now: Time, peer: &Peer) -> bool {
+        let (since, timeout) = match self.is_connected(now) {
+            true => (self.connected_since, self.timing.silence_floor),
+            false => (self.alone_since, self.alone_timeout()),
+        };
+        peer.link_broke_at.is_some_and(|broke| now.since(broke.max(since)) >= timeout + self.lag)
+    }
+
     pub fn has_echoed_since(&self, session: &SessionId, since: Time) -> bool {
         self.peers
             .get(session)

@@ -70,6 +70,8 @@ pub enum Bug {
     TimeoutBeforeClaim,
     /// `Task::run_timeout` counts from the `enqueue`, not from the start of the run.
     TimeoutFromEnqueue,
+    /// A lock's earlier holder keeps it, and raises its token above its successor's (Rule 27).
+    LockTokenRises,
 }
 
 #[cfg(debug_assertions)]

@@ -153,6 +153,9 @@ pub struct NodeRecord {
     /// Announces keyed calls, events and large messages.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub serves: bool,
+    /// Announces fair locks with fixed tokens, and registrations that replace a holder.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub orders_holders: bool,
 }
 
 impl NodeRecord {

@@ -297,7 +297,7 @@ impl Mailbox {
         self.0.queue.lock().messages.is_empty()
     }
 
-    pub(super) fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.0.queue.lock().status == Status::Closed
     }
 

@@ -254,17 +254,25 @@ impl Office {
         Arc::clone(&self.line.context)
     }
 
-    /// A process takes messages from now on. None if there is one of that name.
-    pub(crate) fn install(&self, name: &Name) -> Option<(Mailbox, Letters)> {
-        let mailbox = match self.boxes.entry(name.clone()) {
-            // One whose process has ended is about to be removed.
-            Entry::Occupied(held) if !held.get().is_closed() => return None,
+    /// Creates a process's mailbox, which gets no messages until it is installed.
+    pub(crate) fn new_mailbox(&self, name: &Name) -> (Mailbox, Letters) {
+        let mailbox = Mailbox::new(name.clone(), Arc::clone(&self.line.context.losses), true);
+        (mailbox.clone(), Letters(mailbox))
+    }
+
+    /// Delivers a name's messages to `mailbox`, unless the name has a mailbox that `may_replace` rejects.
+    pub(crate) fn install(
+        &self,
+        mailbox: &Mailbox,
+        may_replace: impl FnOnce(&Mailbox) -> bool,
+    ) -> bool {
+        match self.boxes.entry(mailbox.name().clone()) {
+            Entry::Occupied(present) if !may_replace(present.get()) => false,
             entry => {
-                let losses = Arc::clone(&self.line.context.losses);
-                entry.insert(Mailbox::new(name.clone(), losses, true)).clone()
+                entry.insert(mailbox.clone());
+                true
             }
-        };
-        Some((mailbox.clone(), Letters(mailbox)))
+        }
     }
 
     /// Puts a message into a mailbox of this node, without waiting for an answer.

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
@@ -12,6 +12,7 @@ use futures_util::{FutureExt, StreamExt};
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, mpsc};
 
+use super::pulse::Pulse;
 use crate::codec::{self, DecodeError};
 use crate::error;
 use crate::mutex::Mutex;
@@ -32,19 +33,11 @@ pub(crate) struct Directory {
     waiting: Mutex<HashMap<Name, (usize, Arc<Notify>)>>,
     /// What guards that were dropped held: as many as there were guards.
     released: Mutex<Vec<(Name, u64)>>,
-    locks: Mutex<Locks>,
+    has_abandoned_waits: AtomicBool,
+    pub(crate) pulse: Pulse,
     /// Of the control loop; all directories of a node have the same.
     wake: Arc<Notify>,
     backlog: usize,
-}
-
-/// The names that this node holds as locks.
-#[derive(Debug, Default)]
-struct Locks {
-    /// It is fenced: others may have them.
-    barred: bool,
-    /// Since when.
-    held: HashMap<Name, u64>,
 }
 
 impl Directory {
@@ -60,8 +53,18 @@ impl Directory {
 
     fn waking(wake: Arc<Notify>, backlog: usize) -> Self {
         let watchers = Mutex::new(Some(Vec::new()));
-        let (book, turns, waiting, released, locks) = Default::default();
-        Self { index: book, watchers, turns, waiting, released, locks, wake, backlog }
+        let (book, turns, waiting, released, has_abandoned_waits, pulse) = Default::default();
+        Self {
+            index: book,
+            watchers,
+            turns,
+            waiting,
+            released,
+            has_abandoned_waits,
+            pulse,
+            wake,
+            backlog,
+        }
     }
 
     /// A guard is gone; whoever was woken takes the name from [`Self::take_released`].
@@ -70,39 +73,15 @@ impl Directory {
         self.wake.notify_one();
     }
 
-    /// Counts a name that is held since `born` as a lock. False while this node may hold none.
-    pub(crate) fn lock(&self, name: &Name, born: u64) -> bool {
-        let mut locks = self.locks.lock();
-        if !locks.barred {
-            locks.held.insert(name.clone(), born);
-        }
-        !locks.barred
+    /// Reports that a caller has stopped waiting for a lock.
+    pub(crate) fn abandon_wait(&self) {
+        self.has_abandoned_waits.store(true, Ordering::SeqCst);
+        self.wake.notify_one();
     }
 
-    /// A lock's guard is gone.
-    pub(crate) fn unlock(&self, name: &Name, born: u64) {
-        let mut locks = self.locks.lock();
-        if locks.held.get(name) == Some(&born) {
-            locks.held.remove(name);
-        }
-    }
-
-    /// Whether this node may hold locks.
-    pub(crate) fn may_lock(&self) -> bool {
-        !self.locks.lock().barred
-    }
-
-    /// Bars this node from holding locks, and releases those that it has; or wakes those that wait for one.
-    pub(crate) fn bar_locks(&self, barred: bool) {
-        let held = {
-            let mut locks = self.locks.lock();
-            locks.barred = barred;
-            if barred { std::mem::take(&mut locks.held) } else { HashMap::new() }
-        };
-        held.into_iter().for_each(|(name, born)| self.release(name, born));
-        if !barred {
-            self.waiting.lock().values().for_each(|(_, waiting)| waiting.notify_waiters());
-        }
+    /// Whether a caller has stopped waiting for a lock since the last call.
+    pub(crate) fn take_abandoned_waits(&self) -> bool {
+        self.has_abandoned_waits.swap(false, Ordering::SeqCst)
     }
 
     /// Returns when something was released in any of them. Cancel-safe; for one waiter.

@@ -3,6 +3,7 @@
 mod compact;
 mod directory;
 mod entry;
+mod pulse;
 mod retired;
 mod watch;
 

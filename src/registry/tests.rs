@@ -244,6 +244,7 @@ async fn a_slow_watcher_of_names_sees_the_successor_of_a_dead_holder() {
             ack: false,
             more: false,
             changes: changes.collect(),
+            kinds: Default::default(),
         };
         Event::Message { from: session(from), message }
     };

@@ -20,6 +20,7 @@ mod env;
 mod import;
 mod knowledge;
 mod local;
+mod names_view;
 mod own_claims;
 mod phases;
 mod publish;

@@ -1,14 +1,17 @@
 //! Keeps the `NameIndex` in step with the tables, and resolves conflicts between the holders of one name (Rule 27).
-//! The earliest registration wins, unless a resolver overrules it. A loser asks the winner to confirm before releasing.
+//! `Order` gives the winner. Among plain registrations, a resolver can overrule it. A loser asks the winner to confirm
+//! before releasing, unless it was replaced. For a lock's holder, see `locks.rs`.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
 use super::io::{Action, Change, ChangeCause};
 use super::message::{Message, take_batch};
-use super::record::{Holder, Reachability, Record};
+use super::record::{Holder, Kind, Order, Reachability, Record};
 use super::registrar::Registrar;
+use super::table::Release;
 use crate::ids::{Name, SessionId};
 use crate::lease::Epoch;
 use crate::time::Time;
@@ -42,34 +45,51 @@ impl Registrar {
         self.set_holders(&name, all, why);
     }
 
-    pub(super) fn record_release(
-        &mut self,
-        holder: &Arc<Holder>,
-        name: &Name,
-        (seq, epoch): (u64, Epoch),
-        why: ChangeCause,
-    ) {
+    pub(super) fn record_release(&mut self, holder: &Arc<Holder>, seq: u64, release: Release) {
+        let why = if release.was_lost { ChangeCause::Conflict } else { ChangeCause::ByHolder };
         // A table that is sent again may have a release that is older than the name's present record.
-        let old = self.record_of(holder, name).filter(|old| old.seq < seq);
+        let old = self.record_of(holder, &release.name).filter(|old| old.seq < seq);
         self.change_table(holder, |table| {
             if let Some(old) = &old {
                 table.remove(old);
             }
-            table.add_release(seq, name.clone(), epoch, why == ChangeCause::Conflict);
+            table.add_release(seq, release);
         });
         if let Some(old) = old {
             self.remove_record(&old, why);
         }
     }
 
-    /// Raises this node's epoch of a name above `epoch`, under which a rival held the name unnoticed.
+    /// Raises this node's epoch of a name above `epoch`, under which a rival held the name unnoticed. A lock's stays.
     pub(super) fn raise_epoch_above(&mut self, name: &Name, epoch: Epoch) {
-        let mine = self.record_of(&Arc::clone(&self.me), name);
+        let mine = self.record_of(&self.me, name).filter(|mine| mine.kind != Kind::Lock);
         // `learn_time` ignores absurdly high epochs, so `next_epoch` could not exceed an epoch above the clock.
         if let Some(mine) = mine.filter(|mine| mine.epoch <= epoch && epoch.0 <= self.clock()) {
             let above = self.next_epoch();
-            self.put_own(name.clone(), mine.registered_at, above, mine.meta.clone());
+            self.put_own(name.clone(), mine.kind, mine.registered_at, above, mine.meta.clone());
         }
+    }
+
+    /// Ends this node's registration if a rival has replaced it, and has released the name before this node learned of that.
+    pub(super) fn on_replaced(&mut self, name: &Name, replaced_at: u64) {
+        let is_replaced =
+            |mine: Arc<Record>| mine.kind != Kind::Lock && mine.registered_at < replaced_at;
+        if self.view.order == Order::ByKind
+            && self.record_of(&self.me, name).is_some_and(is_replaced)
+        {
+            self.release_own(name, ChangeCause::ByHolder);
+        }
+    }
+
+    /// Chooses the winner of each conflict again, after the order has changed.
+    pub(super) fn reorder_conflicts(&mut self) {
+        for name in self.rivals.keys().cloned().collect::<Vec<_>>() {
+            self.set_holders(&name, self.holders(&name), ChangeCause::ByHolder);
+        }
+    }
+
+    fn cmp_precedence(&self, a: &Record, b: &Record) -> Ordering {
+        a.precedence(self.view.order).cmp(&b.precedence(self.view.order))
     }
 
     /// Removes one record from the `NameIndex` or from the name's rivals, and notifies the watchers.
@@ -86,7 +106,7 @@ impl Registrar {
         let mut all = self.holders(name);
         all.retain(|other| !Arc::ptr_eq(other, record));
         if why == ChangeCause::Conflict {
-            let kept = all.iter().min_by(|a, b| a.cmp_precedence(b)).cloned();
+            let kept = all.iter().min_by(|a, b| self.cmp_precedence(a, b)).cloned();
             if let Some(rivals) = self.rivals.get_mut(name) {
                 (rivals.reported, rivals.interim_winner) = (kept.clone(), None);
             }
@@ -98,7 +118,7 @@ impl Registrar {
     /// Returns the winning record of a name, among the holders that are not gone.
     pub(super) fn winner(&self, name: &Name) -> Option<Arc<Record>> {
         let listed = self.index.get_even_if_gone(name)?;
-        let first = || self.holders(name).into_iter().min_by(|a, b| a.cmp_precedence(b));
+        let first = || self.holders(name).into_iter().min_by(|a, b| self.cmp_precedence(a, b));
         if listed.holder.is_gone() { first() } else { Some(listed) }
     }
 
@@ -109,12 +129,13 @@ impl Registrar {
         all.filter(|record| !record.holder.is_gone()).collect()
     }
 
-    /// Stores the holders of a name, and indexes the winner. While there are several, watchers learn only of losses.
+    /// Stores the holders of a name, and indexes the winner. While several plain ones are left, watchers learn only of
+    /// losses.
     fn set_holders(&mut self, name: &Name, mut all: Vec<Arc<Record>>, why: ChangeCause) {
-        all.sort_by(|a, b| a.cmp_precedence(b));
+        all.sort_by(|a, b| self.cmp_precedence(a, b));
         let mine = all.iter().find(|record| Arc::ptr_eq(&record.holder, &self.me)).cloned();
         let before = self.rivals.remove(name);
-        let (reported, interim_winner) = match before {
+        let (mut reported, mut interim_winner) = match before {
             Some(Rivals { reported, interim_winner, .. }) => (reported, interim_winner),
             None => (self.index.get_even_if_gone(name), None),
         };
@@ -140,9 +161,15 @@ impl Registrar {
                 };
                 self.contested.entry(name.clone()).or_insert_with(conflict);
             }
-            let other =
-                first.filter(|first| reported.as_ref().is_none_or(|t| !Arc::ptr_eq(t, first)));
-            let interim_winner = other.or(interim_winner);
+            match first.filter(|first| reported.as_ref().is_none_or(|t| !Arc::ptr_eq(t, first))) {
+                // No resolver overrules this winner, and the loser may be unreachable for long.
+                Some(winner) if winner.ranked_as(self.view.order) != Kind::Plain => {
+                    let before = reported.replace(Arc::clone(&winner));
+                    self.notify(before, Some(winner), ChangeCause::ByHolder);
+                    interim_winner = None;
+                }
+                other => interim_winner = other.or(interim_winner),
+            }
             self.rivals.insert(name.clone(), Rivals { losers, reported, interim_winner });
             return;
         }
@@ -166,6 +193,9 @@ impl Registrar {
         after: Option<Arc<Record>>,
         cause: ChangeCause,
     ) {
+        if let Some(record) = after.as_ref().or(before.as_ref()) {
+            self.waiters.wake(&record.name);
+        }
         self.emit(Action::Notify(Change { before, after, cause }));
     }
 
@@ -223,6 +253,10 @@ impl Registrar {
                 }
                 continue;
             }
+            if winning.ranked_as(self.view.order) == Kind::Replacing {
+                lost.push((name.clone(), ChangeCause::ByHolder));
+                continue;
+            }
             if self.now < conflict.ask_at {
                 continue;
             }
@@ -240,15 +274,14 @@ impl Registrar {
             if self.now.since(conflict.waiting_since) >= timeout
                 && (has_links || !conflict.may_have_won)
             {
-                lost.push(name.clone());
+                lost.push((name.clone(), ChangeCause::Conflict));
             }
         }
         for record in kept {
-            let epoch = self.next_epoch();
-            self.put_own(record.name.clone(), record.registered_at, epoch, record.meta.clone());
+            self.raise_epoch_above(&record.name, record.epoch);
         }
-        for name in lost {
-            self.release_own(&name, ChangeCause::Conflict);
+        for (name, why) in lost {
+            self.release_own(&name, why);
         }
         for (winner, names) in concede {
             let mut names = names.into_iter().peekable();
@@ -269,7 +302,8 @@ impl Registrar {
             else {
                 continue;
             };
-            let Some(Resolver(keeps)) = &self.resolver else {
+            let is_plain = mine.ranked_as(self.view.order) == Kind::Plain;
+            let Some(Resolver(keeps)) = self.resolver.as_ref().filter(|_| is_plain) else {
                 kept.push(name);
                 continue;
             };

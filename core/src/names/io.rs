@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::message::Message;
 use super::record::{Meta, Record};
+use super::view::ClusterView;
 use crate::ids::{Name, SessionId};
 use crate::io::Gone;
 
@@ -35,6 +36,8 @@ pub enum Refusal {
     Unreachable(SessionId),
     /// The local session has reached its limit of names.
     Full,
+    /// Peers are alive, but too few of them have answered.
+    Unanswered,
 }
 
 #[derive(Debug)]
@@ -43,6 +46,26 @@ pub enum Event {
         call: u64,
         names: Vec<(Name, Meta)>,
         consent: Consent,
+    },
+    /// Takes these names from their present holders, without asking.
+    Replace {
+        call: u64,
+        names: Vec<(Name, Meta)>,
+    },
+    /// A caller waits for a lock, until `Action::Registered`. The ids of these calls must ascend.
+    Lock {
+        call: u64,
+        name: Name,
+    },
+    /// The caller of an `Event::Lock` has stopped waiting.
+    StopWaiting {
+        call: u64,
+        name: Name,
+    },
+    /// A caller waits until a peer has said whether another session has acquired a lock. A lost lock is released first.
+    Confirm {
+        call: u64,
+        name: Name,
     },
     /// Replaces a name's metadata, unless the name was released or registered again since `registered_at`.
     UpdateMeta {
@@ -59,10 +82,15 @@ pub enum Event {
         call: u64,
         peers: usize,
     },
+    /// Like `Event::AwaitPeers`, for all linked peers that are not silent.
+    AwaitLinkedPeers {
+        call: u64,
+    },
     /// A caller waits until this node has received the whole table of every reachable peer.
     AwaitAllNames {
         call: u64,
     },
+    View(Arc<ClusterView>),
     /// A peer has joined the scope.
     PeerUp(SessionId),
     Linked(SessionId),
@@ -82,19 +110,25 @@ pub enum Action {
         to: Vec<SessionId>,
         message: Box<Message>,
     },
-    /// Answers `Event::Register`: this node holds all names of the call, except the refused ones.
+    /// Answers a call that registers: this node holds all names of the call, except the refused ones.
     Registered {
         call: u64,
         registered_at: u64,
         refused: Vec<(Name, Refusal)>,
     },
-    /// Ends the wait of an `Event::AwaitPeers` or an `Event::AwaitAllNames`.
+    /// Ends the wait of an `Event::Confirm`, or of one of the events that await something.
     WaitEnded {
         call: u64,
     },
     Notify(Change),
     /// This node has released or lost a name. If other sessions hold the name too, watchers may see no change.
     Released(Name),
+    /// The session `by` has acquired a lock while this node held it, at about the wall time `at`, in microseconds.
+    LockTaken {
+        lock: Arc<Record>,
+        by: SessionId,
+        at: u64,
+    },
     /// A peer holds more names than this node's limit for one session, so this many were ignored.
     OverLimit {
         of: SessionId,

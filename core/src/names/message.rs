@@ -7,7 +7,7 @@ use std::iter::Peekable;
 
 use serde::{Deserialize, Serialize};
 
-use super::record::{Meta, Record};
+use super::record::{Kind, Meta, Record};
 use crate::ids::{Name, SessionId};
 use crate::later::grows;
 use crate::limits;
@@ -65,8 +65,10 @@ pub enum Message {
         more: bool,
         #[serde(deserialize_with = "limits::list::<_, _, { MAX_NAMES }>")]
         changes: Vec<Change>,
+        #[serde(default, skip_serializing_if = "Kinds::is_empty")]
+        kinds: Kinds,
     },
-    /// Asks whether the sender may register these names (Rule 13).
+    /// Asks whether the sender may register these names (Rule 13). Without names, it asks for `Message::Successors`.
     #[serde(rename = "q")]
     Ask {
         /// The request's id, which the answer repeats.
@@ -116,6 +118,52 @@ pub enum Message {
         #[serde(deserialize_with = "limits::list::<_, _, { MAX_NAMES }>")]
         names: Vec<Name>,
     },
+    /// Announces the sender's waiters. Only peers with `Feature::LockQueues` are sent it.
+    #[serde(rename = "l")]
+    Waiting {
+        /// Each lock, the arrival time of its longest waiter, and the number of waiters, which is 0 if none is left.
+        #[serde(deserialize_with = "limits::rows::<_, _, { MAX_NAMES }>")]
+        locks: Vec<(Name, u64, u32)>,
+    },
+    /// Lists locks whose holders were declared dead. Only peers with `Feature::LockQueues` are sent it.
+    #[serde(rename = "s")]
+    Successors {
+        /// Each lock, with the highest epoch under which it is known to have been held, and that holder.
+        #[serde(deserialize_with = "limits::rows::<_, _, { MAX_NAMES }>")]
+        locks: Vec<(Name, u64, SessionId)>,
+    },
+}
+
+/// The ascending sequence numbers of a delta's entries that are not `Kind::Plain`. The first release cannot read a
+/// longer [`Change`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Kinds {
+    #[serde(rename = "l", deserialize_with = "limits::list::<_, _, { MAX_NAMES }>")]
+    locks: Vec<u64>,
+    #[serde(rename = "r", deserialize_with = "limits::list::<_, _, { MAX_NAMES }>")]
+    replacing: Vec<u64>,
+}
+
+impl Kinds {
+    const fn is_empty(&self) -> bool {
+        self.locks.is_empty() && self.replacing.is_empty()
+    }
+
+    pub(super) fn push(&mut self, seq: u64, kind: Kind) {
+        match kind {
+            Kind::Plain => {}
+            Kind::Lock => self.locks.push(seq),
+            Kind::Replacing => self.replacing.push(seq),
+        }
+    }
+
+    pub(super) fn of(&self, seq: u64) -> Kind {
+        match (self.locks.binary_search(&seq), self.replacing.binary_search(&seq)) {
+            (Ok(_), _) => Kind::Lock,
+            (_, Ok(_)) => Kind::Replacing,
+            _ => Kind::Plain,
+        }
+    }
 }
 
 /// One entry of a table: its sequence number, the name and the record. The last field is `None` for a registration. For
@@ -135,7 +183,7 @@ grows!(Change);
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct WireRecord(
-    /// The registration time.
+    /// The registration time. In a release it is 0, unless the registration was `Kind::Replacing`.
     #[serde(deserialize_with = "limits::count")]
     pub u64,
     /// The epoch, for fencing.

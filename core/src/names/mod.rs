@@ -6,11 +6,13 @@
 //!
 //! A name is *requested* while the peers are asked for it (`requests.rs`, Rule 13; `Consent::Local` skips this), and
 //! then *held*. If several sessions hold it, the name is *contested* until only the *winner* is left (`conflicts.rs`).
-//! `registrar/push.rs` sends the tables, and `index.rs` serves lookups. Start at `Registrar::handle`, then `turn`.
+//! `registrar/push.rs` sends the tables, `registrar/copies.rs` reads them, and `index.rs` serves lookups. A lock is a
+//! name with a queue (`waiters.rs`) and a fixed epoch (`locks.rs`). Start at `Registrar::handle`, then `turn`.
 
 mod conflicts;
 mod index;
 mod io;
+mod locks;
 mod message;
 mod record;
 mod registrar;
@@ -18,6 +20,8 @@ mod requests;
 mod table;
 #[cfg(test)]
 mod tests;
+mod view;
+mod waiters;
 
 use serde::{Deserialize, Serialize};
 
@@ -46,6 +50,10 @@ pub use conflicts::Resolver;
 pub use index::{MEMBER_SEPARATOR, NameIndex};
 pub use io::{Action, Change, ChangeCause, Consent, Event, Refusal, RegistrarTiming};
 pub use message::WireRecord;
-pub use message::{Change as Written, MAX_NAMES, Message};
-pub use record::{Meta, Reachability, Record};
+pub use message::{Change as Written, Kinds, MAX_NAMES, Message};
+pub(crate) use record::Order;
+pub use record::{Kind, Meta, Reachability, Record};
 pub use registrar::{MAX_TURN_INTERVAL, Registrar};
+pub use view::ClusterView;
+pub(crate) use view::{LockConsent, PeerView};
+pub use waiters::Waiters;

@@ -1,6 +1,5 @@
 //! The record of one registered name, and the state of the session that holds it.
 
-use std::cmp::Ordering;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering as Memory};
 
@@ -89,11 +88,32 @@ pub struct Record {
     pub holder: Arc<Holder>,
     /// The registration time in microseconds, on a hybrid logical clock (see `Registrar::wall_offset`).
     pub registered_at: u64,
-    /// The fencing epoch. It exceeds those of all known earlier holders, and is raised if another holder is found.
+    /// The fencing epoch. It exceeds those of all known earlier holders. Except for a lock, it is raised if another
+    /// holder is found.
     pub epoch: Epoch,
     /// The record's sequence number in the holder's table.
     pub seq: u64,
     pub meta: Meta,
+    pub kind: Kind,
+}
+
+/// How a name was registered. The records of releases before 0.5.0 are all `Plain`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Plain,
+    Lock,
+    /// The registration takes the name from its present holder.
+    Replacing,
+}
+
+/// Which of several holders keeps a name. All nodes must use the same order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Order {
+    /// The latest lock or replacing registration, and without one the earliest plain one.
+    #[default]
+    ByKind,
+    /// The earliest registration of any kind, while some peer lacks `Feature::HolderKinds`.
+    Earliest,
 }
 
 /// The encoded metadata of a registration. Only 16 bytes are stored inline, because most names have none.
@@ -130,12 +150,20 @@ impl<'de> Deserialize<'de> for Meta {
 }
 
 impl Record {
-    /// Orders two registrations of a name, the winner first: the earlier one, or in a tie the older session's.
-    pub fn cmp_precedence(&self, other: &Self) -> Ordering {
-        self.precedence().cmp(&other.precedence())
+    /// The key that sorts the holders of a name, the winner first. In a tie, the older session wins.
+    pub(super) fn precedence(&self, order: Order) -> (bool, u64, &SessionId) {
+        let (is_plain, rank) = match self.ranked_as(order) {
+            Kind::Plain => (true, self.registered_at),
+            Kind::Lock => (false, u64::MAX - self.epoch.0),
+            Kind::Replacing => (false, u64::MAX - self.registered_at),
+        };
+        (is_plain, rank, &self.holder.session)
     }
 
-    pub(super) fn precedence(&self) -> (u64, &SessionId) {
-        (self.registered_at, &self.holder.session)
+    pub(super) const fn ranked_as(&self, order: Order) -> Kind {
+        match order {
+            Order::ByKind => self.kind,
+            Order::Earliest => Kind::Plain,
+        }
     }
 }

@@ -1,5 +1,6 @@
-//! The state machine for the names of one scope (Rule 27): its state, its entry points, and its copies of tables.
+//! The state machine for the names of one scope (Rule 27): its state and its entry points.
 
+mod copies;
 mod push;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -9,10 +10,13 @@ use std::time::Duration;
 use super::conflicts::{OwnConflict, Resolver, Rivals};
 use super::index::NameIndex;
 use super::io::{Action, ChangeCause, Event, RegistrarTiming};
-use super::message::{Change as Written, Message, WireRecord};
-use super::record::{Holder, Meta, Reachability, Record};
+use super::locks::Locks;
+use super::message::Message;
+use super::record::{Holder, Kind, Meta, Reachability, Record};
 use super::requests::Requests;
-use super::table::{Table, TableDelta};
+use super::table::{Release, Table, TableDelta};
+use super::view::ClusterView;
+use super::waiters::WaitQueues;
 use crate::ids::{Name, SessionId};
 use crate::io::Gone;
 use crate::lease::Epoch;
@@ -38,7 +42,11 @@ pub(super) struct Peer {
     sent_departed_epoch: Epoch,
     /// The peer's records from before this node began to copy its table again. They are removed when that is complete.
     stale_records: Vec<Arc<Record>>,
-    is_linked: bool,
+    pub(super) is_linked: bool,
+    /// The peer has let a timeout pass, and has neither answered nor linked since.
+    pub(super) is_silent: bool,
+    /// The peer has yet to be sent `Message::Successors` over its present link.
+    lacks_successors: bool,
     /// The peer's confirmed position in this node's table. `None` until it has reported one over the present link.
     acked_upto: Option<u64>,
     /// The position up to which this node's table was sent to the peer, and the peer's `Table::start_head` for it.
@@ -60,6 +68,16 @@ struct PeerHistory {
     departed_epoch: Epoch,
 }
 
+/// The peers that a call waits for.
+#[derive(Clone, Copy, Debug)]
+enum Readers {
+    AtLeast(usize),
+    /// All linked peers. At the deadline, the remaining ones count as silent.
+    Linked {
+        deadline: Time,
+    },
+}
+
 /// Decides which session holds each name of a scope. Call `handle` for each event, then `turn`, then `poll`.
 #[derive(Debug)]
 pub struct Registrar {
@@ -76,7 +94,7 @@ pub struct Registrar {
     /// The registration time that all registrations share until the next call of `Registrar::turn`.
     turn_time: Option<u64>,
     /// The epoch for new records. It is reused until this node releases a name, or learns of a time or epoch as high.
-    cached_epoch: Option<u64>,
+    pub(super) cached_epoch: Option<u64>,
     pub(super) index: Arc<NameIndex>,
     pub(super) own_table: Table,
     pub(super) peers: BTreeMap<SessionId, Peer>,
@@ -96,8 +114,11 @@ pub struct Registrar {
     /// The user's function that decides conflicts. Without one, the earlier registration wins.
     pub resolver: Option<Resolver>,
     pub(super) requests: Requests,
-    /// The calls that wait for peers to receive this node's table: (call, position, number of peers).
-    awaiting_peers: Vec<(u64, u64, usize)>,
+    pub(super) view: Arc<ClusterView>,
+    pub(super) locks: Locks,
+    pub(super) waiters: WaitQueues,
+    /// The calls that wait for peers to receive this node's table, each with the position that they must reach.
+    awaiting_peers: Vec<(u64, u64, Readers)>,
     /// The calls that wait until this node has all peers' tables.
     awaiting_names: Vec<u64>,
     to_sweep: VecDeque<(Gone, std::vec::IntoIter<Arc<Record>>)>,
@@ -109,7 +130,7 @@ pub struct Registrar {
     last_asked_peer: Option<SessionId>,
     /// The peer that was last asked for the tables of sessions to which this node has no link.
     last_relay: Option<SessionId>,
-    actions: VecDeque<Action>,
+    pub(super) actions: VecDeque<Action>,
 }
 
 /// The caller must drive a registrar more often than this. A longer gap may count as a stall of the
@@ -149,6 +170,9 @@ impl Registrar {
             contested: BTreeMap::new(),
             resolver: None,
             requests: Requests::starting_at(clock),
+            view: Arc::default(),
+            locks: Locks::default(),
+            waiters: WaitQueues::default(),
             awaiting_peers: Vec::new(),
             awaiting_names: Vec::new(),
             to_sweep: VecDeque::new(),
@@ -172,9 +196,13 @@ impl Registrar {
         self.now = now;
         match event {
             Event::Register { call, names, consent } => self.register(call, names, consent),
+            Event::Replace { call, names } => self.replace(call, names),
+            Event::Lock { call, name } => self.wait_for_lock(call, name),
+            Event::StopWaiting { call, name } => self.stop_waiting(call, name),
+            Event::Confirm { call, name } => self.confirm(call, name),
             Event::UpdateMeta { name, registered_at, meta } => {
                 if let Some(old) = self.own_record(&name, registered_at) {
-                    self.put_own(name, old.registered_at, old.epoch, meta);
+                    self.put_own(name, old.kind, old.registered_at, old.epoch, meta);
                 }
             }
             Event::Release { names } => {
@@ -184,10 +212,11 @@ impl Registrar {
                     }
                 }
             }
-            Event::AwaitPeers { call, peers } => {
-                self.awaiting_peers.push((call, self.own_table.head, peers));
-                self.request_acks();
+            Event::AwaitPeers { call, peers } => self.await_readers(call, Readers::AtLeast(peers)),
+            Event::AwaitLinkedPeers { call } => {
+                self.await_readers(call, Readers::Linked { deadline: now + self.timing.timeout });
             }
+            Event::View(view) => self.on_view(view),
             Event::AwaitAllNames { call } => self.awaiting_names.push(call),
             Event::PeerUp(session) => drop(self.peer(&session)),
             Event::Linked(session) => self.on_linked(&session),
@@ -195,6 +224,7 @@ impl Registrar {
                 if let Some(peer) = self.peers.get_mut(&session) {
                     (peer.is_linked, peer.acked_upto) = (false, None);
                     peer.holder.mark_unreachable(Reachability::Unlinked, now);
+                    self.waiters.forget_peer(&session);
                 }
             }
             Event::PeerGone(session, why) => self.on_gone(&session, why),
@@ -213,13 +243,18 @@ impl Registrar {
         if has_stalled {
             self.restart_requests();
         }
+        self.advance_conflicts();
+        let changed_waiters = self.advance_waiters();
         self.advance_requests();
         if now.since(self.last_round_at) >= self.timing.interval {
             self.last_round_at = now;
             self.report_positions();
+            self.refresh_waiters();
         }
-        self.advance_conflicts();
-        self.push_changes();
+        // A peer that learned of the end of a wait before it learned of the new holder would ask in vain.
+        self.push_changes(!changed_waiters.is_empty());
+        self.announce_waiters(changed_waiters);
+        self.greet_peers();
         self.relay_tables();
         self.end_waits();
         // Later registrations must get a later time than those of this turn.
@@ -232,10 +267,9 @@ impl Registrar {
 
     /// When pending work needs a call of `turn`, in addition to the calls after events and at regular intervals.
     pub fn next_turn_at(&self) -> Option<Time> {
-        match self.to_sweep.is_empty() {
-            false => Some(self.now),
-            true => self.is_batching.then_some(self.last_push_at + BATCH_DELAY),
-        }
+        let sweep = (!self.to_sweep.is_empty()).then_some(self.now);
+        let push = self.is_batching.then_some(self.last_push_at + BATCH_DELAY);
+        [sweep, push, self.waiters.next_turn_at(self.now)].into_iter().flatten().min()
     }
 
     pub(super) fn emit(&mut self, action: Action) {
@@ -256,6 +290,12 @@ impl Registrar {
         let present = *self.turn_time.get_or_insert(next);
         self.clock = self.clock.max(present);
         present
+    }
+
+    /// Returns a registration time that is later than every time that this node knows of, also from this turn.
+    pub(super) fn unique_time(&mut self) -> u64 {
+        self.turn_time = None;
+        self.registration_time()
     }
 
     pub(super) fn learn_time(&mut self, time: u64) {
@@ -282,7 +322,7 @@ impl Registrar {
         self.clock.max(self.own_table.head) + 1
     }
 
-    fn peer(&mut self, session: &SessionId) -> &mut Peer {
+    pub(super) fn peer(&mut self, session: &SessionId) -> &mut Peer {
         let now = self.now;
         let (all, new) = (&self.departed, PeerHistory { position: 0, departed_epoch: Epoch(0) });
         let former = || all.iter().rfind(|(gone, _)| gone == session).map_or(new, |it| it.1);
@@ -293,6 +333,8 @@ impl Registrar {
             sent_departed_epoch: Epoch(0),
             stale_records: Vec::new(),
             is_linked: false,
+            is_silent: false,
+            lacks_successors: false,
             acked_upto: None,
             send_cursor: (0, 0),
             progressed_at: now,
@@ -312,15 +354,29 @@ impl Registrar {
             (peer.is_linked, peer.acked_upto, peer.in_flight) = (true, None, 0);
         }
         peer.holder.mark_linked();
+        (peer.is_silent, peer.lacks_successors) = (false, true);
         let (have, known_epoch) = (position_message(session, peer), peer.history.departed_epoch);
         peer.sent_departed_epoch = departed_epoch;
         if known_epoch < departed_epoch {
             self.send(session, Message::DepartedEpoch { epoch: departed_epoch.0 });
         }
         self.send(session, have);
+        self.requests.on_linked(session, self.now);
     }
 
-    fn on_gone(&mut self, session: &SessionId, why: Gone) {
+    /// Sends `Message::Successors` over each new link, once the peer's record shows that the peer reads it.
+    fn greet_peers(&mut self) {
+        let is_due = |(session, peer): &(&SessionId, &Peer)| {
+            peer.lacks_successors && self.has_lock_queues(session)
+        };
+        let due: Vec<_> = self.peers.iter().filter(is_due).map(|(it, _)| it.clone()).collect();
+        for session in due {
+            self.peer(&session).lacks_successors = false;
+            self.send_successors(&session);
+        }
+    }
+
+    pub(super) fn on_gone(&mut self, session: &SessionId, why: Gone) {
         let Some(mut peer) = self.peers.remove(session) else {
             return;
         };
@@ -332,6 +388,10 @@ impl Registrar {
             self.departed.pop_front();
         }
         peer.stale_records.extend(peer.table.take_records().into_values());
+        if why != Gone::Left {
+            self.locks.on_holder_dead(peer.stale_records.iter().map(Arc::as_ref));
+        }
+        self.waiters.forget_peer(session);
         self.to_sweep.push_back((why, peer.stale_records.into_iter()));
         self.requests.on_gone(session);
     }
@@ -386,24 +446,19 @@ impl Registrar {
                 ack,
                 more,
                 changes,
+                kinds,
             } => {
-                self.note_pruned_releases(&of, pruned_upto, Epoch(pruned_epoch));
-                self.apply_delta(
-                    &of,
-                    (after, upto, start_head, Epoch(pruned_epoch)),
-                    more,
+                let pruned_epoch = Epoch(pruned_epoch);
+                let delta = TableDelta {
+                    after,
+                    upto,
+                    start_head,
+                    pruned_upto,
+                    pruned_epoch,
                     changes,
-                );
-                let Some(peer) = self.peers.get(&of) else {
-                    return;
+                    kinds,
                 };
-                if !more && of == *from && peer.table.head >= upto {
-                    peer.holder.mark_up_to_date();
-                }
-                if ack || (more && of != *from) || peer.table.head < after {
-                    let have = position_message(&of, peer);
-                    self.send(from, have);
-                }
+                self.on_delta(from, &of, delta, (ack, more));
             }
             Message::Ask { id: ask, registered_at, names } => {
                 self.on_ask(from, ask, registered_at, &names);
@@ -415,6 +470,8 @@ impl Registrar {
             Message::Withdraw { names } => self.requests.on_withdraw(from, &names),
             Message::Concede { names } => self.on_concede(from, names),
             Message::Kept { names } => self.on_kept(from, &names),
+            Message::Waiting { locks } => self.on_waiting(from, locks),
+            Message::Successors { locks } => self.on_successors(locks),
             Message::DepartedEpoch { epoch } => {
                 self.epoch_to_exceed = self.epoch_to_exceed.max(Epoch(epoch));
             }
@@ -445,15 +502,6 @@ impl Registrar {
         (peer.acked_upto, peer.wants_reply) = (Some(upto), wants_reply);
     }
 
-    /// Plans to raise this node's epochs if it has missed releases that a peer has pruned. The peer may have held any
-    /// of this node's names, under an epoch up to `epoch`.
-    fn note_pruned_releases(&mut self, of: &SessionId, pruned_upto: u64, epoch: Epoch) {
-        let seen = self.peers.get(of).map(|peer| peer.history.position.max(peer.table.head));
-        if seen.is_some_and(|seen| pruned_upto > seen) {
-            self.epoch_to_exceed = self.epoch_to_exceed.max(epoch);
-        }
-    }
-
     /// Raises this node's epochs above `epoch_to_exceed`. This may republish every name, so it runs once per turn.
     fn raise_all_epochs(&mut self) {
         let epoch = std::mem::replace(&mut self.epoch_to_exceed, Epoch(0));
@@ -467,105 +515,33 @@ impl Registrar {
         }
     }
 
-    fn relay_tables(&mut self) {
-        for ((from, of), (upto, start_head)) in std::mem::take(&mut self.relay_requests) {
-            let Some(peer) = self.peers.get(&of) else {
-                continue;
-            };
-            // Relay a partial copy as partial. Never relay a copy that is older than the one that the reader began
-            // with, because it still has names that were released since.
-            let whole = peer.table.head.max(peer.table.start_head);
-            if peer.table.head > upto && whole >= start_head {
-                let next = peer.table.delta_after(upto, start_head);
-                self.send(&from, delta_message(&of, next, whole, false));
-            }
-        }
-    }
-
-    /// Applies a delta to this node's copy of a peer's table, unless the copy lacks earlier entries.
-    fn apply_delta(
+    pub(super) fn put_own(
         &mut self,
-        of: &SessionId,
-        (after, upto, start_head, pruned_epoch): (u64, u64, u64, Epoch),
-        more: bool,
-        changes: Vec<Written>,
+        name: Name,
+        kind: Kind,
+        registered_at: u64,
+        epoch: Epoch,
+        meta: Meta,
     ) {
-        let Some(peer) = self.peers.get_mut(of).filter(|peer| after <= peer.table.head) else {
-            return;
-        };
-        let mut stale = std::mem::take(&mut peer.stale_records);
-        if after == 0 {
-            stale.extend(peer.table.take_records().into_values());
-            peer.table.start_copy(start_head, pruned_epoch);
-            // Keep only the old records that lookups still use, so that repeated full copies do not pile up.
-            let is_in_use = |old: &Arc<Record>| {
-                let now = self.record_of(&old.holder, &old.name);
-                now.is_some_and(|now| Arc::ptr_eq(&now, old))
-            };
-            stale.retain(|old| is_in_use(old));
-        }
-        let Some(peer) = self.peers.get_mut(of) else {
-            return;
-        };
-        peer.stale_records = stale;
-        let (holder, mut head) = (Arc::clone(&peer.holder), peer.table.head);
-        let mut left_out = 0;
-        for Written(seq, name, WireRecord(registered_at, epoch, meta), dropped) in changes {
-            if seq <= head {
-                continue;
-            }
-            head = seq;
-            self.learn_time(registered_at.max(epoch));
-            let epoch = Epoch(epoch);
-            match dropped {
-                None if !self.has_capacity(&holder, &name) => left_out += 1,
-                None => {
-                    let holder = Arc::clone(&holder);
-                    self.put_record(
-                        Arc::new(Record { name, holder, registered_at, epoch, seq, meta }),
-                        ChangeCause::ByHolder,
-                    );
-                }
-                Some(lost) => {
-                    let why = if lost { ChangeCause::Conflict } else { ChangeCause::ByHolder };
-                    self.record_release(&holder, &name, (seq, epoch), why);
-                    self.raise_epoch_above(&name, epoch);
-                }
-            }
-        }
-        if left_out > 0 {
-            self.emit(Action::OverLimit { of: of.clone(), ignored: left_out });
-        }
-        let Some(peer) = self.peers.get_mut(of) else {
-            return;
-        };
-        peer.table.head = peer.table.head.max(upto);
-        if !more {
-            for record in std::mem::take(&mut peer.stale_records) {
-                self.remove_record(&record, ChangeCause::ByHolder);
-            }
-        }
-    }
-
-    /// Whether this node may store a peer's record of `name`, given the limit of names per session.
-    fn has_capacity(&self, holder: &Arc<Holder>, name: &Name) -> bool {
-        let peer = self.peers.get(&holder.session);
-        peer.is_some_and(|peer| peer.table.len() < self.max_names)
-            || self.record_of(holder, name).is_some()
-            // The limit must not hide a conflict over one of this node's own names.
-            || self.record_of(&self.me, name).is_some()
-    }
-
-    pub(super) fn put_own(&mut self, name: Name, registered_at: u64, epoch: Epoch, meta: Meta) {
+        self.locks.note_holder(&name, epoch, &self.me.session);
         let (holder, seq) = (Arc::clone(&self.me), self.own_table.head + 1);
-        let record = Record { name, holder, registered_at, epoch, seq, meta };
+        let record = Record { name, holder, registered_at, epoch, seq, meta, kind };
         self.put_record(Arc::new(record), ChangeCause::ByHolder);
     }
 
     pub(super) fn release_own(&mut self, name: &Name, why: ChangeCause) {
         let (holder, seq) = (Arc::clone(&self.me), self.own_table.head + 1);
-        let epoch = self.record_of(&holder, name).map_or(Epoch(0), |record| record.epoch);
-        self.record_release(&holder, name, (seq, epoch), why);
+        let mine = self.record_of(&holder, name);
+        let epoch = mine.as_ref().map_or(Epoch(0), |mine| mine.epoch);
+        let replacing = mine.filter(|mine| mine.kind == Kind::Replacing);
+        let replaced_at = replacing.map_or(0, |mine| mine.registered_at);
+        let was_lost = why == ChangeCause::Conflict;
+        self.record_release(
+            &holder,
+            seq,
+            Release { name: name.clone(), epoch, replaced_at, was_lost },
+        );
+        self.locks.on_released(name);
         // The name's next holder needs a higher epoch, even if that is this node.
         self.cached_epoch = None;
         self.contested.remove(name);
@@ -574,6 +550,10 @@ impl Registrar {
 
     fn own_record(&self, name: &Name, registered_at: u64) -> Option<Arc<Record>> {
         self.record_of(&self.me, name).filter(|record| record.registered_at == registered_at)
+    }
+
+    pub fn has_peers(&self) -> bool {
+        !self.peers.is_empty()
     }
 
     pub fn has_peer(&self, session: &SessionId) -> bool {
@@ -615,6 +595,9 @@ impl Registrar {
             contested,
             resolver: _,
             requests,
+            view: _,
+            locks,
+            waiters,
             awaiting_peers,
             awaiting_names,
             to_sweep,
@@ -642,7 +625,7 @@ impl Registrar {
             ("actions", actions.len()),
             ("wanted of others", relay_requests.len()),
         ];
-        sizes.extend(requests.sizes());
+        sizes.extend(requests.sizes().into_iter().chain(locks.sizes()).chain(waiters.sizes()));
         sizes
     }
 
@@ -667,9 +650,21 @@ fn delta_message(of: &SessionId, next: TableDelta, head: u64, ack: bool) -> Mess
         pruned_upto,
         pruned_epoch: Epoch(pruned_epoch),
         changes,
+        kinds,
     } = next;
     let (of, more) = (of.clone(), upto < head);
-    Message::Delta { of, after, upto, start_head, pruned_upto, pruned_epoch, ack, more, changes }
+    Message::Delta {
+        of,
+        after,
+        upto,
+        start_head,
+        pruned_upto,
+        pruned_epoch,
+        ack,
+        more,
+        changes,
+        kinds,
+    }
 }
 
 fn position_message(of: &SessionId, Peer { table, holder, .. }: &Peer) -> Message {

@@ -1,11 +1,11 @@
 //! Asks the peers before this node registers a name (Rule 13). One request goes to all peers at once, and lists many
-//! names. Of concurrent requests for a name, the earliest wins.
+//! names. Of concurrent requests for a name, the earliest wins. `view.rs` says which answers a request needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::io::{Action, Consent, Refusal};
 use super::message::{Message, take_batch};
-use super::record::{Meta, Reachability};
+use super::record::{Kind, Meta, Reachability};
 use super::registrar::Registrar;
 use crate::ids::{Name, SessionId};
 use crate::time::Time;
@@ -26,7 +26,8 @@ pub(super) struct Requests {
 
 #[derive(Debug)]
 struct RequestedName {
-    call: u64,
+    /// The call of an `Event::Register`. A lock has none, because it goes to the longest waiter.
+    call: Option<u64>,
     name: Name,
     meta: Meta,
     /// A peer that has answered that it holds the name itself, or that asked for it first.
@@ -35,15 +36,32 @@ struct RequestedName {
     reported_holder: Option<SessionId>,
 }
 
+impl RequestedName {
+    const fn new(call: Option<u64>, name: Name, meta: Meta) -> Self {
+        Self { call, name, meta, refused_by: None, reported_holder: None }
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Purpose {
+    Names,
+    Locks,
+    /// The request has no names. It serves the `Event::Confirm` with this call, for this lock.
+    Successors(u64, Name),
+}
+
 #[derive(Debug)]
 struct Request {
+    purpose: Purpose,
     registered_at: u64,
     names: Vec<RequestedName>,
     unanswered: BTreeSet<SessionId>,
     answered: BTreeSet<SessionId>,
     deadline: Time,
-    /// When to repeat the request to the peers that have not answered.
+    /// When to repeat the request.
     resend_at: Time,
+    /// The deadline was extended for a slow peer. The request is then repeated to all peers, to renew the reservations.
+    is_extended: bool,
     /// How often the request was restarted because this node had stalled.
     restarts: u8,
 }
@@ -77,17 +95,11 @@ impl Registrar {
                 result.refused.push((name, refusal));
             } else if consent == Consent::Local || self.peers.is_empty() {
                 let epoch = self.next_epoch();
-                self.put_own(name, registered_at, epoch, meta);
+                self.put_own(name, Kind::Plain, registered_at, epoch, meta);
             } else {
                 let index = (None, self.requests.unsent.len());
                 self.requests.by_name.insert(name.clone(), index);
-                self.requests.unsent.push(RequestedName {
-                    call,
-                    name,
-                    meta,
-                    refused_by: None,
-                    reported_holder: None,
-                });
+                self.requests.unsent.push(RequestedName::new(Some(call), name, meta));
                 result.undecided += 1;
             }
         }
@@ -98,11 +110,47 @@ impl Registrar {
         self.requests.calls.insert(call, result);
     }
 
-    fn local_refusal(&self, name: &Name) -> Option<Refusal> {
+    /// Handles `Event::Replace`. The order of holders does the rest, so no peer is asked.
+    pub(super) fn replace(&mut self, call: u64, names: Vec<(Name, Meta)>) {
+        let (registered_at, mut refused) = (self.unique_time(), Vec::new());
+        self.cached_epoch = None;
+        for (name, meta) in names {
+            if self.record_of(&self.me, &name).is_some() {
+                self.locks.on_released(&name);
+                self.emit(Action::Released(name.clone()));
+            } else if self.is_full() {
+                refused.push((name, Refusal::Full));
+                continue;
+            }
+            let epoch = self.next_epoch();
+            self.put_own(name, Kind::Replacing, registered_at, epoch, meta);
+        }
+        self.emit(Action::Registered { call, registered_at, refused });
+    }
+
+    pub(super) fn ask_for_locks(&mut self, names: Vec<Name>) {
+        let requested = |name| RequestedName::new(None, name, Meta::default());
+        let mut names = names.into_iter().map(requested).peekable();
+        while names.peek().is_some() {
+            let names = take_batch(&mut names, |requested| requested.name.as_str().len());
+            let registered_at = self.registration_time();
+            self.open_request(Purpose::Locks, registered_at, names, 0);
+        }
+    }
+
+    pub(super) fn ask_for_successors(&mut self, call: u64, lock: Name) {
+        self.open_request(Purpose::Successors(call, lock), 0, Vec::new(), 0);
+    }
+
+    fn is_full(&self) -> bool {
+        self.own_table.len() + self.requests.by_name.len() >= self.max_names
+    }
+
+    pub(super) fn local_refusal(&self, name: &Name) -> Option<Refusal> {
         if self.requests.by_name.contains_key(name) {
             return Some(Refusal::Taken(self.me.session.clone()));
         }
-        if self.own_table.len() + self.requests.by_name.len() >= self.max_names {
+        if self.is_full() {
             return Some(Refusal::Full);
         }
         let winner = self.winner(name)?;
@@ -119,18 +167,19 @@ impl Registrar {
         let mut unsent = std::mem::take(&mut self.requests.unsent).into_iter().peekable();
         while unsent.peek().is_some() {
             let names = take_batch(&mut unsent, |requested| requested.name.as_str().len());
-            // All calls of one turn have the same registration time.
+            // The calls of one turn differ by microseconds at most, so the first one's time stands for all.
             let registered_at =
-                names.first().and_then(|requested| self.requests.calls.get(&requested.call));
+                names.first().and_then(|requested| self.requests.calls.get(&requested.call?));
             let registered_at = registered_at.map_or(0, |call| call.registered_at);
-            self.open_request(registered_at, names, 0);
+            self.open_request(Purpose::Names, registered_at, names, 0);
         }
         let mut questions = Vec::new();
         for (ask, open) in &mut self.requests.open {
             if self.now >= open.resend_at && !open.unanswered.is_empty() {
                 open.resend_at = self.now + self.timing.interval;
                 let names = open.names.iter().map(|requested| requested.name.clone()).collect();
-                let to = open.unanswered.iter().cloned().collect();
+                let renewed = open.answered.iter().filter(|_| open.is_extended);
+                let to = open.unanswered.iter().chain(renewed).cloned().collect();
                 let message = Message::Ask { id: *ask, registered_at: open.registered_at, names };
                 questions.push((to, message));
             }
@@ -138,9 +187,9 @@ impl Registrar {
         for (to, question) in questions {
             self.send_all(to, question);
         }
-        let over = |ask: &Request| ask.unanswered.is_empty() || self.now >= ask.deadline;
-        let over: Vec<u64> =
-            self.requests.open.iter().filter(|(_, ask)| over(ask)).map(|(id, _)| *id).collect();
+        self.pass_deadlines();
+        let over = self.requests.open.iter().filter(|(_, ask)| self.is_over(ask));
+        let over: Vec<u64> = over.map(|(id, _)| *id).collect();
         for id in over {
             if let Some(ask) = self.requests.open.remove(&id) {
                 self.finish_request(ask);
@@ -153,12 +202,46 @@ impl Registrar {
         }
     }
 
+    /// Marks the peers that have let a deadline pass as silent. The deadline is extended for a peer that is only slow.
+    fn pass_deadlines(&mut self) {
+        let mut open = std::mem::take(&mut self.requests.open);
+        for request in open.values_mut().filter(|request| self.now >= request.deadline) {
+            for session in &request.unanswered {
+                if let Some(peer) = self.peers.get_mut(session) {
+                    peer.is_silent = true;
+                }
+            }
+            if request.unanswered.iter().any(|peer| self.is_responsive(peer)) {
+                (request.deadline, request.is_extended) = (self.now + self.timing.interval, true);
+            }
+        }
+        self.requests.open = open;
+    }
+
+    fn is_over(&self, request: &Request) -> bool {
+        let is_refused = |requested: &RequestedName| requested.refused_by.is_some();
+        request.unanswered.is_empty()
+            || self.now >= request.deadline
+            || (!request.names.is_empty() && request.names.iter().all(is_refused))
+            || (!request.unanswered.iter().any(|peer| self.is_awaited(peer))
+                && self.has_enough_answers(request))
+    }
+
+    fn has_enough_answers(&self, request: &Request) -> bool {
+        match request.purpose {
+            Purpose::Names => self.may_register(&request.answered),
+            Purpose::Locks => self.may_lock(&request.answered),
+            Purpose::Successors(..) => !request.answered.is_empty() || self.peers.is_empty(),
+        }
+    }
+
     /// Restarts the open requests after this process has stalled: answers may be unread, and a peer that agreed may
     /// since have reserved the name for another session.
     pub(super) fn restart_requests(&mut self) {
         for (id, mut request) in std::mem::take(&mut self.requests.open) {
             if request.restarts < MAX_RESTARTS {
-                self.open_request(request.registered_at, request.names, request.restarts + 1);
+                let Request { purpose, registered_at, names, restarts, .. } = request;
+                self.open_request(purpose, registered_at, names, restarts + 1);
                 continue;
             }
             if request.restarts == MAX_RESTARTS {
@@ -170,7 +253,13 @@ impl Registrar {
         }
     }
 
-    fn open_request(&mut self, registered_at: u64, names: Vec<RequestedName>, restarts: u8) {
+    fn open_request(
+        &mut self,
+        purpose: Purpose,
+        registered_at: u64,
+        names: Vec<RequestedName>,
+        restarts: u8,
+    ) {
         self.requests.last_id += 1;
         let id = self.requests.last_id;
         for (index, requested) in names.iter().enumerate() {
@@ -178,35 +267,40 @@ impl Registrar {
         }
         let (unanswered, answered) = (self.peer_sessions(), BTreeSet::new());
         let (resend_at, deadline) = (self.now, self.now + self.timing.timeout);
-        let open =
-            Request { registered_at, names, unanswered, answered, deadline, resend_at, restarts };
+        let open = Request {
+            purpose,
+            registered_at,
+            names,
+            unanswered,
+            answered,
+            deadline,
+            resend_at,
+            is_extended: false,
+            restarts,
+        };
         self.requests.open.insert(id, open);
     }
 
     fn finish_request(&mut self, request: Request) {
-        let mut withdrawn = Vec::new();
-        for RequestedName { call, name, meta, refused_by: refused, reported_holder } in
-            request.names
-        {
-            self.requests.by_name.remove(&name);
-            let refused = refused.or(reported_holder.filter(|by| !request.answered.contains(by)));
-            let refused = refused.map(Refusal::Taken).or_else(|| self.local_refusal(&name));
-            if refused.is_some() {
-                withdrawn.push(name.clone());
-            } else {
-                // The answers have advanced the clock, so this epoch exceeds every epoch that the answering peers know.
-                let epoch = self.next_epoch();
-                self.put_own(name.clone(), request.registered_at, epoch, meta);
-            }
-            let Some(result) = self.requests.calls.get_mut(&call) else {
-                continue;
+        let has_enough = self.has_enough_answers(&request);
+        if let Purpose::Successors(call, lock) = request.purpose {
+            return match has_enough {
+                true => self.end_confirmation(call, &lock),
+                false => self.confirm(call, lock),
             };
-            result.undecided -= 1;
-            result.refused.extend(refused.map(|refusal| (name, refusal)));
-            if result.undecided == 0
-                && let Some(Call { registered_at, refused, .. }) = self.requests.calls.remove(&call)
-            {
-                self.emit(Action::Registered { call, registered_at, refused });
+        }
+        let mut withdrawn = Vec::new();
+        for RequestedName { call, name, meta, refused_by, reported_holder } in request.names {
+            self.requests.by_name.remove(&name);
+            let by = refused_by.or(reported_holder.filter(|by| !request.answered.contains(by)));
+            let refusal = by.map(Refusal::Taken).or_else(|| self.local_refusal(&name));
+            let refusal = refusal.or((!has_enough).then_some(Refusal::Unanswered));
+            let is_held = match call {
+                Some(call) => self.finish_name(call, name.clone(), meta, refusal),
+                None => self.finish_lock_request(name.clone(), refusal),
+            };
+            if !is_held {
+                withdrawn.push(name);
             }
         }
         if !withdrawn.is_empty() {
@@ -215,8 +309,33 @@ impl Registrar {
         }
     }
 
+    /// Registers one name of a call unless it was refused, and answers the call after its last name.
+    fn finish_name(&mut self, call: u64, name: Name, meta: Meta, refusal: Option<Refusal>) -> bool {
+        let Some(result) = self.requests.calls.get_mut(&call) else {
+            return false;
+        };
+        result.undecided -= 1;
+        let (registered_at, is_last, is_held) =
+            (result.registered_at, result.undecided == 0, refusal.is_none());
+        match refusal {
+            Some(refusal) => result.refused.push((name, refusal)),
+            None => {
+                // The answers have advanced the clock, so this epoch exceeds every epoch that the answering peers know.
+                let epoch = self.next_epoch();
+                self.put_own(name, Kind::Plain, registered_at, epoch, meta);
+            }
+        }
+        if is_last && let Some(Call { refused, .. }) = self.requests.calls.remove(&call) {
+            self.emit(Action::Registered { call, registered_at, refused });
+        }
+        is_held
+    }
+
     pub(super) fn on_ask(&mut self, from: &SessionId, id: u64, registered_at: u64, names: &[Name]) {
         self.learn_time(registered_at);
+        if names.is_empty() {
+            self.send_successors(from);
+        }
         let mut refused = Vec::new();
         for (index, name) in names.iter().enumerate() {
             let index = u32::try_from(index).unwrap_or(u32::MAX);
@@ -241,7 +360,9 @@ impl Registrar {
             return Some(winner.holder.session.clone());
         }
         let me = self.me.session.clone();
-        if let Some((mine, requested)) = self.requests.own_request(name) {
+        // A refused request blocks nobody, or a chain of them could keep the name free for ever.
+        let own = self.requests.own_request(name).filter(|(_, it)| it.refused_by.is_none());
+        if let Some((mine, requested)) = own {
             if (mine, &me) < (registered_at, from) {
                 return Some(me);
             }
@@ -274,6 +395,9 @@ impl Registrar {
     }
 
     pub(super) fn on_answer(&mut self, from: &SessionId, ask: u64, refused: Vec<(u32, SessionId)>) {
+        if let Some(peer) = self.peers.get_mut(from) {
+            peer.is_silent = false;
+        }
         let Some(ask) = self.requests.open.get_mut(&ask) else {
             return;
         };
@@ -321,10 +445,22 @@ impl Requests {
         let (ask, index) = *self.by_name.get(name)?;
         let Some(ask) = ask else {
             let requested = self.unsent.get_mut(index)?;
-            return Some((self.calls.get(&requested.call)?.registered_at, requested));
+            return Some((self.calls.get(&requested.call?)?.registered_at, requested));
         };
         let ask = self.open.get_mut(&ask)?;
         Some((ask.registered_at, ask.names.get_mut(index)?))
+    }
+
+    /// Repeats at once the requests that the peer could not receive.
+    pub(super) fn on_linked(&mut self, session: &SessionId, now: Time) {
+        for ask in self.open.values_mut().filter(|ask| ask.unanswered.contains(session)) {
+            ask.resend_at = now;
+        }
+    }
+
+    pub(super) fn retain_confirmations(&mut self, waits: impl Fn(u64) -> bool) {
+        self.open
+            .retain(|_, ask| !matches!(ask.purpose, Purpose::Successors(call, _) if !waits(call)));
     }
 
     pub(super) fn on_gone(&mut self, session: &SessionId) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::message::{Change, WireRecord, take_batch};
+use super::message::{Change, Kinds, WireRecord, take_batch};
 use super::record::{Meta, Record};
 use crate::ids::Name;
 use crate::lease::Epoch;
@@ -30,12 +30,14 @@ pub(super) struct Table {
 
 /// A name that the session has released or lost.
 #[derive(Debug)]
-struct Release {
-    name: Name,
+pub(super) struct Release {
+    pub(super) name: Name,
     /// The last epoch under which the session held the name.
-    epoch: Epoch,
+    pub(super) epoch: Epoch,
+    /// The registration time of a `Kind::Replacing`, which ends all earlier registrations. 0 for other kinds.
+    pub(super) replaced_at: u64,
     /// The session lost the name in a conflict, and did not release it voluntarily.
-    was_lost: bool,
+    pub(super) was_lost: bool,
 }
 
 /// The entries that follow a position, as many as fit into one `Message::Delta`.
@@ -49,6 +51,7 @@ pub(super) struct TableDelta {
     pub(super) pruned_upto: u64,
     pub(super) pruned_epoch: Epoch,
     pub(super) changes: Vec<Change>,
+    pub(super) kinds: Kinds,
 }
 
 impl Table {
@@ -77,9 +80,9 @@ impl Table {
     }
 
     /// Adds a release, and prunes the oldest releases beyond the limit.
-    pub(super) fn add_release(&mut self, seq: u64, name: Name, epoch: Epoch, was_lost: bool) {
+    pub(super) fn add_release(&mut self, seq: u64, release: Release) {
         self.head = self.head.max(seq);
-        self.releases.insert(seq, Release { name, epoch, was_lost });
+        self.releases.insert(seq, release);
         while self.releases.len() > MAX_RELEASES.max(self.held.len())
             && let Some((seq, dropped)) = self.releases.pop_first()
         {
@@ -110,17 +113,24 @@ impl Table {
         let held = held.map(|(seq, record)| (*seq, Entry::Held(record)));
         let dropped = self.releases.range(range);
         let dropped = dropped.map(|(seq, dropped)| (*seq, Entry::Released(dropped)));
-        let changes = merge(held, dropped).map(|(seq, entry)| match entry {
-            Entry::Held(record) => Change(seq, record.name.clone(), WireRecord::of(record), None),
-            Entry::Released(Release { name, epoch, was_lost }) => {
-                Change(seq, name.clone(), WireRecord(0, epoch.0, Meta::default()), Some(*was_lost))
+        let mut rest = merge(held, dropped).peekable();
+        let entries = take_batch(&mut rest, |(_, entry)| match entry {
+            Entry::Held(record) => record.name.as_str().len() + record.meta.as_ref().len(),
+            Entry::Released(release) => release.name.as_str().len(),
+        });
+        let last = entries.last().filter(|_| rest.peek().is_some()).map(|(seq, _)| *seq);
+        let mut kinds = Kinds::default();
+        let changes = entries.into_iter().map(|(seq, entry)| match entry {
+            Entry::Held(record) => {
+                kinds.push(seq, record.kind);
+                Change(seq, record.name.clone(), WireRecord::of(record), None)
+            }
+            Entry::Released(Release { name, epoch, replaced_at, was_lost }) => {
+                let record = WireRecord(*replaced_at, epoch.0, Meta::default());
+                Change(seq, name.clone(), record, Some(*was_lost))
             }
         });
-        let mut rest = changes.peekable();
-        let changes = take_batch(&mut rest, |Change(_, name, held, _)| {
-            name.as_str().len() + held.2.as_ref().len()
-        });
-        let last = changes.last().filter(|_| rest.peek().is_some()).map(|Change(seq, ..)| *seq);
+        let changes = changes.collect();
         let (pruned_upto, pruned_epoch) = match position < self.pruned_upto {
             true => (self.pruned_upto, self.pruned_epoch),
             false => (0, Epoch(0)),
@@ -132,6 +142,7 @@ impl Table {
             pruned_upto,
             pruned_epoch,
             changes,
+            kinds,
         }
     }
 

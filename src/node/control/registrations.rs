@@ -3,6 +3,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 
@@ -10,15 +11,17 @@ use super::Control;
 use crate::clock::Clock;
 use crate::link::Class;
 use crate::node::shared::metrics;
-use crate::node::shared::names::{Granted, Wish};
+use crate::node::shared::names::{Granted, NotGranted, Wish};
 use crate::node::wire::{self, Wire};
 use crate::post::Office;
 use crate::rate::Seldom;
 use crate::registry::Directory;
+use crate::rules::compat::Feature;
 use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::rules::io::Gone;
 use crate::rules::names::{
-    self, Action, ChangeCause, Consent, Event, Reachability, Registrar, RegistrarTiming, Scope,
+    self, Action, ChangeCause, ClusterView, Consent, Event, Reachability, Registrar,
+    RegistrarTiming, Scope,
 };
 use crate::rules::record::NodeState;
 use crate::rules::time::Time;
@@ -27,6 +30,9 @@ use crate::rules::timing::Timing;
 /// Names that are let go of in one turn: a million would hold everything up.
 const RELEASED: usize = 4_096;
 
+/// How old the registrars' view of membership may be. Building it for each turn would slow registrations down.
+const MAX_VIEW_AGE: Duration = Duration::from_millis(20);
+
 /// All of them.
 #[derive(Debug)]
 pub(crate) struct Registrations {
@@ -34,8 +40,11 @@ pub(crate) struct Registrations {
     rounds: RegistrarTiming,
     /// Names that a node may hold in each.
     limit: usize,
-    /// This node is fenced, and holds no locks.
-    barred: bool,
+    /// After a longer stall, peers may be about to declare this node dead, and to acquire its locks.
+    max_stall: Duration,
+    view: Arc<ClusterView>,
+    /// When `view` was built. `None` after a change of membership.
+    view_built_at: Option<Time>,
     /// This node leaves: it holds nothing any more, and takes part nowhere.
     closed: bool,
     /// Above all that was said in scopes that this node has left.
@@ -46,6 +55,8 @@ pub(crate) struct Registrations {
     lost: Seldom,
 }
 
+type Reply = oneshot::Sender<Result<Granted, NotGranted>>;
+
 /// One registrar, and who waits for it.
 #[derive(Debug)]
 struct Registration {
@@ -53,14 +64,15 @@ struct Registration {
     directory: Arc<Directory>,
     office: Arc<Office>,
     calls: u64,
-    registering: BTreeMap<u64, (Vec<Name>, oneshot::Sender<Option<Granted>>)>,
+    registering: BTreeMap<u64, (Vec<Name>, Reply)>,
+    locking: BTreeMap<u64, (Name, Reply)>,
     reaching: BTreeMap<u64, oneshot::Sender<()>>,
 }
 
 impl Registration {
     fn new(registrar: Registrar, directory: Arc<Directory>, office: Arc<Office>) -> Self {
-        let (registering, reaching) = Default::default();
-        Self { registrar, directory, office, calls: 0, registering, reaching }
+        let (registering, locking, reaching) = Default::default();
+        Self { registrar, directory, office, calls: 0, registering, locking, reaching }
     }
 
     /// Guards that were dropped come before whatever is asked for after that.
@@ -68,6 +80,24 @@ impl Registration {
         let names = self.directory.take_released(most);
         if !names.is_empty() {
             self.registrar.handle(now, Event::Release { names });
+        }
+    }
+
+    /// Drops the calls whose callers no longer wait.
+    fn drop_abandoned_calls(&mut self, now: Time) {
+        if self.directory.take_abandoned_waits() {
+            self.locking.retain(|call, (name, reply)| {
+                let waits = !reply.is_closed();
+                if !waits {
+                    self.registrar
+                        .handle(now, Event::StopWaiting { call: *call, name: name.clone() });
+                }
+                waits
+            });
+        }
+        if !self.reaching.is_empty() {
+            self.reaching.retain(|_, reply| !reply.is_closed());
+            self.registrar.retain_waiting(|call| self.reaching.contains_key(&call));
         }
     }
 }
@@ -98,7 +128,9 @@ impl Registrations {
             scopes,
             rounds,
             limit,
-            barred: false,
+            max_stall: timing.silence_floor / 2,
+            view: Arc::default(),
+            view_built_at: None,
             closed: false,
             ended: 0,
             left_out: Seldom::default(),
@@ -108,15 +140,9 @@ impl Registrations {
 
     /// Tells all of them.
     pub(crate) fn feed(&mut self, clock: &dyn Clock, event: impl Fn() -> Event) {
+        self.view_built_at = None;
         for scope in self.scopes.values_mut() {
             scope.registrar.handle(clock.boot(), event());
-        }
-    }
-
-    /// Whether this node may hold locks now. Those that it has are lost when it may not any more.
-    pub(crate) fn bar_locks(&mut self, barred: bool) {
-        if std::mem::replace(&mut self.barred, barred) != barred {
-            self.scopes.values().for_each(|scope| scope.directory.bar_locks(barred));
         }
     }
 
@@ -157,6 +183,7 @@ impl Control {
             let _ = reply.send(());
             return;
         }
+        self.update_cluster_view(now);
         // Only who takes part has an answer.
         let Some(scope) = self.names.scopes.get_mut(&scope) else {
             return;
@@ -167,9 +194,28 @@ impl Control {
         let event = match wish {
             // It does not know yet what the others hold.
             Wish::Register { consent: Consent::Arbitrated, reply, .. }
+            | Wish::Replace { reply, .. }
                 if self.machine.state() == NodeState::Joining =>
             {
-                return drop(reply.send(None));
+                return drop(reply.send(Err(NotGranted::Joining)));
+            }
+            Wish::Replace { names, reply } => {
+                if let Some(node) = self.machine.node_lacking(Feature::HolderKinds) {
+                    return drop(reply.send(Err(NotGranted::OlderRelease(node))));
+                }
+                let all = names.iter().map(|(name, _)| name.clone()).collect();
+                scope.registering.insert(call, (all, reply));
+                Event::Replace { call, names }
+            }
+            // The caller has stopped waiting while its command was queued.
+            Wish::Lock { reply, .. } if reply.is_closed() => return,
+            Wish::Lock { name, reply } => {
+                scope.locking.insert(call, (name.clone(), reply));
+                Event::Lock { call, name }
+            }
+            Wish::Confirm { name, reply } => {
+                scope.reaching.insert(call, reply);
+                Event::Confirm { call, name }
             }
             Wish::Register { names, consent, reply } => {
                 let all = names.iter().map(|(name, _)| name.clone()).collect();
@@ -183,7 +229,10 @@ impl Control {
             }
             Wish::Reach { peers, reply } => {
                 scope.reaching.insert(call, reply);
-                Event::AwaitPeers { call, peers }
+                match peers {
+                    Some(peers) => Event::AwaitPeers { call, peers },
+                    None => Event::AwaitLinkedPeers { call },
+                }
             }
             Wish::Know { reply } => {
                 scope.reaching.insert(call, reply);
@@ -208,7 +257,6 @@ impl Control {
             Entry::Occupied(joined) => joined.into_mut(),
             Entry::Vacant(free) => {
                 let directory = Arc::new(self.board.names.another());
-                directory.bar_locks(self.names.barred);
                 let office = self.board.offices.open(free.key(), directory.index.clone());
                 let (now, wall_ms) = (self.clock.boot(), self.clock.wall_ms());
                 let mut registrar = Registrar::new(
@@ -218,6 +266,7 @@ impl Control {
                     self.names.limit,
                     directory.index.clone(),
                 );
+                registrar.handle(now, Event::View(self.names.view.clone()));
                 for (peer, reach) in peers {
                     registrar.handle(now, Event::PeerUp(peer.clone()));
                     if reach == Reachability::Linked {
@@ -276,17 +325,26 @@ impl Control {
         }
     }
 
+    fn update_cluster_view(&mut self, now: Time) {
+        let is_recent = self.names.view_built_at.is_some_and(|at| now.since(at) < MAX_VIEW_AGE);
+        if !is_recent || self.names.view.bars_locks != self.machine.bars_locks() {
+            let view = Arc::new(self.machine.cluster_view());
+            self.names.feed(&*self.clock, || Event::View(view.clone()));
+            (self.names.view, self.names.view_built_at) = (view, Some(now));
+        }
+    }
+
     /// Decides and carries out what follows from all that was taken in.
     pub(crate) fn act_on_names(&mut self) {
         let (now, wall) = (self.clock.boot(), clock(self.clock.wall_ms()));
+        self.update_cluster_view(now);
         let mut messages = Vec::new();
         for (id, scope) in &mut self.names.scopes {
             scope.registrar.set_clock(now, wall);
             scope.take_released(now, RELEASED);
-            if !scope.reaching.is_empty() {
-                scope.reaching.retain(|_, reply| !reply.is_closed());
-                scope.registrar.retain_waiting(|call| scope.reaching.contains_key(&call));
-            }
+            scope.drop_abandoned_calls(now);
+            let has_peers = scope.registrar.has_peers();
+            scope.directory.pulse.beat(now, has_peers.then_some(self.names.max_stall));
             scope.registrar.turn(now);
             let (mut changes, mut lost) = (Vec::new(), Vec::new());
             while let Some(action) = scope.registrar.poll() {
@@ -295,14 +353,18 @@ impl Control {
                         messages.push((to, id.clone(), *message));
                     }
                     Action::Registered { call, registered_at: born, refused } => {
-                        let Some((mut names, reply)) = scope.registering.remove(&call) else {
+                        let lock =
+                            || scope.locking.remove(&call).map(|(it, reply)| (vec![it], reply));
+                        let Some((mut names, reply)) =
+                            scope.registering.remove(&call).or_else(lock)
+                        else {
                             continue;
                         };
                         let not: BTreeSet<&Name> = refused.iter().map(|(name, _)| name).collect();
                         names.retain(|name| !not.contains(name));
                         let directory = scope.directory.clone();
                         // Whoever asked may have stopped waiting.
-                        drop(reply.send(Some(Granted { directory, names, born, refused })));
+                        drop(reply.send(Ok(Granted { directory, names, born, refused })));
                     }
                     Action::WaitEnded { call } => {
                         if let Some(reply) = scope.reaching.remove(&call) {
@@ -319,6 +381,9 @@ impl Control {
                         changes.push(change);
                     }
                     Action::Released(name) => scope.directory.touch(&name),
+                    Action::LockTaken { lock, by, at: _ } => {
+                        tracing::debug!(target: "handover::node", name = %crate::error::one_line(&lock.name), %by, "another node has acquired this node's lock");
+                    }
                     Action::OverLimit { of, ignored: names } => {
                         metrics::registrations_left_out(names);
                         if let Some(unsaid) = self.names.left_out.speak(now) {

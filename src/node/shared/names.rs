@@ -15,7 +15,21 @@ pub(crate) enum Wish {
     Register {
         names: Vec<(Name, Meta)>,
         consent: Consent,
-        reply: oneshot::Sender<Option<Granted>>,
+        reply: oneshot::Sender<Result<Granted, NotGranted>>,
+    },
+    /// Take the names from their holders.
+    Replace {
+        names: Vec<(Name, Meta)>,
+        reply: oneshot::Sender<Result<Granted, NotGranted>>,
+    },
+    Lock {
+        name: Name,
+        reply: oneshot::Sender<Result<Granted, NotGranted>>,
+    },
+    /// Wait until a peer has said whether another node has acquired the lock.
+    Confirm {
+        name: Name,
+        reply: oneshot::Sender<()>,
     },
     Update {
         name: Name,
@@ -23,8 +37,9 @@ pub(crate) enum Wish {
         meta: Meta,
         reply: oneshot::Sender<()>,
     },
+    /// Wait until so many peers have this node's names; without a number, all that are linked.
     Reach {
-        peers: usize,
+        peers: Option<usize>,
         reply: oneshot::Sender<()>,
     },
     /// Wait until this node knows what the others hold.
@@ -48,6 +63,15 @@ pub(crate) enum Wish {
     Nodes {
         reply: oneshot::Sender<Vec<NodeId>>,
     },
+}
+
+/// Why a whole call was refused.
+#[derive(Debug)]
+pub(crate) enum NotGranted {
+    /// This node does not know yet which names its peers hold.
+    Joining,
+    /// This peer's release does not give way to a replacing registration.
+    OlderRelease(NodeId),
 }
 
 /// What has become of the names of one call. Whoever has stopped waiting for it, however late, holds nothing.

@@ -234,6 +234,7 @@ fn an_unreadable_item_costs_no_other_item_of_its_list() {
             ack: false,
             more: false,
             changes: held.iter().copied().map(change).collect(),
+            kinds: Default::default(),
         };
         Wire::Names(Scope::All, Some(delta))
     };
@@ -294,7 +295,8 @@ fn no_frame_is_of_a_kind_that_the_first_release_does_not_know() {
         // "e" and "m" go only to peers whose record says that they inspect; tests/releases holds that.
         // "d" and "w" go only to peers with `Feature::Deltas`.
         (words(Wire::deserialize), "c n v q a x h e m d w"),
-        (words(names::Message::deserialize), "h d q r w y p k"),
+        // "l" and "s" go only to peers with `Feature::LockQueues`.
+        (words(names::Message::deserialize), "h d q r w y p k l s"),
         // "m" goes only to peers with `Feature::Serving`.
         (words(crate::post::Letter::deserialize), "p a t r v m"),
         // All go only to peers with `Feature::Serving`.

@@ -58,6 +58,7 @@ mod interrupted_steps;
 mod large;
 mod later;
 mod ledger;
+mod locks;
 mod logging;
 mod manifests;
 mod many;

@@ -231,6 +231,7 @@ fn records_of_the_first_release_are_read_and_written_alike() {
         tells_runs: false,
         applies_deltas: false,
         serves: false,
+        orders_holders: false,
         reads_commands: false,
         dismisses: false,
         orders_restarts: false,
@@ -471,6 +472,7 @@ fn what_registrars_of_the_first_release_say_is_read_and_written_alike() {
         ack: true,
         more: false,
         changes: vec![written(None), written(Some(true))],
+        kinds: Default::default(),
     };
     check_wire(
         "names",

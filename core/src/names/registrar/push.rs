@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{BATCH_DELAY, Peer, Registrar, delta_message, position_message};
+use super::{BATCH_DELAY, Peer, Readers, Registrar, delta_message, position_message};
 use crate::ids::SessionId;
 use crate::names::io::Action;
 use crate::names::message::Message;
@@ -16,11 +16,12 @@ const PEERS_PER_ROUND: usize = 3;
 
 impl Registrar {
     /// Sends each peer the entries of this node's table that it lacks, unless too many deltas are unacknowledged.
-    pub(super) fn push_changes(&mut self) {
+    pub(super) fn push_changes(&mut self, is_urgent: bool) {
         let head = self.own_table.head;
         // Skip the delay for batching while a caller waits for peers to receive the table.
-        let is_batching =
-            self.now.since(self.last_push_at) < BATCH_DELAY && self.awaiting_peers.is_empty();
+        let is_batching = self.now.since(self.last_push_at) < BATCH_DELAY
+            && self.awaiting_peers.is_empty()
+            && !is_urgent;
         let is_delayed = |peer: &Peer| {
             is_batching
                 && !peer.wants_reply
@@ -62,9 +63,10 @@ impl Registrar {
         }
     }
 
-    /// Requests an acknowledgement from each peer that was sent the whole table and has not confirmed it.
-    pub(super) fn request_acks(&mut self) {
+    /// Begins a wait, and requests an acknowledgement from each peer that was sent the whole table and has not confirmed it.
+    pub(super) fn await_readers(&mut self, call: u64, readers: Readers) {
         let head = self.own_table.head;
+        self.awaiting_peers.push((call, head, readers));
         let open = |peer: &&mut Peer| {
             peer.is_linked
                 && peer.send_cursor.0 == head
@@ -84,10 +86,11 @@ impl Registrar {
         }
     }
 
-    /// Drops the calls of `Event::AwaitPeers` and `Event::AwaitAllNames` whose callers no longer wait.
+    /// Drops the calls that `Action::WaitEnded` would end, if their callers no longer wait.
     pub fn retain_waiting(&mut self, waits: impl Fn(u64) -> bool) {
         self.awaiting_peers.retain(|(call, ..)| waits(*call));
         self.awaiting_names.retain(|call| waits(*call));
+        self.requests.retain_confirmations(waits);
     }
 
     /// Runs one anti-entropy round: tells the next few linked peers how much of their tables this node has, and asks
@@ -126,31 +129,44 @@ impl Registrar {
     }
 
     pub(super) fn end_waits(&mut self) {
-        let peers_at = |position: u64| {
-            let far = self
-                .peers
-                .values()
-                .filter(|peer| peer.acked_upto.is_some_and(|peers_at| peers_at >= position));
-            far.count()
-        };
-        let (done, open): (Vec<_>, Vec<_>) = self
-            .awaiting_peers
-            .iter()
-            .partition(|(_, position, peers)| peers_at(*position) >= *peers);
-        self.awaiting_peers = open;
-        for (call, ..) in done {
-            self.emit(Action::WaitEnded { call });
+        for (call, position, readers) in std::mem::take(&mut self.awaiting_peers) {
+            let has_read = |peer: &Peer| peer.acked_upto.is_some_and(|upto| upto >= position);
+            let is_over = match readers {
+                Readers::AtLeast(count) => {
+                    self.peers.values().filter(|peer| has_read(peer)).count() >= count
+                }
+                Readers::Linked { deadline } => {
+                    for peer in self.peers.values_mut().filter(|peer| !has_read(peer)) {
+                        peer.is_silent |= self.now >= deadline;
+                    }
+                    let mut behind =
+                        self.peers.iter().filter(|(_, it)| it.is_linked && !has_read(it));
+                    !behind.any(|(session, _)| self.is_awaited(session))
+                }
+            };
+            match is_over {
+                true => self.emit(Action::WaitEnded { call }),
+                false => self.awaiting_peers.push((call, position, readers)),
+            }
         }
-        let (now, timeout) = (self.now, self.timing.timeout);
-        // The table of an unlinked peer is awaited only until the timeout.
-        let is_up_to_date = |peer: &Peer| {
-            let behind = peer.holder.behind_since();
-            behind.is_none_or(|since| !peer.is_linked && now.since(since) >= timeout)
-        };
-        if !self.awaiting_names.is_empty() && self.peers.values().all(is_up_to_date) {
+        if !self.awaiting_names.is_empty() && self.has_all_tables() {
             for call in std::mem::take(&mut self.awaiting_names) {
                 self.emit(Action::WaitEnded { call });
             }
         }
+    }
+
+    /// Whether this node has the table of every peer. A peer without a link is awaited until the timeout, and beyond it if
+    /// the peer is alive and no other peer has relayed its table.
+    fn has_all_tables(&self) -> bool {
+        let has_relay = self.peers.values().any(|peer| peer.holder.behind_since().is_none());
+        self.peers.iter().all(|(session, peer)| {
+            let is_relayed = has_relay && peer.table.head >= peer.table.start_head;
+            peer.holder.behind_since().is_none_or(|since| {
+                !peer.is_linked
+                    && self.now.since(since) >= self.timing.timeout
+                    && (is_relayed || !self.is_alive(session))
+            })
+        })
     }
 }

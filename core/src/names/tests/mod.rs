@@ -11,7 +11,7 @@ use rand::{Rng, SeedableRng};
 use uuid::Uuid;
 
 use super::record::Holder;
-use super::table::Table;
+use super::table::{Release, Table};
 use super::*;
 use crate::ids::{Name, NodeId, SessionId};
 use crate::io::Gone;
@@ -19,7 +19,10 @@ use crate::lease::Epoch;
 use crate::limits::{self, Copied};
 use crate::time::Time;
 
+mod locks;
 mod orders;
+mod replacing;
+mod silence;
 
 const MS: Duration = Duration::from_millis(1);
 const TIMING: RegistrarTiming =
@@ -38,6 +41,8 @@ struct World {
     calls: u64,
     /// The number of messages sent so far.
     sent: usize,
+    /// The extra delay of all messages to and from a node.
+    far: BTreeMap<SessionId, Duration>,
 }
 
 struct Node {
@@ -48,6 +53,8 @@ struct Node {
     changes: Vec<Change>,
     /// The number of peers' names that were ignored because of the limit.
     left_out: usize,
+    /// The sessions that were reported to have acquired a lock of this node.
+    taken_by: Vec<SessionId>,
 }
 
 fn name(text: impl AsRef<str>) -> Name {
@@ -64,6 +71,7 @@ impl World {
             broken_links: BTreeSet::new(),
             calls: 0,
             sent: 0,
+            far: BTreeMap::new(),
         };
         let all = (0..nodes).map(|i| world.join(i)).collect();
         world.run(50);
@@ -82,7 +90,15 @@ impl World {
         let registrar = Registrar::new(me.clone(), (self.now, clock), TIMING, LIMIT, index.clone());
         let (replies, reached, changes) = Default::default();
         let others: Vec<SessionId> = self.nodes.keys().cloned().collect();
-        let node = Node { registrar, index, replies, ended_waits: reached, changes, left_out: 0 };
+        let node = Node {
+            registrar,
+            index,
+            replies,
+            ended_waits: reached,
+            changes,
+            left_out: 0,
+            taken_by: Vec::new(),
+        };
         self.nodes.insert(me.clone(), node);
         for other in others {
             if apart == Some(&other) {
@@ -186,6 +202,52 @@ impl World {
         call
     }
 
+    fn call(&mut self, at: &SessionId, event: impl FnOnce(u64) -> Event) -> u64 {
+        self.calls += 1;
+        self.handle(at, event(self.calls));
+        self.calls
+    }
+
+    fn lock(&mut self, at: &SessionId, text: &str) -> u64 {
+        self.call(at, |call| Event::Lock { call, name: name(text) })
+    }
+
+    fn replace(&mut self, at: &SessionId, text: &str) -> u64 {
+        self.call(at, |call| Event::Replace { call, names: vec![(name(text), Meta::default())] })
+    }
+
+    fn is_granted(&self, at: &SessionId, call: u64) -> bool {
+        self.nodes[at].replies.get(&call).is_some_and(|(_, refused)| refused.is_empty())
+    }
+
+    /// Gives each node a view in which all others have this release, and echo only if `alive` lists them.
+    fn set_views(&mut self, alive: &[SessionId], change: impl Fn(&mut ClusterView)) {
+        let all: Vec<SessionId> = self.nodes.keys().cloned().collect();
+        for me in &all {
+            let peers = all.iter().filter(|peer| *peer != me).map(|peer| {
+                let echoed_at = alive.contains(peer).then_some(self.now + MS * 3_600_000);
+                (peer.clone(), PeerView { echoed_at, has_lock_queues: true, is_one_way: false })
+            });
+            let mut view = ClusterView { peers: peers.collect(), ..ClusterView::default() };
+            change(&mut view);
+            self.handle(me, Event::View(Arc::new(view)));
+        }
+    }
+
+    /// Like `World::new`, with a view on each node.
+    fn with_views(seed: u64, nodes: usize) -> (Self, Vec<SessionId>) {
+        let (mut world, nodes) = Self::new(seed, nodes);
+        world.set_views(&[], |_| ());
+        (world, nodes)
+    }
+
+    /// Partitions the first node from the others, until each side has declared the other dead.
+    fn isolate_first(&mut self, nodes: &[SessionId]) {
+        self.split(&nodes[..1], &nodes[1..]);
+        self.declare_unlinked_dead();
+        self.run(10);
+    }
+
     fn release_all(&mut self, node: &SessionId) {
         let held = self.nodes[node].index.collect(|record| record.holder.session == *node);
         let names = held.iter().map(|record| (record.name.clone(), record.registered_at)).collect();
@@ -248,8 +310,10 @@ impl World {
                         if self.broken_links.contains(&(me.clone(), to.clone())) {
                             continue;
                         }
+                        let far =
+                            self.far.get(me).max(self.far.get(&to)).copied().unwrap_or_default();
                         let link = self.links.entry((me.clone(), to)).or_default();
-                        let late = self.now + MS * self.rng.random_range(1..10);
+                        let late = self.now + far + MS * self.rng.random_range(1..10);
                         let at = link.back().map_or(late, |(last, _)| late.max(*last));
                         link.push_back((at, (*message).clone()));
                     }
@@ -260,6 +324,7 @@ impl World {
                 Action::WaitEnded { call } => drop(node.ended_waits.insert(call)),
                 Action::Notify(change) => node.changes.push(change),
                 Action::OverLimit { ignored: names, .. } => node.left_out += names,
+                Action::LockTaken { by, .. } => node.taken_by.push(by),
                 Action::Released(_) => {}
             }
         }
@@ -762,6 +827,7 @@ fn a_partial_table_is_relayed_as_partial() {
         ack: false,
         more,
         changes: (after + 1..=upto).map(held).collect(),
+        kinds: Default::default(),
     };
     let ask = Message::Position { of: of.clone(), upto: 2, start_head: 9, wants_reply: false };
     for (message, is_part) in [(delta(0, 5, true), true), (delta(5, 9, false), false)] {
@@ -799,6 +865,7 @@ fn an_older_relayed_table_does_not_replace_the_writers_own() {
             ack: false,
             more: false,
             changes,
+            kinds: Default::default(),
         };
         world.handle(reader, Event::Message { from: from.clone(), message });
     }
@@ -833,6 +900,7 @@ fn many_releases_during_a_read_do_not_restart_it() {
         epoch: Epoch(1),
         seq,
         meta: Meta::default(),
+        kind: Kind::Plain,
     };
     for seq in 1..=40_000 {
         table.put(Arc::new(record(seq)));
@@ -841,7 +909,11 @@ fn many_releases_during_a_read_do_not_restart_it() {
     let first = table.delta_after(0, 0);
     for seq in 1..=15_000 {
         table.remove(&record(seq));
-        table.add_release(start_head + seq, name(format!("t{seq}")), Epoch(1), false);
+        let (name, epoch) = (name(format!("t{seq}")), Epoch(1));
+        table.add_release(
+            start_head + seq,
+            Release { name, epoch, replaced_at: 0, was_lost: false },
+        );
     }
     assert_eq!(table.delta_after(first.upto, first.start_head).after, first.upto, "not anew");
 }
@@ -1195,7 +1267,7 @@ fn random_message(rng: &mut SmallRng, nodes: &[SessionId]) -> Message {
     let named = |rng: &mut SmallRng| name(["a", "b", "c", "x/~1"][rng.random_range(0..4)]);
     let names = |rng: &mut SmallRng| (0..rng.random_range(0..4)).map(|_| named(rng)).collect();
     let of = nodes[rng.random_range(0..3)].clone();
-    match rng.random_range(0..8) {
+    match rng.random_range(0..10) {
         0 => Message::Position {
             of,
             upto: number(rng),
@@ -1222,6 +1294,7 @@ fn random_message(rng: &mut SmallRng, nodes: &[SessionId]) -> Message {
                 ack,
                 more,
                 changes,
+                kinds: Default::default(),
             }
         }
         2 => Message::Ask { id: number(rng), registered_at: time(rng), names: names(rng) },
@@ -1232,6 +1305,8 @@ fn random_message(rng: &mut SmallRng, nodes: &[SessionId]) -> Message {
         4 => Message::Withdraw { names: names(rng) },
         5 => Message::Concede { names: names(rng) },
         6 => Message::DepartedEpoch { epoch: time(rng) },
+        7 => Message::Waiting { locks: vec![(named(rng), time(rng), rng.random_range(0..3))] },
+        8 => Message::Successors { locks: vec![(named(rng), time(rng), of)] },
         _ => Message::Kept { names: names(rng) },
     }
 }
@@ -1247,6 +1322,8 @@ fn a_day_of_names_and_nodes_that_come_and_go_leaves_nothing_behind() {
             let consent = [Consent::Arbitrated, Consent::Local][minute % 2];
             world.register(node, (0..20).map(|n| format!("{minute}/{i}/{n}")), consent);
             world.register(node, [format!("{minute}/for-all")], consent);
+            world.lock(node, &format!("{minute}/lock"));
+            world.replace(node, &format!("{minute}/user"));
             world.register(node, [format!("{minute}/group{MEMBER_SEPARATOR}{i}")], Consent::Local);
         }
         match minute % 20 {
@@ -1267,8 +1344,11 @@ fn a_day_of_names_and_nodes_that_come_and_go_leaves_nothing_behind() {
         // Clear the test's own log.
         world.nodes.values_mut().for_each(|node| node.changes.clear());
     }
-    nodes.iter().for_each(|node| world.release_all(node));
-    world.run_steps(60, MS * 1000);
+    // Each release lets one more waiter have its lock.
+    for _ in &nodes {
+        nodes.iter().for_each(|node| world.release_all(node));
+        world.run_steps(60, MS * 1000);
+    }
     for (session, node) in &world.nodes {
         assert_eq!(node.registrar.record_count(), 0);
         for (what, size) in node.registrar.sizes() {
@@ -1277,6 +1357,7 @@ fn a_day_of_names_and_nodes_that_come_and_go_leaves_nothing_behind() {
                 // Tables remember releases for readers that lag.
                 "dropped" | "dropped by others" => 10_000,
                 "former" => 64,
+                "successors" => MAX_NAMES,
                 _ => 0,
             };
             assert!(size <= most, "{session}: {what}: {size}");

@@ -36,6 +36,7 @@ fn a_copy_older_than_the_readers_is_not_relayed() {
         ack: false,
         more: false,
         changes: (1..=8).map(held).collect(),
+        kinds: Default::default(),
     };
     world.handle(reader, Event::Message { from: of.clone(), message });
     world.take_messages(reader);
@@ -125,6 +126,7 @@ fn a_node_republishes_its_names_at_most_once_per_turn() {
             ack: false,
             more: false,
             changes: Vec::new(),
+            kinds: Default::default(),
         };
         world.handle(a, Event::Message { from: b.clone(), message });
     }

@@ -1,77 +1,73 @@
 //! Locks: names that are waited for.
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::pin::pin;
-use std::time::Duration;
+use std::task::Poll;
 
-use tokio::time::sleep;
-
-use super::{Held, Names, RegisterNameError, Registration};
-use crate::rules::ids::Name;
+use super::{Held, Names, RegisterNameError, Registration, free, only};
+use crate::node::shared::names::Wish;
+use crate::registry::Directory;
 use crate::task::yielding::yielding;
 
-/// The delay before another attempt, while a rival has asked for the name and does not hold it yet.
-const RETRY_DELAY: Duration = Duration::from_millis(5);
+/// Tells the control loop, when dropped, that a caller has stopped waiting for a lock.
+struct Waiting<'a>(&'a Directory);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.abandon_wait();
+    }
+}
 
 impl Names {
-    /// Waits until the name is free, and then registers it. Cancel-safe.
+    /// Waits for a lock, which is a name with a queue of waiters and a fixed fencing token.
+    /// Cancel-safe. Prefer [`Names::with_lock`], which stops your work if the lock is lost.
     ///
-    /// The wait has no limit, so add a timeout. The lock is not fair: the longest waiter has no
-    /// priority.
+    /// Waiters on all nodes are served roughly in order of arrival. The wait has no limit, so add a
+    /// timeout.
     ///
     /// A lock is a lease that this node's heartbeat renews, and it is exclusive among nodes that
-    /// can reach each other. If the holder's process dies, another node can acquire the lock within
-    /// milliseconds. If the holder becomes silent, other nodes wait for the failure timeout
-    /// (`silence_floor`, 10 s). A sole remaining node waits for `alone_after` (60 s).
+    /// can reach each other. If the holder's process dies, another node can acquire the lock at
+    /// once. If the holder becomes silent, other nodes wait for the failure timeout
+    /// (`silence_floor`, 10 s). A sole remaining node waits for `alone_after` (60 s). If the holder
+    /// can send but not receive, they wait up to one and a half failure timeouts.
     ///
-    /// In the [modes](crate::NodeBuilder::mode) `Lonely` and `Quorum`, an isolated node loses its
-    /// locks ([`Held::lost`]) after [`Timing::fence_after`](crate::Timing::fence_after). On that
-    /// node, this call waits until the node is reachable again. In `Available`, an isolated node
-    /// keeps its locks, so both sides of a partition can hold the same lock. When the partition
-    /// heals, the later holder loses the lock.
+    /// A holder has lost the lock ([`Held::lost`]) once it learns that another node has acquired
+    /// it. The token ([`Held::token`]) never changes, so a receiver that checks tokens refuses the
+    /// writes of a holder that has not learned that yet.
     ///
-    /// To protect an effect that must not happen twice, send the fencing token ([`Held::token`]) to
-    /// a receiver that checks it.
+    /// | [mode](crate::NodeBuilder::mode) | a free lock needs the answer of | an isolated holder |
+    /// |---|---|---|
+    /// | `Available` | one peer, unless all peers are silent | keeps the lock until the partition heals |
+    /// | `Lonely` | one peer, unless there is none | loses it after [`Timing::fence_after`](crate::Timing::fence_after) |
+    /// | `Quorum` | a majority of the voters | likewise |
     ///
-    /// If all kinds of task on the holder's node use `Lonely` or `Quorum`, even a crash frees the
-    /// lock only after the failure timeout.
+    /// The call waits while those answers are missing, and while this node is joining. If all kinds
+    /// of task on the holder's node use `Lonely` or `Quorum`, even a crash frees the lock only
+    /// after the failure timeout.
     ///
     /// # Errors
     /// The name is invalid or belongs to a group; this node has reached `max_registrations`; or
-    /// this node is not ready or is closed.
+    /// this node is closed.
     pub async fn lock(&self, name: impl AsRef<str>) -> Result<Registration, RegisterNameError> {
-        let name = Name::new(name)?;
-        yielding(pin!(self.wait_for_lock(name))).await
-    }
-
-    async fn wait_for_lock(&self, name: Name) -> Result<Registration, RegisterNameError> {
-        let directory = self.directory();
-        loop {
-            directory.until(&name, || directory.may_lock().then_some(())).await;
-            match self.register(name.as_str(), &()).await {
-                Err(RegisterNameError::Taken { .. } | RegisterNameError::Unreachable { .. }) => {}
-                Ok(mut held) => {
-                    if held.lock() {
-                        return Ok(held);
-                    }
-                    // This node was fenced meanwhile.
-                    continue;
-                }
-                Err(refused) => return Err(refused),
-            }
-            if self.lookup(name.as_str()).is_none() {
-                sleep(RETRY_DELAY).await;
-            }
-            let free = || self.lookup(name.as_str()).is_none().then_some(());
-            directory.until(&name, free).await;
-        }
+        let name = free(name.as_ref())?;
+        // Declared first, so that the reply's channel is closed before the control loop looks at it.
+        let waiting = Waiting(self.directory());
+        let lock = |reply| self.wish(Wish::Lock { name, reply });
+        let answer = yielding(pin!(self.node.local().request(lock))).await?;
+        std::mem::forget(waiting);
+        let (mut held, mut refused) = (Vec::new(), Vec::new());
+        self.accept(answer, &mut held, &mut refused)?;
+        only((held, refused))
     }
 
     /// Acquires a lock as [`Names::lock`] does, runs `work`, and releases the lock.
     ///
-    /// If the lock is lost, `work` is dropped at its next `await`. Call [`Held::token`] again for
-    /// each write instead of keeping a copy, because the token rises when this node wins a conflict
-    /// over the lock.
+    /// If the lock is lost, `work` is dropped at its next `await`. After the process has stalled
+    /// for half the failure timeout, `work` continues only once a peer has confirmed that nobody
+    /// has acquired the lock, or all peers are declared dead.
+    ///
+    /// In `Available` and `Lonely`, two sides of a partition can each finish work under the same
+    /// lock. Send [`Held::token`] with the read and with the write, to a receiver that checks it.
     ///
     /// # Errors
     /// See [`LockError`].
@@ -80,11 +76,30 @@ impl Names {
         name: impl AsRef<str>,
         work: impl FnOnce(Held) -> F,
     ) -> Result<F::Output, LockError> {
+        let (local, pulse) = (self.node.local(), &self.directory().pulse);
+        let mut confirmed_at = local.clock.boot();
         let lock = self.lock(name).await?;
-        tokio::select! {
-            biased;
-            _ = lock.lost() => Err(LockError::Lost),
-            result = work(Held::clone(&lock)) => Ok(result),
+        let (mut lost, mut work) = (pin!(lock.lost()), pin!(work(Held::clone(&lock))));
+        // The check precedes each poll of the work: to hold its result across an await, that would have to be `Send`.
+        loop {
+            let has_stalled = move || pulse.has_stalled_since(confirmed_at, local.clock.boot());
+            let stalled = poll_fn(|_| if has_stalled() { Poll::Ready(()) } else { Poll::Pending });
+            tokio::select! {
+                biased;
+                _ = &mut lost => return Err(LockError::Lost),
+                () = stalled => {}
+                result = &mut work => {
+                    let is_held = !has_stalled() && lock.get().is_some();
+                    return is_held.then_some(result).ok_or(LockError::Lost);
+                }
+            }
+            confirmed_at = local.clock.boot();
+            let confirm = |reply| self.wish(Wish::Confirm { name: lock.name().clone(), reply });
+            tokio::select! {
+                biased;
+                _ = &mut lost => return Err(LockError::Lost),
+                confirmed = local.request(confirm) => confirmed.map_err(|_| LockError::Lost)?,
+            }
         }
     }
 }
@@ -93,8 +108,8 @@ impl Names {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LockError {
-    /// The lock was lost, and the work may be partly done. Another node had acquired the lock
-    /// earlier, or this node fenced itself or closed.
+    /// The lock was lost, and the work may be partly or wholly done. Another node has acquired the
+    /// lock; or this node fenced itself, closed, or stalled after the work's last `await`.
     #[error("the lock was lost: check how much of the work was done before repeating it")]
     Lost,
     /// The lock was not acquired, and the work did not start.

@@ -19,13 +19,13 @@ use crate::codec;
 use crate::node::Node;
 use crate::node::shared::command::Command;
 use crate::node::shared::error::NodeClosed;
-use crate::node::shared::names::Wish;
+use crate::node::shared::names::{Granted, NotGranted, Wish};
 use crate::post::Office;
 use crate::registry::{Directory, NameWatch, Registered};
 use crate::rules::ids::{InvalidName, Name, NodeId, SessionId};
 use crate::rules::lease::Fence;
 use crate::rules::limits::Copied;
-use crate::rules::names::{self, Consent, MEMBER_SEPARATOR, Meta, Refusal, Resolver, Scope};
+use crate::rules::names::{self, Consent, Kind, MEMBER_SEPARATOR, Meta, Refusal, Resolver, Scope};
 use crate::task::yielding::yielding;
 
 /// Names that are asked for in one go: the control loop has other things to do in between.
@@ -63,6 +63,7 @@ pub struct Names {
     scope: Scope,
     directory: Arc<Directory>,
     office: Arc<Office>,
+    replaces: bool,
 }
 
 impl Names {
@@ -70,7 +71,7 @@ impl Names {
     pub(crate) fn common(node: &Node) -> Self {
         let (node, board) = (node.clone(), &node.local().board);
         let (directory, office) = (board.names.clone(), board.office.clone());
-        Self { node, scope: Scope::All, directory, office }
+        Self { node, scope: Scope::All, directory, office, replaces: false }
     }
 
     /// Joins a scope, which is a separate registry shared only by the nodes that join it.
@@ -85,7 +86,32 @@ impl Names {
         let scope = Scope::Joined(Name::new(name)?);
         let join = |reply| Command::Names(scope.clone(), Wish::Join { reply });
         let (directory, office) = self.node.local().request(join).await?;
-        Ok(Self { node: self.node.clone(), scope, directory, office })
+        Ok(Self { node: self.node.clone(), scope, directory, office, replaces: self.replaces })
+    }
+
+    /// Returns a handle whose registrations and processes take a name from its present holder, on
+    /// any node. Use it where the newest registration is the right one, as for a user who
+    /// reconnects.
+    ///
+    /// The previous holder's [`Held::lost`] completes, and its process ends. A call returns when
+    /// all connected nodes know the new holder, or with [`Consent::Local`] at once. A holder that
+    /// is unreachable loses the name when the partition heals. If both sides of a partition
+    /// replace a name, the later one by the nodes' wall clocks keeps it. A function given to
+    /// [`Names::resolve_conflicts`] is not asked. Locks and groups behave as on any handle.
+    ///
+    /// While a node of 0.4.0 or older is in the cluster, the handle's registrations fail with
+    /// [`RegisterNameError::OlderRelease`].
+    ///
+    /// ```no_run
+    /// # async fn example(names: handover::Names) -> handover::Result<()> {
+    /// let connection = names.replacing().register("user/ann", &()).await?;
+    /// connection.lost().await; // Ann has connected again, to this node or another
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn replacing(&self) -> Self {
+        Self { replaces: true, ..self.clone() }
     }
 
     /// Leaves this scope, which ends all of this node's handles to it.
@@ -133,8 +159,9 @@ impl Names {
     /// Registers a name until the returned guard is dropped, and attaches `meta` (at most 1 KiB
     /// when encoded) to the name.
     ///
-    /// All live nodes are consulted first. That takes one round trip, or a few gossip intervals if
-    /// a node does not respond.
+    /// All live nodes are consulted first, which takes one round trip. A node that falls silent
+    /// delays the calls of the next four gossip intervals (2 s), and no later ones. To take a name
+    /// from its holder, use [`Names::replacing`].
     ///
     /// # Errors
     /// See [`RegisterNameError`]. After an error, or if you drop the future, the name is not held.
@@ -159,7 +186,17 @@ impl Names {
         meta: &M,
         consent: Consent,
     ) -> Result<Registration, RegisterNameError> {
-        self.hold(free(name.as_ref())?, meta, consent).await
+        let registration = self.hold(free(name.as_ref())?, meta, consent).await?;
+        self.await_replacement(consent).await?;
+        Ok(registration)
+    }
+
+    /// Waits until the connected nodes know the names that this handle has taken from their holders.
+    async fn await_replacement(&self, consent: Consent) -> Result<(), NodeClosed> {
+        if !self.replaces || consent == Consent::Local {
+            return Ok(());
+        }
+        self.node.local().request(|reply| self.wish(Wish::Reach { peers: None, reply })).await
     }
 
     /// Whatever the name says.
@@ -169,12 +206,7 @@ impl Names {
         meta: &impl Serialize,
         consent: Consent,
     ) -> Result<Registration, RegisterNameError> {
-        let (mut held, mut refused) = self.hold_all(vec![(name, encode(meta)?)], consent).await?;
-        match (held.pop(), refused.pop()) {
-            (Some(registration), _) => Ok(registration),
-            (None, Some(refused)) => Err(refused),
-            (None, None) => Err(NodeClosed.into()),
-        }
+        only(self.hold_all(vec![(name, encode(meta)?)], consent).await?)
     }
 
     /// Registers many names at once, which is much faster than registering them one by one.
@@ -204,6 +236,7 @@ impl Names {
             }
         }
         let (held, refused) = self.hold_all(wanted, consent).await?;
+        self.await_replacement(consent).await?;
         refusals.extend(refused);
         Ok((held, refusals))
     }
@@ -213,39 +246,57 @@ impl Names {
         wanted: Vec<(Name, Meta)>,
         consent: Consent,
     ) -> Result<(Vec<Registration>, Vec<RegisterNameError>), RegisterNameError> {
-        let mut refusals = Vec::new();
-        let mut held = Vec::with_capacity(wanted.len());
-        let these = Arc::new(self.clone());
+        let (mut held, mut refusals) = (Vec::with_capacity(wanted.len()), Vec::new());
+        let is_member = |(name, _): &(Name, Meta)| name.as_str().contains(MEMBER_SEPARATOR);
+        let replaces = self.replaces && !wanted.first().is_some_and(is_member);
         let mut wanted = wanted.into_iter().peekable();
         while wanted.peek().is_some() {
             let names: Vec<(Name, Meta)> = wanted.by_ref().take(AT_ONCE).collect();
-            let register = |reply| self.wish(Wish::Register { names, consent, reply });
-            let granted = self.node.local().request(register).await?;
-            let mut granted = granted.ok_or(RegisterNameError::NotReady)?;
-            if !granted.is_in(&self.directory) {
-                // The scope was left, and joined again by others.
-                return Err(NodeClosed.into());
-            }
-            let born = granted.born;
-            held.extend(granted.take().into_iter().map(|name| {
-                let held = Held { names: Arc::clone(&these), name, born };
-                Registration { held, keep: false, is_lock: false }
-            }));
-            let refused = std::mem::take(&mut granted.refused);
-            refusals.extend(refused.into_iter().map(|(name, refusal)| match refusal {
-                Refusal::Taken(by) => RegisterNameError::Taken { name, by: by.node },
-                Refusal::Unreachable(by) => RegisterNameError::Unreachable { name, by: by.node },
-                Refusal::Full => RegisterNameError::TooMany { name },
-            }));
+            let register = |reply| match replaces {
+                true => self.wish(Wish::Replace { names, reply }),
+                false => self.wish(Wish::Register { names, consent, reply }),
+            };
+            self.accept(self.node.local().request(register).await?, &mut held, &mut refusals)?;
         }
         Ok((held, refusals))
+    }
+
+    /// Turns the control loop's answer into guards and errors.
+    fn accept(
+        &self,
+        answer: Result<Granted, NotGranted>,
+        held: &mut Vec<Registration>,
+        refusals: &mut Vec<RegisterNameError>,
+    ) -> Result<(), RegisterNameError> {
+        let mut granted = answer.map_err(|refusal| match refusal {
+            NotGranted::Joining => RegisterNameError::NotReady,
+            NotGranted::OlderRelease(node) => RegisterNameError::OlderRelease { node },
+        })?;
+        if !granted.is_in(&self.directory) {
+            // The scope was left, and joined again by others.
+            return Err(NodeClosed.into());
+        }
+        let (names, born) = (Arc::new(self.clone()), granted.born);
+        held.extend(granted.take().into_iter().map(|name| Registration {
+            held: Held { names: Arc::clone(&names), name, born },
+            keep: false,
+        }));
+        let refused = std::mem::take(&mut granted.refused);
+        refusals.extend(refused.into_iter().map(|(name, refusal)| match refusal {
+            Refusal::Taken(by) => RegisterNameError::Taken { name, by: by.node },
+            Refusal::Unreachable(by) => RegisterNameError::Unreachable { name, by: by.node },
+            Refusal::Full => RegisterNameError::TooMany { name },
+            Refusal::Unanswered => RegisterNameError::Unanswered { name },
+        }));
+        Ok(())
     }
 
     /// Waits until this node has joined and has received the names that its peers hold.
     /// Cancel-safe.
     ///
     /// Afterwards, a name that a lookup does not find is free among the connected nodes. The call
-    /// waits a few gossip intervals for a peer that it cannot connect to.
+    /// waits a few gossip intervals for a silent peer. For a peer that is alive, it waits until the
+    /// names arrive, directly or through another node.
     ///
     /// # Errors
     /// The same as for [`Node::wait_ready`](crate::Node::wait_ready).
@@ -313,8 +364,10 @@ impl Names {
     /// # Errors
     /// The node is closed.
     pub async fn visible_to(&self, peers: usize) -> Result<(), NodeClosed> {
-        yielding(pin!(self.node.local().request(|reply| self.wish(Wish::Reach { peers, reply }))))
-            .await
+        yielding(pin!(
+            self.node.local().request(|reply| self.wish(Wish::Reach { peers: Some(peers), reply }))
+        ))
+        .await
     }
 
     /// Returns an upper bound on how stale this node's record of a name is, excluding network
@@ -332,7 +385,8 @@ impl Names {
     }
 
     /// Sets a function that decides which node keeps a name that two nodes have registered. By
-    /// default, the earlier registration wins.
+    /// default, the earlier registration wins. The function is not asked about locks, or about the
+    /// registrations of [`Names::replacing`].
     ///
     /// `keeps` receives this node's registration and then the other node's, and returns whether
     /// this node keeps the name. Only one of the two nodes calls its function, so set the same
@@ -361,6 +415,13 @@ impl Names {
         };
         self.node.local().send(self.wish(Wish::Resolve { by: Resolver(Arc::new(keeps)) })).await
     }
+}
+
+/// The result of a call for one name.
+fn only(
+    (mut held, mut refused): (Vec<Registration>, Vec<RegisterNameError>),
+) -> Result<Registration, RegisterNameError> {
+    held.pop().ok_or_else(|| refused.pop().unwrap_or(NodeClosed.into()))
 }
 
 /// A name that is nobody's place in a group.
@@ -406,22 +467,26 @@ impl Held {
     /// Returns the current fencing token, or `None` in the same cases as [`Held::get`].
     ///
     /// The receiver must check tokens as [`Fence::accepted_over`] does, because the two sides of a
-    /// partition can have the same epoch. The token can rise when this node wins a conflict over
-    /// the name.
+    /// partition can have the same epoch.
+    ///
+    /// A lock's token never changes. The token of any other name rises when this node wins a
+    /// conflict over the name, so it does not protect work that reads a value and then writes it.
+    /// Do such work under a lock ([`Names::with_lock`]).
     pub fn token(&self) -> Option<Fence> {
         self.get().map(|held| Fence::of(held.epoch(), held.session()))
     }
 
     /// Waits until this node no longer holds the name. Cancel-safe.
     ///
-    /// Returns the other node's registration if this node lost a conflict over the name. Returns
-    /// `None` if the name was released or the node closed. A node that fences itself releases its
-    /// locks.
+    /// Returns the name's new registration if this one lost a conflict or was replaced, and that
+    /// one still holds the name. Returns `None` if the name was released or the node closed. A node
+    /// that fences itself releases its locks.
     pub async fn lost(&self) -> Option<Registered> {
         let lost = || self.get().is_none().then_some(());
         // Closed, it holds nothing either.
         let _ = self.names.directory().until(&self.name, lost).await;
-        self.names.lookup(self.name.as_str()).filter(|now| now.session() != self.names.me())
+        let now = self.names.lookup(self.name.as_str());
+        now.filter(|now| now.session() != self.names.me() || now.0.kind == Kind::Replacing)
     }
 
     /// Replaces the name's metadata. Later lookups on this node see the new value. Has no effect if
@@ -456,16 +521,9 @@ impl fmt::Debug for Held {
 pub struct Registration {
     held: Held,
     keep: bool,
-    is_lock: bool,
 }
 
 impl Registration {
-    /// Makes it a lock, which is lost when this node is fenced. False if it is by now.
-    pub(crate) fn lock(&mut self) -> bool {
-        self.is_lock = self.held.names.directory().lock(&self.held.name, self.held.born);
-        self.is_lock
-    }
-
     /// Releases the name, and waits until it is free on this node. Dropping the guard releases the
     /// name without waiting.
     pub async fn release(self) {
@@ -494,11 +552,7 @@ impl Drop for Registration {
         if self.keep {
             return;
         }
-        let (directory, born) = (self.held.names.directory(), self.held.born);
-        if self.is_lock {
-            directory.unlock(&self.held.name, born);
-        }
-        directory.release(self.held.name.clone(), born);
+        self.held.names.directory().release(self.held.name.clone(), self.held.born);
     }
 }
 
@@ -541,6 +595,26 @@ pub enum RegisterNameError {
         name: Name,
         /// The unreachable node.
         by: NodeId,
+    },
+    /// Other nodes are alive, but none of them has answered whether the name is free.
+    #[error(
+        "no other node answered whether {name} is free, although some are alive: see `handover \
+         status` for the state of this node's links, and try again"
+    )]
+    #[non_exhaustive]
+    Unanswered {
+        /// The requested name.
+        name: Name,
+    },
+    /// A registration of [`Names::replacing`] needs release 0.5.0 or later on all nodes.
+    #[error(
+        "{node} runs a release of handover that cannot replace a name's holder: use a plain \
+         registration until all nodes are upgraded"
+    )]
+    #[non_exhaustive]
+    OlderRelease {
+        /// A node with an older release.
+        node: NodeId,
     },
     /// This node has reached `max_registrations`.
     #[error(

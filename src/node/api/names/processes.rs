@@ -139,15 +139,23 @@ impl Names {
         A: Future<Output = R> + Send + 'static,
     {
         // Before anybody can know of the name.
-        let Some((mailbox, inbox)) = self.office().install(&name) else {
+        let (mailbox, inbox) = self.office().new_mailbox(&name);
+        // The mailbox of a process that has ended is about to be removed.
+        if !self.office().install(&mailbox, Mailbox::is_closed) && !self.replaces {
             let by = self.me().node.clone();
             return Err(RegisterNameError::Taken { name, by });
-        };
+        }
         let installed = Installed { office: Arc::clone(self.office()), mailbox };
         let registration = self.hold(name, meta, consent).await?;
         let held = Held::clone(&registration);
+        if self.replaces {
+            // The replaced process may be on this node, and this one may already be replaced too.
+            self.office().install(&installed.mailbox, |_| held.get().is_some());
+        }
         let task = tokio::spawn(run(inbox, handler, (registration, installed)));
-        Ok(Process { held, task: AbortOnDropHandle::new(task) })
+        let process = Process { held, task: AbortOnDropHandle::new(task) };
+        self.await_replacement(consent).await?;
+        Ok(process)
     }
 
     /// Sends a message to the process with this name, without waiting for a reply. Cancel-safe.

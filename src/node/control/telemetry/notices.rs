@@ -189,13 +189,11 @@ impl Control {
             self.fenced.remove(&mode);
         }
         metrics::fenced(mode, fenced);
-        self.names.bar_locks(self.machine.is_fenced());
         self.show_state(self.board.view().state);
     }
 
     fn on_state(&mut self, state: NodeState) -> NodeEvent {
         tracing::info!(target: "handover::node", session = %self.me, ?state, "state");
-        self.names.bar_locks(self.machine.is_fenced());
         self.show_state(state);
         if matches!(state, NodeState::Up | NodeState::Cordoned) {
             self.record_join();

@@ -65,6 +65,7 @@ impl Release {
                 dismisses: false,
                 orders_restarts: false,
                 serves: false,
+                orders_holders: false,
             },
             Self::V0_2 => {
                 NodeRecord { inspects: true, retires: true, ..Self::V0_1.record(address) }

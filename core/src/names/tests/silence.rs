@@ -1,0 +1,91 @@
+//! Peers that do not answer.
+
+use super::*;
+use crate::mode::Voters;
+
+#[test]
+fn a_silent_peer_is_awaited_once_and_again_after_it_has_answered() {
+    let (mut world, nodes) = World::with_views(1, 3);
+    let lost = world.nodes.remove(&nodes[2]).unwrap();
+    let first = world.register(&nodes[0], ["a"], Consent::Arbitrated);
+    world.run(1_900);
+    assert!(!world.is_granted(&nodes[0], first));
+    world.run(200);
+    let calls =
+        [first, world.register(&nodes[0], ["b"], Consent::Arbitrated), world.lock(&nodes[0], "c")];
+    world.run(30);
+    assert!(calls.iter().all(|call| world.is_granted(&nodes[0], *call)));
+
+    world.nodes.insert(nodes[2].clone(), lost);
+    world.register(&nodes[0], ["d"], Consent::Arbitrated);
+    world.run(50);
+    world.nodes.remove(&nodes[2]);
+    let call = world.register(&nodes[0], ["e"], Consent::Arbitrated);
+    world.run(1_000);
+    assert!(!world.is_granted(&nodes[0], call));
+}
+
+#[test]
+fn a_slow_peer_with_a_link_is_awaited_beyond_the_timeout() {
+    let (mut world, nodes) = World::new(1, 3);
+    world.set_views(&nodes, |_| ());
+    world.far.insert(nodes[2].clone(), MS * 1_500);
+    let call = world.lock(&nodes[0], "x");
+    world.run(2_900);
+    assert!(!world.is_granted(&nodes[0], call));
+    world.run(200);
+    assert!(world.is_granted(&nodes[0], call));
+}
+
+#[test]
+fn a_node_without_links_to_its_live_peers_gets_no_name_no_lock_and_is_not_ready() {
+    let (mut world, nodes) = World::new(1, 3);
+    world.set_views(&nodes, |_| ());
+    world.split(&nodes[..1], &nodes[1..]);
+    let register = world.register(&nodes[0], ["a"], Consent::Arbitrated);
+    let lock = world.lock(&nodes[0], "x");
+    let ready = world.call(&nodes[0], |call| Event::AwaitAllNames { call });
+    let others = world.lock(&nodes[1], "y");
+    world.run(6_000);
+    assert_eq!(world.nodes[&nodes[0]].replies[&register].1, [(name("a"), Refusal::Unanswered)]);
+    assert!(!world.is_granted(&nodes[0], lock) && world.nodes[&nodes[0]].ended_waits.is_empty());
+    assert!(world.is_granted(&nodes[1], others));
+    world.heal();
+    world.run(600);
+    assert!(
+        world.is_granted(&nodes[0], lock) && world.nodes[&nodes[0]].ended_waits.contains(&ready)
+    );
+}
+
+#[test]
+fn a_lock_needs_the_answers_that_the_mode_demands() {
+    let voters = |nodes: &[SessionId]| nodes.iter().map(|it| it.node.clone()).collect::<Voters>();
+    let (_, nodes) = World::new(1, 5);
+    let majority = LockConsent::Majority(voters(&nodes));
+    for (consent, least) in [(LockConsent::Anybody, 1), (LockConsent::OnePeer, 2), (majority, 3)] {
+        for side in 1..=3 {
+            let (mut world, nodes) = World::new(1, 5);
+            world.set_views(&[], |view| view.lock_consent = consent.clone());
+            world.split(&nodes[..side], &nodes[side..]);
+            let call = world.lock(&nodes[0], "x");
+            world.run_steps(500, MS * 10);
+            assert_eq!(world.is_granted(&nodes[0], call), side >= least, "{consent:?}, {side}");
+        }
+    }
+}
+
+#[test]
+fn the_lock_of_a_holder_that_receives_nothing_is_freed() {
+    let (mut world, nodes) = World::with_views(1, 3);
+    world.lock(&nodes[0], "x");
+    world.run(50);
+    world.split(&nodes[..1], &nodes[1..]);
+    let call = world.lock(&nodes[1], "x");
+    world.run(3_000);
+    assert!(!world.is_granted(&nodes[1], call));
+    world.set_views(&nodes[1..], |view| {
+        view.peers.get_mut(&nodes[0]).into_iter().for_each(|peer| peer.is_one_way = true);
+    });
+    world.run(50);
+    assert!(world.is_granted(&nodes[1], call));
+}
