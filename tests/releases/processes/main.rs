@@ -113,6 +113,7 @@ fn of_the_library(release: &'static Release) -> Vec<Trial> {
         both(release, "tasks_of_a_killed_node_resume_at_the_other_build", ledger, tasks::killed),
         both(release, "pause_resume_and_cancel_work_from_the_other_build", ledger, tasks::orders),
         both(release, "names_calls_and_locks_work_between_the_builds", talker, tasks::names),
+        both(release, "holders_of_a_lock_converge_by_the_old_order", talker, tasks::old_order),
         both(release, "data_directory_survives_deploy_and_rollback", talker, tasks::data_directory),
         both(release, "old_node_is_inspected_as_far_as_it_answers", talker, inspect),
         with_release(release, "api_programs_pass", async |release| Ok(release.test_api()?)),

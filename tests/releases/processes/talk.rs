@@ -130,6 +130,10 @@ impl Talker {
         }
     }
 
+    pub fn signal(&self, signal: Signal) {
+        self.process.signal(signal).unwrap();
+    }
+
     pub async fn kill(mut self) {
         self.process.kill().await.unwrap();
     }

@@ -169,6 +169,41 @@ pub async fn names(Builds { old: released, today }: Builds) {
     }
 }
 
+/// A holder of either build stalls, and a node of the other acquires its lock.
+pub async fn old_order(Builds { old: released, today }: Builds) {
+    use rustix::process::Signal;
+
+    let place = Place::new();
+    let mut old = Talker::start(&place, "old", &released, &[]).await;
+    let mut new = Talker::start(&place, "new", &today, &[&old]).await;
+    let mut third = Talker::start(&place, "third", &today, &[&old, &new]).await;
+    let stall = async |id: &str, earlier: &mut Talker, later: &mut Talker, third: &mut Talker| {
+        let (lock, find) = (|| What::Lock(id.into()), || What::Find(id.into()));
+        earlier.ask(lock()).await.unwrap();
+        later.until(find(), id).await;
+        earlier.signal(Signal::STOP);
+        later.ask(lock()).await.unwrap();
+        earlier.signal(Signal::CONT);
+        later.until(find(), id).await;
+        third.until(find(), id).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(earlier.ask(find()).await.as_deref(), Ok(id));
+        earlier.ask(What::Release(id.into())).await.unwrap();
+        // The later holder has lost the lock, so the name is free.
+        later.until(find(), "").await;
+    };
+    stall("new", &mut new, &mut old, &mut third).await;
+    stall("old", &mut old, &mut new, &mut third).await;
+
+    let refusal = new.ask(What::Replace("user".into())).await.unwrap_err();
+    assert!(refusal.starts_with("old runs a release"), "{refusal}");
+    assert_eq!(old.stop().await, Some(0));
+    new.until(What::Replace("user".into()), "").await;
+    for id in ["old", "new"] {
+        assert_understood(&place.logged(id));
+    }
+}
+
 /// One of them serves a name and runs a task, and the other one finds and uses both.
 async fn speak(id: &str, here: &mut Talker, there: &mut Talker) {
     let name = || format!("name-at-{id}");

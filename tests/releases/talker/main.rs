@@ -1,5 +1,5 @@
 //! A node that is told what to do with names, calls, locks and messages. `tests/releases` builds this program with today's
-//! library and with that of each release: it uses nothing that came after 97261d2.
+//! library and with that of each release: it uses nothing that came after 97261d2, except behind a feature.
 
 #![allow(unreachable_pub, reason = "a program has no callers")]
 
@@ -166,6 +166,13 @@ impl Talker {
                 self.keep(name, lock);
                 token.to_string()
             }
+            #[cfg(feature = "sixth")]
+            What::Replace(name) => {
+                let registration = names.replacing().register(&name, &self.id).await?;
+                self.keep(name, registration)
+            }
+            #[cfg(not(feature = "sixth"))]
+            What::Replace(name) => anyhow::bail!("this release cannot replace {name}"),
             What::Release(name) => {
                 drop(self.held.lock().unwrap_or_else(PoisonError::into_inner).remove(&name));
                 done

@@ -35,6 +35,8 @@ pub enum What {
     Publish(String, String),
     /// Wait for a lock; the answer is the epoch of its token.
     Lock(String),
+    /// Take a name from its holder. Only today's build can.
+    Replace(String),
     /// Drop what is held under a name.
     Release(String),
     /// Start a task that counts its messages.
