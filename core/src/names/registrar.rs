@@ -250,6 +250,7 @@ impl Registrar {
             self.last_round_at = now;
             self.report_positions();
             self.refresh_waiters();
+            self.requests.expire_reservations(now);
         }
         // A peer that learned of the end of a wait before it learned of the new holder would ask in vain.
         self.push_changes(!changed_waiters.is_empty());

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use smallvec::SmallVec;
+
 use super::io::{Action, Consent, Refusal};
 use super::message::{Message, take_batch};
 use super::record::{Kind, Meta, Reachability};
@@ -19,9 +21,8 @@ pub(super) struct Requests {
     /// For each requested name, its request's id and its index in that request. Without an id, it indexes `unsent`.
     by_name: BTreeMap<Name, (Option<u64>, usize)>,
     calls: BTreeMap<u64, Call>,
-    /// The names that this node has allowed a peer to register, until the peer's record arrives.
-    reservations: BTreeMap<Name, Reservation>,
-    expiries: BTreeSet<(Time, Name)>,
+    /// For each name, the peers that have asked for it, in order of arrival, until their record or withdrawal arrives.
+    reservations: BTreeMap<Name, SmallVec<[Reservation; 1]>>,
 }
 
 #[derive(Debug)]
@@ -79,11 +80,8 @@ struct Call {
 
 #[derive(Debug)]
 struct Reservation {
-    registered_at: u64,
     to: SessionId,
     until: Time,
-    /// The id of the peer's request, and the name's index in it.
-    request: (u64, u32),
 }
 
 impl Registrar {
@@ -162,7 +160,7 @@ impl Registrar {
         }
     }
 
-    /// Sends the new requests and repeats unanswered ones. Then finishes the requests and reservations that are over.
+    /// Sends the new requests and repeats unanswered ones. Then finishes those that are over.
     pub(super) fn advance_requests(&mut self) {
         let mut unsent = std::mem::take(&mut self.requests.unsent).into_iter().peekable();
         while unsent.peek().is_some() {
@@ -194,11 +192,6 @@ impl Registrar {
             if let Some(ask) = self.requests.open.remove(&id) {
                 self.finish_request(ask);
             }
-        }
-        while let Some((_, name)) = self.requests.expiries.first().filter(|(at, _)| self.now >= *at)
-        {
-            let name = name.clone();
-            self.requests.take_reservation(&name);
         }
     }
 
@@ -339,10 +332,8 @@ impl Registrar {
         let mut refused = Vec::new();
         for (index, name) in names.iter().enumerate() {
             let index = u32::try_from(index).unwrap_or(u32::MAX);
-            match self.blocking_session(from, registered_at, name) {
-                Some(holder) => refused.push((index, holder)),
-                None => self.reserve(from, registered_at, name, (id, index)),
-            }
+            let by = self.blocking_session(from, registered_at, name);
+            refused.extend(by.or_else(|| self.reserve(from, name)).map(|by| (index, by)));
         }
         let clock = self.clock();
         self.send(from, Message::Answer { id, clock, refused });
@@ -368,30 +359,23 @@ impl Registrar {
             }
             requested.refused_by = Some(from.clone());
         }
-        let Some(reservation) = self.requests.reservations.get(name) else {
-            // Bound the reservations by the number of names that all peers together may hold.
-            let most = self.max_names.saturating_mul(self.peers.len().max(1));
-            return (self.requests.reservations.len() >= most).then_some(me);
-        };
-        let is_valid = self.now < reservation.until && self.peers.contains_key(&reservation.to);
-        let is_earlier = reservation.to != *from
-            && (reservation.registered_at, &reservation.to) < (registered_at, from);
-        (is_valid && is_earlier).then(|| reservation.to.clone())
+        // Bound the reservations by the number of names that all peers together may hold.
+        let most = self.max_names.saturating_mul(self.peers.len().max(1));
+        let is_full = self.requests.reservations.len() >= most;
+        (is_full && !self.requests.reservations.contains_key(name)).then_some(me)
     }
 
-    /// Reserves a name for a peer. A peer that loses its reservation is sent a refusal, as the two may have no link.
-    fn reserve(&mut self, to: &SessionId, registered_at: u64, name: &Name, request: (u64, u32)) {
+    /// Reserves a name for a peer, and returns a session whose request arrived before. Two sessions with a link decide
+    /// between them by their times. Without a link, that session may already hold the name on this node's word.
+    fn reserve(&mut self, to: &SessionId, name: &Name) -> Option<SessionId> {
         let until = self.now + self.timing.timeout * 2;
-        let reservation = Reservation { registered_at, to: to.clone(), until, request };
-        let before = self.requests.take_reservation(name);
-        self.requests.reservations.insert(name.clone(), reservation);
-        self.requests.expiries.insert((until, name.clone()));
-        if let Some(Reservation { to: other, request: (id, index), .. }) = before
-            && other != *to
-        {
-            let (clock, refused) = (self.clock(), vec![(index, to.clone())]);
-            self.send(&other, Message::Answer { id, clock, refused });
+        let all = self.requests.reservations.entry(name.clone()).or_default();
+        all.retain(|it| self.now < it.until && self.peers.contains_key(&it.to));
+        match all.iter_mut().find(|it| it.to == *to) {
+            Some(repeated) => repeated.until = until,
+            None => all.push(Reservation { to: to.clone(), until }),
         }
+        all.first().map(|first| &first.to).filter(|first| *first != to).cloned()
     }
 
     pub(super) fn on_answer(&mut self, from: &SessionId, ask: u64, refused: Vec<(u32, SessionId)>) {
@@ -420,23 +404,14 @@ impl Requests {
     }
 
     #[cfg(test)]
-    pub(super) fn sizes(&self) -> [(&'static str, usize); 6] {
-        let Self {
-            unsent,
-            open: asks,
-            last_id: _,
-            by_name: pending,
-            calls,
-            reservations,
-            expiries: ends,
-        } = self;
+    pub(super) fn sizes(&self) -> [(&'static str, usize); 5] {
+        let Self { unsent, open: asks, last_id: _, by_name: pending, calls, reservations } = self;
         [
             ("gathered", unsent.len()),
             ("asks", asks.len()),
             ("pending", pending.len()),
             ("calls", calls.len()),
             ("promised", reservations.len()),
-            ("ends of promises", ends.len()),
         ]
     }
 
@@ -475,14 +450,15 @@ impl Requests {
 
     /// Ends a peer's reservation, because the peer has registered the name or withdrawn its request.
     pub(super) fn end_reservation(&mut self, to: &SessionId, name: &Name) {
-        if self.reservations.get(name).is_some_and(|reservation| reservation.to == *to) {
-            self.take_reservation(name);
+        if let Some(all) = self.reservations.get_mut(name) {
+            all.retain(|reservation| reservation.to != *to);
+            if all.is_empty() {
+                self.reservations.remove(name);
+            }
         }
     }
 
-    fn take_reservation(&mut self, name: &Name) -> Option<Reservation> {
-        let reservation = self.reservations.remove(name)?;
-        self.expiries.remove(&(reservation.until, name.clone()));
-        Some(reservation)
+    pub(super) fn expire_reservations(&mut self, now: Time) {
+        self.reservations.retain(|_, all| all.iter().any(|reservation| now < reservation.until));
     }
 }

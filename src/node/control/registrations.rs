@@ -300,6 +300,7 @@ impl Control {
         message: Option<names::Message>,
     ) {
         let now = self.clock.boot();
+        self.update_cluster_view(now);
         match (self.names.scopes.get_mut(&scope), message) {
             (Some(joined), Some(message)) => {
                 // It has joined since it said that it had not.

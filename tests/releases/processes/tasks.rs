@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use rustix::process::Signal;
+
 use crate::release::Builds;
 use crate::support::ledger::Ledger;
 use crate::support::meter::Cause;
@@ -171,8 +173,6 @@ pub async fn names(Builds { old: released, today }: Builds) {
 
 /// A holder of either build stalls, and a node of the other acquires its lock.
 pub async fn old_order(Builds { old: released, today }: Builds) {
-    use rustix::process::Signal;
-
     let place = Place::new();
     let mut old = Talker::start(&place, "old", &released, &[]).await;
     let mut new = Talker::start(&place, "new", &today, &[&old]).await;

@@ -89,3 +89,26 @@ fn the_lock_of_a_holder_that_receives_nothing_is_freed() {
     world.run(50);
     assert!(world.is_granted(&nodes[1], call));
 }
+
+#[test]
+fn two_nodes_that_skip_each_other_as_silent_never_both_get_a_name() {
+    for seed in 0..30 {
+        let (mut world, nodes) = World::with_views(seed, 3);
+        world.break_link(&nodes[0], &nodes[2]);
+        for at in [0, 2] {
+            world.register(&nodes[at], [format!("first{at}")], Consent::Arbitrated);
+        }
+        world.run_steps(210, MS * 10);
+        // The earlier request arrives later.
+        world.far.insert(nodes[0].clone(), MS * (seed as u32));
+        for at in [0, 2] {
+            world.register(&nodes[at], ["x"], Consent::Arbitrated);
+            world.run(1);
+        }
+        for _ in 0..200 {
+            world.run(1);
+            assert!(world.holding("x").len() <= 1, "seed {seed}");
+        }
+        assert_eq!(world.holding("x").len(), 1, "seed {seed}");
+    }
+}
