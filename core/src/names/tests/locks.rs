@@ -201,3 +201,45 @@ fn a_fenced_node_releases_its_locks_keeps_its_names_and_gets_no_lock() {
     world.run(50);
     assert!(world.is_granted(&nodes[0], call));
 }
+
+/// Mixes all kinds of registration on a few names, with partitions, and with views that disagree on the order.
+#[test]
+fn all_nodes_agree_on_holders_of_all_kinds_and_no_locks_token_changes() {
+    for seed in 0..25 {
+        let (mut world, nodes) = World::with_views(seed, 4);
+        let mut tokens = BTreeMap::new();
+        for _ in 0..100 {
+            let at = nodes[world.rng.random_range(0..4)].clone();
+            let text = format!("t{}", world.rng.random_range(0..3));
+            match world.rng.random_range(0..16) {
+                0..4 => drop(world.lock(&at, &text)),
+                4..6 => drop(world.replace(&at, &text)),
+                6 => drop(world.register(&at, [text], Consent::Local)),
+                7 => drop(world.register(&at, [text], Consent::Arbitrated)),
+                8..12 => world.release_all(&at),
+                12 => {
+                    let order = if world.rng.random() { Order::ByKind } else { Order::Earliest };
+                    let view = ClusterView { order, ..(*world.nodes[&at].registrar.view).clone() };
+                    world.handle(&at, Event::View(Arc::new(view)));
+                }
+                13 => {
+                    world.split(&nodes[..2], &nodes[2..]);
+                    world.declare_unlinked_dead();
+                }
+                _ => world.heal(),
+            }
+            let pause = world.rng.random_range(0..30);
+            world.run(pause);
+            let all = world.nodes.values().flat_map(|node| node.index.collect(|_| true));
+            for lock in all.filter(|record| record.kind == Kind::Lock) {
+                let id = (lock.name.clone(), lock.holder.session.clone(), lock.registered_at);
+                assert_eq!(*tokens.entry(id).or_insert(lock.epoch), lock.epoch, "seed {seed}");
+            }
+        }
+        world.heal();
+        world.set_views(&[], |_| ());
+        world.run_steps(1_200, MS * 5);
+        world.assert_agreed(&format!("seed {seed}"));
+        world.assert_watchers_agree(&format!("seed {seed}"));
+    }
+}
