@@ -156,6 +156,14 @@ impl Error {
         self.class == Class::Contained
     }
 
+    /// Makes a retryable error use up no attempt.
+    pub(crate) fn into_uncounted(self) -> Self {
+        match self.class {
+            Class::Retry => Self { class: Class::RetryAfter(MIN_RETRY_AFTER), ..self },
+            _ => self,
+        }
+    }
+
     pub(crate) fn into_fatal(self) -> Self {
         Self { class: Class::Fatal, ..self }
     }

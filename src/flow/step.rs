@@ -101,6 +101,9 @@ impl StepCx {
     /// method regularly may last for longer than the drain budget. Partial results are committed
     /// once per `checkpoint_every`, and a new one resets the count of failed attempts.
     ///
+    /// The step keeps its [fencing token](Cx::fence) across this call. If the task has a newer one
+    /// by then, a retryable error repeats the step under that token, and uses up no attempt.
+    ///
     /// ```
     /// # use handover::prelude::*;
     /// # async fn copy_page(_after: u64) -> Result<Option<u64>> { Ok(None) }
@@ -150,7 +153,7 @@ impl StepCx {
                     false => self.engine.yield_with(Yield::Checkpoint).await,
                 }
                 drop(held);
-                self.cx.begin(self.engine.cx().turn().clone());
+                self.cx.continue_in(self.engine.cx().turn());
             }
         }
     }
@@ -226,9 +229,13 @@ impl Engine {
                 Err(TimedOut(limit.unwrap_or_default()).into())
             }
         };
-        result.inspect_err(|error| {
-            self.lock().show_error(options, path, error);
+        result.map_err(|error| {
+            // The task loop sees only its own token, so it cannot excuse a write under an older one.
+            let is_outdated = !cx.must_finish && cx.fence() != self.cx().fence();
+            let error = if is_outdated { error.into_uncounted() } else { error };
+            self.lock().show_error(options, path, &error);
             cx.abandon();
+            error
         })
     }
 

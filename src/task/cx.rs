@@ -361,7 +361,12 @@ impl Cx {
     /// Returns the fencing token of the lease under which this step runs. Send the token with each
     /// write, so that the receiver can refuse a previous owner of the task.
     ///
-    /// Read the token in every step, because a task's epoch can rise while the task keeps running.
+    /// The token never changes during a step, so a step that has stalled cannot overwrite its
+    /// successor. That also holds for an actor's handler, for one attempt of a flow's step, and
+    /// between two checkpoints of a [`Run`](crate::Run). If the token is refused, return an error.
+    ///
+    /// Read the token in every step, because a task's epoch can rise between two steps. A new token
+    /// does not protect a value that you have read under an older one: read the value again.
     /// In [`Mode::External`](crate::Mode::External), the store assigns the token's epoch.
     ///
     /// The receiver must compare the session too, as [`Fence::accepted_over`] does, because both
@@ -615,6 +620,12 @@ impl Cx {
         self.turn = turn;
         self.force = false;
         self.shared.inbox.begin_step();
+    }
+
+    /// As [`Cx::begin`], for a flow's step that spans several turns. It keeps its fencing token,
+    /// because another owner may have changed what it has read under that token.
+    pub(crate) fn continue_in(&mut self, Turn { seq, attempt, .. }: &Turn) {
+        self.begin(Turn { seq: *seq, attempt: *attempt, ..self.turn.clone() });
     }
 
     pub(crate) fn takes_force(&mut self) -> bool {

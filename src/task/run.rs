@@ -229,6 +229,8 @@ impl<S: Serialize + Send> RunCx<S> {
     /// `state`. The state is committed if a commit is due. This call encodes the state at once,
     /// before the returned future is polled.
     ///
+    /// The next step begins when this call returns, so the [fencing token](Cx::fence) may be new.
+    ///
     /// Cancel-safe. If the future is dropped, the checkpoint may or may not take effect.
     ///
     /// # Errors

@@ -17,6 +17,7 @@ mod running;
 mod sleep;
 mod steps;
 mod stopping;
+mod tokens;
 mod transfers;
 mod versions;
 mod waits;
