@@ -311,6 +311,7 @@ impl TaskInfo {
 /// | `disk` | A write to the data directory failed. The problem clears once all tasks are saved and no write has failed for 25 s. | Free space, or replace the disk. |
 /// | `damage` | The node found corruption in its data directory. The problem is shown for an hour. | Check the disk. |
 /// | `store_away` | The external store is unavailable. | Restore the database. |
+/// | `locks_not_shared` | The node takes locks, and shares only the store with other live nodes, which can hold the same locks. | Link the nodes, or use a task or a limit of 1. |
 /// | `directory_missing` | The node stopped last, and has returned without its data directory. | Restart it on that directory. If that is lost, run `handover stop-waiting`. |
 /// | `state_not_merged` | After a full stop, the node returned too late for some of its states. The problem is shown for an hour. | Repeat the starts, commands and signals that only that node accepted. |
 /// | `store_missing` | The node has no store, but its cluster has used one. | Restore the setting, or confirm the change with `NodeBuilder::without_store`. |

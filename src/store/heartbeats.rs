@@ -50,6 +50,11 @@ impl Heartbeats {
         self.counters.borrow().keys().any(|session| !sessions.contains(session))
     }
 
+    /// The sessions of the last beat, each with its counter.
+    pub(crate) fn counts(&self) -> Vec<(String, u64)> {
+        self.counters.borrow().iter().map(|(session, it)| (session.clone(), it.value)).collect()
+    }
+
     /// Watches a session's counter until it is clear whether the session has stopped. Cancel-safe.
     pub(crate) async fn has_stopped(&self, session: &str) -> bool {
         let (mut counters, mut changes) = (self.counters.subscribe(), 0);

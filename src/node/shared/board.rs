@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use tokio::sync::{broadcast, watch};
@@ -99,6 +99,8 @@ pub(crate) struct Board {
     pub(crate) offices: Arc<Offices>,
     /// How many members groups have had here: of this node alone, so that a replayed run is the same.
     pub(crate) members: AtomicU64,
+    /// This node has asked for a lock.
+    pub(crate) takes_locks: AtomicBool,
     pub(crate) controls: CurrentControls,
     pub(crate) lanes: Lanes,
     pub(crate) throttled: ThrottledTasks,
@@ -143,6 +145,7 @@ impl Board {
             names,
             offices,
             members: AtomicU64::new(0),
+            takes_locks: AtomicBool::new(false),
             controls: CurrentControls::default(),
             lanes: Lanes::default(),
             throttled: ThrottledTasks::default(),

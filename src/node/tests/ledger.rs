@@ -11,6 +11,7 @@ mod quiet_runs;
 mod reports;
 mod sharing;
 mod sleepers;
+mod split_locks;
 mod suspects;
 mod versions;
 mod waiters;

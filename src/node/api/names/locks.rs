@@ -40,6 +40,7 @@ impl Names {
     /// The name is invalid or belongs to a group; this node has reached `max_registrations`; or
     /// this node is not ready or is closed.
     pub async fn lock(&self, name: impl AsRef<str>) -> Result<Registration, RegisterNameError> {
+        self.node.local().board.takes_locks.store(true, std::sync::atomic::Ordering::Relaxed);
         let name = Name::new(name)?;
         yielding(pin!(self.wait_for_lock(name))).await
     }

@@ -7,6 +7,7 @@ mod lost_ends;
 mod paused;
 mod poll_claims;
 mod reports;
+mod split_locks;
 mod stale_claims;
 
 use std::collections::BTreeSet;
@@ -55,6 +56,7 @@ pub(crate) struct Stored {
     commands: mpsc::WeakSender<Command>,
     feeder: AbortOnDropHandle<()>,
     import: import::Progress,
+    split_locks: split_locks::SplitLocks,
     _importer: Option<AbortOnDropHandle<Option<()>>>,
     _reporter: Option<AbortOnDropHandle<Option<()>>>,
     _writer: AbortOnDropHandle<()>,
@@ -88,6 +90,7 @@ impl Stored {
         let reporter = client.has_ledger().then(|| tokio::spawn(feeder.clone().report_all()));
         Self {
             import: import::Progress::default(),
+            split_locks: split_locks::SplitLocks::default(),
             _importer: importer.map(AbortOnDropHandle::new),
             _reporter: reporter.map(AbortOnDropHandle::new),
             client,

@@ -80,7 +80,7 @@ impl Control {
             self.of_settings(),
             self.of_network(),
             self.of_disk(),
-            vec![self.of_store()],
+            vec![self.of_store(), self.of_split_locks()],
             self.import_troubles(),
         ];
         troubles.into_iter().flatten().flatten().collect()
