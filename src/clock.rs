@@ -17,7 +17,7 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
     fn boot(&self) -> Time;
 
     /// Returns Unix time in milliseconds, which the node uses for timestamps and as the lower bound
-    /// of a first epoch.
+    /// of a first epoch. Epochs follow a step of this clock only once it has lasted 30 s.
     fn wall_ms(&self) -> u64;
 }
 

@@ -5,6 +5,7 @@ mod import;
 pub(crate) mod peek;
 #[cfg(test)]
 mod tests;
+mod token_mark;
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
@@ -169,6 +170,7 @@ pub(crate) struct Inheritance {
 pub(crate) struct DataDirectory {
     path: PathBuf,
     identity: Mutex<Identity>,
+    has_last_token_mark: Mutex<bool>,
     lock: FileLock,
 }
 
@@ -236,7 +238,12 @@ impl DataDirectory {
             import,
         };
         write(path, &identity).map_err(unusable)?;
-        let directory = Self { path: path.to_owned(), identity: Mutex::new(identity), lock };
+        let directory = Self {
+            path: path.to_owned(),
+            identity: Mutex::new(identity),
+            has_last_token_mark: Mutex::new(false),
+            lock,
+        };
         Ok((directory, inheritance))
     }
 

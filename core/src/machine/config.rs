@@ -64,6 +64,8 @@ pub struct MachineConfig {
     pub archive: Archive,
     /// The last time that the previous process recorded on disk that it was alive, in Unix milliseconds.
     pub last_alive_ms: Option<u64>,
+    /// The lowest epoch for a name without a known claim (Rule 10). `None` stands for the wall clock in seconds.
+    pub epoch_floor: Option<crate::lease::Epoch>,
     /// Whether checkpoints survive this process.
     pub durable: bool,
     /// Whether the external store has a ledger: its record of the tasks that have ended or are asleep.

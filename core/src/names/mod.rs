@@ -8,6 +8,7 @@
 //! then *held*. If several sessions hold it, the name is *contested* until only the *winner* is left (`conflicts.rs`).
 //! `registrar/push.rs` sends the tables, and `index.rs` serves lookups. Start at `Registrar::handle`, then `turn`.
 
+mod clock;
 mod conflicts;
 mod index;
 mod io;
@@ -42,6 +43,7 @@ pub enum Scope {
 // A scope that only a later release knows is decoded as a named scope, which this node has not joined.
 grows!(Scope, "j");
 
+pub use clock::{TokenClock, TokenMark};
 pub use conflicts::Resolver;
 pub use index::{MEMBER_SEPARATOR, NameIndex};
 pub use io::{Action, Change, ChangeCause, Consent, Event, Refusal, RegistrarTiming};

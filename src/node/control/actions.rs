@@ -66,7 +66,10 @@ impl Control {
                     self.gossip.probe(address);
                 }
             }
-            Action::PublishClaim(claim) => self.put(Table::Claims, &claim.name, Some(&claim)),
+            Action::PublishClaim(claim) => {
+                self.tokens.cover_epoch(self.clock.boot(), claim.epoch);
+                self.put(Table::Claims, &claim.name, Some(&claim));
+            }
             Action::RetractClaim(name) => self.put(Table::Claims, &name, None::<&()>),
             Action::PublishSpec(spec) => self.put(Table::Specs, &spec.name, Some(&spec)),
             Action::RetractSpec(name) => self.put(Table::Specs, &name, None::<&()>),
@@ -306,6 +309,7 @@ impl Control {
             }
         });
         claim.inspect(|claim| self.store_stop(claim));
+        claim.inspect(|claim| self.tokens.cover_epoch(self.clock.boot(), claim.epoch));
         if claim.is_some_and(|claim| claim.session == self.me && claim.phase.is_terminal())
             && let Some((run, progress)) = self.checkpoints.progress.get(name).cloned()
         {

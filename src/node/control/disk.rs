@@ -53,7 +53,7 @@ pub(crate) struct Disk {
 #[derive(Debug)]
 pub(crate) struct Keep {
     pub(crate) store: Arc<dyn CheckpointStore>,
-    directory: Option<Arc<DataDirectory>>,
+    pub(super) directory: Option<Arc<DataDirectory>>,
     pub(crate) executor: Executor,
     /// The members that were saved last.
     saved: BTreeMap<SessionId, SocketAddr>,
@@ -72,10 +72,11 @@ const SAVE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 impl Keep {
     /// Closes the store; the next process is told whether this one ended `is_orderly`.
-    pub(crate) fn close(self, is_orderly: bool, record: StopRecord) {
-        if let Some(directory) = self.directory.as_ref().filter(|_| is_orderly)
-            && let Err(error) = directory.has_ended(record)
-        {
+    pub(crate) fn close(self, is_orderly: bool, record: StopRecord, token_mark: u64) {
+        let Some(directory) = self.directory.as_ref().filter(|_| is_orderly) else { return };
+        // After a failure, the mark that was saved ahead still covers the tokens.
+        let _ = directory.save_token_mark(token_mark, true);
+        if let Err(error) = directory.has_ended(record) {
             tracing::warn!(
                 target: "handover::node", %error,
                 "the orderly shutdown could not be recorded, so the next process will assume \

@@ -170,6 +170,7 @@ impl Control {
                 self.tell_conflicts(self.clock.boot());
                 self.feed(Event::LinkUp { with: session.clone() });
                 self.send_settings(&session);
+                self.send_time(&session);
                 // Of one that is gone nobody says so again: it counts once it is there again.
                 if !self.machine.is_gone(&session) {
                     self.names.feed(&*self.clock, || names::Event::Linked(session.clone()));

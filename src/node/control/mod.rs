@@ -27,6 +27,7 @@ mod requests;
 mod shedding;
 mod task_events;
 pub(super) mod telemetry;
+pub(super) mod tokens;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -57,6 +58,7 @@ use self::readiness::Readiness;
 use self::registrations::Registrations;
 use self::shedding::Shedding;
 use self::telemetry::Telemetry;
+use self::tokens::Tokens;
 use crate::checkpoint::Answer;
 use crate::clock::{self, SharedClock};
 use crate::gossip::Gossip;
@@ -106,6 +108,7 @@ pub(super) struct Control {
     pub(super) discovery: Discovery,
     pub(super) readiness: Readiness,
     pub(super) names: Registrations,
+    pub(super) tokens: Tokens,
     /// The external store, if the node has one.
     pub(super) external: Option<Stored>,
     /// See `NodeBuilder::without_store`.
@@ -215,6 +218,7 @@ impl Control {
             }
             self.act();
             self.act_on_names();
+            self.keep_tokens_rising();
             ended = self.clock.boot();
             self.shed_work(ended, turns.finish(ended));
             worked += began.elapsed();
@@ -269,7 +273,9 @@ impl Control {
 
     /// Tells the machine.
     pub(crate) fn feed(&mut self, event: Event) {
-        self.machine.handle(clock::now(&*self.clock), event);
+        let now = clock::now(&*self.clock);
+        self.machine.set_epoch_floor(self.tokens.epoch_floor(now.at));
+        self.machine.handle(now, event);
     }
 
     /// What is due by the clock alone.
@@ -449,7 +455,8 @@ impl Control {
         );
         let answered = timeout_at(until, emptied(&mut stored)).await;
         let record = self.machine.stop_record();
-        let closed = executor.blocking(move || disk.close(!deserted, record));
+        let token_mark = self.tokens.last_mark(self.clock.boot());
+        let closed = executor.blocking(move || disk.close(!deserted, record, token_mark));
         if answered.is_err() || timeout_at(until, closed).await.is_err() {
             tracing::error!(target: "handover::task", "the disk does not keep up: the node ends without waiting for the checkpoint store to close");
         }

@@ -83,7 +83,7 @@ impl Registrations {
     /// With the scope of all nodes.
     pub(crate) fn new(
         me: &SessionId,
-        (now, wall_ms): (Time, u64),
+        (now, time): (Time, u64),
         timing: &Timing,
         limit: usize,
         (directory, office): (Arc<Directory>, Arc<Office>),
@@ -91,7 +91,7 @@ impl Registrations {
         let rounds =
             RegistrarTiming { interval: timing.gossip_interval, timeout: timing.convergence() };
         let book = directory.index.clone();
-        let registrar = Registrar::new(me.clone(), (now, clock(wall_ms)), rounds, limit, book);
+        let registrar = Registrar::new(me.clone(), (now, time), rounds, limit, book);
         let common = Registration::new(registrar, directory, office);
         let scopes = BTreeMap::from([(Scope::All, common)]);
         Self {
@@ -104,6 +104,10 @@ impl Registrations {
             left_out: Seldom::default(),
             lost: Seldom::default(),
         }
+    }
+
+    pub(super) fn registrars(&mut self) -> impl Iterator<Item = &mut Registrar> {
+        self.scopes.values_mut().map(|scope| &mut scope.registrar)
     }
 
     /// Tells all of them.
@@ -132,11 +136,6 @@ impl Registrations {
     }
 }
 
-/// Above all that was registered before every node was restarted: a million a second are not.
-const fn clock(wall_ms: u64) -> u64 {
-    wall_ms.saturating_mul(1000)
-}
-
 impl Control {
     pub(crate) fn on_wish(&mut self, scope: Scope, wish: Wish) {
         let now = self.clock.boot();
@@ -161,6 +160,7 @@ impl Control {
         let Some(scope) = self.names.scopes.get_mut(&scope) else {
             return;
         };
+        scope.registrar.set_clock(now, self.tokens.time(now));
         scope.take_released(now, usize::MAX);
         scope.calls += 1;
         let call = scope.calls;
@@ -210,10 +210,10 @@ impl Control {
                 let directory = Arc::new(self.board.names.another());
                 directory.bar_locks(self.names.barred);
                 let office = self.board.offices.open(free.key(), directory.index.clone());
-                let (now, wall_ms) = (self.clock.boot(), self.clock.wall_ms());
+                let now = self.clock.boot();
                 let mut registrar = Registrar::new(
                     self.me.clone(),
-                    (now, clock(wall_ms).max(self.names.ended)),
+                    (now, self.tokens.time(now).max(self.names.ended)),
                     self.names.rounds,
                     self.names.limit,
                     directory.index.clone(),
@@ -278,10 +278,10 @@ impl Control {
 
     /// Decides and carries out what follows from all that was taken in.
     pub(crate) fn act_on_names(&mut self) {
-        let (now, wall) = (self.clock.boot(), clock(self.clock.wall_ms()));
+        let now = self.clock.boot();
         let mut messages = Vec::new();
         for (id, scope) in &mut self.names.scopes {
-            scope.registrar.set_clock(now, wall);
+            scope.registrar.set_clock(now, self.tokens.time(now));
             scope.take_released(now, RELEASED);
             if !scope.reaching.is_empty() {
                 scope.reaching.retain(|_, reply| !reply.is_closed());
@@ -349,7 +349,12 @@ impl Control {
     }
 
     /// To those that no link leads to by one hop, where that is known.
-    fn send_names(&mut self, to: &[SessionId], scope: &Scope, message: Option<names::Message>) {
+    pub(super) fn send_names(
+        &mut self,
+        to: &[SessionId],
+        scope: &Scope,
+        message: Option<names::Message>,
+    ) {
         let relayed = to.iter().filter_map(|to| Some((to, self.machine.relay_to(to)?.clone())));
         let relayed: BTreeMap<&SessionId, SessionId> = relayed.collect();
         for (to, by) in &relayed {

@@ -31,6 +31,7 @@ use crate::node::control::queries::Queries;
 use crate::node::control::readiness::Readiness;
 use crate::node::control::registrations::Registrations;
 use crate::node::control::telemetry::Telemetry;
+use crate::node::control::tokens::Tokens;
 use crate::node::control::{Closing, Control, Inputs, Shutdown};
 use crate::node::shared::board::Board;
 use crate::node::shared::command::Command;
@@ -271,7 +272,7 @@ fn new_machine(
     record: NodeRecord,
     timing: crate::Timing,
     import: ImportStage,
-    disk: &mut Disk,
+    (disk, tokens): (&mut Disk, &Tokens),
     archive: Archive,
 ) -> Machine {
     let settings = &config.settings;
@@ -297,6 +298,7 @@ fn new_machine(
         stored_runs: std::mem::take(&mut disk.offers),
         archive,
         last_alive_ms: disk.alive_ms,
+        epoch_floor: Some(tokens.epoch_floor(settings.clock.boot())),
         durable: disk.keep.is_durable(),
         has_ledger: settings.store.as_ref().is_some_and(|store| store.ledger().is_some()),
         trusts_refusals: settings.known_dead,
@@ -366,14 +368,16 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         Some(_) => ImportStage::Unknown,
         None => ImportStage::NoStore,
     };
-    let machine = new_machine(&parts, &me, record, network.timing, import, &mut disk, archive);
+    let tokens = Tokens::open(&disk.keep, &*clock).await;
+    let machine =
+        new_machine(&parts, &me, record, network.timing, import, (&mut disk, &tokens), archive);
     board.registry.fall_back_to(machine.archives().share(), clock.clone());
     let (runner_events, runner_inputs) = mpsc::channel(EVENTS);
     let runner = Runner::new(runner_config(&parts, &revision), runner_events);
     tracing::info!(target: "handover::node", session = %me, %address, revision, "listening");
     let (now, common) = (clock.boot(), (board.names.clone(), board.office.clone()));
     let limit = settings.max_registrations;
-    let names = Registrations::new(&me, (now, clock.wall_ms()), &config.timing, limit, common);
+    let names = Registrations::new(&me, (now, tokens.time(now)), &config.timing, limit, common);
     let (to_self, commands) = parts.commands;
     let stored =
         client.map(|client| Stored::start(client, to_self, (board.clone(), clock.clone()), single));
@@ -395,6 +399,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         discovery: network.discovery,
         readiness: Readiness::new(now),
         names,
+        tokens,
         external: stored,
         has_left_store: settings.has_left_store,
         telemetry: Telemetry::new(now),

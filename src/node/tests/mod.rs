@@ -85,6 +85,7 @@ mod stopping;
 mod task_messages;
 mod third_release;
 mod timelines;
+mod tokens;
 mod tunnel;
 mod undo;
 mod undo_turns;

@@ -171,7 +171,7 @@ impl Task {
             Some(top) if planted(Bug::EpochReused) => top.epoch,
             Some(_) => above,
             None if planted(Bug::EpochNotFloored) => above,
-            None => above.max(Epoch(env.now.unix_secs())),
+            None => above.max(env.config.epoch_floor.unwrap_or(Epoch(env.now.unix_secs()))),
         }
     }
 
@@ -565,6 +565,11 @@ impl Task {
 }
 
 impl Machine {
+    /// Updates [`MachineConfig::epoch_floor`](crate::machine::MachineConfig::epoch_floor).
+    pub const fn set_epoch_floor(&mut self, floor: Epoch) {
+        self.env.config.epoch_floor = Some(floor);
+    }
+
     /// Repeats the open questions to a peer that has reconnected or returned. A takeover also asks a peer that it had
     /// skipped as gone, because that peer may still run the task.
     pub(crate) fn repeat_questions_to(&mut self, session: &SessionId) {

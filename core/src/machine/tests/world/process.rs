@@ -204,6 +204,7 @@ impl Setup {
             archive.insert(&Tombstone { age: it.age + now.since(*at), ..it.clone() });
         }
         MachineConfig {
+            epoch_floor: None,
             import: Default::default(),
             rollout: Default::default(),
             me,
