@@ -395,7 +395,8 @@ impl Registrar {
     }
 
     pub(super) fn on_answer(&mut self, from: &SessionId, ask: u64, refused: Vec<(u32, SessionId)>) {
-        if let Some(peer) = self.peers.get_mut(from) {
+        // `Message::time` comes unasked, so it does not show that the peer receives requests.
+        if let Some(peer) = self.peers.get_mut(from).filter(|_| ask != 0) {
             peer.is_silent = false;
         }
         let Some(ask) = self.requests.open.get_mut(&ask) else {
