@@ -9,6 +9,7 @@
 //! `registrar/push.rs` sends the tables, `registrar/copies.rs` reads them, and `index.rs` serves lookups. A lock is a
 //! name with a queue (`waiters.rs`) and a fixed epoch (`locks.rs`). Start at `Registrar::handle`, then `turn`.
 
+mod clock;
 mod conflicts;
 mod index;
 mod io;
@@ -46,6 +47,7 @@ pub enum Scope {
 // A scope that only a later release knows is decoded as a named scope, which this node has not joined.
 grows!(Scope, "j");
 
+pub use clock::{TokenClock, TokenMark};
 pub use conflicts::Resolver;
 pub use index::{MEMBER_SEPARATOR, NameIndex};
 pub use io::{Action, Change, ChangeCause, Consent, Event, Refusal, RegistrarTiming};

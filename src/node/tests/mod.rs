@@ -86,6 +86,7 @@ mod stopping;
 mod task_messages;
 mod third_release;
 mod timelines;
+mod tokens;
 mod tunnel;
 mod undo;
 mod undo_turns;

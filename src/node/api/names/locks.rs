@@ -49,6 +49,7 @@ impl Names {
     /// The name is invalid or belongs to a group; this node has reached `max_registrations`; or
     /// this node is closed.
     pub async fn lock(&self, name: impl AsRef<str>) -> Result<Registration, RegisterNameError> {
+        self.node.local().board.takes_locks.store(true, std::sync::atomic::Ordering::Relaxed);
         let name = free(name.as_ref())?;
         // Declared first, so that the reply's channel is closed before the control loop looks at it.
         let waiting = Waiting(self.directory());
