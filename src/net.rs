@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 /// Opens a node's sockets.
@@ -33,6 +33,20 @@ pub trait Network: fmt::Debug + Send + Sync + 'static {
     /// Returns the operating system's error. A node treats `ConnectionRefused` as evidence that no
     /// process listens at the address.
     async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>>;
+
+    /// Opens a connection whose TCP segments carry at most `bytes` bytes, in both directions. A node
+    /// calls this after large packets to `address` were lost. The default ignores the limit.
+    ///
+    /// # Errors
+    /// The same as for [`Network::connect`].
+    async fn connect_with_max_segment(
+        &self,
+        address: SocketAddr,
+        bytes: u16,
+    ) -> io::Result<Box<dyn Stream>> {
+        let _ = bytes;
+        self.connect(address).await
+    }
 
     /// Resolves a name of the form `HOST:PORT` to its addresses.
     ///
@@ -127,7 +141,7 @@ pub struct NetworkLimits {
     /// The size of the largest datagram that this node sends, without UDP and IP headers: 600 to
     /// 9,000 bytes. A larger size splits messages into fewer fragments, but the datagrams are lost
     /// if any network between the nodes cannot carry them. Default: 1,200, which fits through
-    /// tunnels and overlay networks.
+    /// tunnels and overlay networks. While a link needs smaller packets, the node lowers this size too.
     pub max_datagram: usize,
 }
 
@@ -222,6 +236,19 @@ impl Network for SystemNetwork {
 
     async fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listener>> {
         Ok(Box::new(TcpListener::bind(address).await?))
+    }
+
+    async fn connect_with_max_segment(
+        &self,
+        address: SocketAddr,
+        bytes: u16,
+    ) -> io::Result<Box<dyn Stream>> {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        // Best effort: the handshake shows whether the packets arrive.
+        let _ = socket2::SockRef::from(&socket).set_tcp_mss(bytes.into());
+        let stream = socket.connect(address).await?;
+        stream.set_nodelay(true)?;
+        Ok(Box::new(stream))
     }
 
     async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {

@@ -36,6 +36,8 @@ pub enum Feature {
     StoreCommands,
     /// Remembers the failures that an operator has dismissed, and does not report them as problems.
     Dismissals,
+    /// Reports the peers that it has lost without a goodbye, until an operator dismisses them (Rule 48).
+    LostPeers,
     /// Tells peers in which order nodes stopped, and shares final states when all nodes drain together (Rule 14).
     Restarts,
     /// Reports the last run of a name to a node that is about to start that name (Rule 8).
@@ -72,6 +74,7 @@ impl NodeRecord {
             tells_runs: true,
             applies_deltas: true,
             dismisses: true,
+            reports_lost: true,
             orders_restarts: true,
             serves: true,
         }
@@ -83,6 +86,7 @@ impl NodeRecord {
             // Both features were added in 0.3.0.
             Feature::StoreCommands | Feature::Forwarding => self.reads_commands,
             Feature::Dismissals => self.dismisses,
+            Feature::LostPeers => self.reports_lost,
             Feature::Restarts => self.orders_restarts,
             // These features were added in 0.4.0.
             Feature::LastRuns | Feature::SetAside | Feature::QuietRuns => self.tells_runs,

@@ -368,6 +368,10 @@ impl Members {
         self.peers.get(session).is_some_and(is_reachable)
     }
 
+    pub fn has_ever_echoed(&self, session: &SessionId) -> bool {
+        self.peers.get(session).is_some_and(|peer| peer.last_echoed_at.is_some())
+    }
+
     pub fn has_echoed_since(&self, session: &SessionId, since: Time) -> bool {
         self.peers
             .get(session)

@@ -147,6 +147,9 @@ pub struct NodeRecord {
     pub applies_deltas: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dismisses: bool,
+    /// Announces that the node reports lost peers, and accepts their dismissal.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reports_lost: bool,
     /// Announces that, after a full stop, the node waits for the nodes that stopped last.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub orders_restarts: bool,

@@ -54,6 +54,9 @@ pub(crate) use self::digest::GENERATION_SKEW;
 use self::pages::Pages;
 use self::shared::Shared;
 
+/// A shorter datagram leaves too little space beside its header.
+const MIN_DATAGRAM: usize = 600;
+
 /// How gossip is set up.
 pub(crate) struct GossipConfig {
     /// Nodes of different clusters cannot open each other's datagrams.
@@ -133,7 +136,7 @@ impl Default for GossipLimits {
 impl GossipLimits {
     fn check(&self) -> Result<(), GossipError> {
         let ranges = [
-            ("max_datagram", self.max_datagram, 600, 9000),
+            ("max_datagram", self.max_datagram, MIN_DATAGRAM, 9000),
             // In base64 and beside the longest digest, it still fits into one message.
             ("page_bytes", self.page_bytes, 256, 11 << 10),
             ("page_digits", usize::from(self.page_digits), 1, 4),
@@ -409,6 +412,16 @@ impl Gossip {
     /// An overloaded node gathers changes for longer, so that it writes each page less often.
     pub(crate) fn set_lag(&self, lag: std::time::Duration) {
         *self.shared.lag.lock() = lag;
+    }
+
+    /// Keeps datagrams as short as the TCP segments of a link that loses larger packets (Rule 47).
+    pub(crate) fn limit_datagrams(&self, segment: Option<u16>) {
+        *self.shared.segment.lock() = segment;
+    }
+
+    /// When a session's last datagram arrived, and for how long it had by then failed to echo this node's.
+    pub(crate) fn last_contact(&self, session: &SessionId) -> Option<(Time, std::time::Duration)> {
+        self.shared.peers.lock().last_contact(session)
     }
 
     /// Publishes a record, or removes it. The change is pushed to all peers within 100 ms.

@@ -435,6 +435,13 @@ impl Peers {
         }
     }
 
+    /// See [`super::Gossip::last_contact`].
+    pub(super) fn last_contact(&self, session: &SessionId) -> Option<(Time, Duration)> {
+        let peer = self.sessions.get(session)?;
+        let unechoed_for = peer.unechoed.map(|(_, sent)| peer.last_seen.since(sent));
+        Some((peer.last_seen, unechoed_for.unwrap_or_default()))
+    }
+
     /// Which paths seem to be open in one direction alone.
     pub(super) fn one_way(&self, now: Time) -> OneWay {
         let patience = self.silent_after * 2;

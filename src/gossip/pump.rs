@@ -28,7 +28,7 @@ use super::rejected::Rejected;
 use super::shared::Shared;
 use super::transport::{Inbound, Inbox, Note, Outbound};
 use super::watch::{Part, Watch, outcome};
-use super::{GossipEvent, GossipLimits};
+use super::{GossipEvent, GossipLimits, MIN_DATAGRAM};
 
 impl GossipLimits {
     fn reassembly(&self) -> Reassembly {
@@ -79,8 +79,6 @@ pub(super) struct Pump {
     kept: Kept,
     sent: SentLog,
     next_message: u64,
-    /// The most bytes of a fragment that fit into a datagram.
-    max_fragment: usize,
     /// The longest datagram sent.
     max_plaintext: usize,
     plain: Vec<u8>,
@@ -130,9 +128,6 @@ impl Pump {
         ends: Ends,
         cancel: CancellationToken,
     ) -> Self {
-        let node = session.node.as_str().len();
-        let space = limits.max_datagram - encryption::OVERHEAD;
-        let beside = header::max_len(node, BESIDE.released) + header::FRAGMENT_FIELDS;
         Self {
             shared,
             session,
@@ -148,7 +143,6 @@ impl Pump {
             limits: limits.clone(),
             sent: SentLog::default(),
             next_message: 0,
-            max_fragment: space - beside,
             max_plaintext: limits.max_datagram,
             plain: Vec::new(),
             encrypted: Vec::new(),
@@ -313,7 +307,9 @@ impl Pump {
         self.next_message += 1;
         let number = self.next_message;
         let total = message.len();
-        let (chunk, count) = split(total, self.max_fragment);
+        let header = header::max_len(self.session.node.as_str().len(), BESIDE.released);
+        let beside = encryption::OVERHEAD + header + header::FRAGMENT_FIELDS;
+        let (chunk, count) = split(total, self.max_plaintext - beside);
         for (index, bytes) in message.chunks(chunk).enumerate() {
             let fragment = Fragment {
                 message: number,
@@ -401,6 +397,8 @@ impl Pump {
     }
 
     async fn tick(&mut self) {
+        let segment = self.shared.segment.lock().map_or(usize::MAX, usize::from);
+        self.max_plaintext = self.limits.max_datagram.min(segment.max(MIN_DATAGRAM));
         self.probe_silent().await;
         let now = self.shared.clock.boot();
         for ask in self.reassembly.due(now) {

@@ -28,6 +28,8 @@ pub(super) struct Shared {
     pub(super) exchanges: Mutex<Exchanges>,
     /// How late the node handles its events, while it is overloaded.
     pub(super) lag: Mutex<Duration>,
+    /// The lowest limit on TCP segments that a link has needed. Datagrams keep to it too.
+    pub(super) segment: Mutex<Option<u16>>,
     /// Something is pending.
     pub(super) changed: Notify,
     /// Somebody is to be probed.
@@ -74,6 +76,7 @@ impl Shared {
             screen: Mutex::new(screen),
             exchanges: Mutex::new(exchanges),
             lag: Mutex::default(),
+            segment: Mutex::default(),
             changed: Notify::new(),
             nudge: Notify::new(),
             renew: Notify::new(),

@@ -299,15 +299,20 @@ impl TaskInfo {
 /// | `other_voters` | This node's `voters` setting differs from that of a voting node. | Give all nodes the same `voters`. |
 /// | `same_id` | Two live processes share a node id. | Give each node a unique `node_id`. |
 /// | `too_many_names` | The node tracks too many unfinished tasks (`max_names`), so it cannot start new ones. | Raise `max_names`. |
-/// | `cluster_not_met` | The node has met neither a running node nor a majority of its seeds, so it starts nothing. | Fix what it names. If no other node is running, run `handover stop-waiting`. |
+/// | `cluster_not_met` | The node has met neither a running node nor a majority of its seeds, or reaches a seed only over TCP, so it starts nothing. | Fix what it names. If no other node is running, run `handover stop-waiting`. |
 /// | `check_not_passed` | The service's own `ready_check` has not passed. It needs you after 30 s. | Fix the check's error, or undo the rollout. |
 /// | `joining` | A starting node is still waiting for known peers to answer. This is flagged after twice the sum of `solo_after` and `boot_wait` (30 s by default). | Start those peers, or fix the network. |
 /// | `fenced` | The node stopped its tasks, because it reaches too few peers. | Restore nodes, or fix the network. |
 /// | `cut_off` | No peer acknowledges the node's heartbeats. | Check its network, and ask another node. |
-/// | `silent` | Peers receive no heartbeats from the node, because of a partition, a lost host or a frozen process. The problem clears when the node returns, or its peers drop it from their member lists. | Fix its network, or restart its process. |
+/// | `silent` | Peers receive no heartbeats from the node, because of a partition, a lost host or a frozen process. The problem clears when the node returns, or becomes `lost_peers` when its peers drop it from their member lists. | Fix its network, or restart its process. |
 /// | `stranger` | The node cannot read gossip from a sender with a different cluster key, cluster name or format. The problem clears 25 s after the last such report. | Give all nodes the same key and cluster name. |
 /// | `no_seed` | No seed has answered, and the node has found no peer. | Check the seeds, key and cluster name. |
 /// | `unlinked` | The node reaches a peer over UDP but not TCP. | Open the TCP port, or correct `advertise`. |
+/// | `udp_blocked` | The node reaches a peer over TCP, but receives no datagram from it. | Open the UDP port. |
+/// | `one_direction` | A peer's datagrams arrive, but it receives none of this node's. | Open the path to that peer. |
+/// | `indirect` | A peer's heartbeats arrive only through other nodes. | Open the path between the two nodes. |
+/// | `small_packets_only`, `large_packets_lost` | The network to a peer loses large packets. The link works with smaller ones, or stays down. | Lower the MTU of the nodes' interfaces. |
+/// | `lost_peers` | Nodes that were `silent` have been dropped from the member list, and may still run behind a partition. The problem is shown for `Timing::address_book`. | Fix the network. If a node is gone for good, run `handover stop-waiting` with its id. |
 /// | `disk` | A write to the data directory failed. The problem clears once all tasks are saved and no write has failed for 25 s. | Free space, or replace the disk. |
 /// | `damage` | The node found corruption in its data directory. The problem is shown for an hour. | Check the disk. |
 /// | `store_away` | The external store is unavailable. | Restore the database. |

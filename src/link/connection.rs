@@ -8,13 +8,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use tokio::io::AsyncRead;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
 use super::budget::ByteBudget;
 use super::encryption::{CipherError, Decryptor, Encryptor, MAX_ENCRYPTED};
 use super::frame::{Assembler, FrameError};
+use super::handshake::DialError;
 use super::outbox::Outbox;
 use super::report::Reports;
 use super::transmitter::Transmitter;
@@ -26,6 +27,9 @@ use crate::rules::ids::SessionId;
 const READ: usize = 64 * 1024;
 /// After a write has failed, the peer's last messages are still read for this long.
 const LAST_READ_TIMEOUT: Duration = Duration::from_millis(50);
+/// A link sends a full-sized packet at this interval. If that is lost, TCP holds back the pings behind it, and the peer
+/// closes the link (Rule 47).
+const PADDING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
@@ -55,8 +59,12 @@ pub(super) struct Connection {
     pub(super) stream: Box<dyn Stream>,
     pub(super) encryptor: Encryptor,
     pub(super) decryptor: Decryptor,
-    /// Goes out first.
+    /// The responder's last handshake message, until [`Self::open`] has sent it. Empty for the initiator.
     pub(super) opening: Vec<u8>,
+    /// The bytes of the first frame that [`Self::open`] has read.
+    pub(super) read_ahead: Vec<u8>,
+    /// The initiator's limit on TCP segments.
+    pub(super) segment: Option<u16>,
     /// Where the peer listens, if that is known.
     pub(super) address: Option<SocketAddr>,
     /// After how long without a word the peer holds the link for broken, if it says so.
@@ -70,6 +78,18 @@ fn ping_every(patience: Duration) -> Duration {
 }
 
 impl Connection {
+    /// Sends the responder's last handshake message, and waits for the initiator's first byte after it. That byte
+    /// proves that a full-sized packet has reached the initiator.
+    pub(super) async fn open(&mut self) -> Result<(), DialError> {
+        self.stream.write_all(&std::mem::take(&mut self.opening)).await?;
+        self.read_ahead.push(self.stream.read_u8().await?);
+        Ok(())
+    }
+
+    pub(super) const fn is_initiator(&self) -> bool {
+        self.opening.is_empty() && self.read_ahead.is_empty()
+    }
+
     /// Carries messages until it breaks. `own` bounds the peer's messages that wait for the node.
     pub(super) async fn run(
         self,
@@ -82,6 +102,7 @@ impl Connection {
         let (budgets, mail, limits) = ((own, &shared.budget), &*shared.mail, &shared.limits);
         let pulse = Pulse::default();
         let (reader, writer) = tokio::io::split(self.stream);
+        let reader = io::Cursor::new(self.read_ahead).chain(reader);
         let assembler = Assembler::new(limits.max_control, limits.max_message);
         let mut receiving = pin!(ended(receive(
             (reader, self.decryptor, assembler),
@@ -91,7 +112,7 @@ impl Connection {
             mail,
             &pulse
         )));
-        let transmitter = Transmitter::new(writer, self.encryptor, self.opening);
+        let transmitter = Transmitter::new(writer, self.encryptor);
         let ping_every = self.patience.map_or(limits.ping_every, ping_every);
         let sending = ended(transmit(transmitter, outbox, (ping_every, limits.stalled_after)));
         tokio::select! {
@@ -194,6 +215,7 @@ async fn transmit(
 ) -> Result<Broken, Broken> {
     let mut tick = interval(ping_every.max(Duration::from_millis(1)));
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut padded_at = Instant::now();
     loop {
         transmitter.write(outbox, stalled_after).await?;
         if outbox.is_finished() {
@@ -207,7 +229,10 @@ async fn transmit(
             _ = tick.tick() => true,
         };
         transmitter = lent.back().ok_or(Broken::Closed)?;
-        if is_idle {
+        if is_idle && padded_at.elapsed() >= PADDING_INTERVAL {
+            padded_at = Instant::now();
+            transmitter.pad()?;
+        } else if is_idle {
             transmitter.keep_alive()?;
         }
     }
@@ -217,8 +242,7 @@ async fn transmit(
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use tokio::io::AsyncReadExt;
-    use tokio::time::{Instant, sleep};
+    use tokio::time::sleep;
 
     use super::*;
     use crate::key::Key;
@@ -245,7 +269,7 @@ mod tests {
         let outbox = Outbox::new(&limits);
         outbox.push(Class::Bulk, vec![7; BYTES].into()).unwrap();
         let (near, mut far) = tokio::io::duplex(1 << 10);
-        let transmitter = Transmitter::new(near, cipher_pair().0, Vec::new());
+        let transmitter = Transmitter::new(near, cipher_pair().0);
         let started = Instant::now();
         let mut sending =
             pin!(ended(transmit(transmitter, &outbox, (limits.ping_every, limits.stalled_after))));
@@ -271,7 +295,7 @@ mod tests {
             let patience = Duration::from_millis(patience);
             let outbox = Outbox::new(&LinkLimits::default());
             let (near, mut far) = tokio::io::duplex(1 << 20);
-            let transmitter = Transmitter::new(near, cipher_pair().0, Vec::new());
+            let transmitter = Transmitter::new(near, cipher_pair().0);
             let every = ping_every(patience);
             assert!(every * 2 < patience * 9 / 10, "{patience:?}: it would give up");
             let sending = ended(transmit(transmitter, &outbox, (every, Duration::from_secs(60))));
@@ -294,7 +318,7 @@ mod tests {
         let outbox = Outbox::new(&limits);
         let (near, mut far) = tokio::io::duplex(64);
         let (encryptor, mut decryptor) = cipher_pair();
-        let transmitter = Transmitter::new(near, encryptor, Vec::new());
+        let transmitter = Transmitter::new(near, encryptor);
         let mut sending =
             pin!(ended(transmit(transmitter, &outbox, (limits.ping_every, limits.stalled_after))));
         // From now on nothing waits, and the link's task sleeps.

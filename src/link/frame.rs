@@ -36,6 +36,11 @@ const FIRST_MAIL: u8 = 5;
 const MORE_MAIL: u8 = 6;
 const FIRST_ANSWER: u8 = 7;
 const MORE_ANSWER: u8 = 8;
+/// Every release skips this record, as it does any unknown one.
+const PADDING: u8 = 255;
+
+/// Padding fills a packet even on a network with jumbo frames, and still fits TCP's initial window.
+const PADDING_LEN: u16 = 9000;
 
 /// Tag, length of the whole message, length of the piece.
 const FIRST_HEADER: usize = 1 + 8 + 2;
@@ -62,6 +67,21 @@ pub(super) enum FrameError {
 /// Appends a ping, which only shows that the sender lives.
 pub(super) fn put_ping(frame: &mut Vec<u8>) {
     frame.push(PING);
+}
+
+/// A frame that only makes TCP send a full-sized packet. It names the sender's limit on segments, if it has set one.
+pub(super) fn padding(segment: Option<u16>) -> Vec<u8> {
+    let mut frame = vec![PADDING];
+    frame.extend(PADDING_LEN.to_be_bytes());
+    frame.extend(segment.unwrap_or(0).to_be_bytes());
+    frame.resize(MORE_HEADER + usize::from(PADDING_LEN), 0);
+    frame
+}
+
+/// The limit that a frame of [`padding`] names.
+pub(super) fn segment_in(padding: &[u8]) -> Option<u16> {
+    let segment = u16::from_be_bytes(*padding.get(MORE_HEADER..)?.first_chunk()?);
+    (segment > 0).then_some(segment)
 }
 
 /// Appends as much of `message`, from `packed` on, as fits into the frame. Returns how many of its bytes are packed
@@ -162,7 +182,7 @@ impl Assembler {
                 MORE_ANSWER => (Class::Answer, false),
                 MORE_MAIL => (Class::Mail, false),
                 MORE_BULK => (Class::Bulk, false),
-                // Of a later build: a length and so many bytes.
+                // Padding, or a record of a later build: a length and so many bytes.
                 _ => {
                     let (len, rest) = frame.split_first_chunk().ok_or(FrameError::Truncated)?;
                     let len = usize::from(u16::from_be_bytes(*len));

@@ -3,10 +3,14 @@
 //!
 //! The third proves that the initiator is there now: the first alone could be a recording. The fourth
 //! lets the responder decide between two connections before either carries anything.
+//!
+//! Padding follows the third and the fourth in the same write, so each travels in a full-sized packet, also to a
+//! release that only skips the padding. The initiator acknowledges the fourth with a ping (Rule 47).
 
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -16,10 +20,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::connection::Connection;
 use super::encryption::{self, Decryptor, Encryptor, Role, VERSION};
+use super::frame;
 use crate::key::Keyring;
+use crate::mutex::Mutex;
 use crate::net::Stream;
 use crate::rules::ids::SessionId;
 use crate::rules::later::grows;
+use crate::rules::seeds::{Founding, Stance};
 
 /// The longest message of a handshake: a fixed buffer is all that a stranger gets.
 const MAX_MESSAGE: usize = 1024;
@@ -33,14 +40,19 @@ pub(super) struct Local {
     pub(super) address: SocketAddr,
     /// After how long without a word it holds a link for broken.
     pub(super) patience: Duration,
+    /// Tells the nodes that have this one as a seed whether it may be part of a cluster (Rule 44).
+    pub(super) founding: Arc<Mutex<Founding>>,
 }
 
 impl Local {
-    fn introduction(&self) -> Option<Vec<u8>> {
+    fn introduction(&self, stance: Stance) -> Option<Vec<u8>> {
         encode(&Introduction {
             session: self.session.clone(),
             address: self.address,
             patience_ms: u32::try_from(self.patience.as_millis()).ok(),
+            pads: true,
+            is_joining: stance != Stance::MayBeUp,
+            waits_for_you: stance == Stance::WaitsForAsker,
         })
     }
 }
@@ -54,8 +66,10 @@ pub(super) enum DialError {
     HungUp,
     #[error("the handshake was not complete in time")]
     TimedOut,
+    #[error("the handshake stalled at its first large packet")]
+    Stalled,
     #[error("another session, {found}, answered")]
-    WrongPeer { found: SessionId },
+    WrongPeer { found: SessionId, stance: Stance },
     #[error("the peer prefers another connection")]
     Rejected,
     #[error("the peer failed authentication: check its address and the cluster's key")]
@@ -100,9 +114,25 @@ struct Introduction {
     /// After how long without a word the sender holds a link for broken. The first release does not say.
     #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
     patience_ms: Option<u32>,
+    /// Padding follows the sender's `Verdict::Yes`. Releases up to 0.4.0 send none.
+    #[serde(rename = "l", default, skip_serializing_if = "std::ops::Not::not")]
+    pads: bool,
+    /// With the next field, the responder's [`Stance`].
+    #[serde(rename = "j", default, skip_serializing_if = "std::ops::Not::not")]
+    is_joining: bool,
+    #[serde(rename = "w", default, skip_serializing_if = "std::ops::Not::not")]
+    waits_for_you: bool,
 }
 
 impl Introduction {
+    const fn stance(&self) -> Stance {
+        match (self.is_joining, self.waits_for_you) {
+            (false, _) => Stance::MayBeUp,
+            (true, false) => Stance::Joining,
+            (true, true) => Stance::WaitsForAsker,
+        }
+    }
+
     fn patience(&self) -> Option<Duration> {
         self.patience_ms.map(|ms| Duration::from_millis(ms.into()))
     }
@@ -138,6 +168,25 @@ async fn read<'b>(
     Ok(message)
 }
 
+/// Encrypts a verdict and the padding behind it.
+fn padded(verdict: &Verdict, segment: Option<u16>, encryptor: &mut Encryptor) -> Option<Vec<u8>> {
+    let mut out = Vec::new();
+    encryptor.encrypt(&encode(verdict)?, &mut out).ok()?;
+    encryptor.encrypt(&frame::padding(segment), &mut out).ok()?;
+    Some(out)
+}
+
+/// Reads an authenticated peer's padding, and returns the limit on segments that it names.
+async fn read_padding(
+    stream: &mut dyn Stream,
+    decryptor: &mut Decryptor,
+) -> io::Result<Option<u16>> {
+    let mut encrypted = vec![0; usize::from(stream.read_u16().await?)];
+    stream.read_exact(&mut encrypted).await?;
+    let plain = decryptor.decrypt(&encrypted).map_err(|_| io::ErrorKind::InvalidData)?;
+    Ok(frame::segment_in(plain))
+}
+
 /// Our half of the way: the peer has proved that it holds the key, but does not know yet that we are
 /// there.
 pub(super) struct Dialled {
@@ -145,6 +194,9 @@ pub(super) struct Dialled {
     encryptor: Encryptor,
     decryptor: Decryptor,
     patience: Option<Duration>,
+    peer_pads: bool,
+    /// The limit on the stream's TCP segments.
+    pub(super) segment: Option<u16>,
 }
 
 /// Sends the first message and reads the second.
@@ -157,7 +209,7 @@ pub(super) async fn dial(
     let mut noise = encryption::handshake(Role::Initiator, key, &local.cluster)
         .map_err(|_| DialError::NotAuthentic)?;
     let mut buffer = [0; MAX_MESSAGE];
-    let introduction = local.introduction().ok_or(DialError::NotAuthentic)?;
+    let introduction = local.introduction(Stance::MayBeUp).ok_or(DialError::NotAuthentic)?;
     let len =
         noise.write_message(&introduction, &mut buffer).map_err(|_| DialError::NotAuthentic)?;
     let mut first = vec![VERSION];
@@ -175,11 +227,11 @@ pub(super) async fn dial(
         .and_then(|plain| rmp_serde::from_slice(plain).ok())
         .ok_or(DialError::NotAuthentic)?;
     if peer.session != *expected {
-        return Err(DialError::WrongPeer { found: peer.session });
+        return Err(DialError::WrongPeer { stance: peer.stance(), found: peer.session });
     }
     let patience = peer.patience();
     let (encryptor, decryptor) = encryption::split(noise).map_err(|_| DialError::NotAuthentic)?;
-    Ok(Dialled { stream, encryptor, decryptor, patience })
+    Ok(Dialled { stream, encryptor, decryptor, patience, peer_pads: peer.pads, segment: None })
 }
 
 impl Dialled {
@@ -190,9 +242,7 @@ impl Dialled {
         attempt: u64,
         address: SocketAddr,
     ) -> Result<(Connection, u64), DialError> {
-        let mut third = Vec::new();
-        encode(&Verdict::Yes(attempt))
-            .and_then(|plain| self.encryptor.encrypt(&plain, &mut third).ok())
+        let third = padded(&Verdict::Yes(attempt), self.segment, &mut self.encryptor)
             .ok_or(DialError::NotAuthentic)?;
         self.stream.write_all(&third).await?;
         self.stream.flush().await?;
@@ -200,21 +250,28 @@ impl Dialled {
         let mut buffer = [0; MAX_MESSAGE];
         let fourth = read(&mut *self.stream, &mut buffer).await?;
         let plain = self.decryptor.decrypt(fourth).map_err(|_| DialError::NotAuthentic)?;
-        match rmp_serde::from_slice(plain) {
-            Ok(Verdict::Yes(void)) => Ok((
-                Connection {
-                    stream: self.stream,
-                    encryptor: self.encryptor,
-                    decryptor: self.decryptor,
-                    opening: Vec::new(),
-                    address: Some(address),
-                    patience: self.patience,
-                },
-                void,
-            )),
-            Ok(Verdict::No) => Err(DialError::Rejected),
-            Err(_) => Err(DialError::NotAuthentic),
+        let verdict = rmp_serde::from_slice(plain).map_err(|_| DialError::NotAuthentic)?;
+        let Verdict::Yes(void) = verdict else {
+            return Err(DialError::Rejected);
+        };
+        if self.peer_pads {
+            read_padding(&mut *self.stream, &mut self.decryptor).await?;
         }
+        let (mut ping, mut fifth) = (Vec::new(), Vec::new());
+        frame::put_ping(&mut ping);
+        self.encryptor.encrypt(&ping, &mut fifth).map_err(|_| DialError::NotAuthentic)?;
+        self.stream.write_all(&fifth).await?;
+        let connection = Connection {
+            stream: self.stream,
+            encryptor: self.encryptor,
+            decryptor: self.decryptor,
+            opening: Vec::new(),
+            read_ahead: Vec::new(),
+            segment: self.segment,
+            address: Some(address),
+            patience: self.patience,
+        };
+        Ok((connection, void))
     }
 }
 
@@ -228,6 +285,8 @@ pub(super) struct Candidate {
     located: bool,
     /// Its number of this dial.
     pub(super) attempt: u64,
+    /// Its limit on TCP segments.
+    segment: Option<u16>,
     patience: Option<Duration>,
     stream: Box<dyn Stream>,
     encryptor: Encryptor,
@@ -267,7 +326,8 @@ pub(super) async fn answer(
         .and_then(|plain| rmp_serde::from_slice(plain).ok())
         .ok_or(AnswerError::NotAuthentic)?;
 
-    let introduction = local.introduction().ok_or(AnswerError::NotAuthentic)?;
+    let stance = local.founding.lock().stance_towards(&peer.session);
+    let introduction = local.introduction(stance).ok_or(AnswerError::NotAuthentic)?;
     let len =
         noise.write_message(&introduction, &mut buffer).map_err(|_| AnswerError::NotAuthentic)?;
     let mut second = (len as u16).to_be_bytes().to_vec();
@@ -282,7 +342,9 @@ pub(super) async fn answer(
     let Ok(Verdict::Yes(attempt)) = rmp_serde::from_slice(plain) else {
         return Err(AnswerError::NotAuthentic);
     };
+    let segment = if peer.pads { read_padding(&mut *stream, &mut decryptor).await? } else { None };
     Ok(Candidate {
+        segment,
         patience: peer.patience(),
         session: peer.session,
         address: peer.address,
@@ -305,26 +367,23 @@ impl Candidate {
 
     /// Takes the connection; all own dials to this peer up to number `void` are void.
     pub(super) fn accept(mut self, void: u64) -> Option<Connection> {
-        let mut opening = Vec::new();
-        let fourth = encode(&Verdict::Yes(void))?;
-        self.encryptor.encrypt(&fourth, &mut opening).ok()?;
+        let opening = padded(&Verdict::Yes(void), None, &mut self.encryptor)?;
         Some(Connection {
             stream: self.stream,
             encryptor: self.encryptor,
             decryptor: self.decryptor,
             opening,
+            read_ahead: Vec::new(),
+            segment: self.segment,
             address: self.located.then_some(self.address),
             patience: self.patience,
         })
     }
 
-    /// Tells the peer that another connection is preferred.
+    /// Tells the peer that another connection is preferred. The padding lets it try large packets without a new link.
     pub(super) fn reject(mut self) {
-        let mut last = Vec::new();
-        if encode(&Verdict::No)
-            .is_some_and(|plain| self.encryptor.encrypt(&plain, &mut last).is_ok())
-        {
-            // So short that a fresh stream takes it at once, and if not, closing says the same.
+        if let Some(last) = padded(&Verdict::No, None, &mut self.encryptor) {
+            // A fresh stream takes at least the verdict at once, and if not, closing says the same.
             let _ = self.stream.write_all(&last).now_or_never();
         }
     }
@@ -344,6 +403,9 @@ mod tests {
             session: testing::session("a"),
             address: ([127, 0, 0, 1], 7000).into(),
             patience_ms: None,
+            pads: false,
+            is_joining: false,
+            waits_for_you: false,
         }
     }
 

@@ -12,6 +12,7 @@ mod frame;
 mod handshake;
 mod listener;
 mod outbox;
+mod packets;
 mod peer;
 mod probe;
 mod report;
@@ -49,7 +50,9 @@ use crate::key::Keyring;
 use crate::mutex::Mutex;
 use crate::net::Network;
 use crate::rules::backoff::Backoff;
+use crate::rules::faults::LinkState;
 use crate::rules::ids::SessionId;
+use crate::rules::seeds::Founding;
 
 /// [`Links::shutdown`] waits this long for queued messages to be sent.
 const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
@@ -171,7 +174,7 @@ impl Default for LinkLimits {
 /// What links tell the node. Of one session, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LinkEvent {
-    /// A handshake is complete: the session lives, and messages go both ways.
+    /// A handshake is complete: the session lives, and full-sized packets go both ways.
     Up {
         /// With whom.
         session: SessionId,
@@ -387,6 +390,7 @@ impl Links {
                 session: config.session,
                 address: advertise,
                 patience: config.limits.dead_after,
+                founding: Arc::default(),
             },
             limits: config.limits,
             within: config.advertised_within,
@@ -445,6 +449,21 @@ impl Links {
     pub(crate) fn set_lag(&self, lag: Duration) {
         let lag = lag.min(self.shared.limits.handshake);
         self.shared.lag_ms.store(lag.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    /// Sets what handshakes tell the nodes that have this one as a seed.
+    pub(crate) fn set_founding(&self, founding: Founding) {
+        *self.shared.local.founding.lock() = founding;
+    }
+
+    pub(crate) fn state(&self, session: &SessionId) -> LinkState {
+        let peers = self.shared.peers.lock();
+        peers.map.get(session).map_or(LinkState::Down, |peer| peer.packets.link_state(peer.is_up()))
+    }
+
+    /// The lowest limit on TCP segments that any open link has.
+    pub(crate) fn smallest_segment(&self) -> Option<u16> {
+        self.shared.peers.lock().map.values().filter_map(|peer| peer.packets.in_use()).min()
     }
 
     /// For whoever sends mail.

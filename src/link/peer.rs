@@ -17,8 +17,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::budget::ByteBudget;
 use super::connection::{Broken, Connection};
-use super::handshake::{self, Candidate, DialError};
+use super::handshake::{Candidate, DialError};
 use super::outbox::Outbox;
+use super::packets::{self, PacketSize};
 use super::report::Reports;
 use super::{LinkEvent, Shared};
 use crate::rules::backoff::Backoff;
@@ -38,6 +39,7 @@ const MAX_REJECTIONS: u32 = 5;
 pub(super) struct Link {
     outbox: Arc<Outbox>,
     up: Arc<AtomicBool>,
+    pub(super) packets: Arc<PacketSize>,
     dial_address: watch::Sender<Option<SocketAddr>>,
     candidates: mpsc::Sender<Candidate>,
     disconnect: Arc<Notify>,
@@ -61,6 +63,7 @@ impl Link {
     ) -> Self {
         let outbox = Arc::new(Outbox::new(&shared.limits));
         let up = Arc::new(AtomicBool::new(false));
+        let packets = Arc::new(PacketSize::default());
         let (dial_address, address_rx) = watch::channel(dial_address);
         let (candidates, arriving) = mpsc::channel(CANDIDATES);
         let disconnect = Arc::new(Notify::new());
@@ -69,6 +72,7 @@ impl Link {
             session,
             outbox: outbox.clone(),
             up: up.clone(),
+            packets: packets.clone(),
             dial_address: address_rx,
             candidates: arriving,
             disconnect: disconnect.clone(),
@@ -80,7 +84,7 @@ impl Link {
             verdict: None,
         };
         let task = AbortOnDropHandle::new(shared.runtime.spawn(link_task.run()));
-        Self { outbox, up, dial_address, candidates, disconnect, task }
+        Self { outbox, up, packets, dial_address, candidates, disconnect, task }
     }
 
     pub(super) const fn outbox(&self) -> &Arc<Outbox> {
@@ -155,6 +159,7 @@ struct LinkTask {
     session: SessionId,
     outbox: Arc<Outbox>,
     up: Arc<AtomicBool>,
+    packets: Arc<PacketSize>,
     dial_address: watch::Receiver<Option<SocketAddr>>,
     candidates: mpsc::Receiver<Candidate>,
     disconnect: Arc<Notify>,
@@ -180,6 +185,7 @@ impl LinkTask {
                 None => self.connect().await,
             };
             match connection {
+                Some(accepted) if !accepted.opening.is_empty() => next = self.open(accepted).await,
                 Some(connection) => match self.keep(connection).await {
                     Ok(replacement) => next = replacement,
                     Err(Broken::Finished | Broken::EventsClosed) => return,
@@ -236,6 +242,7 @@ impl LinkTask {
             tracing::debug!(target: "handover::link", peer = %self.session, %address, %error, "no link");
             let pause = match error {
                 DialError::HungUp if self.verdict.is_some() => hung_up.next_delay(),
+                DialError::Stalled if self.packets.shrink() => Duration::ZERO,
                 DialError::Rejected if rejections < MAX_REJECTIONS => {
                     // Its own dial is on the way: what is queued goes out over that.
                     rejections += 1;
@@ -262,23 +269,24 @@ impl LinkTask {
         let session = self.session.clone();
         let number = shared.next_dial();
         let limit = shared.handshake_timeout();
-        let dial = pin!(timeout(limit, async {
-            let stream = shared.network.connect(address).await?;
-            handshake::dial(stream, &shared.local, &session).await
-        }));
+        let segment = self.packets.for_next_dial();
+        let dial = pin!(timeout(limit, packets::greet(&shared, &session, address, segment)));
         let dialled = match self.turn(dial).await {
             Turn::Done(result) => match in_time(result) {
                 Ok(dialled) => dialled,
-                Err(error) => return Turn::Done(Err(error)),
+                Err(error) => {
+                    self.packets.reset(None);
+                    return Turn::Done(Err(error));
+                }
             },
             Turn::Candidate(candidate) => return Turn::Candidate(candidate),
             Turn::Address => return Turn::Address,
         };
-        let mut confirm = pin!(timeout(limit, dialled.confirm(number, address)));
+        let mut confirm = pin!(packets::confirm(&shared, dialled, number, address));
         loop {
             match self.turn(confirm.as_mut()).await {
                 Turn::Done(result) => {
-                    return Turn::Done(in_time(result).map(|(connection, void)| {
+                    return Turn::Done(result.map(|(connection, void)| {
                         self.void = self.void.max(void);
                         connection
                     }));
@@ -288,6 +296,26 @@ impl LinkTask {
                 Turn::Address => {}
             }
         }
+    }
+
+    /// Completes the handshake of a connection that the peer has made. Returns that connection, or a newer one.
+    async fn open(&mut self, mut connection: Connection) -> Option<Connection> {
+        let shared = self.shared.clone();
+        let opened = {
+            let mut opening = pin!(packets::watch_for_stall(&shared, connection.open()));
+            loop {
+                match self.turn(opening.as_mut()).await {
+                    Turn::Done(opened) => break opened,
+                    Turn::Candidate(candidate) => return candidate.accept(shared.last_dial()),
+                    Turn::Address => {}
+                }
+            }
+        };
+        if matches!(opened, Err(DialError::Stalled)) {
+            // A peer of an older release never limits its dials, so this node's own must.
+            self.packets.shrink();
+        }
+        opened.is_ok().then_some(connection)
     }
 
     /// A dial has failed for good: drops what was queued for it and says what is known.
@@ -300,7 +328,7 @@ impl LinkTask {
         if !self.report_down(refused) && refused {
             self.reports.push(LinkEvent::Refused { session: self.session.clone() });
         }
-        if let DialError::WrongPeer { found } = error {
+        if let DialError::WrongPeer { found, .. } = error {
             self.reports.push(LinkEvent::WrongPeer {
                 expected: self.session.clone(),
                 found,
@@ -319,6 +347,9 @@ impl LinkTask {
         self.failures = self.failures.min(1);
         self.outbox.open();
         self.outbox.rewind();
+        self.packets.reset(connection.segment);
+        // Only the initiator has limited the segments, and only it is known to reach the other's port.
+        let limited = address.filter(|_| connection.segment.is_some() && connection.is_initiator());
         self.up.store(true, Ordering::Relaxed);
         let since = self.shared.clock.boot();
 
@@ -330,6 +361,7 @@ impl LinkTask {
                 &self.budget,
                 &self.shared,
             ));
+            let mut recheck = pin!(self.packets.recheck(&self.shared, &self.session, limited));
             let mut disconnect = pin!(self.disconnect.notified());
             loop {
                 tokio::select! {
@@ -345,11 +377,13 @@ impl LinkTask {
                     }
                     () = &mut disconnect => break Err(Broken::Foul),
                     broken = &mut link => break Err(broken),
+                    never = &mut recheck => match never {},
                 }
             }
         };
 
         self.up.store(false, Ordering::Relaxed);
+        self.packets.reset(None);
         self.shared.mail.lost(&self.session, false);
         if self.shared.clock.boot().since(since) >= MIN_STABLE_TIME {
             self.failures = 0;

@@ -36,7 +36,7 @@ impl Prober {
             async { handshake::dial(network.connect(address).await?, local, &local.session).await };
         match timeout(self.0.handshake_timeout(), dial).await {
             Ok(Ok(_)) => SeedAnswer::OwnAddress,
-            Ok(Err(DialError::WrongPeer { found })) => SeedAnswer::Node(found),
+            Ok(Err(DialError::WrongPeer { found, stance })) => SeedAnswer::Node(found, stance),
             Ok(Err(DialError::Refused)) => SeedAnswer::Refused,
             Ok(Err(DialError::Io(error))) if error.kind() != ErrorKind::InvalidData => {
                 SeedAnswer::Silent

@@ -35,14 +35,12 @@ impl fmt::Debug for Transmitter {
 }
 
 impl Transmitter {
-    /// `opening` goes out first.
     pub(super) fn new(
         writer: impl AsyncWrite + Send + Unpin + 'static,
         encryptor: Encryptor,
-        opening: Vec<u8>,
     ) -> Self {
         let plain = Vec::with_capacity(frame::FRAME);
-        Self { writer: Box::new(writer), encryptor, plain, out: opening, idle: true }
+        Self { writer: Box::new(writer), encryptor, plain, out: Vec::new(), idle: true }
     }
 
     /// Writes everything that waits, however slowly the peer takes it, as long as it takes something.
@@ -88,6 +86,12 @@ impl Transmitter {
             self.encrypt()?;
         }
         Ok(())
+    }
+
+    /// Adds padding in place of a ping.
+    pub(super) fn pad(&mut self) -> Result<(), CipherError> {
+        self.idle = true;
+        self.encryptor.encrypt(&frame::padding(None), &mut self.out)
     }
 
     /// Nothing follows.

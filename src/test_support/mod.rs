@@ -7,12 +7,14 @@
 #![allow(clippy::unwrap_used)]
 
 mod network;
+mod tunnel;
 
 use std::time::Duration;
 
 use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use self::network::MemoryNetwork;
+pub(crate) use self::tunnel::Tunnel;
 pub(crate) use crate::clock::TokioClock;
 use crate::net::{Network, SystemNetwork};
 

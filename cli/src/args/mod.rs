@@ -198,11 +198,12 @@ Example:
     #[command(after_help = "\
 After a full restart, the node and its peers continue from older states. A node that has not met
 its cluster starts without it: send the command to that node, and only if no other node runs.
+With the id of a lost peer that is gone for good, the command only ends its report in `status`.
 
 Example:
   handover stop-waiting shop-1")]
     StopWaiting {
-        /// Any node that waits, or the only missing node
+        /// Any node that waits, the only missing node, or a lost peer
         #[arg(value_parser = node)]
         node: NodeId,
     },

@@ -67,6 +67,7 @@ async fn three_nodes_learn_of_each_other_through_one_seed() {
         serves: false,
         reads_commands: false,
         dismisses: false,
+        reports_lost: false,
         orders_restarts: false,
     };
     b.gossip.set_record(&record).unwrap();
@@ -407,6 +408,7 @@ async fn a_node_that_says_too_much_of_itself_is_told_so() {
         serves: false,
         reads_commands: false,
         dismisses: false,
+        reports_lost: false,
         orders_restarts: false,
     };
     a.gossip.set_record(&record(200)).unwrap();

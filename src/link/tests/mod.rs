@@ -6,6 +6,7 @@ mod breaks;
 mod dialling;
 mod hostile;
 mod messages;
+mod packets;
 mod proxy;
 
 use std::net::SocketAddr;
@@ -78,6 +79,7 @@ fn local(session: &SessionId) -> Local {
         // A port that refuses.
         address: ([127, 0, 0, 1], 1).into(),
         patience: Duration::from_secs(5),
+        founding: Arc::default(),
     }
 }
 

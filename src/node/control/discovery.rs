@@ -7,9 +7,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Control;
 use crate::node::shared::event::NodeEvent;
+use crate::rules::ids::SessionId;
 use crate::rules::io::Event;
 use crate::rules::record::NodeState;
-use crate::rules::seeds::SeedAnswer;
+use crate::rules::seeds::{Founding, SeedAnswer};
 use crate::rules::time::Time;
 
 pub(crate) struct Discovery {
@@ -17,7 +18,7 @@ pub(crate) struct Discovery {
     pub(crate) unanswered: Option<Unanswered>,
     /// The latest round of `surveying`.
     pub(crate) survey: Vec<SurveyedSeed>,
-    /// Probes the seeds while the node waits for its cluster.
+    /// Probes the seeds while the node joins, and while one of them answers only over TCP.
     pub(crate) surveying: Option<AbortOnDropHandle<()>>,
     /// Tells `surveying` who sends datagrams that cannot be decrypted.
     pub(crate) last_stranger: watch::Sender<Option<SocketAddr>>,
@@ -52,9 +53,13 @@ impl Control {
     pub(crate) fn on_seeds(&mut self, found: Found) {
         match found {
             Found::Addresses(addresses) => self.on_addresses(addresses),
-            Found::Survey(survey) if self.machine.state() == NodeState::Joining => {
+            Found::Survey(survey) if self.discovery.surveying.is_some() => {
                 self.on_addresses(survey.iter().filter_map(|it| it.listed.clone().ok()).collect());
-                self.feed(Event::SeedAnswers(survey.iter().map(|it| it.answer.clone()).collect()));
+                if self.machine.state() == NodeState::Joining {
+                    let answers: Vec<_> = survey.iter().map(|it| it.answer.clone()).collect();
+                    self.links.set_founding(Founding::choose(&self.me, &answers));
+                    self.feed(Event::SeedAnswers(answers));
+                }
                 self.discovery.survey = survey;
             }
             Found::Survey(_) => {}
@@ -71,14 +76,31 @@ impl Control {
         }
     }
 
+    /// The seeds that answer over TCP, and have never echoed a datagram.
+    pub(crate) fn unmet_seeds(&self) -> impl Iterator<Item = (&SessionId, SocketAddr)> {
+        let nodes = self.discovery.survey.iter().filter_map(|seed| match seed {
+            SurveyedSeed { listed: Ok(at), answer: SeedAnswer::Node(it, _) } => Some((it, *at)),
+            _ => None,
+        });
+        nodes.filter(|(session, _)| !self.machine.members().has_ever_echoed(session))
+    }
+
     /// Warns once that no seed answers. Gossip keeps trying the seeds.
     pub(crate) fn report_seeds(&mut self, now: Time) {
-        if self.machine.state() != NodeState::Joining && self.discovery.surveying.take().is_some() {
-            // A single replica is alone on purpose.
-            self.discovery.unanswered = None;
+        if self.unmet_seeds().next().is_some() {
+            // The survey continues, also once this node is up, as evidence that UDP is blocked.
             self.inspection.symptoms.seeds = None;
-        }
-        if let Some(unanswered) = self.discovery.unanswered.take_if(|seeds| now >= seeds.until)
+        } else if self.machine.state() != NodeState::Joining
+            && self.discovery.surveying.take().is_some()
+        {
+            self.discovery.survey.clear();
+            if self.machine.config().rollout.waits_for_cluster {
+                // A single replica is alone on purpose.
+                self.discovery.unanswered = None;
+                self.inspection.symptoms.seeds = None;
+            }
+        } else if let Some(unanswered) =
+            self.discovery.unanswered.take_if(|seeds| now >= seeds.until)
             && self.peers.is_empty()
         {
             let tried = unanswered.tried;

@@ -209,6 +209,10 @@ impl Control {
                 if let Message::CheckpointReply { name, position, .. } = &*message {
                     self.deltas.outgoing.answered(&from, name, *position);
                 }
+                if let Message::Gone { sessions } = &*message {
+                    // The machine ignores news of the sessions that it has forgotten.
+                    sessions.iter().for_each(|(session, _)| self.inspection.lost.explain(session));
+                }
                 self.peers.rerouted |= message.may_reveal_route();
                 let retired: Vec<Name> = match &*message {
                     Message::Retired { tombstones } | Message::ArchivePage { tombstones, .. } => {

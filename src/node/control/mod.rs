@@ -333,7 +333,7 @@ impl Control {
                 self.look_for_store();
                 self.mark_waiting(capacity::MARKS);
             }
-            self.report_unlinked(now);
+            self.watch_network(now);
             self.report_unreadiness(now);
             self.checkpoints.disk.save_members(
                 self.gossip.address_book(),
@@ -359,16 +359,6 @@ impl Control {
     pub(super) fn announce(&mut self, event: NodeEvent) {
         self.inspection.symptoms.note(self.clock.boot(), &event);
         self.board.tell(event);
-    }
-
-    /// Reports each peer that is reachable by gossip, but to which no link comes up.
-    fn report_unlinked(&mut self, now: Time) {
-        for (peer, address) in self.peers.unlinked(self.silence_floor, self.machine.members()) {
-            if let Some(unsaid) = self.telemetry.log.unlinked.speak(now) {
-                tracing::warn!(target: "handover::link", unsaid, "{peer} is reachable over UDP but cannot be reached over TCP at {address}: check that the port is open for TCP and that `advertise` is correct; an overloaded machine can also cause this temporarily");
-            }
-            self.board.tell(NodeEvent::Unlinked { peer, address });
-        }
     }
 
     fn set_gauges(&mut self) {

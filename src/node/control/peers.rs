@@ -32,10 +32,6 @@ struct Route {
     alive: Option<Time>,
     /// When its link broke last.
     broke: Option<Time>,
-    /// Since when the peer's datagrams have arrived without a link coming up.
-    unlinked: Option<Time>,
-    /// That has been told.
-    told_unlinked: bool,
 }
 
 impl Route {
@@ -90,9 +86,6 @@ impl Peers {
             return;
         };
         peer.alive = Some(now);
-        if !peer.linked {
-            peer.unlinked.get_or_insert(now);
-        }
         peer.last_address = Some(at);
     }
 
@@ -114,8 +107,6 @@ impl Peers {
     pub(crate) fn link_up(&mut self, session: &SessionId, address: Option<SocketAddr>) {
         if let Some(peer) = self.entry(session) {
             peer.linked = true;
-            peer.unlinked = None;
-            peer.told_unlinked = false;
             peer.last_address = peer.last_address.or(address);
             self.dirty = true;
         }
@@ -142,12 +133,8 @@ impl Peers {
     /// It is not there, for all that is known. One that is dead had its links closed by its kernel, so
     /// it lived until then.
     pub(crate) fn gone(&mut self, session: &SessionId, why: Gone) {
-        if let Some(peer) = self.all.get_mut(session) {
-            // Who comes back is given time for a link.
-            peer.unlinked = None;
-            if why == Gone::Dead {
-                peer.alive = peer.alive.max(peer.broke);
-            }
+        if let Some(peer) = self.all.get_mut(session).filter(|_| why == Gone::Dead) {
+            peer.alive = peer.alive.max(peer.broke);
         }
     }
 
@@ -203,39 +190,6 @@ impl Peers {
         let stays = |peer: &Peer| matches!(peer.state, NodeState::Up | NodeState::Cordoned);
         let linked = self.all.iter().filter(|(_, peer)| peer.linked).map(|(session, _)| session);
         linked.filter(move |session| members.get(session).is_some_and(stays))
-    }
-
-    /// Returns the present peers that have been reachable for longer than `patience` without a link, with their
-    /// addresses. Each is returned once, until a link to it has come up.
-    pub(crate) fn unlinked(
-        &mut self,
-        patience: Duration,
-        members: &Members,
-    ) -> Vec<(SessionId, SocketAddr)> {
-        // Up to its last datagram: a dead peer has no link either.
-        let late = |peer: &Route| {
-            peer.unlinked.zip(peer.alive).is_some_and(|(first, last)| last.since(first) > patience)
-        };
-        let is_there = |session| members.get(session).is_some_and(Peer::is_present);
-        let untold = self
-            .all
-            .iter_mut()
-            .filter(|(session, peer)| !peer.told_unlinked && late(peer) && is_there(session));
-        untold
-            .filter_map(|(session, peer)| {
-                let address = peer.address()?;
-                peer.told_unlinked = true;
-                Some((session.clone(), address))
-            })
-            .collect()
-    }
-
-    /// The nodes that [`Self::unlinked`] has named, and that still are.
-    pub(crate) fn told_unlinked(&self, members: &Members) -> Vec<&NodeId> {
-        let is_there = |session| members.get(session).is_some_and(Peer::is_present);
-        let told =
-            self.all.iter().filter(|(session, peer)| peer.told_unlinked && is_there(session));
-        told.map(|(session, _)| &session.node).collect()
     }
 
     /// Whether a session is known there.
@@ -363,51 +317,6 @@ mod tests {
         assert_eq!(peers.last_sign_of(&session(20_000)), Some(at(20_000)));
         assert!(peers.all.len() <= Peers::MAX);
         assert_eq!(peers.all.values().filter(|peer| peer.linked).count(), 100);
-    }
-
-    #[test]
-    fn a_reachable_peer_without_a_link_is_reported_once_until_it_links() {
-        let (mut peers, one) = (Peers::default(), session(1));
-        let at = |second| Time::from_micros(second * 1_000_000);
-        let address: SocketAddr = ([127, 0, 0, 1], 4000).into();
-        let floor = Duration::from_secs(10);
-        let (mut there, mut away) = (nobody(), nobody());
-        tell(&mut there, 1, None);
-        tell(&mut away, 1, Some(Gone::Silent));
-        let told = |peers: &mut Peers| peers.unlinked(floor, &there);
-        let receive = |peers: &mut Peers, seconds: std::ops::Range<u64>| {
-            for second in seconds {
-                peers.on_datagram(&one, address, at(second));
-            }
-        };
-        receive(&mut peers, 0..11);
-        assert_eq!(told(&mut peers), [], "not for longer than that, and perhaps dead since");
-        receive(&mut peers, 11..12);
-        assert_eq!(peers.unlinked(floor, &nobody()), [], "it is not there yet");
-        assert_eq!(peers.unlinked(floor, &away), [], "or not any more");
-        assert_eq!(told(&mut peers), [(one.clone(), address)]);
-        receive(&mut peers, 12..100);
-        assert_eq!(told(&mut peers), [], "once");
-
-        // A link stands, and breaks.
-        peers.link_up(&one, Some(address));
-        receive(&mut peers, 100..150);
-        assert_eq!(told(&mut peers), []);
-        peers.link_down(&one, at(150));
-        receive(&mut peers, 151..162);
-        assert_eq!(told(&mut peers), []);
-        receive(&mut peers, 162..163);
-        assert_eq!(told(&mut peers), [(one.clone(), address)]);
-
-        // Who was away is given as long again.
-        peers.link_up(&one, Some(address));
-        peers.link_down(&one, at(170));
-        receive(&mut peers, 170..172);
-        peers.gone(&one, Gone::Silent);
-        receive(&mut peers, 190..201);
-        assert_eq!(told(&mut peers), []);
-        receive(&mut peers, 201..202);
-        assert_eq!(told(&mut peers), [(one.clone(), address)]);
     }
 
     #[test]

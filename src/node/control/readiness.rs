@@ -61,7 +61,9 @@ impl Control {
     fn why_unjoined(&self) -> Why {
         let survey = &self.discovery.survey;
         let is_unmet = |answer: &SeedAnswer| match answer {
-            SeedAnswer::Node(it) => !self.machine.members().get(it).is_some_and(|it| it.has_synced),
+            SeedAnswer::Node(it, _) => {
+                !self.machine.members().get(it).is_some_and(|it| it.has_synced)
+            }
             _ => false,
         };
         let findings = [
@@ -81,11 +83,16 @@ impl Control {
             true => "its seeds list no other node, and its mode needs a peer".to_owned(),
             false => findings.join("; "),
         };
+        let remedy = match self.unmet_seeds().next() {
+            Some((_, seed)) => format!("open port {} for UDP between all nodes", seed.port()),
+            None => "check the key, the cluster name, the port, and that the seeds list every \
+                     node, ready or not"
+                .to_owned(),
+        };
         Why::urgent(
             "cluster_not_met",
             format!("has not met its cluster, so it is not ready and starts nothing: {cause}"),
-            "check the key, the cluster name, the port, and that the seeds list every node, ready \
-             or not; only if no other node is running, let this one start without them",
+            format!("{remedy}; only if no other node is running, let this one start without them"),
         )
         .with_command("stop-waiting", self.me.node.as_str())
     }

@@ -181,11 +181,11 @@ pub enum NodeEvent {
         tried: String,
     },
     /// A peer is reachable by UDP, but has had no TCP connection to this node for longer than the
-    /// failure timeout (`silence_floor`).
+    /// failure timeout (`silence_floor`), or for half of it after a connection broke.
     ///
     /// Checkpoints, tasks and calls can pass between the two nodes only through a third node. Open
-    /// the port for TCP, or fix `advertise` on either node. The event is repeated only if a
-    /// connection was established in between.
+    /// the port for TCP, or fix `advertise` on either node. `Node::overview` names the cause. The
+    /// event is repeated only if the fault has ended or changed in between.
     Unlinked {
         /// The peer's session.
         peer: SessionId,

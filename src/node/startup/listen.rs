@@ -73,9 +73,10 @@ pub(super) async fn open(
         (seeds, resolving) = (listed.addresses, Some(listed.announcing));
     }
     let (last_stranger, stranger) = watch::channel(None);
-    let surveying = settings.rollout_rules().waits_for_cluster.then(|| {
+    let surveying = (settings.seeds.any() || settings.seeds == Seeds::Store).then(|| {
         let (seeds, store) = (settings.seeds.clone(), client);
-        let (prober, solo_after) = (links.prober(), config.timing.solo_after);
+        let solo_after = settings.waits_for_cluster.then_some(config.timing.solo_after);
+        let prober = links.prober();
         Survey { seeds, network, store, prober, solo_after, stranger }.spawn(found_seeds)
     });
     let needs = if config.voters.is_empty() { 1 } else { config.voters.quorum() - 1 };

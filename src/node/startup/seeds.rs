@@ -23,7 +23,8 @@ use crate::store::client::Client;
 ///
 /// If no address or DNS seed answers, the node forms its own cluster after
 /// [`alone_after`](crate::Timing::alone_after) (60 s), **even if its seeds or its key are wrong**.
-/// If all its tasks use the mode `Lonely` or `Quorum`, it stays unready instead. With
+/// It stays unready instead if all its tasks use the mode `Lonely` or `Quorum`, or if a seed answers
+/// only over TCP. Of new nodes that reach each other only over TCP, one gets ready. With
 /// [`wait_for_cluster`](crate::NodeBuilder::wait_for_cluster), the rule of that setting replaces
 /// all the waits on this page.
 ///

@@ -1,4 +1,4 @@
-//! While a node waits for its cluster, it asks every listed address who listens there (Rule 44).
+//! While a node joins, it asks every listed address who listens there (Rule 44).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -31,8 +31,8 @@ pub(super) struct Survey {
     pub(super) network: Arc<dyn Network>,
     pub(super) store: Option<Arc<Client>>,
     pub(super) prober: Prober,
-    /// See `Timing::solo_after`.
-    pub(super) solo_after: Duration,
+    /// `Timing::solo_after`, if the survey can let the node found a cluster early.
+    pub(super) solo_after: Option<Duration>,
     /// The last sender of datagrams that this node could not decrypt.
     pub(super) stranger: watch::Receiver<Option<SocketAddr>>,
 }
@@ -43,7 +43,8 @@ impl Survey {
         AbortOnDropHandle::new(tokio::spawn(async move {
             // A first node that lists only itself may have restarted, and its peers will find it.
             let has_one_seed = matches!(&self.seeds, Seeds::Addresses(all) if all.len() == 1);
-            let mut pause = if has_one_seed { self.solo_after } else { ROUND_BACKOFF.first() };
+            let mut pause =
+                self.solo_after.filter(|_| has_one_seed).unwrap_or(ROUND_BACKOFF.first());
             loop {
                 sleep(pause).await;
                 pause = ROUND_BACKOFF.after(pause);

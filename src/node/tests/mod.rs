@@ -62,6 +62,7 @@ mod logging;
 mod manifests;
 mod many;
 mod names;
+mod network_faults;
 mod once;
 mod overload;
 mod paused;

@@ -61,6 +61,9 @@ pub(crate) enum Question {
     // The following question goes only to nodes with `Feature::Dismissals`.
     /// Keep this record of a dismissal.
     Dismiss(Box<Tombstone>),
+    // The following question goes only to nodes with `Feature::LostPeers`.
+    /// Stop reporting this node as lost. Only a node that has lost it replies.
+    DismissLost(NodeId),
     // The following question goes only to nodes with `Feature::QuietRuns`.
     /// Publish your quiet run of this name, or all your quiet runs.
     Reveal(Option<Name>),
@@ -152,6 +155,8 @@ pub enum NodeOrder {
     ///
     /// `NodeBuilder::data_dir` describes the wait. A node that has not met its cluster
     /// (`NodeBuilder::wait_for_cluster`) only starts without it, and may then need the command again.
+    ///
+    /// With the id of a node that the overview lists under `lost_peers`, the command only ends that report.
     ///
     /// After this command, each task that may be out of date is reported as `StateLost`. If the
     /// missing node returns, its states are reconciled as after a partition. That is impossible for

@@ -28,6 +28,8 @@ pub(crate) struct Boot {
     asked_peers_at: Time,
     /// The latest answers of the seeds, while the node waits for its cluster.
     pub(crate) seed_answers: Vec<SeedAnswer>,
+    /// When the node last waited for its cluster.
+    awaited_cluster_at: Time,
     pub(crate) check: CheckState,
 }
 
@@ -99,11 +101,17 @@ impl Machine {
 
     /// Brings a joining node up once it has caught up with its peers, or has waited long enough alone.
     pub(crate) fn tick_join(&mut self) {
-        if self.env.status.state != NodeState::Joining || self.awaits_cluster() {
+        if self.env.status.state != NodeState::Joining {
             return;
         }
         let now = self.env.now.at;
+        if self.awaits_cluster() {
+            self.env.boot.awaited_cluster_at = now;
+            return;
+        }
         let waited = now.since(self.env.health.started_at);
+        // One handshake that fails does not show that a seed has gone.
+        let alone_for = waited.min(now.since(self.env.boot.awaited_cluster_at));
         let timing = &self.env.config.timing;
         let mut others = self.env.members.iter().filter(|(_, peer)| peer.gone.is_none()).peekable();
         let has_peers = others.peek().is_some();
@@ -122,8 +130,8 @@ impl Machine {
         } else {
             match self.env.config.has_seeds {
                 // A node that would fence itself when alone never starts alone.
-                true => self.env.fencing.may_run_alone() && waited >= timing.alone_after,
-                false => waited >= timing.solo_after,
+                true => self.env.fencing.may_run_alone() && alone_for >= timing.alone_after,
+                false => alone_for >= timing.solo_after,
             }
         };
         drop(others);
@@ -144,8 +152,12 @@ impl Machine {
     /// Whether this node may neither join nor found a cluster yet (Rule 44).
     pub fn awaits_cluster(&self) -> bool {
         let Env { config, members, boot, fencing, status, .. } = &self.env;
-        if !config.rollout.waits_for_cluster || status.state != NodeState::Joining {
+        if status.state != NodeState::Joining {
             return false;
+        }
+        if !config.rollout.waits_for_cluster {
+            return seeds::has_unmet_rival(&boot.seed_answers, |it| members.has_ever_echoed(it))
+                && !members.iter().any(|(_, peer)| peer.has_been_up());
         }
         let has_met = |session: &SessionId| {
             members.get(session).is_some_and(|it| it.has_synced && it.gone.is_none())

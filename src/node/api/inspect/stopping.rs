@@ -5,6 +5,7 @@ use crate::inspect::{DrainProgress, Happened, Obstacle, StopCheck, Unanswered, V
 use crate::node::shared::error::NodeError;
 use crate::node::wire::question::{NodeOrder, PROMISE_TTL, Question, Reply};
 use crate::node::{Node, NodeClosed};
+use crate::rules::compat::Feature;
 use crate::rules::ids::{NodeId, SessionId};
 
 /// # Operators: stopping nodes
@@ -82,7 +83,12 @@ impl Node {
             );
         let session = match is_only_missing_node {
             true => self.session().clone(),
-            false => self.session_of(node.as_ref()).await?.0,
+            false => match self.session_of(node.as_ref()).await {
+                Err(unknown @ NodeError::Unknown { .. }) if order == NodeOrder::StopWaiting => {
+                    return self.dismiss_lost(node.as_ref()).await?.then_some(()).ok_or(unknown);
+                }
+                found => found?.0,
+            },
         };
         let node = session.node.clone();
         let word = match order {
@@ -96,6 +102,18 @@ impl Node {
         let _ =
             self.local().record(None, Happened::Ordered { order: word, node: Some(node) }).await;
         Ok(())
+    }
+
+    /// Ends the reports of a lost node, on all nodes. Returns whether any of them had lost it.
+    async fn dismiss_lost(&self, node: &str) -> Result<bool, NodeClosed> {
+        let Ok(node) = NodeId::new(node) else { return Ok(false) };
+        let question = Question::DismissLost(node.clone());
+        let was_lost = !self.local().inquire_with(Feature::LostPeers, question).await?.is_empty();
+        if was_lost {
+            let what = Happened::Ordered { order: "stop-waiting".to_owned(), node: Some(node) };
+            self.local().record(None, what).await?;
+        }
+        Ok(was_lost)
     }
 
     /// Returns the progress of this node's drain, or `None` if no drain has begun. The value is

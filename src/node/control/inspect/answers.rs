@@ -85,6 +85,9 @@ impl Control {
                 self.feed(Event::FailureDismissed(*dismissal));
                 Reply::Done
             }
+            Question::DismissLost(node) => {
+                self.inspection.lost.dismiss(&node).then_some(Reply::Done)?
+            }
             Question::Reveal(name) => {
                 self.feed(Event::RevealQuiet(name));
                 // The runs must leave before the reply.

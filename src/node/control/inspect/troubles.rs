@@ -78,6 +78,7 @@ impl Control {
             self.of_process(),
             vec![self.why_unready()],
             self.of_settings(),
+            self.network_faults(),
             self.of_network(),
             self.of_disk(),
             vec![self.of_store()],
@@ -141,7 +142,8 @@ impl Control {
                 "check the node's network, and that the other nodes are up",
             ),
         });
-        let isolated = symptoms.isolated_from.as_ref().filter(|_| fenced.is_none()).map(|missed| {
+        let is_unexplained = |missed: &&Vec<_>| fenced.is_none() && !self.has_faults_for(missed);
+        let isolated = symptoms.isolated_from.as_ref().filter(is_unexplained).map(|missed| {
             let (are, they) = if missed.len() == 1 {
                 ("is", "that node is still running")
             } else {
@@ -179,20 +181,7 @@ impl Control {
                  answer a node with a different key or name",
                 )
             });
-        let unlinked = self.peers.told_unlinked(self.machine.members());
-        let unlinked = (!unlinked.is_empty()).then(|| {
-            let text = format!(
-                "receives gossip from {} over UDP, but cannot connect over TCP, so it cannot send \
-                 checkpoints or tasks there directly",
-                list(&unlinked)
-            );
-            Why::urgent(
-                "unlinked",
-                text,
-                "check that the port is open for TCP too, and that `advertise` is correct",
-            )
-        });
-        vec![fenced, isolated, stranger, seeds, unlinked]
+        vec![fenced, isolated, stranger, seeds]
     }
 
     /// The voters that are there, and have another list of voters than this node.

@@ -31,8 +31,6 @@ impl Telemetry {
 pub(crate) struct LogLimits {
     pub(super) bad_frames: Seldom,
     pub(super) bad_records: Seldom,
-    /// Peers that are reachable by UDP, but not by TCP.
-    pub(crate) unlinked: Seldom,
     pub(crate) unstored: Seldom,
     unstored_elsewhere: Seldom,
     pub(super) undeleted: Seldom,

@@ -14,6 +14,7 @@ use crate::rules::mode::Mode;
 use crate::rules::names;
 use crate::rules::reason::StartReason;
 use crate::rules::record::NodeState;
+use crate::rules::seeds::Founding;
 use crate::rules::time::Time;
 
 /// Nodes that one line of the log names.
@@ -197,6 +198,9 @@ impl Control {
         tracing::info!(target: "handover::node", session = %self.me, ?state, "state");
         self.names.bar_locks(self.machine.is_fenced());
         self.show_state(state);
+        if state != NodeState::Joining {
+            self.links.set_founding(Founding::MayBeUp);
+        }
         if matches!(state, NodeState::Up | NodeState::Cordoned) {
             self.record_join();
         }

@@ -63,6 +63,7 @@ impl Release {
                 tells_runs: false,
                 applies_deltas: false,
                 dismisses: false,
+                reports_lost: false,
                 orders_restarts: false,
                 serves: false,
             },
