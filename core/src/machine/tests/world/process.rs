@@ -66,6 +66,7 @@ impl Release {
                 reports_lost: false,
                 orders_restarts: false,
                 serves: false,
+                orders_holders: false,
             },
             Self::V0_2 => {
                 NodeRecord { inspects: true, retires: true, ..Self::V0_1.record(address) }
