@@ -368,6 +368,10 @@ impl Members {
         self.peers.get(session).is_some_and(is_reachable)
     }
 
+    pub fn has_ever_echoed(&self, session: &SessionId) -> bool {
+        self.peers.get(session).is_some_and(|peer| peer.last_echoed_at.is_some())
+    }
+
     /// Whether the peer has echoed nothing for the failure timeout since its link broke. Its heartbeats may still arrive.
     pub fn receives_nothing(&self, now: Time, peer: &Peer) -> bool {
         let (since, timeout) = match self.is_connected(now) {

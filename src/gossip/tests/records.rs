@@ -68,6 +68,7 @@ async fn three_nodes_learn_of_each_other_through_one_seed() {
         orders_holders: false,
         reads_commands: false,
         dismisses: false,
+        reports_lost: false,
         orders_restarts: false,
     };
     b.gossip.set_record(&record).unwrap();
@@ -409,6 +410,7 @@ async fn a_node_that_says_too_much_of_itself_is_told_so() {
         orders_holders: false,
         reads_commands: false,
         dismisses: false,
+        reports_lost: false,
         orders_restarts: false,
     };
     a.gossip.set_record(&record(200)).unwrap();

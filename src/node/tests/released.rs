@@ -234,6 +234,7 @@ fn records_of_the_first_release_are_read_and_written_alike() {
         orders_holders: false,
         reads_commands: false,
         dismisses: false,
+        reports_lost: false,
         orders_restarts: false,
     };
     let full = NodeRecord {
