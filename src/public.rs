@@ -59,7 +59,7 @@ pub mod nodes {
 pub mod names {
     pub use crate::node::{Held, Names, Process, Registration};
     pub use crate::post::{Message, Request};
-    pub use crate::registry::{NameEvent, NameWatch, Registered};
+    pub use crate::registry::{Holders, NameEvent, NameWatch, Registered};
     #[doc(inline)]
     pub use crate::rules::names::Consent;
 }
@@ -179,6 +179,7 @@ pub mod controls {
 /// | stream | items |
 /// |---|---|
 /// | [`Handle::subscribe`](crate::Handle::subscribe) | the events that one task emits, as [`Update`](crate::events::Update)s |
+/// | [`Names::follow`](crate::names::Names::follow) | the present holders of registered names, and then their changes |
 /// | [`Node::events`](crate::Node::events) | this node's [`NodeEvent`](crate::events::NodeEvent)s |
 /// | [`Node::watch`](crate::Node::watch) | the [`TaskEvent`](crate::events::TaskEvent)s of all tasks under a prefix, wherever they run |
 /// | [`Names::watch`](crate::names::Names::watch) | the [`NameEvent`](crate::names::NameEvent)s of registered names |

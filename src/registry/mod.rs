@@ -3,12 +3,20 @@
 mod compact;
 mod directory;
 mod entry;
+mod followers;
+mod holders;
+mod name_watch;
+mod registered;
 mod retired;
+mod selection;
 mod watch;
 
 pub(crate) use directory::Directory;
-pub use directory::{NameEvent, NameWatch, Registered};
 pub use entry::{Entry, TaskState};
+pub use holders::Holders;
+pub use name_watch::{NameEvent, NameWatch};
+pub use registered::Registered;
+pub(crate) use selection::Selection;
 pub use watch::{TaskEvent, Watch};
 
 use std::collections::hash_map::RandomState;

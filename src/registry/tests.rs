@@ -138,7 +138,7 @@ async fn a_slow_watcher_of_names_receives_nothing_again_that_its_snapshot_had() 
     let rounds =
         RegistrarTiming { interval: Duration::from_secs(1), timeout: Duration::from_secs(1) };
     let mut registrar = Registrar::new(me, (Time::ZERO, 0), rounds, 100, directory.index.clone());
-    let mut watch = NameWatch::new(directory.clone(), "t/".into());
+    let mut watch = NameWatch::new(directory.clone(), Selection::prefix("t/"));
     let now = Time::ZERO;
     let name = |i: u32| Name::new(format!("t/{i}")).unwrap();
     let names = (0..5).map(|i| (name(i), Default::default())).collect();
@@ -186,7 +186,7 @@ async fn a_watcher_reads_all_buffered_changes_before_it_is_told_that_it_lags() {
     let rounds =
         RegistrarTiming { interval: Duration::from_secs(1), timeout: Duration::from_secs(1) };
     let mut registrar = Registrar::new(me, (Time::ZERO, 0), rounds, 1000, directory.index.clone());
-    let mut watch = NameWatch::new(directory.clone(), "".into());
+    let mut watch = NameWatch::new(directory.clone(), Selection::prefix(""));
     let name = |i: u32| Name::new(i.to_string()).unwrap();
     let names = (0..500).map(|i| (name(i), Default::default())).collect();
     registrar.handle(Time::ZERO, Event::Register { call: 1, names, consent: Consent::Local });
@@ -218,7 +218,7 @@ async fn a_slow_watcher_of_names_sees_the_successor_of_a_dead_holder() {
         RegistrarTiming { interval: Duration::from_secs(1), timeout: Duration::from_secs(1) };
     let (now, clock) = (Time::ZERO, (Time::ZERO, 0));
     let mut registrar = Registrar::new(session("n"), clock, rounds, 100, directory.index.clone());
-    let mut watch = NameWatch::new(directory.clone(), "".into());
+    let mut watch = NameWatch::new(directory.clone(), Selection::prefix(""));
     let tell = |registrar: &mut Registrar| {
         registrar.turn(now);
         let actions = std::iter::from_fn(|| registrar.poll());
@@ -265,4 +265,12 @@ async fn a_slow_watcher_of_names_sees_the_successor_of_a_dead_holder() {
         Ok(Some(NameEvent::Moved { to, .. })) => assert_eq!(*to.session(), session("c")),
         other => panic!("{other:?}"),
     }
+}
+
+#[test]
+fn a_dropped_follower_leaves_nothing_behind() {
+    let directory = Arc::new(Directory::new(1));
+    let follow = |prefix| Holders::new(directory.clone(), Selection::prefix(prefix));
+    drop(["a", "a", "b", "ab"].map(follow));
+    assert!(directory.followers.is_empty());
 }

@@ -52,6 +52,7 @@ mod fourth_release;
 #[cfg(feature = "redb")]
 mod full_stop;
 mod hash_order;
+mod holders;
 mod hostile;
 mod inspecting;
 mod interrupted_steps;

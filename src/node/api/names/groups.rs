@@ -17,7 +17,7 @@ use super::{Names, RegisterNameError, Registration};
 use crate::codec;
 use crate::node::shared::mail::{MAIL_TIMEOUT, MailError, Way};
 use crate::post::{Body, Loss, MAX_BODY, Message};
-use crate::registry::{NameWatch, Registered};
+use crate::registry::{NameWatch, Registered, Selection};
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::names::{Consent, MEMBER_SEPARATOR};
 
@@ -84,7 +84,7 @@ impl Names {
     /// Streams future joins and departures of the group's members, with their reasons, as
     /// [`Names::watch`] does.
     pub fn watch_group(&self, group: &str) -> NameWatch {
-        self.watch(format!("{group}{MEMBER_SEPARATOR}"))
+        NameWatch::new(self.directory().clone(), Selection::group(group))
     }
 
     /// Returns the sorted names of all groups that have a member.

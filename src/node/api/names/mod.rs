@@ -1,5 +1,6 @@
 //! Names from a user's side: a handle, and guards of what is registered.
 
+mod follow;
 pub(super) mod groups;
 pub(crate) mod locks;
 pub(crate) mod processes;
@@ -21,7 +22,7 @@ use crate::node::shared::command::Command;
 use crate::node::shared::error::NodeClosed;
 use crate::node::shared::names::Wish;
 use crate::post::Office;
-use crate::registry::{Directory, NameWatch, Registered};
+use crate::registry::{Directory, NameWatch, Registered, Selection};
 use crate::rules::ids::{InvalidName, Name, NodeId, SessionId};
 use crate::rules::lease::Fence;
 use crate::rules::limits::Copied;
@@ -289,7 +290,7 @@ impl Names {
     }
 
     /// Streams future changes of the names that start with `prefix`. The stream ends when the node
-    /// closes.
+    /// closes. To keep a list of the holders, use [`Names::follow`] instead.
     ///
     /// Each change of a name is reported once, in order. Changes on another node can be coalesced
     /// if they happen in quick succession or while that node is disconnected. The stream then
@@ -300,11 +301,8 @@ impl Names {
     /// [`NameEvent::Lagged`](crate::NameEvent::Lagged) with a snapshot of the current names. Every
     /// change is compared with the prefix of every watch, so share one watch rather than creating
     /// thousands.
-    ///
-    /// To maintain a complete view, start the watch and then call [`list`](Self::list). The stream
-    /// may then report changes that the list already includes.
     pub fn watch(&self, prefix: impl Into<String>) -> NameWatch {
-        NameWatch::new(self.directory().clone(), prefix.into())
+        NameWatch::new(self.directory().clone(), Selection::prefix(prefix))
     }
 
     /// Waits until `peers` other nodes know all the names that this node currently holds. The wait
