@@ -227,12 +227,17 @@ pub(super) struct Turn<'a> {
 impl Turn<'_> {
     /// The number of the message that has the next place. If there is none for long, the number of the last one that was
     /// sent: it is time to ask. Cancel-safe: a number that is not used is one that was lost.
-    pub(super) async fn place(&self, len: usize) -> Result<u64, u64> {
+    pub(super) async fn place(
+        &self,
+        len: usize,
+        may_wait: impl FnOnce() -> bool,
+    ) -> Result<u64, u64> {
         let mut told = pin!(self.window.told.notified());
         // What is said from here on is not missed.
         told.as_mut().enable();
-        if let Ok(number) = self.window.place(len, WINDOW) {
-            return Ok(number);
+        let placed = self.window.place(len, WINDOW);
+        if placed.is_ok() || !may_wait() {
+            return placed;
         }
         // Told of something else, as of the link's end, it asks as well.
         let _ = timeout(CAPACITY_QUERY_DELAY, told).await;

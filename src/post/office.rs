@@ -5,14 +5,17 @@ mod context;
 mod line;
 mod post;
 mod routes;
+mod silence;
 mod tasks;
 
 use std::collections::BTreeMap;
 use std::collections::hash_map::RandomState;
 use std::fmt;
 use std::hash::Hash;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dashmap::{DashMap, Entry};
@@ -68,6 +71,11 @@ impl Offices {
     /// For each peer, whether it has `Feature::Serving`. Without those that are gone and lack it.
     pub(crate) fn set_peers(&self, peers: BTreeMap<SessionId, bool>) {
         self.line.context.set_peers(peers);
+    }
+
+    /// Decides whether the nodes for which senders wait are silent. Call it at least once a tick.
+    pub(crate) fn review_silences(&self, is_unresponsive: impl FnMut(&SessionId) -> bool) {
+        self.line.silences.review(is_unresponsive);
     }
 
     /// Reports the recent casts to a node that has died, or whose link has broken.
@@ -127,7 +135,10 @@ impl Offices {
             }
             Letter::Broadcast { to, body } => office.take_broadcast(by, to, &body),
             Letter::Ask { to, sent } => office.asked(by, to, sent),
-            Letter::Taken { by: name, upto } => office.windows.taken(by, &name, upto),
+            Letter::Taken { by: name, upto } => {
+                self.line.silences.note_acknowledgement(by);
+                office.windows.taken(by, &name, upto);
+            }
             Letter::Reply { call, result } => office.answered(call, result),
             // One hop only.
             Letter::Relay { .. } => {}
@@ -299,14 +310,17 @@ impl Office {
         }
         let window = self.windows.to(to, name);
         let turn = window.turn().await;
+        let mut has_asked = false;
         let number = loop {
-            match turn.place(body.len()).await {
+            // Without a link, the question fails at once and spares the wait.
+            match turn.place(body.len(), || has_asked || self.reaches(to)).await {
                 Ok(number) => break number,
                 Err(sent) => {
                     // The scope may have been left meanwhile.
                     self.way()?;
                     let letter = Letter::Ask { to: name.clone(), sent };
                     self.mail(mailer, (to, self.line.relay_to(to)), name, &letter).await?;
+                    has_asked = true;
                 }
             }
         };
@@ -315,6 +329,20 @@ impl Office {
         // Not before: what is asked next must not overtake it.
         drop(turn);
         sent
+    }
+
+    /// Awaits `send`, but drops it if it has to wait for a node that has been silent for `limit`.
+    pub(crate) async fn unless_silent<F: Future>(
+        &self,
+        to: &SessionId,
+        limit: Duration,
+        send: Pin<&mut F>,
+    ) -> Option<F::Output> {
+        tokio::select! {
+            biased;
+            sent = send => Some(sent),
+            () = self.line.silences.wait(to, limit) => None,
+        }
     }
 
     /// Sends a cast after its task, however many wait there. Cancel-safe.

@@ -1,4 +1,4 @@
-//! The times on which a task's node and the nodes of its callers and subscribers must agree.
+//! The times on which the senders and the receivers of messages must agree.
 
 use std::time::Duration;
 
@@ -8,3 +8,6 @@ pub(crate) const FETCH_RENEW_INTERVAL: Duration = Duration::from_secs(30);
 pub(super) const FETCH_TTL: Duration = FETCH_RENEW_INTERVAL.saturating_mul(3);
 /// A keyed call is resent for at most this long, so its task need not keep the key for longer.
 pub(crate) const MAX_CALL_RESEND_TIME: Duration = Duration::from_secs(600);
+/// `Names::publish` stops waiting for a node that has been silent for this long. The node has then
+/// had half of this time to answer a question about its capacity.
+pub(crate) const PUBLISH_SILENCE_TIMEOUT: Duration = Duration::from_millis(500);

@@ -98,6 +98,12 @@ impl Env {
 }
 
 impl Machine {
+    /// Expects a sign of life from a peer for which a caller waits. Returns whether the peer is unresponsive.
+    pub fn watch_peer(&mut self, peer: &SessionId) -> bool {
+        self.env.unresponsive.watch(peer, self.env.now.at);
+        self.env.unresponsive.is_unresponsive(peer)
+    }
+
     pub(crate) fn tick_unresponsive(&mut self) {
         if self.env.probe_watched() {
             let waits = |local: &Local| {

@@ -308,6 +308,7 @@ impl Control {
             self.board.offices.reroute(self.machine.unlinked_peers());
             self.tell_offices_of_peers();
         }
+        self.board.offices.review_silences(|peer| self.machine.watch_peer(peer));
         self.report_seeds(now);
         let lacks_nodes = self.lacks_nodes();
         let votes = self.machine.may_vote();

@@ -5,12 +5,15 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use crate::post::{Body, Loss, Message, Office, Terms, Undeliverable, Undelivered};
+use crate::post::{Body, Message, Office, Terms, Undeliverable, Undelivered};
 use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::task::yielding::answered;
 
 /// By default, a call waits this long for its answer, and a cast for capacity in the mailbox.
 pub(crate) const MAIL_TIMEOUT: Duration = Duration::from_secs(5);
+/// A cast fails once its node has been silent for this long. It is below [`MAIL_TIMEOUT`], so that
+/// the error names the node, and the next cast need not wait again.
+const CAST_SILENCE_TIMEOUT: Duration = Duration::from_millis(4500);
 
 /// To one name, on the node that has it as far as is known.
 pub(crate) struct Way<'a> {
@@ -23,16 +26,14 @@ pub(crate) struct Way<'a> {
 
 impl Way<'_> {
     pub(crate) async fn cast(&self, body: Body) -> Result<(), MailError> {
-        let sent = timeout(MAIL_TIMEOUT, self.office.cast(self.to, self.name, body)).await;
-        let full = |_| {
-            self.office.report(
-                Loss::Full,
-                self.name,
-                "its receiver lags: too many messages wait for it",
-            );
-            MailError::Full { name: self.name.clone() }
+        let cast = pin!(timeout(MAIL_TIMEOUT, self.office.cast(self.to, self.name, body)));
+        let error = match self.office.unless_silent(self.to, CAST_SILENCE_TIMEOUT, cast).await {
+            Some(Ok(sent)) => return sent.map_err(|error| self.undeliverable(error)),
+            Some(Err(_)) => MailError::Full { name: self.name.clone() },
+            None => self.unreachable(),
         };
-        sent.map_err(full)?.map_err(|error| self.undeliverable(error))
+        self.office.report_no_capacity(self.to, self.name);
+        Err(error)
     }
 
     pub(crate) async fn call<R: Message>(

@@ -79,6 +79,7 @@ mod seeds;
 mod serving;
 mod set_aside;
 mod signals;
+mod silent_receivers;
 mod single_process;
 mod sleepers;
 mod starting;

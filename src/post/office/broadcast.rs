@@ -1,6 +1,7 @@
 //! Sends one message to several receivers on a node. It crosses the link once, and its receivers
 //! share its memory.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use crate::post::flow::{self, MOST, WINDOW};
 use crate::post::letter::{Letter, RECEIVERS};
 use crate::post::losses::Loss;
 use crate::post::mailbox::{Body, Refusal};
+use crate::post::timings::PUBLISH_SILENCE_TIMEOUT;
 use crate::rules::ids::{Name, SessionId};
 
 impl Office {
@@ -48,17 +50,22 @@ impl Office {
                 Ok(number) => placed.push((name.clone(), number)),
                 Err(ask) => {
                     ask.inspect(|&sent| _ = send(name, &Letter::Ask { to: name.clone(), sent }, 1));
-                    self.report(
-                        Loss::Full,
-                        name,
-                        "its receiver lags: too many messages wait for it",
-                    );
+                    self.report_no_capacity(to, name);
                 }
             }
         }
         self.letters(to, &placed, body)
             .map(|(name, letter, count)| send(name, &letter, count))
             .sum()
+    }
+
+    /// Reports a message that is dropped because too many to `name` are unacknowledged.
+    pub(crate) fn report_no_capacity(&self, to: &SessionId, name: &Name) {
+        if self.line.silences.is_silent(to) {
+            self.report(Loss::Link, name, format_args!("its node {} does not answer", to.node));
+        } else {
+            self.report(Loss::Full, name, "its receiver lags: too many messages wait for it");
+        }
     }
 
     /// Sends a large message to the receivers on another node that need no wait. Returns to how many,
@@ -78,8 +85,9 @@ impl Office {
             number.map(|number| placed.push((name.clone(), number))).is_err()
         });
         for (name, letter, count) in self.letters(to, &placed, body) {
-            match timeout(patience, self.mail(mailer, (to, None), name, &letter)).await {
-                Ok(Ok(())) => sent += count,
+            let mail = pin!(timeout(patience, self.mail(mailer, (to, None), name, &letter)));
+            match self.unless_silent(to, PUBLISH_SILENCE_TIMEOUT, mail).await {
+                Some(Ok(Ok(()))) => sent += count,
                 _ => {
                     let cause = "the link to its node is full, or has broken";
                     self.line.context.losses.report(Loss::Link, name.as_str(), count, cause);

@@ -8,6 +8,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Context;
 use super::routes::Routes;
+use super::silence::Silences;
 use crate::link::{Class, Mailer, SendError};
 use crate::msgpack;
 use crate::mutex::Mutex;
@@ -30,6 +31,7 @@ pub(super) struct Line {
     /// The way to other nodes, and who this one is. Letters to others are refused before it is there.
     pub(super) way: OnceLock<(SessionId, Mailer)>,
     routes: Mutex<Routes>,
+    pub(super) silences: Silences,
     /// Numbers the calls.
     pub(super) calls: AtomicU64,
     /// See [`Windows`](crate::post::flow::Windows).
@@ -41,8 +43,9 @@ pub(super) struct Line {
 
 impl Default for Line {
     fn default() -> Self {
-        let (way, routes, calls, forgotten, context) = Default::default();
-        Self { way, routes, calls, forgotten, context, memory: Arc::new(Semaphore::new(MEMORY)) }
+        let (way, routes, silences, calls, forgotten, context) = Default::default();
+        let memory = Arc::new(Semaphore::new(MEMORY));
+        Self { way, routes, silences, calls, forgotten, memory, context }
     }
 }
 

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::future::Future;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use super::processes::Process;
 use super::{Names, RegisterNameError, Registration};
 use crate::codec;
 use crate::node::shared::mail::{MAIL_TIMEOUT, MailError, Way};
+use crate::post::timings::PUBLISH_SILENCE_TIMEOUT;
 use crate::post::{Body, Loss, MAX_BODY, Message};
 use crate::registry::{NameWatch, Registered, Selection};
 use crate::rules::ids::{Name, SessionId};
@@ -82,7 +84,7 @@ impl Names {
     }
 
     /// Streams future joins and departures of the group's members, with their reasons, as
-    /// [`Names::watch`] does.
+    /// [`Names::watch`] does. To keep a list of the members, use [`Names::follow_group`] instead.
     pub fn watch_group(&self, group: &str) -> NameWatch {
         NameWatch::new(self.directory().clone(), Selection::group(group))
     }
@@ -98,6 +100,9 @@ impl Names {
     ///
     /// Each message is sent as by [`Names::cast`], so the call waits for slow members, unlike
     /// [`Names::try_publish`]. The count includes members on other nodes that handle no messages.
+    ///
+    /// A node that has stopped answering delays one call, by less than two gossip intervals (1 s).
+    /// Until it answers again, its members are treated as by [`Names::try_publish`].
     ///
     /// A large message crosses the network once for each node, however many members are there.
     pub async fn publish<M: Message + Clone>(&self, group: &str, message: M) -> usize {
@@ -121,9 +126,14 @@ impl Names {
         let (sent, others) = office.broadcast_large(members, body, MAIL_TIMEOUT).await;
         let cast = async |name| {
             let way = Way { office, to: node, name, now: &|| None };
-            way.cast(Body::Encoded(body.clone())).await
+            let cast = pin!(way.cast(Body::Encoded(body.clone())));
+            match office.unless_silent(node, PUBLISH_SILENCE_TIMEOUT, cast).await {
+                Some(result) => usize::from(result.is_ok()),
+                // This uses the larger window, so that a node that only pauses misses nothing.
+                None => office.try_broadcast(node, &[name], body),
+            }
         };
-        sent + join_all(others.into_iter().map(cast)).await.into_iter().flatten().count()
+        sent + join_all(others.into_iter().map(cast)).await.into_iter().sum::<usize>()
     }
 
     /// Like [`Names::publish`], but never waits. It skips each member for which 1,024 messages wait

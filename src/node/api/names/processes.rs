@@ -163,6 +163,9 @@ impl Names {
     /// - The messages from other nodes that wait for all processes on its node exceed 256 MiB.
     /// - The messages are relayed by a third node that cannot forward them fast enough.
     ///
+    /// Casts to a node that has stopped answering wait for those 5 s only once. After that, a cast
+    /// that would have to wait fails at once with [`MailError::Unreachable`].
+    ///
     /// # Errors
     /// See [`MailError`]. After an error, the message was not sent.
     pub async fn cast<M: Message>(&self, name: &str, message: M) -> Result<(), MailError> {

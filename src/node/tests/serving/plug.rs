@@ -13,7 +13,7 @@ use crate::node::tests::fencing::Cable;
 /// Datagrams and streams can be cut separately.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Plug {
-    pub(super) datagrams: Cable,
+    pub(in crate::node::tests) datagrams: Cable,
     pub(crate) has_no_streams: watch::Sender<bool>,
     stall: Arc<Notify>,
 }
