@@ -6,8 +6,7 @@
 //! also survive the loss of all nodes.
 //!
 //! There are three kinds of work: tasks, flows and actors. The examples below use one node. The
-//! tutorial, `docs/tutorial.md`, takes a cluster through a deploy and a crash. [`Node::names`] has the
-//! registry's names, locks and groups, which need no task.
+//! tutorial, `docs/tutorial.md`, takes a cluster through a deploy and a crash.
 //!
 //! # A task repeats a step
 //!
@@ -107,6 +106,24 @@
 //! # #[tokio::main] async fn main() -> Result<()> {
 //! let node = Node::builder("shop").single_process().actor(Auction).start().await?;
 //! assert_eq!(node.actor::<Auction>("vase").ask(Bid(700)).await?, 700);
+//! # Ok(node.leave().await?) }
+//! ```
+//!
+//! # Names and locks need no task
+//!
+//! Use [`Names`](names::Names) to find a connected user, elect a leader or publish to a group. A
+//! name or a lock ends with its node.
+//!
+//! ```
+//! # use handover::prelude::*;
+//! # async fn write_report(_: Option<handover::tasks::Fence>) {}
+//! # #[tokio::main] async fn main() -> Result<()> {
+//! let node = Node::builder("shop").single_process().start().await?;
+//! let names = node.names();
+//! names.ready().await?;
+//! let _guard = names.register("worker/7", &"10.0.0.7:80").await?;
+//! assert!(names.whereis("worker/7").is_some()); // on any node, from memory
+//! names.with_lock("report", |lock| write_report(lock.token())).await?; // waits for its turn
 //! # Ok(node.leave().await?) }
 //! ```
 //!
