@@ -6,6 +6,7 @@ mod entry;
 mod followers;
 mod holders;
 mod name_watch;
+mod pulse;
 mod registered;
 mod retired;
 mod selection;
