@@ -102,6 +102,11 @@ impl Directory {
         }
     }
 
+    /// Lets followers look up a name that is in a conflict, which may last until a holder is declared dead.
+    pub(crate) fn note_conflict(&self, name: &Name) {
+        self.followers.tell(std::iter::once(name));
+    }
+
     /// Tells all that has changed in the book since the last time.
     pub(crate) fn tell(&self, changes: Vec<Change>) {
         let waiting = self.waiting.lock();

@@ -171,6 +171,7 @@ impl Registrar {
                 other => interim_winner = other.or(interim_winner),
             }
             self.rivals.insert(name.clone(), Rivals { losers, reported, interim_winner });
+            self.emit(Action::Contested(name.clone()));
             return;
         }
         self.contested.remove(name);

@@ -123,6 +123,8 @@ pub enum Action {
     Notify(Change),
     /// This node has released or lost a name. If other sessions hold the name too, watchers may see no change.
     Released(Name),
+    /// A name is in a conflict. Lookups may return another record, of which watchers learn only when the conflict ends.
+    Contested(Name),
     /// The session `by` has acquired a lock while this node held it, at about the wall time `at`, in microseconds.
     LockTaken {
         lock: Arc<Record>,

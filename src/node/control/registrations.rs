@@ -381,6 +381,7 @@ impl Control {
                         changes.push(change);
                     }
                     Action::Released(name) => scope.directory.touch(&name),
+                    Action::Contested(name) => scope.directory.note_conflict(&name),
                     Action::LockTaken { lock, by, at: _ } => {
                         tracing::debug!(target: "handover::node", name = %crate::error::one_line(&lock.name), %by, "another node has acquired this node's lock");
                     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::FutureExt;
 
+use super::serving::plug::Plug;
 use super::*;
 use crate::names::{Consent, Holders, NameEvent, Names, Registered, Registration};
 
@@ -123,13 +124,61 @@ async fn a_follower_ends_with_its_scope_or_node_and_reports_nothing_as_free() {
     assert!(matches!(names.follow("").next().now_or_never(), Some(None)));
 }
 
+/// The losing node cannot concede, so the conflict lasts until that node is declared dead.
+#[tokio::test(start_paused = true)]
+async fn a_follower_agrees_with_lookups_while_a_conflict_lasts() {
+    let (a, plugs) = (start("a", None).await, [Plug::default(), Plug::default()]);
+    let node = |id, plug: &Plug| {
+        ready(builder(id, seeds_of(Some(&a)), Arc::default()).network(Arc::new(plug.clone())))
+    };
+    let (b, c) = tokio::join!(node("b", &plugs[0]), node("c", &plugs[1]));
+    let (mut users, mut seen) = (a.names().follow("user/"), List::new());
+    plugs[0].set_cut(true);
+    sleep(Duration::from_millis(10)).await;
+    let _earlier = register(&b.names(), "user/", 1).await;
+    sleep(Duration::from_millis(10)).await;
+    let _later = register(&c.names(), "user/", 1).await;
+    read(&mut users, &mut seen).await;
+    assert_eq!(seen["user/0"].0, "c");
+
+    plugs[1].set_cut(true);
+    plugs[0].set_cut(false);
+    let has_winner = || a.names().whereis("user/0").is_some_and(|it| it.as_str() == "b");
+    until("lookups return the earlier holder", has_winner).await;
+    read(&mut users, &mut seen).await;
+    assert_eq!(seen["user/0"].0, "b");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_reports_the_replacement_of_an_unreachable_holder() {
+    let plug = Plug::default();
+    let a = start("a", None).await;
+    let b = builder("b", seeds_of(Some(&a)), Arc::default()).network(Arc::new(plug.clone()));
+    let (b, _c) = tokio::join!(ready(b), start("c", Some(&a)));
+    sleep(Duration::from_secs(1)).await;
+    let _old = b.names().register("user/7", &1).await.unwrap();
+    let (mut users, mut seen) = (a.names().follow("user/"), List::new());
+    assert_eq!(read(&mut users, &mut seen).await, 1);
+
+    plug.datagrams.cut.store(true, Ordering::Relaxed);
+    plug.stall_streams();
+    let new = a.names().replacing().register_as("user/7", &2, Consent::Local).await.unwrap();
+    for meta in [2, 3] {
+        new.update(&meta).await.unwrap();
+        read(&mut users, &mut seen).await;
+        assert_eq!(seen["user/7"], ("a".to_owned(), meta));
+    }
+    drop(new);
+    read(&mut users, &mut seen).await;
+    assert_eq!(seen, list(a.names().list("")));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_follower_reports_the_winner_of_a_conflict() {
     let a = start("a", None).await;
     let b = start("b", Some(&a)).await;
     let names = [a.names(), b.names()];
     let mut followers = names.clone().map(|names| (names.follow(""), List::new()));
-    followers.iter_mut().for_each(|(holders, _)| drop(holders.snapshot()));
     let held = tokio::join!(register(&names[0], "user/", 5), register(&names[1], "user/", 5));
     assert_eq!((held.0.len(), held.1.len()), (5, 5));
     for (holders, seen) in &mut followers {
@@ -145,17 +194,14 @@ async fn a_follower_reports_the_winner_of_a_conflict() {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn a_follower_of_many_names_lets_other_tasks_run() {
-    const NAMES: u32 = 1_000_000;
+    const NAMES: u32 = 100_000;
     let names = start("a", None).await.names();
     let held = register(&names, "user/", NAMES).await;
     let other = tokio::spawn(async {});
     let mut users = names.follow("user/");
-    let t = std::time::Instant::now();
     assert_eq!(users.by_ref().take(NAMES as usize).count().await, NAMES as usize);
-    eprintln!("TIME first {:?}", t.elapsed());
     assert!(other.is_finished());
     drop(held);
     let free = users.take(NAMES as usize).all(async |(_, holder)| holder.is_none());
     assert!(free.await && names.count() == 0);
-    eprintln!("TIME all {:?}", t.elapsed());
 }

@@ -325,7 +325,7 @@ impl World {
                 Action::Notify(change) => node.changes.push(change),
                 Action::OverLimit { ignored: names, .. } => node.left_out += names,
                 Action::LockTaken { by, .. } => node.taken_by.push(by),
-                Action::Released(_) => {}
+                Action::Released(_) | Action::Contested(_) => {}
             }
         }
     }
