@@ -12,6 +12,7 @@ use handover::prelude::*;
 use handover::tasks::{Fence, Name};
 use handover::{Seeds, Timing};
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 async fn front(node: &Node) -> Result<()> {
@@ -48,7 +49,8 @@ async fn elect<F: Future<Output = Result<()>>>(
 ) -> Result<()> {
     // ANCHOR: leader
     loop {
-        match names.with_lock("leader", |lock: Held| lead(lock)).await {
+        // `lead` is your async function. It receives the lock as a `Held`.
+        match names.with_lock("leader", &lead).await {
             Err(LockError::Lost) => continue, // wait for the next turn
             ended => return ended?,           // `lead` has returned, or the node is closed
         }
@@ -141,7 +143,7 @@ async fn each_connection_replaces_the_last_and_the_presence_list_follows() -> Re
         shown.send_replace(online.iter().map(|(name, node)| format!("{name} {node}")).collect());
     };
     let list = tokio::spawn(track(a.names(), show));
-    let mut last = None;
+    let mut last: Option<(JoinHandle<Result<()>>, mpsc::Receiver<String>)> = None;
     for (node, expected) in [(&a, "user/7 a"), (&b, "user/7 b"), (&b, "user/7 b"), (&a, "user/7 a")]
     {
         let (socket, mut user) = mpsc::channel(1);
