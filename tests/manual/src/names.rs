@@ -1,7 +1,6 @@
 //! The code of docs/guides/names.md, and the lines about names on the front pages.
 
 use std::collections::HashMap;
-use std::future::ready;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -61,7 +60,7 @@ async fn elect<F: Future<Output = Result<()>>>(
 // ANCHOR: connection
 async fn serve(names: Names, user: u64, socket: mpsc::Sender<String>) -> Result<()> {
     let to_user = socket.clone();
-    let deliver = move |line: String| ready(to_user.try_send(line).is_ok());
+    let deliver = move |line: String| std::future::ready(to_user.try_send(line).is_ok());
     let process = names.replacing().process(format!("user/{user}"), &(), deliver).await?;
     tokio::select! {
         _ = process.lost() => {} // the user has a newer connection
