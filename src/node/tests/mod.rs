@@ -52,6 +52,7 @@ mod fourth_release;
 #[cfg(feature = "redb")]
 mod full_stop;
 mod hash_order;
+mod holders;
 mod hostile;
 mod inspecting;
 mod interrupted_steps;
@@ -80,6 +81,7 @@ mod seeds;
 mod serving;
 mod set_aside;
 mod signals;
+mod silent_receivers;
 mod single_process;
 mod sleepers;
 mod starting;
