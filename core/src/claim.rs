@@ -140,10 +140,11 @@ pub struct Claim<P = Phase> {
     )]
     pub replicas: Vec<NodeId>,
     /// The last checkpoint from `checkpoint_now` that a replica or the disk has confirmed. The task may resume only
-    /// from this checkpoint or one of its descendants (Rule 20).
+    /// from this checkpoint or one of its descendants (Rule 20). A commit whose acknowledgement is overdue counts too.
     #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
     pub floor: Option<Ancestor>,
-    /// A checkpoint of the run has been acknowledged, so the run must not restart from its initial state.
+    /// A checkpoint of the run has been acknowledged, or its acknowledgement is late. The run must not restart from its
+    /// initial state.
     #[serde(rename = "a", default)]
     pub checkpointed: bool,
     /// How many processes in a row died during the step that the task has yet to complete.

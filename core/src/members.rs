@@ -205,6 +205,11 @@ impl Members {
             || planted(Bug::TakeoverUnheard)
     }
 
+    /// Since when peers have acknowledged this node's datagrams without interruption, if they still do.
+    pub(crate) fn connected_since(&self, now: Time) -> Option<Time> {
+        self.is_connected(now).then_some(self.connected_since)
+    }
+
     /// Until when takeovers after a crash or silence pause, because many nodes fell silent at once (Rule 7).
     pub fn brake_until(&self) -> Option<Time> {
         self.brake_until

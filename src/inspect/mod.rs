@@ -56,6 +56,7 @@ mod task;
 mod telling;
 mod timeline;
 pub(crate) mod undoing;
+pub(crate) mod unreplicated;
 pub(crate) mod verdict;
 pub(crate) mod why;
 pub(crate) mod words;

@@ -81,6 +81,7 @@ impl later::Public for Verdict {
 /// | `last_node` | no | No other node would remain. Tasks and results would be lost, or left on this node's disk. |
 /// | `no_taker` | no | A running task would be parked (not run), because no other node could take it. The other nodes are full, cordoned, or lack the task's kind, label or state version. The check assumes that all nodes have the same `Task::max_running` limits. |
 /// | `voters` | no | The remaining voters would not form a majority. |
+/// | `unreplicated` | no | No other node acknowledges the checkpoints of some tasks, so a drain could not hand their states over. |
 /// | `long_step` | wait | A step has run longer than a drain waits (`drain_budget`), or the steps of its task or its kind usually do. The check ignores steps that wait in `cx.leaving`, `cx.receive` or `cx.wait`. |
 /// | `other_draining` | wait | Another node is still draining. |
 /// | `promised` | wait | `can-stop` recently approved stopping another node, which must stop first. |

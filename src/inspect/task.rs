@@ -266,7 +266,7 @@ impl TaskInfo {
 /// | `step_hangs` | A step has taken ten times its usual duration, and at least 10 s. For a task's first step on a node, the threshold is `drain_budget`. | Find what the step waits for. To repeat the step, pause and resume the task. For an undo, `handover resume` drops it after `stop_grace`, and repeats it with the same key. |
 /// | `blocking` | The task has run for seconds without an `await`. | Kill the process, and move the work into `Cx::blocking`. |
 /// | `unstoppable` | The task's code did not return after a stop request or a timeout. | Kill the process, and make `Cx::blocking` closures check `Cx::stopping`. |
-/// | `unreplicated` | No replica has acknowledged a `checkpoint_now`, and the step has taken 10 s longer than usual. | Check the other nodes' connections and disks. |
+/// | `unreplicated` | No replica has acknowledged the task's checkpoints for 12 s, or a `checkpoint_now` has delayed its step by 10 s. | Keep its node running. Check the other nodes' connections and disks. |
 /// | `takeover` | The task has had no live owner for 30 s. | Check `handover status`. |
 /// | `alone` | The task's owner is unreachable, and the node that you asked is itself isolated. | Fix the network, or ask another node. |
 /// | `fenced` | The node that you asked reaches too few peers to run the task. | Restore nodes, or fix the network. |
@@ -309,6 +309,7 @@ impl TaskInfo {
 /// | `no_seed` | No seed has answered, and the node has found no peer. | Check the seeds, key and cluster name. |
 /// | `unlinked` | The node reaches a peer over UDP but not TCP. | Open the TCP port, or correct `advertise`. |
 /// | `disk` | A write to the data directory failed. The problem clears once all tasks are saved and no write has failed for 25 s. | Free space, or replace the disk. |
+/// | `unreplicated` | No peer has acknowledged some tasks' checkpoints for `silence_floor` plus 2 s, or longer with large states or an overload. | Keep the node running. Check the other nodes' connections and disks. |
 /// | `damage` | The node found corruption in its data directory. The problem is shown for an hour. | Check the disk. |
 /// | `store_away` | The external store is unavailable. | Restore the database. |
 /// | `directory_missing` | The node stopped last, and has returned without its data directory. | Restart it on that directory. If that is lost, run `handover stop-waiting`. |

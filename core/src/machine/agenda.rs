@@ -56,6 +56,7 @@ impl Task {
         self.evaluate_conflict(env);
         self.evaluate_interrupted_step(env);
         self.evaluate_activity(env);
+        self.evaluate_ack_wait(env);
         self.purge_if_stopped(env);
         self.evaluate_branches(env);
         self.follow_parent_cancel(env);

@@ -6,6 +6,7 @@ use super::begin::restart::Restart;
 use super::config::MachineConfig;
 use super::handover::spreading::Spreading;
 use super::local::Local;
+use super::run::unacknowledged::AckWaits;
 use super::unresponsive::PeerWatches;
 use super::{
     agenda, begin::boot, begin::voting, end::archiving, fence, fence::stall, handover::balance,
@@ -41,6 +42,7 @@ pub(crate) struct Env {
     pub isolated_retries: quarantine::IsolatedRetries,
     pub balance: balance::Balance,
     pub backpressure: backpressure::Backpressure,
+    pub ack_waits: AckWaits,
     pub ballots: voting::Ballots,
     pub fencing: fence::Fencing,
     pub drain: Option<drain::Drain>,
@@ -101,6 +103,7 @@ impl Env {
             isolated_retries: quarantine::IsolatedRetries::default(),
             balance: balance::Balance::default(),
             backpressure: backpressure::Backpressure::default(),
+            ack_waits: AckWaits::default(),
             ballots: voting::Ballots::new(now.at, config.timing.silence_floor, votes),
             fencing: fence::Fencing::new(modes),
             drain: None,

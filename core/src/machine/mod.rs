@@ -60,6 +60,7 @@ use local::Local;
 pub use quarantine::deaths;
 pub use quiet::QUIET_PERIOD;
 pub use run::needs::ParkedFor;
+pub use run::unacknowledged::Unacknowledged;
 pub use status::OwnTask;
 use task::Task;
 use tasks::Tasks;

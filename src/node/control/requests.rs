@@ -386,7 +386,7 @@ impl Control {
         let Some(report) = closed else { return };
         if !report.abandoned.is_empty() {
             let (count, tasks) = (report.abandoned.len(), names_for_log(&report.abandoned));
-            tracing::error!(target: "handover::drain", count, tasks, "work is lost: no other node, disk or store has the last state of these tasks, so they resume from an older state or not at all");
+            tracing::error!(target: "handover::drain", count, tasks, "work is lost: no other node or store has the last state of these tasks, so they are parked or resume from an older state; if this node has a data directory, restart it on that directory");
         }
         self.board.drained(report.clone());
     }
@@ -399,6 +399,8 @@ impl Control {
             .collect();
         let name = |own: OwnTask<'_>| own.claim().name.clone();
         let stored = self.machine.own_tasks().filter(|own| own.is_on_disk()).map(name);
+        // The disk does not make a drain clean if peers stay that should have got the state.
+        let stored = stored.filter(|name| !self.machine.was_released_unacknowledged(name));
         let stored = stored.filter(|name| !self.checkpoints.unrecorded.contains(name)).collect();
         let entries = self.board.registry.in_gossip("").into_iter();
         let has = |entry: &Entry| {

@@ -37,6 +37,7 @@ pub struct DrainReport {
     /// The tasks that were not handed over. Either this node held the task until the end, or the
     /// task's last committed state is neither on another node nor on this node's disk. After this
     /// process ends, the task resumes from any checkpoint that a replica or a data directory has.
+    /// The disk does not count if live replicas have failed to acknowledge that state.
     ///
     /// The list includes the failed runs that only this node's memory has, because nobody can retry
     /// them afterwards. [`Handle::dismiss`](crate::Handle::dismiss) gives such a run up.

@@ -455,6 +455,9 @@ impl NodeBuilder {
     /// Sets what happens to a task whose newest acknowledged checkpoint is lost. Default: the task
     /// is parked.
     ///
+    /// A state also counts as lost if its node goes while acknowledgements are overdue: after 2 s
+    /// for a run's first checkpoint, and with the default also after 12 s for a later one.
+    ///
     /// After a restart of all nodes, the default also waits for the nodes that stopped last. The
     /// other choices wait for `boot_wait`, and then continue from the available states.
     /// `data_dir` describes that wait.

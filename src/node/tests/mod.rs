@@ -89,6 +89,8 @@ mod tunnel;
 mod undo;
 mod undo_turns;
 mod unlinked;
+#[cfg(feature = "redb")]
+mod unreplicated;
 mod unstoppable;
 mod using;
 mod values;

@@ -252,7 +252,7 @@ impl Task {
                 return self.park(
                     env,
                     true,
-                    "the newest acknowledged checkpoint could not be found: bring back a node \
+                    "the newest checkpoint could not be found: bring back a node \
                      that holds it, or `resume` the task to continue from an older checkpoint or \
                      from the beginning",
                 );
@@ -348,7 +348,7 @@ impl Task {
             let message = Message::StateData { header: header.clone(), state: state.clone() };
             env.send(&reader, message);
             if state.is_some() {
-                env.mark_state_saved(&reader, &self.name, header.position);
+                env.mark_state_sent(&reader, &self.name, header.position);
             }
         }
         self.on_branch_loaded(env, &header, state.as_ref());

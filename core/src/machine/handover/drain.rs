@@ -44,6 +44,9 @@ pub(crate) struct Drain {
     pub(crate) last_ack_at: BTreeMap<SessionId, Time>,
     /// The released tasks whose last state no other node has received, with the position of that state.
     pub(crate) unsaved_tasks: BTreeMap<Name, Position>,
+    /// The tasks that were released in that condition although their replicas were alive, each with the peer that has
+    /// asked for the state since.
+    pub(crate) unacknowledged_tasks: BTreeMap<Name, Option<SessionId>>,
     /// The peers that have not answered in time, and may be dead.
     pub(crate) silent_peers: BTreeSet<SessionId>,
     /// The library's own tasks, which keep running until the users' tasks have ended their last steps.
@@ -236,6 +239,7 @@ impl Machine {
             revision_move_at: None,
             last_ack_at: BTreeMap::new(),
             unsaved_tasks: BTreeMap::new(),
+            unacknowledged_tasks: BTreeMap::new(),
             silent_peers: BTreeSet::new(),
             stop_last_tasks: BTreeSet::new(),
             has_warned_of_wait: false,
@@ -409,7 +413,8 @@ impl Machine {
 
     /// The tasks that the drain has released, and whose last state no other node has received.
     pub fn unsaved(&self) -> impl Iterator<Item = &Name> {
-        self.env.drain.iter().flat_map(|drain| drain.unsaved_tasks.keys())
+        let released = self.env.drain.iter().flat_map(|drain| drain.unsaved_tasks.keys());
+        released.filter(|name| !self.runs_from_sent_state(name))
     }
 
     /// Sends the goodbye and waits for its acknowledgements, so that a deploy never relies on failure detection.

@@ -133,7 +133,7 @@ impl Task {
         let Some(drain) = &mut env.drain else { return };
         if !is_saved {
             drain.unsaved_tasks.insert(self.name.clone(), position);
-            return;
+            return self.note_unacknowledged_release(env);
         }
         drain.unsaved_tasks.remove(&self.name);
         if !holders.is_empty() {
@@ -195,7 +195,7 @@ impl Task {
 }
 
 impl Env {
-    /// Records that a peer has acknowledged or fetched a checkpoint, perhaps after the task's release.
+    /// Records that a peer has a checkpoint, perhaps after the task's release.
     pub(crate) fn mark_state_saved(&mut self, by: &SessionId, name: &Name, position: Position) {
         let last = self.drain.as_ref().and_then(|drain| drain.unsaved_tasks.get(name));
         if last.is_some_and(|last| *last <= position)

@@ -119,10 +119,16 @@ impl Backpressure {
         sent.any(|sent| sent.position == header.position && sent.name == header.name)
     }
 
+    pub(crate) fn bytes_in_flight(&self, to: &SessionId) -> u64 {
+        self.0.get(to).into_iter().flatten().map(|queue| queue.in_flight_bytes).sum()
+    }
+
+    pub(crate) fn has_backlog(&self, to: &SessionId) -> bool {
+        self.0.get(to).into_iter().flatten().any(|queue| !queue.unsent.is_empty())
+    }
+
     pub(crate) fn peers_with_backlog(&self) -> impl Iterator<Item = &SessionId> {
-        let has_backlog =
-            |queues: &[SendQueue; 2]| queues.iter().any(|queue| !queue.unsent.is_empty());
-        self.0.iter().filter(move |(_, queues)| has_backlog(queues)).map(|(peer, _)| peer)
+        self.0.keys().filter(|peer| self.has_backlog(peer))
     }
 
     /// Drops the queues of a peer that is gone or has a new link. A new link resends all that the peer lacks.

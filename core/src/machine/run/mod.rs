@@ -1,6 +1,7 @@
 //! A task that this node owns: it is `Activity::Running`, or `Activity::Kept` while paused, parked or quarantined.
 //!
 //! - Commits: start at `Task::on_committed` in `replicate`. `deliver` sends, `backpressure` paces, `keep` stores them.
+//!   `unacknowledged` handles commits that reach no peer.
 //! - Commands: start at `Task::on_local_command` in `command`. `confirm` answers the caller, `store_commands` takes
 //!   commands from the external store, `children` passes a cancel on to child tasks, and `undo` runs the undos.
 //! - `parked` holds a task that is not to run, and `needs` says why. `unreadable` and `versions` handle mixed builds.
@@ -19,6 +20,7 @@ pub(crate) mod needs;
 pub(crate) mod parked;
 pub(crate) mod replicate;
 mod store_commands;
+pub(crate) mod unacknowledged;
 pub(crate) mod undo;
 pub(crate) mod unreadable;
 pub(crate) mod versions;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::deliver::ForwardedCheckpoint;
 use super::keep::checkpoint_id;
+use super::unacknowledged::AckWait;
 use crate::branch::{Ancestor, Header, Position, Wait, higher_floor};
 use crate::claim::{Claim, Phase};
 use crate::deaths;
@@ -49,6 +50,7 @@ pub(crate) struct Replicas {
     /// The task has just started from another node's state. Its replication is deferred, because after a crash the
     /// start of other tasks is more urgent.
     pub is_just_started: bool,
+    pub ack_wait: Option<AckWait>,
 }
 
 impl Replicas {
@@ -92,6 +94,8 @@ impl Replicas {
 
     /// Forgets the copies of a session that has gone or joined. All refusals are reset, since peers may have space now.
     pub(crate) fn forget(&mut self, session: &SessionId) {
+        // The replica's successor gets a whole timeout for its acknowledgement.
+        self.ack_wait.take_if(|wait| !wait.is_overdue && self.copies.to.contains(session));
         self.copies.forget_ack(session);
         self.refused_by.clear();
         self.slow_peers.remove(session);
@@ -168,6 +172,7 @@ impl Task {
         if targets.is_empty() && !alone {
             self.on_replicated(env, header.position);
         }
+        self.track_ack_wait(env);
         env.set_alarm_in(&self.name, env.config.timing.silence_floor);
     }
 
@@ -196,6 +201,9 @@ impl Task {
         env.record_drain_ack(from);
         if result.is_ok() {
             env.mark_state_saved(from, &self.name, position);
+            if env.backpressure.has_backlog(from) {
+                env.ack_waits.backlog_moved_at = env.now.at;
+            }
         }
         let is_same_checkpoint = |forwarded: &&mut ForwardedCheckpoint| {
             (forwarded.header.run, forwarded.header.position) == (run, position)
@@ -220,7 +228,9 @@ impl Task {
                 if target || local.replicas.copies.to.contains(from) {
                     local.replicas.copies.acknowledge(from, position);
                 }
+                local.replicas.ack_wait = None;
                 self.on_replicated(env, position);
+                self.track_ack_wait(env);
                 self.on_final_checkpoint_stored(env, from, position);
                 self.release_if_replicated(env);
             }

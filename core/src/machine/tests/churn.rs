@@ -93,6 +93,7 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
         // `rules_retiring.rs` checks this field.
         retired: _,
         unresponsive,
+        ack_waits: _,
     } = env;
     let [by_session, released] = claims.sizes();
     let count = |has: fn(&&Task) -> bool| tasks.iter().filter(has).count();

@@ -58,6 +58,7 @@ mod settling_exhaustive;
 mod slow;
 mod spread;
 mod takeover_order;
+mod unacknowledged;
 mod unresponsive;
 mod witnesses;
 mod world;

@@ -7,6 +7,7 @@ use tokio::sync::oneshot;
 use crate::inspect::scope::children_prefix;
 use crate::inspect::summary::grouped;
 use crate::inspect::undoing::{failed_undo, undoing};
+use crate::inspect::unreplicated;
 use crate::inspect::verdict::Prospect;
 use crate::inspect::why::{Facts, all_paused, child_in, dismissed, may_be_troubled};
 use crate::inspect::words::{list, ms};
@@ -218,6 +219,9 @@ impl Control {
         {
             info.why.text = format!("sleeps; {}", progress.note);
         }
+        if let Some(task) = self.machine.unacknowledged(name).filter(|_| is_own) {
+            info.why = unreplicated::of_task(info.why, &task, now);
+        }
         trail.inspect(|trail| info.add_steps(trail, failed));
         Some(info)
     }
@@ -272,7 +276,12 @@ impl Control {
                 Trouble { task: None, node: Some(self.me.node.clone()), why, alike: 0 },
             )
         });
-        let of_tasks = self.troubled().into_iter().filter(|task| task.why.needs_you);
+        let is_told = |task: &TaskInfo| {
+            unreplicated::is_told_by_node(&task.why)
+                && self.machine.unacknowledged(&task.name).is_some()
+        };
+        let of_tasks =
+            self.troubled().into_iter().filter(|task| task.why.needs_you && !is_told(task));
         let all: Vec<_> = of_node.chain(of_tasks.map(keyed)).collect();
         let needs_you = all.len();
         let mut troubles = grouped(all);
@@ -318,6 +327,9 @@ impl Control {
             promised: self.promised_to_other_than(&self.me),
         };
         let mut check = prospect.weigh(self.me.node.clone());
+        if let Some(obstacle) = unreplicated::obstacle(&self.machine.all_unacknowledged()) {
+            check.object(obstacle);
+        }
         // The forecast counts on nodes until they are declared silent, and an isolated node declares that late.
         let missed = self.inspection.symptoms.missed();
         if !missed.is_empty() && self.shutdown.draining.is_none() && check.tasks > 0 {

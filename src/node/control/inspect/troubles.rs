@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::inspect::Why;
 use crate::inspect::restart::{directory_missing, unmerged_states, waits_for_nodes};
+use crate::inspect::unreplicated;
 use crate::inspect::why::code_of;
 use crate::inspect::words::{count, list, ms, span};
 use crate::node::control::Control;
@@ -80,6 +81,7 @@ impl Control {
             self.of_settings(),
             self.of_network(),
             self.of_disk(),
+            vec![unreplicated::of_node(&self.machine.all_unacknowledged(), self.clock.boot())],
             vec![self.of_store()],
             self.import_troubles(),
         ];
