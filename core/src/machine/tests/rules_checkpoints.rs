@@ -390,7 +390,8 @@ fn a_replica_with_a_full_disk_acknowledges_nothing() {
     let given = |(.., m): &&(_, _, _, Message)| matches!(m, Message::Checkpoint { .. });
     assert!(world.sent.iter().filter(given).count() > 2, "it is given it again and again");
     assert_eq!(world.acknowledged.get(&name("a")), None);
-    assert!(!world.claim_of(&owner, "a").unwrap().checkpointed);
+    let claim = world.claim_of(&owner, "a").unwrap();
+    assert!(claim.replicas.is_empty() && claim.checkpointed, "only the owner has it: {claim:?}");
     world.nodes.get_mut(replica).unwrap().disk_full = false;
     world.run_for(S * 5);
     assert_eq!(world.acknowledged[&name("a")].1, 1);
