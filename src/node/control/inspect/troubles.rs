@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::inspect::Why;
 use crate::inspect::restart::{directory_missing, unmerged_states, waits_for_nodes};
+use crate::inspect::unreplicated;
 use crate::inspect::why::code_of;
 use crate::inspect::words::{count, list, ms, span};
 use crate::node::control::Control;
@@ -82,6 +83,7 @@ impl Control {
             self.of_network(),
             self.of_disk(),
             vec![self.of_store(), self.of_split_locks()],
+            vec![unreplicated::of_node(&self.machine.all_unacknowledged(), self.clock.boot())],
             self.import_troubles(),
         ];
         troubles.into_iter().flatten().flatten().collect()
