@@ -12,6 +12,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::timeout;
 
+use crate::rules::backoff::Backoff;
+
 /// Opens a node's sockets.
 #[async_trait]
 pub trait Network: fmt::Debug + Send + Sync + 'static {
@@ -44,6 +46,9 @@ pub trait Network: fmt::Debug + Send + Sync + 'static {
 
     /// Returns whether datagrams to `address` are refused, which never happens while a process
     /// listens there. Returns `None` if the platform does not report refusals.
+    ///
+    /// A node cancels the call after 100 ms and two round trips. Without a refusal, it relies on
+    /// its own probes, which take longer.
     async fn refuses_datagrams(&self, address: SocketAddr) -> Option<bool>;
 }
 
@@ -122,7 +127,8 @@ pub struct NetworkLimits {
     /// slots, as many as `source_handshakes`. Default: 128.
     pub handshakes: usize,
     /// Probes per second that the node sends to unresponsive peers. Each probe is a datagram of
-    /// about 200 bytes. Default: 50.
+    /// about 200 bytes. The short burst to a peer that begins to refuse connections is exempt.
+    /// Default: 50.
     pub probes: u32,
     /// The size of the largest datagram that this node sends, without UDP and IP headers: 600 to
     /// 9,000 bytes. A larger size splits messages into fewer fragments, but the datagrams are lost
@@ -206,10 +212,10 @@ pub struct SystemNetwork;
 /// Gossip bursts would overflow the usual 208 KiB; the system may grant less.
 const RECEIVE_BUFFER: usize = 4 << 20;
 
-/// Each attempt waits this long for a datagram's refusal. On a slower network, only silence reveals
-/// a death.
-const REFUSAL_TIMEOUT: Duration = Duration::from_millis(10);
-const REFUSAL_PROBES: u32 = 10;
+/// The waits for a datagram's refusal, 2.5 s in all. They grow, because Linux sends a host only six
+/// refusals at once, and then one a second.
+const REFUSAL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::MAX);
+const REFUSAL_PROBES: u32 = 8;
 
 #[async_trait]
 impl Network for SystemNetwork {
@@ -239,12 +245,13 @@ impl Network for SystemNetwork {
         socket.connect(address).await.ok()?;
         let refused = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
         // A process that ends closes one socket after the other.
-        for _ in 0..REFUSAL_PROBES {
+        for attempt in 0..REFUSAL_PROBES {
             // One byte: too short to be anything, so a living peer drops it unread.
             if let Err(error) = socket.send(&[0]).await {
                 return Some(refused(&error));
             }
-            if let Ok(said) = timeout(REFUSAL_TIMEOUT, socket.recv(&mut [0])).await {
+            let wait = REFUSAL_BACKOFF.nth_delay(attempt);
+            if let Ok(said) = timeout(wait, socket.recv(&mut [0])).await {
                 return Some(said.is_err_and(|error| refused(&error)));
             }
         }

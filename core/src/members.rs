@@ -5,11 +5,14 @@
 //! Start at `Members::on_datagram` and `Members::tick`.
 
 mod peer;
+mod refusals;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub use self::peer::Peer;
+pub use self::refusals::ProbeRound;
+use self::refusals::Refusal;
 use super::ids::{NodeId, SessionId};
 use super::io::Gone;
 use super::mode::Mode;
@@ -47,6 +50,8 @@ pub struct Members {
     stall_ended_at: Option<Time>,
     /// No step starts before this time, so that gossip can deliver what peers published while this process stalled.
     catch_up_until: Time,
+    /// When to probe the peers that refuse connections, if there are any.
+    next_probes_at: Option<Time>,
     lag: Duration,
 }
 
@@ -93,6 +98,7 @@ impl Members {
             last_tick_at: now,
             stall_ended_at: None,
             catch_up_until: Time::ZERO,
+            next_probes_at: None,
             lag: Duration::ZERO,
         }
     }
@@ -303,6 +309,7 @@ impl Members {
         peer.datagram_at = now;
         peer.last_datagram_at = now;
         peer.has_sent_datagram = true;
+        peer.weigh_datagram(now, echoed);
         // Even a fenced sender's datagram disproves its death: it may still be stopping its tasks (Rule 5).
         let mut has_returned = peer.is_known_dead() && peer.revive();
         // A datagram disproves reports that its sender is gone, if it acknowledges one of ours and so is no replay.
@@ -448,6 +455,7 @@ impl Members {
         let has_returned = peer.undo_gone_report();
         peer.linked = true;
         peer.link_broke_at = None;
+        peer.refusal = Refusal::None;
         has_returned
     }
 
@@ -470,17 +478,19 @@ impl Members {
             .is_some_and(|peer| peer.has_sent_datagram && now.since(peer.last_seen) < grace)
     }
 
-    /// Whether a link to the session broke, and the session has not answered since. Only then is a refused connection
-    /// evidence of death. Otherwise a firewall may be refusing connections while it lets datagrams pass (Rule 5).
-    pub fn has_broken_link(&self, session: &SessionId) -> bool {
-        self.peers.get(session).is_some_and(|peer| peer.link_broke_at.is_some())
+    /// Whether a refused connection is evidence of death: the session has not answered since its link broke, or has
+    /// answered no probe. Otherwise a firewall may be refusing connections while it lets datagrams pass (Rule 5).
+    pub fn trusts_refusal(&self, session: &SessionId) -> bool {
+        let is_mute =
+            |peer: &Peer| peer.link_broke_at.is_some() || peer.refusal == Refusal::Unanswered;
+        self.peers.get(session).is_some_and(is_mute)
     }
 
-    /// Records that `by` saw the suspect's link break and its address refuse connections. Returns whether the suspect
+    /// Records that `by` saw the suspect's address refuse connections, and got no answer. Returns whether the suspect
     /// has thereby become known dead (Rule 5).
     pub fn on_death_observed(&mut self, now: Time, suspect: &SessionId, by: &SessionId) -> bool {
         let is_credible = match *by == self.me {
-            true => self.has_broken_link(suspect),
+            true => self.trusts_refusal(suspect),
             false => self.peers.get(by).is_some_and(Peer::is_live),
         };
         if !self.detect_death || !is_credible {

@@ -447,6 +447,12 @@ impl Gossip {
         self.shared.probe(address);
     }
 
+    /// Probes an address once, even if other silent addresses have used up the budget of probes.
+    pub(crate) fn probe_urgently(&self, address: SocketAddr) {
+        self.shared.urgent.lock().insert(address);
+        self.shared.nudge.notify_one();
+    }
+
     /// The session left or was superseded: it is no longer remembered nor probed.
     pub(crate) fn retire(&self, session: &SessionId) {
         self.shared.retire(session);
@@ -455,6 +461,11 @@ impl Gossip {
     /// Every session seen lately that neither left nor was superseded, with its address.
     pub(crate) fn address_book(&self) -> Vec<(SessionId, SocketAddr)> {
         self.shared.address_book()
+    }
+
+    /// The address in [`Self::address_book`] of one session.
+    pub(crate) fn address_of(&self, session: &SessionId) -> Option<SocketAddr> {
+        self.shared.peers.lock().address_of(session)
     }
 
     /// Where datagrams are received.

@@ -298,6 +298,10 @@ impl Peers {
         self.book.iter().map(|(session, entry)| (session.clone(), entry.address)).collect()
     }
 
+    pub(super) fn address_of(&self, session: &SessionId) -> Option<SocketAddr> {
+        self.book.get(session).map(|entry| entry.address)
+    }
+
     /// Whether a session is known by its datagrams.
     pub(super) fn knows(&self, session: &SessionId) -> bool {
         self.sessions.contains_key(session)

@@ -394,7 +394,8 @@ impl Pump {
     }
 
     async fn probe_silent(&mut self) {
-        let due = self.shared.peers.lock().due(self.shared.clock.boot());
+        let mut due = self.shared.peers.lock().due(self.shared.clock.boot());
+        due.extend(std::mem::take(&mut *self.shared.urgent.lock()));
         for address in due {
             self.send_within(address, Payload::Probe, self.max_plaintext).await;
         }

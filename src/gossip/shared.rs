@@ -1,7 +1,7 @@
 //! What the handle, the pump and the runner share. Every lock is held for a few lines, never across
 //! an await.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -30,6 +30,8 @@ pub(super) struct Shared {
     pub(super) lag: Mutex<Duration>,
     /// Something is pending.
     pub(super) changed: Notify,
+    /// Addresses to probe once, outside the budget of probes.
+    pub(super) urgent: Mutex<BTreeSet<SocketAddr>>,
     /// Somebody is to be probed.
     pub(super) nudge: Notify,
     /// Ends the engine, for the runner to start it afresh.
@@ -75,6 +77,7 @@ impl Shared {
             exchanges: Mutex::new(exchanges),
             lag: Mutex::default(),
             changed: Notify::new(),
+            urgent: Mutex::default(),
             nudge: Notify::new(),
             renew: Notify::new(),
             engine: Mutex::default(),

@@ -183,7 +183,7 @@ pub(crate) enum LinkEvent {
     Down {
         /// With whom.
         session: SessionId,
-        /// Connecting again was refused at once, and a datagram was not accepted (Rule 5).
+        /// Connecting again was refused at once, and so was a datagram (Rule 5).
         refused: bool,
     },
     /// A message.
@@ -193,7 +193,10 @@ pub(crate) enum LinkEvent {
         /// What it says.
         payload: Payload,
     },
-    /// A later dial, or a first one, was refused, and a datagram was not accepted.
+    /// A dial was refused, or reached another session. Precedes the wait for the refusal of a datagram, and so may
+    /// precede [`LinkEvent::Down`].
+    DialRefused { session: SessionId },
+    /// A later dial, or a first one, was refused, and so was a datagram.
     Refused {
         /// Whom it was meant for.
         session: SessionId,

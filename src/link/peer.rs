@@ -32,6 +32,8 @@ const MIN_STABLE_TIME: Duration = Duration::from_secs(1);
 const HUNG_UP_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::MAX);
 /// How often a peer may prefer a connection of its own that never comes.
 const MAX_REJECTIONS: u32 = 5;
+/// How long to wait for the refusal of a datagram, in addition to two round trips.
+const REFUSAL_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The handle of the link to one peer. Dropping it closes the link.
 #[derive(Debug)]
@@ -224,6 +226,7 @@ impl LinkTask {
                 }
                 return arrived;
             };
+            let began = self.shared.clock.boot();
             let error = match self.dial(address).await {
                 Turn::Done(Ok(connection)) => return Some(connection),
                 Turn::Done(Err(error)) => error,
@@ -242,7 +245,7 @@ impl LinkTask {
                     self.shared.limits.backoff.first()
                 }
                 error => {
-                    self.fail(error, address).await;
+                    self.fail(error, address, self.shared.clock.boot().since(began)).await;
                     if dial_address.is_none() {
                         continue;
                     }
@@ -290,13 +293,16 @@ impl LinkTask {
         }
     }
 
-    /// A dial has failed for good: drops what was queued for it and says what is known.
-    async fn fail(&mut self, error: DialError, address: SocketAddr) {
+    /// A dial has failed for good after `took`: drops what was queued for it and says what is known.
+    async fn fail(&mut self, error: DialError, address: SocketAddr, took: Duration) {
         self.failures = self.failures.saturating_add(1);
         self.outbox.close();
         self.shared.mail.lost(&self.session, false);
-        let refused = matches!(error, DialError::Refused)
-            && self.shared.network.refuses_datagrams(address).await != Some(false);
+        if matches!(error, DialError::Refused | DialError::WrongPeer { .. }) {
+            self.reports.push(LinkEvent::DialRefused { session: self.session.clone() });
+        }
+        let refused =
+            matches!(error, DialError::Refused) && self.refuses_datagrams(address, took).await;
         if !self.report_down(refused) && refused {
             self.reports.push(LinkEvent::Refused { session: self.session.clone() });
         }
@@ -307,6 +313,18 @@ impl LinkTask {
                 address,
             });
         }
+    }
+
+    /// Whether a datagram is refused too. Meanwhile delivers the reports, so that the node can begin its probes.
+    async fn refuses_datagrams(&mut self, address: SocketAddr, round_trip: Duration) -> bool {
+        let limit = REFUSAL_TIMEOUT + round_trip * 2;
+        let mut refusal = pin!(timeout(limit, self.shared.network.refuses_datagrams(address)));
+        let answer = tokio::select! {
+            biased;
+            answer = &mut refusal => answer,
+            _ = self.reports.drain() => refusal.await,
+        };
+        answer == Ok(Some(true))
     }
 
     /// Keeps a connection until it breaks or another replaces it.

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use tokio::time::timeout;
 
 use super::handshake::{self, DialError};
-use super::{Links, Shared};
+use super::peer::Link;
+use super::{LinkEvent, Links, Shared};
+use crate::rules::ids::SessionId;
 use crate::rules::seeds::SeedAnswer;
 
 /// Probes addresses with this node's cluster name and key.
@@ -17,6 +19,26 @@ pub(crate) struct Prober(Arc<Shared>);
 impl Links {
     pub(crate) fn prober(&self) -> Prober {
         Prober(self.shared.clone())
+    }
+
+    /// Reports [`LinkEvent::DialRefused`] if the session no longer listens at `address`. Does nothing if the session's
+    /// link has an address to dial, because that link reports its own refusals.
+    pub(crate) fn dial_once(&self, session: SessionId, address: SocketAddr) {
+        if self.shared.peers.lock().map.get(&session).and_then(Link::address_to_dial).is_some() {
+            return;
+        }
+        let prober = self.prober();
+        self.shared.runtime.spawn(async move {
+            let is_gone = match prober.probe(address).await {
+                SeedAnswer::Refused => true,
+                SeedAnswer::Node(found) => found != session,
+                _ => false,
+            };
+            if is_gone {
+                // If the channel is full, the node asks again.
+                let _ = prober.0.events.try_send(LinkEvent::DialRefused { session });
+            }
+        });
     }
 }
 

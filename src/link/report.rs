@@ -34,6 +34,7 @@ impl Reports {
             matches!(
                 (waiting, &event),
                 (LinkEvent::Refused { .. }, LinkEvent::Refused { .. })
+                    | (LinkEvent::DialRefused { .. }, LinkEvent::DialRefused { .. })
                     | (LinkEvent::WrongPeer { .. }, LinkEvent::WrongPeer { .. })
             )
         });

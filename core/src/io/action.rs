@@ -29,6 +29,10 @@ pub enum Action {
     },
     /// Send a session a datagram that it must answer at once.
     Probe(SessionId),
+    /// Like [`Action::Probe`], but regardless of the rate limit, because a missing answer is evidence of death (Rule 5).
+    ProbeRefusing(SessionId),
+    /// Try one connection to a session, unless its link is being dialled. A refusal causes an `Event::DialRefused`.
+    Dial(SessionId),
     PublishClaim(Claim),
     RetractClaim(Name),
     PublishSpec(Spec),

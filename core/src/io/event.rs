@@ -90,8 +90,12 @@ pub enum Event {
     },
     LinkDown {
         with: SessionId,
-        /// A new connection was refused, and so was a datagram on platforms that report such refusals (Rule 5).
+        /// A new connection was refused, and so was a datagram (Rule 5).
         port_refused: bool,
+    },
+    /// A session's address refused a connection, or another process answered there. A firewall may be the cause.
+    DialRefused {
+        by: SessionId,
     },
     Message {
         /// The authenticated session at the other end of the link.

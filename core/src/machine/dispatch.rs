@@ -70,6 +70,7 @@ impl Machine {
             }
             Event::LinkUp { with } => self.on_link_up(&with),
             Event::LinkDown { with, port_refused: refused } => self.on_link_down(&with, refused),
+            Event::DialRefused { by } => self.env.members.on_dial_refused(self.env.now.at, &by),
             Event::Message { from, message } => self.on_message(&from, message),
             Event::Run { call, spec, is_rerun } => {
                 let caller = Caller::Here(call);

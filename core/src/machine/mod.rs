@@ -144,6 +144,10 @@ impl Machine {
             self.env.mark_batch_dirty();
         }
         self.dispatch(event);
+        // A caller sends a tick after the datagrams that have arrived, and those may be the answers.
+        if is_tick {
+            self.probe_refusing();
+        }
         self.env.send_due_tombstones();
         for session in self.env.members.take_evicted() {
             self.drop_session(&session);
@@ -180,6 +184,7 @@ impl Machine {
             later,
             vacant,
             self.env.retired.batch_due_at,
+            self.env.members.next_probes_at(),
             self.env.agenda.review_window.map(|(at, _)| at),
         ]
         .into_iter()
@@ -221,6 +226,7 @@ impl Machine {
         self.mark_check_overdue();
         self.env.tick_stability();
         self.tick_unresponsive();
+        self.dial_newcomers();
         self.update_has_unclaimed();
         self.env.tick_restart();
         self.tick_found_runs();

@@ -1,7 +1,9 @@
 //! This node's knowledge of one peer's session.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use super::refusals::Refusal;
 use crate::ids::{Name, SessionId};
 use crate::io::Gone;
 use crate::lease::Epoch;
@@ -46,6 +48,11 @@ pub struct Peer {
     pub linked: bool,
     /// When the last link to the peer broke. Cleared when the peer echoes a datagram that was sent later.
     pub(super) link_broke_at: Option<Time>,
+    pub(super) refusal: Refusal,
+    /// When [`Members::newcomers_to_dial`](super::Members::newcomers_to_dial) last returned the peer.
+    pub(super) dialled_at: Time,
+    /// An estimate from the peer's echoes.
+    pub(super) round_trip: Duration,
     /// Why and since when the peer counts as gone.
     pub gone: Option<(Gone, Time)>,
     pub(super) gone_by_report: bool,
@@ -60,7 +67,7 @@ pub struct Peer {
     /// The peer's tasks that block its runtime, and so all its other tasks.
     pub blocking: Vec<Name>,
     pub is_overloaded: bool,
-    /// The observers that saw their link to the peer break, and its address refuse connections (Rule 5).
+    /// The observers that saw the peer's address refuse connections, and got no answer from it (Rule 5).
     pub(super) death_observers: BTreeSet<SessionId>,
 }
 
@@ -85,6 +92,9 @@ impl Peer {
             has_synced: false,
             linked: false,
             link_broke_at: None,
+            refusal: Refusal::None,
+            dialled_at: Time::ZERO,
+            round_trip: Duration::ZERO,
             gone: None,
             gone_by_report: false,
             suspected: false,

@@ -92,6 +92,10 @@ impl Timing {
 
     /// Like [`Timing::overlap_of_cut`], but for a task that was started on both sides of the
     /// partition.
+    ///
+    /// This is also the bound if peers take a live node for a killed one, because its connections
+    /// are refused and it answers no probe. `cut` is then the time for which a firewall stops its
+    /// datagrams, or for which its process stalls.
     #[must_use]
     pub fn overlap_of_starts(&self, cut: Duration, pace: &Pace) -> Duration {
         cut.saturating_add(self.overlap_after_heal(pace))

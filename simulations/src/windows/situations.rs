@@ -147,7 +147,7 @@ pub(super) const ALL: &[Situation] = &[
         name: "SIGKILL",
         is_common: true,
         available: Outcome {
-            what: "The kernel refuses connections to the dead process. Once two peers see a refusal, the dead node's tasks are taken over.",
+            what: "The kernel refuses connections to the dead process. Once two peers see a refusal, the dead node's tasks are taken over. Distant peers add a few round trips, and filtered ICMP adds 0.6 s.",
             twice: Window::None,
             nowhere: Window::Depends("tens of milliseconds + 0.2 s to start the task"),
         },
@@ -235,7 +235,7 @@ pub(super) const ALL: &[Situation] = &[
         name: "A firewall rejects connections",
         is_common: false,
         available: Outcome {
-            what: "A node assumes that a peer refusing connections has died, and immediately takes over that peer's tasks. `known_dead(false)` prevents that assumption, but a killed process is then noticed only after the failure timeout.",
+            what: "A node assumes that a peer refusing connections has died, and takes over that peer's tasks: immediately if datagrams are refused too, and after 0.6 s if they are dropped or the peer stalls. A peer that answers datagrams keeps its tasks. `known_dead(false)` prevents that assumption, but a killed process is then noticed only after the failure timeout.",
             twice: REFUSED,
             nowhere: Window::None,
         },

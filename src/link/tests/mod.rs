@@ -147,10 +147,17 @@ impl Node {
     }
 
     async fn next(&mut self) -> LinkEvent {
-        timeout(LONG, self.events.recv())
-            .await
-            .expect("an event within reason")
-            .expect("links that run")
+        timeout(LONG, self.recv()).await.expect("an event within reason").expect("links that run")
+    }
+
+    /// Skips [`LinkEvent::DialRefused`], which accompanies every other report of a refusal.
+    async fn recv(&mut self) -> Option<LinkEvent> {
+        loop {
+            match self.events.recv().await {
+                Some(LinkEvent::DialRefused { .. }) => {}
+                event => return event,
+            }
+        }
     }
 
     async fn expect_up(&mut self, with: &SessionId) {
@@ -174,7 +181,7 @@ impl Node {
     }
 
     async fn expect_nothing_for(&mut self, time: Duration) {
-        if let Ok(event) = timeout(time, self.events.recv()).await {
+        if let Ok(event) = timeout(time, self.recv()).await {
             panic!("expected nothing, got {:?}", event.as_ref().map(brief));
         }
     }

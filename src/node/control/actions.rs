@@ -66,6 +66,17 @@ impl Control {
                     self.gossip.probe(address);
                 }
             }
+            Action::ProbeRefusing(session) => {
+                let verified = self.gossip.address_of(&session);
+                if let Some(address) = verified.or_else(|| self.peers.address(&session)) {
+                    self.gossip.probe_urgently(address);
+                }
+            }
+            Action::Dial(session) => {
+                if let Some(address) = self.gossip.address_of(&session) {
+                    self.links.dial_once(session, address);
+                }
+            }
             Action::PublishClaim(claim) => self.put(Table::Claims, &claim.name, Some(&claim)),
             Action::RetractClaim(name) => self.put(Table::Claims, &name, None::<&()>),
             Action::PublishSpec(spec) => self.put(Table::Specs, &spec.name, Some(&spec)),

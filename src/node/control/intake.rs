@@ -178,6 +178,7 @@ impl Control {
             }
             LinkEvent::Down { session, refused } => self.on_link_down(session, refused),
             LinkEvent::Refused { session } => self.on_link_down(session, true),
+            LinkEvent::DialRefused { session } => self.feed(Event::DialRefused { by: session }),
             LinkEvent::Frame { from, payload } => self.on_frame(from, &payload),
             LinkEvent::WrongPeer { expected, found, address } => {
                 tracing::debug!(target: "handover::link", %expected, %found, %address, "a different session answers at the peer's address");

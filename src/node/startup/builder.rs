@@ -444,9 +444,12 @@ impl NodeBuilder {
     /// Sets whether a peer is declared dead at once when its connections break and its address
     /// refuses new ones. Default: on.
     ///
+    /// The peer's host must also refuse a datagram, by ICMP. Without that refusal, the peer must
+    /// leave probes unanswered for 0.6 s and a round trip.
+    ///
     /// With this setting off, the node always waits for the failure timeout (`silence_floor`). Turn
     /// it off if a firewall, or a proxy that dies before the process, can refuse connections to a
-    /// live node.
+    /// live node while its datagrams are lost or its process stalls.
     pub fn known_dead(mut self, on: bool) -> Self {
         self.0.known_dead = on;
         self

@@ -55,6 +55,7 @@ mod hash_order;
 mod hostile;
 mod inspecting;
 mod interrupted_steps;
+mod killed;
 mod large;
 mod later;
 mod ledger;

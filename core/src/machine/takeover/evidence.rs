@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::relayed_headers::HeaderRequests;
 use crate::claim::Claim;
 use crate::ids::{Name, SessionId};
-use crate::io::{Gone, Notice};
+use crate::io::{Action, Gone, Notice};
 use crate::machine::activity::Activity;
 use crate::machine::conflict::PeerConflicts;
 use crate::machine::fence::isolation::Isolation;
@@ -180,7 +180,7 @@ impl Machine {
         dead |=
             self.env.members.on_death_observed(self.env.now.at, with, &self.env.config.me.clone());
         // Report only the first refusal, because every redial is refused again.
-        if self.env.members.has_broken_link(with)
+        if self.env.members.trusts_refusal(with)
             && self.env.evidence.refused_ports.insert(with.clone())
         {
             // Tell joining peers too: they also need two observers to declare a death, and this is sent only once.
@@ -197,6 +197,23 @@ impl Machine {
             self.on_gone(with, Gone::Dead);
         }
         self.retry_starts_sent_to(with);
+    }
+
+    /// Probes the peers that refuse connections. Unanswered probes count like a refused datagram (Rule 5).
+    pub(crate) fn probe_refusing(&mut self) {
+        let round = self.env.members.probe_refusing(self.env.now.at);
+        for session in round.to_probe {
+            self.env.push(Action::ProbeRefusing(session));
+        }
+        for session in round.unanswered {
+            self.on_link_down(&session, true);
+        }
+    }
+
+    pub(crate) fn dial_newcomers(&mut self) {
+        for session in self.env.members.newcomers_to_dial(self.env.now.at) {
+            self.env.push(Action::Dial(session));
+        }
     }
 
     pub(crate) fn declare_gone(&mut self, session: &SessionId, why: Gone) {

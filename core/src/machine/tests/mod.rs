@@ -39,6 +39,7 @@ mod rules_max_epoch;
 mod rules_placement;
 mod rules_quarantine;
 mod rules_reconcile;
+mod rules_refusals;
 mod rules_relayed_headers;
 mod rules_replace_copies;
 mod rules_restart;

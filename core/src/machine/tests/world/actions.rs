@@ -66,7 +66,7 @@ impl World {
                 }
                 self.transmit(session, to, message);
             }
-            Action::Probe(of) => {
+            Action::Probe(of) | Action::ProbeRefusing(of) => {
                 self.datagram(session, &of, true);
             }
             Action::PublishClaim(claim) => {
