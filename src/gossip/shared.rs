@@ -1,7 +1,7 @@
 //! What the handle, the pump and the runner share. Every lock is held for a few lines, never across
 //! an await.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -32,6 +32,8 @@ pub(super) struct Shared {
     pub(super) segment: Mutex<Option<u16>>,
     /// Something is pending.
     pub(super) changed: Notify,
+    /// Addresses to probe once, outside the budget of probes.
+    pub(super) urgent: Mutex<BTreeSet<SocketAddr>>,
     /// Somebody is to be probed.
     pub(super) nudge: Notify,
     /// Ends the engine, for the runner to start it afresh.
@@ -78,6 +80,7 @@ impl Shared {
             lag: Mutex::default(),
             segment: Mutex::default(),
             changed: Notify::new(),
+            urgent: Mutex::default(),
             nudge: Notify::new(),
             renew: Notify::new(),
             engine: Mutex::default(),

@@ -70,6 +70,17 @@ impl Control {
                 self.tokens.cover_epoch(self.clock.boot(), claim.epoch);
                 self.put(Table::Claims, &claim.name, Some(&claim));
             }
+            Action::ProbeRefusing(session) => {
+                let verified = self.gossip.address_of(&session);
+                if let Some(address) = verified.or_else(|| self.peers.address(&session)) {
+                    self.gossip.probe_urgently(address);
+                }
+            }
+            Action::Dial(session) => {
+                if let Some(address) = self.gossip.address_of(&session) {
+                    self.links.dial_once(session, address);
+                }
+            }
             Action::RetractClaim(name) => self.put(Table::Claims, &name, None::<&()>),
             Action::PublishSpec(spec) => self.put(Table::Specs, &spec.name, Some(&spec)),
             Action::RetractSpec(name) => self.put(Table::Specs, &name, None::<&()>),

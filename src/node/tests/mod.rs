@@ -56,6 +56,7 @@ mod holders;
 mod hostile;
 mod inspecting;
 mod interrupted_steps;
+mod killed;
 mod large;
 mod later;
 mod ledger;
