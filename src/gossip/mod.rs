@@ -442,6 +442,12 @@ impl Gossip {
         self.shared.set_header(state, version, watermark, released);
     }
 
+    /// Advertises another address. The engine's id contains it, so the engine starts again as a new incarnation.
+    pub(crate) fn advertise(&self, address: SocketAddr) {
+        *self.shared.new_address.lock() = Some(address);
+        self.shared.address_changed.notify_one();
+    }
+
     /// Probes an address now, and for a minute while it is silent.
     pub(crate) fn probe(&self, address: SocketAddr) {
         self.shared.probe(address);

@@ -163,6 +163,8 @@ struct Runner {
 /// Why the engine is no longer driven.
 enum End {
     Told,
+    /// The node advertises another address.
+    NewAddress,
     /// A part has ended, and is started again.
     Of(Part, String),
     /// What cannot be started again.
@@ -192,17 +194,16 @@ impl Runner {
                     watch.tell(GossipEvent::Ended { reason, restarted: false }).await;
                     return;
                 }
-                End::Of(part, reason) => {
-                    watch.ended(part, &reason).await;
-                    let now = self.shared.clock.boot();
-                    self.generation = self.generation.saturating_add(1);
-                    let saved = (self.config.on_generation)(self.generation);
-                    // A disk that hangs does not keep the node from ending.
-                    self.cancel.run_until_cancelled(saved).await;
-                    self.view.engine_restarted(now);
-                    self.catch_up.clear();
-                }
+                End::Of(part, reason) => watch.ended(part, &reason).await,
+                End::NewAddress => {}
             }
+            let now = self.shared.clock.boot();
+            self.generation = self.generation.saturating_add(1);
+            let saved = (self.config.on_generation)(self.generation);
+            // A disk that hangs does not keep the node from ending.
+            self.cancel.run_until_cancelled(saved).await;
+            self.view.engine_restarted(now);
+            self.catch_up.clear();
         }
     }
 
@@ -225,6 +226,12 @@ impl Runner {
     /// Starts the engine with everything this node publishes already in it (Rule 1).
     async fn spawn_engine(&mut self) -> anyhow::Result<ChitchatHandle> {
         self.take_pending();
+        let new_address = *self.shared.new_address.lock();
+        if let Some(address) = new_address {
+            self.advertise = address;
+            self.shared.peers.lock().add_own_address(address);
+            self.record.iter_mut().for_each(|record| record.address = address);
+        }
         let timing = &self.config.timing;
         let id = view::engine_id(&self.config.session, self.generation, self.advertise);
         let config = ChitchatConfig {
@@ -280,6 +287,7 @@ impl Runner {
                     Err(error) => error.to_string(),
                 }),
                 () = shared.renew.notified() => handle.abort(),
+                () = shared.address_changed.notified() => return End::NewAddress,
                 () = shared.changed.notified(), if push_at.is_none() => {
                     let begins = Instant::now() + shared.lag.lock().min(self.config.timing.gossip_interval / 2);
                     push_at = Some(pacer.earliest.max(begins + COALESCE_DELAY));
@@ -472,6 +480,11 @@ impl Runner {
             let mut chitchat = chitchat.lock().await;
             if self.is_foreign(&mut chitchat) {
                 self.overwrite(&mut chitchat);
+            }
+            // A new engine knows only the first seeds, and the peers may know only this node's wrong address.
+            if self.shared.new_address.lock().is_some() && chitchat.live_nodes().count() <= 1 {
+                let peers = self.shared.peers.lock().alive(self.shared.clock.boot());
+                peers.into_iter().take(EXCHANGES).for_each(|to| self.gossip(handle, to));
             }
             let unlisted: HashSet<&ChitchatId> = chitchat.scheduled_for_deletion_nodes().collect();
             chitchat.node_states().keys().filter(|id| !unlisted.contains(id)).cloned().collect()

@@ -34,6 +34,9 @@ pub(super) struct Shared {
     pub(super) nudge: Notify,
     /// Ends the engine, for the runner to start it afresh.
     pub(super) renew: Notify,
+    /// The address to advertise from the engine's next start on, if it has changed.
+    pub(super) new_address: Mutex<Option<SocketAddr>>,
+    pub(super) address_changed: Notify,
     /// The engine that runs now.
     pub(super) engine: Mutex<Option<std::sync::Arc<tokio::sync::Mutex<chitchat::Chitchat>>>>,
     /// The part that panics at its next turn.
@@ -77,6 +80,8 @@ impl Shared {
             changed: Notify::new(),
             nudge: Notify::new(),
             renew: Notify::new(),
+            new_address: Mutex::default(),
+            address_changed: Notify::new(),
             engine: Mutex::default(),
             #[cfg(test)]
             doomed: Mutex::default(),

@@ -300,6 +300,7 @@ impl TaskInfo {
 /// | `same_id` | Two live processes share a node id. | Give each node a unique `node_id`. |
 /// | `too_many_names` | The node tracks too many unfinished tasks (`max_names`), so it cannot start new ones. | Raise `max_names`. |
 /// | `cluster_not_met` | The node has met neither a running node nor a majority of its seeds, so it starts nothing. | Fix what it names. If no other node is running, run `handover stop-waiting`. |
+/// | `unreachable_address` | Other nodes do not reach the node at the address that it advertises. A starting node stays unready. | Fix `listen` or `advertise`, on the peer that it names too. |
 /// | `check_not_passed` | The service's own `ready_check` has not passed. It needs you after 30 s. | Fix the check's error, or undo the rollout. |
 /// | `joining` | A starting node is still waiting for known peers to answer. This is flagged after twice the sum of `solo_after` and `boot_wait` (30 s by default). | Start those peers, or fix the network. |
 /// | `fenced` | The node stopped its tasks, because it reaches too few peers. | Restore nodes, or fix the network. |

@@ -184,6 +184,8 @@ pub enum Event {
     StopWaiting,
     /// The latest answer from each seed address (Rule 44).
     SeedAnswers(Vec<SeedAnswer>),
+    /// Whether there is evidence that other nodes cannot reach this joining node (Rule 44).
+    Unreachable(bool),
     /// The service's own readiness check has passed (Rule 45).
     ReadyCheckPassed,
     /// The code of these tasks does not yield, and blocks the async runtime. `None` means that the block has ended.

@@ -118,6 +118,7 @@ impl Machine {
             Event::StopWaiting if self.awaits_cluster() => self.start_without_cluster(),
             Event::StopWaiting => self.env.skip_awaited_nodes(),
             Event::SeedAnswers(answers) => self.env.boot.seed_answers = answers,
+            Event::Unreachable(is_unreachable) => self.env.boot.is_unreachable = is_unreachable,
             Event::ReadyCheckPassed => self.set_check(CheckState::Passed),
             Event::RuntimeBlocked(by) => {
                 self.env.health.blocked_by = by;

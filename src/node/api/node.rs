@@ -55,7 +55,7 @@ impl fmt::Debug for Node {
         f.debug_struct("Node")
             .field("cluster", &self.local().cluster)
             .field("session", &self.local().session)
-            .field("address", &self.local().address)
+            .field("address", &self.address())
             .finish_non_exhaustive()
     }
 }
@@ -131,9 +131,10 @@ impl Node {
         self.local().board.view().peers.to_vec()
     }
 
-    /// Returns the address at which other nodes reach this node.
+    /// Returns the address at which other nodes reach this node. An address that the node has chosen
+    /// itself can change when it meets its peers: see [`advertise`](crate::NodeBuilder::advertise).
     pub fn address(&self) -> SocketAddr {
-        self.local().address
+        self.local().advertised.borrow().address
     }
 
     /// Returns this node's session, which identifies the current lifetime of its process.

@@ -51,7 +51,10 @@ pub(crate) struct Unanswered {
 impl Control {
     pub(crate) fn on_seeds(&mut self, found: Found) {
         match found {
-            Found::Addresses(addresses) => self.on_addresses(addresses),
+            Found::Addresses(addresses) => {
+                self.own_address.on_seeds(&addresses);
+                self.on_addresses(addresses);
+            }
             Found::Survey(survey) if self.machine.state() == NodeState::Joining => {
                 self.on_addresses(survey.iter().filter_map(|it| it.listed.clone().ok()).collect());
                 self.feed(Event::SeedAnswers(survey.iter().map(|it| it.answer.clone()).collect()));

@@ -34,6 +34,9 @@ impl Control {
                 returned,
             } => {
                 self.peers.on_datagram(&from, address, self.clock.boot());
+                if echoed.is_some() {
+                    self.own_address.on_echo(&from, address, self.clock.boot());
+                }
                 let datagram = Event::Datagram {
                     from: from.clone(),
                     state,
@@ -70,6 +73,7 @@ impl Control {
             }
             GossipEvent::Static { of, record } => {
                 self.peers.advertised(&of, record.address);
+                self.review_address(self.clock.boot());
                 self.feed(Event::PeerRecord { of: of.clone(), record });
                 self.tell_offices_of_peers();
                 self.send_settings(&of);

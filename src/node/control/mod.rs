@@ -15,6 +15,7 @@ pub(super) mod external;
 mod inputs;
 pub(super) mod inspect;
 mod intake;
+pub(super) mod own_address;
 pub(super) mod pauses;
 pub(super) mod peers;
 pub(super) mod pending;
@@ -49,6 +50,7 @@ use self::external::Stored;
 pub(super) use self::inputs::Inputs;
 use self::inputs::{ANSWERS, Input, Turns, ready};
 use self::inspect::Inspection;
+use self::own_address::OwnAddress;
 use self::pauses::Exchange;
 use self::peers::Peers;
 use self::pending::Pending;
@@ -104,6 +106,7 @@ pub(super) struct Control {
 
     // The state of the concerns beside tasks.
     pub(super) discovery: Discovery,
+    pub(super) own_address: OwnAddress,
     pub(super) readiness: Readiness,
     pub(super) names: Registrations,
     /// The external store, if the node has one.
@@ -275,6 +278,7 @@ impl Control {
     /// What is due by the clock alone.
     fn keep_time(&mut self) {
         let now = self.clock.boot();
+        self.review_address(now);
         if now >= self.machine.next_timeout() {
             self.feed(Event::Tick);
         }

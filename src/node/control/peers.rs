@@ -111,6 +111,11 @@ impl Peers {
         }
     }
 
+    /// The advertised address of a session that has no link, and has never answered at that address.
+    pub(crate) fn unconfirmed_address(&self, session: &SessionId) -> Option<SocketAddr> {
+        self.all.get(session).filter(|peer| !peer.linked && peer.located.is_none())?.advertised
+    }
+
     pub(crate) fn link_up(&mut self, session: &SessionId, address: Option<SocketAddr>) {
         if let Some(peer) = self.entry(session) {
             peer.linked = true;

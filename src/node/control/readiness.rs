@@ -1,5 +1,5 @@
-//! Says why a node that has started is not ready: it has not met its cluster (Rule 44), or its
-//! service's own check has not passed (Rule 45).
+//! Says why a node that has started is not ready: it cannot be reached or has not met its
+//! cluster (Rule 44), or its service's own check has not passed (Rule 45).
 
 use std::time::Duration;
 
@@ -51,6 +51,9 @@ impl Control {
     }
 
     pub(super) fn why_unready(&self) -> Option<Why> {
+        if let Some(why) = self.why_unreachable() {
+            return Some(why);
+        }
         if self.machine.awaits_cluster() {
             return Some(self.why_unjoined());
         }

@@ -1,6 +1,5 @@
 //! This node as its callers reach it: the channel to the control thread, the board and the settings.
 
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +40,7 @@ pub(crate) struct LocalNode {
     pub(crate) cluster: String,
     pub(crate) promises: Promises,
     pub(crate) session: SessionId,
-    pub(crate) address: SocketAddr,
+    pub(crate) advertised: tokio::sync::watch::Receiver<super::routes::Advertised>,
     pub(crate) clock: SharedClock,
     pub(crate) commands: mpsc::Sender<Command>,
     pub(crate) board: Arc<Board>,

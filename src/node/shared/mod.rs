@@ -20,6 +20,7 @@ pub(super) mod metrics;
 pub(super) mod names;
 mod recent;
 pub(super) mod records;
+pub(super) mod routes;
 pub(super) mod samples;
 pub(super) mod status;
 pub(super) mod throttled;

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
@@ -37,6 +36,7 @@ use crate::node::shared::command::Command;
 use crate::node::shared::error::StartError;
 use crate::node::shared::executor::{Executor, Running};
 use crate::node::shared::local::LocalNode;
+use crate::node::shared::routes::Advertised;
 use crate::node::shared::{FORWARDER, INBOX, QUEUE};
 use crate::node::shared::{fresh_uuid, metrics};
 use crate::rules::archive::Archive;
@@ -61,7 +61,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(5);
 /// What a started control loop tells its node.
 struct Up {
     session: SessionId,
-    address: SocketAddr,
+    advertised: watch::Receiver<Advertised>,
     store: Option<Arc<Client>>,
 }
 
@@ -140,7 +140,7 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
         cluster,
         promises,
         session: up.session,
-        address: up.address,
+        advertised: up.advertised,
         clock,
         commands,
         board,
@@ -192,7 +192,8 @@ async fn launch(parts: Parts, ready: oneshot::Sender<Result<Up, StartError>>) {
     match assemble(parts).await {
         Ok((control, inputs)) => {
             let store = control.external.as_ref().map(|stored| stored.client.clone());
-            let up = Up { session: control.me.clone(), address: control.address, store };
+            let advertised = control.own_address.advertised.subscribe();
+            let up = Up { session: control.me.clone(), advertised, store };
             // Whoever wanted the node may have stopped waiting: then it ends before it began.
             if ready.send(Ok(up)).is_ok() {
                 Box::pin(control.run(inputs)).await;
@@ -393,6 +394,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         links: network.links,
         runner,
         discovery: network.discovery,
+        own_address: network.own_address,
         readiness: Readiness::new(now),
         names,
         external: stored,
@@ -411,6 +413,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         shedding: Default::default(),
         deltas: Default::default(),
     };
+    control.review_address(now);
     control.merge_settings(control.checkpoints.disk.settings());
     if import == ImportStage::NoStore && recorded >= ImportStage::Copying {
         control.note_missing_store();

@@ -594,7 +594,8 @@ impl NodeBuilder {
     /// Sets the `IP:PORT` at which other nodes reach this node.
     ///
     /// The default is the listen address. If the listen address is `0.0.0.0` or `[::]`, the default
-    /// is the address that this host uses to reach the first seed. Port 0 means the listen port.
+    /// is this host's address on the route to its peers. The node begins with the route to its
+    /// seeds, and corrects the address when a peer answers. Port 0 means the listen port.
     /// `start` rejects an address that does not identify a single host, such as `0.0.0.0` or a
     /// multicast address.
     ///
@@ -602,6 +603,9 @@ impl NodeBuilder {
     /// node's reply from that address. Until then, the peer replies to the source address of this
     /// node's datagrams. Forwarded container ports and NAT pass this check. On a host with several
     /// addresses, listen on the advertised address.
+    ///
+    /// An address that you set is never corrected. If a starting node and a peer both advertise
+    /// addresses that fail the check, the node stays unready and reports `unreachable_address`.
     pub fn advertise(mut self, address: impl ToString) -> Self {
         self.0.advertise = Some(address.to_string());
         self
@@ -702,7 +706,7 @@ impl NodeBuilder {
 impl NodeBuilder {
     /// Replaces the system's network, for simulations.
     pub fn network(mut self, network: Arc<dyn Network>) -> Self {
-        self.0.network = network;
+        (self.0.network, self.0.routes) = (network, None);
         self
     }
 

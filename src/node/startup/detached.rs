@@ -18,6 +18,7 @@ use crate::node::shared::board::Board;
 use crate::node::shared::command::Command;
 use crate::node::shared::executor::Running;
 use crate::node::shared::local::{LocalNode, SignalRequest};
+use crate::node::shared::routes::Advertised;
 use crate::node::wire::{Answer, Query};
 use crate::node::{ASK_TIMEOUT, ActorCall, Executor, MailError, Node, SignalError, StartError};
 use crate::post::{Body, EventPosition, Office};
@@ -63,7 +64,7 @@ impl Detached {
             cluster: config.settings.cluster.clone(),
             promises: config.promises(),
             session,
-            address: config.listen,
+            advertised: tokio::sync::watch::channel(Advertised::new(config.listen)).1,
             clock,
             commands: to_commands,
             board,

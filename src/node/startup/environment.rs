@@ -56,7 +56,7 @@ impl Node {
     /// | `HANDOVER_CLUSTER` | the cluster's name | `cluster` |
     /// | `HANDOVER_NODE_ID` | the [node's id](NodeBuilder::node_id) | the host name, [extended on loopback](#defaults) |
     /// | `HANDOVER_LISTEN` | `IP:PORT` for peers. A bare IP has port 7946. `7946` and `:7946` mean all interfaces. | a free port on loopback; with `HANDOVER_ADVERTISE`, `:7946` |
-    /// | `HANDOVER_ADVERTISE` | the IP or `IP:PORT` at which [peers reach this node](NodeBuilder::advertise) | the address towards the first seed |
+    /// | `HANDOVER_ADVERTISE` | the IP or `IP:PORT` at which [peers reach this node](NodeBuilder::advertise) | the address on the route to the peers |
     /// | `HANDOVER_SEEDS` | names or addresses, with the listen port unless they have one; or `store`, for [`Seeds::Store`](crate::Seeds::Store) | `store` with a database and `HANDOVER_LISTEN`, otherwise none |
     /// | `HANDOVER_KEY` | the secret of the [cluster key](crate::Key::from_secret) | none, which allows only loopback |
     /// | `HANDOVER_SECOND_KEY` | a secret that the node accepts too, during a rotation | none |

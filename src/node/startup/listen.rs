@@ -1,21 +1,24 @@
 //! Opens a node's sockets, and begins to look for its peers.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 
+use super::announce::Announcer;
 use super::boot::EVENTS;
 use super::config::Config;
-use super::seeds::{Seeds, announce};
+use super::seeds::Seeds;
 use super::survey::Survey;
 use crate::gossip::{Gossip, GossipConfig, GossipError, GossipEvent, GossipLimits};
 use crate::link::{LinkConfig, LinkError, LinkEvent, LinkLimits, Links};
 use crate::node::control::discovery::{Discovery, Found, Named, Unanswered};
 use crate::node::control::disk::Disk;
+use crate::node::control::own_address::{OwnAddress, SeedList};
 use crate::node::shared::error::StartError;
+use crate::node::shared::routes::{Advertised, Routes, SystemRoutes};
 use crate::post::Offices;
 use crate::rules::ids::SessionId;
 use crate::rules::time::Time;
@@ -29,6 +32,7 @@ pub(super) struct Listening {
     pub(super) links: Links,
     /// The address at which peers reach both sockets.
     pub(super) address: SocketAddr,
+    pub(super) own_address: OwnAddress,
     pub(super) discovery: Discovery,
     /// The configured timing, without the wait for peers if the store lists none.
     pub(super) timing: crate::Timing,
@@ -47,14 +51,7 @@ pub(super) async fn open(
     let mut seeds = settings.seeds.resolve(&*network).await?;
     let (found_seeds, seed_inputs) = mpsc::channel(1);
     let mut resolving = settings.seeds.keep_resolving(network.clone(), found_seeds.clone());
-    // A name may have addresses of both families, and a socket of IPv4 has no use for the other one.
-    let reached = seeds.iter().copied().find(|seed| config.listen.is_ipv6() || seed.is_ipv4());
-    let towards = match settings.seeds {
-        // The first node's name stands for nothing yet: which of its addresses the route out has.
-        Seeds::Dns(_) | Seeds::Store => reached.or_else(|| Some(somewhere(config.listen))),
-        _ => reached,
-    };
-    let advertise = advertised(config.listen, config.advertise, towards)?;
+    let advertise = first_address(config, &seeds)?;
 
     let (gossip_events, gossip_inputs) = mpsc::channel(EVENTS);
     let (link_events, link_inputs) = mpsc::channel(EVENTS);
@@ -62,19 +59,40 @@ pub(super) async fn open(
     let (gossip, links, address) =
         open_sockets(config, me, (disk, offices), &seeds, advertise, events).await?;
     offices.connect(me.clone(), links.mailer());
+    let (listen, routes) = (links.local_addr(), settings.routes.clone());
+    let listens_everywhere = listen.ip().is_unspecified();
+    let advertised = watch::Sender::new(Advertised::new(address));
+    let store = client.filter(|_| settings.seeds == Seeds::Store).map(|client| {
+        let routes = routes.as_ref().filter(|_| listens_everywhere);
+        let alternatives = routes.map(|routes| routes.candidates(listen)).unwrap_or_default();
+        Arc::new(Announcer::new(client, advertised.subscribe(), alternatives))
+    });
+    let may_be_wrong = listens_everywhere || config.advertise.is_some();
+    let seed_list = match store {
+        Some(_) if may_be_wrong => SeedList::Store(Vec::new()),
+        None if listen.ip().is_loopback() => SeedList::Remote(None),
+        _ => SeedList::Irrelevant,
+    };
+    let may_change = listens_everywhere && config.advertise.is_none();
+    let mut own_address = OwnAddress::new(advertised, listen, may_change, routes, seed_list);
+    own_address.on_seeds(&seeds);
     let mut timing = config.timing.clone();
-    if let Some(client) = client.clone().filter(|_| settings.seeds == Seeds::Store) {
-        let listed = announce(client, address, found_seeds.clone()).await?;
-        if listed.is_alone {
+    if let Some(store) = store.clone() {
+        let others = store.announce().await?;
+        // A session at this node's address has ended, unless `own_address` finds that it stays listed.
+        if others.iter().all(|other| *other == Some(address)) {
             timing.solo_after = Duration::ZERO;
         }
+        let listed: Vec<SocketAddr> = others.into_iter().flatten().collect();
+        own_address.on_seeds(&listed);
+        seeds = listed.iter().copied().filter(|other| *other != address).collect();
         // The control loop probes them.
-        let _ = found_seeds.try_send(Found::Addresses(listed.addresses.clone()));
-        (seeds, resolving) = (listed.addresses, Some(listed.announcing));
+        let _ = found_seeds.try_send(Found::Addresses(listed.clone()));
+        resolving = Some(store.spawn(listed, found_seeds.clone()));
     }
     let (last_stranger, stranger) = watch::channel(None);
     let surveying = settings.rollout_rules().waits_for_cluster.then(|| {
-        let (seeds, store) = (settings.seeds.clone(), client);
+        let seeds = settings.seeds.clone();
         let (prober, solo_after) = (links.prober(), config.timing.solo_after);
         Survey { seeds, network, store, prober, solo_after, stranger }.spawn(found_seeds)
     });
@@ -88,7 +106,7 @@ pub(super) async fn open(
         _resolving: resolving,
     };
     let inputs = (gossip_inputs, link_inputs, seed_inputs);
-    Ok(Listening { gossip, links, address, discovery, timing, inputs })
+    Ok(Listening { gossip, links, address, own_address, discovery, timing, inputs })
 }
 
 /// The warning that is due if no seed answers within the failure timeout.
@@ -203,23 +221,25 @@ fn cannot_listen(address: SocketAddr, source: io::Error) -> StartError {
     }
 }
 
-/// The address that others reach; its port may still be open.
-fn advertised(
-    listen: SocketAddr,
-    advertise: Option<SocketAddr>,
-    towards: Option<SocketAddr>,
-) -> Result<SocketAddr, StartError> {
-    if let Some(advertise) = advertise {
-        return Ok(advertise);
+/// The address to advertise until a peer answers. Its port may still be 0.
+fn first_address(config: &Config, seeds: &[SocketAddr]) -> Result<SocketAddr, StartError> {
+    let listen = config.listen;
+    if config.advertise.is_some() || !listen.ip().is_unspecified() {
+        return Ok(config.advertise.unwrap_or(listen));
     }
-    if !listen.ip().is_unspecified() {
-        return Ok(listen);
+    let routes: &dyn Routes = config.settings.routes.as_deref().unwrap_or(&SystemRoutes);
+    // A name may have addresses of both families, and a socket of IPv4 has no use for the other one.
+    let usable = seeds.iter().filter(|seed| listen.is_ipv6() || seed.is_ipv4());
+    let sources = usable.filter_map(|seed| Some((routes.source_towards(*seed)?, seed.ip())));
+    // Seeds on this host come last: Debian gives the host's own name the address 127.0.1.1.
+    let best = sources.min_by_key(|(source, seed)| (source.is_loopback(), source == seed));
+    let mut own = best.map(|(source, _)| source);
+    if matches!(config.settings.seeds, Seeds::Dns(_) | Seeds::Store) {
+        // The first node has no seed yet.
+        own = own.or_else(|| routes.source_towards(somewhere(listen)));
+        own = own.or_else(|| Some(routes.candidates(listen).first()?.ip()));
     }
-    let own = towards.and_then(|peer| own_address_towards(peer).ok());
-    match own.filter(|own| !own.is_unspecified()) {
-        Some(own) => Ok(SocketAddr::new(own, listen.port())),
-        None => Err(StartError::NoAdvertisedAddress(listen)),
-    }
+    own.map(|ip| SocketAddr::new(ip, listen.port())).ok_or(StartError::NoAdvertisedAddress(listen))
 }
 
 /// An address that belongs to nobody, and that the default route leads to.
@@ -228,15 +248,4 @@ fn somewhere(listen: SocketAddr) -> SocketAddr {
         SocketAddr::V4(_) => (Ipv4Addr::new(192, 0, 2, 1), 9).into(),
         SocketAddr::V6(_) => (Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), 9).into(),
     }
-}
-
-/// Which of its addresses this host would send from. Nothing is sent.
-fn own_address_towards(peer: SocketAddr) -> io::Result<IpAddr> {
-    let any: SocketAddr = match peer {
-        SocketAddr::V4(_) => ([0, 0, 0, 0], 0).into(),
-        SocketAddr::V6(_) => ([0u16; 8], 0).into(),
-    };
-    let socket = std::net::UdpSocket::bind(any)?;
-    socket.connect(peer)?;
-    Ok(socket.local_addr()?.ip())
 }

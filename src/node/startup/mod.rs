@@ -1,5 +1,6 @@
 //! From the builder to a running node. This folder builds all the others.
 
+mod announce;
 pub(super) mod boot;
 pub(super) mod builder;
 mod check;

@@ -1,6 +1,5 @@
 //! Where a node finds its first peers.
 
-use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +14,6 @@ use crate::net::Network;
 use crate::node::control::discovery::Found;
 use crate::node::shared::error::StartError;
 use crate::rules::backoff::Backoff;
-use crate::store::StoreError;
-use crate::store::client::Client;
 
 /// The addresses at which a node finds its first peers. One responding seed is enough, because the
 /// node learns of the other peers by gossip.
@@ -57,13 +54,18 @@ pub enum Seeds {
     ///
     /// The node is up at once if no other node has polled the store in the last 5 s. Otherwise it
     /// is up when a peer responds, or after `solo_after`.
+    ///
+    /// A node that listens on all interfaces, or sets `advertise`, waits for `alone_after` if the
+    /// store lists an address that does not respond, and for as long as another node lists its own
+    /// address. On Linux, it meanwhile records each of its host's addresses in turn.
     Store,
 }
 
 impl Seeds {
     /// The longest interval between two DNS lookups of a seed.
     pub const RESOLVE_EVERY: Duration = Duration::from_secs(30);
-    const RESOLVE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Self::RESOLVE_EVERY);
+    pub(super) const RESOLVE_BACKOFF: Backoff =
+        Backoff::new(Duration::from_secs(1), Self::RESOLVE_EVERY);
 
     /// Whether any seed is configured. The store's list may consist of nodes that have just died,
     /// so it does not count.
@@ -135,53 +137,17 @@ impl Seeds {
             return None;
         };
         let text = text.clone();
-        Some(keep_looking(found, move |pause| {
-            let (text, network) = (text.clone(), network.clone());
-            async move { resolve_all(&text, &*network, pause).await }
-        }))
-    }
-}
-
-/// The other nodes that a store lists.
-pub(crate) struct Listed {
-    pub(crate) addresses: Vec<SocketAddr>,
-    /// False also if another node uses the store without announcing its address.
-    pub(crate) is_alone: bool,
-    pub(crate) announcing: AbortOnDropHandle<()>,
-}
-
-/// Records this node's address in the store, now and until the result is dropped.
-pub(crate) async fn announce(
-    client: Arc<Client>,
-    own: SocketAddr,
-    found: mpsc::Sender<Found>,
-) -> Result<Listed, StoreError> {
-    let mut others = client.announce(own).await?;
-    // That session has ended, because this node has its address.
-    others.retain(|other| *other != Some(own));
-    let announcing = keep_looking(found, move |_| {
-        let client = client.clone();
-        async move { client.announce(own).await.into_iter().flatten().flatten().collect() }
-    });
-    let is_alone = others.is_empty();
-    Ok(Listed { addresses: others.into_iter().flatten().collect(), is_alone, announcing })
-}
-
-/// Calls `look` at growing intervals, with the length of the next pause.
-fn keep_looking<F: Future<Output = Vec<SocketAddr>> + Send>(
-    found: mpsc::Sender<Found>,
-    look: impl Fn(Duration) -> F + Send + 'static,
-) -> AbortOnDropHandle<()> {
-    AbortOnDropHandle::new(tokio::spawn(async move {
-        let mut backoff = Seeds::RESOLVE_BACKOFF;
-        loop {
-            sleep(backoff.next_delay()).await;
-            let addresses = look(backoff.peek()).await;
-            if !addresses.is_empty() && found.send(Found::Addresses(addresses)).await.is_err() {
-                return;
+        Some(AbortOnDropHandle::new(tokio::spawn(async move {
+            let mut backoff = Self::RESOLVE_BACKOFF;
+            loop {
+                sleep(backoff.next_delay()).await;
+                let addresses = resolve_all(&text, &*network, backoff.peek()).await;
+                if !addresses.is_empty() && found.send(Found::Addresses(addresses)).await.is_err() {
+                    return;
+                }
             }
-        }
-    }))
+        })))
+    }
 }
 
 pub(super) fn names(text: &str) -> impl Iterator<Item = &str> {

@@ -12,6 +12,7 @@ use crate::key::Keyring;
 use crate::net::{Network, NetworkLimits, SystemNetwork};
 use crate::node::control::LastResort;
 use crate::node::shared::executor::Executor;
+use crate::node::shared::routes::{Routes, SystemRoutes};
 use crate::rules::machine::{OnLostState, RolloutRules};
 use crate::rules::mode::Mode;
 use crate::rules::placement::{Rebalancing, Strategy};
@@ -73,6 +74,8 @@ pub(crate) struct Settings {
     pub(crate) network_limits: NetworkLimits,
     pub(crate) advertised_within: Vec<String>,
     pub(crate) network: Arc<dyn Network>,
+    /// None with a network that the user has supplied: the host's routes say nothing about that.
+    pub(crate) routes: Option<Arc<dyn Routes>>,
     pub(crate) clock: SharedClock,
     pub(crate) has_own_clock: bool,
     pub(crate) executor: Executor,
@@ -130,6 +133,7 @@ impl Settings {
             network_limits: NetworkLimits::default(),
             advertised_within: Vec::new(),
             network: Arc::new(SystemNetwork),
+            routes: Some(Arc::new(SystemRoutes)),
             clock: Arc::new(SystemClock),
             has_own_clock: false,
             executor: Executor::default(),

@@ -10,13 +10,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::announce::Announcer;
 use super::seeds::{Seeds, names};
 use crate::link::Prober;
 use crate::net::Network;
 use crate::node::control::discovery::{Found, SurveyedSeed};
 use crate::rules::backoff::Backoff;
 use crate::rules::seeds::SeedAnswer;
-use crate::store::client::Client;
 
 /// Most nodes have joined before the first round, and need no survey. The maximum bounds the delay
 /// after DNS lists a single replica.
@@ -29,7 +29,7 @@ type Listed = Result<SocketAddr, String>;
 pub(super) struct Survey {
     pub(super) seeds: Seeds,
     pub(super) network: Arc<dyn Network>,
-    pub(super) store: Option<Arc<Client>>,
+    pub(super) store: Option<Arc<Announcer>>,
     pub(super) prober: Prober,
     /// See `Timing::solo_after`.
     pub(super) solo_after: Duration,
@@ -88,7 +88,7 @@ impl Survey {
             (Seeds::Dns(text), _) => {
                 join_all(names(text).map(|name| self.resolve(name))).await.concat()
             }
-            (Seeds::Store, Some(store)) => match store.announce(own).await {
+            (Seeds::Store, Some(store)) => match store.announce().await {
                 Ok(others) => others.into_iter().flatten().chain([own]).map(Ok).collect(),
                 Err(_) => vec![Err("the store".to_owned())],
             },

@@ -64,6 +64,7 @@ mod many;
 mod names;
 mod once;
 mod overload;
+mod own_address;
 mod paused;
 mod placing;
 mod queue;

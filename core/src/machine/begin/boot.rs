@@ -28,6 +28,8 @@ pub(crate) struct Boot {
     asked_peers_at: Time,
     /// The latest answers of the seeds, while the node waits for its cluster.
     pub(crate) seed_answers: Vec<SeedAnswer>,
+    /// Other nodes cannot reach this one, so it must not join.
+    pub(crate) is_unreachable: bool,
     pub(crate) check: CheckState,
 }
 
@@ -144,8 +146,11 @@ impl Machine {
     /// Whether this node may neither join nor found a cluster yet (Rule 44).
     pub fn awaits_cluster(&self) -> bool {
         let Env { config, members, boot, fencing, status, .. } = &self.env;
-        if !config.rollout.waits_for_cluster || status.state != NodeState::Joining {
+        if status.state != NodeState::Joining {
             return false;
+        }
+        if boot.is_unreachable || !config.rollout.waits_for_cluster {
+            return boot.is_unreachable;
         }
         let has_met = |session: &SessionId| {
             members.get(session).is_some_and(|it| it.has_synced && it.gone.is_none())
