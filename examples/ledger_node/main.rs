@@ -2,6 +2,7 @@
 
 #![allow(unreachable_pub, reason = "a program has no callers")]
 
+mod counter;
 mod ledger;
 mod protocol;
 mod timing;
@@ -150,6 +151,7 @@ async fn answer(node: &Node, command: Command) -> Event {
             },
             Err(error) => Event::Refused { name, why: error.to_string() },
         },
+        Command::Add { path, work_ms } => counter::add(&node.names(), &path, work_ms).await,
         Command::Whereis { name } => {
             let entry = node.whereis(&name);
             let progress = node.get::<Clerk>(&name).progress().await;

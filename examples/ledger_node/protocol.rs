@@ -2,7 +2,9 @@
 //! JSON each.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
+use handover::tasks::Fence;
 use serde::{Deserialize, Serialize};
 
 use super::ledger::Ledger;
@@ -17,6 +19,13 @@ pub enum Command {
         name: String,
         /// Its arguments.
         ledger: Ledger,
+    },
+    /// Add one to a counter, under a lock.
+    Add {
+        /// The counter's file.
+        path: PathBuf,
+        /// The time between the read and the write.
+        work_ms: u64,
     },
     /// Say where a ledger is.
     Whereis {
@@ -87,6 +96,15 @@ pub enum Event {
         state: Option<String>,
         /// Lines written, as of the last progress.
         done: u64,
+    },
+    /// [`Command::Add`] has the lock, and has read the counter.
+    Read,
+    /// The answer to [`Command::Add`].
+    Added {
+        /// The value that was written, or why none was.
+        sum: Result<u64, String>,
+        /// Each token that the lock had meanwhile.
+        tokens: Vec<Fence>,
     },
     /// A ledger has ended.
     Ended {

@@ -50,6 +50,11 @@ impl Bounds {
         self.gap() - nanos(self.timing.silence_floor)
     }
 
+    /// The same where ICMP is filtered, so that only connections are refused. The step that was killed counts as a gap.
+    pub fn refused_without_icmp() -> u64 {
+        nanos(Duration::from_secs(2) + STEP)
+    }
+
     /// For how long a task that is handed over runs nowhere: one and a half round trips, and its start.
     pub fn handover(&self) -> u64 {
         nanos(self.pace.delay * 3 + self.pace.start + LATENESS)

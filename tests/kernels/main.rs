@@ -10,6 +10,7 @@
 #![allow(unreachable_pub, reason = "a program has no callers")]
 
 mod bounds;
+mod checks;
 mod network;
 mod report;
 mod scenario;
@@ -25,6 +26,7 @@ use std::time::Duration;
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 
+use self::checks::{CHECKS, Check};
 use self::report::Report;
 use self::scenario::{SCENARIOS, Scenario};
 use self::verdict::Verdict;
@@ -41,7 +43,6 @@ const LIMIT: Duration = Duration::from_secs(120);
 fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
     arguments.test_threads.get_or_insert(SIDE_BY_SIDE);
-    let required = network::is_required();
     let is_wanted = std::env::var_os("KERNELS").is_some();
     let (lacking, lacks_slowness) = match arguments.list {
         true => (None, None),
@@ -53,13 +54,13 @@ fn main() -> ExitCode {
     let trial = |scenario: &'static Scenario| {
         let slowness = lacks_slowness.clone().filter(|_| scenario.delay.is_some());
         let (lacking, reports) = (lacking.clone().or(slowness), Arc::clone(&reports));
-        Trial::ignorable_test(scenario.name, move || match lacking {
-            Some(why) if required => Err(format!("cannot run: {why}").into()),
-            Some(why) => Ok(Completion::ignored_with(why)),
-            None => run(scenario, &reports, wordy).map(|()| Completion::Completed),
-        })
+        trial_unless(lacking, scenario.name, move || run(scenario, &reports, wordy))
     };
-    let conclusion = libtest_mimic::run(&arguments, SCENARIOS.iter().map(trial).collect());
+    let check = |&(name, check): &(&str, Check)| {
+        trial_unless(lacking.clone(), name, move || within_limit(check()))
+    };
+    let trials = SCENARIOS.iter().map(trial).chain(CHECKS.iter().map(check));
+    let conclusion = libtest_mimic::run(&arguments, trials.collect());
 
     let mut reports = std::mem::take(&mut *reports.lock().unwrap());
     reports.sort_by_key(|(index, _)| *index);
@@ -73,17 +74,31 @@ fn main() -> ExitCode {
     conclusion.exit_code()
 }
 
-fn play(scenario: &'static Scenario) -> Result<Verdict, Failed> {
+/// A test that is ignored, or fails if it is required, where the machine is `lacking` something.
+fn trial_unless(
+    lacking: Option<String>,
+    name: &str,
+    test: impl FnOnce() -> Result<(), Failed> + Send + 'static,
+) -> Trial {
+    Trial::ignorable_test(name, move || match lacking {
+        Some(why) if network::is_required() => Err(format!("cannot run: {why}").into()),
+        Some(why) => Ok(Completion::ignored_with(why)),
+        None => test().map(|()| Completion::Completed),
+    })
+}
+
+fn within_limit<T>(test: impl Future<Output = anyhow::Result<T>>) -> Result<T, Failed> {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let verdict = runtime.block_on(async {
-        let play = async {
-            let (mut cluster, story) = scenario.play().await?;
-            anyhow::Ok(verdict::judge(scenario, &mut cluster, &story))
-        };
-        tokio::time::timeout(LIMIT, play).await.map_err(anyhow::Error::from).flatten()
-    });
-    verdict.map_err(|error| format!("{error:#}").into())
+    let outcome = runtime.block_on(async { tokio::time::timeout(LIMIT, test).await? });
+    outcome.map_err(|error| format!("{error:#}").into())
+}
+
+fn play(scenario: &'static Scenario) -> Result<Verdict, Failed> {
+    within_limit(async {
+        let (mut cluster, story) = scenario.play().await?;
+        Ok(verdict::judge(scenario, &mut cluster, &story))
+    })
 }
 
 type Reports = Mutex<Vec<(usize, Report)>>;

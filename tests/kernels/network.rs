@@ -165,6 +165,7 @@ impl Network {
         let host = |(number, space): &(usize, Space)| Host {
             enter: space.enter(),
             listen: format!("{}:7000", address(*number)),
+            seeds: Vec::new(),
         };
         self.hosts.iter().map(|(name, at)| (name.clone(), host(at))).collect()
     }
@@ -209,6 +210,15 @@ impl Network {
     pub fn lose(&self, percent: u32) -> Result<u64> {
         let rule = format!("numgen random mod 100 < {percent} drop");
         self.change(&format!("add rule bridge faults loss {rule}"))
+    }
+
+    /// From now on the frames that match this nftables expression are lost.
+    pub fn drop_frames(&self, matching: &str) -> Result<u64> {
+        // Otherwise the switch would see several TCP segments as one large frame.
+        for (_, host) in self.hosts.values() {
+            host.run("ip", &words("link set eth0 gso_max_segs 1"), "")?;
+        }
+        self.change(&format!("add rule bridge faults loss {matching} drop"))
     }
 
     /// Takes effect as a whole, some milliseconds after the moment that is returned.

@@ -37,6 +37,8 @@ pub enum Act {
     Mute(&'static [&'static str], &'static [&'static str]),
     /// So many of a hundred frames are lost, everywhere.
     Lose(u32),
+    /// All ICMP is lost, so that no datagram is refused.
+    FilterIcmp,
     /// All cables are whole.
     Mend,
     /// SIGSTOP.
@@ -180,6 +182,13 @@ pub const SCENARIOS: &[Scenario] = &[
         ..PLAIN
     },
     Scenario {
+        name: "no-icmp",
+        about: "One of three processes is killed, on a network that drops ICMP.",
+        acts: &[(0, Act::FilterIcmp), (0, Act::Kill("n1"))],
+        shows: Shows::Takeover,
+        ..PLAIN
+    },
+    Scenario {
         name: "power-off",
         about: "One of three hosts is gone, without a word.",
         acts: &[(0, Act::Cut(&["n1"], &["n2", "n3"])), (0, Act::Kill("n1"))],
@@ -298,6 +307,10 @@ impl Scenario {
         self.mode == Mode::Available && !self.acts.is_empty() && self.acts.iter().all(kills)
     }
 
+    pub fn filters_icmp(&self) -> bool {
+        self.acts.iter().any(|(_, act)| matches!(act, Act::FilterIcmp))
+    }
+
     pub fn setup(&self) -> Setup {
         Setup {
             mode: self.mode,
@@ -363,6 +376,7 @@ impl Act {
                 at
             }
             Self::Lose(percent) => network.lose(percent)?,
+            Self::FilterIcmp => network.drop_frames("ip protocol icmp")?,
             Self::Mend => {
                 let at = network.mend()?;
                 story.end(at, |kind| matches!(kind, Kind::Apart(..)));

@@ -54,7 +54,11 @@ pub fn judge(scenario: &Scenario, cluster: &mut Cluster, story: &Story) -> Verdi
     let (measured, steps) = (cluster.measured(), cluster.steps());
     let mut verdict = Verdict {
         after_heal_bound: bounds.after_heal(),
-        gap_bound: if scenario.only_kills() { bounds.refused() } else { bounds.gap() },
+        gap_bound: match scenario {
+            _ if scenario.filters_icmp() => Bounds::refused_without_icmp(),
+            _ if scenario.only_kills() => bounds.refused(),
+            _ => bounds.gap(),
+        },
         fenced_bound: bounds.fenced(),
         moves: measured.moves.len(),
         redone: measured.units_done - measured.units_needed,

@@ -57,6 +57,8 @@ pub struct Setup {
     pub hosts: BTreeMap<String, Host>,
     /// Whether it can be left without room on its disk ([`Cluster::fill_disk`]).
     pub may_lack_room: bool,
+    /// Whether [`Cluster::logged`] has its warnings.
+    pub logs_warnings: bool,
 }
 
 /// Where a node process runs that has a network of its own.
@@ -66,6 +68,8 @@ pub struct Host {
     pub enter: Vec<String>,
     /// What the node listens on.
     pub listen: String,
+    /// Seeds that come before the addresses of the nodes that have started.
+    pub seeds: Vec<String>,
 }
 
 /// A build of the node program.
@@ -224,12 +228,16 @@ impl Cluster {
         command.args(["--id", id, "--logs"]).arg(self.directory.path().join("logs"));
         if let Some(host) = host {
             command.args(["--listen", &host.listen]);
+            command.args(host.seeds.iter().flat_map(|seed| ["--seed", seed]));
         } else if build.is_some() {
             command.args(["--listen", &own_loopback(self.directory.path())]);
         }
         if let Some(build) = build {
             command.args(["--revision", build.revision]);
             log_to(&self.log(id), &mut command).expect("a log");
+        } else if self.setup.logs_warnings {
+            log_to(&self.log(id), &mut command).expect("a log");
+            command.env("RUST_LOG", "handover=warn");
         }
         // Each test has a cluster of its own: a node may look for one that has died at a port that another test has by then.
         command.arg("--secret").arg(format!("that of {}", self.directory.path().display()));
