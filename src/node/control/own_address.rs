@@ -127,10 +127,21 @@ impl OwnAddress {
         self.contacts.insert(from, Contact { session: session.clone(), first, last: now, source });
     }
 
-    /// The address to advertise instead of `own`, if no peer on another host sees this node there.
+    /// The address to advertise instead of `own`, if the peers on other hosts do not see this node there.
     fn correction(&self, own: SocketAddr, now: Time) -> Option<SocketAddr> {
-        let sources = || self.contacts.values().filter_map(|it| Some((it.source?, it.first)));
-        if !self.may_change || now < self.next_change || sources().any(|(ip, _)| ip == own.ip()) {
+        if !self.may_change || now < self.next_change {
+            return None;
+        }
+        // With peers in several networks, one that has no link counts alone. The others keep dialling the old address.
+        let unlinked = match &self.obstacle {
+            Some((_, Obstacle::NoWayToDial { from, .. })) => self.contacts.get(from),
+            _ => None,
+        };
+        let unlinked = unlinked.filter(|it| now.since(it.first) >= REPORT_DELAY);
+        let peers =
+            || self.contacts.values().filter(|it| unlinked.is_none_or(|u| u.session == it.session));
+        let sources = || peers().filter_map(|it| Some((it.source?, it.first)));
+        if sources().any(|(ip, _)| ip == own.ip()) {
             return None;
         }
         // A peer with both families may yet answer in this node's own.

@@ -21,6 +21,8 @@ const LONG: Duration = Duration::from_secs(20);
 #[derive(Clone, Debug)]
 struct Host {
     number: u8,
+    /// Another host, which this one reaches over a VPN.
+    vpn_peer: Option<IpAddr>,
     /// The addresses of the seeds' name.
     seeds: Arc<Mutex<Vec<SocketAddr>>>,
 }
@@ -31,7 +33,7 @@ fn is_shared(address: SocketAddr) -> bool {
 
 impl Host {
     fn new(number: u8) -> Self {
-        Self { number, seeds: Arc::default() }
+        Self { number, vpn_peer: None, seeds: Arc::default() }
     }
 
     fn shared_ip(&self) -> IpAddr {
@@ -61,6 +63,7 @@ impl Routes for Host {
     fn source_towards(&self, peer: SocketAddr) -> Option<IpAddr> {
         Some(match peer {
             _ if peer.ip().is_loopback() => Ipv4Addr::LOCALHOST.into(),
+            _ if Some(peer.ip()) == self.vpn_peer => [100, 64, 0, self.number].into(),
             _ if is_shared(peer) => self.shared_ip(),
             _ => self.default_ip(),
         })
@@ -210,6 +213,21 @@ async fn nodes_whose_seed_resolves_late_leave_the_address_of_the_default_route()
     assert_eq!(nodes[0].address().ip(), hosts[0].default_ip());
     hosts.iter().for_each(|host| *host.seeds.lock() = vec![hosts[0].address_of(&nodes[0])]);
     until_all_are_reached(&hosts, &nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peer_in_a_vpn_does_not_keep_two_nodes_from_linking_in_their_own_network() {
+    let far = Host::new(3);
+    let hosts = [1, 2].map(|number| Host { vpn_peer: Some(far.shared_ip()), ..Host::new(number) });
+    let seed = far.node().listen(SocketAddr::new(far.shared_ip(), 0)).start().await.unwrap();
+    let mut nodes = Vec::new();
+    for host in &hosts {
+        *host.seeds.lock() = vec![seed.address()];
+        nodes.push(host.node().start().await.unwrap());
+    }
+    *hosts[1].seeds.lock() = vec![hosts[0].address_of(&nodes[0])];
+    let links = |node: &Node| node.peers().iter().filter(|it| it.linked).count();
+    until("all are linked", || nodes.iter().all(|it| it.is_ready() && links(it) == 2)).await;
 }
 
 #[tokio::test(start_paused = true)]
