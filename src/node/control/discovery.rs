@@ -52,7 +52,10 @@ pub(crate) struct Unanswered {
 impl Control {
     pub(crate) fn on_seeds(&mut self, found: Found) {
         match found {
-            Found::Addresses(addresses) => self.on_addresses(addresses),
+            Found::Addresses(addresses) => {
+                self.own_address.on_seeds(&addresses);
+                self.on_addresses(addresses);
+            }
             Found::Survey(survey) if self.discovery.surveying.is_some() => {
                 self.on_addresses(survey.iter().filter_map(|it| it.listed.clone().ok()).collect());
                 if self.machine.state() == NodeState::Joining {

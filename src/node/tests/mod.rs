@@ -68,6 +68,7 @@ mod names;
 mod network_faults;
 mod once;
 mod overload;
+mod own_address;
 mod paused;
 mod placing;
 mod queue;

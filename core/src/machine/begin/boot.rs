@@ -30,6 +30,8 @@ pub(crate) struct Boot {
     pub(crate) seed_answers: Vec<SeedAnswer>,
     /// When the node last waited for its cluster.
     awaited_cluster_at: Time,
+    /// Other nodes cannot reach this one, so it must not join.
+    pub(crate) is_unreachable: bool,
     pub(crate) check: CheckState,
 }
 
@@ -154,6 +156,9 @@ impl Machine {
         let Env { config, members, boot, fencing, status, .. } = &self.env;
         if status.state != NodeState::Joining {
             return false;
+        }
+        if boot.is_unreachable {
+            return true;
         }
         if !config.rollout.waits_for_cluster {
             return seeds::has_unmet_rival(&boot.seed_answers, |it| members.has_ever_echoed(it))
