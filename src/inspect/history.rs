@@ -17,7 +17,7 @@ pub struct Happening {
     pub at_unix_ms: u64,
     /// The node that recorded the entry.
     pub node: NodeId,
-    /// The task that the entry is about, if any.
+    /// The task or the lock that the entry is about, if any.
     pub task: Option<Name>,
     /// A one-sentence description, without the task's name.
     pub text: String,
@@ -32,7 +32,8 @@ pub struct Happening {
 #[non_exhaustive]
 pub enum Happened {
     /// Two nodes held the task at once (split brain). The node whose copy stopped records the
-    /// entry, unless that node's release keeps no history.
+    /// entry, unless that node's release keeps no history. The entry is also recorded for a lock
+    /// that had two holders.
     #[non_exhaustive]
     Conflict {
         /// The node whose copy continued.
@@ -43,6 +44,11 @@ pub enum Happened {
         overlap_ms: u64,
         /// True if both nodes ran steps; false if one node only held the task.
         twice: bool,
+        /// True if the entry is about a lock, which `kept` acquired while `stopped` still held it.
+        /// The overlap then lasts until `stopped` learnt of that, by the two nodes' wall clocks.
+        /// Nodes up to 0.4.0 drop this field, and show the lock as a task that ran twice.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        lock: bool,
     },
     /// The task moved from one process to another.
     #[non_exhaustive]
@@ -156,7 +162,7 @@ pub struct HistoryQuery {
     /// How far back to look. By default, the query covers the whole history, which is at most 48
     /// hours.
     pub since: Duration,
-    /// Only the entries about this task.
+    /// Only the entries about this task or lock.
     pub task: Option<Name>,
     /// Only the entries that this node recorded, or that name it.
     pub node: Option<NodeId>,
@@ -216,8 +222,11 @@ pub struct Totals {
     pub silences: u64,
     /// The number of completed drains.
     pub drains: u64,
-    /// How often two nodes ran a task at once.
+    /// How often two nodes ran a task, or held a lock, at once.
     pub twice: u64,
+    /// The part of `twice` that is about locks.
+    #[serde(default)]
+    pub locks_twice: u64,
     /// The totals as text, such as "151 moves, longest gap 9 ms, 2 s redone; 1 crash; run twice:
     /// none".
     pub text: String,

@@ -5,6 +5,7 @@
 //! | Is anything wrong? | [`Node::overview`](crate::Node::overview) |
 //! | Which node runs which task? | [`Node::tasks`](crate::Node::tasks) |
 //! | Why is this task stalled? | [`AnyTask::why`](crate::AnyTask::why) |
+//! | Which node holds this name or lock, and which wait? | [`Node::list_names`](crate::Node::list_names) |
 //! | What did this flow do? | [`TaskInfo::timeline`] |
 //! | What were its arguments and its result? | [`AnyTask::data`](crate::AnyTask::data) |
 //! | Is the backlog growing? | [`Overview::kinds`], [`Node::trends`](crate::Node::trends) |
@@ -45,6 +46,7 @@ mod history;
 mod kinds;
 mod lack;
 pub(crate) mod log;
+pub(crate) mod names;
 mod node;
 pub(crate) mod restart;
 mod schedule;
@@ -68,6 +70,7 @@ pub use data::TaskData;
 pub use directory::{AtStart, Directory, KeptCheckpoint, KeptRun, read_directory};
 pub use history::{Happened, Happening, History, HistoryQuery, Totals};
 pub use kinds::{KindCounts, ThrottleInfo, Trends, Window};
+pub use names::{NameInfo, NameKind, NamePage, NameQuery, NameUse};
 pub use node::{DrainProgress, LongStep, NodeInfo, NodeReport, Overview, Trouble};
 pub use schedule::ScheduleInfo;
 pub use stop::{Move, Obstacle, StopCheck, Taker, Verdict, Votes};

@@ -207,7 +207,7 @@ impl TaskInfo {
     }
 }
 
-/// An explanation of the state of a task or a node, with advice for the operator.
+/// An explanation of the state of a task, a name or a node, with advice for the operator.
 ///
 /// The codes below appear as `reason` in the admin API, and in `handover why` and `handover status`
 /// with `--json`. Scripts can match on them.
@@ -286,6 +286,17 @@ impl TaskInfo {
 /// | `undo_failed` | An undo keeps failing, or has given up. The run is still cancelling. | Fix the cause, then run `handover resume`. A retry, a restart of its node, or with Postgres another cancel also tries the undo again. Or give up with `handover cancel --without-undo`. |
 /// | `in_isolated_retry` | The task is a suspected poison task, and suspects are retried one at a time. It is flagged after a minute, or at once if only one node remains. | Add a node, or resume the task. If it is not parked, pause it first. |
 /// | `quarantined` | The task repeatedly crashed its process, so no node runs it. | Deploy a fix, or cancel the task. |
+///
+/// # Names, locks and groups
+///
+/// `handover status` flags none of these.
+///
+/// | reason | meaning |
+/// |---|---|
+/// | `name_held`, `lock_held` | A node holds the name or the lock. |
+/// | `lock_free` | Callers wait for a lock that no node holds. If that lasts, check whether their nodes reach their peers. |
+/// | `group` | The group has members. |
+/// | `holder_unreachable` | The node that you asked has no link to a holder, and shows the last known state. |
 ///
 /// # Problems of nodes and of the cluster
 ///

@@ -33,6 +33,13 @@ fn redone(redone_ms: u64) -> String {
 
 fn sentence(by: &NodeId, what: &Happened) -> String {
     match what {
+        Happened::Conflict { kept, stopped, overlap_ms, lock: true, .. } => {
+            let time = match overlap_ms {
+                0 => String::new(),
+                _ => format!(" for up to {}", span(*overlap_ms)),
+            };
+            format!("had two holders{time}: {kept} acquired the lock while {stopped} still held it")
+        }
         Happened::Conflict { kept, stopped, twice: false, .. } => {
             format!(
                 "was held by {kept} and {stopped} at once, but ran no step on {stopped} \
@@ -104,7 +111,10 @@ impl Totals {
             Happened::Crashed { silent: false, .. } => self.crashes += 1,
             Happened::Crashed { silent: true, .. } => self.silences += 1,
             Happened::Drained { .. } => self.drains += 1,
-            Happened::Conflict { twice, .. } => self.twice += u64::from(*twice),
+            Happened::Conflict { twice, lock, .. } => {
+                self.twice += u64::from(*twice);
+                self.locks_twice += u64::from(*twice && *lock);
+            }
             _ => {}
         }
     }
@@ -130,6 +140,10 @@ impl Totals {
             0 => "; run twice: none".to_owned(),
             twice => format!("; RUN TWICE: {twice}"),
         };
+        if self.locks_twice > 0 {
+            text +=
+                &format!(", of which {} had two holders", count(self.locks_twice, "lock", "locks"));
+        }
         if let Some(known_ms) = known_ms {
             text += &format!(" (the history begins {} ago)", span(known_ms));
         }

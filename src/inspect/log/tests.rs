@@ -17,7 +17,16 @@ fn record(at_ms: u64, what: Happened) -> Record {
 }
 
 fn conflict(at_ms: u64) -> Record {
-    record(at_ms, Happened::Conflict { kept: node(), stopped: node(), overlap_ms: 7, twice: true })
+    record(
+        at_ms,
+        Happened::Conflict {
+            kept: node(),
+            stopped: node(),
+            overlap_ms: 7,
+            twice: true,
+            lock: false,
+        },
+    )
 }
 
 fn moved(at_ms: u64) -> Record {

@@ -8,7 +8,8 @@ use uuid::Uuid;
 
 use super::Control;
 use super::queries::Asker;
-use crate::inspect::{Happened, History, HistoryQuery, TaskInfo, Unanswered, Why};
+use crate::inspect::names::listing::NameSources;
+use crate::inspect::{Happened, History, HistoryQuery, NameQuery, TaskInfo, Unanswered, Why};
 use crate::node::shared::control_loop::{ControlLoop, Roll};
 use crate::node::shared::unlinked::Unlinked;
 use crate::node::wire::question::Question;
@@ -124,6 +125,10 @@ impl ControlLoop for Control {
 
     fn roll(&self) -> Roll {
         Self::roll(self)
+    }
+
+    fn name_sources(&self, query: &NameQuery) -> NameSources {
+        Self::name_sources(self, query)
     }
 
     fn misses_store(&self) -> bool {

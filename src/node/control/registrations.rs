@@ -138,6 +138,11 @@ impl Registrations {
         }
     }
 
+    /// Each joined scope, for inspection.
+    pub(crate) fn registrars(&self) -> impl Iterator<Item = (&Scope, &Registrar, &Directory)> {
+        self.scopes.iter().map(|(id, scope)| (id, &scope.registrar, &*scope.directory))
+    }
+
     /// Tells all of them.
     pub(crate) fn feed(&mut self, clock: &dyn Clock, event: impl Fn() -> Event) {
         self.view_built_at = None;
@@ -338,7 +343,7 @@ impl Control {
     pub(crate) fn act_on_names(&mut self) {
         let (now, wall) = (self.clock.boot(), clock(self.clock.wall_ms()));
         self.update_cluster_view(now);
-        let mut messages = Vec::new();
+        let (mut messages, mut taken) = (Vec::new(), Vec::new());
         for (id, scope) in &mut self.names.scopes {
             scope.registrar.set_clock(now, wall);
             scope.take_released(now, RELEASED);
@@ -381,9 +386,7 @@ impl Control {
                         changes.push(change);
                     }
                     Action::Released(name) => scope.directory.touch(&name),
-                    Action::LockTaken { lock, by, at: _ } => {
-                        tracing::debug!(target: "handover::node", name = %crate::error::one_line(&lock.name), %by, "another node has acquired this node's lock");
-                    }
+                    Action::LockTaken { lock, by, at } => taken.push((lock, by, at)),
                     Action::OverLimit { of, ignored: names } => {
                         metrics::registrations_left_out(names);
                         if let Some(unsaid) = self.names.left_out.speak(now) {
@@ -411,6 +414,7 @@ impl Control {
         for (to, scope, message) in messages {
             self.send_names(&to, &scope, Some(message));
         }
+        taken.into_iter().for_each(|(lock, by, at)| self.record_taken_lock(&lock, &by, at));
     }
 
     /// To those that no link leads to by one hop, where that is known.

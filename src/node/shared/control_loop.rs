@@ -8,7 +8,10 @@ use tokio::task::JoinHandle;
 use uuid::Uuid;
 
 use super::unlinked::Unlinked;
-use crate::inspect::{Happened, History, HistoryQuery, NodeInfo, TaskInfo, Unanswered, Why};
+use crate::inspect::names::listing::NameSources;
+use crate::inspect::{
+    Happened, History, HistoryQuery, NameQuery, NodeInfo, TaskInfo, Unanswered, Why,
+};
 use crate::node::wire::question::Question;
 use crate::node::wire::{Answer, Query};
 use crate::rules::archive::{Body, Tombstone};
@@ -79,6 +82,9 @@ pub(crate) trait ControlLoop: Any {
     fn history(&self, query: &HistoryQuery) -> History;
 
     fn roll(&self) -> Roll;
+
+    /// The indexes of names, and the waiters for the locks that match the query.
+    fn name_sources(&self, query: &NameQuery) -> NameSources;
 
     /// Whether the cluster has used a store that this node lacks, and has not left it on purpose.
     fn misses_store(&self) -> bool;

@@ -4,6 +4,7 @@ mod bad_args;
 mod bulk;
 mod dismiss;
 mod late_gossip;
+mod names;
 mod pauses;
 mod rates;
 mod views;

@@ -6,7 +6,7 @@ use tokio::time::timeout;
 use super::inactive::archived;
 use crate::inspect::scope::children_prefix;
 use crate::inspect::serving::call_cycle;
-use crate::inspect::{Happened, TaskInfo, Timeline, Unanswered, Why};
+use crate::inspect::{Happened, NameQuery, TaskInfo, Timeline, Unanswered, Why};
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::inquiry::ANSWER_TIMEOUT;
 use crate::node::{Handle, HandleError, Node, Sending, SignalError};
@@ -184,10 +184,20 @@ impl AnyTask {
     /// Explains in one sentence what the task is doing or waiting for, with advice for the
     /// operator.
     ///
+    /// If this node finds no such task, the sentence is about the registered name, lock or group
+    /// with this name: which node holds it, since when, and which nodes wait. See
+    /// [`Node::list_names`].
+    ///
     /// # Errors
     /// The same as for [`AnyTask::info`].
     pub async fn why(&self) -> Result<Why, HandleError> {
-        Ok(self.details().await?.why)
+        let error = match self.details().await {
+            Ok(info) => return Ok(info.why),
+            Err(error) => error,
+        };
+        // Names need no store, so they are explained even if the search for a task has failed.
+        let query = NameQuery { name: Some(self.name.clone()?), limit: 1, ..NameQuery::default() };
+        self.node.list_names(&query).await?.names.pop().map(|info| info.why).ok_or(error)
     }
 
     /// Pauses the task. See [`Handle::pause`].

@@ -13,6 +13,7 @@ mod data;
 mod history;
 pub(super) mod inactive;
 mod kinds;
+mod names;
 mod retry_advice;
 mod schedules;
 mod selection;

@@ -88,7 +88,9 @@ impl Node {
         };
         let mut last_hour = self.history(&last_hour).await?.totals;
         if last_hour.twice > 0 {
-            last_hour.text += "; `handover twice` names the tasks; check their effects";
+            let subjects = if last_hour.locks_twice > 0 { "tasks and locks" } else { "tasks" };
+            last_hour.text +=
+                &format!("; `handover twice` names the {subjects}; check their effects");
         }
         let on_nodes =
             |rest| briefs.own.iter().filter(|it| it.rest == rest).map(|it| it.tasks as usize).sum();

@@ -9,11 +9,13 @@ use crate::inspect::{Happened, History, HistoryQuery, Unanswered};
 use crate::node::control::Control;
 use crate::node::control::telemetry::tally::Measured;
 use crate::node::wire::Wire;
+use crate::rate::Seldom;
 use crate::rules::claim::Claim;
 use crate::rules::compat::Feature;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::Gone;
 use crate::rules::limits;
+use crate::rules::names;
 use crate::rules::time::Time;
 
 /// Moves come in thousands and must not be slowed, so their entries are collected for this long.
@@ -49,6 +51,8 @@ pub(in crate::node) struct Chronicle {
     filled: Option<Time>,
     expired: Time,
     has_joined: bool,
+    /// Limits the warnings about locks that had two holders.
+    taken_locks: Seldom,
 }
 
 impl Chronicle {
@@ -64,6 +68,7 @@ impl Chronicle {
             filled: None,
             expired: now,
             has_joined: false,
+            taken_locks: Seldom::default(),
         }
     }
 
@@ -118,6 +123,27 @@ impl Control {
         if let Some(error) = error.filter(|_| (attempts / retry.of_one_node()).is_power_of_two()) {
             self.record(Some(name.clone()), Happened::Failing { attempts, error });
         }
+    }
+
+    /// Records that the session `by` acquired a lock while this node held it. `at` is in microseconds.
+    pub(in crate::node) fn record_taken_lock(
+        &mut self,
+        lock: &names::Record,
+        by: &SessionId,
+        at: u64,
+    ) {
+        let overlap_ms = self.clock.wall_ms().saturating_sub(at.max(lock.registered_at) / 1000);
+        if let Some(unsaid) = self.inspection.chronicle.taken_locks.speak(self.clock.boot()) {
+            tracing::warn!(
+                target: "handover::node", lock = %crate::error::one_line(&lock.name), by = %by.node, overlap_ms, unsaid,
+                "a lock had two holders: another node acquired it while this node still held it; \
+                 check the work that was done under the lock"
+            );
+        }
+        // Older nodes count a `Conflict` under `twice`, but could neither show nor relay a new variant.
+        let (kept, stopped) = (by.node.clone(), self.me.node.clone());
+        let what = Happened::Conflict { kept, stopped, overlap_ms, twice: true, lock: true };
+        self.record(Some(lock.name.clone()), what);
     }
 
     pub(in crate::node) fn record_join(&mut self) {

@@ -5,6 +5,7 @@
 mod answers;
 mod history;
 mod inactive;
+mod names;
 mod overview;
 mod promises;
 mod troubles;

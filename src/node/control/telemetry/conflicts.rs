@@ -96,7 +96,7 @@ impl Control {
 
     fn record_conflict(&mut self, conflict: &Conflict, stopped: NodeId, twice: bool) {
         let (kept, overlap_ms) = (conflict.kept.node.clone(), ms(conflict.overlap));
-        let what = Happened::Conflict { kept, stopped, overlap_ms, twice };
+        let what = Happened::Conflict { kept, stopped, overlap_ms, twice, lock: false };
         self.record(Some(conflict.name.clone()), what);
     }
 
