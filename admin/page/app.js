@@ -9,6 +9,7 @@ import { history as historyView } from './history.js';
 import { keys } from './keys.js';
 import { kind, kinds } from './kinds.js';
 import { Live } from './live.js';
+import { names } from './names.js';
 import { node } from './node.js';
 import { overview } from './overview.js';
 import { capital, clock, count, href, title } from './parts.js';
@@ -19,7 +20,7 @@ import { tasks } from './tasks.js';
 import { sentence } from './text.js';
 
 const VIEWS = new Map([['', overview], ['tasks', tasks], ['task', task], ['node', node], ['history', historyView],
-  ['kinds', kinds], ['kind', kind], ['keys', keys], ['schedules', schedules]]);
+  ['kinds', kinds], ['kind', kind], ['keys', keys], ['names', names], ['schedules', schedules]]);
 const NOWHERE = {
   name: () => 'No such page',
   load: async () => ({}),
@@ -161,7 +162,7 @@ function bar(held) {
     h('p.brand', h('bdi', seen.overview?.cluster ?? 'handover')),
     !locked && [
       h('nav', { 'aria-label': 'Views' }, link('', 'Overview'), link('tasks', 'Tasks'), link('kinds', 'Kinds'),
-        link('keys', 'Keys'), link('schedules', 'Schedules'), link('history', 'History')),
+        link('keys', 'Keys'), link('names', 'Names'), link('schedules', 'Schedules'), link('history', 'History')),
       h('p.connection',
         (seen.overview || stale) && h('span.state', { key: 'state', id: 'connection', class: tone }, text),
         hasToken() && h('button.plain', { type: 'button', onclick: () => lock() }, rights?.change === false ? 'Read only: switch token' : 'Forget token')),

@@ -15,9 +15,9 @@ const LABELS = { moves: 'moved', ordered: 'command' };
 
 function label(entry) {
   const kind = kindOf(entry);
-  const twice = entry.what.conflict?.twice;
+  const { twice, lock } = entry.what.conflict ?? {};
   const alarming = twice || ['crashed', 'failing', 'halted'].includes(kind);
-  return h('span.tag', { class: alarming && 'failed' }, twice ? 'run twice' : LABELS[kind] ?? kind);
+  return h('span.tag', { class: alarming && 'failed' }, lock ? 'two holders' : twice ? 'run twice' : LABELS[kind] ?? kind);
 }
 
 const COLUMNS = [
@@ -55,7 +55,7 @@ export const history = {
     return [
       title('History'),
       filters(page,
-        textField(query, 'task', 'Full task name'),
+        textField(query, 'task', 'Full task or lock name'),
         choice(query, 'since', 'Period', SPANS),
         nodeChoice(page),
         checkbox(query, 'conflicts', 'Only conflicts')),

@@ -4,6 +4,7 @@ import { get, post } from './api.js';
 import { h } from './dom.js';
 import { entries } from './history.js';
 import { hasNode, keyLink, kindLink, taskState } from './labels.js';
+import { findNames, nameCard } from './names.js';
 import { ask, orders } from './orders.js';
 import { advice, capital, clock, count, duration, facts, href, nodeLink, number, progress, quiet, section, taskLink, title, unanswered } from './parts.js';
 import { dataSection } from './task-data.js';
@@ -179,8 +180,12 @@ async function beginningWith(prefix) {
 export const task = {
   name: ({ name }) => name ?? 'Task',
   async load({ query: { name } }) {
-    // The history outlasts the task.
-    const forgotten = (error) => (error.word === 'unknown_task' ? { unknown: error.message } : Promise.reject(error));
+    // The history outlasts the task, and the name may be that of a lock or a group.
+    const forgotten = async (error) => {
+      const names = name && ['unknown_task', 'refused'].includes(error.word) && (await findNames({ name }))?.names || [];
+      if (error.word !== 'unknown_task' && !names.length) throw error;
+      return { unknown: error.message, names };
+    };
     const [task, history, ...children] = await Promise.all([
       get('task', { name }).catch(forgotten),
       get('history', { task: name, limit: 100 }),
@@ -192,16 +197,19 @@ export const task = {
   },
   render(page) {
     const { query: { name }, data } = page;
+    const names = data?.task.names ?? [];
     return [
-      h('p.above', 'Task'),
+      h('p.above', capital(names[0]?.kind ?? 'task')),
       title(h('bdi', name ?? 'Task')),
       !data ? page.instead : [
-        data.task.unknown ? h('p.card.empty', sentence(capital(data.task.unknown))) : present(page, data.task),
+        names.length ? h('div.cards.named', { id: 'why' }, names.map(nameCard))
+          : data.task.unknown ? h('p.card.empty', sentence(capital(data.task.unknown))) : present(page, data.task),
         h('div.beside', !data.task.unknown && section('facts', 'Facts', factsOf(data.task)), route(data.history)),
         !data.task.unknown && dataSection(page),
         timelineSection(data.task.timeline, page.memory.taskData?.fields.get('state')),
         childrenOf(page, name, data.children),
-        section('history', 'History', entries(data.history, 'No move, failure or command is recorded for this task.', true)),
+        section('history', 'History', entries(data.history,
+          names.length ? 'Nothing is recorded for this name.' : 'No move, failure or command is recorded for this task.', true)),
       ],
     ];
   },

@@ -3,7 +3,8 @@
 import { bulkButtons } from './bulk.js';
 import { h } from './dom.js';
 import { hasNode, keyLink, kindLink, taskState, taskTime } from './labels.js';
-import { count, href, joined, nodeLink, number, progress, quiet, table, title, unanswered } from './parts.js';
+import { findNames, nameTable } from './names.js';
+import { count, href, joined, nodeLink, number, progress, quiet, section, table, title, unanswered } from './parts.js';
 import { pauseCards } from './pauses.js';
 import { filterForm } from './task-filter.js';
 import { loadTree, treeRows } from './task-tree.js';
@@ -75,13 +76,18 @@ function listing(page) {
     backlog_error && h('p.card.unanswered', 'Waiting and ended tasks may be missing: ', h('bdi', sentence(backlog_error)), '.'),
     tasks.length > 0 && taskTable(page, 'Tasks', tasks, query),
     total === 0 && h('p.card.empty', 'No task matches. ', h('a', { href: href('tasks') }, 'Show all tasks')),
+    data.named?.total > 0 && section('names', 'Names, locks and groups', nameTable(data.named.names, page.now),
+      data.named.next && h('p.more', h('a', { href: href('names', { prefix: query.prefix }) }, `All ${number(data.named.total)}`))),
     pager(query, data),
   ];
 }
 
 export const tasks = {
   name: () => 'Tasks',
-  load: (route) => loadTree(route, PAGE),
+  async load(route) {
+    const [found, { prefix }] = [await loadTree(route, PAGE), route.query];
+    return { ...found, named: prefix && found.total === 0 ? await findNames({ prefix }) : null };
+  },
   render(page) {
     return [
       title('Tasks'),

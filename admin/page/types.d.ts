@@ -124,3 +124,25 @@ export interface ScheduleInfo {
   task: TaskInfo | null;
   last_run: TaskInfo | null;
 }
+
+export type NameUse = { node: string; count: number; since_unix_ms: number; reachable: boolean };
+
+export interface NameInfo {
+  name: string;
+  kind: 'name' | 'lock' | 'group' | 'member';
+  scope: string | null;
+  holders: NameUse[];
+  waiters: NameUse[];
+  why: { reason: string; text: string; advice: string | null; command: string | null };
+}
+
+export interface NamePage {
+  seen_by: string;
+  total: number;
+  locks: number;
+  groups: number;
+  names: NameInfo[];
+  next: string | null;
+  scopes: string[];
+  unreachable: string[];
+}

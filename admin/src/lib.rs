@@ -43,6 +43,7 @@
 //! | `GET /api/task/data` | `name` | `TaskData`, after the service's hook. No other route has the results of a flow's steps. |
 //! | `POST /api/task/pause`, `resume`, `cancel`, `cancel-without-undo`, `retry`, `dismiss`, `move` | `name`; `move` also needs `to` (a node); `retry` may have `from` (a step) | `TaskInfo`, which may not yet show the command's effect |
 //! | `POST /api/task/signal` | `name`, `signal`, optionally `key`; the body is the value as JSON | Confirms that the signal is stored. |
+//! | `GET /api/names` | `prefix`, `name` (exact), `kind` (`name`, `lock`, `group`, `member`), `scope`, `after` (the previous page's `next`), `limit` (default 100, maximum 1,000) | `NamePage`: names, locks and groups with their holders and waiters, but no metadata. `name=GROUP&kind=member` lists a group's members. |
 //! | `GET /api/controls` | | `handover::controls::Controls`: all pauses and rates |
 //! | `POST /api/controls/pause`, `resume` | `kind` or `key`; `pause` also takes `reason` | `Controls` |
 //! | `POST /api/controls/rate` | `key`, `rate` (such as `10/s`, or `off`) | `Controls` |
@@ -90,7 +91,8 @@
 //! |---|---|
 //! | `#/` | The same summary as `handover status`. |
 //! | `#/tasks?prefix=import/&failing=true` | Tasks by filter. Commands apply to all matching tasks, after a dry run. |
-//! | `#/task?name=import/8812` | The output of `handover why`, and the task's steps, parent, children and moves, with buttons for its commands. |
+//! | `#/task?name=import/8812` | The output of `handover why`, and the task's steps, parent, children and moves, with buttons for its commands. Without such a task, the name, lock or group. |
+//! | `#/names?prefix=report/&kind=lock` | Names, locks and groups, with their holders and waiters. |
 //! | `#/kinds` | Each kind's counts and charts. |
 //! | `#/keys` | The keys that are paused, have a rate, or have calls waiting. |
 //! | `#/schedules` | Each schedule's next and last run. |

@@ -31,6 +31,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/kinds.js", SCRIPT, include_str!("../page/kinds.js")),
     ("/labels.js", SCRIPT, include_str!("../page/labels.js")),
     ("/live.js", SCRIPT, include_str!("../page/live.js")),
+    ("/names.js", SCRIPT, include_str!("../page/names.js")),
     ("/node.js", SCRIPT, include_str!("../page/node.js")),
     ("/orders.js", SCRIPT, include_str!("../page/orders.js")),
     ("/overview.js", SCRIPT, include_str!("../page/overview.js")),

@@ -172,7 +172,7 @@ fn cluster_gauges(overview: &Overview) -> [Gauge; 6] {
         ),
         (
             "run_twice_last_hour",
-            "Times that two nodes ran a task at once",
+            "Times that two nodes ran a task, or held a lock, at once",
             plain(overview.last_hour.twice),
         ),
         ("crashes_last_hour", "Processes that died", plain(overview.last_hour.crashes)),

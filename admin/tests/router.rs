@@ -4,6 +4,8 @@
 
 #[path = "router/data.rs"]
 mod data;
+#[path = "router/names.rs"]
+mod names;
 #[path = "router/queues.rs"]
 mod queues;
 
@@ -132,6 +134,7 @@ async fn reading_and_changing_have_separate_tokens() {
         "overview",
         "tasks",
         "task?name=t",
+        "names",
         "history",
         "node/can-stop?node=a",
         "rights",

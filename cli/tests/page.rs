@@ -40,6 +40,7 @@ fn the_person_on_call_sees_and_steers_a_cluster() {
     scene.folds_children();
     scene.shows_the_steps_of_a_flow();
     scene.retries_a_flow_and_skips_its_undo();
+    scene.shows_names();
     scene.shows_a_crash();
     scene.asks_and_drains();
     assert_eq!(scene.page.errors(), [] as [Value; 0]);
@@ -349,6 +350,42 @@ impl Scene {
         page.choose("kind", "import");
         page.sees("#listed", &["23 tasks"]);
         self.order("cancel", "import/wide");
+    }
+
+    fn shows_names(&self) {
+        let (page, shops) = (&self.page, &self.shops);
+        let markup = format!("user/<b>bold</b>&amp;?a=1#+%20'\"`voters`/{}", "long".repeat(30));
+        shops[1].hold("name", &markup);
+        shops[1].hold("lock", "report/today");
+        page.click("nav a", "Names");
+        page.sees("tbody tr", &["report/today", "lock", "shop-1"]);
+        for shop in shops {
+            shop.hold("lock", "report/today");
+            shop.hold("group", &markup);
+        }
+        page.sees("tbody tr", &["report/today", "1 on shop-0", "1 on shop-2"]);
+        page.sees("tbody tr", &[&markup, "3 members on shop-0, shop-1, shop-2"]);
+        page.sees("#listed", &["1 name, 1 lock and 1 group"]);
+        assert_eq!(page.eval("document.querySelectorAll('b, code').length"), 0);
+        page.look("names");
+        page.click("tbody a", "3 members");
+        page.sees("#listed", &["3 members of", &markup]);
+        page.look("members");
+
+        (0..60).for_each(|number| shops[0].hold("name", &format!("user/{number:02}")));
+        self.go("names?kind=name");
+        page.click(".pager a", "Next");
+        page.sees("tbody tr:first-child", &["user/50"]);
+        page.click("label", "Name begins with");
+        page.press("user/0");
+        page.sees("tbody tr:first-child", &["user/00"]);
+
+        self.go("tasks?prefix=report/");
+        page.sees("#names tr", &["report/today", "shop-1"]);
+        page.look("names-for-tasks");
+        self.go("task?name=report/today");
+        page.sees("#why", &["is a lock, held by shop-1", "3 callers on"]);
+        page.look("lock");
     }
 
     fn shows_a_crash(&mut self) {

@@ -133,4 +133,4 @@ tests:
         exp_alerts:
           - exp_labels: { job: shop, severity: warning }
             exp_annotations:
-              summary: "Tasks that ran on two nodes at once in the last hour: 1. Run handover twice."
+              summary: "Tasks and locks that two nodes had at once in the last hour: 1. Run handover twice."

@@ -62,4 +62,4 @@ groups:
         expr: max by (job) (handover_cluster_run_twice_last_hour) > 0
         labels: { severity: warning }
         annotations:
-          summary: "Tasks that ran on two nodes at once in the last hour: {{ $value }}. Run handover twice."
+          summary: "Tasks and locks that two nodes had at once in the last hour: {{ $value }}. Run handover twice."

@@ -2,6 +2,7 @@
 
 mod controls;
 pub(crate) mod data;
+mod names;
 mod selection;
 
 use std::sync::Arc;
@@ -43,6 +44,7 @@ pub(crate) fn routes() -> Router<Arc<Shared>> {
         .route("/task/data", get(data::read))
         .route("/task/signal", post(signal))
         .route("/task/{order}", post(order_task))
+        .route("/names", get(names::list))
         .route("/controls", get(controls::list))
         .route("/controls/pause", post(controls::pause))
         .route("/controls/resume", post(controls::resume))

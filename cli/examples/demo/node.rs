@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use handover::{Node, Result, Seeds, Timing, signal};
+use handover::{Names, Node, Result, Seeds, Timing, signal};
 use handover_admin::Admin;
 use handover_postgres::Postgres;
 use handover_schedule::{Missed, Schedules, Times};
@@ -55,6 +55,16 @@ async fn start(cluster: &str, role: &Role) -> Result<Node> {
     Ok(node)
 }
 
+/// Gives the console names to show: a user in a room, and a lock that the nodes take in turn.
+async fn use_names(names: Names, user: String) -> Result<()> {
+    let _user = names.register(user, &()).await?;
+    let _member = names.join("room/lobby", &()).await?;
+    loop {
+        let _turn = names.lock("leader/prices").await?;
+        tokio::time::sleep(Duration::from_secs(20)).await;
+    }
+}
+
 pub(crate) async fn run(settings: &Settings, role: Role) -> Result<()> {
     // The parent holds the other end, so no node outlives it.
     std::thread::spawn(|| {
@@ -70,6 +80,7 @@ pub(crate) async fn run(settings: &Settings, role: Role) -> Result<()> {
     let admin = Admin::new(&node).metrics(metrics).show_data(|data| data.redact(&["api_key"]));
     let app = feed::routes().merge(admin.router()?).with_state(node.clone());
     tokio::spawn(handover_admin::serve(listener, app));
+    tokio::spawn(use_names(node.names(), format!("user/{}", role.index)));
     // The last node feeds the cluster, so that the first tasks spread over all nodes.
     if role.index == NODES - 1 && !settings.idle {
         tokio::spawn(feed::run(node.clone()));

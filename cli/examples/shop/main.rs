@@ -6,6 +6,7 @@
 //! curl -X POST '127.0.0.1:7070/start?name=import/1'
 //! curl -X POST '127.0.0.1:7070/start?name=import/2&fault=fails'
 //! curl -X POST '127.0.0.1:7070/checkout?name=order/1'
+//! curl -X POST '127.0.0.1:7070/hold/lock?name=report/today'
 //! cargo run -p handover-cli -- status
 //! ```
 //!
@@ -20,11 +21,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use axum::extract::{Query, State};
+use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::{Router, routing::post};
 use clap::{Parser, ValueEnum};
-use handover::{Key, Mode, Node, NodeBuilder, Nodes, Result, Retry, Timing, signal};
+use handover::{Key, Mode, Node, NodeBuilder, Nodes, Registration, Result, Retry, Timing, signal};
 use handover_admin::Admin;
 use serde::Deserialize;
 use work::{Careless, Import, Order};
@@ -187,6 +188,25 @@ async fn check_out(State(node): State<Node>, Query(at): Query<Place>) -> (Status
     )
 }
 
+/// Holds a name, a lock or a place in a group until the process ends. A lock is awaited in the background.
+async fn hold(
+    State(node): State<Node>,
+    Path(kind): Path<String>,
+    Query(Place { name, .. }): Query<Place>,
+) -> (StatusCode, String) {
+    let names = node.names();
+    let held = match kind.as_str() {
+        "name" => names.register(name, &()).await,
+        "group" => names.join(name, &()).await,
+        "lock" => {
+            tokio::spawn(async move { names.lock(name).await.map(Registration::forget) });
+            return answer(Ok(()));
+        }
+        _ => return (StatusCode::NOT_FOUND, "choose `name`, `lock` or `group`\n".into()),
+    };
+    answer(held.map(Registration::forget).map_err(Into::into))
+}
+
 fn answer(started: Result<()>) -> (StatusCode, String) {
     match started {
         Ok(()) => (StatusCode::ACCEPTED, String::new()),
@@ -210,6 +230,7 @@ async fn main() -> Result<()> {
     let app = Router::new()
         .route("/start", post(start))
         .route("/checkout", post(check_out))
+        .route("/hold/{kind}", post(hold))
         .merge(admin.router()?);
     println!("{}", serde_json::json!({ "http": listener.local_addr()?, "gossip": node.address() }));
     tokio::spawn(handover_admin::serve(listener, app.with_state(node.clone())));

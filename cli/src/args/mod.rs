@@ -1,6 +1,7 @@
 //! The command line, and its help.
 
 mod filter;
+mod names;
 mod time;
 
 use std::path::PathBuf;
@@ -14,6 +15,7 @@ use handover::{Kind, Mode, Name, NodeId, OnLostState};
 
 use self::filter::BY_FILTER;
 pub(crate) use self::filter::{Filter, Selection};
+pub(crate) use self::names::NameFilter;
 use crate::text::parse_duration;
 
 const AFTER: &str = "\
@@ -21,6 +23,7 @@ Examples:
   handover status                    Is anything wrong?
   handover why import/8812           Why is this task stalled?
   handover tasks import/ --failing   Which imports are failing?
+  handover names report/             Which node holds this lock, and which wait?
   handover kinds                     Is the backlog growing?
   handover pause-kind import         Stop all imports
   handover retry --since 8h          Retry everything that failed tonight
@@ -121,9 +124,13 @@ pub(crate) enum Command {
         watch: Watch,
     },
     /// Explain what a task is doing or waiting for, and what to do next
-    #[command(after_help = "Example:\n  handover why import/8812")]
+    #[command(after_help = "\
+If no task has the name, the command explains the registered name, lock or group.
+
+Example:
+  handover why import/8812")]
     Why {
-        /// The task
+        /// The task, name, lock or group
         #[arg(value_parser = name)]
         name: Name,
     },
@@ -161,6 +168,16 @@ Examples:
   handover tasks --node shop-3 --sort started --reverse --limit 10
   handover tasks --state paused --all --json | jq -r '.tasks[].name'")]
     Tasks(Tasks),
+    /// List names, locks and groups, with their holders and waiters
+    #[command(after_help = "\
+A ? marks the last known state of an unreachable node. The node that answers
+knows only the scopes that it has joined. Metadata is never shown.
+
+Examples:
+  handover names user/
+  handover names --kind lock --watch
+  handover names --members room/1")]
+    Names(NameFilter),
     /// Ask whether a node may be stopped now: exit 0 for yes, else 75
     #[command(after_help = "\
 A yes reserves the next stop for this node for one minute; other nodes must wait.
@@ -206,13 +223,13 @@ Example:
         #[arg(value_parser = node)]
         node: NodeId,
     },
-    /// Report whether any task ran on two nodes at once
+    /// Report whether two nodes ran a task, or held a lock, at once
     #[command(after_help = "Example:\n  handover twice --since 1d --check")]
     Twice {
         /// How far back to look, such as 90s, 1h or 2d
         #[arg(long, default_value = "1h", value_name = "DURATION", value_parser = positive)]
         since: Duration,
-        /// Exit with 3 if a task ran twice
+        /// Exit with 3 if a task ran twice, or a lock had two holders
         #[arg(long)]
         check: bool,
     },
@@ -525,7 +542,7 @@ pub(crate) struct History {
     /// How far back to look, such as 90s, 1h or 2d
     #[arg(long, default_value = "2d", value_name = "DURATION", value_parser = positive)]
     pub(crate) since: Duration,
-    /// Only the entries about this task
+    /// Only the entries about this task or lock
     #[arg(long, value_name = "NAME", value_parser = name)]
     pub(crate) task: Option<Name>,
     /// Only the entries recorded by or about this node

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use handover::inspect::{Happened, Happening, History, HistoryQuery};
 
-use super::{check_node, task};
+use super::{check_node, names, task};
 use crate::args;
 use crate::failure::{Code, Outcome};
 use crate::out::Out;
@@ -22,7 +22,8 @@ pub(super) fn list(remote: &Remote, out: &mut Out, args: &args::History) -> Outc
     // A name with entries need not exist any more.
     if history.total == 0 {
         args.node.iter().try_for_each(|node| check_node(remote, node))?;
-        args.task.iter().try_for_each(|name| task::find(remote, name).map(drop))?;
+        let mut unregistered = args.task.iter().filter(|name| names::find(remote, name).is_none());
+        unregistered.try_for_each(|name| task::find(remote, name).map(drop))?;
     }
     out.either(&answer, |page| {
         entries(page, history, args.task.is_none());
@@ -44,7 +45,9 @@ pub(super) fn twice(remote: &Remote, out: &mut Out, since: Duration, check: bool
     let is_short = is_short(history, from);
     out.either(&answer, |page| {
         let (asked, node) = (span(millis(since)), &history.seen_by);
-        page.text(match history.totals.twice {
+        let locks = history.totals.locks_twice;
+        page.text(match history.totals.twice.saturating_sub(locks) {
+            0 if locks > 0 => plain(format!("No task ran twice, as far as {node} knows.")),
             0 if is_short => plain(format!("No task ran twice, as far back as {node} knows.")),
             0 => {
                 Tone::Good.of(format!("No task ran twice in the last {asked}, as {node} sees it."))
@@ -54,6 +57,13 @@ pub(super) fn twice(remote: &Remote, out: &mut Out, since: Duration, check: bool
                 "Tasks ran twice {times} times in the last {asked}, as {node} sees it."
             )),
         });
+        match locks {
+            0 => {}
+            1 => page.text(Tone::Bad.of(format!("A lock had two holders in the last {asked}."))),
+            times => page.text(
+                Tone::Bad.of(format!("Locks had two holders {times} times in the last {asked}.")),
+            ),
+        }
         if is_short {
             page.text(Tone::Warning.of(format!("{}; you asked for {asked}.", complete(history))));
         }

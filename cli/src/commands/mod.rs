@@ -9,6 +9,7 @@ mod events;
 mod explain;
 mod history;
 mod kinds;
+mod names;
 mod orders;
 mod schedules;
 mod signal;
@@ -39,6 +40,7 @@ pub(crate) fn run(command: Command, common: &Common, out: &mut Out) -> Outcome {
         Command::Data { name } => task::data(&remote()?, out, &name),
         Command::Kinds(args) => kinds::run(&remote()?, out, &args),
         Command::Tasks(args) => tasks::run(&remote()?, out, &args),
+        Command::Names(args) => names::run(&remote()?, out, &args),
         Command::CanStop(args) => can_stop::run(&remote()?, out, &args),
         Command::Drain(args) => drain::run(&remote()?, out, &args),
         Command::Cordon { node } => orders::cordon(&remote()?, out, &node, true),

@@ -6,7 +6,7 @@ use handover::inspect::{
 };
 use serde_json::json;
 
-use super::{history, timeline};
+use super::{history, names, timeline};
 use crate::failure::{Code, Failure, Outcome};
 use crate::out::Out;
 use crate::page::{Page, Tone, plain, prompt};
@@ -14,8 +14,16 @@ use crate::remote::{Answer, Remote};
 use crate::text::{distance, fraction, joined, moment, on_node, span, word};
 
 pub(super) fn why(remote: &Remote, out: &mut Out, name: &Name) -> Outcome {
-    let task = find(remote, name)?;
-    out.either(&task, |page| sentence(page, &task.value));
+    match remote.get::<TaskInfo>("task", &[("name", name.to_string())]) {
+        Ok(task) => out.either(&task, |page| sentence(page, &task.value)),
+        Err(failure) => {
+            // A node refuses if it cannot search its store, which names do not need.
+            let may_be_name = matches!(failure.error.as_str(), "unknown_task" | "refused");
+            if !(may_be_name && names::why(remote, out, name)) {
+                return Err(with_similar(remote, name, failure));
+            }
+        }
+    }
     Ok(Code::Done)
 }
 

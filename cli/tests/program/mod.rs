@@ -4,6 +4,7 @@
 mod cluster;
 mod connecting;
 mod directory;
+mod names;
 mod offline;
 mod queues;
 mod running;

@@ -9,7 +9,7 @@ use super::running::handover;
 
 const COMMANDS: &str = "status why show tasks can-stop drain cordon uncordon stop-waiting twice history events pause resume cancel \
                         retry move explain dir keygen completions data kinds pause-kind \
-                        resume-kind pause-key resume-key rate schedules schedule";
+                        resume-kind pause-key resume-key rate schedules schedule names";
 
 #[tokio::test]
 async fn the_help_has_each_command_with_an_example_and_the_exit_codes() {

@@ -31,6 +31,31 @@ fn a_cut_and_the_task_that_ran_twice() {
 }
 
 #[test]
+fn a_cut_and_the_lock_that_had_two_holders() {
+    let site = Site::new();
+    let a = site.node("a", None, &[]);
+    let b = site.node("b", Some(&a), &[]);
+    let c = site.node("c", Some(&a), &["--firewall", &site.path("firewall")]);
+    c.hold("lock", "report");
+    b.says(&["why", "report"], &["report is a lock, held by c for"]);
+    b.hold("lock", "report");
+    a.says(
+        &["why", "report"],
+        &["held by c", "1 caller on b has waited", "restart the process of c"],
+    );
+    a.says(&["names"], &["report lock c", "1 on b"]);
+
+    site.write("firewall", "tcp udp");
+    a.says(&["why", "report"], &["held by b"]);
+    site.write("firewall", "");
+    for node in [&a, &b, &c] {
+        let entry = "b acquired the lock while c still held it";
+        node.says(&["twice"], &["A lock had two holders", "report: had two holders", entry]);
+    }
+    a.status(&["RUN TWICE: 1, of which 1 lock had two holders", "names the tasks and locks"]);
+}
+
+#[test]
 fn a_cut_between_two_nodes() {
     let site = Site::new();
     let a = site.node("a", None, &[]);

@@ -95,6 +95,11 @@ impl Shop {
         until("the task starts", || self.post("/start", &query));
     }
 
+    /// Holds a `name`, a `lock` or a place in a `group`, or waits for the lock.
+    pub(crate) fn hold(&self, kind: &str, name: &str) {
+        self.post(&format!("/hold/{kind}"), &[("name", name)]).unwrap();
+    }
+
     pub(crate) fn pid(&self) -> Pid {
         self.child.pid()
     }
