@@ -138,8 +138,13 @@ impl Registrations {
         }
     }
 
-    pub(super) fn registrars(&mut self) -> impl Iterator<Item = &mut Registrar> {
+    pub(super) fn registrars_mut(&mut self) -> impl Iterator<Item = &mut Registrar> {
         self.scopes.values_mut().map(|scope| &mut scope.registrar)
+    }
+
+    /// Each joined scope, for inspection.
+    pub(crate) fn registrars(&self) -> impl Iterator<Item = (&Scope, &Registrar, &Directory)> {
+        self.scopes.iter().map(|(id, scope)| (id, &scope.registrar, &*scope.directory))
     }
 
     /// Tells all of them.
@@ -339,7 +344,7 @@ impl Control {
     pub(crate) fn act_on_names(&mut self) {
         let now = self.clock.boot();
         self.update_cluster_view(now);
-        let mut messages = Vec::new();
+        let (mut messages, mut taken) = (Vec::new(), Vec::new());
         for (id, scope) in &mut self.names.scopes {
             scope.registrar.set_clock(now, self.tokens.time(now));
             scope.take_released(now, RELEASED);
@@ -383,9 +388,7 @@ impl Control {
                     }
                     Action::Released(name) => scope.directory.touch(&name),
                     Action::Contested(name) => scope.directory.note_conflict(&name),
-                    Action::LockTaken { lock, by, at: _ } => {
-                        tracing::debug!(target: "handover::node", name = %crate::error::one_line(&lock.name), %by, "another node has acquired this node's lock");
-                    }
+                    Action::LockTaken { lock, by, at } => taken.push((lock, by, at)),
                     Action::OverLimit { of, ignored: names } => {
                         metrics::registrations_left_out(names);
                         if let Some(unsaid) = self.names.left_out.speak(now) {
@@ -413,6 +416,7 @@ impl Control {
         for (to, scope, message) in messages {
             self.send_names(&to, &scope, Some(message));
         }
+        taken.into_iter().for_each(|(lock, by, at)| self.record_taken_lock(&lock, &by, at));
     }
 
     /// To those that no link leads to by one hop, where that is known.

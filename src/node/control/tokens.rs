@@ -125,8 +125,8 @@ impl Control {
     /// Reads the wall clock, and shares the highest time among the scopes, the disk and the peers. Call it after each turn.
     pub(super) fn keep_tokens_rising(&mut self) {
         let (now, tokens) = (clock::now(&*self.clock), &mut self.tokens);
-        let highest = self.names.registrars().map(|it| it.highest_time()).max().unwrap_or(0);
-        self.names.registrars().for_each(|registrar| registrar.catch_up(highest));
+        let highest = self.names.registrars_mut().map(|it| it.highest_time()).max().unwrap_or(0);
+        self.names.registrars_mut().for_each(|registrar| registrar.catch_up(highest));
         tokens.clock.observe(now);
         tokens.clock.learn(now.at, highest);
         tokens.mark.cover(now.at, highest);
