@@ -86,6 +86,10 @@ pub enum Event {
     AwaitLinkedPeers {
         call: u64,
     },
+    /// Like `Event::AwaitPeers`, for as many peers as must agree to a lock in `lonely` and `quorum`.
+    AwaitLockWitnesses {
+        call: u64,
+    },
     /// A caller waits until this node has received the whole table of every reachable peer.
     AwaitAllNames {
         call: u64,

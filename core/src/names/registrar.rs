@@ -76,6 +76,7 @@ enum Readers {
     Linked {
         deadline: Time,
     },
+    LockWitnesses,
 }
 
 /// Decides which session holds each name of a scope. Call `handle` for each event, then `turn`, then `poll`.
@@ -213,6 +214,10 @@ impl Registrar {
                 }
             }
             Event::AwaitPeers { call, peers } => self.await_readers(call, Readers::AtLeast(peers)),
+            Event::AwaitLockWitnesses { call } => match self.view.lock_consent {
+                super::LockConsent::Anybody => self.emit(Action::WaitEnded { call }),
+                _ => self.await_readers(call, Readers::LockWitnesses),
+            },
             Event::AwaitLinkedPeers { call } => {
                 self.await_readers(call, Readers::Linked { deadline: now + self.timing.timeout });
             }

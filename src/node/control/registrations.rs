@@ -234,6 +234,10 @@ impl Control {
                     None => Event::AwaitLinkedPeers { call },
                 }
             }
+            Wish::Witness { reply } => {
+                scope.reaching.insert(call, reply);
+                Event::AwaitLockWitnesses { call }
+            }
             Wish::Know { reply } => {
                 scope.reaching.insert(call, reply);
                 Event::AwaitAllNames { call }

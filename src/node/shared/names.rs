@@ -26,6 +26,10 @@ pub(crate) enum Wish {
         name: Name,
         reply: oneshot::Sender<Result<Granted, NotGranted>>,
     },
+    /// Wait until the peers that the mode requires for a lock have this node's table.
+    Witness {
+        reply: oneshot::Sender<()>,
+    },
     /// Wait until a peer has said whether another node has acquired the lock.
     Confirm {
         name: Name,

@@ -135,6 +135,10 @@ impl Registrar {
                 Readers::AtLeast(count) => {
                     self.peers.values().filter(|peer| has_read(peer)).count() >= count
                 }
+                Readers::LockWitnesses => {
+                    let readers = self.peers.iter().filter(|(_, peer)| has_read(peer));
+                    self.may_lock(&readers.map(|(session, _)| session.clone()).collect())
+                }
                 Readers::Linked { deadline } => {
                     for peer in self.peers.values_mut().filter(|peer| !has_read(peer)) {
                         peer.is_silent |= self.now >= deadline;

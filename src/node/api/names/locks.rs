@@ -7,6 +7,7 @@ use std::task::Poll;
 use super::{Held, Names, RegisterNameError, Registration, free, only};
 use crate::node::shared::names::Wish;
 use crate::registry::Directory;
+use crate::rules::ids::Name;
 use crate::task::yielding::yielding;
 
 /// Tells the control loop, when dropped, that a caller has stopped waiting for a lock.
@@ -50,6 +51,20 @@ impl Names {
     /// this node is closed.
     pub async fn lock(&self, name: impl AsRef<str>) -> Result<Registration, RegisterNameError> {
         let name = free(name.as_ref())?;
+        loop {
+            let lock = self.acquire(name.clone()).await?;
+            // The peers' reservations expire. If a fault hid the record from them, they would grant the lock again.
+            let witnessed = self.node.local().request(|reply| self.wish(Wish::Witness { reply }));
+            tokio::select! {
+                biased;
+                _ = lock.lost() => continue,
+                witnessed = witnessed => witnessed?,
+            }
+            return Ok(lock);
+        }
+    }
+
+    async fn acquire(&self, name: Name) -> Result<Registration, RegisterNameError> {
         // Declared first, so that the reply's channel is closed before the control loop looks at it.
         let waiting = Waiting(self.directory());
         let lock = |reply| self.wish(Wish::Lock { name, reply });
