@@ -22,6 +22,7 @@ use crate::calls::{self, Call};
 use crate::clock::SimClock;
 use crate::disk;
 use crate::fabric::{Fabric, NOWHERE, SimNetwork};
+use crate::locks::{self, Locking, Locks};
 use crate::names::{self, Holding, Seen};
 use crate::observer::{Life, Observer};
 use crate::planted::Planted;
@@ -82,6 +83,9 @@ pub(crate) struct Told {
     pub(crate) peers: BTreeMap<Life, Vec<String>>,
     /// Who holds which name, as each process's node sees it, once all is mended.
     pub(crate) held: BTreeMap<Life, Seen>,
+    /// The registrations that ended because another holder won: name, process and epoch.
+    pub(crate) displaced: BTreeSet<(String, Life, u64)>,
+    pub(crate) locks: Locks,
     /// What became of calls to processes, by their questions.
     pub(crate) calls: BTreeMap<u64, Call>,
     /// What tasks brought, or why that cannot be had.
@@ -121,6 +125,7 @@ pub(crate) struct Site {
     /// Takes down who holds which name.
     pub(crate) holders: Arc<Observer>,
     pub(crate) holding: Holding,
+    pub(crate) locking: Locking,
     pub(crate) mode: Mode,
     pub(crate) database: Arc<Database>,
     pub(crate) workload: Option<Arc<Workload>>,
@@ -184,6 +189,7 @@ impl Site {
             observer,
             holders,
             holding: scenario.names,
+            locking: scenario.locks,
             mode: scenario.mode,
             database: Database::new(scenario.store),
             timing: scenario.timing(),
@@ -292,6 +298,7 @@ pub(crate) async fn process(site: Arc<Site>, host: String, address: Ipv4Addr) {
         }
         tokio::spawn(calls::ask(site.clone(), node.clone()));
     }
+    locks::spawn_contenders(&site, &node, &life);
     if let Some(workload) = &site.workload {
         tokio::spawn(workload.clone().start_schedule(node.clone()));
     }

@@ -15,6 +15,7 @@ mod fabric;
 #[cfg(test)]
 mod fixed_seeds;
 mod host;
+mod locks;
 mod log;
 mod machine;
 mod names;

@@ -13,9 +13,12 @@ use tokio::time::sleep;
 use crate::calls;
 use crate::host::Site;
 use crate::observer::Life;
+use crate::planted::Planted;
 
 /// In what ways a name is held. The last one's is served (see [`calls`]).
-const KINDS: [&str; 5] = ["name", "local", "group", "lock", "process"];
+const KINDS: [&str; 6] = ["name", "local", "group", "lock", REPLACING, "process"];
+/// The kind whose registrations replace the present holder.
+pub(crate) const REPLACING: &str = "replacing";
 
 /// What processes do with names, in a scenario.
 #[derive(Clone, Copy, Debug, Deserialize)]
@@ -86,6 +89,7 @@ async fn take<F: Future<Output = ()>>(
         }
         "group" => names.join(name, &()).await?,
         "local" => names.register_as(name, &(), Consent::Local).await?,
+        REPLACING => names.replacing().register(name, &()).await?,
         _ => names.register(name, &()).await?,
     };
     keep(registration.clone()).await;
@@ -106,7 +110,9 @@ async fn keep(site: &Site, life: &Life, held: Held, long: Duration) {
     };
     tokio::select! {
         biased;
-        _ = held.lost() => {}
+        _ = held.lost(), if site.planted != Some(Planted::LossIgnored) => {
+            site.told().displaced.insert((held.name().to_string(), life.clone(), token.epoch.0));
+        }
         () = over => {}
     }
 }

@@ -25,6 +25,10 @@ pub(crate) enum Planted {
     WrongResult,
     /// Who is called answers in another one's name.
     WrongName,
+    /// Holders of names and locks continue after they have lost them.
+    LossIgnored,
+    /// Contenders never release their lock.
+    LockKept,
     /// The store accepts a task's own writes under any token.
     UnfencedWrites,
     /// Nobody does what the console says.

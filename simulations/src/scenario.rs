@@ -14,11 +14,12 @@ use anyhow::{Context, Result, ensure};
 use handover::{Mode, Pace, Timing};
 use serde::Deserialize;
 
-pub(crate) use self::fault::{ANY, Fault, FaultKind, OLDEST};
+pub(crate) use self::fault::{ANY, Dropped, Fault, FaultKind, HOLDER, OLDEST};
 pub(crate) use self::layout::Layout;
 pub(crate) use self::promise::{Promise, Share};
 pub(crate) use self::setup::{Setup, Symbols};
 use crate::fabric::{Nanos, nanos};
+use crate::locks::Locking;
 use crate::names::Holding;
 use crate::planted::Planted;
 
@@ -47,6 +48,9 @@ pub(crate) struct Scenario {
     /// What nodes do when they cannot tell a dead peer from a cut.
     #[serde(default)]
     pub(crate) mode: Mode,
+    /// The file stands for one scenario in each of these modes.
+    #[serde(default)]
+    modes: Vec<Mode>,
     /// So many of the first nodes vote, where the mode asks for that.
     #[serde(default)]
     pub(crate) voters: usize,
@@ -77,6 +81,8 @@ pub(crate) struct Scenario {
     pub(crate) workload: Option<crate::workload::Settings>,
     #[serde(default)]
     pub(crate) names: Holding,
+    #[serde(default)]
+    pub(crate) locks: Locking,
     #[serde(default)]
     pub(crate) network: Weather,
     /// The wire to the store, in the mode `external`.
@@ -263,9 +269,10 @@ impl Scenario {
         Ok(scenario)
     }
 
-    /// One scenario for each mode that has a promise, named `file:mode`. Without promises, the scenario itself.
+    /// One scenario for each of `modes` and each mode with a promise, named `file:mode`. Without any, the scenario itself.
     fn by_mode(self) -> Result<Vec<Self>> {
-        let modes: BTreeSet<Mode> = self.promises.iter().flat_map(|it| it.modes.clone()).collect();
+        let promised = self.promises.iter().flat_map(|it| &it.modes);
+        let modes: BTreeSet<Mode> = promised.chain(&self.modes).copied().collect();
         if modes.is_empty() {
             return Ok(vec![self]);
         }
@@ -312,6 +319,7 @@ impl Scenario {
         );
         let [least, most] = self.names.hold_s;
         ensure!(0.0 < least && least <= most, "names.hold_s: above 0, the lower bound first");
+        self.locks.check()?;
         ensure!(self.tasks.callers > 0, "tasks.callers: somebody has to ask");
         for fault in &self.faults {
             let network = self.network.changed(&fault.network);
@@ -350,6 +358,11 @@ impl Scenario {
         for fault in &self.faults {
             fault.check(&known)?;
             let kind = fault.kind.label();
+            let mut named = fault.node.iter().chain(&fault.a).chain(&fault.b);
+            ensure!(
+                self.locks.count > 0 || !fault.on_acquire && named.all(|name| name != HOLDER),
+                "{kind}: `holder` and `on_acquire` need `locks.count`"
+            );
             ensure!(
                 fault.at < self.unsafe_phase().as_secs_f64(),
                 "{kind}: at {} s it never happens, for all is mended after {} minutes",
@@ -554,6 +567,11 @@ mod tests {
             "[workload]\njobs = 1\nmax_running = 1",
             "[tasks]\ncount = 0\n[workload]\njobs = 1\nmax_running = 0",
             "[network]\nloss = 1.0",
+            "[locks]\ncount = 1\nwork_ms = [5, 3]",
+            "[[fault]]\nkind = 'crash'\nat = 1\nnode = 'holder'",
+            "[[fault]]\nkind = 'black-hole'\nat = 1\na = ['n1']",
+            "[[fault]]\nkind = 'black-hole'\nat = 1\ndrops = 'streams'",
+            "[[fault]]\nkind = 'cut'\nat = 1\na = ['n1']\none_way = true",
             "[[fault]]\nkind = 'weather'\nat = 1",
             "[[fault]]\nkind = 'weather'\nat = 1\nnetwork = { loss = 1.0 }",
             "[[fault]]\nkind = 'heal'\nat = 1\nnetwork = { loss = 0.1 }",

@@ -31,6 +31,14 @@ pub(crate) struct Happening {
     pub(crate) unheard: Vec<(String, String)>,
 }
 
+impl Happening {
+    /// Whether the network may silently drop traffic during this fault.
+    pub(crate) const fn severs(&self) -> bool {
+        use FaultKind::{BlackHole, Cut, CutOneWay, Weather};
+        matches!(self.kind, BlackHole | Cut | CutOneWay | Weather)
+    }
+}
+
 /// A process's life on a host.
 #[derive(Clone, Debug)]
 pub(crate) struct Process {

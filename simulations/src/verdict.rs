@@ -17,7 +17,9 @@ mod l3;
 mod l4;
 mod l5;
 mod l7;
+mod locks;
 mod n1;
+mod n6;
 mod overload;
 mod r7;
 mod reach;
@@ -46,11 +48,13 @@ use handover::{Mode, Pace, Timing};
 
 pub(crate) use self::excuses::{Excuse, Excused};
 pub(crate) use self::invariants::Invariant;
+pub(crate) use self::locks::{LockWindows, lock_after_heal, lock_handover};
 use self::reach::Heard;
 pub(crate) use self::reach::{Reach, Window};
 pub(crate) use self::work::Work;
 use crate::fabric::{Nanos, Nobody, nanos};
 use crate::host::Told;
+use crate::names::REPLACING;
 use crate::observer::{Life, Record, Span};
 use crate::scenario::{FaultKind, Promise};
 use crate::task::Errand;
@@ -146,11 +150,8 @@ impl Circumstances<'_> {
             let then = fault.until.is_some_and(|at| at <= pair.start && pair.start <= at + within);
             then && hosts.contains(&&fault.whom)
         };
-        let severs = |fault: &Happening| {
-            matches!(fault.kind, FaultKind::Cut | FaultKind::CutOneWay | FaultKind::Weather)
-        };
         let woken = self.timeline.happenings.iter().find(woke)?;
-        let is_severed = self.timeline.between(pair.start, pair.stop).any(severs);
+        let is_severed = self.timeline.between(pair.start, pair.stop).any(Happening::severs);
         Some(match (woken.kind, self.mode) {
             // Its peers may not be able to tell it: only its clock does.
             (FaultKind::Freeze, Mode::Quorum) if is_severed => self.fenced_within,
@@ -301,6 +302,7 @@ pub(crate) struct Verdict {
     pub(crate) after_heal_bound: Nanos,
     pub(crate) gaps: Vec<Gap>,
     pub(crate) work: Work,
+    pub(crate) locks: LockWindows,
     /// How often each invariant had something to hold of.
     pub(crate) checks: BTreeMap<Invariant, u64>,
     /// The cases that are not among the `checks`, because a rule was waived.
@@ -340,6 +342,12 @@ pub(crate) fn judge(
     for (name, spans) in &by_task(holders.spans()) {
         // Nobody was asked: others may hold it until they are heard.
         if name.starts_with("local") {
+            continue;
+        }
+        // The next holder begins while the last one is being told.
+        if name.starts_with(REPLACING) {
+            l3::judge(&mut verdict, spans, circumstances);
+            n6::judge(&mut verdict, spans, circumstances);
             continue;
         }
         for judge in [l3::judge, l4::judge, l7::judge] {
@@ -394,6 +402,7 @@ pub(crate) fn judge(
     r7::judge(&mut verdict, record, circumstances);
     v1::judge(&mut verdict, record, circumstances);
     n1::judge(&mut verdict, circumstances);
+    locks::judge(&mut verdict, circumstances);
     v2::judge(&mut verdict, holders, circumstances);
     v5::judge(&mut verdict, record, circumstances);
     v7::judge(&mut verdict, record, circumstances);

@@ -2,6 +2,7 @@
 
 mod attacks;
 mod faults;
+mod holes;
 mod stalls;
 mod workload;
 
@@ -23,6 +24,7 @@ use tempfile::TempDir;
 
 use self::attacks::Attack;
 use self::faults::Act;
+use self::holes::Hole;
 use self::stalls::Stalled;
 use crate::clock;
 use crate::entropy;
@@ -158,6 +160,7 @@ struct World<'a> {
     errands: BTreeMap<String, (Nanos, Errand)>,
     /// Directions in which nothing passes, and how many faults see to that.
     cuts: BTreeMap<(String, String), u32>,
+    holes: Vec<Hole>,
     reach: Reach,
     timeline: Timeline,
     /// The bounds count on the weather.
@@ -203,6 +206,7 @@ impl<'a> World<'a> {
             agenda: BTreeMap::new(),
             errands: BTreeMap::new(),
             cuts: BTreeMap::new(),
+            holes: Vec::new(),
             reach: Reach::default(),
             timeline: Timeline::default(),
             is_fair: scenario.network.is_fair(&scenario.timing()),
@@ -361,6 +365,11 @@ impl<'a> World<'a> {
                 }
             }
             told.resumed.extend(held_back);
+            return false;
+        }
+        let has_contenders =
+            |host: &String| self.site.life(host).is_some_and(|it| told.locks.has_contenders(&it));
+        if running.iter().any(has_contenders) {
             return false;
         }
         let held = |host: &String| self.site.life(host).and_then(|life| told.held.get(&life));

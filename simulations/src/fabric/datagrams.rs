@@ -105,7 +105,8 @@ impl Datagrams for Socket {
         state.traffic.datagrams += 1;
         state.traffic.bytes += bytes.len() as u64;
         let fits = state.weather.lose_over.is_none_or(|most| bytes.len() <= most);
-        let passes = fits && state.passes(host_of(self.address), host_of(to));
+        let passes =
+            fits && state.carries_datagram(host_of(self.address), host_of(to), bytes.len());
         let mut delivered = false;
         for _ in 0..if passes { copies } else { 0 } {
             delivered |= state.deliver(now, self.address, to, bytes);

@@ -4,6 +4,7 @@
 
 mod attacks;
 mod datagrams;
+mod holes;
 mod network;
 mod streams;
 
@@ -22,7 +23,7 @@ pub(crate) use self::network::SimNetwork;
 pub(crate) use self::streams::SimStream;
 use self::streams::{Backlog, Pipe};
 use crate::machine;
-use crate::scenario::Weather;
+use crate::scenario::{Dropped, Weather};
 use crate::trace::Fingerprint;
 
 /// All simulated time is counted in nanoseconds since the world began.
@@ -58,6 +59,8 @@ struct State {
     weather: Weather,
     /// Directions in which nothing passes.
     cuts: BTreeSet<(Ipv4Addr, Ipv4Addr)>,
+    /// Black holes, each with its direction. Overlapping faults have an entry each.
+    holes: Vec<(Ipv4Addr, Ipv4Addr, Dropped)>,
     /// Between which hosts connections are refused.
     rejected: BTreeSet<(Ipv4Addr, Ipv4Addr)>,
     /// Hosts without power: nothing answers in their name.
@@ -79,6 +82,7 @@ impl Fabric {
             rng: SmallRng::seed_from_u64(seed),
             weather,
             cuts: BTreeSet::new(),
+            holes: Vec::new(),
             rejected: BTreeSet::new(),
             dark: BTreeSet::new(),
             mailboxes: BTreeMap::new(),
@@ -195,14 +199,15 @@ impl State {
         self.rng.random_range(nanos(least)..=nanos(most))
     }
 
-    /// Whether a datagram sent now would arrive.
+    /// Whether packets sent now would arrive, unless a black hole drops them.
     fn passes(&self, from: Ipv4Addr, to: Ipv4Addr) -> bool {
         !self.cuts.contains(&(from, to)) && !self.dark.contains(&to)
     }
 
     /// Whether streams advance: they need both directions, since what is not acknowledged stops.
     fn flows(&self, a: Ipv4Addr, b: Ipv4Addr) -> bool {
-        self.passes(a, b) && self.passes(b, a)
+        let passes = |from, to| self.passes(from, to) && !self.drops_streams(from, to);
+        passes(a, b) && passes(b, a)
     }
 
     fn chance(&mut self, probability: f64) -> bool {

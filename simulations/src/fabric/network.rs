@@ -71,7 +71,7 @@ impl Network for SimNetwork {
 
     async fn refuses_datagrams(&self, address: SocketAddr) -> Option<bool> {
         let host = host_of(address);
-        let round_trip = self.fabric.round_trip(self.host, host);
+        let round_trip = self.fabric.datagram_round_trip(self.host, host);
         match round_trip {
             None if self.fabric.rejects(self.host, host) => Some(true),
             Some(round_trip) if !self.fabric.is_bound(address) => {
@@ -93,6 +93,13 @@ impl Fabric {
         let mut state = self.lock();
         let round_trip = Duration::from_nanos(state.latency() + state.latency());
         state.flows(from, to).then_some(round_trip)
+    }
+
+    /// Like `round_trip`, for a datagram of one byte and its refusal.
+    fn datagram_round_trip(&self, from: Ipv4Addr, to: Ipv4Addr) -> Option<Duration> {
+        let mut state = self.lock();
+        let round_trip = Duration::from_nanos(state.latency() + state.latency());
+        (state.carries_datagram(from, to, 1) && state.passes(to, from)).then_some(round_trip)
     }
 
     fn is_bound(&self, address: SocketAddr) -> bool {

@@ -35,6 +35,8 @@ pub(super) struct Pipe {
     reset: Option<Nanos>,
     /// The host at the other end lost its power: nothing will come.
     silent: bool,
+    /// A black hole has dropped a segment, so nothing that was written later arrives.
+    is_stuck: bool,
     writer_gone: bool,
     reader_gone: bool,
     reader: Option<Waker>,
@@ -52,6 +54,7 @@ impl Pipe {
             fin: None,
             reset: None,
             silent: false,
+            is_stuck: false,
             writer_gone: false,
             reader_gone: false,
             reader: None,
@@ -79,7 +82,9 @@ impl State {
         if let Some(pipe) = self.pipes.get_mut(&id) {
             pipe.writer_gone = true;
             pipe.last_due = pipe.last_due.max(now + latency);
-            pipe.fin.get_or_insert(pipe.last_due);
+            if !pipe.is_stuck {
+                pipe.fin.get_or_insert(pipe.last_due);
+            }
             pipe.wake();
         }
         self.forget(id);
@@ -406,6 +411,8 @@ impl AsyncWrite for SimStream {
         // A killed process can write while its tasks are dropped, in an order that no seed decides. It must draw nothing.
         let is_open = state.pipes.get(&self.outgoing).is_some_and(|pipe| !pipe.writer_gone);
         let latency = is_open.then(|| state.latency());
+        let pipe = state.pipes.get(&self.outgoing);
+        let is_dropped = pipe.is_some_and(|it| state.drops_size(it.from, it.to, buf.len()));
         let (Some(latency), Some(pipe)) = (latency, state.pipes.get_mut(&self.outgoing)) else {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         };
@@ -424,7 +431,10 @@ impl AsyncWrite for SimStream {
         }
         let part = &buf[..buf.len().min(room)];
         pipe.last_due = pipe.last_due.max(now + latency);
-        pipe.segments.push_back((pipe.last_due, part.to_vec()));
+        pipe.is_stuck |= is_dropped;
+        if !pipe.is_stuck {
+            pipe.segments.push_back((pipe.last_due, part.to_vec()));
+        }
         pipe.buffered += part.len();
         let (from, to) = (pipe.from, pipe.to);
         if let Some(reader) = pipe.reader.take() {

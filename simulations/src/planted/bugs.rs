@@ -9,7 +9,7 @@ use std::thread;
 
 use handover::planted::Bug;
 
-use super::tests::WORKLOAD;
+use super::tests::{STALLED_HOLDER, WORKLOAD};
 use crate::scenario::Scenario;
 use crate::verdict::Invariant;
 use crate::world;
@@ -233,6 +233,8 @@ fn cases() -> Vec<Case> {
         (Bug::DeathsUncounted, Invariant::V7Processes, 3, killer.clone()),
         (Bug::AllBlamed, Invariant::V7Work, 3, killer),
         (Bug::FieldsDropped, Invariant::V7Work, 3, with(RENAMED)),
+        (Bug::LockTokenRises, Invariant::N2, 3, with(STALLED_HOLDER)),
+        (Bug::LockTokenRises, Invariant::N3, 3, with(STALLED_HOLDER)),
         (Bug::KeyFromStep, Invariant::W4, 3, WORKLOAD.to_owned()),
         (Bug::TimeoutBeforeClaim, Invariant::W6, 3, stored),
         (Bug::TimeoutFromEnqueue, Invariant::W7, 3, WORKLOAD.to_owned()),

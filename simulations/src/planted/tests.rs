@@ -69,6 +69,23 @@ lasts = 20
 rate = 100
 ";
 
+/// A lock's holder stalls between its read and its write, for longer than the failure timeout.
+pub(super) const STALLED_HOLDER: &str = "
+[locks]
+count = 1
+long_percent = 50
+long_ms = [3000, 6000]
+[network]
+latency_ms = [5, 20]
+[[fault]]
+kind = 'pause'
+at = 10
+jitter = 2
+every = 25
+lasts = 15
+node = 'holder'
+";
+
 /// Three minutes of a workload that fills its cluster.
 pub(super) const WORKLOAD: &str = "
 about = 'all features'
@@ -105,8 +122,8 @@ fn violated(text: &str, planted: Option<Planted>) -> Vec<Invariant> {
 #[ignore = "slow unless optimised: .ci/full simulations"]
 fn every_invariant_notices_the_fault_that_breaks_it() {
     use Invariant::{
-        F6, G1, H3, H4Repeats, H4Skips, L4, L7, N1, R7, S3, S4, V1End, V1Output, V1Start, V2,
-        V5Drain, V5Start, X4, X5, X7,
+        F6, G1, H3, H4Repeats, H4Skips, L4, L7, N1, N4, N5, N6, R7, S3, S4, V1End, V1Output,
+        V1Start, V2, V5Drain, V5Start, X4, X5, X7,
     };
     let with = |faults: &str| format!("{BASE}{faults}");
     // A copy that is still at work when the cut ends.
@@ -128,6 +145,9 @@ fn every_invariant_notices_the_fault_that_breaks_it() {
         (with(""), Some(Planted::EndlessTask), vec![V1End]),
         (with(""), Some(Planted::WrongResult), vec![V1Output]),
         (with("[names]\ncount = 2"), Some(Planted::WrongName), vec![N1]),
+        (with("[names]\ncount = 2"), Some(Planted::LossIgnored), vec![N6]),
+        (with(STALLED_HOLDER), Some(Planted::LossIgnored), vec![N4]),
+        (with("[locks]\ncount = 1"), Some(Planted::LockKept), vec![N5]),
         (with(""), Some(Planted::DeafNodes), vec![V1Start]),
         (with(""), Some(Planted::SharedAddress), vec![V5Start]),
         (apart, Some(Planted::UnfencedWrites), vec![F6]),

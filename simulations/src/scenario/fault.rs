@@ -20,12 +20,12 @@ pub(crate) struct Fault {
     /// Undone after so many seconds: restarted, or healed.
     pub(crate) lasts: Option<f64>,
     /// Whom it happens to; `any` is drawn among the nodes that run, `oldest` is the one of them that has run for longest and
-    /// has not been told to stop.
+    /// has not been told to stop. `holder` is the node that last acquired the first of the `locks`.
     pub(crate) node: Option<String>,
     /// One side of a cut, or where it comes from; `any` is drawn among the nodes that run.
     #[serde(default)]
     pub(crate) a: Vec<String>,
-    /// The other side; none for all others.
+    /// The other side. An empty side stands for all other nodes.
     #[serde(default)]
     pub(crate) b: Vec<String>,
     /// What becomes of the network.
@@ -43,6 +43,24 @@ pub(crate) struct Fault {
     pub(crate) rate: Option<f64>,
     /// The CPU limit, in thousandths of a core.
     pub(crate) millicores: Option<u32>,
+    /// The traffic that a black hole drops.
+    pub(crate) drops: Option<Dropped>,
+    /// The black hole drops only traffic from `a` to `b`.
+    #[serde(default)]
+    pub(crate) one_way: bool,
+    /// The fault waits for the next acquisition of the first lock, and begins before the peers have learned of it.
+    #[serde(default)]
+    pub(crate) on_acquire: bool,
+}
+
+/// The traffic that vanishes in a black hole. The sender gets no error.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Dropped {
+    Streams,
+    Datagrams,
+    /// Datagrams of more bytes than this. A stream stalls for good at its first longer write.
+    Over(usize),
 }
 
 /// How a machine's clocks go wrong.
@@ -75,6 +93,8 @@ pub(crate) enum FaultKind {
     CutOneWay,
     /// A firewall refuses connections between `a` and `b`, and breaks those that there are. Datagrams pass.
     Reject,
+    /// Large packets, or those of one protocol, vanish between `a` and `b`.
+    BlackHole,
     /// All cuts end.
     Heal,
     /// The network as a whole gets worse, or better.
@@ -120,6 +140,7 @@ impl FaultKind {
             Self::Cut => "cut",
             Self::CutOneWay => "cut-one-way",
             Self::Reject => "reject",
+            Self::BlackHole => "black-hole",
             Self::Heal => "heal",
             Self::Weather => "weather",
             Self::Pause => "pause",
@@ -151,7 +172,7 @@ impl FaultKind {
     const fn needs_node(self) -> Option<bool> {
         match self {
             Self::Cut | Self::CutOneWay | Self::Reject | Self::Heal | Self::Weather => Some(false),
-            Self::Failover => Some(false),
+            Self::BlackHole | Self::Failover => Some(false),
             Self::Deploy | Self::Replay | Self::StoreAway | Self::Throttle => None,
             _ => Some(true),
         }
@@ -176,6 +197,9 @@ impl Fault {
             ago: None,
             rate: None,
             millicores: None,
+            drops: None,
+            one_way: false,
+            on_acquire: false,
         }
     }
 
@@ -204,6 +228,7 @@ impl Fault {
             ),
             (self.clock != Clock::default(), FaultKind::Clock, "`clock` says how it goes wrong"),
             (self.ago.is_some(), FaultKind::Replay, "`ago` says what is replayed"),
+            (self.drops.is_some(), FaultKind::BlackHole, "`drops` says what a black hole drops"),
             (self.rate.is_some(), FaultKind::Forge, "`rate` says how much is forged"),
             (
                 self.millicores.is_some(),
@@ -226,19 +251,22 @@ impl Fault {
             "{kind}: at least 1 millicore; `pause` stops a process"
         );
         let cut = matches!(self.kind, FaultKind::Cut | FaultKind::CutOneWay | FaultKind::Reject);
-        ensure!(cut != self.a.is_empty(), "{kind}: `a` says which side is cut off");
+        let is_hole = self.kind == FaultKind::BlackHole;
+        ensure!(is_hole || !self.one_way, "{kind}: only a black hole takes `one_way`");
+        let has_side = !self.a.is_empty() || !self.b.is_empty();
+        ensure!((cut || is_hole) == has_side, "{kind}: `a` says which side is cut off");
         ensure!(
             (self.kind == FaultKind::Weather) == (self.network != Change::default()),
             "{kind}: `network` says what becomes of it, with the weather"
         );
         for name in self.node.iter().chain(&self.a).chain(&self.b) {
-            if ![ANY, OLDEST].contains(&name.as_str()) && !known.contains(name) {
+            if !DRAWN.contains(&name.as_str()) && !known.contains(name) {
                 bail!("{kind}: there is no node {name}");
             }
         }
         ensure!(
             self.kind != FaultKind::Start
-                || ![Some(ANY), Some(OLDEST)].contains(&self.node.as_deref()),
+                || self.node.as_deref().is_none_or(|name| !DRAWN.contains(&name)),
             "start: a new node needs a name"
         );
         Ok(())
@@ -250,3 +278,8 @@ pub(crate) const ANY: &str = "any";
 
 /// The node that has run for longest.
 pub(crate) const OLDEST: &str = "oldest";
+
+/// The node that last acquired the first lock.
+pub(crate) const HOLDER: &str = "holder";
+
+const DRAWN: [&str; 3] = [ANY, OLDEST, HOLDER];

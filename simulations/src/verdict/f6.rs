@@ -11,6 +11,7 @@ pub(super) fn judge(verdict: &mut Verdict, around: &Circumstances<'_>) {
         FaultKind::Cut,
         FaultKind::CutOneWay,
         FaultKind::Reject,
+        FaultKind::BlackHole,
         FaultKind::Crash,
         FaultKind::PowerOff,
         FaultKind::Drain,

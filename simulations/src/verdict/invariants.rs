@@ -54,6 +54,16 @@ pub(crate) enum Invariant {
     H5,
     /// A call is answered by whom it was for.
     N1,
+    /// A fenced counter under a lock has every acknowledged addition.
+    N2,
+    /// A lock's token does not change while the lock is held.
+    N3,
+    /// A lock has two holders only in a fault, and `with_lock` reports the loss.
+    N4,
+    /// A free lock is taken promptly, and no waiter starves.
+    N5,
+    /// The latest replacing registration keeps the name.
+    N6,
     /// A finished task is not born anew.
     R7,
     /// A task is taken on.
@@ -109,7 +119,7 @@ pub(crate) enum Invariant {
 }
 
 impl Invariant {
-    pub(crate) const ALL: [Self; 47] = [
+    pub(crate) const ALL: [Self; 52] = [
         Self::L2,
         Self::L3,
         Self::L4,
@@ -131,6 +141,11 @@ impl Invariant {
         Self::H4Repeats,
         Self::H5,
         Self::N1,
+        Self::N2,
+        Self::N3,
+        Self::N4,
+        Self::N5,
+        Self::N6,
         Self::R7,
         Self::V1Start,
         Self::V1End,
@@ -182,6 +197,11 @@ impl Invariant {
             Self::H4Repeats => "H4 a handover repeats nothing",
             Self::H5 => "H5 a stopped task resumes in time",
             Self::N1 => "N1 a named process answers calls",
+            Self::N2 => "N2 a fenced counter loses nothing",
+            Self::N3 => "N3 a lock's token never changes",
+            Self::N4 => "N4 a lost lock is reported",
+            Self::N5 => "N5 each waiter gets the lock",
+            Self::N6 => "N6 the latest replacement wins",
             Self::R7 => "R7 a task ends once",
             Self::V1Start => "V1 a task is accepted",
             Self::V1End => "V1 a task finishes",
@@ -244,12 +264,16 @@ impl Invariant {
         let replays = |fault: &Fault| fault.ago.is_some() && fault.lasts > Some(60.0);
         let has_workload = scenario.workload.is_some();
         let has_only_rooms = scenario.workload.is_some_and(|it| it.jobs == 0);
+        let has_locks = scenario.locks.count > 0;
         match self {
+            Self::N2 | Self::N3 | Self::N4 | Self::N5 => has_locks,
             Self::W2 | Self::W10 | Self::W11 => has_workload,
             Self::W1 | Self::W3 | Self::W4 | Self::W5 | Self::W7 | Self::W8 | Self::W9 => {
                 has_workload && !has_only_rooms
             }
             Self::W6 => has_workload && scenario.mode == Mode::External,
+            // The remaining invariants are about tasks.
+            _ if has_locks && !has_workload && scenario.tasks.count == 0 => false,
             Self::L4 => !has_only_rooms,
             Self::V5Start => true,
             Self::X5 => scenario.nodes > 1,
@@ -296,7 +320,7 @@ impl Invariant {
             Self::L5 => scenario.nodes > 1,
             Self::H1 | Self::H2 => moves,
             Self::H4Repeats => drains && !apart && !losses,
-            Self::N1 => scenario.names.count > 0,
+            Self::N1 | Self::N6 => scenario.names.count > 0,
             Self::V5Drain => drains,
             Self::V7Processes => kills,
             Self::V7Work => kills || scenario.is_careless(),

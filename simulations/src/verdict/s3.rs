@@ -28,7 +28,8 @@ pub(super) fn judge(verdict: &mut Verdict, spans: &[Span], around: &Circumstance
         let rejected = |s: &Span| {
             let mut faults = around.timeline.between(s.start, s.stop);
             faults.any(|f| {
-                f.kind == FaultKind::Reject && f.whom.split(' ').any(|host| host == s.life.host)
+                matches!(f.kind, FaultKind::Reject | FaultKind::BlackHole)
+                    && f.whom.split(' ').any(|host| host == s.life.host)
             })
         };
         let in_the_way =

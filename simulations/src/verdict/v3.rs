@@ -6,6 +6,7 @@ use handover::Mode;
 use super::{Circumstances, Invariant, Verdict, pairs, seconds, unsaved};
 use crate::fabric::{Nanos, nanos};
 use crate::observer::{Record, Span};
+use crate::scenario::FaultKind;
 
 /// Looks at every pair of copies that met after its cut, and at every task whose process was killed, until something
 /// else happens.
@@ -16,6 +17,7 @@ pub(super) fn judge(
     around: &Circumstances<'_>,
 ) {
     judge_restarts(verdict, record, spans, around);
+    judge_black_holes(verdict, record, spans, around);
     let pace = &around.pace;
     // A branch is sent, and taken in at a step boundary.
     let sent = nanos(around.timing.gossip_interval * 4 + pace.step);
@@ -98,6 +100,31 @@ fn judge_restarts(
                 "all were killed after step {} of {task}; step {} was done at {at}",
                 done.1, lowest.1
             )
+        });
+    }
+}
+
+/// Looks at every task whose process was killed during a black hole, after gossip had time to spread its first commit. The
+/// task may have no replica, but it must not start from scratch before the operator resumes it.
+fn judge_black_holes(
+    verdict: &mut Verdict,
+    record: &Record,
+    spans: &[Span],
+    around: &Circumstances<'_>,
+) {
+    let Circumstances { timeline, timing, .. } = around;
+    for span in spans {
+        let Some(end) = around.ended(&span.life).filter(|end| *end == span.stop) else { continue };
+        let known = span.start + unsaved(&span.task, around) + nanos(timing.silence_floor);
+        let in_hole = timeline.between(end, end).any(|fault| fault.kind == FaultKind::BlackHole);
+        if !in_hole || end < known || !around.reach.is_whole_between(span.start, end) {
+            continue;
+        }
+        let mut steps = spans.iter().flat_map(|span| record.steps(span));
+        let again = steps.find(|(at, step)| *step == 0 && (end..timeline.mended).contains(at));
+        verdict.check(Invariant::V3, again.is_none(), || {
+            let (task, life, end) = (&span.task, &span.life, seconds(end));
+            format!("{task} had committed on {life}, which died at {end}, and restarted at step 0")
         });
     }
 }

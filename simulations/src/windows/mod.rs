@@ -1,6 +1,7 @@
 //! Generates the tables of two pages: the bounds for the default timing in
 //! `docs/duplicate-windows.md`, and the measured windows in `docs/internals/measurements.md`.
 
+mod locks;
 mod situations;
 
 use std::fmt::Write;
@@ -78,7 +79,10 @@ impl Figures {
         };
         let (common, rare): (Vec<_>, Vec<_>) = ALL.iter().partition(|it| it.is_common);
         Ok([
-            page("duplicate-windows.md", &[("what happens", what_happens(&common))])?,
+            page(
+                "duplicate-windows.md",
+                &[("what happens", what_happens(&common)), ("locks", locks::table())],
+            )?,
             page(
                 "internals/measurements.md",
                 &[

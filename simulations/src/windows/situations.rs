@@ -63,7 +63,7 @@ impl Situation {
 }
 
 /// The length of the partition that the page's figures assume.
-const P: Duration = Duration::from_secs(60);
+pub(super) const P: Duration = Duration::from_secs(60);
 
 const CUT: Window =
     Window::For("from takeover until shortly after the one-minute fault ends", |timing, pace| {

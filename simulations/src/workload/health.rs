@@ -77,6 +77,6 @@ fn recovered(fault: &Happening) -> Option<Nanos> {
 }
 
 pub(super) const fn partitions(kind: FaultKind) -> bool {
-    use FaultKind::{Cut, CutOneWay, Pause, Reject, Suspend, Weather};
-    matches!(kind, Cut | CutOneWay | Reject | Pause | Suspend | Weather)
+    use FaultKind::{BlackHole, Cut, CutOneWay, Pause, Reject, Suspend, Weather};
+    matches!(kind, BlackHole | Cut | CutOneWay | Reject | Pause | Suspend | Weather)
 }

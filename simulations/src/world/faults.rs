@@ -9,13 +9,14 @@ use rand::seq::IteratorRandom;
 
 use super::World;
 use super::attacks::Attack;
+use super::holes::Hole;
 use super::stalls::stall_of;
 use crate::disk::Disk;
 use crate::fabric::nanos;
 use crate::host::{Order, process};
 use crate::machine::Machine;
 use crate::planted::Planted;
-use crate::scenario::{ANY, Fault, FaultKind, OLDEST, Weather};
+use crate::scenario::{ANY, Fault, FaultKind, HOLDER, OLDEST, Weather};
 use crate::timeline::Happening;
 
 /// Something to be done at a time.
@@ -30,6 +31,8 @@ pub(super) enum Act {
     Unthrottle(Vec<String>),
     /// Connections between these are let through.
     Admit(Vec<(String, String)>),
+    /// This black hole ends.
+    Close(Hole),
     /// A disk works again.
     Work(String),
     /// The store answers this node again, or all.
@@ -48,6 +51,7 @@ impl World<'_> {
             Act::Clear => self.weather(self.scenario.network.clone()),
             Act::Unthrottle(hosts) => self.limits.retain(|host, _| !hosts.contains(host)),
             Act::Admit(pairs) => self.reject(&pairs, false),
+            Act::Close(hole) => self.close_hole(&hole),
             Act::Work(host) => self.disk(&host, Disk::Works),
             Act::Answer(host) => self.site.database.come_back(host.as_ref()),
             Act::Promote(standby) => self.site.database.fail_over(&standby),
@@ -55,6 +59,10 @@ impl World<'_> {
     }
 
     pub(super) fn fault(&mut self, fault: Fault) {
+        if fault.on_acquire && !self.is_just_acquired() {
+            let tick = self.tick().as_secs_f64();
+            return self.undo(Some(tick / 2.0), Act::Fault(Box::new(fault)));
+        }
         if let Some(every) = fault.every {
             let until = self.scenario.unsafe_phase().as_secs_f64();
             let next = Fault { at: fault.at + every, ..fault.clone() };
@@ -111,6 +119,15 @@ impl World<'_> {
                     .collect();
                 self.reject(&pairs, true);
                 self.undo(fault.lasts, Act::Admit(pairs));
+            }
+            (FaultKind::BlackHole, _) => {
+                let Some(drops) = fault.drops else { return };
+                let (a, b) = self.sides(&fault, &mut drawn);
+                whom = format!("{} | {}", a.join(" "), b.join(" "));
+                let hole = Hole::new(&a, &b, fault.one_way, drops);
+                unheard = hole.unheard().collect();
+                self.open_hole(hole.clone());
+                self.undo(fault.lasts, Act::Close(hole));
             }
             (FaultKind::Heal, _) => {
                 self.heal_all();
@@ -192,6 +209,11 @@ impl World<'_> {
         self.timeline.happenings.push(Happening { kind: fault.kind, whom, from, until, unheard });
     }
 
+    fn is_just_acquired(&self) -> bool {
+        let began = self.site.told().locks.last_turn().map(|turn| turn.began);
+        began.is_some_and(|began| began + nanos(self.tick()) >= self.now)
+    }
+
     /// Nobody hears that host any more.
     fn by_all_others(&self, host: &str) -> Vec<(String, String)> {
         let others = self.running().into_iter().filter(|other| other != host);
@@ -219,6 +241,8 @@ impl World<'_> {
             hosts.into_iter().filter(|host| !drawn.contains(host)).choose(&mut self.rng)?
         } else if name == OLDEST {
             self.timeline.oldest()?.to_owned()
+        } else if name == HOLDER {
+            self.site.told().locks.last_turn()?.life.host.clone()
         } else {
             name.to_owned()
         };
@@ -231,12 +255,15 @@ impl World<'_> {
         let mut side = |world: &mut Self, names: &[String]| -> Vec<String> {
             names.iter().filter_map(|name| world.choose(name, drawn)).collect()
         };
-        let a = side(self, &fault.a);
-        let mut b = side(self, &fault.b);
-        if fault.b.is_empty() {
-            b = self.addresses.keys().filter(|host| !a.contains(host)).cloned().collect();
+        let (a, b) = (side(self, &fault.a), side(self, &fault.b));
+        let others = |side: &[String]| {
+            self.addresses.keys().filter(|host| !side.contains(host)).cloned().collect()
+        };
+        match (fault.a.is_empty(), fault.b.is_empty()) {
+            (true, _) => (others(&b), b),
+            (_, true) => (a.clone(), others(&a)),
+            _ => (a, b),
         }
-        (a, b)
     }
 
     /// Cuts, and says in which directions nothing passes now.
@@ -333,7 +360,10 @@ impl World<'_> {
         let up = self.running();
         let cuts = match (secret, self.is_fair) {
             (true, _) => BTreeSet::new(),
-            (false, true) => self.cuts.keys().cloned().chain(self.unheard()).collect(),
+            (false, true) => {
+                let holes = self.holes.iter().flat_map(Hole::unheard);
+                self.cuts.keys().cloned().chain(self.unheard()).chain(holes).collect()
+            }
             (false, false) => {
                 up.iter().flat_map(|a| up.iter().map(|b| (a.clone(), b.clone()))).collect()
             }
@@ -412,6 +442,7 @@ impl World<'_> {
         self.limits.clear();
         self.attacks.clear();
         self.heal_all();
+        self.holes.clone().iter().for_each(|hole| self.close_hole(hole));
         // Nodes that were replaced stay away.
         for number in 1..=self.scenario.nodes {
             let host = format!("n{number}");
