@@ -31,7 +31,7 @@ impl Links {
         self.shared.runtime.spawn(async move {
             let is_gone = match prober.probe(address).await {
                 SeedAnswer::Refused => true,
-                SeedAnswer::Node(found) => found != session,
+                SeedAnswer::Node(found, _) => found != session,
                 _ => false,
             };
             if is_gone {
