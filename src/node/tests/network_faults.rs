@@ -101,6 +101,7 @@ async fn of_new_nodes_without_udp_only_one_gets_ready() {
         nodes.push(behind(id, seeds.clone().into(), &cable).listen(address).start().await.unwrap());
     }
     sleep(LONG * 2).await;
+    nodes.sort_by_key(|node| node.session().clone());
     assert_eq!(Vec::from_iter(nodes.iter().map(Node::is_ready)), [true, false, false]);
     assert_eq!(reasons(&nodes[0]).await, "udp_blocked");
     cable.cut.store(false, Ordering::Relaxed);
