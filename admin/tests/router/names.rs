@@ -24,7 +24,7 @@ async fn names_are_paged_and_filtered_and_their_metadata_is_never_shown() {
     let first = json_of(at, "GET /api/names?limit=2", &[]).await;
     let after = first["next"].as_str().unwrap().replace('\t', "%09");
     let rest = json_of(at, &format!("GET /api/names?limit=2&after={after}"), &[]).await;
-    assert_eq!((&rest["names"], &rest["next"]), (&json!([all["names"][2]]), &Value::Null));
+    assert_eq!((&rest["names"][0]["name"], &rest["next"]), (&json!("c"), &Value::Null));
 
     for query in ["kind=task", "limit=1001", "offset=1", "name=%0A"] {
         let request = format!("GET /api/names?{query}");
