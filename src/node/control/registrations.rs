@@ -348,7 +348,7 @@ impl Control {
     pub(crate) fn act_on_names(&mut self) {
         let now = self.clock.boot();
         self.update_cluster_view(now);
-        let (mut messages, mut taken) = (Vec::new(), Vec::new());
+        let (mut messages, mut taken) = (Vec::new(), Vec::<(Arc<names::Record>, _, _)>::new());
         for (id, scope) in &mut self.names.scopes {
             scope.registrar.set_clock(now, self.tokens.time(now));
             scope.take_released(now, RELEASED);
@@ -405,6 +405,8 @@ impl Control {
                     }
                 }
             }
+            // A lock that another node has taken gets a warning of its own.
+            lost.retain(|it| !taken.iter().any(|(lock, ..)| Arc::ptr_eq(lock, it)));
             if let Some(first) = lost.first() {
                 metrics::registrations_lost(lost.len());
                 if let Some(unsaid) = self.names.lost.speak(now) {
