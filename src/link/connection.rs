@@ -114,7 +114,9 @@ impl Connection {
         )));
         let transmitter = Transmitter::new(writer, self.encryptor);
         let ping_every = self.patience.map_or(limits.ping_every, ping_every);
-        let sending = ended(transmit(transmitter, outbox, (ping_every, limits.stalled_after)));
+        let pads = super::handshake::skips_padding(self.patience);
+        let sending =
+            ended(transmit(transmitter, outbox, (ping_every, limits.stalled_after), pads));
         tokio::select! {
             broken = &mut receiving => broken,
             broken = sending => match broken {
@@ -212,6 +214,7 @@ async fn transmit(
     mut transmitter: Transmitter,
     outbox: &Outbox,
     (ping_every, stalled_after): (Duration, Duration),
+    pads: bool,
 ) -> Result<Broken, Broken> {
     let mut tick = interval(ping_every.max(Duration::from_millis(1)));
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -229,7 +232,7 @@ async fn transmit(
             _ = tick.tick() => true,
         };
         transmitter = lent.back().ok_or(Broken::Closed)?;
-        if is_idle && padded_at.elapsed() >= PADDING_INTERVAL {
+        if is_idle && pads && padded_at.elapsed() >= PADDING_INTERVAL {
             padded_at = Instant::now();
             transmitter.pad()?;
         } else if is_idle {
@@ -271,8 +274,12 @@ mod tests {
         let (near, mut far) = tokio::io::duplex(1 << 10);
         let transmitter = Transmitter::new(near, cipher_pair().0);
         let started = Instant::now();
-        let mut sending =
-            pin!(ended(transmit(transmitter, &outbox, (limits.ping_every, limits.stalled_after))));
+        let mut sending = pin!(ended(transmit(
+            transmitter,
+            &outbox,
+            (limits.ping_every, limits.stalled_after),
+            true
+        )));
         let mut buffer = [0; 512];
         let mut taken = 0;
         while taken < BYTES {
@@ -298,7 +305,8 @@ mod tests {
             let transmitter = Transmitter::new(near, cipher_pair().0);
             let every = ping_every(patience);
             assert!(every * 2 < patience * 9 / 10, "{patience:?}: it would give up");
-            let sending = ended(transmit(transmitter, &outbox, (every, Duration::from_secs(60))));
+            let sending =
+                ended(transmit(transmitter, &outbox, (every, Duration::from_secs(60)), true));
             let minute = Duration::from_secs(60);
             assert!(timeout(minute, sending).await.is_err(), "{patience:?}");
             let (mut bytes, mut pings) = (Vec::new(), 0);
@@ -319,8 +327,12 @@ mod tests {
         let (near, mut far) = tokio::io::duplex(64);
         let (encryptor, mut decryptor) = cipher_pair();
         let transmitter = Transmitter::new(near, encryptor);
-        let mut sending =
-            pin!(ended(transmit(transmitter, &outbox, (limits.ping_every, limits.stalled_after))));
+        let mut sending = pin!(ended(transmit(
+            transmitter,
+            &outbox,
+            (limits.ping_every, limits.stalled_after),
+            true
+        )));
         // From now on nothing waits, and the link's task sleeps.
         assert!(futures_util::poll!(sending.as_mut()).is_pending());
         outbox.push_awaited(Class::Answer, "first".into()).unwrap();

@@ -36,7 +36,7 @@ const FIRST_MAIL: u8 = 5;
 const MORE_MAIL: u8 = 6;
 const FIRST_ANSWER: u8 = 7;
 const MORE_ANSWER: u8 = 8;
-/// Every release skips this record, as it does any unknown one.
+/// Every release but the first skips this record, as it does any unknown one.
 const PADDING: u8 = 255;
 
 /// Padding fills a packet even on a network with jumbo frames, and still fits TCP's initial window.

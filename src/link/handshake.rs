@@ -168,11 +168,23 @@ async fn read<'b>(
     Ok(message)
 }
 
-/// Encrypts a verdict and the padding behind it.
-fn padded(verdict: &Verdict, segment: Option<u16>, encryptor: &mut Encryptor) -> Option<Vec<u8>> {
+/// Whether a peer skips padding. Only the first release states no patience, and it closes a link at an unknown record.
+pub(super) const fn skips_padding(patience: Option<Duration>) -> bool {
+    patience.is_some()
+}
+
+/// Encrypts a verdict and the padding behind it, for a peer with this patience.
+fn padded(
+    verdict: &Verdict,
+    segment: Option<u16>,
+    patience: Option<Duration>,
+    encryptor: &mut Encryptor,
+) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     encryptor.encrypt(&encode(verdict)?, &mut out).ok()?;
-    encryptor.encrypt(&frame::padding(segment), &mut out).ok()?;
+    if skips_padding(patience) {
+        encryptor.encrypt(&frame::padding(segment), &mut out).ok()?;
+    }
     Some(out)
 }
 
@@ -242,8 +254,9 @@ impl Dialled {
         attempt: u64,
         address: SocketAddr,
     ) -> Result<(Connection, u64), DialError> {
-        let third = padded(&Verdict::Yes(attempt), self.segment, &mut self.encryptor)
-            .ok_or(DialError::NotAuthentic)?;
+        let third =
+            padded(&Verdict::Yes(attempt), self.segment, self.patience, &mut self.encryptor)
+                .ok_or(DialError::NotAuthentic)?;
         self.stream.write_all(&third).await?;
         self.stream.flush().await?;
 
@@ -367,7 +380,7 @@ impl Candidate {
 
     /// Takes the connection; all own dials to this peer up to number `void` are void.
     pub(super) fn accept(mut self, void: u64) -> Option<Connection> {
-        let opening = padded(&Verdict::Yes(void), None, &mut self.encryptor)?;
+        let opening = padded(&Verdict::Yes(void), None, self.patience, &mut self.encryptor)?;
         Some(Connection {
             stream: self.stream,
             encryptor: self.encryptor,
@@ -382,7 +395,7 @@ impl Candidate {
 
     /// Tells the peer that another connection is preferred. The padding lets it try large packets without a new link.
     pub(super) fn reject(mut self) {
-        if let Some(last) = padded(&Verdict::No, None, &mut self.encryptor) {
+        if let Some(last) = padded(&Verdict::No, None, self.patience, &mut self.encryptor) {
             // A fresh stream takes at least the verdict at once, and if not, closing says the same.
             let _ = self.stream.write_all(&last).now_or_never();
         }
