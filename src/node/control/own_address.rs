@@ -198,10 +198,10 @@ impl Control {
                 Some(Obstacle::SharedAddress)
             }
             SeedList::Store(listed) => {
-                // The survey has its own rule. Otherwise the wait is that for any seed that does not answer.
+                // `wait_for_cluster` has its own rule. Otherwise the wait is that for any seed that does not answer.
                 let waited = now.since(self.inspection.symptoms.started);
                 let waits = is_joining
-                    && self.discovery.surveying.is_none()
+                    && !self.machine.config().rollout.waits_for_cluster
                     && waited < self.machine.config().timing.alone_after;
                 let at = *listed.iter().find(|at| waits && !at.ip().is_loopback())?;
                 Some(Obstacle::ListedNodeIsSilent { at })
@@ -213,7 +213,10 @@ impl Control {
         const SET_ADVERTISE: &str = "set `advertise` on each node to an address at which the others \
                                      reach it, and open that port for UDP and TCP";
         let (since, obstacle) = self.own_address.obstacle.as_ref()?;
-        let is_lasting = self.clock.boot().since(*since) >= REPORT_DELAY;
+        // The store lists a killed predecessor at this address for 5 s.
+        let may_be_predecessor = matches!(obstacle, Obstacle::SharedAddress);
+        let delay = REPORT_DELAY * if may_be_predecessor { 3 } else { 1 };
+        let is_lasting = self.clock.boot().since(*since) >= delay;
         let is_joining = self.machine.state() == NodeState::Joining;
         let own = self.address;
         let (cause, advice) = match obstacle {
@@ -243,6 +246,6 @@ impl Control {
         let effect = if is_joining { ", so it is not ready" } else { "" };
         let text = format!("is not reached by other nodes{effect}: {cause}");
         let why = Why::urgent("unreachable_address", text, advice).urgent_if(is_lasting);
-        (is_joining || is_lasting).then_some(why)
+        ((is_joining && !may_be_predecessor) || is_lasting).then_some(why)
     }
 }

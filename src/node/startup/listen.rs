@@ -79,8 +79,8 @@ pub(super) async fn open(
     let mut timing = config.timing.clone();
     if let Some(store) = store.clone() {
         let others = store.announce().await?;
-        // A session at this node's address has ended, unless hosts share that address by mistake.
-        if others.iter().all(|other| *other == Some(address) && !may_be_wrong) {
+        // A session at this node's address has ended. If hosts share the address by mistake, `OwnAddress` finds out.
+        if others.iter().all(|other| *other == Some(address)) {
             timing.solo_after = Duration::ZERO;
         }
         let listed: Vec<SocketAddr> = others.into_iter().flatten().collect();
