@@ -143,11 +143,16 @@ impl Directory {
             if let Some(found) = look() {
                 return Some(found);
             }
-            if self.watchers.lock().is_none() {
+            if self.is_closed() {
                 return None;
             }
             changed.await;
         }
+    }
+
+    /// Whether the node has closed, or has left the scope.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.watchers.lock().is_none()
     }
 
     /// Ends all watches and waits, and forgets all names: nobody says any more what becomes of them.

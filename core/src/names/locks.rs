@@ -15,8 +15,16 @@ use crate::planted::{Bug, planted};
 pub(super) struct Locks {
     held: BTreeMap<Name, HeldLock>,
     /// For each lock whose holder was declared dead, its latest known holder. The dead one may return, and tables do
-    /// not remember a successor that has departed too. Only the `MAX_NAMES` highest epochs are kept.
-    successors: BTreeMap<Name, (Epoch, SessionId)>,
+    /// not remember a successor that has departed too. Only the `MAX_NAMES` newest entries are kept.
+    successors: BTreeMap<Name, Successor>,
+}
+
+#[derive(Debug)]
+struct Successor {
+    epoch: Epoch,
+    session: SessionId,
+    /// The time of the acquisition, or of the holder's death if that is later.
+    noted_at: u64,
 }
 
 #[derive(Debug)]
@@ -31,30 +39,37 @@ impl Locks {
     }
 
     /// Remembers the locks among the records of a session that was declared dead.
-    pub(super) fn on_holder_dead<'a>(&mut self, records: impl Iterator<Item = &'a Record>) {
+    pub(super) fn on_holder_dead<'a>(
+        &mut self,
+        records: impl Iterator<Item = &'a Record>,
+        now: u64,
+    ) {
         for lock in records.filter(|record| record.kind == Kind::Lock) {
-            self.add_successor(lock.name.clone(), lock.epoch, &lock.holder.session);
+            self.add_successor(lock.name.clone(), lock.epoch, &lock.holder.session, now);
         }
         self.prune();
     }
 
-    fn add_successor(&mut self, name: Name, epoch: Epoch, by: &SessionId) {
-        if self.successors.get(&name).is_none_or(|(known, _)| *known < epoch) {
-            self.successors.insert(name, (epoch, by.clone()));
+    fn add_successor(&mut self, name: Name, epoch: Epoch, by: &SessionId, noted_at: u64) {
+        let new = || Successor { epoch, session: by.clone(), noted_at };
+        let known = self.successors.entry(name).or_insert_with(new);
+        known.noted_at = known.noted_at.max(noted_at);
+        if known.epoch < epoch {
+            (known.epoch, known.session) = (epoch, by.clone());
         }
     }
 
     fn prune(&mut self) {
         if self.successors.len() > MAX_NAMES {
             let mut all: Vec<_> = std::mem::take(&mut self.successors).into_iter().collect();
-            all.sort_by_key(|(_, (epoch, _))| std::cmp::Reverse(*epoch));
+            all.sort_by_key(|(_, successor)| std::cmp::Reverse(successor.noted_at));
             self.successors = all.into_iter().take(MAX_NAMES).collect();
         }
     }
 
     pub(super) fn note_holder(&mut self, name: &Name, epoch: Epoch, by: &SessionId) {
         if self.successors.contains_key(name) {
-            self.add_successor(name.clone(), epoch, by);
+            self.add_successor(name.clone(), epoch, by, epoch.0);
         }
     }
 
@@ -125,7 +140,7 @@ impl Registrar {
     pub(super) fn send_successors(&mut self, to: &SessionId) {
         let all = self.locks.successors.iter();
         let all: Vec<_> =
-            all.map(|(name, (epoch, by))| (name.clone(), epoch.0, by.clone())).collect();
+            all.map(|(name, it)| (name.clone(), it.epoch.0, it.session.clone())).collect();
         let mut all = all.into_iter().peekable();
         while all.peek().is_some() {
             let locks = take_batch(&mut all, |(name, ..)| name.as_str().len());
@@ -138,7 +153,7 @@ impl Registrar {
             self.learn_time(epoch);
             self.on_other_holder(&name, Epoch(epoch), &by, false);
             // Keep it too, so that the knowledge outlasts a deploy of the nodes that saw the death.
-            self.locks.add_successor(name, Epoch(epoch), &by);
+            self.locks.add_successor(name, Epoch(epoch), &by, epoch);
         }
         self.locks.prune();
     }

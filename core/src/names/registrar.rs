@@ -15,7 +15,7 @@ use super::message::Message;
 use super::record::{Holder, Kind, Meta, Reachability, Record};
 use super::requests::Requests;
 use super::table::{Release, Table, TableDelta};
-use super::view::ClusterView;
+use super::view::{ClusterView, LockConsent};
 use super::waiters::WaitQueues;
 use crate::ids::{Name, SessionId};
 use crate::io::Gone;
@@ -114,6 +114,8 @@ pub struct Registrar {
     pub(super) contested: BTreeMap<Name, OwnConflict>,
     /// The user's function that decides conflicts. Without one, the earlier registration wins.
     pub resolver: Option<Resolver>,
+    /// Only some nodes may have joined the scope.
+    pub is_named_scope: bool,
     pub(super) requests: Requests,
     pub(super) view: Arc<ClusterView>,
     pub(super) locks: Locks,
@@ -170,6 +172,7 @@ impl Registrar {
             rivals: BTreeMap::new(),
             contested: BTreeMap::new(),
             resolver: None,
+            is_named_scope: false,
             requests: Requests::starting_at(clock),
             view: Arc::default(),
             locks: Locks::default(),
@@ -215,7 +218,7 @@ impl Registrar {
             }
             Event::AwaitPeers { call, peers } => self.await_readers(call, Readers::AtLeast(peers)),
             Event::AwaitLockWitnesses { call } => match self.view.lock_consent {
-                super::LockConsent::Anybody => self.emit(Action::WaitEnded { call }),
+                LockConsent::Anybody => self.emit(Action::WaitEnded { call }),
                 _ => self.await_readers(call, Readers::LockWitnesses),
             },
             Event::AwaitLinkedPeers { call } => {
@@ -395,7 +398,8 @@ impl Registrar {
         }
         peer.stale_records.extend(peer.table.take_records().into_values());
         if why != Gone::Left {
-            self.locks.on_holder_dead(peer.stale_records.iter().map(Arc::as_ref));
+            let noted_at = self.registration_time();
+            self.locks.on_holder_dead(peer.stale_records.iter().map(Arc::as_ref), noted_at);
         }
         self.waiters.forget_peer(session);
         self.to_sweep.push_back((why, peer.stale_records.into_iter()));
@@ -558,10 +562,6 @@ impl Registrar {
         self.record_of(&self.me, name).filter(|record| record.registered_at == registered_at)
     }
 
-    pub fn has_peers(&self) -> bool {
-        !self.peers.is_empty()
-    }
-
     pub fn has_peer(&self, session: &SessionId) -> bool {
         self.peers.contains_key(session)
     }
@@ -600,6 +600,7 @@ impl Registrar {
             rivals,
             contested,
             resolver: _,
+            is_named_scope: _,
             requests,
             view: _,
             locks,

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 use super::io::{Action, Consent, Refusal};
 use super::message::{Message, take_batch};
 use super::record::{Kind, Meta, Reachability};
-use super::registrar::Registrar;
+use super::registrar::{Peer, Registrar};
 use crate::ids::{Name, SessionId};
 use crate::time::Time;
 
@@ -213,7 +213,7 @@ impl Registrar {
 
     fn is_over(&self, request: &Request) -> bool {
         let is_refused = |requested: &RequestedName| requested.refused_by.is_some();
-        request.unanswered.is_empty()
+        (request.unanswered.is_empty() && !request.names.is_empty())
             || self.now >= request.deadline
             || (!request.names.is_empty() && request.names.iter().all(is_refused))
             || (!request.unanswered.iter().any(|peer| self.is_awaited(peer))
@@ -224,7 +224,13 @@ impl Registrar {
         match request.purpose {
             Purpose::Names => self.may_register(&request.answered),
             Purpose::Locks => self.may_lock(&request.answered),
-            Purpose::Successors(..) => !request.answered.is_empty() || self.peers.is_empty(),
+            Purpose::Successors(..) => {
+                // An older release sends no successors, so wait for its table too.
+                let mut answered = request.answered.iter().filter_map(|it| self.peers.get(it));
+                let is_behind =
+                    |peer: &Peer| peer.is_linked && peer.holder.behind_since().is_some();
+                self.peers.is_empty() || (!request.answered.is_empty() && !answered.any(is_behind))
+            }
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::record::Order;
-use super::registrar::Registrar;
+use super::registrar::{Peer, Registrar};
 use crate::ids::SessionId;
 use crate::io::Gone;
 use crate::mode::Voters;
@@ -39,6 +39,12 @@ pub(crate) enum LockConsent {
     Anybody,
     OnePeer,
     Majority(Voters),
+}
+
+impl ClusterView {
+    pub fn has_peers(&self) -> bool {
+        !self.peers.is_empty()
+    }
 }
 
 impl Registrar {
@@ -88,8 +94,12 @@ impl Registrar {
     }
 
     pub(super) fn may_lock(&self, answered: &BTreeSet<SessionId>) -> bool {
+        // In a named scope, no third node need know the locks of a peer whose table has never arrived.
+        let is_unknown =
+            |(session, peer): (_, &Peer)| peer.table.head == 0 && !answered.contains(session);
         match &self.view.lock_consent {
             LockConsent::Anybody => self.may_register(answered),
+            _ if self.is_named_scope && self.peers.iter().any(is_unknown) => false,
             LockConsent::OnePeer => !answered.is_empty() || self.peers.is_empty(),
             LockConsent::Majority(voters) => {
                 // A live voter that has not joined this scope holds nothing in it.

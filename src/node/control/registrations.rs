@@ -1,6 +1,5 @@
 //! The registrars' place in the control loop: one for each scope that this node has joined.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -155,6 +154,21 @@ impl Registrations {
         }
     }
 
+    /// Counts every node as a member of a scope. A node that is not a member says so when it is asked.
+    fn invite_all(&mut self, scope: &Scope, now: Time) {
+        let common = self.scopes.get(&Scope::All).map(|common| common.registrar.peers());
+        let peers: Vec<(SessionId, Reachability)> = common.into_iter().flatten().collect();
+        let Some(Registration { registrar, .. }) = self.scopes.get_mut(scope) else { return };
+        for (peer, reachability) in peers {
+            if !registrar.has_peer(&peer) {
+                registrar.handle(now, Event::PeerUp(peer.clone()));
+                if reachability == Reachability::Linked {
+                    registrar.handle(now, Event::Linked(peer));
+                }
+            }
+        }
+    }
+
     /// Before others are told that this node leaves, and may have what it held.
     pub(crate) fn close(&mut self) {
         self.closed = true;
@@ -188,6 +202,10 @@ impl Control {
             return;
         }
         self.update_cluster_view(now);
+        if matches!(wish, Wish::Confirm { .. }) {
+            // A node that joined the scope during the stall may have acquired the lock.
+            self.names.invite_all(&scope, now);
+        }
         // Only who takes part has an answer.
         let Some(scope) = self.names.scopes.get_mut(&scope) else {
             return;
@@ -258,34 +276,26 @@ impl Control {
         scope.registrar.handle(now, event);
     }
 
-    /// Everybody may be in it: those that are not say so when they are asked.
     fn join_scope(&mut self, scope: Scope) -> (Arc<Directory>, Arc<Office>) {
-        let common = self.names.scopes.get(&Scope::All).map(|common| common.registrar.peers());
-        let peers: Vec<(SessionId, Reachability)> = common.into_iter().flatten().collect();
-        let joined = match self.names.scopes.entry(scope) {
-            Entry::Occupied(joined) => joined.into_mut(),
-            Entry::Vacant(free) => {
-                let directory = Arc::new(self.board.names.another());
-                let office = self.board.offices.open(free.key(), directory.index.clone());
-                let now = self.clock.boot();
-                let mut registrar = Registrar::new(
-                    self.me.clone(),
-                    (now, self.tokens.time(now).max(self.names.ended)),
-                    self.names.rounds,
-                    self.names.limit,
-                    directory.index.clone(),
-                );
-                registrar.handle(now, Event::View(self.names.view.clone()));
-                for (peer, reach) in peers {
-                    registrar.handle(now, Event::PeerUp(peer.clone()));
-                    if reach == Reachability::Linked {
-                        registrar.handle(now, Event::Linked(peer));
-                    }
-                }
-                free.insert(Registration::new(registrar, directory, office))
-            }
-        };
-        (joined.directory.clone(), joined.office.clone())
+        if let Some(joined) = self.names.scopes.get(&scope) {
+            return (joined.directory.clone(), joined.office.clone());
+        }
+        let directory = Arc::new(self.board.names.another());
+        let office = self.board.offices.open(&scope, directory.index.clone());
+        let now = self.clock.boot();
+        let mut registrar = Registrar::new(
+            self.me.clone(),
+            (now, self.tokens.time(now).max(self.names.ended)),
+            self.names.rounds,
+            self.names.limit,
+            directory.index.clone(),
+        );
+        registrar.is_named_scope = true;
+        registrar.handle(now, Event::View(self.names.view.clone()));
+        let joined = Registration::new(registrar, directory.clone(), office.clone());
+        self.names.scopes.insert(scope.clone(), joined);
+        self.names.invite_all(&scope, now);
+        (directory, office)
     }
 
     /// What this node holds there is released. The registry of all nodes is left with the node.
@@ -353,7 +363,7 @@ impl Control {
             scope.registrar.set_clock(now, self.tokens.time(now));
             scope.take_released(now, RELEASED);
             scope.drop_abandoned_calls(now);
-            let has_peers = scope.registrar.has_peers();
+            let has_peers = self.names.view.has_peers();
             scope.directory.pulse.beat(now, has_peers.then_some(self.names.max_stall));
             scope.registrar.turn(now);
             let (mut changes, mut lost) = (Vec::new(), Vec::new());

@@ -413,8 +413,8 @@ fn no_limit_is_above_that_of_a_release_that_may_be_in_the_cluster() {
 fn every_enum_that_nodes_send_each_other_says_how_unknown_variants_are_read() {
     // Frames themselves: an unknown one is dropped whole, and is sent to nobody who does not know it.
     let frames = ["Message", "Wire", "Letter", "Purpose", "InboxRequest"];
-    // These are in a query of a user, or in what is read from a stopped node's directory: no node sends them to another.
-    let unsent = ["Sort", "Window", "BulkCommand", "AtStart"];
+    // These are in a user's query or its answer, or in what is read from a stopped node's directory: no node sends them to another.
+    let unsent = ["Sort", "Window", "BulkCommand", "NameKind", "AtStart"];
     // These are in the state of a flow or an actor, which a build that cannot read it leaves to another (Rule 31).
     let in_state = ["Action", "EntryKind", "Stage", "StepErrorKind", "UndoCause", "UndoMark"];
     let exempt = [&frames[..], &unsent, &in_state].concat();

@@ -112,3 +112,19 @@ fn two_nodes_that_skip_each_other_as_silent_never_both_get_a_name() {
         assert_eq!(world.holding("x").len(), 1, "seed {seed}");
     }
 }
+
+#[test]
+fn a_lock_in_a_named_scope_waits_for_a_peer_whose_table_has_never_arrived() {
+    let (mut world, nodes) = World::new(1, 1);
+    world.lock(&nodes[0], "x");
+    world.run(10);
+    let new = [1, 2].map(|number| world.join_apart(number, &[&nodes[0]]));
+    world.nodes.values_mut().for_each(|node| node.registrar.is_named_scope = true);
+    world.set_views(&[], |view| view.lock_consent = LockConsent::OnePeer);
+    let call = world.lock(&new[0], "x");
+    world.run_steps(500, MS * 10);
+    assert!(!world.is_granted(&new[0], call));
+    world.declare_unlinked_dead();
+    world.run(600);
+    assert!(world.is_granted(&new[0], call));
+}

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::task::Poll;
 
 use super::{Held, Names, RegisterNameError, Registration, free, only};
+use crate::node::shared::error::NodeClosed;
 use crate::node::shared::names::Wish;
 use crate::registry::Directory;
 use crate::rules::ids::Name;
@@ -56,16 +57,20 @@ impl Names {
             let lock = self.acquire(name.clone()).await?;
             // The peers' reservations expire. If a fault hid the record from them, they would grant the lock again.
             let witnessed = self.node.local().request(|reply| self.wish(Wish::Witness { reply }));
+            let witnessed = pin!(witnessed);
             tokio::select! {
                 biased;
                 _ = lock.lost() => continue,
-                witnessed = witnessed => witnessed?,
+                witnessed = yielding(witnessed) => witnessed?,
             }
             return Ok(lock);
         }
     }
 
     async fn acquire(&self, name: Name) -> Result<Registration, RegisterNameError> {
+        if self.directory().is_closed() {
+            return Err(NodeClosed.into());
+        }
         // Declared first, so that the reply's channel is closed before the control loop looks at it.
         let waiting = Waiting(self.directory());
         let lock = |reply| self.wish(Wish::Lock { name, reply });

@@ -250,6 +250,10 @@ impl Names {
         let (mut held, mut refusals) = (Vec::with_capacity(wanted.len()), Vec::new());
         let is_member = |(name, _): &(Name, Meta)| name.as_str().contains(MEMBER_SEPARATOR);
         let replaces = self.replaces && !wanted.first().is_some_and(is_member);
+        if replaces && self.directory.is_closed() {
+            // The node may have joined the scope again, and this old handle must not end a name there.
+            return Err(NodeClosed.into());
+        }
         let mut wanted = wanted.into_iter().peekable();
         while wanted.peek().is_some() {
             let names: Vec<(Name, Meta)> = wanted.by_ref().take(AT_ONCE).collect();

@@ -148,10 +148,8 @@ impl Names {
         let installed = Installed { office: Arc::clone(self.office()), mailbox };
         let registration = self.hold(name, meta, consent).await?;
         let held = Held::clone(&registration);
-        if self.replaces {
-            // The replaced process may be on this node, and this one may already be replaced too.
-            self.office().install(&installed.mailbox, |_| held.get().is_some());
-        }
+        // A replaced process of this node may have the name's mailbox, and this one may already be replaced too.
+        self.office().install(&installed.mailbox, |_| held.get().is_some());
         let task = tokio::spawn(run(inbox, handler, (registration, installed)));
         let process = Process { held, task: AbortOnDropHandle::new(task) };
         self.await_replacement(consent).await?;
