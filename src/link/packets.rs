@@ -56,7 +56,7 @@ impl PacketSize {
         state.stalls < SEGMENTS.len()
     }
 
-    /// Starts to count stalls anew: a connection has opened or closed, or even short messages have failed.
+    /// Resets the count of stalls: a connection has opened or closed, or even short messages have failed.
     pub(super) fn reset(&self, in_use: Option<u16>) {
         let mut state = self.0.lock();
         (state.stalls, state.in_use) = (0, in_use);

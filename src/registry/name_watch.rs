@@ -72,7 +72,7 @@ impl NameEvent {
     }
 }
 
-/// What a watcher was told at once, which changes that are told later may be in.
+/// The names of a `NameEvent::Lagged`, which may already include changes that arrive later.
 #[derive(Debug)]
 struct Snapshot {
     /// The last turn of which that may be so.
@@ -90,7 +90,7 @@ impl Snapshot {
     fn take(&mut self, name: &Name, change: &Change) -> bool {
         let which = |record: &Arc<Record>| (Arc::as_ptr(&record.holder), record.seq);
         let known = self.names.get(name).map(|known| which(&known.0));
-        // What a holder had that was gone by then was left out.
+        // The snapshot omits the names of holders that were gone by then.
         let free = |before: &Arc<Record>| known.is_none() && before.holder.is_gone();
         let taken = change.after.is_some() && change.before.as_ref().is_some_and(free);
         let continues = known == change.before.as_ref().map(which);
