@@ -111,7 +111,7 @@
 //!
 //! # Names and locks need no task
 //!
-//! Use [`Names`](names::Names) to find a connected user, elect a leader or publish to a group. A
+//! Use [`Names`] to find a connected user, elect a leader or publish to a group. A
 //! name or a lock ends with its node.
 //!
 //! ```

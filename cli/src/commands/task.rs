@@ -95,7 +95,7 @@ pub(super) fn with_similar(remote: &Remote, name: &Name, failure: Failure) -> Fa
     }
     similar.sort_by(|a, b| (a.0, a.1.as_str()).cmp(&(b.0, b.1.as_str())));
     let next = match joined(similar.iter().take(3).map(|(_, other)| other)) {
-        names if names.is_empty() => "`handover tasks` lists the names; a task that has ended is forgotten after its retention".into(),
+        names if names.is_empty() => "`handover tasks` lists the tasks, and `handover names` the held names and locks; a task that has ended is forgotten after its retention".into(),
         names => format!("similar names: {names}"),
     };
     Failure { message: format!("no task is named {name}; {next}"), ..failure }

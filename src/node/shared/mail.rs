@@ -100,8 +100,8 @@ pub enum MailError {
     /// The node that holds the name is unreachable, or the connection to it broke. The message may
     /// or may not have been handled.
     #[error(
-        "{name} is held by {by}, which cannot be reached: try again after that node returns or \
-         is declared dead"
+        "{name} is held by {by}, which cannot be reached and may still handle the message: if a \
+         repeat is harmless, try again after that node returns or is declared dead"
     )]
     Unreachable {
         /// The recipient's name.

@@ -98,7 +98,8 @@ impl Names {
     /// all connected nodes know the new holder, or with [`Consent::Local`] at once. A holder that
     /// is unreachable loses the name when the partition heals. If both sides of a partition
     /// replace a name, the later one by the nodes' wall clocks keeps it. A function given to
-    /// [`Names::resolve_conflicts`] is not asked. Locks and groups behave as on any handle.
+    /// [`Names::resolve_conflicts`] is not asked. `lock` and `join` replace nobody. Names and
+    /// locks share one namespace, so a registration also takes a lock of the same name.
     ///
     /// While a node of 0.4.0 or older is in the cluster, the handle's registrations fail with
     /// [`RegisterNameError::OlderRelease`].

@@ -69,7 +69,7 @@ impl Control {
             Notice::Stalled { lasted, taken_over: elsewhere } => {
                 let tasks = elsewhere.iter().map(Name::as_str).take(LOGGED).collect::<Vec<_>>();
                 let then = match tasks.is_empty() {
-                    true => "all its tasks stayed on this node",
+                    true => "no other node took over a task of this one",
                     false => "other nodes took over the listed tasks",
                 };
                 tracing::warn!(target: "handover::node", session = %self.me, ?lasted, elsewhere = elsewhere.len(), tasks = tasks.join(", "), "this process did not run for a while: check for a stopped process, a paused machine or a lack of CPU time; {then}");
