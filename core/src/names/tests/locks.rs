@@ -176,7 +176,7 @@ fn the_next_waiter_gets_the_lock_if_the_first_gives_up_dies_or_stalls() {
             .collect();
         match fault {
             "gives up" => {
-                world.handle(&nodes[1], Event::StopWaiting { call: calls[1], name: name("x") })
+                world.handle(&nodes[1], Event::StopWaiting { call: calls[1], name: name("x") });
             }
             "dies" => world.die(&nodes[1]),
             _ => drop(world.nodes.remove(&nodes[1])),
