@@ -291,7 +291,10 @@ impl Registrar {
         let mut withdrawn = Vec::new();
         for RequestedName { call, name, meta, refused_by, reported_holder } in request.names {
             self.requests.by_name.remove(&name);
-            let by = refused_by.or(reported_holder.filter(|by| !request.answered.contains(by)));
+            // This node's own reservations count as a peer's do, because it is part of the majority.
+            let reserved = self.requests.reserved(&name, self.now);
+            let mut reported = reported_holder.into_iter().chain(reserved);
+            let by = refused_by.or(reported.find(|by| !request.answered.contains(by)));
             let refusal = by.map(Refusal::Taken).or_else(|| self.local_refusal(&name));
             let refusal = refusal.or((!has_enough).then_some(Refusal::Unanswered));
             let is_held = match call {
@@ -376,7 +379,7 @@ impl Registrar {
     fn reserve(&mut self, to: &SessionId, name: &Name) -> Option<SessionId> {
         let until = self.now + self.timing.timeout * 2;
         let all = self.requests.reservations.entry(name.clone()).or_default();
-        all.retain(|it| self.now < it.until && self.peers.contains_key(&it.to));
+        all.retain(|it| self.now < it.until);
         match all.iter_mut().find(|it| it.to == *to) {
             Some(repeated) => repeated.until = until,
             None => all.push(Reservation { to: to.clone(), until }),
@@ -433,6 +436,12 @@ impl Requests {
         Some((ask.registered_at, ask.names.get_mut(index)?))
     }
 
+    /// Returns the sessions for which this node has reserved a name.
+    fn reserved(&self, name: &Name, now: Time) -> Vec<SessionId> {
+        let all = self.reservations.get(name).into_iter().flatten();
+        all.filter(|it| now < it.until).map(|it| it.to.clone()).collect()
+    }
+
     /// Repeats at once the requests that the peer could not receive.
     pub(super) fn on_linked(&mut self, session: &SessionId, now: Time) {
         for ask in self.open.values_mut().filter(|ask| ask.unanswered.contains(session)) {
@@ -449,6 +458,10 @@ impl Requests {
         for ask in self.open.values_mut() {
             ask.unanswered.remove(session);
         }
+        self.reservations.retain(|_, all| {
+            all.retain(|reservation| reservation.to != *session);
+            !all.is_empty()
+        });
     }
 
     pub(super) fn on_withdraw(&mut self, from: &SessionId, names: &[Name]) {

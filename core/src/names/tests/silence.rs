@@ -128,3 +128,20 @@ fn a_lock_in_a_named_scope_waits_for_a_peer_whose_table_has_never_arrived() {
     world.run(600);
     assert!(world.is_granted(&new[0], call));
 }
+
+#[test]
+fn an_answer_to_a_session_that_counts_as_dead_binds_the_node_that_gave_it() {
+    for nodes in [2, 3] {
+        let (mut world, nodes) = World::with_views(1, nodes);
+        // The first node has returned from a fault, and its peers have not noticed yet.
+        for other in &nodes[1..] {
+            world.handle(other, Event::PeerGone(nodes[0].clone(), Gone::Silent));
+        }
+        let first = world.lock(&nodes[0], "x");
+        world.run(50);
+        assert!(world.is_granted(&nodes[0], first));
+        world.lock(&nodes[1], "x");
+        world.run(1_000);
+        assert_eq!(world.holding("x"), [nodes[0].clone()]);
+    }
+}
