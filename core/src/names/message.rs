@@ -89,7 +89,8 @@ pub enum Message {
         /// The sender's logical clock, which the receiver's new epochs must exceed.
         #[serde(deserialize_with = "limits::count")]
         clock: u64,
-        /// Each refused name's index in the request, and the session that holds the name or asked first.
+        /// Each refused name's index in the request, and a session that holds the name or asked earlier. An index
+        /// may occur several times.
         #[serde(deserialize_with = "limits::rows::<_, _, { MAX_NAMES }>")]
         refused: Vec<(u32, SessionId)>,
     },

@@ -249,6 +249,9 @@ impl Registrar {
         self.sweep();
         self.raise_all_epochs();
         if has_stalled {
+            // The silence was this node's own, so all peers are awaited again.
+            self.peers.values_mut().for_each(|peer| peer.is_silent = false);
+            self.waiters.forget_all_peers();
             self.restart_requests();
         }
         self.advance_conflicts();

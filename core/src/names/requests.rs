@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use smallvec::SmallVec;
 
 use super::io::{Action, Consent, Refusal};
-use super::message::{Message, take_batch};
+use super::message::{MAX_NAMES, Message, take_batch};
 use super::record::{Kind, Meta, Reachability};
 use super::registrar::{Peer, Registrar};
 use crate::ids::{Name, SessionId};
@@ -33,13 +33,13 @@ struct RequestedName {
     meta: Meta,
     /// A peer that has answered that it holds the name itself, or that asked for it first.
     refused_by: Option<SessionId>,
-    /// The name's holder according to another peer. This counts only if that holder does not answer itself.
-    reported_holder: Option<SessionId>,
+    /// The name's holders and earlier requesters according to other peers. Each counts only if it does not answer itself.
+    reported: BTreeSet<SessionId>,
 }
 
 impl RequestedName {
     const fn new(call: Option<u64>, name: Name, meta: Meta) -> Self {
-        Self { call, name, meta, refused_by: None, reported_holder: None }
+        Self { call, name, meta, refused_by: None, reported: BTreeSet::new() }
     }
 }
 
@@ -289,11 +289,11 @@ impl Registrar {
             };
         }
         let mut withdrawn = Vec::new();
-        for RequestedName { call, name, meta, refused_by, reported_holder } in request.names {
+        for RequestedName { call, name, meta, refused_by, reported } in request.names {
             self.requests.by_name.remove(&name);
             // This node's own reservations count as a peer's do, because it is part of the majority.
             let reserved = self.requests.reserved(&name, self.now);
-            let mut reported = reported_holder.into_iter().chain(reserved);
+            let mut reported = reported.into_iter().chain(reserved);
             let by = refused_by.or(reported.find(|by| !request.answered.contains(by)));
             let refusal = by.map(Refusal::Taken).or_else(|| self.local_refusal(&name));
             let refusal = refusal.or((!has_enough).then_some(Refusal::Unanswered));
@@ -338,45 +338,53 @@ impl Registrar {
         if names.is_empty() {
             self.send_successors(from);
         }
-        let mut refused = Vec::new();
+        let (mut refused, mut further) = (Vec::new(), Vec::new());
         for (index, name) in names.iter().enumerate() {
             let index = u32::try_from(index).unwrap_or(u32::MAX);
-            let by = self.blocking_session(from, registered_at, name);
-            refused.extend(by.or_else(|| self.reserve(from, name)).map(|by| (index, by)));
+            let all = self.blocking_sessions(from, registered_at, name);
+            let mut all = all.into_iter().map(|by| (index, by));
+            refused.extend(all.next());
+            further.extend(all);
         }
+        further.truncate(MAX_NAMES.saturating_sub(refused.len()));
+        refused.append(&mut further);
         let clock = self.clock();
         self.send(from, Message::Answer { id, clock, refused });
     }
 
-    /// Returns the session that blocks a peer's request for a name, because it holds the name or asked earlier.
-    fn blocking_session(
+    /// Returns the sessions that block a peer's request for a name, because they hold the name or asked earlier. The
+    /// peer needs all of them, because it disregards each one that answers it directly.
+    fn blocking_sessions(
         &mut self,
         from: &SessionId,
         registered_at: u64,
         name: &Name,
-    ) -> Option<SessionId> {
-        let winner = self.winner(name);
-        if let Some(winner) = winner.filter(|winner| winner.holder.session != *from) {
-            return Some(winner.holder.session.clone());
-        }
+    ) -> Vec<SessionId> {
+        let holder = self.winner(name).map(|winner| winner.holder.session.clone());
         let me = self.me.session.clone();
+        if holder.as_ref() == Some(&me) {
+            return vec![me];
+        }
         // A refused request blocks nobody, or a chain of them could keep the name free for ever.
         let own = self.requests.own_request(name).filter(|(_, it)| it.refused_by.is_none());
         if let Some((mine, requested)) = own {
             if (mine, &me) < (registered_at, from) {
-                return Some(me);
+                return vec![me];
             }
             requested.refused_by = Some(from.clone());
         }
         // Bound the reservations by the number of names that all peers together may hold.
         let most = self.max_names.saturating_mul(self.peers.len().max(1));
         let is_full = self.requests.reservations.len() >= most;
-        (is_full && !self.requests.reservations.contains_key(name)).then_some(me)
+        if is_full && !self.requests.reservations.contains_key(name) {
+            return vec![me];
+        }
+        holder.filter(|holder| holder != from).into_iter().chain(self.reserve(from, name)).collect()
     }
 
-    /// Reserves a name for a peer, and returns a session whose request arrived before. Two sessions with a link decide
-    /// between them by their times. Without a link, that session may already hold the name on this node's word.
-    fn reserve(&mut self, to: &SessionId, name: &Name) -> Option<SessionId> {
+    /// Reserves a name for a peer, and returns the sessions whose requests arrived before. Two sessions with a link
+    /// decide between them by their times. Without a link, the other one may already hold the name on this node's word.
+    fn reserve(&mut self, to: &SessionId, name: &Name) -> Vec<SessionId> {
         let until = self.now + self.timing.timeout * 2;
         let all = self.requests.reservations.entry(name.clone()).or_default();
         all.retain(|it| self.now < it.until);
@@ -384,7 +392,7 @@ impl Registrar {
             Some(repeated) => repeated.until = until,
             None => all.push(Reservation { to: to.clone(), until }),
         }
-        all.first().map(|first| &first.to).filter(|first| *first != to).cloned()
+        all.iter().map(|it| &it.to).take_while(|earlier| *earlier != to).cloned().collect()
     }
 
     pub(super) fn on_answer(&mut self, from: &SessionId, ask: u64, refused: Vec<(u32, SessionId)>) {
@@ -399,9 +407,12 @@ impl Registrar {
         ask.answered.insert(from.clone());
         for (index, by) in refused {
             if let Some(requested) = ask.names.get_mut(index as usize) {
-                let itself = by == *from;
-                if itself { &mut requested.refused_by } else { &mut requested.reported_holder }
-                    .get_or_insert(by);
+                if by == *from {
+                    requested.refused_by.get_or_insert(by);
+                } else if requested.reported.len() <= self.peers.len() {
+                    // A larger set already has a session that is no peer, and that cannot answer.
+                    requested.reported.insert(by);
+                }
             }
         }
     }

@@ -77,6 +77,11 @@ impl WaitQueues {
         self.retain_announced(|waiters, _| waiters.session != *session);
     }
 
+    /// Drops all announcements. The peers repeat them within an interval.
+    pub(super) fn forget_all_peers(&mut self) {
+        self.retain_announced(|_, _| false);
+    }
+
     fn retain_announced(&mut self, mut keep: impl FnMut(&Waiters, Time) -> bool) {
         self.announced.retain(|_, all| {
             all.retain(|(waiters, until)| keep(waiters, *until));

@@ -145,3 +145,52 @@ fn an_answer_to_a_session_that_counts_as_dead_binds_the_node_that_gave_it() {
         assert_eq!(world.holding("x"), [nodes[0].clone()]);
     }
 }
+
+#[test]
+fn a_third_holder_or_contender_does_not_hide_a_rival_without_a_link() {
+    for seed in 0..20 {
+        let (mut world, nodes) = World::with_views(seed, 4);
+        world.break_link(&nodes[0], &nodes[1]);
+        let mut calls: Vec<u64> = nodes.iter().map(|node| world.lock(node, "x")).collect();
+        let mut turns = 0;
+        for _ in 0..10_000 {
+            world.run(1);
+            let holders = world.holding("x");
+            assert!(holders.len() <= 1, "seed {seed}");
+            for (node, call) in nodes.iter().zip(&mut calls) {
+                if holders.contains(node) && world.rng.random_ratio(1, 10) {
+                    assert!(world.is_granted(node, *call));
+                    world.release_all(node);
+                    (*call, turns) = (world.lock(node, "x"), turns + 1);
+                }
+            }
+        }
+        assert!(turns > 100, "seed {seed}: {turns} turns");
+    }
+}
+
+#[test]
+fn a_stalled_waiter_does_not_take_its_own_silence_for_that_of_its_peers() {
+    let (mut world, nodes) = World::with_views(1, 3);
+    world.lock(&nodes[0], "x");
+    world.run(50);
+    let call = world.lock(&nodes[1], "x");
+    for node in [&nodes[0], &nodes[2]] {
+        world.lock(node, "x");
+    }
+    world.run(50);
+    // The waiter has its turn and asks, but it stalls before the answers arrive.
+    world.release_all(&nodes[0]);
+    while world.holder(&nodes[1], "x").is_some() {
+        world.run(1);
+    }
+    let stalled = world.nodes.remove(&nodes[1]).unwrap();
+    world.split(&nodes[1..2], &[nodes[0].clone(), nodes[2].clone()]);
+    world.run(5_000);
+    assert_eq!(world.holding("x").len(), 1);
+    world.nodes.insert(nodes[1].clone(), stalled);
+    world.run(200);
+    world.heal();
+    world.run(3_000);
+    assert!(!world.is_granted(&nodes[1], call));
+}
