@@ -67,11 +67,21 @@ pub(crate) struct Arrival {
     pub keep_as: Option<StoppedPhase>,
     /// Set if a user's `resume` caused this claim.
     pub resumed: Option<Resumed>,
+    /// The previous owner had parked the task for a lost state. A `resume` since then holds here too.
+    pub was_state_lost: bool,
 }
 
 impl Arrival {
     pub(crate) const fn new(cause: Cause, purpose: Purpose) -> Self {
-        Self { cause, purpose, from: None, released_at: None, keep_as: None, resumed: None }
+        Self {
+            cause,
+            purpose,
+            from: None,
+            released_at: None,
+            keep_as: None,
+            resumed: None,
+            was_state_lost: false,
+        }
     }
 }
 

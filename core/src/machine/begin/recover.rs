@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::branch::{Branches, Header, Position};
-use crate::claim::Phase;
+use crate::claim::{Phase, RunCommand};
 use crate::ids::{RunId, SessionId};
 use crate::io::{self, Action, Notice};
 use crate::machine::activity::{Activity, Finding};
@@ -226,10 +226,12 @@ impl Task {
             }
             return;
         }
-        let resumed = self
-            .local
-            .as_deref()
-            .is_some_and(|local| local.arrival.resumed == Some(Resumed::WithoutState));
+        let resumed = self.local.as_deref().is_some_and(|local| {
+            let was_resumed_elsewhere = local.arrival.was_state_lost
+                && self.current_command() == RunCommand::Run
+                && self.is_resumed_since(&local.spec, local.draft.parked_at_version);
+            local.arrival.resumed == Some(Resumed::WithoutState) || was_resumed_elsewhere
+        });
         let choice = if resumed { OnLostState::UseOlder } else { env.config.on_lost_state };
         let mut report = |what: &str| {
             env.notify(Notice::StateLost { name: self.name.clone(), fallback: what.to_owned() });

@@ -157,6 +157,7 @@ impl Task {
             from: offer
                 .and_then(|offer| offer.from.clone())
                 .or_else(|| self.previous_owner(env, run, cause)),
+            was_state_lost: top.is_some_and(|top| top.state_lost),
             ..Arrival::new(cause, purpose)
         }
     }

@@ -102,6 +102,27 @@ fn a_task_that_has_committed_does_not_restart_after_a_crash() {
 }
 
 #[test]
+fn a_resume_counts_also_if_another_node_claims_the_task_meanwhile() {
+    for seed in 1..=20 {
+        let (mut world, nodes) = World::cluster_of(seed, 4, &Setup::default());
+        (world.goal, world.step) = (100_000, MS * 200);
+        lose_states(&mut world);
+        world.start(&nodes[0], "a");
+        world.run_for(S * 3);
+        let owner = world.runner("a");
+        assert_eq!(resumes_after_crash(&mut world, &owner), None);
+        let keeper = parked_on(&world);
+        // The peers see from a header that the parked claim has ended, before they see the claim that replaces it.
+        world.blocked = Some(|_, _, _| true);
+        world.claims_take = S;
+        world.command(&keeper, "a", RunCommand::Run);
+        world.run_for(S * 2);
+        (world.blocked, world.claims_take) = (None, Duration::ZERO);
+        world.run_until(S * 30, "`resume` gives the state up", |w| w.running("a").len() == 1);
+    }
+}
+
+#[test]
 fn a_task_that_no_longer_commits_is_reported_too() {
     let (mut world, owner) = black_hole(&Setup::default());
     world.command(&owner, "a", RunCommand::Pause);
