@@ -86,7 +86,7 @@ pub enum Event {
     AwaitLinkedPeers {
         call: u64,
     },
-    /// Like `Event::AwaitPeers`, for as many peers as must agree to a lock in `lonely` and `quorum`.
+    /// Like `Event::AwaitPeers`, for as many peers as must agree to a lock in this node's mode.
     AwaitLockWitnesses {
         call: u64,
     },

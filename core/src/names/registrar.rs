@@ -15,7 +15,7 @@ use super::message::Message;
 use super::record::{Holder, Kind, Meta, Reachability, Record};
 use super::requests::Requests;
 use super::table::{Release, Table, TableDelta};
-use super::view::{ClusterView, LockConsent};
+use super::view::ClusterView;
 use super::waiters::WaitQueues;
 use crate::ids::{Name, SessionId};
 use crate::io::Gone;
@@ -217,10 +217,7 @@ impl Registrar {
                 }
             }
             Event::AwaitPeers { call, peers } => self.await_readers(call, Readers::AtLeast(peers)),
-            Event::AwaitLockWitnesses { call } => match self.view.lock_consent {
-                LockConsent::Anybody => self.emit(Action::WaitEnded { call }),
-                _ => self.await_readers(call, Readers::LockWitnesses),
-            },
+            Event::AwaitLockWitnesses { call } => self.await_readers(call, Readers::LockWitnesses),
             Event::AwaitLinkedPeers { call } => {
                 self.await_readers(call, Readers::Linked { deadline: now + self.timing.timeout });
             }

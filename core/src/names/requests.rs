@@ -63,11 +63,11 @@ struct Request {
     resend_at: Time,
     /// The deadline was extended for a slow peer. The request is then repeated to all peers, to renew the reservations.
     is_extended: bool,
-    /// How often the request was restarted because this node had stalled.
+    /// How often the request was restarted because this node had stalled, or its answers were too old.
     restarts: u8,
 }
 
-/// The most restarts of a request after stalls. Without a limit, a node that stalls constantly would never finish one.
+/// The most restarts of a request. Without a limit, a node that stalls constantly would never finish one.
 const MAX_RESTARTS: u8 = 3;
 
 /// The progress of one `Event::Register`, whose names may be spread over several requests.
@@ -189,7 +189,11 @@ impl Registrar {
         let over = self.requests.open.iter().filter(|(_, ask)| self.is_over(ask));
         let over: Vec<u64> = over.map(|(id, _)| *id).collect();
         for id in over {
-            if let Some(ask) = self.requests.open.remove(&id) {
+            let Some(ask) = self.requests.open.remove(&id) else { continue };
+            // While the request waited in vain for a slow peer, the reservations of the others may have expired.
+            if ask.is_extended && !ask.unanswered.is_empty() && ask.restarts < MAX_RESTARTS {
+                self.open_request(ask.purpose, ask.registered_at, ask.names, ask.restarts + 1);
+            } else {
                 self.finish_request(ask);
             }
         }

@@ -194,3 +194,35 @@ fn a_stalled_waiter_does_not_take_its_own_silence_for_that_of_its_peers() {
     world.run(3_000);
     assert!(!world.is_granted(&nodes[1], call));
 }
+
+#[test]
+fn a_lock_is_witnessed_in_available_too_unless_no_peer_is_alive() {
+    let (mut world, nodes) = World::new(1, 3);
+    world.set_views(&nodes, |_| ());
+    let call = world.lock(&nodes[0], "x");
+    while !world.is_granted(&nodes[0], call) {
+        world.run(1);
+    }
+    world.split(&nodes[..1], &nodes[1..]);
+    let witnessed = world.call(&nodes[0], |call| Event::AwaitLockWitnesses { call });
+    world.run(3_000);
+    assert!(!world.nodes[&nodes[0]].ended_waits.contains(&witnessed));
+    world.set_views(&[], |_| ());
+    world.run(1);
+    assert!(world.nodes[&nodes[0]].ended_waits.contains(&witnessed));
+}
+
+#[test]
+fn a_request_that_gives_up_on_a_slow_peer_does_not_use_its_old_answers() {
+    let (mut world, nodes) = World::new(1, 3);
+    world.set_views(&nodes, |_| ());
+    world.far.insert(nodes[2].clone(), MS * 60_000);
+    let call = world.lock(&nodes[0], "x");
+    world.run(100);
+    // The repeated requests no longer arrive, so the reservation that the second node gave expires.
+    world.far.insert(nodes[1].clone(), MS * 60_000);
+    world.run(5_000);
+    world.break_link(&nodes[0], &nodes[2]);
+    world.run(1_000);
+    assert!(!world.is_granted(&nodes[0], call));
+}
