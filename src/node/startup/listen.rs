@@ -79,9 +79,11 @@ pub(super) async fn open(
     let mut timing = config.timing.clone();
     if let Some(store) = store.clone() {
         let others = store.announce().await?;
-        // A session at this node's address has ended. If hosts share the address by mistake, `OwnAddress` finds out.
+        // A session at this node's address has ended, unless hosts share the address by mistake. `OwnAddress` can
+        // only stop a node that is still joining.
         if others.iter().all(|other| *other == Some(address)) {
-            timing.solo_after = Duration::ZERO;
+            let may_be_shared = may_be_wrong && !others.is_empty();
+            timing.solo_after = if may_be_shared { timing.gossip_interval } else { Duration::ZERO };
         }
         let listed: Vec<SocketAddr> = others.into_iter().flatten().collect();
         own_address.on_seeds(&listed);
