@@ -45,6 +45,8 @@ struct Queue {
     lacks_answers: bool,
     backoff: Backoff,
     retry_at: Option<Time>,
+    /// Since when the lock has been free without a change of its holder.
+    free_since: Option<Time>,
     /// The arrival time and the count that the peers were last sent.
     sent: Option<(u64, u32)>,
 }
@@ -61,6 +63,7 @@ impl WaitQueues {
     pub(super) fn wake(&mut self, name: &Name) {
         if let Some(queue) = self.own.get_mut(name) {
             queue.backoff.reset();
+            queue.free_since = None;
             if let Some(at) = queue.retry_at.take() {
                 self.retries.remove(&(at, name.clone()));
             }
@@ -112,6 +115,7 @@ impl Registrar {
             lacks_answers: false,
             backoff,
             retry_at: None,
+            free_since: None,
             sent: None,
         });
         queue.calls.push_back((call, since));
@@ -158,8 +162,13 @@ impl Registrar {
             }
             let summary = queue.summary().filter(|_| !self.view.bars_locks);
             let mut others = self.waiters.announced.get(&name).into_iter().flatten();
+            // An earlier waiter may never ask, because it has missed the release. Its request would be over by now.
+            queue.free_since = refusal.is_none().then(|| queue.free_since.unwrap_or(self.now));
+            let is_overdue =
+                queue.free_since.is_some_and(|at| self.now.since(at) >= self.timing.timeout * 2);
             let is_next = summary.is_some_and(|(since, _)| {
-                others.all(|(other, _)| (since, &self.me.session) < (other.since, &other.session))
+                let me = (since, &self.me.session);
+                is_overdue || others.all(|(other, _)| me < (other.since, &other.session))
             });
             if is_next && refusal.is_none() && !queue.is_asking && queue.retry_at.is_none() {
                 queue.is_asking = true;

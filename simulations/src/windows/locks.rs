@@ -93,8 +93,7 @@ const ROWS: &[Row] = &[
     Row {
         event: "TCP blocked",
         fault: "kind = 'black-hole'\na = ['holder']\ndrops = 'streams'",
-        // In `available`, a holder starts before its peers have its record, which the fault can then hide.
-        twice: [FAULT, NEVER, NEVER],
+        twice: [NEVER; 3],
         free: [FAULT; 3],
     },
     Row {

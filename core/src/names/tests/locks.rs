@@ -243,3 +243,20 @@ fn all_nodes_agree_on_holders_of_all_kinds_and_no_locks_token_changes() {
         world.assert_watchers_agree(&format!("seed {seed}"));
     }
 }
+
+#[test]
+fn a_waiter_with_a_stale_view_does_not_keep_the_lock_free() {
+    let (mut world, nodes) = World::with_views(1, 3);
+    world.lock(&nodes[0], "x");
+    world.run(50);
+    world.lock(&nodes[1], "x");
+    world.run(50);
+    let last = world.lock(&nodes[2], "x");
+    // The holder takes the first waiter for dead while their link is up, so that waiter misses the release.
+    world.handle(&nodes[0], Event::PeerGone(nodes[1].clone(), Gone::Silent));
+    world.release_all(&nodes[0]);
+    world.run(3_000);
+    assert!(!world.is_granted(&nodes[2], last));
+    world.run(2_000);
+    assert!(world.is_granted(&nodes[2], last));
+}
