@@ -229,7 +229,7 @@ impl Engine {
                 Err(TimedOut(limit.unwrap_or_default()).into())
             }
         };
-        result.map_err(|error| {
+        cx.unless_interrupted(result).map_err(|error| {
             // The task loop sees only its own token, so it cannot excuse a write under an older one.
             let is_outdated = !cx.must_finish && cx.fence() != self.cx().fence();
             let error = if is_outdated { error.into_uncounted() } else { error };

@@ -44,6 +44,7 @@ macro_rules! flow {
 }
 
 mod concurrent;
+mod idle;
 mod loops;
 mod order;
 mod retry;

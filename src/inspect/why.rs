@@ -271,8 +271,8 @@ impl Facts<'_> {
                 format!(
                     "has been in step {step} for {lasts} without progress; {usual}{interrupted}"
                 ),
-                "check what the step waits for, and set `Task::timeout`; to abort and repeat the \
-                 step, pause the task and then resume it",
+                "check what the step waits for, and set `Task::timeout`, or mark a wait for input with \
+                 `Cx::idle`; to abort and repeat the step, pause the task and then resume it",
             )
             .with_command("pause", name);
         }
@@ -288,7 +288,10 @@ impl Facts<'_> {
             );
             return Why::calm("retry_after", text);
         }
-        if account.attempts > 0 {
+        // A quiet feed gives its consumer no checkpoint, which would end the row of failures.
+        let has_recovered = account.awaits_input()
+            && account.began.is_some_and(|began| self.now.since(began) > URGENT_WAIT_TIME);
+        if account.attempts > 0 && !has_recovered {
             let is_inherited = account.failure.as_ref().is_some_and(|it| it.is_inherited);
             return after_child(
                 failing(name, &activity, is_inherited),
@@ -614,6 +617,7 @@ pub(crate) fn waits_for(account: &Account) -> Option<String> {
         (None, Some(child)) => format!("its child {}{more}", child.name),
         (None, None) if !awaited(account).is_empty() => signals(awaited(account)),
         (None, None) if account.receives() => "a message".to_owned(),
+        (None, None) if account.awaits_input() => "input".to_owned(),
         (None, None) => format!("its turn under the rate of {}", account.throttled_by()?),
     })
 }

@@ -45,6 +45,12 @@ pub(crate) struct Account {
     pub(crate) held: Option<Held>,
     /// How many of its futures wait for a message.
     receivers: u32,
+    /// How many of its futures wait in `Cx::idle`.
+    inputs: usize,
+    /// The task has called `Cx::idle` on this node, so any of its steps may wait for hours.
+    pub(super) uses_idle: bool,
+    /// The state of the steps before the present one has not been encoded.
+    pub(super) has_unkept_steps: bool,
     /// How many of its futures wait in a call such as `Handle::output` or `Names::lock`.
     calls: u32,
     /// How many of those calls have lasted for a second.
@@ -165,6 +171,7 @@ pub(crate) struct ChildWait {
 #[derive(Clone, Debug)]
 pub(crate) enum Wait {
     Message,
+    Input,
     Call,
     /// Stands beside `Call`, once that has lasted for a second.
     LongCall,
@@ -210,9 +217,18 @@ impl Account {
         self.receivers > 0 || !self.signals.is_empty()
     }
 
-    /// Whether its step waits for a message, a child, or another call of the library.
+    /// Whether its step waits in `Cx::idle`.
+    pub(crate) const fn awaits_input(&self) -> bool {
+        self.inputs > 0
+    }
+
+    /// Whether its step waits for a message, input, a child, or another call of the library.
     pub(super) fn waits(&self) -> bool {
-        self.receives() || self.is_throttled() || self.calls > 0 || !self.children.is_empty()
+        self.receives()
+            || self.awaits_input()
+            || self.is_throttled()
+            || self.calls > 0
+            || !self.children.is_empty()
     }
 
     /// Whether its step waits for something for which it gives up its slot at once.
@@ -222,7 +238,7 @@ impl Account {
         self.throttled.as_deref().is_some_and(is_throttled)
             || self.receives()
             || self.long_calls > 0
-            || self.children.len() >= self.joined.max(1)
+            || self.children.len() + self.inputs >= self.joined.max(1)
     }
 
     /// The key of a rate for which the step waits.
@@ -277,10 +293,10 @@ impl Account {
     }
 
     /// For how long the present step has been at work; none between steps, and while it waits for
-    /// a message, a child, a slot or a rate.
+    /// a message, input, a child, a slot or a rate.
     pub(crate) fn busy_for(&self, now: Time) -> Option<Duration> {
         let is_busy = self.began.is_some() && !self.receives() && self.children.is_empty();
-        (is_busy && self.queued.is_none() && !self.is_throttled())
+        (is_busy && !self.awaits_input() && self.queued.is_none() && !self.is_throttled())
             .then(|| now.since(self.busy_since))
     }
 
@@ -357,6 +373,7 @@ impl<'a> Waiting<'a> {
         let mut account = shared.account.lock();
         match &wait {
             Wait::Message => account.receivers += 1,
+            Wait::Input => (account.inputs, account.uses_idle) = (account.inputs + 1, true),
             Wait::Rate(key) => {
                 account.throttle(shared.clock.boot(), |it| it.keys.push(key.clone()));
             }
@@ -403,6 +420,7 @@ impl Drop for Waiting<'_> {
             Wait::Joined => return account.joined -= 1,
             Wait::Leaving => return account.listeners -= 1,
             Wait::Message => account.receivers -= 1,
+            Wait::Input => account.inputs -= 1,
             Wait::Child(child) => remove_one(&mut account.children, child),
             Wait::Signals(names) => {
                 names.iter().for_each(|it| remove_one(&mut account.signals, it));

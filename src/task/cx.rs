@@ -26,6 +26,7 @@ use super::polls::Polls;
 use super::rate_waits::RateWaits;
 use super::signals::{Inboxes, Reader};
 use super::slots::{Slots, Urgency};
+use super::step_local::StepLocal;
 use crate::clock::SharedClock;
 use crate::codec;
 use crate::error::{Error, Result};
@@ -55,7 +56,7 @@ use crate::rules::time::Time;
 /// | the task waits in | it gives up its slot |
 /// |---|---|
 /// | `Step::Wait`, `Error::retry_after`, the delay before a retry | at once |
-/// | `receive`, `signal`, `wait`, or `child` in a full cluster | at once |
+/// | `receive`, `idle`, `signal`, `wait`, or `child` in a full cluster | at once |
 /// | an `ask` or a `call` | after 20 ms, or at once if another task needs a slot |
 /// | [`throttle`](Cx::throttle) | after 100 ms if the task was enqueued with that key, unless it is the key's only user on its node; otherwise never |
 /// | `output`, `lock`, `run`, `enqueue` or another library call | after 1 s |
@@ -76,7 +77,7 @@ use crate::rules::time::Time;
 /// |---|---|
 /// | `Step::Wait`, the delay before a retry, the wait for a slot | The task leaves at once. |
 /// | `child`, `wait`, `fan_out`, `signal`, `RunCx::checkpoint` | The call returns an error for which [`Error::is_moved`] is true. Propagate it with `?`. |
-/// | `receive` | The call returns `None`. |
+/// | `receive`, `idle` | The call returns `None`. |
 /// | `run`, `rerun`, `enqueue`, `lock`, `visible_to`; a handle's `output` and commands; a message that its receiver has not accepted; in a drain, `wait_ready` and `wait_for` | The step is dropped once the call has waited for 1 s. |
 /// | a `call` whose message is on its way | The call continues, because a repeated step would deliver the message twice. |
 /// | any code inside `blocking` or `spawn`, your code inside `with_lock`, a long loop of quick calls | The code continues. Check [`Cx::stopping`]. |
@@ -90,6 +91,7 @@ pub struct Cx {
     /// Ends what the running attempt has spawned.
     scope: CancellationToken,
     force: bool,
+    pub(super) local: Arc<StepLocal>,
     /// Only in an attempt of a flow's step.
     pub(crate) rate_waits: Option<Arc<RateWaits>>,
     /// No pause holds this step. It runs at most once, so a move or a crash in the pause would fail it.
@@ -554,6 +556,7 @@ impl Cx {
             scope: shared.life.child_token(),
             turn: Turn { lease, token: None, seq, attempt: 1 },
             force: false,
+            local: Arc::default(),
             rate_waits: None,
             must_finish: false,
             concurrent: None,
@@ -568,6 +571,7 @@ impl Cx {
             turn: self.turn.clone(),
             scope: self.scope.clone(),
             force: false,
+            local: Arc::clone(&self.local),
             rate_waits: self.rate_waits.clone(),
             must_finish: self.must_finish,
             concurrent: self.concurrent,
@@ -578,7 +582,7 @@ impl Cx {
     /// apart from that of concurrent steps.
     pub(crate) fn nested(self, attempt: u32, rate_waits: Arc<RateWaits>) -> Self {
         let (scope, turn) = (self.scope.child_token(), Turn { attempt, ..self.turn });
-        Self { scope, turn, rate_waits: Some(rate_waits), ..self }
+        Self { scope, turn, local: Arc::default(), rate_waits: Some(rate_waits), ..self }
     }
 
     pub(crate) fn wall_ms(&self) -> u64 {

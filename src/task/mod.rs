@@ -18,6 +18,7 @@ pub(crate) mod dropped;
 pub(crate) mod erased;
 pub(crate) mod failed_children;
 mod hold;
+mod idle_wait;
 pub(crate) mod inputs;
 mod kinds;
 pub(crate) mod last;
@@ -41,6 +42,7 @@ mod scrutiny;
 pub(crate) mod signals;
 mod slots;
 mod step_gate;
+mod step_local;
 mod task_loop;
 #[cfg(test)]
 mod tests;
@@ -123,7 +125,7 @@ pub(crate) use self::task_loop::{Past, RetryQueue};
 ///
 /// | the step | result | remedy |
 /// |---|---|---|
-/// | waits forever | `handover status` lists the task. | Set [`Task::timeout`]. To repeat the step now, pause and resume the task. |
+/// | waits forever | `handover status` lists the task. | Set [`Task::timeout`], or mark a wait for input with [`Cx::idle`]. To repeat the step now, pause and resume the task. |
 /// | outlasts the drain budget | Each deploy interrupts and repeats the step, and `DrainReport::cut` lists it. The third time in a row logs a warning. | Shorten the step, or raise `drain_budget` and your platform's grace period. |
 /// | never awaits | The log names the task after a few seconds. A cancel cannot stop the step, and causes the event `Unstoppable`. | Use [`Cx::blocking`]. |
 /// | blocks all threads of the runtime, together with other steps | All tasks on the node stall. The node becomes unready after `silence_floor`. It still sends heartbeats, so no peer takes over. | Use [`Cx::blocking`], or set [`end_if_blocked`](crate::NodeBuilder::end_if_blocked). That exit counts as no crash for the node's other tasks. |
@@ -281,8 +283,8 @@ pub trait Task: Send + Sync + 'static {
     ///
     /// A step that exceeds the limit is dropped at its next `await`, and counts as a failed attempt
     /// with the error "the step timed out". Closures passed to [`Cx::blocking`] cannot be dropped,
-    /// so the next attempt waits for them. The timer restarts after each wait in [`Cx::receive`] or
-    /// [`Cx::wait`].
+    /// so the next attempt waits for them. The timer restarts after each wait in [`Cx::receive`],
+    /// [`Cx::wait`] or [`Cx::idle`].
     fn timeout(&self) -> Option<Duration> {
         None
     }
@@ -494,7 +496,8 @@ pub trait Task: Send + Sync + 'static {
     /// checkpoint, up to one [interval](crate::NodeBuilder::checkpoint_every) of work, stay unsaved
     /// for as long as the next step runs or waits, for example in [`Cx::receive`]. A crash loses
     /// them however old they are, and so does an error, a panic or an interruption of that step.
-    /// Call [`Cx::checkpoint_now`] in the step before a long one. [`Step::Wait`] is safe.
+    /// Call [`Cx::checkpoint_now`] in the step before a long one. [`Step::Wait`] and
+    /// [`Cx::idle`] are safe.
     fn lazy_encoding(&self) -> bool {
         false
     }

@@ -36,7 +36,7 @@ use crate::rules::record::Versions;
 /// `run` is called again after every failure and every move, and must resume from [`RunCx::state`].
 ///
 /// Only a checkpoint saves the state. So call [`RunCx::checkpoint`] after each change, also after
-/// one that a [message](Cx::receive) has caused. To test a run, pass `Running(MyRun)` to
+/// one that a [message](Cx::receive) has caused. Wait for outside input in [`Cx::idle`]. To test a run, pass `Running(MyRun)` to
 /// `testing::Trial`.
 ///
 /// ```
@@ -265,6 +265,7 @@ impl<S: Serialize + Send> RunCx<S> {
     }
 
     async fn post(&mut self, state: (u32, Bytes), forced: bool) -> Result<()> {
+        let is_interrupted = self.cx.local.interrupted_at().is_some();
         self.posted += 1;
         let number = self.posted;
         self.opened = Mutex::new(None);
@@ -279,6 +280,11 @@ impl<S: Serialize + Send> RunCx<S> {
             Err(_) => return Err(Error::moved()),
         };
         self.cx.begin(turn);
+        if is_interrupted {
+            // The run has said goodbye to its source, so it starts again even if it stays here.
+            self.cx.local.interrupt();
+            return Err(Error::moved());
+        }
         Ok(())
     }
 }

@@ -279,7 +279,9 @@ impl TaskLoop {
                     }
                     // The step gave up a wait because the task leaves: that is no failure.
                     // Nor is a write that its fencing token was too old for.
-                    let is_excused = (error.is_moved() && self.obey().0.is_some())
+                    let is_interrupted = self.cx.local.interrupted_at().is_some();
+                    let is_excused = (error.is_moved()
+                        && (is_interrupted || self.obey().0.is_some()))
                         || (self.wires.hold.is_some() && Box::pin(self.was_outdated()).await);
                     if is_excused {
                         if self.obey().0.is_some() {
@@ -394,6 +396,7 @@ impl TaskLoop {
         let started = self.wires.now();
         let gate = self.wires.gate.clone();
         self.cx.shared().account.lock().begin(started, self.line.seq() + 1);
+        self.cx.shared().account.lock().has_unkept_steps = self.line.is_ahead();
         let expiry = self.timeouts.expiry(self.cx.shared());
         let shared = Arc::clone(self.cx.shared());
         let step = pin!(guarded(instance.as_mut(), &mut self.cx, expiry));
@@ -446,7 +449,8 @@ impl TaskLoop {
                 () = sleep(warn.unwrap_or_default()), if warn.is_some() => {
                     may_warn = false;
                     // A wait in the library yields to a drain.
-                    if shared.account.lock().waits() {
+                    let account = shared.account.lock();
+                    if account.waits() || account.uses_idle {
                         continue;
                     }
                     self.warned = true;
@@ -491,6 +495,7 @@ impl TaskLoop {
         } else if !self.settings.lazy_encoding
             || self.line.is_small()
             || self.failures.careful
+            || self.cx.shared().account.lock().uses_idle
             || self.line.desk().is_waited_for()
             || self.scrutiny.keeps(self.line.seq())
         {

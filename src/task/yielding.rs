@@ -109,6 +109,11 @@ async fn give_up(shared: &Shared, began: Instant) -> Infallible {
     // Not sooner: parents that start children would give their slots to more parents.
     let _idle = Waiting::new(shared, Wait::LongCall);
     shared.yields().await;
+    drop_step(shared).await
+}
+
+/// Has the calling step dropped, with [`Error::moved`].
+pub(super) async fn drop_step(shared: &Shared) -> Infallible {
     let _yielded = Yielded::new(&shared.yielded);
     pending().await
 }

@@ -54,6 +54,7 @@ mod full_stop;
 mod hash_order;
 mod holders;
 mod hostile;
+mod idle_waits;
 mod inspecting;
 mod interrupted_steps;
 mod killed;

@@ -24,6 +24,7 @@ pub(super) async fn guarded(
     expiry: Option<BoxFuture<'static, Error>>,
 ) -> Result<Step<Bytes>> {
     let shared = Arc::clone(cx.shared());
+    cx.local.begin_step();
     let step = {
         let step = pin!(interruptible(Arc::clone(&shared), Contained(Some(instance.step(cx)))));
         tokio::select! {
@@ -33,6 +34,10 @@ pub(super) async fn guarded(
         }
     };
     let result = step.unwrap_or_else(|panic| Err(Error::panicked("a step", &*panic)));
+    let result = match result {
+        Ok(Step::More | Step::Wait(_)) => result,
+        end => cx.unless_interrupted(end),
+    };
     if let Err(error) = &result {
         cx.abandon();
         cx.shared().account.lock().unjoined = Some(one_line(error).into());

@@ -5,6 +5,7 @@ mod blocking;
 mod capacity;
 mod commits;
 mod fencing;
+mod idle;
 mod keys;
 mod ledger;
 mod limits;

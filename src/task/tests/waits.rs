@@ -47,6 +47,19 @@ fn calling(log: &Log<()>) -> Script {
     })
 }
 
+/// Waits for input that takes 3 s, then logs.
+fn idling(log: &Log<()>) -> Script {
+    let log = log.clone();
+    Script::new(move |cx, _, _| {
+        let log = log.clone();
+        Box::pin(async move {
+            cx.idle(tokio::time::sleep(ms(3_000))).await;
+            log.push(());
+            Ok(Step::More)
+        })
+    })
+}
+
 fn sleeping(log: &Log<()>, result: fn() -> Result<Step<u64>>) -> Script {
     let (log, first) = (log.clone(), std::sync::Once::new());
     let mut script = Script::new(move |_, _, _| {
@@ -62,8 +75,9 @@ fn sleeping(log: &Log<()>, result: fn() -> Result<Step<u64>>) -> Script {
 
 #[tokio::test(start_paused = true)]
 async fn no_code_runs_after_a_wait_before_the_wake_is_confirmed() {
-    let scripts: [fn(&Log<()>) -> Script; 3] = [
+    let scripts: [fn(&Log<()>) -> Script; 4] = [
         listening,
+        idling,
         |log| sleeping(log, || Ok(Step::Wait(ms(3_000)))),
         |log| sleeping(log, || Err(crate::Error::retry("away"))),
     ];
