@@ -7,7 +7,6 @@ mod mismatch;
 #[cfg(test)]
 mod released;
 mod sample;
-#[cfg(any(test, feature = "testing"))]
 mod sorted;
 mod trail;
 mod tree;
@@ -22,6 +21,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use self::buffered::Plan;
 use self::mismatch::Mismatch;
 pub(crate) use self::sample::spot_check;
+pub(crate) use self::sorted::Sorted;
 use self::trail::{Recorder, Trail};
 
 /// Bound on containers inside containers, the same as serde_json's: deeper values would overflow
@@ -99,7 +99,7 @@ pub(crate) fn encode_message<T: Serialize + ?Sized>(
     limit: usize,
 ) -> Result<Bytes, EncodeError> {
     #[cfg(any(test, feature = "testing"))]
-    let value = &sorted::Sorted(value);
+    let value = &Sorted(value);
     encode(value, limit)
 }
 

@@ -1,4 +1,4 @@
-//! Writes hash sets and hash maps in a fixed order, so that a trial can compare answers and events
+//! Writes hash sets and hash maps in a fixed order, so that values can be compared
 //! without their types. Once encoded, a set looks like a list, whose order counts.
 
 use std::any::type_name;
@@ -6,7 +6,7 @@ use std::any::type_name;
 use serde::ser::{self, Serialize, Serializer};
 
 /// Wraps a value, a serializer, or a serializer's open container.
-pub(super) struct Sorted<X>(pub(super) X);
+pub(crate) struct Sorted<X>(pub(crate) X);
 
 impl<T: Serialize> Serialize for Sorted<T> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {

@@ -2,6 +2,7 @@
 
 use super::inspect::AnyTask;
 use super::names::Names;
+use crate::node::backend::joins::identify;
 use crate::node::backend::starts::NewRun;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::RunError;
@@ -10,6 +11,7 @@ use crate::rules::ids::Name;
 use crate::rules::nodes::Nodes;
 use crate::store::Enqueue;
 use crate::task::Job;
+use crate::task::yielding::is_internal_step;
 
 /// # Start and find tasks
 impl Node {
@@ -18,11 +20,14 @@ impl Node {
     ///
     /// The cluster chooses the node that runs the task. The call returns once a second node knows
     /// of the task, if the cluster has a second node. By then, [`Node::whereis`] on this node finds
-    /// the task, unless the call has joined a run that only the store has. With Postgres, the task
-    /// is enqueued instead if a node without a link to this one accepts its kind.
+    /// the task, unless it is queued, or only the store has it. With Postgres, the task
+    /// is enqueued instead if a node without a link to this one accepts its kind, or if its `args`
+    /// exceed 4 KiB.
     ///
     /// The name alone identifies the task. A call that joins a run does not change the run, and its
-    /// `args` are ignored even if they differ from the original arguments.
+    /// `args` are ignored even if they differ from the original arguments. A failed run stays
+    /// failed. In both cases the node logs one warning for the run, without the arguments' values.
+    /// After 1,000 such warnings it logs none for an hour.
     ///
     /// Joining a task of another kind is an error. The check uses this node's knowledge, so the
     /// error is guaranteed only once this node knows the run. Simultaneous calls on several nodes
@@ -32,13 +37,13 @@ impl Node {
     /// your service calls `run` whenever it starts, record the work's completion in your database,
     /// and check that record first.
     ///
-    /// The call ignores concurrency limits, and fails if every node is full. To let the task wait
-    /// instead, use [`Node::enqueue`]. Two cases depend on the store:
+    /// A new run ignores concurrency limits, and the call fails if every node is full. To let the
+    /// task wait instead, use [`Node::enqueue`].
     ///
-    /// | case | with a store | without a store |
-    /// |---|---|---|
-    /// | The name has a queued task. | The call joins that task. | The call starts a run, which replaces the queued task. |
-    /// | The `args` exceed 4 KiB. | With Postgres they may have 1 MiB. The call then enqueues the task. | The call is refused. |
+    /// If the name has a queued task, the call joins that task, which keeps its arguments, its limit
+    /// and its position. So with [`queue`](crate::NodeBuilder::queue), a new run needs an answer from
+    /// the task `handover.queue`. While that task is paused or parked, the call starts a run without
+    /// asking, and that run replaces a queued task.
     ///
     /// # Errors
     /// See [`RunError`]. After any error except `TimedOut`, `Store`, `Superseded` and `Closed`,
@@ -130,6 +135,10 @@ impl Node {
         nodes: Nodes,
     ) -> Result<Handle<T>, RunError> {
         let task = self.backend().run(NewRun::of::<T>(name, args), again, nodes).await?;
+        // A schedule joins its runs by design.
+        if !again && !is_internal_step() {
+            Box::pin(self.0.warn_of_join(&task, identify::<T::Args>)).await;
+        }
         Ok(Handle::new(self, Ok(task)))
     }
 }

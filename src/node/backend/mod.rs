@@ -23,6 +23,7 @@ pub(super) mod feed;
 mod importing;
 pub(super) mod inbox;
 mod inspection;
+pub(super) mod joins;
 mod ledger;
 pub(crate) mod life;
 pub(super) mod messages;
@@ -82,6 +83,7 @@ pub(crate) struct Inner {
     pub(crate) local: Arc<LocalNode>,
     backend: Box<dyn Backend>,
     feeds: feed::Feeds,
+    joins: joins::Joins,
 }
 
 impl Inner {
@@ -103,7 +105,7 @@ impl Inner {
             (None, Some(queue)) if queue.is_registered() => Box::new(queue),
             (None, _) => Box::new(ClusterBackend(local.clone())),
         };
-        Self { local, backend, feeds: feed::Feeds::default() }
+        Self { local, backend, feeds: feed::Feeds::default(), joins: joins::Joins::default() }
     }
 
     pub(crate) fn backend(&self) -> &dyn Backend {

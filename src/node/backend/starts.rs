@@ -10,6 +10,7 @@ use uuid::Uuid;
 use super::Backend;
 use super::task::TaskRef;
 use crate::node::shared::error::RunError;
+use crate::registry::TaskState;
 use crate::rules::claim::{RunContext, Spec};
 use crate::rules::compat::Feature;
 use crate::rules::family::{self, Bond};
@@ -74,7 +75,13 @@ impl dyn Backend {
         Box::pin(async move {
             let nodes = (nodes != Nodes::all()).then(|| Box::new(nodes));
             let spec = Spec { nodes, ..self.spec(new)? };
-            self.call(Some(&spec.name.clone()), |it| it.start(spec, again)).await
+            let (own, args) = (spec.run.uuid, spec.args.clone());
+            let task = self.call(Some(&spec.name.clone()), |it| it.start(spec, again)).await?;
+            if again || task.means(own) {
+                return Ok(task);
+            }
+            let has_failed = task.state() == Some(TaskState::Failed);
+            Ok(task.joined_by(args, has_failed))
         })
     }
 

@@ -22,7 +22,7 @@ use crate::rules::mode::Mode;
 use crate::rules::undo::is_pending;
 use crate::store::client::{Client, Request};
 use crate::store::timings::NEXT_HEARTBEAT_TIMEOUT;
-use crate::store::{Answer, Change, Enqueue, Record, Summary, Work, Write};
+use crate::store::{Answer, Change, Enqueue, Record, Status, Summary, Work, Write};
 use crate::task::yielding::yielding;
 
 /// A node's way to its store.
@@ -102,7 +102,9 @@ pub(super) trait StoreBackend: Operations {
             let (name, running) = (summary.name, summary.kind);
             return Err(RunError::OtherKind { name, running, asked: asked.kind });
         }
-        self.join_run(summary).await
+        // Gossip may not know of the run's failure or of its retry.
+        let has_failed = summary.status == Status::Failed;
+        Ok(self.join_run(summary).await?.joined_by(asked.args, has_failed))
     }
 }
 

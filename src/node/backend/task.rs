@@ -43,12 +43,29 @@ pub(crate) struct TaskRef {
     pub(super) stored: Option<Uuid>,
     /// The run's state in the store when `run` joined it, if the run had ended.
     joined: Option<TaskState>,
+    /// Set if a start has returned this run instead of a new one.
+    pub(super) join: Option<Box<Joined>>,
+}
+
+/// The facts about a start that has joined a run.
+#[derive(Clone)]
+pub(super) struct Joined {
+    pub(super) has_failed: bool,
+    pub(super) ignored_args: Bytes,
 }
 
 impl TaskRef {
     /// Whichever run has the name at the time of each call.
     pub(crate) fn named(node: &Arc<LocalNode>, name: Name) -> Self {
-        Self { node: node.clone(), name, kind: None, run: None, stored: None, joined: None }
+        Self {
+            node: node.clone(),
+            name,
+            kind: None,
+            run: None,
+            stored: None,
+            joined: None,
+            join: None,
+        }
     }
 
     /// A run that the cluster has.
@@ -71,6 +88,12 @@ impl TaskRef {
         let known = node.registry().get(&name).map(|entry| entry.run);
         let id = known.filter(|known| known.uuid == run).unwrap_or(RunId { number: 1, uuid: run });
         Self { run: Some(id), joined: end, ..Self::stored(node, name, run) }
+    }
+
+    /// Records that a start with these arguments has joined the run, unless that is recorded already.
+    pub(super) fn joined_by(mut self, ignored_args: Bytes, has_failed: bool) -> Self {
+        self.join.get_or_insert_with(|| Box::new(Joined { has_failed, ignored_args }));
+        self
     }
 
     pub(crate) fn of_kind(self, kind: &'static str) -> Self {

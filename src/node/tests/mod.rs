@@ -57,6 +57,7 @@ mod hostile;
 mod idle_waits;
 mod inspecting;
 mod interrupted_steps;
+mod joins;
 mod killed;
 mod large;
 mod later;

@@ -116,6 +116,9 @@ async fn output_by_name_of_an_ended_run_does_not_depend_on_the_queue() {
 #[tokio::test(start_paused = true)]
 async fn a_start_that_its_node_does_not_answer_is_not_reported_as_refused() {
     let (nodes, plug, _) = cluster(2, 1000).await;
+    // Otherwise the question to the queue would outlast the stall.
+    nodes[1].task("handover.queue").pause().await.unwrap();
+    sleep(timing().convergence() * 4).await;
     let start = nodes[1].run_on::<Runs>("job", false, only(&nodes[0]));
     plug.stall_streams();
     let result = start.await.map(drop);

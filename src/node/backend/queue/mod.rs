@@ -9,6 +9,7 @@ mod messages;
 #[cfg(test)]
 mod released;
 mod retries;
+mod starts;
 mod task;
 
 use std::pin::pin;
@@ -37,7 +38,6 @@ use crate::registry::{Entry, TaskState};
 use crate::rules::claim::{RunCommand, Spec};
 use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::machine::Intent;
-use crate::rules::nodes::Nodes;
 use crate::rules::queue::QueuedTask;
 use crate::store::{Enqueue, Record, Stage, Summary};
 use crate::task::Cx;
@@ -54,6 +54,13 @@ pub(super) struct QueueBackend {
 
 #[async_trait]
 impl Operations for QueueBackend {
+    async fn start(&self, spec: Spec, again: bool) -> Result<TaskRef, RunError> {
+        match self.join_queued(&spec, again).await? {
+            Some(queued) => Ok(queued),
+            None => cluster::start(self.node(), spec, again).await,
+        }
+    }
+
     async fn enqueue(&self, spec: Spec, how: Enqueue) -> Result<(Uuid, Kind), RunError> {
         self.node().until_resumed().await.map_err(RunError::Refused)?;
         let (name, run) = (spec.name.clone(), spec.run.uuid);
@@ -71,13 +78,13 @@ impl Operations for QueueBackend {
         Ok((found.run, found.kind))
     }
 
-    async fn start_child(&self, cx: &Cx, new: NewRun<'_>, spec: Spec) -> Result<TaskRef, RunError> {
+    async fn start_child(&self, cx: &Cx, _: NewRun<'_>, spec: Spec) -> Result<TaskRef, RunError> {
         if self.node().last_run(&spec.name, Intent::Claim).await?.is_none()
             && let Some(child) = self.offer_child(cx, spec.clone(), false).await?
         {
             return Ok(child);
         }
-        match self.as_dyn().run(new, false, Nodes::all()).await {
+        match cluster::start(self.node(), spec.clone(), false).await {
             Err(RunError::Full) => self.offer_child(cx, spec, true).await?.ok_or(RunError::Full),
             started => started,
         }
