@@ -66,18 +66,67 @@ pub struct Progress {
 /// change after the `enqueue` and survives a restart of all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunStart {
-    /// When the run's first step began, in Unix milliseconds.
+    /// When the run's first step began, or the first after its last retry, in Unix milliseconds.
     #[serde(rename = "t")]
     pub unix_ms: u64,
-    /// The run has been retried after a failure, which lifts its time limit.
+    /// The run has been retried after a failure. Releases up to 0.4.0 give such a run no time limit.
     #[serde(rename = "r", default, skip_serializing_if = "std::ops::Not::not")]
     pub was_retried: bool,
+    /// Set once the last retry has restarted the clock. 0.4.0 drops it, so the clock restarts once more.
+    #[serde(rename = "a", default, skip_serializing_if = "Option::is_none")]
+    pub restart: Option<ClockRestart>,
+}
+
+/// The moment at which a retry gave a run its whole time limit again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockRestart {
+    /// The epoch of the run's claim. The retry of a failure from this epoch on is a further one.
+    #[serde(rename = "e")]
+    pub epoch: Epoch,
+    /// For how long commands had paused the run before.
+    #[serde(rename = "p", default, skip_serializing_if = "is_zero")]
+    pub paused_ms: u64,
 }
 
 impl RunStart {
-    /// The time that counts against `Task::run_timeout`, or `None` if a retry has lifted that limit.
+    pub const fn new(unix_ms: u64) -> Self {
+        Self { unix_ms, was_retried: false, restart: None }
+    }
+
+    /// The start in the last state of a failed run. Only a retry continues from that state.
+    #[must_use]
+    pub const fn for_retry(self) -> Self {
+        Self { was_retried: true, restart: None, ..self }
+    }
+
+    /// The start of a run whose failure under this epoch was retried.
+    #[must_use]
+    pub fn after_retry_of(self, failure: Epoch) -> Self {
+        if self.restart.is_some_and(|it| it.epoch > failure) { self } else { self.for_retry() }
+    }
+
+    /// Whether the run was retried, and its clock has yet to restart.
+    pub const fn awaits_restart(self) -> bool {
+        self.was_retried && self.restart.is_none()
+    }
+
+    /// The part of the run's pauses that its present clock has seen.
+    pub fn pauses_since(self, all: Duration) -> Duration {
+        all.saturating_sub(Duration::from_millis(self.restart.map_or(0, |it| it.paused_ms)))
+    }
+
+    /// Accounts for the run's first pauses, which are about to be forgotten.
+    pub fn forget_pauses(&mut self, mut ms: u64) {
+        if let Some(ClockRestart { paused_ms, .. }) = &mut self.restart {
+            (*paused_ms, ms) = (paused_ms.saturating_sub(ms), ms.saturating_sub(*paused_ms));
+        }
+        self.unix_ms = self.unix_ms.saturating_add(ms);
+    }
+
+    /// The time that counts against `Task::run_timeout`, or `None` until the clock restarts.
     pub fn elapsed(self, wall_ms: u64) -> Option<Duration> {
-        (!self.was_retried).then(|| Duration::from_millis(wall_ms.saturating_sub(self.unix_ms)))
+        (!self.awaits_restart())
+            .then(|| Duration::from_millis(wall_ms.saturating_sub(self.unix_ms)))
     }
 }
 
@@ -308,8 +357,7 @@ impl Header {
 
     /// The start of the run. If an older release has dropped `start`, falls back to the timestamp in the run's id.
     pub fn run_start(&self) -> Option<RunStart> {
-        let asked = || Some(RunStart { unix_ms: self.run.started_unix_ms()?, was_retried: false });
-        self.start.or_else(asked)
+        self.start.or_else(|| self.run.started_unix_ms().map(RunStart::new))
     }
 
     /// When the checkpoint's wait ends, in Unix milliseconds.

@@ -64,7 +64,7 @@ pub(crate) fn failed(name: &Name, note: &str, expired: bool, child: Option<&Entr
     let (reason, advice) = match note.starts_with(RUN) {
         true => (
             "run_timed_out",
-            "retry the task; it resumes from its last state, without the time limit",
+            "retry the task; it resumes from its last state, and its time limit restarts",
         ),
         false => (
             "failed",

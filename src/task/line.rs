@@ -9,7 +9,9 @@ use super::failed_children::ChildKeys;
 use super::overdue::Depositor;
 use crate::post::Desk;
 use crate::post::attachment::Attachment;
-use crate::rules::branch::{Ancestor, Header, Position, Progress, RunStart, Trail, Wait};
+use crate::rules::branch::{
+    Ancestor, ClockRestart, Header, Position, Progress, RunStart, Trail, Wait,
+};
 use crate::rules::claim::Spec;
 use crate::rules::inbox::SignalMarks;
 use crate::rules::io::Origin;
@@ -278,25 +280,33 @@ impl Line {
 
     /// Returns the start of the run, which every later header carries: that of the kept state, or
     /// else `wall_ms`.
-    pub(crate) fn start_run(&mut self, wall_ms: u64, retried: bool) -> RunStart {
+    pub(crate) fn start_run(&mut self, wall_ms: u64, retried: Option<Epoch>) -> RunStart {
         let known = self.kept().and_then(|(header, _)| header.run_start());
-        let mut start = known.unwrap_or(RunStart { unix_ms: wall_ms, was_retried: retried });
-        start.was_retried |= retried;
-        *self.start.insert(start)
+        let start = known.unwrap_or(RunStart::new(wall_ms));
+        *self.start.insert(retried.map_or(start, |failure| start.after_retry_of(failure)))
+    }
+
+    /// Restarts the clock of a retried run that commands have `paused` for this long so far.
+    /// Returns the new start, or `None` if no retry asks for one.
+    pub(crate) fn restart_clock(&mut self, wall_ms: u64, paused: Duration) -> Option<RunStart> {
+        let start = self.start.as_mut().filter(|start| start.awaits_restart())?;
+        let restart = ClockRestart { epoch: self.lease.epoch, paused_ms: crate::clock::ms(paused) };
+        (start.unix_ms, start.restart) = (wall_ms, Some(restart));
+        Some(*start)
     }
 
     /// Moves the run's start in the kept state, so that its time limit leaves out `by`.
     pub(crate) fn postpone_start(&mut self, by: Duration) {
         if let Some(start) = self.kept.as_mut().and_then(|(header, _)| header.start.as_mut()) {
-            start.unix_ms = start.unix_ms.saturating_add(crate::clock::ms(by));
+            start.forget_pauses(crate::clock::ms(by));
         }
     }
 
     /// Makes the kept state an uncommitted one of this lease, if its header lacks the run's retry.
     pub(crate) fn record_retry(&mut self) {
-        let is_retried = |start: Option<RunStart>| start.is_some_and(|start| start.was_retried);
-        let is_retried_now = is_retried(self.start);
-        let outdated = self.kept.take_if(|(header, _)| is_retried_now && !is_retried(header.start));
+        let retried = self.start.filter(|start| start.was_retried);
+        let outdated =
+            self.kept.take_if(|(header, _)| retried.is_some() && header.start != retried);
         if let Some((header, state)) = outdated {
             self.take_over(Some((Header { start: self.start, ..header }, state)));
         }

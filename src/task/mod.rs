@@ -297,7 +297,8 @@ pub trait Task: Send + Sync + 'static {
     ///
     /// When the limit is reached, the step is dropped and the run fails with "the run timed out". A
     /// parked task fails when it resumes. The state is kept as after any failure.
-    /// [`Handle::retry`](crate::Handle::retry) lifts the limit for the rest of the run.
+    /// [`Handle::retry`](crate::Handle::retry) gives the run the whole time again, from the moment at
+    /// which it continues.
     ///
     /// A flow with [undos](crate::flow::Call::undo) runs them at the limit, and cannot be retried.
     /// To store its start time, a run with a limit writes one extra checkpoint in its first step.

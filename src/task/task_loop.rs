@@ -68,8 +68,8 @@ pub(crate) struct Past {
     pub(crate) closely: Duration,
     /// The first state after so long is committed at once.
     pub(crate) proof: Duration,
-    /// Somebody has retried the run after a failure, which lifts its time limit.
-    pub(crate) retried: bool,
+    /// The epoch of the run's last failure that was retried. A retry restarts the run's time limit.
+    pub(crate) retried: Option<crate::rules::lease::Epoch>,
     /// Commands have kept the run paused for this long, which its time limit does not count.
     pub(crate) paused: Duration,
     /// The run is cancelled, and only undoes its work.
@@ -80,6 +80,14 @@ pub(crate) struct Past {
     pub(crate) waits: bool,
     /// No other build is left to try the task, if this build cannot read it.
     pub(crate) is_last_build: bool,
+}
+
+#[cfg(any(test, feature = "testing"))]
+impl Past {
+    /// The past of the first loop after a retry.
+    pub(crate) fn after_retry() -> Self {
+        Self { retried: Some(crate::rules::lease::Epoch(u64::MAX)), ..Self::default() }
+    }
 }
 
 pub(crate) struct TaskLoop {

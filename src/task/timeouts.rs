@@ -41,7 +41,7 @@ pub(crate) struct Timeouts {
 struct RunClock {
     shared: Arc<Shared>,
     limit: Duration,
-    /// When the run's first step began, in Unix milliseconds.
+    /// When the clock started, in Unix milliseconds.
     start_ms: u64,
     /// When this loop began.
     began: Time,
@@ -78,9 +78,10 @@ impl Timeouts {
         self.run_limit.is_some()
     }
 
-    /// Starts the clock of a run that commands have `paused` for this long, unless its limit is lifted.
+    /// Starts the clock of a run that commands have `paused` for this long, unless it awaits a restart.
     pub(super) fn start(&mut self, shared: &Arc<Shared>, start: RunStart, paused: Duration) {
         let (began, age) = (shared.clock.boot(), start.elapsed(shared.clock.wall_ms()));
+        let paused = start.pauses_since(paused);
         self.run = self.run_limit.zip(age).map(|(limit, age)| {
             let (shared, start_ms) = (Arc::clone(shared), start.unix_ms);
             Arc::new(RunClock { shared, limit, start_ms, began, age, paused })

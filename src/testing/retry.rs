@@ -35,7 +35,7 @@ impl Bench {
             let forced = task.commits.len() + 1;
             task.commits.push(Commit { checkpoint, forced, ..*last });
         }
-        self.start_copy(name, Past { retried: true, ..Past::default() });
+        self.start_copy(name, Past::after_retry());
         Ok(())
     }
 }

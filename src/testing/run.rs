@@ -141,7 +141,7 @@ impl<J: Job> TestRun<J> {
         let is_refused = self.bench.retry(&name, None).is_err();
         drop(entered);
         if is_refused {
-            self.restart_if(TaskState::Failed, Past { retried: true, ..Past::default() });
+            self.restart_if(TaskState::Failed, Past::after_retry());
         }
     }
 

@@ -59,8 +59,9 @@ impl<'a> OwnTask<'a> {
         self.latest_header()?.trail.clone()
     }
 
-    pub fn was_retried(self) -> bool {
-        self.task.claims.retried_epoch(self.claim.run).is_some()
+    /// The epoch of the run's last failure that was retried.
+    pub fn retried_epoch(self) -> Option<crate::lease::Epoch> {
+        self.task.claims.retried_epoch(self.claim.run)
     }
 
     /// Whether the run is cancelled, so that its loop may only undo its work.

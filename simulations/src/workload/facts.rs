@@ -207,7 +207,8 @@ impl Facts {
         }
     }
 
-    /// The latest time at which the run times out. A retry lifts the limit, and a pause moves it.
+    /// The latest time at which the run times out. A pause moves it. After a retry it is unknown,
+    /// because the clock restarts when the run has its turn.
     pub(super) fn deadline(&self) -> Option<Nanos> {
         let first_step = self.first_step.filter(|_| self.job.has_deadline && self.retries == 0)?;
         let start = self.second_start.unwrap_or(first_step);

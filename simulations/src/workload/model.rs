@@ -642,7 +642,7 @@ impl Model {
             // The node may not have heard of the retry yet.
             TaskState::Failed if task.retries > 0 && asked < task.changed + GOSSIP => return false,
             TaskState::Failed if info.why.text.contains("the run timed out") => {
-                (End::Failed, Invariant::W7, task.may_have_timed_out(now) && task.retries == 0)
+                (End::Failed, Invariant::W7, task.may_have_timed_out(now))
             }
             TaskState::Failed => (End::Failed, Invariant::W1, task.gave_up.is_some()),
             _ => return false,

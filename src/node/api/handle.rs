@@ -210,7 +210,7 @@ impl<T> Handle<T> {
     ///   returned. The child whose error has failed the parent is always retried, even a detached
     ///   one, with the rest of its fan-out.
     ///
-    /// The retried run has no [`run_timeout`](crate::Task::run_timeout). For a missed signal
+    /// A retry restarts the [`run_timeout`](crate::Task::run_timeout). For a missed signal
     /// deadline, see [`Call::within`](crate::flow::Call::within).
     ///
     /// # Errors

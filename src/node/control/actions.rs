@@ -120,7 +120,7 @@ impl Control {
                     backoff: attempts.and_then(|it| it.delay.clone()).map(Box::new),
                     closely,
                     proof,
-                    retried: own.is_some_and(OwnTask::was_retried),
+                    retried: own.and_then(OwnTask::retried_epoch),
                     paused: self.machine.paused_for(&spec.name, spec.run),
                     is_cancelled: own.is_some_and(OwnTask::is_cancelled),
                     failure: own.and_then(OwnTask::final_failure),

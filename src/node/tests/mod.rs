@@ -79,6 +79,7 @@ mod released;
 mod releases;
 mod retired;
 mod retries;
+mod retry_timeout;
 mod rollouts;
 mod run_lifetime;
 mod seeds;

@@ -242,7 +242,7 @@ async fn retry_without_delay_does_not_flood_the_store() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn retry_lifts_the_time_limit_after_a_failover_has_lost_the_timeout() {
+async fn retry_restarts_the_time_limit_after_a_failover_has_lost_the_timeout() {
     let site = Site::new(true);
     let store = site.store.clone().unwrap();
     let a = site.node("a", None).await;

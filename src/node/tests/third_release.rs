@@ -46,7 +46,7 @@ fn checkpoint_headers_are_read_and_written_alike() {
         ..TrailStep::default()
     };
     let header = Header {
-        start: Some(RunStart { unix_ms: 4, was_retried: true }),
+        start: Some(RunStart::new(4).for_retry()),
         wait: Some(Wait { ms: 9000, reads_messages: true, failures: 3, is_backoff: false }),
         ended_wait: None,
         signals: Some(Arc::new(SignalMarks {

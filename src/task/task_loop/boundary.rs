@@ -133,7 +133,7 @@ impl TaskLoop {
                 () = changed(&mut self.wires.permit), if held => {}
                 () = served, if commit_at.is_some() => {}
                 Some(()) = OptionFuture::from(delay.as_mut()) => delay = None,
-                Some(()) = OptionFuture::from(self.turn.as_mut()) => self.turn = None,
+                Some(()) = OptionFuture::from(self.turn.as_mut()) => self.take_turn(),
                 () = self.wires.slots.reserve(&self.spec.name, len, urgency), if leaving => {}
                 () = sleep(wait.unwrap_or_default()), if wait.is_some() => {}
                 () = self.cx.shared().pause_changed(pause.as_ref()), if pause.is_some() => {}

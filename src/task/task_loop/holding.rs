@@ -74,7 +74,7 @@ impl TaskLoop {
             run: self.spec.run.uuid,
             predecessor: hold.arrival.over.as_ref().map(session_text),
             only_port_refused: hold.arrival.follows_refusal,
-            is_retry: self.past.retried,
+            is_retry: self.past.retried.is_some(),
             conflict_timeout: hold.arrival.settles_in,
             has_ledger: client.has_ledger(),
         });
@@ -245,9 +245,9 @@ impl TaskLoop {
             Outcome::Failed(error) => (End::Failed(one_line(error)), self.line.checkpoint()),
             Outcome::Cancelled => (End::Cancelled, self.line.checkpoint()),
         };
-        // Only a retry continues from this state, and a retry lifts the run's time limit.
+        // Only a retry continues from this state, and a retry restarts the run's time limit.
         let last = last.map(|(header, state)| {
-            let start = header.start.map(|start| RunStart { was_retried: true, ..start });
+            let start = header.start.map(RunStart::for_retry);
             (Header { start, ..header }, state)
         });
         let last = last.as_ref().map(|(header, state)| (header, state));

@@ -44,8 +44,22 @@ impl TaskLoop {
         } else if let Some(bound) = self.spec.fan_out_limit().filter(|_| start.was_retried) {
             self.turn = Some(self.cx.share().turn_in_fan_out(bound));
         }
-        if self.timeouts.limits_run() || self.turn.is_some() {
-            // Gossip forgets a retry when all nodes stop, and the next step may take days.
+        match self.turn {
+            // Gossip forgets a retry when all nodes stop, and the turn may take days.
+            Some(_) => self.line.record_retry(),
+            None => self.take_turn(),
+        }
+    }
+
+    /// Lets the run continue. A retry restarts its clock only now, because a queue's time does not count.
+    pub(super) fn take_turn(&mut self) {
+        self.turn = None;
+        if self.timeouts.limits_run()
+            && !self.cx.shared().is_undoing()
+            && let Some(start) =
+                self.line.restart_clock(self.wires.clock.wall_ms(), self.past.paused)
+        {
+            self.timeouts.start(self.cx.shared(), start, self.past.paused);
             self.line.record_retry();
         }
     }

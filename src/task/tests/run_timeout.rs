@@ -62,17 +62,20 @@ async fn checkpoint_of_an_older_release_counts_from_the_id_of_the_run() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn retry_lifts_the_run_timeout_after_gossip_has_forgotten_the_retry() {
+async fn restarted_clock_continues_after_gossip_has_forgotten_the_retry() {
     let mut world = World::new(hanging(1));
     world.start("x");
     let (header, state, _) = world.commit().await;
     assert_times_out(&mut world).await;
-    let past = Past { retried: true, ..Past::default() };
+    let past = Past::after_retry();
     world.runner.start(Launch { past, ..resumed(2, header, state) });
     let (header, state, _) = world.commit().await;
     world.runner.cancel_all().await;
+    sleep(LIMIT / 2).await;
     world.resume(3, header, state);
-    world.quiet(LIMIT * 2).await;
+    let resumed = Instant::now();
+    assert_times_out(&mut world).await;
+    assert!(resumed.elapsed().abs_diff(LIMIT / 2) < Duration::from_secs(5));
 }
 
 #[tokio::test(start_paused = true)]

@@ -228,10 +228,10 @@ impl Feeder {
     }
 }
 
-/// The last state of a failed run. Only a retry continues from it, and that lifts the run's time limit.
+/// The last state of a failed run. Only a retry continues from it, and that restarts the run's time limit.
 fn for_retry(packed: &Bytes) -> Option<Checkpoint> {
     let (mut header, state) = envelope::decode(packed).ok()?;
-    header.start.iter_mut().for_each(|start| start.was_retried = true);
+    header.start = header.start.map(crate::rules::branch::RunStart::for_retry);
     let bytes = envelope::encode(&header, &state).ok()?.into();
     Some(Checkpoint { seq: header.position.seq, bytes })
 }
