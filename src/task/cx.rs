@@ -58,7 +58,7 @@ use crate::rules::time::Time;
 /// | `Step::Wait`, `Error::retry_after`, the delay before a retry | at once |
 /// | `receive`, `idle`, `signal`, `wait`, or `child` in a full cluster | at once |
 /// | an `ask` or a `call` | after 20 ms, or at once if another task needs a slot |
-/// | [`throttle`](Cx::throttle) | after 100 ms if the task was enqueued with that key, unless it is the key's only user on its node; otherwise never |
+/// | [`throttle`](Cx::throttle) | after 100 ms, or after 1 s if the task is the key's only user on its node |
 /// | `output`, `lock`, `run`, `enqueue` or another library call | after 1 s |
 /// | anything else, such as `tokio::time::sleep` or a request to a server | never |
 ///

@@ -240,6 +240,8 @@ pub enum Event {
     },
     /// For each kind, the number of task loops that neither hold a slot nor wait for one (Rule 29).
     IdleCounts(BTreeMap<Kind, usize>),
+    /// The kinds that count as full here, because so many of their tasks wait for a rate (Rule 34).
+    SaturatedKinds(std::collections::BTreeSet<Kind>),
     /// A task has begun, or ceased, to spend most of its time waiting (Rule 29).
     MostlyWaiting {
         name: Name,

@@ -155,6 +155,7 @@ impl Machine {
             }
             Event::RowGranted { name } => self.update(&name, |task, env| task.on_row_granted(env)),
             Event::IdleCounts(idle) => self.env.on_idle_counts(idle),
+            Event::SaturatedKinds(kinds) => self.env.on_saturated_kinds(kinds),
             Event::MostlyWaiting { name, epoch, is_waiting } => {
                 self.update(&name, |task, env| task.on_mostly_waiting(env, epoch, is_waiting));
             }

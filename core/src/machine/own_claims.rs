@@ -37,6 +37,8 @@ pub(crate) struct HeldClaims {
     slots_by_kind: BTreeMap<Kind, usize>,
     /// For each kind, the number of loops that neither hold nor need a slot.
     idle_counts: BTreeMap<Kind, usize>,
+    /// The kinds that get no further slots, although their loops are idle.
+    pub(crate) saturated: BTreeSet<Kind>,
     /// Claims that are transferred or ended, but not confirmed by a peer. Datagram headers must not release them yet.
     unconfirmed: BTreeSet<u64>,
 }

@@ -1,6 +1,6 @@
 //! Decides whether a node has a free slot for a task (`max_running`, Rule 29). A sleeping task takes no slot.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::local::Local;
 use super::own_claims::SlotUse;
@@ -71,6 +71,13 @@ impl Env {
         }
     }
 
+    pub(crate) fn on_saturated_kinds(&mut self, kinds: BTreeSet<Kind>) {
+        if !self.own_claims.held.saturated.is_subset(&kinds) {
+            self.agenda.dirty.append(&mut self.agenda.waiting_for_slot);
+        }
+        self.own_claims.held.saturated = kinds;
+    }
+
     pub(crate) fn load_now(&self) -> Load {
         let running = u32::try_from(self.own_claims.held.running_count()).unwrap_or(u32::MAX);
         let full = self.health.blocked_by.is_some() || self.free_slots() == 0;
@@ -84,6 +91,9 @@ impl Env {
 
     /// The free slots under the kind's own limit, ignoring `max_running`.
     pub(crate) fn free_slots_of(&self, kind: &Kind) -> usize {
+        if self.own_claims.held.saturated.contains(kind) {
+            return 0;
+        }
         let limit = self.config.kind_limits.get(kind);
         limit.map_or(usize::MAX, |limit| limit.saturating_sub(self.own_claims.held.busy_of(kind)))
     }
@@ -98,6 +108,10 @@ impl Machine {
     /// How many limits on running tasks are reached, counting `max_running` and each kind's limit.
     pub fn limits_reached(&self) -> usize {
         self.env.limits_reached()
+    }
+
+    pub const fn saturated_kinds(&self) -> &BTreeSet<Kind> {
+        &self.env.own_claims.held.saturated
     }
 
     pub const fn idle_counts(&self) -> &BTreeMap<Kind, usize> {

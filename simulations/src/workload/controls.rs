@@ -64,7 +64,7 @@ impl Task for Caller {
     type Output = ();
 
     async fn step(&self, cx: &mut Cx, (): &(), (): &mut ()) -> Result<Step<()>> {
-        // A caller keeps its slot while it waits for its turn under the rate.
+        // A caller keeps its slot during a short wait for its turn.
         self.0.model().note_brief_work(SECOND / 2);
         cx.throttle("provider", RATE).await?;
         let mut model = self.0.model();

@@ -1,8 +1,8 @@
 //! Calls that wait for their turn under a rate. One background task for each key reserves the turns
 //! for all of this node's steps, so a step that is not being polled delays no other step.
 //!
-//! A task that waits for its own limit key gives up its slot. The queue would then send the key's
-//! whole backlog, so the node has it hold those tasks back while enough of them wait here.
+//! A task that waits gives up its slot. The queue would then send the whole backlog. So while enough
+//! tasks wait here, the node has the queue hold back those of their key, or takes no more of their kind.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::error::{Classify, Error, Result};
 use crate::node::shared::board::Board;
-use crate::node::shared::throttled::{Group, MAX_ADMISSION_DELAY};
+use crate::node::shared::throttled::{Group, MAX_ADMISSION_DELAY, Waiter};
 use crate::node::{Node, NodeClosed, WeakNode};
 use crate::rules::backoff::Backoff;
 use crate::rules::ids::Name;
@@ -29,6 +29,8 @@ const RESERVE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duratio
 const MAX_REVIEW_INTERVAL: Duration = Duration::from_secs(60);
 /// A call keeps its slot for this long. Under a rate that is not used up, its turn comes sooner.
 const SLOT_RELEASE_DELAY: Duration = Duration::from_millis(100);
+/// The same for a task that has the rate to itself, and would compete for a slot at each call.
+const ONLY_USER_RELEASE_DELAY: Duration = Duration::from_secs(1);
 
 /// Adds a call to those that wait for a key.
 fn join(node: &Node, key: &Name, rate: Rate, has_missed_turn: bool) -> oneshot::Receiver<Instant> {
@@ -88,10 +90,16 @@ async fn reserve(
 }
 
 /// Keeps a group's queued tasks from starting, while its waiting tasks would fill this node's slots.
-async fn hold_back(node: WeakNode, board: Arc<Board>, group: Group, default: Rate, slots: usize) {
+async fn hold_back(
+    node: WeakNode,
+    board: Arc<Board>,
+    group: Group,
+    (awaited, default): (Name, Rate),
+    slots: usize,
+) {
     let (kind, key) = &group;
     while let Some(tasks) = board.throttled.excess(&group, slots) {
-        let rate = board.controls.get().rates.get(key).copied().unwrap_or(default);
+        let rate = board.controls.get().rates.get(&awaited).copied().unwrap_or(default);
         // New tasks can start before the waiting ones have had their turns, so no turn goes unused.
         let backlog = rate.interval().saturating_mul(u32::try_from(tasks).unwrap_or(u32::MAX));
         let delay = (backlog / 2).clamp(SLOT_RELEASE_DELAY, MAX_ADMISSION_DELAY);
@@ -114,11 +122,10 @@ impl Cx {
     /// network partition, and calls wait while the store is unavailable. Without a store, each side
     /// of a partition has the whole rate.
     ///
-    /// The wait does not count towards the step's timeout. If the task was
-    /// [enqueued with `key`](crate::Enqueue::key), it gives up its slot during a long wait, and the
-    /// key's backlog stays in the queue. So one customer's rate delays no other customer. Any other
-    /// task keeps its slot: set [`Task::max_running`](crate::Task::max_running) to leave slots for
-    /// other kinds. In `handover::testing`, the method returns at once. Cancel-safe.
+    /// The wait does not count towards the step's timeout, and the task gives up its slot during a
+    /// long wait. Enqueue tasks with a [key](crate::Enqueue::key), such as their customer, so that a
+    /// backlog stays in the queue and delays no other key. In `handover::testing`, the method returns
+    /// at once. Cancel-safe.
     ///
     /// A move can end the wait, and the next node then repeats the step. So call `throttle` before
     /// the step's effects, and outside a step that runs at most once.
@@ -128,9 +135,14 @@ impl Cx {
     /// cannot use its turn within 100 ms waits for another, so at `10/s` no second has more than 11
     /// calls. A call costs at most one round trip.
     ///
-    /// A task with the key gives up its slot after 100 ms, unless it is the only one on its node
-    /// that keeps using the key. Once the waiting tasks of a kind and key would fill a node's
-    /// slots, no more of them start.
+    /// A task gives up its slot after 100 ms, or after 1 s if it is the only one on its node that
+    /// keeps using the key. If it then gets a slot too late for its turn, it keeps that slot until
+    /// the next turn. Once the waiting tasks of a kind and limit key would fill a node's slots, no
+    /// more of them start.
+    ///
+    /// Tasks that wait for another key than their own are also counted by kind. A node takes no more
+    /// of a kind while 1,000 of them wait, or four times its slots if that is more. For tasks with a
+    /// [`run_timeout`](crate::Task::run_timeout) and without a key, the bound is the number of slots.
     ///
     /// With Postgres, the database gives out the turns, and a failover may repeat the last ones
     /// once. Without a store, the oldest reachable node does. When that node changes, calls pause
@@ -155,10 +167,9 @@ impl Cx {
             return Ok(());
         }
         let shared = self.shared();
-        // A task that has the rate to itself would have to compete for a slot at each of its calls.
         let is_only_user = !shared.account.lock().throttled_for(shared.clock.boot()).is_zero()
             && !self.node()?.local().board.lanes.has_calls(&key);
-        let needs_slot = is_only_user || shared.spec.key() != Some(&key);
+        let release_delay = if is_only_user { ONLY_USER_RELEASE_DELAY } else { SLOT_RELEASE_DELAY };
         let _waiting = self.waiting(Wait::Rate(key.clone()));
         let _of_attempt = self.rate_waits.as_deref().map(RateWaits::begin);
         let turn = async {
@@ -168,12 +179,12 @@ impl Cx {
                 // The node ends with its last handle, so none is held during the wait.
                 let turn = self.node().map(|node| join(&node, &key, rate, has_missed_turn))?;
                 // A call that got its slot too late for one turn keeps the slot for the next.
-                let is_idle = !needs_slot && !has_missed_turn;
+                let is_idle = !has_missed_turn;
                 let until = tokio::select! {
                     biased;
                     () = shared.pause_changed(None), if !self.must_finish => continue,
                     until = turn => until.map_err(|_| NodeClosed)?,
-                    never = Box::pin(self.give_up_slot(&key, rate)), if is_idle => match never {},
+                    never = Box::pin(self.give_up_slot(&key, rate, release_delay)), if is_idle => match never {},
                 };
                 if until > Instant::now() {
                     return Ok(());
@@ -205,19 +216,29 @@ impl Cx {
         }
     }
 
-    /// After a short wait, lets the task give up its slot until this future is dropped.
-    async fn give_up_slot(&self, key: &Name, rate: Rate) -> Infallible {
-        sleep(SLOT_RELEASE_DELAY).await;
-        let Ok((node, board)) = self.node().map(|it| (it.downgrade(), it.local().board.clone()))
-        else {
-            return pending().await;
-        };
+    /// After `delay`, lets the task give up its slot until this future is dropped.
+    async fn give_up_slot(&self, key: &Name, rate: Rate, delay: Duration) -> Infallible {
+        sleep(delay).await;
         let (spec, slots) = (&self.shared().spec, self.shared().slot_handle.limit());
-        let group = (spec.kind.clone(), key.clone());
-        let counted = board.throttled.count((&group, &spec.name), slots, || {
-            self.shared().handle.spawn(hold_back(node, board.clone(), group.clone(), rate, slots));
+        let parts = self.node().map(|node| {
+            let kind = node.local().kinds.get(&spec.kind);
+            let has_deadline = kind.is_some_and(|kind| kind.settings.run_timeout.is_some());
+            (node.downgrade(), node.local().board.clone(), has_deadline)
         });
-        let _idle = counted.as_ref().map(|_| self.waiting(Wait::IdleRate));
+        let Ok((node, board, has_deadline)) = parts else { return pending().await };
+        let waiter = Waiter {
+            task: &spec.name,
+            kind: &spec.kind,
+            group: spec.key().map(|own| (spec.kind.clone(), own.clone())),
+            is_own_rate: spec.key() == Some(key),
+            slots,
+            has_deadline,
+        };
+        let _counted = board.throttled.count(waiter, |group| {
+            let holding = hold_back(node, board.clone(), group, (key.clone(), rate), slots);
+            self.shared().handle.spawn(holding);
+        });
+        let _idle = self.waiting(Wait::IdleRate);
         pending().await
     }
 }

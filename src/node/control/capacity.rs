@@ -10,14 +10,26 @@ pub(super) const MARKS: usize = 2_000;
 impl Control {
     /// Passes on the counts of idle tasks. Call it before the machine decides about new work.
     pub(super) fn count_idle(&mut self) {
-        let Some(idle) = self.runner.take_idle().filter(|idle| idle != self.machine.idle_counts())
-        else {
-            return;
-        };
+        let idle = self.runner.take_idle().filter(|idle| idle != self.machine.idle_counts());
+        // In this order, so that no slot of a saturated kind shows as free.
+        self.note_saturated_kinds();
+        let Some(idle) = idle else { return };
         let reached = self.machine.limits_reached();
         self.feed(Event::IdleCounts(idle));
         if self.machine.limits_reached() < reached {
             self.tell_feeder_of_slot();
+        }
+    }
+
+    fn note_saturated_kinds(&mut self) {
+        let (kinds, known) =
+            (self.board.throttled.saturated_kinds(), self.machine.saturated_kinds());
+        if kinds != *known {
+            let has_reopened = !known.is_subset(&kinds);
+            self.feed(Event::SaturatedKinds(kinds));
+            if has_reopened {
+                self.tell_feeder_of_slot();
+            }
         }
     }
 

@@ -93,6 +93,7 @@ mod starting;
 mod stopping;
 mod task_messages;
 mod third_release;
+mod throttled;
 mod timelines;
 mod tokens;
 mod tunnel;

@@ -84,7 +84,7 @@ impl Control {
             });
         let rate = rate.or_else(|| {
             let group = (kind.clone(), key.clone()?);
-            let text = format!("waits behind tasks that already wait for the rate of {}", group.1);
+            let text = format!("waits behind tasks with the key {} that wait for a rate", group.1);
             self.board.throttled.is_deferred(&group).then(|| Why::calm("waits_for_rate", text))
         });
         let why = match &status {
@@ -251,6 +251,12 @@ impl Control {
                 format!("waits for a node with capacity for {kind}"),
             )
             .advise("raise `max_running`, or start another node, if tasks do not end soon");
+        }
+        if self.machine.saturated_kinds().contains(kind) {
+            let text = format!("waits behind tasks of the kind {kind} that wait for a rate");
+            return Why::calm("waits_for_rate", text).advise(
+                "raise the rate, or enqueue such tasks with a key, so that others can pass them",
+            );
         }
         let (free, kinds) = self.machine.free_slots_in(mode);
         if free > 0 && kinds.contains(&(kind.clone(), 0)) {
