@@ -42,6 +42,7 @@ pub(crate) mod bulk;
 pub(crate) mod data;
 #[cfg(feature = "redb")]
 mod directory;
+pub(crate) mod families;
 mod history;
 mod kinds;
 mod lack;

@@ -260,7 +260,7 @@ impl TaskInfo {
 /// | `step_timed_out` | The step keeps exceeding `Task::timeout`. | Find what the step waits for, or raise the timeout. |
 /// | `failed` | The run had a fatal error, or ran out of attempts. | Fix the cause, then run `handover retry`, for some flows with `--from`. To give up, run `handover dismiss`. |
 /// | `run_timed_out` | The run exceeded `Task::run_timeout`. | `handover retry` resumes the run, and restarts its time limit. |
-/// | `child_failed` | A child failed or was cancelled. | Retry the parent if that has failed, and otherwise the child. If the child was cancelled or has expired, cancel and restart the parent. |
+/// | `child_failed` | A child failed or was cancelled. | Retry the parent if that has failed, and otherwise its failed children. The overview shows only the highest such task of a family. If the child was cancelled or has expired, cancel and restart the parent. |
 /// | `call_cycle` | Tasks wait for each other's answers. The log and `why` name them; listings show `step_hangs`. | Let one of them send without waiting. |
 /// | `work_failing` | An actor's alarm, start or message keeps failing. It is flagged after five attempts. | Fix the cause. The actor answers meanwhile. |
 /// | `step_hangs` | A step has taken ten times its usual duration, and at least 10 s. For a task's first step on a node, the threshold is `drain_budget`. | Find what the step waits for. To repeat the step, pause and resume the task. For an undo, `handover resume` drops it after `stop_grace`, and repeats it with the same key. |

@@ -28,6 +28,9 @@ const HANGS: u32 = 10;
 /// A wait that should take milliseconds needs an operator after this time.
 const URGENT_WAIT_TIME: Duration = Duration::from_secs(10);
 
+pub(super) const RETRY_FAMILY: &str =
+    "fix the cause, then retry this task, which retries its failed children";
+
 /// Everything that one node knows of a task.
 pub(crate) struct Facts<'a> {
     pub(crate) now: Time,
@@ -94,8 +97,9 @@ fn after_child(why: Why, (name, state): (&Name, TaskState), child: Option<&Entry
     let Some(child) = child else { return why };
     let of_child = Why { reason: "child_failed".to_owned(), ..why.clone() };
     match child.state {
-        TaskState::Failed if !child.expired && state == TaskState::Failed => of_child
-            .advise("fix the cause, then retry this task, which retries its failed children"),
+        TaskState::Failed if !child.expired && state == TaskState::Failed => {
+            of_child.advise(RETRY_FAMILY)
+        }
         TaskState::Failed if !child.expired => of_child
             .advise("fix the cause and retry the child; this task then continues automatically")
             .with_command("retry", child.name.as_str()),

@@ -17,6 +17,7 @@ use super::lanes::Lanes;
 use super::samples::Samples;
 use super::status::PeerStatus;
 use super::throttled::ThrottledTasks;
+use crate::inspect::Why;
 use crate::inspect::log::Record;
 use crate::inspect::{DrainProgress, Happening};
 use crate::mutex::Mutex;
@@ -104,6 +105,8 @@ pub(crate) struct Board {
     pub(crate) controls: CurrentControls,
     pub(crate) lanes: Lanes,
     pub(crate) throttled: ThrottledTasks,
+    /// Recent corrections of the advice for failed families: when, from which sentence, and to which.
+    pub(crate) retry_advice: Mutex<Vec<(Instant, Why, Why)>>,
     pub(crate) samples: Samples,
     pub(crate) kinds: ReportedKinds,
     /// An `Arc<dyn ScheduleSource>`. That trait names `Node`, which is built on this module.
@@ -149,6 +152,7 @@ impl Board {
             controls: CurrentControls::default(),
             lanes: Lanes::default(),
             throttled: ThrottledTasks::default(),
+            retry_advice: Mutex::default(),
             samples: Samples::default(),
             kinds: ReportedKinds::default(),
             schedules: Mutex::default(),

@@ -42,6 +42,7 @@ mod console;
 #[cfg(feature = "redb")]
 mod damage;
 mod deltas;
+mod failed_families;
 mod failing;
 mod families;
 mod fan_out;

@@ -99,6 +99,7 @@ impl AnyTask {
             info.why = call_cycle(&cycle);
         }
         self.advise_on_retry(&mut info).await;
+        Box::pin(self.advise_on_family(&mut info)).await;
         let counting = timeout(ANSWER_TIMEOUT, self.node.backend().unread_signals(&info));
         if let Ok(Some((unread, is_full))) = counting.await {
             info.add_unread_signals(unread, is_full);

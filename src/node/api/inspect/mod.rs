@@ -10,6 +10,7 @@ mod any_task;
 mod bulk;
 mod cycles;
 mod data;
+mod families;
 mod history;
 pub(super) mod inactive;
 mod kinds;

@@ -42,8 +42,12 @@ struct Briefs {
 /// # Operators: overview
 impl Node {
     /// Returns the problems that need an operator, and the state of each node. The method asks
-    /// every node once, and also the store or the queue. It waits at most two seconds. The size of the result does not grow with the
-    /// number of tasks.
+    /// every node once, and also the store or the queue. It waits at most two seconds. The size
+    /// of the result does not grow with the number of tasks.
+    ///
+    /// A failed task and its failed descendants are one problem, with the command that continues
+    /// them. To find such families, the method lists up to 1,000 failing tasks, which can take three
+    /// more seconds.
     ///
     /// # Errors
     /// Fails if the node was closed.
@@ -199,11 +203,16 @@ impl Node {
             needs_you = 1;
             troubles.push((String::new(), trouble));
         }
+        let heads = Box::pin(self.fold_families(&mut troubles, &mut needs_you)).await?;
         // A node's trouble is often the cause of its tasks'.
         troubles.sort_by_key(|(_, trouble)| trouble.task.is_some());
         let troubles = grouped(troubles).into_iter().take(Overview::MAX_TROUBLES);
         let mut troubles: Vec<_> = troubles.map(|(_, trouble)| trouble).collect();
-        let _ = timeout(ANSWER_TIMEOUT, self.refer_failed_flows(&mut troubles)).await;
+        let advising = Box::pin(async {
+            self.refer_failed_flows(&mut troubles).await;
+            self.advise_on_families(&mut troubles, &heads).await;
+        });
+        let _ = timeout(ANSWER_TIMEOUT, advising).await;
         Ok((troubles, needs_you))
     }
 }
