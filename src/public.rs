@@ -11,6 +11,7 @@ pub mod prelude {
 
 /// More about tasks: signals, tasks with their own loop, fencing tokens, progress, state and identifiers.
 pub mod tasks {
+    pub use crate::node::Limited;
     pub use crate::node::{AnyTask, Asking, Sending};
     pub use crate::registry::{Entry, TaskState};
     #[doc(inline)]
@@ -149,7 +150,7 @@ pub mod placement {
 /// | what | during the pause | afterwards |
 /// |---|---|---|
 /// | a running step | It finishes, or is held at its next partial result. The pause of one task interrupts it after `stop_grace`. | An interrupted step repeats, which costs no attempt. |
-/// | `child`, `fan_out`, `children` | No further child starts. Children that have started or are queued continue. | The remaining children start. |
+/// | `child`, `fan_out`, `children` | No further child starts. Children that have started or are queued continue, unless they [have the paused key](crate::Cx::limited). | The remaining children start. |
 /// | `wait`, `receive`, `signal` or `throttle` inside a step | The pause of a kind or key holds the step in that call, without a slot. The pause of one task ends the call, as a move does. | The step continues, or repeats. |
 /// | an `at_most_once` step that has begun | The pause of a kind or key holds none of its calls, because a deploy or a crash would then fail it. A paused key of `throttle` still gives no turn. | |
 /// | a step's timeout | The time in a held call or at a partial result does not count. | The step has the time that it had left. |

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::family::given_key;
 use crate::ids::{InvalidName, Kind, Name};
 use crate::limits;
 use crate::pauses::{EndedPauses, Span, covered_ms};
@@ -17,7 +18,7 @@ use crate::rates::Rate;
 pub enum Target {
     /// All tasks of a kind.
     Kind(Kind),
-    /// All tasks that were enqueued with a key, and all calls of `Cx::throttle` with that key.
+    /// All tasks that were enqueued with a key, the children that were given it, and all calls of `Cx::throttle` with that key.
     Key(Name),
 }
 
@@ -172,12 +173,15 @@ impl Controls {
     /// For how long the kind or the key was paused between two times, in Unix milliseconds.
     #[doc(hidden)]
     pub fn paused_for(&self, kind: &Kind, key: Option<&Name>, between: (u64, u64)) -> Duration {
+        let given = key.and_then(given_key);
+        let keys = || key.into_iter().chain(&given);
         let ended = self.ended_pauses.iter().filter(|(target, _)| match target {
             Target::Kind(paused) => paused == kind,
-            Target::Key(paused) => Some(paused) == key,
+            Target::Key(paused) => keys().any(|key| key == paused),
         });
-        let present = [self.paused_kinds.get(kind), key.and_then(|key| self.paused_keys.get(key))];
-        let present = present.into_iter().flatten().map(|pause| (pause.since_unix_ms, u64::MAX));
+        let present = keys().filter_map(|key| self.paused_keys.get(key));
+        let present =
+            present.chain(self.paused_kinds.get(kind)).map(|pause| (pause.since_unix_ms, u64::MAX));
         let spans = ended.map(|(_, span)| *span).chain(present).collect();
         Duration::from_millis(covered_ms(spans, between))
     }
@@ -186,9 +190,19 @@ impl Controls {
     pub fn pause_of(&self, kind: &Kind, key: Option<&Name>) -> Option<(Target, &Pause)> {
         let of_kind = self.paused_kinds.get(kind).map(|it| (Target::Kind(kind.clone()), it));
         of_kind.or_else(|| {
-            let (key, pause) = self.paused_keys.get_key_value(key?)?;
+            let (key, pause) = self.pause_of_key(key?)?;
             Some((Target::Key(key.clone()), pause))
         })
+    }
+
+    /// The pause of a task's key, or of the key from which a child's key derives.
+    #[doc(hidden)]
+    pub fn pause_of_key(&self, key: &Name) -> Option<(&Name, &Pause)> {
+        if self.paused_keys.is_empty() {
+            return None;
+        }
+        let find = |key: &Name| self.paused_keys.get_key_value(key);
+        find(key).or_else(|| find(&given_key(key)?))
     }
 }
 

@@ -100,6 +100,23 @@ pub fn attached_ancestors(name: &Name) -> impl Iterator<Item = Parent> + use<> {
     ancestors(name).map_while(|(parent, bond)| (bond == Bond::Attached).then_some(parent))
 }
 
+/// Separates a limit key from the number of a child's ancestors.
+const GENERATION: &str = "~children-";
+
+/// The key under which a child counts if its parent gives it the limit key `key`.
+///
+/// Each generation has its own count. A task waits only for its children, so it never holds a place
+/// that one of them needs, whatever keys the family uses.
+pub fn limit_key(key: &str, child: &Name) -> Result<Name, InvalidName> {
+    Name::new(format!("{}{GENERATION}{}", Name::new(key)?, ancestors(child).count()))
+}
+
+/// The key that the parent has given, if `key` is the result of [`limit_key`].
+pub fn given_key(key: &Name) -> Option<Name> {
+    let (given, generation) = key.as_str().rsplit_once(GENERATION)?;
+    generation.parse::<u8>().ok().and_then(|_| Name::new(given).ok())
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]

@@ -53,6 +53,12 @@ impl QueuedTask {
         self.spec.run.started_unix_ms().unwrap_or(0).max(self.not_before_ms)
     }
 
+    /// Marks the spec of a child: see [`Self::joins_any_run`].
+    pub const fn child_spec(mut spec: Spec) -> Spec {
+        spec.run.number = 1;
+        spec
+    }
+
     /// Whether the task is dropped if its name has any run, even an expired or cancelled one. True for child tasks.
     pub const fn joins_any_run(&self) -> bool {
         self.spec.run.number == 1
@@ -188,15 +194,19 @@ impl Queue {
         self.queued.len() < CAPACITY.0 + tasks && self.args_bytes < CAPACITY.1 + bytes
     }
 
-    /// Builds the queue's entry for a child: without a limit, and with the priority of its nearest ancestor that has
-    /// one.
-    pub fn child_task(&self, mut spec: Spec) -> QueuedTask {
-        let priority = family::ancestors(&spec.name).find_map(|(parent, _)| {
+    /// Builds the queue's entry for a child without a limit.
+    pub fn child_task(&self, spec: Spec) -> QueuedTask {
+        let priority = self.inherited_priority(&spec.name);
+        QueuedTask { spec: QueuedTask::child_spec(spec), priority, not_before_ms: 0, limit: None }
+    }
+
+    /// The priority of a child's nearest ancestor that has one.
+    pub fn inherited_priority(&self, child: &Name) -> i32 {
+        let priority = family::ancestors(child).find_map(|(parent, _)| {
             let started = self.started.get(&parent.name)?;
             (tag(started.run) == parent.run_tag).then_some(started.priority)
         });
-        spec.run.number = 1;
-        QueuedTask { spec, priority: priority.unwrap_or(0), not_before_ms: 0, limit: None }
+        priority.unwrap_or(0)
     }
 
     /// Adds a task, unless its name is queued already.

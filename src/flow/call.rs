@@ -14,7 +14,7 @@ use super::journal::{EntryKind, join};
 use super::undo::Items;
 use super::{FlowCx, StepError, StepErrorKind};
 use crate::error::{Error, Result};
-use crate::task::Retry;
+use crate::task::{ChildLimit, Retry};
 
 /// Markers that decide which options a [`Call`] has.
 pub mod kind {
@@ -72,6 +72,7 @@ pub(super) struct Options {
     pub(super) deadline: Option<Deadline>,
     /// The most items that run at a time.
     pub(super) at_once: usize,
+    pub(super) child_limit: Option<Arc<ChildLimit>>,
     pub(super) has_undo: bool,
     /// The call is the undo of another call.
     pub(super) is_undo: bool,
@@ -226,6 +227,27 @@ impl<T> Call<'_, T, kind::Step> {
     /// inside such a step, because a deploy or a crash would then fail it.
     pub const fn at_most_once(mut self) -> Self {
         self.options.repetition = Repetition::Never;
+        self
+    }
+}
+
+impl<T> Call<'_, T, kind::Wait> {
+    /// Gives a limit key to the children of [`child`](FlowCx::child),
+    /// [`children`](FlowCx::children) or [`children_results`](FlowCx::children_results). At most
+    /// `max` children with this key run in the cluster, and a pause of the key holds them. The flow
+    /// itself may have the same key. [`Cx::limited`](crate::Cx::limited) has the details and the errors.
+    ///
+    /// The limit is not stored with the step, so a deploy may add or change it. Children that exist
+    /// keep theirs. A sleep has no children, and is not limited.
+    ///
+    /// ```
+    /// # use handover::prelude::*;
+    /// async fn transcode<T: Task<Args = u32, Output = u64>>(f: &mut FlowCx) -> Result<Vec<u64>> {
+    ///     f.children::<T>("size", 3, [480, 720, 1080]).limit("customer/7", 2).await
+    /// }
+    /// ```
+    pub fn limit(mut self, key: impl AsRef<str>, max: u32) -> Self {
+        self.options.child_limit = Some(Arc::new(ChildLimit { key: key.as_ref().to_owned(), max }));
         self
     }
 }

@@ -211,6 +211,7 @@ impl Engine {
         let mut cx = self.cx().nested(number, Arc::clone(&rate_waits));
         cx.must_finish = options.repetition == Repetition::Never;
         cx.concurrent = concurrent;
+        cx.child_limit.clone_from(&options.child_limit);
         let moves = CancellationToken::new();
         let step = StepCx {
             cx: cx.share(),

@@ -20,6 +20,7 @@ mod shared;
 mod wire;
 
 pub(crate) use self::api::actors::ActorCall;
+pub use self::api::child_limits::Limited;
 pub use self::api::children::ChildError;
 pub use self::api::drain::Trigger;
 pub(crate) use self::api::handle::asks::ASK_TIMEOUT;

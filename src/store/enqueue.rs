@@ -86,7 +86,8 @@ impl Enqueue {
     /// [pause](crate::Node::pause_all) the key or [set its rate](crate::Node::set_rate). The key of
     /// [`Enqueue::limit`] serves the same purpose, and each of the two calls replaces the other.
     ///
-    /// A key is case-sensitive, and can group tasks of different kinds. Children do not inherit it.
+    /// A key is case-sensitive, and can group tasks of different kinds. Children do not inherit it, but
+    /// their parent can [pass it on](crate::Cx::limited).
     ///
     /// # Errors
     /// The key is not valid as a task name.

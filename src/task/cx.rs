@@ -98,6 +98,15 @@ pub struct Cx {
     pub(crate) must_finish: bool,
     /// Only in a concurrent step of a flow, whose events are saved with its result.
     pub(crate) concurrent: Option<AttemptId>,
+    /// The limit of the children that this context starts.
+    pub(crate) child_limit: Option<Arc<ChildLimit>>,
+}
+
+/// A limit as a parent has given it. The start of a child checks the key.
+#[derive(Debug)]
+pub(crate) struct ChildLimit {
+    pub(crate) key: String,
+    pub(crate) max: u32,
 }
 
 /// What stays the same, or is shared, for as long as a task runs here.
@@ -560,6 +569,7 @@ impl Cx {
             rate_waits: None,
             must_finish: false,
             concurrent: None,
+            child_limit: None,
             shared,
         }
     }
@@ -575,6 +585,7 @@ impl Cx {
             rate_waits: self.rate_waits.clone(),
             must_finish: self.must_finish,
             concurrent: self.concurrent,
+            child_limit: self.child_limit.clone(),
         }
     }
 

@@ -56,6 +56,7 @@ pub(crate) use self::activity::{Account, ChildWait, Held, Wait};
 pub(crate) use self::capacity::Limit as SlotLimit;
 pub use self::codec::{DecodeError, EncodeError, Value};
 pub(crate) use self::commands::{Permit, changed};
+pub(crate) use self::cx::ChildLimit;
 pub use self::cx::{Cx, Tracked};
 pub(crate) use self::cx::{Host, Shared};
 pub use self::erased::Job;

@@ -22,7 +22,7 @@ pub struct Gates {
 impl Gates {
     /// The time until a task with this key may start.
     pub fn delay(&self, key: &Name, controls: &Controls, now: Time) -> Duration {
-        match controls.paused_keys.contains_key(key) {
+        match controls.pause_of_key(key).is_some() {
             true => Duration::MAX,
             false => self.until_turn(key, controls, now),
         }

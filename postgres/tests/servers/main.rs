@@ -10,6 +10,7 @@ mod controls;
 mod copies;
 mod deltas;
 mod examples;
+mod families;
 mod faults;
 mod forwarding;
 mod functions;

@@ -54,7 +54,9 @@ impl Cx {
     /// the same way as [`Cx::wait`] waits for an output. For many children, use [`Cx::fan_out`].
     /// While this task's kind or key is paused, the call waits in that way too, and starts nothing.
     ///
-    /// A queued child has no concurrency limit, and is cancelled with its parent. Its handle's
+    /// A child has a key and a concurrency limit only through [`Cx::limited`].
+    ///
+    /// A queued child is cancelled with its parent. Its handle's
     /// `state` is `None`, and it can be paused only with Postgres. A store queues a child only if
     /// it has a [`Ledger`](crate::store::Ledger), and both kinds use the mode `External`.
     ///
@@ -231,7 +233,8 @@ impl Cx {
         // The run is cancelled, and so would be an attached child that an undo starts.
         let bond = if self.shared().is_undoing() { Bond::Detached } else { bond };
         let name = self.child_name(bond, key)?;
-        let new = NewRun::of::<T>(name.as_str(), args).with_bound(bound);
+        let limit = self.limit_of(&name)?;
+        let new = NewRun::of::<T>(name.as_str(), args).with_bound(bound).with_limit(limit.as_ref());
         let (node, task) = self.start_child(&name, new).await?;
         Ok(Handle::new(&node, Ok(task)))
     }
@@ -268,6 +271,10 @@ impl Cx {
                     }
                     // The drain has not found a node for this task yet either. That is no failure.
                     Err(RunError::NotUp(_)) if self.draining() => {}
+                    // Only another configuration gives a child with a limit its queue.
+                    Err(error @ (RunError::NoQueue(_) | RunError::NoLedger(_))) => {
+                        return Err(Error::from(error).into_fatal());
+                    }
                     started => return Ok((node, started?)),
                 }
                 // The node ends with its last handle, so none is held during the pause.

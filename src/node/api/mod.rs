@@ -15,6 +15,8 @@ pub(super) mod actors;
 mod child_inputs;
 pub(super) mod children;
 mod fan_out;
+
+pub(super) mod child_limits;
 pub(super) mod gauge;
 pub(super) mod handle;
 pub(super) mod inspect;

@@ -16,8 +16,8 @@ impl Node {
     ///
     /// Queued tasks stay in the queue. Tasks that have started finish their step, give up their
     /// slot, and begin no further step. A step that starts or awaits a child, or waits for a message,
-    /// a signal or a rate, is held in that call. `run` and `enqueue` still accept tasks. Children have no
-    /// key, so the pause of a key does not reach them. Operators see the `reason`, which is
+    /// a signal or a rate, is held in that call. `run` and `enqueue` still accept tasks. The pause of a key
+    /// reaches only the children that were [given that key](crate::Cx::limited). Operators see the `reason`, which is
     /// truncated to [`Controls::MAX_REASON`] bytes.
     ///
     /// Every reachable node obeys within about a second. The pause lasts through deploys, and with

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use uuid::Uuid;
 
+use super::starts::NewRun;
 use super::store::{self, StoreAccess, StoreBackend};
 use super::task::TaskRef;
 use super::{Inspection, Operations};
@@ -15,6 +16,7 @@ use crate::node::shared::records::{ended, summary};
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Kind, Name};
 use crate::store::{Answer, End, Enqueue, Record, Status, Summary, Write};
+use crate::task::Cx;
 
 pub(super) struct BasicBackend(pub(super) StoreAccess);
 
@@ -35,6 +37,13 @@ impl Operations for BasicBackend {
             return Err(RunError::NoLedger("a follow-up"));
         }
         self.0.enqueue(spec, how).await
+    }
+
+    async fn start_child(&self, _: &Cx, _: NewRun<'_>, spec: Spec) -> Result<TaskRef, RunError> {
+        match spec.key() {
+            Some(_) => Err(RunError::NoLedger("a child with a limit key")),
+            None => self.start(spec, false).await,
+        }
     }
 
     async fn record(&self, name: &Name, _: Option<Uuid>) -> Result<Option<Record>, RunError> {

@@ -206,13 +206,20 @@ pub(crate) trait Operations: Inspection {
         Err(RunError::NoQueue(spec.kind))
     }
 
-    /// Starts `new`, a child that gossip does not know, or enqueues it with the given spec.
+    /// Starts `new`, a child that gossip does not know, or enqueues it with the given spec. A child
+    /// whose spec has a limit is enqueued or refused.
     async fn start_child(
         &self,
         _parent: &Cx,
         new: NewRun<'_>,
-        _spec: Spec,
+        spec: Spec,
     ) -> Result<TaskRef, RunError> {
+        let needs_queue = spec.key().is_some();
+        #[cfg(any(test, feature = "testing"))]
+        let needs_queue = needs_queue && self.node().detached.is_none();
+        if needs_queue {
+            return Err(RunError::NoQueue(spec.kind));
+        }
         self.as_dyn().run(new, false, Nodes::all()).await
     }
 

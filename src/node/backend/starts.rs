@@ -29,6 +29,7 @@ pub(crate) struct NewRun<'a> {
     kind: &'a str,
     args: &'a dyn Args,
     bound: Option<u32>,
+    limit: Option<&'a (Name, u32)>,
 }
 
 impl<'a> NewRun<'a> {
@@ -37,12 +38,17 @@ impl<'a> NewRun<'a> {
     }
 
     pub(crate) const fn new(name: &'a str, kind: &'a str, args: &'a dyn Args) -> Self {
-        Self { name, kind, args, bound: None }
+        Self { name, kind, args, bound: None, limit: None }
     }
 
     /// See [`RunContext::fan_out_limit`].
     pub(crate) const fn with_bound(self, bound: Option<u32>) -> Self {
         Self { bound, ..self }
+    }
+
+    /// Gives a child a key and its limit.
+    pub(crate) const fn with_limit(self, limit: Option<&'a (Name, u32)>) -> Self {
+        Self { limit, ..self }
     }
 }
 
@@ -128,7 +134,9 @@ impl dyn Backend {
         // A schedule lives for years, and all its runs would share one trace.
         let trace = crate::trace::current().filter(|_| !kind.is_internal() && !is_internal_step());
         let context = RunContext::boxed(None, trace);
-        Ok(Spec { name, run, kind, args, nodes: None, context }.with_fan_out_limit(new.bound))
+        let spec =
+            Spec { name, run, kind, args, nodes: None, context }.with_fan_out_limit(new.bound);
+        Ok(if new.limit.is_some() { spec.with_limit(new.limit.cloned()) } else { spec })
     }
 
     /// Enqueues a run. Returns the id of the run that the name has then.

@@ -37,6 +37,7 @@ mod blocking;
 mod changed_waits;
 #[cfg(feature = "redb")]
 mod changes;
+mod child_limits;
 mod children;
 mod console;
 #[cfg(feature = "redb")]

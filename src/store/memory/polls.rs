@@ -166,7 +166,11 @@ impl Tables {
         open.retain(|(_, row)| match row.started {
             _ if row.is_undoing() => true,
             true => row.sleep.is_none() || self.controls.pause_of(&row.work.kind, None).is_none(),
-            false => self.controls.pause_of(&row.work.kind, row.key()).is_none(),
+            // As in Postgres, only the row's own key counts. The node holds a child whose given key is paused.
+            false => {
+                self.controls.pause_of(&row.work.kind, None).is_none()
+                    && row.key().is_none_or(|key| !self.controls.paused_keys.contains_key(key))
+            }
         });
         open.sort_by_cached_key(|(name, row)| {
             let rank = Reverse((row.how.priority, ancestors(name)));

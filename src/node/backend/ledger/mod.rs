@@ -80,17 +80,22 @@ impl Operations for LedgerBackend {
     async fn start_child(&self, cx: &Cx, new: NewRun<'_>, spec: Spec) -> Result<TaskRef, RunError> {
         cx.shared().reveal();
         // A store cancels a waiting child only if it has a record of the parent.
-        if !(self.0.takes(&spec.kind) && self.0.takes(&cx.shared().spec.kind)) {
-            return self.as_dyn().run(new, false, Nodes::all()).await;
+        let kinds = [&spec.kind, &cx.shared().spec.kind];
+        if let Some(kind) = kinds.into_iter().find(|kind| !self.0.takes(kind)) {
+            return match spec.key() {
+                Some(_) => Err(RunError::NoQueue(kind.clone())),
+                None => self.as_dyn().run(new, false, Nodes::all()).await,
+            };
         }
         let name = spec.name.clone();
         if let Some(summary) = self.0.client.describe(&name).await? {
             return self.join(spec, summary).await;
         }
-        // A retry goes through the store's queue, which then keeps the bound.
-        let how = match spec.fan_out_limit().zip(split_position(name.as_str())) {
-            Some((bound, (fan_out, _))) => Enqueue::default().limit(fan_out, bound)?,
-            None => Enqueue::default(),
+        // A retry goes through the store's queue, which then keeps the bound. A row has only one key.
+        let how = match (spec.limit(), spec.fan_out_limit().zip(split_position(name.as_str()))) {
+            (Some((key, max)), _) => Enqueue::default().limit(key.as_str(), max)?,
+            (None, Some((bound, (fan_out, _)))) => Enqueue::default().limit(fan_out, bound)?,
+            (None, None) => Enqueue::default(),
         };
         let run = self.as_dyn().submit(spec, how).await?;
         Ok(TaskRef::joined(&self.0.node, name, run, None))

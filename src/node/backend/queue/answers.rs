@@ -156,7 +156,9 @@ impl QueueState {
             self.queue.add_follow_up(waiter, live.filter(|_| !is_cancelled));
             self.observe(node, name);
         } else if !known.as_ref().is_some_and(|entry| joins(entry, call)) {
-            if !again && known.is_none() {
+            if waiter.joins_any_run() {
+                waiter.priority = self.queue.inherited_priority(name);
+            } else if !again && known.is_none() {
                 waiter.mark_as_first_run();
             }
             self.queue.add(waiter);

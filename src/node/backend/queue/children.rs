@@ -6,12 +6,14 @@ use tokio::time::timeout;
 
 use super::QueueBackend;
 use super::messages::{Action, Child, Found};
-use crate::node::backend::Inspection;
 use crate::node::backend::task::TaskRef;
+use crate::node::backend::{Inspection, Operations};
 use crate::node::shared::error::RunError;
 use crate::registry::TaskState;
 use crate::rules::claim::Spec;
-use crate::store::{Record, Stage};
+use crate::rules::ids::Name;
+use crate::rules::queue::QueuedTask;
+use crate::store::{Enqueue, Record, Stage};
 use crate::task::{ChildWait, Cx, Wait};
 
 /// The time for which a parent keeps its slot while the queue has not replied. A long queue delays
@@ -19,6 +21,24 @@ use crate::task::{ChildWait, Cx, Wait};
 const KEEP_SLOT_TIMEOUT: Duration = Duration::from_millis(20);
 
 impl QueueBackend {
+    /// Enqueues a child like any other task, because an older queue would ignore the limit of an offer.
+    pub(super) async fn enqueue_limited_child(
+        &self,
+        cx: &Cx,
+        spec: Spec,
+        (key, max): (Name, u32),
+    ) -> Result<TaskRef, RunError> {
+        let (name, asked) = (spec.name.clone(), spec.kind.clone());
+        let how =
+            Enqueue::default().priority(cx.shared().spec.priority()).limit(key.as_str(), max)?;
+        match self.enqueue(QueuedTask::child_spec(spec), how).await {
+            Ok((run, kind)) if kind == asked => Ok(TaskRef::joined(self.node(), name, run, None)),
+            Ok((_, running)) => Err(RunError::OtherKind { name, running, asked }),
+            Err(RunError::QueueFull) => Err(RunError::Full),
+            Err(error) => Err(error),
+        }
+    }
+
     /// See [`Self::enqueue_child_in_queue`].
     pub(super) async fn offer_child(
         &self,

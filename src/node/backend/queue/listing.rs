@@ -216,7 +216,7 @@ pub(super) fn answer(queue: &Queue, node: &LocalNode, query: &Query) -> Page {
 
 fn count(queue: &Queue, node: &LocalNode) -> Page {
     let (controls, now_ms) = (node.board.controls.get(), node.clock.wall_ms());
-    let is_gated = |key| controls.paused_keys.contains_key(key) || controls.rates.contains_key(key);
+    let is_gated = |key| controls.pause_of_key(key).is_some() || controls.rates.contains_key(key);
     let mut counts = BTreeMap::<_, Tally>::new();
     for row in rows(queue, node) {
         let tally = counts.entry((row.kind, row.waiter.is_none())).or_default();

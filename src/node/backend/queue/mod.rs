@@ -79,6 +79,9 @@ impl Operations for QueueBackend {
     }
 
     async fn start_child(&self, cx: &Cx, _: NewRun<'_>, spec: Spec) -> Result<TaskRef, RunError> {
+        if let Some(limit) = spec.limit() {
+            return self.enqueue_limited_child(cx, spec, limit).await;
+        }
         if self.node().last_run(&spec.name, Intent::Claim).await?.is_none()
             && let Some(child) = self.offer_child(cx, spec.clone(), false).await?
         {
