@@ -23,8 +23,8 @@ pub mod tasks {
     };
     pub use crate::task::signals::{FirstOf, Signal};
     pub use crate::task::{
-        Branch, Job, Reconciled, Run, RunCx, Running, Tracked, Value, assert_resumable, decode,
-        encode,
+        Branch, ChildProcess, Job, Reconciled, Run, RunCx, Running, Tracked, Value,
+        assert_resumable, decode, encode,
     };
 }
 

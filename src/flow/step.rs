@@ -230,14 +230,16 @@ impl Engine {
                 Err(TimedOut(limit.unwrap_or_default()).into())
             }
         };
-        cx.unless_interrupted(result).map_err(|error| {
+        let result = cx.unless_interrupted(result).map_err(|error| {
             // The task loop sees only its own token, so it cannot excuse a write under an older one.
             let is_outdated = !cx.must_finish && cx.fence() != self.cx().fence();
             let error = if is_outdated { error.into_uncounted() } else { error };
             self.lock().show_error(options, path, &error);
             cx.abandon();
             error
-        })
+        });
+        cx.end_own_processes().await;
+        result
     }
 
     /// Stores a result, has the task loop retry, or returns the error to the function.

@@ -23,6 +23,7 @@ use super::activity::{SharedAccount, Wait, Waiting};
 use super::capacity::SlotHandle;
 use super::commands::{Gate, Halt, LoopCommands, gated};
 use super::polls::Polls;
+use super::process::Processes;
 use super::rate_waits::RateWaits;
 use super::signals::{Inboxes, Reader};
 use super::slots::{Slots, Urgency};
@@ -67,7 +68,8 @@ use crate::rules::time::Time;
 /// does not count against the step's timeout. A task needs no slot to stop or move, and a task that
 /// mostly waits can move to a full node.
 ///
-/// A step keeps its slot while work from [`Cx::spawn`] or [`Cx::blocking`] runs.
+/// A step keeps its slot while work from [`Cx::spawn`] or [`Cx::blocking`] runs, or while it has a
+/// [child process](Cx::spawn_process).
 ///
 /// # Waits in a drain
 /// A drain, a move, a pause or a cancel interrupts most waits. The interrupted step repeats from
@@ -89,7 +91,7 @@ pub struct Cx {
     shared: Arc<Shared>,
     turn: Turn,
     /// Ends what the running attempt has spawned.
-    scope: CancellationToken,
+    pub(super) scope: CancellationToken,
     force: bool,
     pub(super) local: Arc<StepLocal>,
     /// Only in an attempt of a flow's step.
@@ -129,6 +131,7 @@ pub(crate) struct Shared {
     /// Cancelled when the task's loop is gone, for whatever reason.
     pub(crate) life: CancellationToken,
     pub(crate) tracker: TaskTracker,
+    pub(crate) processes: Processes,
     /// Of its loop, and of what its steps have spawned.
     pub(crate) polls: Polls,
     /// What the task's code runs behind, if anything.
@@ -166,6 +169,11 @@ impl Shared {
             // If the queue is full, the run is revealed when its time is over.
             let _ = events.try_send(Event::RevealQuiet(Some(self.spec.name.clone())));
         }
+    }
+
+    /// Whether spawned futures, closures or child processes work beside the step.
+    pub(super) fn has_background_work(&self) -> bool {
+        !self.tracker.is_empty() || !self.processes.is_empty()
     }
 
     /// Whether the run's steps undo its work.
@@ -647,10 +655,13 @@ impl Cx {
         std::mem::take(&mut self.force)
     }
 
-    /// Waits for everything tracked.
+    /// Waits for everything tracked, and then ends the child processes.
     pub(crate) async fn join(&self) {
         if !self.shared.tracker.is_empty() {
             self.shared.tracker.wait().await;
+        }
+        if !self.shared.processes.is_empty() {
+            Box::pin(self.shared.processes.end(|_| true)).await;
         }
     }
 

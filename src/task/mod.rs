@@ -29,6 +29,7 @@ mod overdue;
 mod paused;
 mod polls;
 pub(crate) mod probe;
+mod process;
 mod pulse;
 pub(crate) mod rate_waits;
 mod reconcile;
@@ -67,6 +68,7 @@ pub(crate) use self::last::unpack as unpack_last;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use self::line::SMALL;
 pub(crate) use self::line::Throttle;
+pub use self::process::ChildProcess;
 pub use self::reconcile::{Branch, Reconciled};
 pub use self::resumable::assert_resumable;
 pub use self::retry::Retry;

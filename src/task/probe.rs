@@ -135,6 +135,7 @@ impl Prober {
             slot_handle: Capacity::new(1).exempt(),
             life: CancellationToken::new(),
             tracker: TaskTracker::new(),
+            processes: Default::default(),
             polls: Default::default(),
             inboxes: Arc::clone(&self.inboxes),
             queue: None,

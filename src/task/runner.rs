@@ -149,7 +149,7 @@ struct Entry {
 impl Entry {
     /// Ends it where it stands. What is returned completes when nothing of it runs any more.
     fn cancel(mut self) -> impl Future<Output = ()> + use<> {
-        let (handle, tracker) = (self.handle.take(), self.shared.tracker.clone());
+        let (handle, shared) = (self.handle.take(), Arc::clone(&self.shared));
         drop(self);
         if let Some(handle) = &handle {
             handle.abort();
@@ -159,7 +159,8 @@ impl Entry {
                 // A step that computes is dropped at its next `await`.
                 let _ = handle.await;
             }
-            tracker.wait().await;
+            shared.tracker.wait().await;
+            shared.processes.end(|_| true).await;
         }
     }
 
@@ -256,6 +257,7 @@ impl Runner {
             },
             life: CancellationToken::new(),
             tracker: TaskTracker::new(),
+            processes: Default::default(),
             polls: Polls::default(),
             quiet: Mutex::new(arrival.and_then(|it| it.poll_claim).map(|_| self.events.clone())),
             inbox: Inbox::new(Arc::clone(&self.config.office), owner),
@@ -703,6 +705,7 @@ impl Drop for Entry {
     fn drop(&mut self) {
         self.shared.stopping.cancel();
         self.shared.life.cancel();
+        self.shared.processes.kill(|_| true);
     }
 }
 
@@ -727,6 +730,7 @@ async fn supervised(
         Err(panic) => {
             shared.life.cancel();
             shared.tracker.wait().await;
+            Box::pin(shared.processes.end(|_| true)).await;
             Box::new(Event::Ended {
                 name: shared.spec.name.clone(),
                 epoch: commands.borrow().lease.epoch,

@@ -576,6 +576,7 @@ impl TaskLoop {
     }
 
     fn fall_back(&mut self) {
+        self.cx.shared().processes.kill(|_| true);
         self.line.fall_back();
         self.unkept = Duration::ZERO;
         self.cx.shared().account.lock().fall_back(self.line.seq() + 1);

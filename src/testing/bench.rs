@@ -124,7 +124,7 @@ pub(super) fn runtime() -> Runtime {
         Handle::try_current().is_err(),
         "a trial has a runtime of its own: use `#[test]` instead of `#[tokio::test]`"
     );
-    required(Builder::new_current_thread().enable_time().start_paused(true).build())
+    required(Builder::new_current_thread().enable_all().start_paused(true).build())
 }
 
 /// The same in every run of a trial, so that idempotency keys are too.

@@ -47,6 +47,9 @@
 //! follow the virtual clock. Concurrency limits and `idle_after` have no effect. Callers reach only
 //! the newer of two copies, so a trial loses no saved answer in a partition.
 //!
+//! A [child process](crate::Cx::spawn_process) is real, and the clock runs no faster than the real
+//! one while a step waits beside it. Each run of a trial starts it again, so choose a quick program.
+//!
 //! # Random ids
 //! A flow may generate an id in a step of its own, and use it in later steps and in its output. The
 //! trial fails if an id can change after its use. That happens if the flow generates it between

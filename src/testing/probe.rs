@@ -179,6 +179,14 @@ impl Probe {
     }
 }
 
+/// Keeps the virtual clock behind the real one, which a child process follows. A paused clock
+/// does not advance while a blocking thread works.
+async fn pass_real_time() {
+    const TICK: Duration = Duration::from_millis(2);
+    let real = tokio::task::spawn_blocking(|| std::thread::sleep(TICK));
+    let _ = tokio::join!(real, tokio::time::sleep(TICK));
+}
+
 /// A task whose steps pass the probe.
 pub(super) struct Probed(pub(super) Box<dyn Instance>, pub(super) Arc<Probe>);
 
@@ -195,6 +203,13 @@ impl Instance for Probed {
                     break result;
                 }
                 probe.pass(&own, Moment::Await, || format!("inside step {name}")).await;
+                while own.shared().processes.any_runs() {
+                    tokio::select! {
+                        biased;
+                        () = woken.wait() => break,
+                        () = pass_real_time() => {}
+                    }
+                }
                 woken.wait().await;
             };
             if let Some(error) = result.as_ref().err().filter(|error| !error.is_moved()) {

@@ -74,13 +74,14 @@ pub(super) async fn in_slot<F: Future>(shared: &Shared, mut step: Pin<&mut F>) -
             continue;
         }
         let keeps_slot = !is_idle && !slot_handle.is_contended();
-        if keeps_slot || !shared.tracker.is_empty() {
+        if keeps_slot || shared.has_background_work() {
             // Boxed, here and below, so that the future of every step stays small.
             let only_waits = Box::pin(async {
                 if keeps_slot {
                     sleep(SLOT_RELEASE_DELAY).await;
                 }
                 shared.tracker.wait().await;
+                shared.processes.gone(|_| true).await;
             });
             tokio::select! {
                 biased;

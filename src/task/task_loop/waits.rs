@@ -116,7 +116,7 @@ impl Waits {
     }
 
     fn only_waits(&self) -> bool {
-        self.shared.account.lock().waits() && self.shared.tracker.is_empty()
+        self.shared.account.lock().waits() && !self.shared.has_background_work()
     }
 }
 

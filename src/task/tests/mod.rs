@@ -9,6 +9,7 @@ mod idle;
 mod keys;
 mod ledger;
 mod limits;
+mod processes;
 mod quiet;
 mod reconcile;
 mod release;
