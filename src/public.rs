@@ -200,7 +200,7 @@ pub mod controls {
 /// | `handover::store` | outages of the external store, duplicate tasks that the store refuses, vanished processes whose tasks the store releases |
 /// | `handover::admin` | commands through the admin router, reads of task data |
 /// | `handover::schedule` | scheduled runs that were skipped |
-/// | `handover::task` | failed attempts, completion, parking and quarantine, in one span per task (`name`, `kind`, `epoch`) |
+/// | `handover::task` | failed attempts, completion, parking and quarantine, in one span per task (`task`, `kind`, `epoch`; `name` repeats `task`, and is lost in JSON) |
 /// | `handover::move` | tasks that start, move or are released |
 /// | `handover::takeover` | takeovers from dead nodes, delayed takeovers, lost task state |
 /// | `handover::conflict` | tasks that ran on two nodes, finished tasks that reappeared |

@@ -44,6 +44,8 @@
 //! | `step` | one attempt at a flow's `step`, `child` or `children`, unless the step is `cheap` or the run has no context | `task` |
 //! | `signal` | the moment at which the task reads a signal. The span and the reader's span have links to each other's traces. | the sender's span |
 //!
+//! Each of them has the task's name in the field `task`, and a `step` has its own name in `step`.
+//!
 //! Your own spans in a step are children of `step` or `task`. A plain task gets no span for each
 //! step, because it may take millions of steps.
 //!

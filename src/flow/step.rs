@@ -188,7 +188,14 @@ impl Engine {
         }
         // Cheap steps come by the million.
         let span = match self.cx().shared().spec.trace().is_some() && !options.is_cheap() {
-            true => tracing::info_span!(target: "handover::task", "step", name = options.label),
+            true => tracing::info_span!(
+                target: "handover::task",
+                "step",
+                name = options.label,
+                // In JSON, the span's own name replaces the field `name`.
+                step = options.label,
+                task = self.cx().task().as_str(),
+            ),
             false => Span::none(),
         };
         let attempt = self.attempt(&options, &options.path, (self.cx().attempt(), None), work);

@@ -304,6 +304,8 @@ impl Runner {
             name = ?spec.name,
             kind = %spec.kind,
             epoch = lease.epoch.0,
+            // In JSON, the span's own name replaces the field `name`.
+            task = spec.name.as_str(),
         );
         crate::trace::adopt(&span, spec.trace());
         let cx = Cx::new(Arc::clone(&shared), lease.clone(), seq);

@@ -17,6 +17,7 @@ mod retry_after;
 mod run_timeout;
 mod running;
 mod sleep;
+mod spans;
 mod steps;
 mod stopping;
 mod tokens;
