@@ -4,7 +4,7 @@
 pub mod prelude {
     #[doc(no_inline)]
     pub use crate::{
-        Classify, Cx, Enqueue, Handle, Node, Result, Step, Task, flow::Flow, flow::FlowCx,
+        Classify, Cx, Enqueue, Handle, Node, Result, Retry, Step, Task, flow::Flow, flow::FlowCx,
         tasks::Signal,
     };
 }
@@ -236,4 +236,20 @@ pub mod errors {
     };
     pub use crate::task::signals::InvalidSignal;
     pub use crate::task::{DecodeError, EncodeError, RegisterError};
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_programs_own_retry_hides_that_of_the_prelude() {
+        mod plain {
+            pub(super) use crate::prelude::*;
+        }
+        mod own {
+            pub(super) use crate::prelude::*;
+            pub(super) struct Retry(pub(super) Step<()>);
+        }
+        let _: crate::Retry = plain::Retry::default();
+        assert_eq!(own::Retry(crate::Step::More).0, crate::Step::More);
+    }
 }
