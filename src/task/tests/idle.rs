@@ -159,7 +159,7 @@ async fn lazy_steps_before_a_quiet_hour_are_committed() {
                 let is_quiet = state.n == 5;
                 let input = async {
                     if is_quiet {
-                        pending().await
+                        pending::<()>().await;
                     }
                 };
                 if state.n < first_idle || cx.idle(input).await.is_some() {

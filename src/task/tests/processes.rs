@@ -284,7 +284,7 @@ impl Flow for Transcoding {
                 (false, 1) => return Err(Error::retry("away")),
                 (false, _) => {}
                 (true, _) => {
-                    until("both end", || family.pids.len() == 10 && family.alive() <= 2).await
+                    until("both end", || family.pids.len() == 10 && family.alive() <= 2).await;
                 }
             }
             Ok(if is_slow { family.alive() } else { 0 })
