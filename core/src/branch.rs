@@ -10,6 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::declared::DeclaredMark;
 use super::family::HandledKeys;
 use super::ids::{Kind, Name, RunId, SessionId};
 use super::inbox::SignalMarks;
@@ -307,6 +308,9 @@ pub struct Header {
         deserialize_with = "limits::optional_bytes::<_, { Header::MAX_ATTACHMENT }>"
     )]
     pub attachment: Option<Bytes>,
+    /// The writer's build declares the task (Rule 49). A node of 0.4.0 or older drops it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declared: Option<DeclaredMark>,
 }
 
 /// Ignores the fields that older releases drop, so that a copy made by such a release still equals the original.
@@ -334,6 +338,7 @@ impl PartialEq for Header {
             more_handled: _,
             failure: _,
             attachment: _,
+            declared: _,
         } = self;
         (position, hash, writer, run) == (&other.position, &other.hash, &other.writer, &other.run)
             && (name, kind, lineage, revision)

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::branch::Ancestor;
+use super::branch::{Ancestor, Header};
 use super::deaths::{self, CrashStatus, Deaths};
 use super::ids::{Kind, Name, NodeId, RunId, SessionId};
 use super::later::grows;
@@ -195,6 +195,9 @@ pub struct Claim<P = Phase> {
     /// even if gossip still carries them. Each new owner copies this field; older builds drop it.
     #[serde(rename = "y", default, skip_serializing_if = "Option::is_none")]
     pub retried_epoch: Option<Epoch>,
+    /// Only a build that declares the task may run it (Rule 49). Each new owner copies this field; older builds drop it.
+    #[serde(rename = "de", default, skip_serializing_if = "is_default")]
+    pub is_declared: bool,
 }
 
 /// A task's consecutive failed attempts.
@@ -306,6 +309,7 @@ impl<P> Claim<P> {
             unreadable_by: self.unreadable_by,
             failed_attempts: self.failed_attempts,
             retried_epoch: self.retried_epoch,
+            is_declared: self.is_declared,
         }
     }
 
@@ -479,6 +483,7 @@ impl From<ClaimOutline> for Claim {
             unreadable_by: None,
             failed_attempts: None,
             retried_epoch: None,
+            is_declared: false,
         }
     }
 }
@@ -527,7 +532,19 @@ pub struct RunContext {
     /// The run that this one has replaced in a ledger's row. 0.3.0 drops it.
     #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
     pub replaced_run: Option<Uuid>,
+    /// Set only in a call that starts a run on this node. It never travels.
+    #[serde(skip)]
+    pub seed: Option<Box<Seed>>,
 }
+
+/// The last state of a declared task's cancelled run, from which the name's next run continues (Rule 49).
+#[derive(Clone, Debug, PartialEq)]
+pub struct Seed {
+    pub header: Header,
+    pub state: Bytes,
+}
+
+impl Eq for Seed {}
 
 impl RunContext {
     /// Returns `None` for a run without a key or a trace, so that such a run needs no allocation.
@@ -539,6 +556,10 @@ impl RunContext {
 impl Spec {
     pub fn key(&self) -> Option<&Name> {
         self.context.as_ref()?.key.as_ref()
+    }
+
+    pub fn has_seed(&self) -> bool {
+        self.context.as_ref().is_some_and(|context| context.seed.is_some())
     }
 
     pub fn trace(&self) -> Option<&TraceContext> {

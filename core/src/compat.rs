@@ -72,6 +72,7 @@ impl NodeRecord {
             labels: Vec::new(),
             location: Default::default(),
             retention: Default::default(),
+            declared: Default::default(),
             inspects: true,
             retires: true,
             reads_commands: true,

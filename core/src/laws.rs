@@ -86,6 +86,7 @@ pub(crate) fn claim() -> impl Strategy<Value = Claim> {
             unreadable_by: None,
             failed_attempts: None,
             retried_epoch: None,
+            is_declared: false,
         },
     )
 }

@@ -19,6 +19,7 @@ pub mod claim;
 pub mod claims;
 pub mod compat;
 pub mod controls;
+pub mod declared;
 pub mod delta;
 pub mod family;
 pub mod faults;

@@ -14,6 +14,7 @@ use super::later;
 use super::limits;
 use super::location::Location;
 use crate::claim::is_default;
+use crate::declared::DeclaredNames;
 use crate::import::ImportStage;
 
 /// The stage of a node's lifecycle. The header of every datagram carries it (Rule 2).
@@ -132,6 +133,9 @@ pub struct NodeRecord {
     /// How long ended runs stay readable, for the kinds that override `Timing::retention`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub retention: BTreeMap<Kind, Duration>,
+    /// The tasks that this build declares (Rule 49).
+    #[serde(default, skip_serializing_if = "DeclaredNames::is_empty")]
+    pub declared: DeclaredNames,
     /// This flag and the following ones announce features. Read them with [`NodeRecord::supports`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inspects: bool,

@@ -67,10 +67,11 @@ pub(crate) fn peek(prefix: &[u8]) -> Option<Header> {
     parse(FORMAT.peek(prefix)?).ok()
 }
 
-/// What a ledger keeps of a cancelled flow's last checkpoint: all of a small one, and otherwise
-/// enough for [`peek`]. None for other tasks. `handover.remains` does the same.
+/// What a ledger keeps of the last checkpoint of a cancelled flow or declared task: all of a small
+/// one, and otherwise enough for [`peek`]. None for other tasks. `handover.remains` does the same.
 pub(crate) fn remains(checkpoint: &Bytes) -> Option<Bytes> {
-    let (header, state) = inspect(checkpoint).ok().filter(|(header, _)| header.trail.is_some())?;
+    let is_kept = |header: &Header| header.trail.is_some() || header.declared.is_some();
+    let (header, state) = inspect(checkpoint).ok().filter(|(header, _)| is_kept(header))?;
     Some(match header.len as usize <= FlowRecord::MAX_RESULTS {
         true => checkpoint.clone(),
         false => Bytes::copy_from_slice(&checkpoint[..state.start]),

@@ -53,6 +53,7 @@ pub(crate) fn header(task: &str, epoch: u64, seq: u64, writer: &str, state: &[u8
         trail: None,
         children: None,
         more_handled: None,
+        declared: None,
         failure: None,
         attachment: None,
     }
@@ -107,6 +108,7 @@ pub(crate) fn claim(task: &str, epoch: u64, phase: Phase) -> Claim {
         unreadable_by: None,
         failed_attempts: None,
         retried_epoch: None,
+        is_declared: false,
     }
 }
 

@@ -40,6 +40,7 @@
 
 pub(crate) mod bulk;
 pub(crate) mod data;
+mod declared;
 #[cfg(feature = "redb")]
 mod directory;
 pub(crate) mod families;

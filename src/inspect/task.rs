@@ -220,6 +220,7 @@ impl TaskInfo {
 /// | `sleeping` | The task sleeps after `Step::Wait`. |
 /// | `retry_after` | The step returned `Error::retry_after`, and repeats after that delay. |
 /// | `waits_for_message` | The step listens for a message, or for [input](crate::Cx::idle), and may be doing other work too. Such a step is never reported as hung. |
+/// | `undeclared` | The task is parked with its state, because no live node [declares](crate::NodeBuilder::declare) it any more. |
 /// | `waits_for_signal` | The task waits for a signal. |
 /// | `waits_for_answer` | The step has called another task. Run `handover why` for that task. |
 /// | `waits_for_child` | The step waits for a child. Run `handover why CHILD`. |

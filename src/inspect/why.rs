@@ -177,6 +177,7 @@ impl Facts<'_> {
             TaskState::Paused => Why::calm("paused", "is paused, and keeps its state")
                 .advise("resume the task to continue")
                 .with_command("resume", name),
+            TaskState::Parked if self.entry.is_undeclared() => super::declared::undeclared(),
             // Only its owner knows whether `resume` would give up a state.
             TaskState::Parked if unanswered.is_some() => Why::urgent(
                 "parked",
@@ -199,6 +200,9 @@ impl Facts<'_> {
             TaskState::Failed => {
                 let Entry { name, note, expired, .. } = self.entry;
                 failed(name, note, *expired, self.child.as_ref())
+            }
+            TaskState::Finished | TaskState::Cancelled if self.entry.is_declared => {
+                super::declared::ended(name, *state)
             }
             TaskState::Finished => Why::calm("finished", "has finished"),
             TaskState::Cancelled => Why::calm("cancelled", "was cancelled"),
@@ -297,8 +301,9 @@ impl Facts<'_> {
             && account.began.is_some_and(|began| self.now.since(began) > URGENT_WAIT_TIME);
         if account.attempts > 0 && !has_recovered {
             let is_inherited = account.failure.as_ref().is_some_and(|it| it.is_inherited);
+            let why = failing(name, &activity, is_inherited);
             return after_child(
-                failing(name, &activity, is_inherited),
+                if self.entry.is_declared { super::declared::failing(why, account) } else { why },
                 (&self.entry.name, self.entry.state),
                 self.child.as_ref(),
             );
@@ -440,6 +445,7 @@ impl Facts<'_> {
                 format!("is parked: it cannot be read by {why}"),
                 "roll back, or deploy a build that reads the task's state; the task then resumes automatically",
             ),
+            Blocker::Undeclared => super::declared::undeclared(),
             // No command is proposed: `resume` gives work up for good.
             Blocker::StateLost => Why::urgent(
                 "state_lost",

@@ -20,6 +20,7 @@ pub(super) struct Compact {
     expired: bool,
     waits: bool,
     in_store: bool,
+    is_declared: bool,
 }
 
 /// The fields that many tasks have in common.
@@ -40,9 +41,19 @@ impl Holders {
     pub(super) fn pack(&mut self, entry: Entry) -> Box<Compact> {
         debug_assert!(entry.retired.is_none() && entry.node == entry.session.node);
         let Entry { session, revision, replicas, ran_on, note, .. } = entry;
-        let Entry { epoch, run, state, expired, waits, in_store, .. } = entry;
+        let Entry { epoch, run, state, expired, waits, in_store, is_declared, .. } = entry;
         let holder = self.share(Holder { session, revision, replicas, ran_on });
-        Box::new(Compact { holder, epoch, run, state, note: note.into(), expired, waits, in_store })
+        Box::new(Compact {
+            holder,
+            epoch,
+            run,
+            state,
+            note: note.into(),
+            expired,
+            waits,
+            in_store,
+            is_declared,
+        })
     }
 
     fn share(&mut self, holder: Holder) -> Arc<Holder> {
@@ -60,7 +71,17 @@ impl Holders {
 
 impl Compact {
     pub(super) fn unpack(&self, name: &Name) -> Entry {
-        let &Self { ref holder, epoch, run, state, ref note, expired, waits, in_store } = self;
+        let &Self {
+            ref holder,
+            epoch,
+            run,
+            state,
+            ref note,
+            expired,
+            waits,
+            in_store,
+            is_declared,
+        } = self;
         Entry {
             name: name.clone(),
             node: holder.session.node.clone(),
@@ -76,6 +97,7 @@ impl Compact {
             retired: None,
             waits,
             in_store,
+            is_declared,
         }
     }
 }

@@ -52,6 +52,9 @@ pub struct Entry {
     /// The task's mode is `external`, so the store has a record of it.
     #[serde(skip)]
     pub(crate) in_store: bool,
+    /// Only a build that declares the task may run it.
+    #[serde(skip)]
+    pub(crate) is_declared: bool,
 }
 
 impl Entry {
@@ -97,6 +100,11 @@ impl Entry {
         self.state == TaskState::Failed && crate::rules::undo::is_pending(&self.note)
     }
 
+    /// Whether the task is parked, because the build of its node does not declare it.
+    pub(crate) fn is_undeclared(&self) -> bool {
+        self.state == TaskState::Parked && self.note == crate::rules::declared::UNDECLARED
+    }
+
     /// Whether the run is parked, because an undo has given up.
     pub(crate) fn has_failed_undo(&self) -> bool {
         self.state == TaskState::Parked && self.note.starts_with(crate::rules::undo::FAILED_PREFIX)
@@ -125,6 +133,7 @@ impl Entry {
             retired: None,
             waits: false,
             in_store: false,
+            is_declared: false,
         }
     }
 
@@ -157,6 +166,7 @@ impl Entry {
             retired: None,
             waits: claim.mostly_waits && state == TaskState::Running,
             in_store: claim.terms.mode == Mode::External,
+            is_declared: claim.is_declared,
         }
     }
 

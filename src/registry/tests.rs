@@ -45,6 +45,7 @@ fn claim(name: &str, node: &str, epoch: u64, phase: Phase) -> Claim {
         unreadable_by: None,
         failed_attempts: None,
         retried_epoch: None,
+        is_declared: false,
     }
 }
 

@@ -133,6 +133,8 @@ pub(crate) struct KindSettings {
     pub(crate) mode: Option<Mode>,
     pub(crate) lazy_encoding: bool,
     pub(crate) pin: bool,
+    /// No method has this name. It is set in the settings of one declared task.
+    pub(crate) is_declared: bool,
 }
 
 /// How states are written.
@@ -298,6 +300,7 @@ impl<T: Task> AnyKind for Stepped<T> {
             mode: self.0.mode(),
             lazy_encoding: self.0.lazy_encoding(),
             pin: self.0.pin(),
+            is_declared: false,
         }
     }
 

@@ -11,11 +11,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::codec::{self, DecodeError, EncodeError, Limits, Value};
+use super::declared::Declarations;
 use super::erased::{AnyKind, Job, KindSettings};
 use super::meter::KindMeter;
+use crate::rules::claim::Spec;
 use crate::rules::ids::{InvalidName, Kind};
 use crate::rules::mode::Mode;
-use crate::rules::record::Versions;
+use crate::rules::record::{NodeRecord, Versions};
 use crate::store::MAX_PAYLOAD;
 use crate::store::client::retention;
 
@@ -42,6 +44,15 @@ pub enum RegisterError {
         /// The kind's `STATE_VERSION`.
         newest: u32,
     },
+    /// A task cannot be [declared](crate::NodeBuilder::declare).
+    #[error("the task {name:?} cannot be declared: {why}")]
+    #[non_exhaustive]
+    Declaration {
+        /// The task's name.
+        name: String,
+        /// The reason, and what to do.
+        why: String,
+    },
 }
 
 /// The kinds of tasks a node runs, without their types.
@@ -49,6 +60,7 @@ pub enum RegisterError {
 pub(crate) struct Kinds {
     kinds: BTreeMap<Kind, Registered>,
     limits: Limits,
+    pub(crate) declared: Declarations,
     /// Identifies the code of the flows. Unset in a trial, where each move stands for a deploy.
     pub(crate) executable: OnceLock<u64>,
 }
@@ -140,7 +152,10 @@ impl Kinds {
 
     /// How long a store keeps the ended runs of each kind.
     pub(crate) fn retentions_in_store(&self) -> Vec<(Kind, Duration)> {
-        self.by_kind(|settings| Some(retention(settings.retention))).collect()
+        let mut all: BTreeMap<_, _> = self.by_kind(|it| Some(retention(it.retention))).collect();
+        // The store applies these to cancelled runs, and a cancelled declared task must not start again.
+        all.extend(self.declared.iter().map(|(_, kind)| (kind.clone(), NodeRecord::MAX_RETENTION)));
+        all.into_iter().collect()
     }
 
     /// The kinds whose tasks are finished where they are, if there is time.
@@ -162,6 +177,17 @@ impl Kinds {
 
     pub(crate) fn get(&self, kind: &Kind) -> Option<Registered> {
         self.kinds.get(kind).cloned()
+    }
+
+    /// Returns the kind that runs a task. A declared task gets this build's arguments, and settings of its own.
+    pub(super) fn prepare(&self, spec: &mut Spec) -> Option<Registered> {
+        let mut kind = self.get(&spec.kind)?;
+        if let Some(args) = self.declared.args(&spec.name, &spec.kind) {
+            spec.args = args.clone();
+            let settings = Arc::make_mut(&mut kind.settings);
+            (settings.is_declared, settings.run_timeout) = (true, None);
+        }
+        Some(kind)
     }
 
     pub(super) fn meters(&self) -> impl Iterator<Item = (&Kind, &KindMeter)> {

@@ -13,6 +13,7 @@ use crate::rules::branch::{
     Ancestor, ClockRestart, Header, Position, Progress, RunStart, Trail, Wait,
 };
 use crate::rules::claim::Spec;
+use crate::rules::declared::DeclaredMark;
 use crate::rules::inbox::SignalMarks;
 use crate::rules::io::Origin;
 use crate::rules::lease::{Epoch, Lease};
@@ -61,6 +62,7 @@ pub(crate) struct Line {
     kept: Option<(Header, Bytes)>,
     /// For the headers; none before [`Line::start_run`].
     start: Option<RunStart>,
+    declared: Option<DeclaredMark>,
     /// The wait that the last step has begun, and when, in Unix milliseconds.
     wait: Option<(Wait, u64)>,
     /// Where the newest committed state stands.
@@ -104,6 +106,7 @@ impl Line {
             committed: kept.as_ref().map(|(header, _)| header.position),
             kept,
             start: None,
+            declared: None,
             wait: None,
             committed_at: None,
             closely_until: Time::ZERO,
@@ -189,6 +192,7 @@ impl Line {
             trail: None,
             children: None,
             more_handled: None,
+            declared: self.declared,
             failure: None,
             attachment: None,
         };
@@ -309,6 +313,16 @@ impl Line {
             self.kept.take_if(|(header, _)| retried.is_some() && header.start != retried);
         if let Some((header, state)) = outdated {
             self.take_over(Some((Header { start: self.start, ..header }, state)));
+        }
+    }
+
+    /// Sets the mark of a declared task in every later header. A kept state with another mark is committed again.
+    pub(crate) fn mark_declared(&mut self, is_declared: bool) {
+        let declared = is_declared.then(DeclaredMark::default);
+        self.declared = declared;
+        if let Some((header, state)) = self.kept.take_if(|(header, _)| header.declared != declared)
+        {
+            self.take_over(Some((Header { declared, ..header }, state)));
         }
     }
 

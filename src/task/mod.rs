@@ -14,6 +14,7 @@ mod capacity;
 pub(crate) mod codec;
 mod commands;
 mod cx;
+mod declared;
 pub(crate) mod dropped;
 pub(crate) mod erased;
 pub(crate) mod failed_children;

@@ -62,6 +62,12 @@ impl Retry {
         Self { first, longest, ..self }
     }
 
+    /// The policy of a declared task. Its delays have a floor, because it never stops trying.
+    pub(crate) fn for_ever(self) -> Self {
+        let floor = Self::default().first;
+        Self { attempts: u32::MAX, first: self.first.max(floor), longest: self.longest.max(floor) }
+    }
+
     /// How often in a row a step is attempted.
     pub(crate) fn budget(&self) -> u32 {
         self.attempts.max(1)

@@ -312,6 +312,7 @@ impl<R: Run> AnyKind for RunKind<R> {
 
     fn settings(&self) -> KindSettings {
         KindSettings {
+            is_declared: false,
             retry: self.0.retry(),
             timeout: self.0.timeout(),
             run_timeout: self.0.run_timeout(),

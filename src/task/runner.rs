@@ -193,7 +193,7 @@ impl Runner {
 
     /// Runs a task. Its events end with `Stopped`, `Ended` or `Stuck`, after which it can be
     /// started again.
-    pub(crate) fn start(&mut self, launch: Launch) {
+    pub(crate) fn start(&mut self, mut launch: Launch) {
         let name = launch.spec.name.clone();
         if let Some(entry) = self.tasks.get(&name)
             && !entry.is_over()
@@ -203,7 +203,7 @@ impl Runner {
             return;
         }
         self.sweep();
-        match self.config.kinds.get(&launch.spec.kind) {
+        match self.config.kinds.prepare(&mut launch.spec) {
             Some(kind) => _ = self.tasks.insert(name, self.spawn_loop(launch, kind)),
             None => self.refuse(&launch.spec, &launch.lease),
         }
@@ -417,12 +417,12 @@ impl Runner {
     /// Lets a task's code choose the state that continues. That code may be slow, and may block.
     pub(crate) fn reconcile(
         &self,
-        spec: Spec,
+        mut spec: Spec,
         mode: Mode,
         epoch: Epoch,
         branches: Vec<(Header, Bytes)>,
     ) {
-        let (kind, limits) = (self.config.kinds.get(&spec.kind), self.config.kinds.limits());
+        let (kind, limits) = (self.config.kinds.prepare(&mut spec), self.config.kinds.limits());
         let events = self.events.clone();
         let choose = move || {
             let chosen = match mode {

@@ -78,6 +78,8 @@ pub(crate) struct Past {
     pub(crate) failure: Option<crate::rules::undo::FinalFailure>,
     /// Its claim says that it mostly waits, so it was admitted without a free slot.
     pub(crate) waits: bool,
+    /// This build may run the task even if a build that declares it wrote its checkpoint.
+    pub(crate) ends_declaration: bool,
     /// No other build is left to try the task, if this build cannot read it.
     pub(crate) is_last_build: bool,
 }
@@ -230,6 +232,9 @@ impl TaskLoop {
                 Err(Unclaimed::Ended(outcome)) => return self.last_event(outcome),
                 Err(Unclaimed::Stuck(why)) => return Box::pin(self.stuck(why)).await,
             }
+        }
+        if self.is_undeclared() {
+            return Box::pin(self.stuck(Stuck::Undeclared)).await;
         }
         self.start_run();
         self.begin_serving();
@@ -387,7 +392,8 @@ impl TaskLoop {
             return Attempt::Unreadable(why);
         }
         let Some(instance) = &mut self.instance else { return Attempt::Interrupted };
-        if self.timeouts.limits_run() && self.line.kept().is_none() && !self.line.is_ahead() {
+        let needs_header = self.timeouts.limits_run() || self.settings.is_declared;
+        if needs_header && self.line.kept().is_none() && !self.line.is_ahead() {
             keep_initial(&mut self.line, instance.as_mut(), self.wires.clock.wall_ms());
         }
         let token = self.wires.commands.borrow().token;

@@ -33,6 +33,7 @@ fn first(epoch: u64, by: u8, seq: u64) -> Header {
         trail: None,
         children: None,
         more_handled: None,
+        declared: None,
         failure: None,
         attachment: None,
     }

@@ -372,4 +372,6 @@ pub enum Stuck {
     Unsavable(String),
     /// The external store has marked the task as a poison task: one that crashes its process.
     Quarantined(String),
+    /// A build that declares the task wrote its checkpoint, and this build does not declare it.
+    Undeclared,
 }

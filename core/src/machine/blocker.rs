@@ -23,6 +23,8 @@ pub enum Blocker {
     NoNode(MissingNode),
     /// The builds that run the task's kind cannot read its state or its arguments.
     Unreadable(String),
+    /// The task was declared, and no live node declares it now (Rule 49).
+    Undeclared,
     /// The task's newest state cannot be found. `resume` continues without that state.
     StateLost,
     /// These nodes stopped after this one, and have not returned (Rule 14).
@@ -154,6 +156,7 @@ impl Task {
                     Stopping::Conflict
                 }
             }),
+            _ if self.is_declared_nowhere(env) => Blocker::Undeclared,
             _ => match self.needs(env)? {
                 ParkedFor::Node(_, version) => {
                     Blocker::NoNode(self.missing_node(env, &local.spec, version))
@@ -188,7 +191,13 @@ impl Task {
     }
 
     fn missing_node(&self, env: &Env, spec: &Spec, version: Option<u32>) -> MissingNode {
-        let refusal = env.why_no_candidate(spec, version);
+        let refusal = match env.why_no_candidate(spec, version) {
+            // The nodes that are up may be those that do not declare the task.
+            Refusal::Full if self.is_kept_undeclared(env) && !env.has_full_declarer(spec) => {
+                Refusal::NotUp
+            }
+            refusal => refusal,
+        };
         // Mention the state version only if it changes the reason for the refusal.
         let version = version.filter(|_| env.why_no_candidate(spec, None) != refusal);
         MissingNode {

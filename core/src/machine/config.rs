@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::archive::Archive;
-use crate::ids::{Kind, SessionId};
+use crate::ids::{Kind, Name, SessionId};
 use crate::import::ImportStage;
 use crate::mode::{Mode, TakeoverTerms, Voters};
 use crate::placement::{Rebalancing, Strategy};
@@ -78,6 +78,8 @@ pub struct MachineConfig {
     pub kind_limits: BTreeMap<Kind, usize>,
     /// The kinds whose tasks a draining node finishes itself if it can.
     pub finish_on_drain: BTreeSet<Kind>,
+    /// The tasks that this build declares, with their kinds (Rule 49).
+    pub declared: BTreeMap<Name, Kind>,
     /// The most task names that this node tracks.
     pub max_names: usize,
     pub on_lost_state: OnLostState,
@@ -88,6 +90,10 @@ pub struct MachineConfig {
 }
 
 impl MachineConfig {
+    pub fn declares(&self, name: &Name, kind: &Kind) -> bool {
+        self.declared.get(name) == Some(kind)
+    }
+
     /// The mode in which this node runs tasks of a kind.
     pub fn mode_of(&self, kind: &Kind) -> Mode {
         match self.configured_mode_of(kind) {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::begin::restart::Restart;
 use super::config::MachineConfig;
+use super::handover::even_spread::EvenSpread;
 use super::handover::spreading::Spreading;
 use super::local::Local;
 use super::run::unacknowledged::AckWaits;
@@ -36,6 +37,7 @@ pub(crate) struct Env {
     pub boot: boot::Boot,
     pub restart: Restart,
     pub spreading: Spreading,
+    pub even_spread: EvenSpread,
     pub import: super::import::Import,
     pub families: children::Families,
     pub retired: archiving::Retirement,
@@ -97,6 +99,7 @@ impl Env {
             boot: boot::Boot::default(),
             restart: Restart::new(&config),
             spreading: Spreading::default(),
+            even_spread: EvenSpread::default(),
             import: Default::default(),
             families: children::Families::default(),
             retired: archiving::Retirement::new(now.at, &mut config),

@@ -69,6 +69,8 @@ pub(crate) struct Arrival {
     pub resumed: Option<Resumed>,
     /// The previous owner had parked the task for a lost state. A `resume` since then holds here too.
     pub was_state_lost: bool,
+    /// A `resume` has made a declared task an ordinary one, whatever its checkpoint says (Rule 49).
+    pub ends_declaration: bool,
 }
 
 impl Arrival {
@@ -81,6 +83,7 @@ impl Arrival {
             keep_as: None,
             resumed: None,
             was_state_lost: false,
+            ends_declaration: false,
         }
     }
 }
@@ -111,6 +114,8 @@ pub(crate) struct LoopState {
     pub is_start_recorded: bool,
     /// The task has completed no step under the revision of its last crash, so a deploy may have broken it.
     pub is_revision_untried: bool,
+    /// The nodes on which the task's attempts failed before it came here, unless it has failed here too.
+    pub failed_on: Vec<NodeId>,
     /// The loop undoes the run's work, so a cancel does not stop it (Rule 39).
     pub is_undoing: bool,
     /// The version of the run's command when the loop began. A later resume restarts an undo (Rule 39).

@@ -112,6 +112,7 @@ impl Task {
             && !env.fencing.is_fenced(env.config.mode_of(&spec.kind))
             && self.can_run_on(&env.as_candidate(env.status.load), spec, state_version)
             && !self.has_failed_to_read(spec)
+            && !self.is_kept_undeclared(env)
             && self.is_allowed_by_check(env, env.boot.check, spec, state_version)
     }
 }
@@ -238,6 +239,7 @@ impl Machine {
         self.tick_backpressure();
         self.tick_balance();
         self.tick_spreading();
+        self.tick_even_spread();
         self.tick_copy_replacement();
         self.tick_end_copies();
         self.tick_retirement();

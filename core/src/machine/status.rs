@@ -64,6 +64,11 @@ impl<'a> OwnTask<'a> {
         self.task.claims.retried_epoch(self.claim.run)
     }
 
+    /// Whether this build may run the task even if a build that declares it wrote its checkpoint.
+    pub fn ends_declaration(self) -> bool {
+        self.task.local.as_deref().is_some_and(|local| local.arrival.ends_declaration)
+    }
+
     /// Whether the run is cancelled, so that its loop may only undo its work.
     pub fn is_cancelled(self) -> bool {
         self.task.is_cancelled(self.claim.run)

@@ -48,6 +48,7 @@ async fn three_nodes_learn_of_each_other_through_one_seed() {
     let b = Node::start(2, &[&a]).await;
     let c = Node::start(3, &[&a]).await;
     let record = NodeRecord {
+        declared: Default::default(),
         address: b.gossip.local_addr(),
         revision: "r1".into(),
         since_ms: 5,
@@ -390,6 +391,7 @@ async fn a_node_that_says_too_much_of_itself_is_told_so() {
         (0..count).map(|number| (kind(number), Versions { oldest: 1, newest: 1 })).collect()
     };
     let record = |count| NodeRecord {
+        declared: Default::default(),
         address: a.gossip.local_addr(),
         revision: "r1".into(),
         since_ms: 5,

@@ -5,6 +5,7 @@
 // rustfmt from sorting them.
 mod starts;
 
+pub(super) mod declared;
 pub(super) mod drain;
 
 pub(super) mod node;

@@ -135,6 +135,7 @@ impl Node {
         nodes: Nodes,
     ) -> Result<Handle<T>, RunError> {
         let task = self.backend().run(NewRun::of::<T>(name, args), again, nodes).await?;
+        self.continue_when_undeclared(&task);
         // A schedule joins its runs by design.
         if !again && !is_internal_step() {
             Box::pin(self.0.warn_of_join(&task, identify::<T::Args>)).await;

@@ -60,6 +60,11 @@ pub(crate) trait Inspection: Backend {
         None
     }
 
+    /// What the ledger has kept of a cancelled run's last checkpoint.
+    async fn cancelled_state(&self, _name: &Name, _run: Uuid) -> Result<Option<Bytes>, RunError> {
+        Ok(None)
+    }
+
     /// Has the peers send their quiet runs (Rule 30): all of them, or only a name that a session has.
     async fn fetch_quiet_runs(&self, _only: Option<(SessionId, Name)>) {}
 

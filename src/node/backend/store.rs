@@ -152,7 +152,7 @@ async fn start_stored(
     // The record has to exist first if gossip cannot carry the args, or does not reach a node that
     // may be starting the same name.
     if spec.args.len() > limits::ARGS
-        || (backend.may_have_unlinked() && runs_unlinked(backend, &spec).await)
+        || (backend.may_have_unlinked() && !spec.has_seed() && runs_unlinked(backend, &spec).await)
     {
         return enqueue(spec).await;
     }

@@ -125,6 +125,7 @@ impl Control {
                     is_cancelled: own.is_some_and(OwnTask::is_cancelled),
                     failure: own.and_then(OwnTask::final_failure),
                     waits: own.is_some_and(|own| own.claim().mostly_waits),
+                    ends_declaration: own.is_some_and(OwnTask::ends_declaration),
                     is_last_build: self.machine.is_last_build(&spec),
                 };
                 let arrival = self.arrival(&spec, &from);

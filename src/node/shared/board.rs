@@ -23,7 +23,7 @@ use crate::inspect::{DrainProgress, Happening};
 use crate::mutex::Mutex;
 use crate::post::{Office, Offices};
 use crate::registry::{Directory, Registry};
-use crate::rules::ids::Kind;
+use crate::rules::ids::{Kind, Name};
 use crate::rules::names::Scope;
 use crate::rules::record::NodeState;
 
@@ -107,6 +107,8 @@ pub(crate) struct Board {
     pub(crate) throttled: ThrottledTasks,
     /// Recent corrections of the advice for failed families: when, from which sentence, and to which.
     pub(crate) retry_advice: Mutex<Vec<(Instant, Why, Why)>>,
+    /// The tasks that `run` has joined here, and that this node resumes when no build declares them any more.
+    pub(crate) awaited_undeclared: Mutex<BTreeSet<Name>>,
     pub(crate) samples: Samples,
     pub(crate) kinds: ReportedKinds,
     /// An `Arc<dyn ScheduleSource>`. That trait names `Node`, which is built on this module.
@@ -153,6 +155,7 @@ impl Board {
             lanes: Lanes::default(),
             throttled: ThrottledTasks::default(),
             retry_advice: Mutex::default(),
+            awaited_undeclared: Mutex::default(),
             samples: Samples::default(),
             kinds: ReportedKinds::default(),
             schedules: Mutex::default(),

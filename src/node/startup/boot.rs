@@ -41,6 +41,7 @@ use crate::node::shared::routes::Advertised;
 use crate::node::shared::{FORWARDER, INBOX, QUEUE};
 use crate::node::shared::{fresh_uuid, metrics};
 use crate::rules::archive::Archive;
+use crate::rules::declared::DeclaredNames;
 use crate::rules::ids::SessionId;
 use crate::rules::import::ImportStage;
 use crate::rules::limits;
@@ -168,6 +169,7 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
     tokio::spawn(crate::node::backend::casts::forward_casts(Arc::downgrade(&inner), board));
     let node = Node(inner);
     tokio::spawn(crate::node::api::gauge::gauge(node.downgrade()));
+    crate::node::api::declared::keep_running(&node);
     if let Some(check) = ready_check {
         super::check::spawn(&node, check);
     }
@@ -261,6 +263,7 @@ fn publish_record(
         labels: config.labels.clone(),
         location,
         retention: kinds.retentions(),
+        declared: DeclaredNames::of(kinds.declared.iter()),
         ..NodeRecord::new(address)
     };
     network.gossip.set_record(&record)?;
@@ -304,6 +307,7 @@ fn new_machine(
         has_ledger: settings.store.as_ref().is_some_and(|store| store.ledger().is_some()),
         trusts_refusals: settings.known_dead,
         kind_limits: kinds.limits_by_kind(),
+        declared: kinds.declared.iter().map(|(name, kind)| (name.clone(), kind.clone())).collect(),
         finish_on_drain: kinds.finished_here(),
         max_names: settings.max_names,
         on_lost_state: settings.on_lost_state,

@@ -5,6 +5,7 @@ pub(super) mod boot;
 pub(super) mod builder;
 mod check;
 mod config;
+mod declare;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod detached;
 pub(super) mod environment;

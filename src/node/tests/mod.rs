@@ -42,6 +42,7 @@ mod children;
 mod console;
 #[cfg(feature = "redb")]
 mod damage;
+mod declared;
 mod deltas;
 mod failed_families;
 mod failing;

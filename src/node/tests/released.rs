@@ -214,6 +214,7 @@ fn records_of_the_first_release_are_read_and_written_alike() {
         [("run", RunCommand::Run), ("pause", RunCommand::Pause), ("cancel", RunCommand::Cancel)];
     check_wire("desires", wants.map(|(label, want)| (label, desired(want))));
     let node = NodeRecord {
+        declared: Default::default(),
         address: ([127, 0, 0, 1], 7000).into(),
         revision: "r1".into(),
         since_ms: 5,

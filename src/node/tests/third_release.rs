@@ -57,6 +57,7 @@ fn checkpoint_headers_are_read_and_written_alike() {
         trail: Some(Arc::new(Trail(vec![step]))),
         children: None,
         more_handled: None,
+        declared: None,
         failure: None,
         attachment: None,
         ..header("t", 3, 10, "w", b"s")

@@ -395,6 +395,7 @@ mod tests {
             unreadable_by: None,
             failed_attempts: None,
             retried_epoch: None,
+            is_declared: false,
         };
         let header = |lineage, revision, note, len| Header {
             name: name.clone(),
@@ -416,6 +417,7 @@ mod tests {
             trail: None,
             children: None,
             more_handled: None,
+            declared: None,
             failure: None,
             attachment: None,
         };

@@ -125,6 +125,7 @@ mod tests {
             unreadable_by: None,
             failed_attempts: None,
             retried_epoch: None,
+            is_declared: false,
         }
     }
 

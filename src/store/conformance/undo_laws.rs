@@ -140,6 +140,7 @@ impl Case<'_> {
             trail: None,
             children: None,
             more_handled: None,
+            declared: None,
             failure: None,
             attachment: None,
         };

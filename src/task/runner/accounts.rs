@@ -41,7 +41,8 @@ impl Runner {
         account.held = account.held.or_else(|| shared.slot_handle.queued_for().map(Held::Slot));
         account.inbox = shared.reader.get().map(|reader| Box::new(reader.facts()));
         let retry = account.retry.as_deref().cloned().or(retry);
-        Some((account, retry))
+        let is_declared = self.config.kinds.declared.args(name, &shared.spec.kind).is_some();
+        Some((account, retry.map(|retry| if is_declared { retry.for_ever() } else { retry })))
     }
 
     pub(crate) fn meters(&self) -> impl Iterator<Item = (&Kind, &KindMeter)> {

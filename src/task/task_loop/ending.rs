@@ -42,10 +42,14 @@ impl TaskLoop {
 
     pub(super) fn last_event(mut self: Box<Self>, outcome: Outcome) -> Event {
         self.obey();
-        let (name, epoch) = (self.spec.name, self.line.lease().epoch);
+        let (name, epoch) = (self.spec.name.clone(), self.line.lease().epoch);
         let text = match outcome {
             Outcome::Failed(text) => text,
-            Outcome::Cancelled => return Event::Ended { name, epoch, outcome, last_state: None },
+            Outcome::Cancelled => {
+                let last = self.settings.is_declared.then(|| self.line.into_final_checkpoint());
+                let last_state = last.and_then(|last| last::pack(last.as_ref()));
+                return Event::Ended { name, epoch, outcome, last_state };
+            }
             Outcome::Done(mut output) => {
                 // Readers find an output that is too large for the links in the store.
                 if output.len() > limits::OUTPUT {
@@ -97,6 +101,7 @@ impl TaskLoop {
             Stuck::UnreadableArgs(why) => {
                 Stuck::UnreadableArgs(limits::clipped(why, Claim::MAX_NOTE))
             }
+            Stuck::Undeclared => Stuck::Undeclared,
             Stuck::Quarantined(why) => Stuck::Quarantined(limits::clipped(why, Claim::MAX_NOTE)),
             Stuck::Unsavable(why) => Stuck::Unsavable(limits::clipped(why, Claim::MAX_NOTE)),
         };

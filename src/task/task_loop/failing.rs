@@ -78,7 +78,9 @@ impl TaskLoop {
         self.cx.shared().account.lock().failed(self.wires.now(), attempts, text);
         let delay = own_delay.or_else(|| self.retry().delay(attempts, (self.jitter)()));
         let floor = if self.wires.hold.is_some() { MIN_STORE_RETRY_DELAY } else { Duration::ZERO };
-        match delay.filter(|_| !error.is_fatal()).map(|delay| delay.max(floor)) {
+        // Retrying cannot help a state that cannot be saved, or a flow that has stored its failure.
+        let outlasts_fatal = self.settings.is_declared && !error.is_stuck() && !self.kind.is_flow();
+        match delay.filter(|_| outlasts_fatal || !error.is_fatal()).map(|delay| delay.max(floor)) {
             Some(delay) => {
                 tracing::warn!(
                     target: "handover::task", error = one_line(error), attempts, ?delay, "an attempt failed"
@@ -107,6 +109,8 @@ impl TaskLoop {
 
     /// The retry policy of the present step.
     pub(super) fn retry(&self) -> Retry {
-        self.cx.shared().account.lock().retry.as_deref().unwrap_or(&self.settings.retry).clone()
+        let account = self.cx.shared().account.lock();
+        let retry = account.retry.as_deref().unwrap_or(&self.settings.retry).clone();
+        if self.settings.is_declared { retry.for_ever() } else { retry }
     }
 }

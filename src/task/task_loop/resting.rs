@@ -30,7 +30,9 @@ impl TaskLoop {
             None if sleep.ends_on_call || sleep.ends_on_signal => MIN_TIME_IN_MEMORY,
             None => Duration::ZERO,
         };
-        (hold.is_some() && is_long && self.spec.needs_slot()).then(|| self.wires.now() + stay)
+        // Any node could wake a task from the store, and only a node reports that a task is failing.
+        let may_leave = self.spec.needs_slot() && !self.settings.is_declared;
+        (hold.is_some() && is_long && may_leave).then(|| self.wires.now() + stay)
     }
 
     /// Whether the store can take the task now. If not, sets the time of the next look.

@@ -1,5 +1,5 @@
-//! When a run has started, for `Task::run_timeout`, and whether it was retried. The headers of its
-//! checkpoints carry both.
+//! When a run has started, for `Task::run_timeout`, and whether it was retried or is declared. The
+//! headers of its checkpoints carry these facts.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -27,8 +27,18 @@ pub(crate) trait RetryQueue: Send + Sync {
 }
 
 impl TaskLoop {
+    /// Whether the checkpoint shows that only another build may run the task. Gossip forgets that when all nodes stop.
+    pub(super) fn is_undeclared(&self) -> bool {
+        let was_declared = self.line.kept().is_some_and(|(header, _)| header.declared.is_some());
+        was_declared
+            && !(self.settings.is_declared || self.past.ends_declaration || self.past.is_cancelled)
+    }
+
     /// Sets the run's time limit. With a store, call it after the claim, which brings the checkpoint.
     pub(super) fn start_run(&mut self) {
+        if !self.past.is_cancelled {
+            self.line.mark_declared(self.settings.is_declared);
+        }
         let wall_ms = self.wires.clock.wall_ms();
         let mut start = self.line.start_run(wall_ms, self.past.retried);
         if planted(Bug::TimeoutFromEnqueue) {

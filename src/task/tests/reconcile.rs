@@ -69,6 +69,7 @@ fn branch(by: &str, epoch: u64, seq: u64, done: Option<u64>, state: Vec<u8>) -> 
         trail: None,
         children: None,
         more_handled: None,
+        declared: None,
         failure: None,
         attachment: None,
         revision: String::new(),

@@ -17,8 +17,12 @@ impl Task {
         spec: &Spec,
         version: Option<u32>,
     ) -> bool {
-        let is_last_resort =
-            || !env.ready_nodes().any(|node| self.can_run_on(&node, spec, version));
+        let is_last_resort = || {
+            !env.ready_nodes().any(|node| {
+                self.can_run_on(&node, spec, version)
+                    && (node.declares(spec) || !self.needs_declaring_node(env, spec))
+            })
+        };
         match check {
             CheckState::Passed => true,
             CheckState::Pending => {

@@ -488,6 +488,8 @@ impl Task {
         let is_recorded = local.loop_state.is_start_recorded;
         let failed_attempts =
             local.draft.failed_attempts.as_ref().map_or(0, |failed_attempts| failed_attempts.count);
+        local.loop_state.failed_on =
+            local.draft.failed_attempts.iter().flat_map(|it| it.nodes.clone()).collect();
         let deaths = &local.draft.deaths;
         let commit_all_for =
             if deaths.is_in_isolated_retry() { deaths.retry_duration() } else { Duration::ZERO };

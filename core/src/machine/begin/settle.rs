@@ -93,6 +93,7 @@ impl Task {
                 .and_then(|top| top.failed_attempts.clone())
                 .or_else(|| self.last_backoff(spec.run)),
             retried_epoch: self.claims.retried_epoch(spec.run),
+            is_declared: top.is_some_and(|top| top.is_declared) || env.declares(&spec),
         };
         let until = env.now.at + env.answer_timeout(env.config.timing.convergence());
         let (asked, awaited, name_history) =

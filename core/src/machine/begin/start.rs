@@ -227,7 +227,7 @@ impl Task {
     }
 
     pub(crate) fn place(&mut self, env: &mut Env, spec: Spec, callers: Vec<Caller>) {
-        if matches!(callers[..], [Caller::Polled { .. }]) {
+        if spec.has_seed() || matches!(callers[..], [Caller::Polled { .. }]) {
             env.balance.own_placements.add(env.now.at, env.config.timing.convergence());
             return self.claim_or_join(env, spec, callers);
         }
@@ -350,7 +350,18 @@ impl Task {
         if self.active_local().is_none() && candidates.iter().any(is_steady) {
             candidates.retain(is_steady);
         }
+        // Only a drain gives a declared task to a node that would park it.
+        if env.drain.is_none() && self.needs_declaring_node(env, spec) {
+            candidates.retain(|node| node.declares(spec));
+        }
+        let is_spread = env.declares(spec);
+        if is_spread {
+            env.even_spread.keep_emptiest(spec, &mut candidates);
+        }
         let chosen = env.config.strategy.choose(spec, &candidates)?.clone();
+        if is_spread {
+            env.even_spread.add(&spec.kind, &chosen);
+        }
         let (now, late) = (env.now.at, env.config.timing.convergence());
         match env.members.entry(&chosen, now) {
             Some(peer) => peer.placements.add(now, late),
@@ -388,6 +399,9 @@ impl Task {
             // Count this node's recent placements as for peers, or all short tasks would stay on this node.
             let running = load.running.max(env.balance.own_placements.unreported(now, late));
             candidates.push(env.as_candidate(Load { running, ..load }));
+        }
+        if candidates.iter().any(|node| node.declares(spec)) {
+            candidates.retain(|node| node.declares(spec));
         }
         candidates
     }
@@ -452,8 +466,14 @@ impl Task {
             let result = self.join_run(run, &spec.kind);
             return env.reply_to_all(callers, result);
         }
+        let is_admitted = self.admit_name(env);
+        if let Some(seed) =
+            spec.context.as_mut().and_then(|it| it.seed.take()).filter(|_| is_admitted)
+        {
+            return self.claim_with_seed(env, spec, *seed, callers);
+        }
         let refusal = match self.may_take(env, &spec, None) {
-            _ if !self.admit_name(env) => Refusal::TooManyNames,
+            _ if !is_admitted => Refusal::TooManyNames,
             true => {
                 let is_quiet = matches!(callers[..], [Caller::Polled { is_short: true, .. }])
                     && self.may_start_quietly(env, &spec);

@@ -37,9 +37,11 @@ impl Env {
 }
 
 impl Task {
-    /// How long a run's output is kept. It does not expire while the parent lives (Rule 29) or undos remain (Rule 39).
+    /// How long a run's output is kept. It does not expire while the parent lives (Rule 29), undos remain (Rule 39), or
+    /// a node declares the task (Rule 49).
     pub(crate) fn retention(&self, env: &Env) -> Duration {
         if env.has_living_parent(&self.name)
+            || self.has_declared_end(env)
             || (self.is_failed_with_undos() && !self.is_in_ledger(env))
         {
             return NodeRecord::MAX_RETENTION;

@@ -27,6 +27,7 @@ use bytes::Bytes;
 use self::outputs::End;
 use crate::branch::Header;
 use crate::claim::{Claim, Phase, RunCommand, Spec};
+use crate::declared::UNDECLARED;
 use crate::ids::{RunId, SessionId};
 use crate::io::{Action, CallError, Cause, Notice, Outcome, Stop, Stuck};
 use crate::lease::Epoch;
@@ -176,7 +177,7 @@ impl Task {
             }
             Outcome::Done(output) => (Phase::Finished, Some(output), String::new()),
             Outcome::Failed(error) => (Phase::Failed, last, error),
-            Outcome::Cancelled => (Phase::Cancelled, None, String::new()),
+            Outcome::Cancelled => (Phase::Cancelled, last, String::new()),
         };
         // Forget which builds could not read the args, so that each tries them again after a retry.
         self.edit_local(|local| drop(local.draft.unreadable_by.take_if(|unread| unread.only_args)));
@@ -208,6 +209,10 @@ impl Task {
             Stuck::UnreadableState(why) => (false, self.record_unreadable(env, why, false)),
             Stuck::UnreadableArgs(why) => (false, self.record_unreadable(env, why, true)),
             Stuck::Unsavable(why) => (true, why),
+            Stuck::Undeclared => {
+                self.edit_local(|local| local.draft.is_declared = true);
+                (false, UNDECLARED.to_owned())
+            }
             Stuck::Quarantined(why) => {
                 self.withdraw_offer(env);
                 return self.quarantine_by_store(env, why);

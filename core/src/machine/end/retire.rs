@@ -63,7 +63,8 @@ impl Task {
         let is_unretired = self.end_copies().is_some()
             && self.rare.retiring.is_none()
             && !self.is_in_ledger(env)
-            && !self.is_failed_with_undos();
+            && !self.is_failed_with_undos()
+            && !self.has_declared_end(env);
         let counted = EndAccounting {
             is_ended: has_end && self.active_local().is_none(),
             unretired_since: self.published_end_at().filter(|_| is_unretired),

@@ -130,6 +130,9 @@ impl Task {
         };
         let has_kind = candidate.record.kinds.contains_key(&spec.kind);
         match self.can_run_on(&candidate, spec, version) {
+            true if self.needs_declaration(spec.run) && !candidate.declares(spec) => {
+                Some(Refusal::Excluded)
+            }
             true if !self.is_allowed_by_check(env, candidate.load.check, spec, version) => {
                 Some(Refusal::NotUp)
             }
@@ -202,8 +205,12 @@ impl Machine {
             return Vec::new();
         }
         let last = self.env.balance.cursor.as_ref();
-        let runs =
-            |local: &Local| matches!(local.activity, Activity::Running) && local.handover.is_none();
+        // Declared tasks are spread by their own rule.
+        let runs = |local: &Local| {
+            matches!(local.activity, Activity::Running)
+                && local.handover.is_none()
+                && !local.draft.is_declared
+        };
         let mut movable = self
             .tasks
             .local_names(|local| runs(local) && now.since(local.loop_state.started_at) >= min_stay);

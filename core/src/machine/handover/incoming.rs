@@ -144,6 +144,7 @@ impl Task {
             is_waiting: false,
             mostly_waits: self.mostly_waits(spec.run),
             failed_attempts: failed,
+            is_declared: source.is_declared || env.declares(&spec),
             ..source.clone().with_phase(())
         };
         let prior = PriorState {

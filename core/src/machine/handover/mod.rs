@@ -12,6 +12,7 @@
 pub(crate) mod balance;
 pub(crate) mod drain;
 pub(crate) mod dry_run;
+pub(crate) mod even_spread;
 mod failures;
 pub(crate) mod incoming;
 pub(crate) mod interrupted;

@@ -104,10 +104,11 @@ fn may_spread(local: &Local) -> bool {
         && local.handover.is_none()
         && local.draft.terms.mode != Mode::External
         && !local.draft.is_blamed()
+        && !local.draft.is_declared
 }
 
 impl Task {
-    fn next_owner(&self) -> Option<&SessionId> {
+    pub(super) fn next_owner(&self) -> Option<&SessionId> {
         let target = self.active_local().and_then(|local| Some(&local.handover.as_deref()?.to));
         target.or_else(|| {
             self.claims.owner().filter(|it| it.phase.holds_name()).map(|it| &it.session)

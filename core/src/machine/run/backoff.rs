@@ -19,6 +19,7 @@ impl Task {
         };
         let earlier =
             local.draft.failed_attempts.take().filter(|failed| !failed.is_resolved_by(backoff.seq));
+        local.loop_state.failed_on.clear();
         let nodes = earlier.map(|failed| failed.nodes).unwrap_or_default();
         local.draft.failed_attempts =
             Some(Box::new(FailedAttempts { count, nodes, delay: Some(backoff) }));

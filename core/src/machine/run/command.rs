@@ -252,7 +252,7 @@ impl Task {
         self.convert_cancel_to_undo(env);
         let Some(command) = self.command.as_deref() else { return };
         let Some(local) = &self.local else { return };
-        if command.run != local.draft.run {
+        if command.run != local.draft.run || self.command_undeclared(env) {
             return;
         }
         let run_command = match self.current_command() {

@@ -4,7 +4,8 @@
 //!   `unacknowledged` handles commits that reach no peer.
 //! - Commands: start at `Task::on_local_command` in `command`. `confirm` answers the caller, `store_commands` takes
 //!   commands from the external store, `children` passes a cancel on to child tasks, and `undo` runs the undos.
-//! - `parked` holds a task that is not to run, and `needs` says why. `unreadable` and `versions` handle mixed builds.
+//! - `parked` holds a task that is not to run, and `needs` says why. `unreadable` and `versions` handle mixed builds,
+//!   and `declared` the tasks that only some builds declare.
 //! - `backoff` records failed attempts, `failing` moves a task that keeps failing, and `asleep` retires a long sleeper.
 
 mod asleep;
@@ -13,6 +14,7 @@ pub(crate) mod backpressure;
 pub(crate) mod children;
 pub(crate) mod command;
 pub(crate) mod confirm;
+mod declared;
 pub(crate) mod deliver;
 pub(crate) mod failing;
 pub(crate) mod keep;

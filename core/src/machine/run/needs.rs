@@ -98,6 +98,7 @@ impl Task {
         // A task that is suspected of crashes and cannot run here waits for a node, not for its isolated retry.
         let may_run = || self.may_take(env, &local.spec, self.state_version(local));
         match *local.phase() {
+            _ if self.is_declared_nowhere(env) => None,
             _ if self.is_suspect(env) && may_run() => Some(ParkedFor::IsolatedRetry),
             Phase::Parked { until_resumed: false } if local.draft.unreadable_by.is_some() => {
                 Some(ParkedFor::Build(local.spec.kind.clone()))

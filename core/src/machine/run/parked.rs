@@ -2,6 +2,7 @@
 
 use crate::branch::{Branches, Header};
 use crate::claim::{Claim, Phase, RunCommand, Spec};
+use crate::declared::UNDECLARED;
 use crate::ids::{Name, SessionId};
 use crate::io::{Cause, Notice};
 use crate::limits;
@@ -43,6 +44,10 @@ impl Task {
             }
             (RunCommand::Pause, _) => (StoppedPhase::PAUSED, String::new()),
             (_, Some(keep)) => (keep.clone(), self.why_parked(env, local)),
+            (_, None) if self.is_undeclared_here(env, &local.spec) => {
+                self.park(env, false, UNDECLARED);
+                return true;
+            }
             (_, None) => return false,
         };
         self.suspend_as(env, phase, note);

@@ -52,6 +52,7 @@ impl Task {
         match self.current_command() {
             RunCommand::Cancel => {
                 self.undo_stage(local.draft.run).is_none()
+                    && !self.keeps_state_at_cancel(env, local)
                     && (is_state_known(local) || !env.may_undo(&local.spec.kind))
             }
             run_command => run_command == RunCommand::CancelWithoutUndo,

@@ -1,6 +1,7 @@
 //! Runs whose state or args a build cannot read. They move to a build that can, also after a rollback.
 
 use crate::claim::{Claim, RunCommand, Spec, UnreadableBy};
+use crate::declared::UNDECLARED;
 use crate::limits;
 use crate::machine::local::Local;
 use crate::machine::task::Task;
@@ -108,6 +109,7 @@ impl Task {
 
     pub(crate) fn why_parked(&self, env: &Env, local: &Local) -> String {
         match &local.draft.unreadable_by {
+            _ if self.is_undeclared_here(env, &local.spec) => UNDECLARED.to_owned(),
             Some(unreadable) => unreadable.error.clone(),
             None => self.why_no_node(env, &local.spec, self.state_version(local)),
         }

@@ -94,6 +94,7 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
         retired: _,
         unresponsive,
         ack_waits: _,
+        even_spread: _,
     } = env;
     let [by_session, released] = claims.sizes();
     let count = |has: fn(&&Task) -> bool| tasks.iter().filter(has).count();

@@ -76,6 +76,7 @@ fn header() -> impl Strategy<Value = Header> {
             trail: None,
             children: None,
             more_handled: None,
+            declared: None,
             failure: None,
             attachment: None,
         },

@@ -47,6 +47,7 @@ pub(super) fn claim(task: &str, run: RunId, epoch: u64, of: &str, phase: Phase) 
         unreadable_by: None,
         failed_attempts: None,
         retried_epoch: None,
+        is_declared: false,
     }
 }
 

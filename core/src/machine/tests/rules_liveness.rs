@@ -114,6 +114,7 @@ fn a_watermark_releases_every_claim_up_to_it() {
         unreadable_by: None,
         failed_attempts: None,
         retried_epoch: None,
+        is_declared: false,
     };
     let mut view = View::default();
     view.merge(claim("one", 1, Phase::Running));

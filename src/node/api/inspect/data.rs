@@ -13,7 +13,8 @@ use crate::store::{End, MAX_PAYLOAD, Record, Stage};
 impl AnyTask {
     /// Returns the task's arguments, output and state as JSON. They may hold secrets, and this
     /// method redacts nothing. Without a store, the nodes drop the arguments of a run that has
-    /// finished or was cancelled.
+    /// finished or was cancelled. For a [declared](crate::NodeBuilder::declare) task, the arguments are
+    /// those of this node's build.
     ///
     /// # Errors
     /// The same as for [`AnyTask::info`]. Also fails if the store or the queue does not answer.
@@ -78,6 +79,11 @@ impl AnyTask {
         info: &TaskInfo,
         record: Option<&Record>,
     ) -> Result<Option<Bytes>, HandleError> {
+        // The run's record has the arguments of its first start, which a declared task does not use.
+        let declared = &self.node.local().kinds.declared;
+        if let Some(args) = info.kind.as_ref().and_then(|kind| declared.args(&info.name, kind)) {
+            return Ok(Some(args.clone()));
+        }
         if let Some(record) = record.filter(|record| !record.work.args.is_empty()) {
             return Ok(Some(record.work.args.clone()));
         }

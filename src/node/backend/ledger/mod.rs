@@ -368,6 +368,10 @@ impl Inspection for LedgerBackend {
         timeout(ANSWER_TIMEOUT, self.0.client.describe(name)).await.ok()?.ok()?
     }
 
+    async fn cancelled_state(&self, name: &Name, run: Uuid) -> Result<Option<Bytes>, RunError> {
+        Ok(self.0.client.checkpoint_prefix(name, run, usize::MAX).await?)
+    }
+
     async fn fetch_quiet_runs(&self, only: Option<(SessionId, Name)>) {
         self.ask_for_quiet_runs(only).await;
     }

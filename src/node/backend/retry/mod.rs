@@ -3,6 +3,7 @@
 //! Children are retried before their parent. So the parent does not find their old failures, and a
 //! call that is interrupted can be repeated.
 
+mod declared;
 pub(crate) mod plan;
 
 use std::collections::BTreeSet;
@@ -69,7 +70,13 @@ impl dyn Backend {
         Box::pin(async move {
             let registry = task.node.registry();
             let (known, mut changes) = (registry.get(&task.name), registry.changes_of(&task.name));
-            if Retries::new(self).retry_if_failed(task, from).await? {
+            let is_retried = match Retries::new(self).retry_if_failed(task, from).await {
+                Err(error @ (HandleError::Ended | HandleError::Cancelled)) => {
+                    return self.restart_declared(task, from, error).await;
+                }
+                result => result?,
+            };
+            if is_retried {
                 let is_unchanged = || task.active().is_none() && registry.get(&task.name) == known;
                 let restarted = async { while is_unchanged() && changes.next().await.is_ok() {} };
                 let _ = timeout(RESTART_TIMEOUT, restarted).await;

@@ -32,6 +32,7 @@ use crate::rules::ids::{Kind, Name, SessionId};
 use crate::rules::io::{Cause, Origin};
 use crate::rules::machine::{MachineConfig, OwnTask};
 use crate::rules::mode::Mode;
+use crate::rules::record::NodeRecord;
 use crate::store::client::{self, Client};
 use crate::task::Arrival;
 
@@ -162,7 +163,10 @@ impl Control {
             is_sole: own.is_some_and(OwnTask::is_sole_claimant),
             foreign,
             without_rows,
-            retention: retention(config, &spec.kind),
+            retention: match config.declares(&spec.name, &spec.kind) {
+                true => NodeRecord::MAX_RETENTION,
+                false => retention(config, &spec.kind),
+            },
             settles_in: self.silence_floor,
         })
     }

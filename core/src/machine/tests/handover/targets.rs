@@ -108,6 +108,7 @@ fn a_receiver_that_cannot_run_it_after_all_refuses_before_the_task_stops() {
         trail: None,
         children: None,
         more_handled: None,
+        declared: None,
         failure: None,
         attachment: None,
     };

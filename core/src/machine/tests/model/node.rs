@@ -336,6 +336,7 @@ impl Cluster {
             trail: None,
             children: None,
             more_handled: None,
+            declared: None,
             failure: None,
             attachment: None,
         };

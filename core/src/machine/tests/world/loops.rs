@@ -217,6 +217,7 @@ impl World {
             attachment: None,
             children: None,
             more_handled: None,
+            declared: None,
             failure: (state_version == UndoStage::Begun.version())
                 .then(|| "declined".to_owned().into()),
         };

@@ -45,6 +45,7 @@ impl Release {
         match self {
             // Lists every field, so that a new flag does not compile until it is off here.
             Self::V0_1 => NodeRecord {
+                declared: Default::default(),
                 address,
                 revision: String::new(),
                 since_ms: 0,
@@ -234,6 +235,7 @@ impl Setup {
                 .map(|limit| (Kind::new("count").unwrap(), limit))
                 .into_iter()
                 .collect(),
+            declared: Default::default(),
             finish_on_drain: finish_here,
             max_names: self.max_names,
             on_lost_state: self.on_lost_state,
