@@ -3,6 +3,8 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+#[path = "processes/declared.rs"]
+mod declared;
 #[allow(dead_code, unreachable_pub, reason = "other tests use the rest of it")]
 mod support;
 

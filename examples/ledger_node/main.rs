@@ -2,6 +2,7 @@
 
 #![allow(unreachable_pub, reason = "a program has no callers")]
 
+mod consumer;
 mod counter;
 mod ledger;
 mod protocol;
@@ -15,13 +16,14 @@ use std::time::Duration;
 
 use clap::Parser;
 use futures_util::StreamExt;
-use handover::{Key, LeaveError, Mode, Node, Seeds, signal};
+use handover::{Key, LeaveError, Mode, Node, Running, Seeds, Timing, signal};
 use observer::meter::{self, StepLog};
 use observer::stdio::{commands, say};
 use serde::Deserialize;
 use serde::de::IntoDeserializer;
 use tokio::sync::mpsc;
 
+use self::consumer::{Consumer, Source};
 use self::ledger::Clerk;
 use self::protocol::{Command, Event};
 use self::timing::timing;
@@ -67,6 +69,12 @@ struct Options {
     /// The nodes that decide in `quorum`, with commas between them.
     #[arg(long, value_delimiter = ',')]
     voters: Vec<String>,
+    /// Declares twelve consumers of the feed at this address. Their topic is the revision.
+    #[arg(long)]
+    feed: Option<SocketAddr>,
+    /// Uses the library's timing, and none of the options above that change it.
+    #[arg(long)]
+    default_timing: bool,
 }
 
 fn mode(name: &str) -> Result<Mode, serde::de::value::Error> {
@@ -92,9 +100,14 @@ async fn main() -> anyhow::Result<ExitCode> {
         .revision(&options.revision)
         .mode(options.mode)
         .voters(&options.voters)
-        .timing(timing)
+        .timing(if options.default_timing { Timing::of_mode(options.mode) } else { timing })
         .drain_budget(Duration::from_millis(options.budget_ms))
         .task(Clerk { log });
+    if let Some(address) = options.feed {
+        let source = || Source { address, topic: options.revision.clone() };
+        let consumers = (0..12).map(|shard| (format!("feed/{shard}"), source()));
+        builder = builder.declare(Running(Consumer { node: options.id.clone() }), consumers);
+    }
     if let Some(directory) = &options.data_dir {
         builder = builder.data_dir(directory);
     }

@@ -59,6 +59,10 @@ pub struct Setup {
     pub may_lack_room: bool,
     /// Whether [`Cluster::logged`] has its warnings.
     pub logs_warnings: bool,
+    /// The address of a feed, for which it declares twelve consumers.
+    pub feed: Option<SocketAddr>,
+    /// Whether it has the library's timing, and not the quicker one of these tests.
+    pub default_timing: bool,
 }
 
 /// Where a node process runs that has a network of its own.
@@ -259,6 +263,10 @@ impl Cluster {
         if let Some(alone) = self.setup.alone_after {
             command.args(["--alone-after-ms", &alone.as_millis().to_string()]);
         }
+        if let Some(feed) = self.setup.feed {
+            command.args(["--feed", &feed.to_string()]);
+        }
+        command.args(self.setup.default_timing.then_some("--default-timing"));
         command.args(["--mode", &self.setup.mode.to_string()]);
         if !self.setup.voters.is_empty() {
             command.args(["--voters", &self.setup.voters.join(",")]);

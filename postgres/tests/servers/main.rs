@@ -8,6 +8,7 @@ mod cluster;
 mod connections;
 mod controls;
 mod copies;
+mod declared;
 mod deltas;
 mod examples;
 mod families;
