@@ -115,6 +115,31 @@ async fn a_rolling_restart_of_all_nodes_leaves_every_ledger_exact() {
 
 #[tokio::test]
 #[ignore = "slow"]
+async fn a_protected_step_of_three_budgets_finishes_once_in_a_rolling_deploy() {
+    bounded(async {
+        let (budget, limit) = (Some(Duration::from_secs(1)), Some(Duration::from_secs(60)));
+        let setup = Setup { budget, uninterrupted_for: limit, ..Setup::default() };
+        let mut cluster = Cluster::of(&THREE, setup).await;
+        cluster.run_alike(6, |cluster, name| cluster.ledger(name, 4, 3000)).await;
+        cluster.written(1).await;
+        let mut longest = Duration::ZERO;
+        for id in THREE {
+            let stopped = cluster.stop(id).await;
+            assert_eq!(stopped.status.code(), Some(0), "{stopped:?}");
+            longest = longest.max(stopped.after);
+            cluster.start(id).await;
+        }
+        assert!(longest > Duration::from_millis(1500), "no drain has outlasted its budget");
+        cluster.finish("n1").await;
+        cluster.assert_exact();
+        let measured = cluster.measure();
+        assert_eq!(measured.units_done, measured.units_needed);
+    })
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "slow"]
 async fn a_drain_without_any_time_loses_nothing() {
     bounded(async {
         let setup = Setup { budget: Some(Duration::ZERO), ..Setup::default() };

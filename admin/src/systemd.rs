@@ -19,8 +19,8 @@
 //! |---|---|
 //! | `READY=1` | once [`Node::may_next_start`] is true, so `systemctl restart` returns when the next host may restart |
 //! | `STATUS=` | whenever the status changes; the status says what the node waits for, or "handing over 12 of 40" |
-//! | `STOP_POLL_INTERVAL=1` | when the drain begins, even without a stop signal; `TimeoutStopSec` starts counting |
-//! | `EXTEND_TIMEOUT_USEC=` | whenever more tasks have left the node; postpones SIGKILL until at least 30 s from now, but does not extend `drain_budget` |
+//! | `STOPPING=1` | when the drain begins, even without a stop signal; `TimeoutStopSec` starts counting |
+//! | `EXTEND_TIMEOUT_USEC=` | whenever more tasks have left the node; postpones SIGKILL until at least 30 s from now, but does not extend `drain_budget`. While the drain waits for a [protected step](handover::Task::uninterrupted_for), the message is repeated every 10 s. |
 //! | `WATCHDOG=1` | at half of `WatchdogSec`, while your runtime and the node's control loop both respond, regardless of the peers |
 //!
 //! In the modes `lonely` and `quorum`, a new cluster's first node waits indefinitely for peers. So
@@ -45,6 +45,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Each task that leaves extends systemd's stop timeout by this much. That covers all that follows
 /// the last task: open requests, the goodbye, and a busy disk.
 const STOP_TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
+
+/// A drain that waits for a protected step renews the extension at this interval.
+const RENEWAL_INTERVAL_MS: u64 = 10_000;
 
 /// Sends notifications to systemd for the node's lifetime, if `NOTIFY_SOCKET` is set. Returns
 /// whether the variable is set.
@@ -184,13 +187,27 @@ struct Told {
     stopping: bool,
     /// So many tasks have left in the drain.
     done: usize,
+    /// The number of the last interval of the drain in which it waited for a protected step.
+    renewals: u64,
+    /// The time that the drain has left then.
+    left: Duration,
     status: String,
 }
 
 impl Told {
     fn updated(&self, node: &Node) -> Self {
         let (may_next_start, drain) = (node.may_next_start(), node.drain_progress());
+        let waiting = drain.filter(|drain| drain.protected_steps > 0);
+        let renewal = waiting.map(|it| {
+            (it.elapsed_ms / RENEWAL_INTERVAL_MS + 1, it.budget_ms.saturating_sub(it.elapsed_ms))
+        });
+        let (renewals, left) = match renewal.filter(|(number, _)| *number > self.renewals) {
+            Some((number, left_ms)) => (number, Duration::from_millis(left_ms)),
+            None => (self.renewals, self.left),
+        };
         Self {
+            renewals,
+            left,
             ready: self.ready || (may_next_start && drain.is_none()),
             stopping: self.stopping || drain.is_some(),
             done: drain.map_or(0, |drain| drain.done).max(self.done),
@@ -207,15 +224,19 @@ impl Told {
         if self.stopping && !before.stopping {
             message += "STOPPING=1\n";
         }
-        if self.done > before.done {
-            message += &format!("EXTEND_TIMEOUT_USEC={}\n", STOP_TIMEOUT_EXTENSION.as_micros());
+        if self.done > before.done || self.renewals > before.renewals {
+            let extension = STOP_TIMEOUT_EXTENSION + self.left;
+            message += &format!("EXTEND_TIMEOUT_USEC={}\n", extension.as_micros());
         }
         message + &format!("STATUS={}\n", self.status)
     }
 }
 
-fn drain_status(DrainProgress { done, total, over, .. }: DrainProgress) -> String {
+fn drain_status(DrainProgress { done, total, over, protected_steps, .. }: DrainProgress) -> String {
     match over {
+        false if protected_steps > 0 => {
+            format!("handing over {done} of {total}; waiting for the steps of {protected_steps}")
+        }
         false => format!("handing over {done} of {total}"),
         true => format!("the drain is over: {done} of {total}"),
     }

@@ -141,6 +141,41 @@ async fn a_drain_is_counted_and_only_tasks_that_move_earn_time() {
     new.close().await;
 }
 
+struct Protected(Slow);
+
+impl Task for Protected {
+    const KIND: &'static str = "protected";
+    type Args = ();
+    type State = ();
+    type Output = ();
+
+    async fn step(&self, cx: &mut Cx, (): &(), (): &mut ()) -> Result<Step<()>> {
+        self.0.step(cx, &(), &mut ()).await
+    }
+
+    fn uninterrupted_for(&self) -> Option<Duration> {
+        Some(Duration::from_secs(3600))
+    }
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, as systemd does")]
+async fn a_protected_step_earns_its_whole_time() {
+    let (systemd, slow) = (Systemd::new(), Slow::new());
+    let node = Node::builder(cluster_name()).node_id("old").revision("1");
+    let node = node.task(Protected(slow.clone())).start().await.unwrap();
+    systemd.notifier().spawn(&node);
+    systemd.until("READY=1").await;
+    node.run::<Protected>("a", ()).await.unwrap();
+    timeout(PATIENCE, slow.begun.acquire()).await.unwrap().unwrap().forget();
+    let drain = tokio::spawn(async move { node.drain().await });
+    let lines = systemd.until("STATUS=handing over 0 of 1; waiting for the steps of 1").await;
+    let micros = lines.iter().find_map(|it| it.strip_prefix("EXTEND_TIMEOUT_USEC="));
+    assert!(micros.unwrap().parse::<u64>().unwrap() > 3_600_000_000, "{lines:?}");
+    slow.may_end.add_permits(1);
+    assert_eq!(drain.await.unwrap().cut, []);
+}
+
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, as systemd does")]
 async fn a_voter_says_what_it_waits_for_and_feeds_the_watchdog_without_any_peer() {

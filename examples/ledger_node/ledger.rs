@@ -52,6 +52,8 @@ const PIECE: Duration = Duration::from_millis(20);
 pub struct Clerk {
     /// Where its steps are noted.
     pub log: Arc<StepLog>,
+    /// How long a step may take to finish.
+    pub uninterrupted_for: Option<Duration>,
 }
 
 impl Task for Clerk {
@@ -89,6 +91,10 @@ impl Task for Clerk {
         }
         at.next += 1;
         Ok(Step::More)
+    }
+
+    fn uninterrupted_for(&self) -> Option<Duration> {
+        self.uninterrupted_for
     }
 }
 

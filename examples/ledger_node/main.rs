@@ -57,6 +57,9 @@ struct Options {
     /// How long a step may take to end when it is to stop.
     #[arg(long)]
     stop_grace_ms: Option<u64>,
+    /// How long a step may take to finish, even in a drain.
+    #[arg(long)]
+    uninterrupted_ms: Option<u64>,
     /// For how long a node must be silent before its tasks are taken over.
     #[arg(long)]
     silence_floor_ms: Option<u64>,
@@ -102,7 +105,7 @@ async fn main() -> anyhow::Result<ExitCode> {
         .voters(&options.voters)
         .timing(if options.default_timing { Timing::of_mode(options.mode) } else { timing })
         .drain_budget(Duration::from_millis(options.budget_ms))
-        .task(Clerk { log });
+        .task(Clerk { log, uninterrupted_for: span(options.uninterrupted_ms) });
     if let Some(address) = options.feed {
         let source = || Source { address, topic: options.revision.clone() };
         let consumers = (0..12).map(|shard| (format!("feed/{shard}"), source()));

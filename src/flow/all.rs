@@ -99,6 +99,7 @@ impl FlowCx {
         let begun = self.begun_items::<T>(Arc::clone(&ids));
         let mut call = Call::new(self, name, move |engine, it| engine.all(it, ids, work, of_error));
         (call.options.timeout, call.options.at_once) = (self.engine.timeout, at_once);
+        call.options.uninterrupted_for = self.engine.uninterrupted_for;
         call.with_items(begun)
     }
 

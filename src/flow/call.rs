@@ -14,6 +14,7 @@ use super::journal::{EntryKind, join};
 use super::undo::Items;
 use super::{FlowCx, StepError, StepErrorKind};
 use crate::error::{Error, Result};
+use crate::task::protection::checked_limit;
 use crate::task::{ChildLimit, Retry};
 
 /// Markers that decide which options a [`Call`] has.
@@ -69,6 +70,7 @@ pub(super) struct Options {
     pub(super) repetition: Repetition,
     pub(super) retry: Option<Retry>,
     pub(super) timeout: Option<Duration>,
+    pub(super) uninterrupted_for: Option<Duration>,
     pub(super) deadline: Option<Deadline>,
     /// The most items that run at a time.
     pub(super) at_once: usize,
@@ -203,6 +205,34 @@ impl<'a, T: 'a, K> Call<'a, T, K> {
         K: kind::Attempted,
     {
         self.options.timeout = Some(limit);
+        self
+    }
+
+    /// Says how long an attempt of this step, or of each item of `all`, may take to finish. For that
+    /// time, drains, pauses and moves wait for it, as [`Task::uninterrupted_for`](crate::Task::uninterrupted_for)
+    /// describes. Replaces [`Flow::uninterrupted_for`](super::Flow::uninterrupted_for), and zero
+    /// turns that off.
+    ///
+    /// While such a stop waits, concurrent steps that have begun continue, and no other step
+    /// begins. The flow can stop at a [`checkpoint`](super::StepCx::checkpoint) of the step, where
+    /// the time restarts. The step stays protected in all of its waits.
+    ///
+    /// The node learns this time only when the step first runs, so a warning about its grace period
+    /// comes then.
+    ///
+    /// ```
+    /// # use handover::prelude::*;
+    /// # use std::time::Duration;
+    /// # async fn transcode() -> Result<u64> { Ok(0) }
+    /// async fn upload(f: &mut FlowCx) -> Result<u64> {
+    ///     f.step("transcode", |_| transcode()).uninterrupted_for(Duration::from_secs(3600)).await
+    /// }
+    /// ```
+    pub fn uninterrupted_for(mut self, limit: Duration) -> Self
+    where
+        K: kind::Attempted,
+    {
+        self.options.uninterrupted_for = checked_limit(Some(limit));
         self
     }
 }

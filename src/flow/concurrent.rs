@@ -126,7 +126,7 @@ impl Engine {
             let (now_ms, pause) = (self.cx().wall_ms(), shared.paused_by());
             let is_paused = pause.is_some();
             let is_due = |item: &Item<'_, '_, T>| item.retry_at() <= now_ms;
-            let is_leaving = has_moved || self.cx().is_leaving();
+            let is_leaving = has_moved || self.cx().winds_down();
             let needs_restart = admitted.iter().any(|item| is_due(item) && item.work.is_none());
             let may_begin = failed.is_empty() && !is_leaving && !needs_restart && !is_paused;
             if may_begin {

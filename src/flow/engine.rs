@@ -43,6 +43,7 @@ pub(super) struct Engine {
     /// The kind's defaults.
     pub(super) retry: Retry,
     pub(super) timeout: Option<Duration>,
+    pub(super) uninterrupted_for: Option<Duration>,
 }
 
 pub(super) struct State {
@@ -198,7 +199,7 @@ impl Engine {
         mut journal: Journal,
         cx: Cx,
         yields: mpsc::UnboundedSender<(Yield, oneshot::Sender<()>)>,
-        (retry, timeout): (Retry, Option<Duration>),
+        (retry, timeout, uninterrupted_for): (Retry, Option<Duration>, Option<Duration>),
     ) -> Self {
         journal.executable = cx.shared().executable;
         let state = State {
@@ -218,7 +219,7 @@ impl Engine {
             begun_calls: 0,
             replayed_loop: None,
         };
-        Self { state: Mutex::new(state), yields, retry, timeout }
+        Self { state: Mutex::new(state), yields, retry, timeout, uninterrupted_for }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
@@ -337,7 +338,11 @@ impl Engine {
     /// [guarded](Options::is_guarded). Returns `false`, and leaves no guarded entry behind, if a
     /// pause or a move keeps the steps from beginning.
     pub(super) async fn announce(&self, steps: &[(&str, EntryKind, &Options)]) -> bool {
-        let may_begin = || !self.cx().is_leaving() && self.cx().shared().paused_by().is_none();
+        let longest = steps.iter().filter_map(|(.., options)| options.uninterrupted_for).max();
+        let may_begin = || {
+            let cx = self.cx();
+            cx.may_protect(longest) && !cx.winds_down() && cx.shared().paused_by().is_none()
+        };
         if !may_begin() {
             return false;
         }
@@ -373,7 +378,7 @@ impl Engine {
 
     /// Leaves it to the task loop to wait for the end of a pause, or to move the flow.
     pub(super) async fn stand_by(&self) {
-        match self.cx().is_leaving() {
+        match self.cx().winds_down() {
             true => self.raise(Error::moved()).await,
             false => self.yield_with(Yield::Checkpoint).await,
         }

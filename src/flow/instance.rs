@@ -3,6 +3,7 @@
 use std::any::type_name;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -22,6 +23,7 @@ use crate::task::erased::{
     AnyKind, Instance, KindSettings, Unreadable, Writing, decode, encode, loss_of,
 };
 use crate::task::probe::Probed;
+use crate::task::protection::checked_limit;
 use crate::task::undo::{UndoCause, UndoState};
 use crate::task::{Cx, Step};
 
@@ -43,6 +45,10 @@ impl<F: Flow> AnyKind for FlowKind<F> {
             lazy_encoding: Flow::lazy_encoding(&*self.0),
             ..KindSettings::default()
         }
+    }
+
+    fn uninterrupted_for(&self) -> Option<Duration> {
+        checked_limit(Flow::uninterrupted_for(&*self.0))
     }
 
     fn is_flow(&self) -> bool {
@@ -144,7 +150,7 @@ impl Called {
         limits: Limits,
     ) -> Self {
         let (sender, yields) = mpsc::unbounded_channel();
-        let defaults = (flow.retry(), flow.timeout());
+        let defaults = (flow.retry(), flow.timeout(), checked_limit(flow.uninterrupted_for()));
         let engine = Arc::new(Engine::new(journal.rewound(), cx.share(), sender, defaults));
         let mut f = FlowCx::new(Arc::clone(&engine));
         let function = Box::pin(async move {

@@ -90,6 +90,7 @@ impl<'a> JoinCx<'a> {
         let mut call =
             Call::new(self.0, name.as_ref(), |engine, it| engine.stored(it, EntryKind::Step));
         call.options.timeout = self.0.engine.timeout;
+        call.options.uninterrupted_for = self.0.engine.uninterrupted_for;
         let attempt = move |s| encoded(Watch::of(&s, Role::CONCURRENT).around(work(s)));
         let work = Work::Repeatable(Box::new(attempt));
         call.joined = Some((EntryKind::Step, work));

@@ -174,6 +174,12 @@ pub trait Flow: Send + Sync + 'static {
         None
     }
 
+    /// [How long](Task::uninterrupted_for) each step may take to finish that has
+    /// [no such time of its own](Call::uninterrupted_for). It also covers the undos. Default: `None`.
+    fn uninterrupted_for(&self) -> Option<Duration> {
+        None
+    }
+
     /// See [`Task::run_timeout`].
     fn run_timeout(&self) -> Option<Duration> {
         None

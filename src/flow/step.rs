@@ -69,6 +69,7 @@ impl FlowCx {
             engine.step(options, EntryKind::Step, move |s| Watch::of(&s, role).around(work(s)))
         });
         call.options.timeout = self.engine.timeout;
+        call.options.uninterrupted_for = self.engine.uninterrupted_for;
         call
     }
 }
@@ -140,21 +141,23 @@ impl StepCx {
             if let Some(attempt) = self.cx.concurrent.filter(|_| is_new) {
                 self.cx.shared().inbox.desk().keep_events(attempt);
             }
-            if has_siblings && self.cx.is_leaving() {
+            self.cx.lift_protection();
+            if has_siblings && self.cx.winds_down() {
                 self.engine.lock().needs_ack = true;
                 self.moves.cancel();
                 pending::<()>().await;
             }
-            if is_new || self.cx.is_leaving() {
+            if is_new || self.cx.winds_down() {
                 // The task loop may hold the step here, for a pause or for a slot.
                 let held = self.cx.rate_waits.as_deref().map(RateWaits::begin);
-                match self.cx.must_finish && !has_siblings && !self.cx.is_leaving() {
+                match self.cx.must_finish && !has_siblings && !self.cx.winds_down() {
                     true => self.engine.save_and_continue().await,
                     false => self.engine.yield_with(Yield::Checkpoint).await,
                 }
                 drop(held);
                 self.cx.continue_in(self.engine.cx().turn());
             }
+            self.cx.renew_protection();
         }
     }
 }
@@ -185,6 +188,9 @@ impl Engine {
             return Err(self.fail(&options, StepErrorKind::OutcomeUnknown, OUTCOME_UNKNOWN.into()));
         } else {
             self.save().await;
+            if !self.cx().may_protect(options.uninterrupted_for) {
+                return self.raise(Error::moved()).await;
+            }
         }
         // Cheap steps come by the million.
         let span = match self.cx().shared().spec.trace().is_some() && !options.is_cheap() {
@@ -219,6 +225,7 @@ impl Engine {
         cx.must_finish = options.repetition == Repetition::Never;
         cx.concurrent = concurrent;
         cx.child_limit.clone_from(&options.child_limit);
+        let _protected = options.uninterrupted_for.map(|limit| cx.protect(limit));
         let moves = CancellationToken::new();
         let step = StepCx {
             cx: cx.share(),
@@ -237,7 +244,11 @@ impl Engine {
                 Err(TimedOut(limit.unwrap_or_default()).into())
             }
         };
-        let result = cx.unless_interrupted(result).map_err(|error| {
+        let result = cx.unless_interrupted(result);
+        if !result.as_ref().is_err_and(Error::is_moved) {
+            cx.lift_protection();
+        }
+        let result = result.map_err(|error| {
             // The task loop sees only its own token, so it cannot excuse a write under an older one.
             let is_outdated = !cx.must_finish && cx.fence() != self.cx().fence();
             let error = if is_outdated { error.into_uncounted() } else { error };

@@ -258,6 +258,7 @@ impl Engine {
             path: format!("{}{UNDO}", of.path),
             label: format!("{}{UNDO_SUFFIX}", of.label),
             timeout: self.timeout,
+            uninterrupted_for: self.uninterrupted_for,
             is_undo: true,
             ..Options::default()
         }

@@ -131,6 +131,9 @@ pub enum Happened {
         parked: usize,
         /// The number of interrupted steps.
         cut: usize,
+        /// How many of those steps were [protected](crate::Task::uninterrupted_for).
+        #[serde(default, skip_serializing_if = "super::node::is_zero")]
+        cut_protected: usize,
         /// The number of tasks that were left behind or did not stop.
         left: usize,
         /// How long the drain took.

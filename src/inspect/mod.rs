@@ -54,6 +54,7 @@ pub(crate) mod restart;
 mod schedule;
 pub(crate) mod scope;
 pub(crate) mod serving;
+mod step_end;
 mod stop;
 pub(crate) mod summary;
 mod task;

@@ -148,8 +148,17 @@ pub struct DrainProgress {
     pub done: usize,
     /// The time since the drain began, or the total duration of a finished drain.
     pub elapsed_ms: u64,
-    /// How long the drain waits for steps to finish.
+    /// How long the drain waits for steps to finish, counted from its beginning. That is more than
+    /// the drain budget if it has protected steps.
     pub budget_ms: u64,
     /// Whether the drain has finished and produced its report.
     pub over: bool,
+    /// The number of tasks whose [protected](crate::Task::uninterrupted_for) steps the drain waits
+    /// for.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub protected_steps: usize,
+}
+
+pub(super) const fn is_zero(count: &usize) -> bool {
+    *count == 0
 }

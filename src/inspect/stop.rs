@@ -82,8 +82,9 @@ impl later::Public for Verdict {
 /// | `no_taker` | no | A running task would be parked (not run), because no other node could take it. The other nodes are full, cordoned, or lack the task's kind, label or state version. The check assumes that all nodes have the same `Task::max_running` limits. |
 /// | `voters` | no | The remaining voters would not form a majority. |
 /// | `unreplicated` | no | No other node acknowledges the checkpoints of some tasks, so a drain could not hand their states over. |
-/// | `long_step` | wait | A step has run longer than a drain waits (`drain_budget`), or the steps of its task or its kind usually do. The check ignores steps that wait in `cx.leaving`, `cx.receive` or `cx.wait`. |
-/// | `other_draining` | wait | Another node is still draining. |
+/// | `long_step` | wait | A step has run longer than a drain waits (`drain_budget`), or the steps of its task or its kind usually do. Or the step has run for a fifth of the budget, and for over twice as long as usual, so its length is unknown. The check ignores steps that wait in `cx.leaving`, `cx.receive` or `cx.wait`. |
+/// | `protected_step` | wait | A step with [`uninterrupted_for`](crate::Task::uninterrupted_for) is running. A drain would wait for it, beyond its budget. |
+/// | `other_draining` | wait | Another node is still draining. After one drain budget that node only finishes protected steps, and is no obstacle. |
 /// | `promised` | wait | `can-stop` recently approved stopping another node, which must stop first. |
 /// | `young_voter` | wait | A voter that is needed for a majority has just started, and cannot vote yet. |
 /// | `minority` | wait | The node cannot reach a majority of the cluster. Stopping is unsafe, because a node across the partition might also be stopping. |

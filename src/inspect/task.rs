@@ -238,7 +238,7 @@ impl TaskInfo {
 /// | `overloaded` | The next step waits, because its node is overloaded, or its drain is short of time. |
 /// | `unanswered` | The task was last seen running, but its node did not answer. Ask that node directly. |
 /// | `runtime_blocked` | Other code blocks all threads of the task's node. Restart that process. |
-/// | `pausing`, `resuming`, `cancelling` | The command is pending until the current step ends. A flow is also `cancelling` while it undoes its work. |
+/// | `pausing`, `resuming`, `cancelling` | The command is pending until the current step ends, or is interrupted at the time that the text gives. A flow is also `cancelling` while it undoes its work. |
 /// | `paused` | The task is paused until `handover resume`. |
 /// | `moving` | The task is moving to another node. |
 /// | `conflict` | The task is stopping, because another copy of it was found. |

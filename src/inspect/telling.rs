@@ -85,9 +85,13 @@ fn sentence(by: &NodeId, what: &Happened) -> String {
         Happened::Draining { tasks } => {
             format!("{by} began to drain, with {}", count(*tasks, "task", "tasks"))
         }
-        Happened::Drained { moved, parked, cut: interrupted, left, elapsed_ms } => {
-            let rest =
-                [(parked, "parked"), (interrupted, "interrupted in a step"), (left, "LEFT BEHIND")];
+        Happened::Drained { moved, parked, cut: interrupted, cut_protected, left, elapsed_ms } => {
+            let rest = [
+                (parked, "parked"),
+                (interrupted, "interrupted in a step"),
+                (cut_protected, "IN SPITE OF `uninterrupted_for`"),
+                (left, "LEFT BEHIND"),
+            ];
             let rest = rest.iter().filter(|(tasks, _)| **tasks > 0);
             let rest: String = rest.map(|(tasks, fate)| format!(", {tasks} {fate}")).collect();
             format!("{by} drained in {}: {moved} moved{rest}", span(*elapsed_ms))

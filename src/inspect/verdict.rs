@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::lack::lacking;
 use super::words::{count, list, span};
 use super::{DrainProgress, LongStep, Move, Obstacle, StopCheck, Taker, Verdict, Votes};
-use crate::rules::ids::NodeId;
+use crate::rules::ids::{Name, NodeId};
 use crate::rules::machine::DrainForecast;
 
 /// Everything that a node knows of its own stop.
@@ -13,6 +13,10 @@ pub(crate) struct Prospect {
     pub(crate) rehearsal: DrainForecast,
     /// Steps that a drain may have to wait for, the longest first.
     pub(crate) steps: Vec<LongStep>,
+    /// The oldest step that may outlast the budget, for all that is known of its length.
+    pub(crate) open_ended: Option<LongStep>,
+    /// The protected steps whose limits exceed the budget, each with the rest of its time, the longest first.
+    pub(crate) protected: Vec<(Name, u64)>,
     pub(crate) budget_ms: u64,
     pub(crate) drain: Option<DrainProgress>,
     /// Another node that was told yes, and for how long that still holds.
@@ -105,11 +109,16 @@ impl Prospect {
         if drain.over && left == 0 {
             return;
         }
-        let text = match self.steps.first() {
+        let text = match self
+            .protected
+            .first()
+            .map(|it| &it.0)
+            .or(self.steps.first().map(|it| &it.task))
+        {
             _ if drain.over => {
                 format!("its drain has left {} behind", count(left, "task", "tasks"))
             }
-            Some(step) => format!("the node is draining; {} is in a step", step.task),
+            Some(task) => format!("the node is draining; {task} is in a step"),
             None => format!("the node is draining: {} of {} handed over", drain.done, drain.total),
         };
         let (verdict, advice) = match drain.over {
@@ -123,7 +132,7 @@ impl Prospect {
         check.object(Obstacle::new("draining", verdict, text, advice));
     }
 
-    fn obstacles(&self) -> [Option<Obstacle>; 7] {
+    fn obstacles(&self) -> [Option<Obstacle>; 8] {
         let rehearsal = &self.rehearsal;
         // A node that joins may be the replacement.
         let (unless_joined, joins) = match rehearsal.joining.as_slice() {
@@ -161,11 +170,29 @@ impl Prospect {
         });
         let long = self.steps.first().map(|LongStep { task, step_ms }| {
             let (takes, waits) = (span(*step_ms), span(self.budget_ms));
-            let text =
-                format!("a step of {task} takes {takes} or more, and the drain budget is {waits}");
-            let advice =
-                "wait for the step to end, pause the task, or accept that the step is repeated";
+            format!("a step of {task} takes {takes} or more, and the drain budget is {waits}")
+        });
+        let open_ended = self.open_ended.as_ref().map(|LongStep { task, step_ms }| {
+            let (age, waits) = (span(*step_ms), span(self.budget_ms));
+            format!(
+                "a step of {task} has run for {age}, and may outlast the drain budget of {waits}"
+            )
+        });
+        let long = long.or(open_ended).map(|text| {
+            let advice = "wait for the step to end, or accept that it is repeated; a drain waits only for \
+                          steps with `uninterrupted_for`";
             Obstacle::new("long_step", Verdict::Wait, text, advice)
+        });
+        let protected = self.protected.first().map(|(task, left_ms)| {
+            let more = match self.protected.len() - 1 {
+                0 => String::new(),
+                more => format!(" (and {})", count(more, "other task", "other tasks")),
+            };
+            let text =
+                format!("{task}{more} is in a step that may take another {}", span(*left_ms));
+            let advice =
+                "wait for the step to end; or drain the node, which then stays until that end";
+            Obstacle::new("protected_step", Verdict::Wait, text, advice)
         });
         // A drain that has begun waits for nobody's turn.
         let has_choice = self.drain.is_none();
@@ -186,6 +213,6 @@ impl Prospect {
         });
         let promised = self.promised.as_ref().filter(|_| has_choice);
         let promised = promised.map(|(node, left_ms)| Obstacle::promised(node, *left_ms));
-        [last, stranded, voters, long, draining, outnumbered, promised]
+        [last, stranded, voters, long, protected, draining, outnumbered, promised]
     }
 }

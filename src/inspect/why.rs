@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::lack::lacking;
 use super::serving::{failing_work, waits_for_answer};
+use super::step_end::{cutoff, running_step};
 use super::words::{count, list, ms, span};
 use super::{Activity, Unanswered, Why};
 use crate::registry::{Entry, TaskState};
@@ -59,7 +60,11 @@ pub(crate) struct Facts<'a> {
 fn hangs(account: &Account, now: Time, drain_budget: Duration) -> bool {
     let limit = account.usual.map_or(drain_budget, |usual| usual.saturating_mul(HANGS));
     let still = |busy: Duration| busy.min(now.since(account.progressed));
-    account.busy_for(now).is_some_and(|busy| still(busy) > limit.max(URGENT_WAIT_TIME))
+    let is_still = |limit| account.busy_for(now).is_some_and(|busy| still(busy) > limit);
+    match account.protected(false) {
+        Some(step) => now >= step.until() && is_still(URGENT_WAIT_TIME),
+        None => is_still(limit.max(URGENT_WAIT_TIME)),
+    }
 }
 
 /// The sentence for a run that has failed, perhaps because of this child.
@@ -270,9 +275,10 @@ impl Facts<'_> {
             }
         };
         if is_hung {
-            let usual = match activity.usual_step_ms {
-                Some(usual) => format!("its steps usually take {}", span(usual.max(1))),
-                None => format!("the drain budget is {}", span(ms(self.drain_budget))),
+            let usual = match (account.protected(false), activity.usual_step_ms) {
+                (Some(step), _) => format!("its `uninterrupted_for` is {}", span(ms(step.limit))),
+                (None, Some(usual)) => format!("its steps usually take {}", span(usual.max(1))),
+                (None, None) => format!("the drain budget is {}", span(ms(self.drain_budget))),
             };
             return Why::urgent(
                 "step_hangs",
@@ -324,7 +330,10 @@ impl Facts<'_> {
             }
             Some(next) => format!("sleeps between two steps; step {step} begins in {}", span(next)),
             None if account.began.is_some() => {
-                format!("is running: in step {step} for {lasts}{interrupted}")
+                format!(
+                    "is running: in step {step} for {lasts}{}{interrupted}",
+                    cutoff(account, self.now)
+                )
             }
             None => format!("is running: step {step} is next"),
         };
@@ -432,12 +441,7 @@ impl Facts<'_> {
 
     fn why_blocked(&self, blocker: &Blocker) -> Why {
         let name = self.entry.name.as_str();
-        let step = match self.account.as_ref().and_then(|(account, _)| account.began) {
-            Some(began) => {
-                format!("its step, which has run for {}", span(ms(self.now.since(began))))
-            }
-            None => "its step".to_owned(),
-        };
+        let step = running_step(self.account.as_ref().map(|(account, _)| account), self.now);
         match blocker {
             Blocker::NoNode(lack) => self.no_node("is parked: it", lack),
             Blocker::Unreadable(why) => Why::urgent(

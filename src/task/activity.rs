@@ -9,6 +9,7 @@ use super::capacity::Limit;
 use super::cx::Shared;
 use super::failed_children::FailedChildren;
 use super::meter::usual_after;
+use super::protection::{Cutoff, Protections};
 use super::signals::SignalFacts;
 use crate::error::{Error, one_line};
 use crate::mutex::Mutex;
@@ -28,6 +29,9 @@ pub(crate) struct Account {
     pub(crate) began: Option<Time>,
     /// When the present step began, or last ceased to wait for a message or a child.
     pub(crate) busy_since: Time,
+    /// The length of the present step before its last wait in the library, and the end of that wait.
+    work: (Duration, Time),
+    pub(crate) protections: Protections,
     /// The length of its longer steps of late, without such waits.
     pub(crate) usual: Option<Duration>,
     /// When its progress last changed.
@@ -79,6 +83,8 @@ pub(crate) struct Account {
     pub(crate) signals: Vec<Name>,
     /// Set only in the copy that the runner hands out.
     pub(crate) inbox: Option<Box<SignalFacts>>,
+    /// When a stop interrupts the present step, or could at the earliest. Set only in that copy, too.
+    pub(crate) cutoff: Option<Cutoff>,
     /// The last steps of a flow.
     pub(crate) trail: Option<Arc<Trail>>,
     /// The record of a flow that has ended.
@@ -300,19 +306,30 @@ impl Account {
             .then(|| now.since(self.busy_since))
     }
 
-    /// For how long a drain may have to wait for a step, given the usual step of the task's kind.
-    pub(crate) fn keeps_drain(&self, now: Time, of_kind: Option<Duration>) -> Duration {
+    /// The length of the present step, without its waits in the library.
+    pub(super) fn worked(&self, now: Time) -> Duration {
+        self.work.0 + if self.waits() { Duration::ZERO } else { now.since(self.work.1) }
+    }
+
+    /// Call it before a wait begins or ends.
+    fn count_work(&mut self, now: Time) {
+        self.work = (self.worked(now), now);
+    }
+
+    /// For how long a drain may have to wait for a step, given the usual step of the task's kind. Also
+    /// returns whether that is only the step's age, because no earlier step tells how long this one takes.
+    pub(crate) fn keeps_drain(&self, now: Time, of_kind: Option<Duration>) -> (Duration, bool) {
+        let usual = self.usual.max(of_kind).unwrap_or_default();
         match self.busy_for(now) {
-            Some(busy) if self.listeners == 0 => {
-                busy.max(self.usual.max(of_kind).unwrap_or_default())
-            }
-            _ => Duration::ZERO,
+            Some(busy) if self.listeners == 0 => (busy.max(usual), busy / 2 > usual),
+            _ => (Duration::ZERO, false),
         }
     }
 
     pub(super) fn begin(&mut self, now: Time, step: u64) {
         (self.step, self.began, self.busy_since) = (step, Some(now), now);
         (self.next, self.held, self.queued) = (None, None, None);
+        self.work = (Duration::ZERO, now);
     }
 
     /// A step has succeeded.
@@ -371,6 +388,7 @@ pub(crate) struct Waiting<'a> {
 impl<'a> Waiting<'a> {
     pub(super) fn new(shared: &'a Shared, wait: Wait) -> Self {
         let mut account = shared.account.lock();
+        account.count_work(shared.clock.boot());
         match &wait {
             Wait::Message => account.receivers += 1,
             Wait::Input => (account.inputs, account.uses_idle) = (account.inputs + 1, true),
@@ -403,6 +421,7 @@ impl<'a> Waiting<'a> {
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         let mut account = self.shared.account.lock();
+        account.count_work(self.shared.clock.boot());
         match &self.wait {
             Wait::Rate(key) => {
                 return account

@@ -26,6 +26,8 @@ pub(crate) struct LoopCommands {
     pub(crate) lease: Lease,
     /// How to stop.
     pub(crate) halt: Option<Halt>,
+    /// The stop does not wait for a protected step.
+    pub(crate) is_urgent: bool,
     /// How often a commit at the next boundary has been ordered.
     pub(crate) commits: u64,
     /// The newest commit that as many replicas hold as can be asked for.
@@ -41,7 +43,16 @@ pub(crate) struct LoopCommands {
 impl LoopCommands {
     /// The commands with which a loop begins.
     pub(crate) const fn new(lease: Lease, is_blamed: bool) -> Self {
-        Self { lease, halt: None, commits: 0, acknowledged: None, token: None, wakes: 0, is_blamed }
+        Self {
+            lease,
+            halt: None,
+            is_urgent: false,
+            commits: 0,
+            acknowledged: None,
+            token: None,
+            wakes: 0,
+            is_blamed,
+        }
     }
 
     /// Adds a command to stop. `Halt::By` overrides `Halt::WithSlot`, and an earlier deadline overrides a later one.

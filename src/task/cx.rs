@@ -86,7 +86,7 @@ use crate::rules::time::Time;
 /// | a stream such as `watch`, or `Held::lost` | The wait continues, because the step may be doing other work too. `select!` it with [`Cx::leaving`]. |
 ///
 /// In a move, a step that has an unanswered call, or has read a cast, first gets `stop_grace` to
-/// finish.
+/// finish. A [protected](crate::Task::uninterrupted_for) step gives up only its waits for input.
 pub struct Cx {
     shared: Arc<Shared>,
     turn: Turn,
@@ -98,6 +98,8 @@ pub struct Cx {
     pub(crate) rate_waits: Option<Arc<RateWaits>>,
     /// No pause holds this step. It runs at most once, so a move or a crash in the pause would fail it.
     pub(crate) must_finish: bool,
+    /// The id and the limit of a flow's protected step.
+    pub(super) protection: Option<(u64, Duration)>,
     /// Only in a concurrent step of a flow, whose events are saved with its result.
     pub(crate) concurrent: Option<AttemptId>,
     /// The limit of the children that this context starts.
@@ -158,6 +160,8 @@ pub(crate) struct Shared {
     pub(super) uses_step_number: std::sync::atomic::AtomicBool,
     /// See [`Shared::is_undoing`].
     pub(super) undoes: std::sync::atomic::AtomicBool,
+    /// No further step begins here, because a stop waits for a protected step or keeps one from beginning.
+    pub(super) winds_down: std::sync::atomic::AtomicBool,
     /// An actor's memory that outlasts a failed step. Without its type, which a higher layer defines.
     pub(crate) actor: OnceLock<Arc<dyn Any + Send + Sync>>,
 }
@@ -558,9 +562,11 @@ impl Cx {
         self.shared.drain.borrow().is_some()
     }
 
-    /// Returns the remaining drain budget, or `None` if the node is not draining.
+    /// Returns the remaining drain budget, or `None` if the node is not draining. A
+    /// [protected](crate::Task::uninterrupted_for) step gets the rest of its own time, if that is more.
     pub fn drain_deadline(&self) -> Option<Duration> {
         let deadline = (*self.shared.drain.borrow())?;
+        let deadline = self.shared.protected().map_or(deadline, |step| deadline.max(step.until()));
         Some(deadline.since(self.shared.clock.boot()))
     }
 }
@@ -576,6 +582,7 @@ impl Cx {
             local: Arc::default(),
             rate_waits: None,
             must_finish: false,
+            protection: None,
             concurrent: None,
             child_limit: None,
             shared,
@@ -592,6 +599,7 @@ impl Cx {
             local: Arc::clone(&self.local),
             rate_waits: self.rate_waits.clone(),
             must_finish: self.must_finish,
+            protection: self.protection,
             concurrent: self.concurrent,
             child_limit: self.child_limit.clone(),
         }

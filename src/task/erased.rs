@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 
 use super::codec::{self, Limits, Value};
 use super::dropped::{Loss, forgotten, loss};
+use super::protection::checked_limit;
 use super::reconcile::Branch;
 use super::undo::{UndoCause, UndoState};
 use super::{Cx, Retry, Step, Task};
@@ -79,6 +80,11 @@ pub(crate) trait AnyKind: std::any::Any + Send + Sync {
         false
     }
 
+    /// The protection of each step that has none of its own. A flow's engine applies it, and not the task loop.
+    fn uninterrupted_for(&self) -> Option<Duration> {
+        self.settings().uninterrupted_for
+    }
+
     /// Makes a task ready to run from a state (of a version), or from the initial one.
     fn open(
         &self,
@@ -133,6 +139,7 @@ pub(crate) struct KindSettings {
     pub(crate) mode: Option<Mode>,
     pub(crate) lazy_encoding: bool,
     pub(crate) pin: bool,
+    pub(crate) uninterrupted_for: Option<Duration>,
     /// No method has this name. It is set in the settings of one declared task.
     pub(crate) is_declared: bool,
 }
@@ -300,6 +307,7 @@ impl<T: Task> AnyKind for Stepped<T> {
             mode: self.0.mode(),
             lazy_encoding: self.0.lazy_encoding(),
             pin: self.0.pin(),
+            uninterrupted_for: checked_limit(self.0.uninterrupted_for()),
             is_declared: false,
         }
     }

@@ -316,7 +316,7 @@ impl Hold {
         tracing::warn!(target: "handover::store", ?name, "the store has refused this copy of the task, so the copy stops: {}", one_line(then));
         self.stopping.cancel();
         self.commands.send_modify(|commands| {
-            commands.token = None;
+            (commands.token, commands.is_urgent) = (None, true);
             commands.stop(Halt::By(Time::ZERO));
         });
         false

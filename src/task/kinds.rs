@@ -163,6 +163,15 @@ impl Kinds {
         self.kinds.iter().filter(|(_, of)| of.settings.pin).map(|(kind, _)| kind.clone()).collect()
     }
 
+    /// The kind whose steps are protected for longest. Runs the user's code.
+    pub(crate) fn longest_protection(&self) -> Option<(Kind, Duration)> {
+        let limits = self
+            .kinds
+            .iter()
+            .filter_map(|(kind, of)| Some((kind.clone(), of.erased.uninterrupted_for()?)));
+        limits.max_by_key(|(_, limit)| *limit)
+    }
+
     /// One setting of each kind that has it.
     fn by_kind<T>(&self, read: fn(&KindSettings) -> Option<T>) -> impl Iterator<Item = (Kind, T)> {
         self.kinds.iter().filter_map(move |(kind, of)| Some((kind.clone(), read(&of.settings)?)))

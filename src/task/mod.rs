@@ -31,6 +31,7 @@ mod paused;
 mod polls;
 pub(crate) mod probe;
 mod process;
+pub(crate) mod protection;
 mod pulse;
 pub(crate) mod rate_waits;
 mod reconcile;
@@ -74,7 +75,7 @@ pub use self::reconcile::{Branch, Reconciled};
 pub use self::resumable::assert_resumable;
 pub use self::retry::Retry;
 pub use self::run::{Run, RunCx, Running};
-pub(crate) use self::runner::{Blocking, Launch, Runner, RunnerConfig};
+pub(crate) use self::runner::{Blocking, Launch, ProtectionChange, Runner, RunnerConfig};
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use self::task_loop::idle::Woken;
 pub(crate) use self::task_loop::{Past, RetryQueue};
@@ -260,7 +261,7 @@ pub trait Task: Send + Sync + 'static {
     ///
     /// A handover happens between steps, so a step should take seconds rather than minutes. A step
     /// that outlasts the drain budget, or the grace period of any other stop, is dropped at its
-    /// next `await`.
+    /// next `await`. For work that cannot be split, set [`Task::uninterrupted_for`].
     ///
     /// # Errors
     /// A retryable error discards the step's changes to the state, and the step is repeated after a
@@ -472,9 +473,43 @@ pub trait Task: Send + Sync + 'static {
 
     /// Whether a draining node tries to finish tasks of this kind instead of handing them over. A
     /// pinned task keeps running until it ends, or until the drain budget leaves just enough time
-    /// to move it. Default: `false`, the tasks move at once.
+    /// to move it. Default: `false`, the tasks move at once. A pin does not extend the budget: for
+    /// that, see [`Task::uninterrupted_for`].
     fn pin(&self) -> bool {
         false
+    }
+
+    /// How long a step of this kind may take to finish, counted from its beginning. Use it for work
+    /// that cannot be split, such as a transcode. Default: `None`, so a drain interrupts a step
+    /// after its [budget](crate::NodeBuilder::drain_budget), and a pause after
+    /// [`stop_grace`](crate::Timing::stop_grace).
+    ///
+    /// For this time the step is *protected*:
+    ///
+    /// | event | effect |
+    /// |---|---|
+    /// | a drain | The node hands its other tasks over, and stays a member until the step ends. It begins no further step that could outlast its budget. |
+    /// | a pause of the task, its kind or its key; a move; rebalancing | It takes effect when the step ends. [`Cx::stopping`] and [`Cx::leaving`] stay silent until then. |
+    /// | [`Node::can_stop`](crate::Node::can_stop) | The verdict is "wait". |
+    /// | a cancel, a second stop signal, self-fencing, a conflict that this copy loses | The step is interrupted like any other. |
+    /// | [`Task::timeout`], [`Task::run_timeout`] | They apply as usual. |
+    ///
+    /// **The platform must wait too.** Between SIGTERM and SIGKILL, allow this time plus the usual
+    /// 60 s: see `docs/operations/deploying.md`. The node warns at startup if it
+    /// [knows](crate::Node::from_env) of a shorter grace period. A crash still repeats the step.
+    ///
+    /// This is no timeout. A step that takes longer keeps running, but a stop then waits only as
+    /// long as for any step, and the step is reported as hanging if it shows no progress. A drain
+    /// that interrupts a step of this kind is not [clean](crate::DrainReport::is_clean).
+    ///
+    /// A step is not protected while it waits for input, in [`Cx::idle`], [`Cx::receive`] or
+    /// [`Cx::signal`], unless work from [`Cx::spawn`], [`Cx::blocking`] or [`Cx::spawn_process`]
+    /// runs meanwhile. So wait before the work, or in a step of its own. As for a timeout, the
+    /// time restarts after such a wait.
+    ///
+    /// Zero means `None`, and the maximum is one year.
+    fn uninterrupted_for(&self) -> Option<Duration> {
+        None
     }
 
     /// The maximum number of steps of this kind that run at once on one node. A task that waits

@@ -14,12 +14,13 @@ use crate::error::{Error, Result};
 
 impl Cx {
     /// Returns once neither the task's kind nor its key is paused. The wait needs no slot, and
-    /// counts against no timeout. A step that runs at most once never waits. Cancel-safe.
+    /// counts against no timeout. A step that runs at most once, or is protected, never waits.
+    /// Cancel-safe.
     ///
     /// # Errors
     /// [`Error::moved`], if the task must move or stop during the pause.
     pub(crate) async fn until_resumed(&self) -> Result<()> {
-        while let Some(target) = self.shared().paused_by().filter(|_| !self.must_finish) {
+        while let Some(target) = self.shared().paused_by().filter(|_| self.obeys_pause()) {
             // Boxed, so that the future of a step that is never paused stays small.
             let held = Box::pin(async move {
                 let _waiting = self.waiting(Wait::Resume(target.clone()));
@@ -35,6 +36,10 @@ impl Cx {
         Ok(())
     }
 
+    fn obeys_pause(&self) -> bool {
+        !self.must_finish && !self.is_protected()
+    }
+
     /// Awaits `work`, or returns `None` if that wakes during a pause. A pause alone wakes nothing,
     /// so it costs an idle task nothing.
     pub(super) fn unless_paused<F: Future>(
@@ -42,7 +47,7 @@ impl Cx {
         mut work: Pin<&mut F>,
     ) -> impl Future<Output = Option<F::Output>> {
         poll_fn(move |cx| match self.shared().paused_by() {
-            Some(_) if !self.must_finish => Poll::Ready(None),
+            Some(_) if self.obeys_pause() => Poll::Ready(None),
             _ => work.as_mut().poll(cx).map(Some),
         })
     }

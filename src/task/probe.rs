@@ -149,6 +149,7 @@ impl Prober {
             has_forced: false.into(),
             uses_step_number: false.into(),
             undoes: false.into(),
+            winds_down: false.into(),
             actor: Default::default(),
         };
         Cx::new(Arc::new(shared), lease, header.position.seq)

@@ -19,6 +19,7 @@ use super::dropped::forgotten;
 use super::erased::{
     AnyKind, Erased, Instance, Job, KindSettings, Unreadable, Writing, decode, encode, loss_of,
 };
+use super::protection::checked_limit;
 use super::{Cx, Retry, Step};
 use crate::error::{Error, Result};
 use crate::mutex::Mutex;
@@ -145,6 +146,12 @@ pub trait Run: Send + Sync + 'static {
     /// See [`Task::pin`](super::Task::pin).
     fn pin(&self) -> bool {
         false
+    }
+
+    /// See [`Task::uninterrupted_for`](super::Task::uninterrupted_for). The time counts from one
+    /// checkpoint to the next.
+    fn uninterrupted_for(&self) -> Option<Duration> {
+        None
     }
 
     /// See [`Task::max_running`](super::Task::max_running).
@@ -322,6 +329,7 @@ impl<R: Run> AnyKind for RunKind<R> {
             mode: self.0.mode(),
             lazy_encoding: false,
             pin: self.0.pin(),
+            uninterrupted_for: checked_limit(self.0.uninterrupted_for()),
         }
     }
 

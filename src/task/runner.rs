@@ -1,6 +1,7 @@
 //! All tasks of a node: starts their loops on the user's runtime and passes orders on.
 
 mod accounts;
+mod protected;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,6 +20,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use tracing::Instrument;
 
+pub(crate) use self::protected::ProtectionChange;
+use self::protected::Watched;
 use super::Cx;
 use super::activity::{Account, SharedAccount};
 use super::capacity::{Capacity, Habit};
@@ -142,6 +145,8 @@ struct Entry {
     /// The control loop has handled that event, for which it needs the hold, the progress and a flow's record.
     is_handled: bool,
     habit: Habit,
+    /// None if no step of the task's kind can be protected.
+    watched: Option<Box<Watched>>,
     /// Dropped with its entry: that ends the loop, and with it everything of the task but closures.
     handle: Option<AbortOnDropHandle<()>>,
 }
@@ -221,8 +226,9 @@ impl Runner {
         let (clock, arrival) = (&self.config.clock, arrival.as_ref());
         let saved_ms = from.header().map(|it| it.wall_ms).or_else(|| spec.run.started_unix_ms());
         let age_ms = saved_ms.map_or(0, |then| clock.wall_ms().saturating_sub(then));
-        let account =
+        let mut account =
             Account::resumed(seq + 1, past.failed, now.back(Duration::from_millis(age_ms)));
+        account.protections.of_kind = settings.uninterrupted_for;
         let mode = settings.mode.unwrap_or(self.config.mode);
         let gate = mode.fences().then(|| {
             let (permit, commands) = (self.permit.subscribe(), commands.subscribe());
@@ -273,6 +279,7 @@ impl Runner {
             has_forced: false.into(),
             uses_step_number: false.into(),
             undoes: false.into(),
+            winds_down: false.into(),
             actor: Default::default(),
         })
     }
@@ -316,6 +323,7 @@ impl Runner {
         line.begin(now);
         line.commit_closely(now + past.closely, now + past.proof);
         let (over, told) = (Arc::<AtomicBool>::default(), Arc::<AtomicBool>::default());
+        let may_protect = kind.erased.is_flow() || kind.settings.uninterrupted_for.is_some();
         let task = TaskLoop::new(spec, kind, cx, line, wires, past, &self.config);
         let whole = supervised(
             task,
@@ -326,8 +334,8 @@ impl Runner {
         );
         let whole = shared.polls.watch(whole.instrument(span));
         let handle = Some(AbortOnDropHandle::new(self.config.handle.spawn(whole)));
-        let habit = Habit::default();
-        Entry { shared, commands, hold, over, told, is_handled: false, habit, handle }
+        let (habit, watched) = (Habit::default(), may_protect.then(Box::default));
+        Entry { shared, commands, hold, over, told, is_handled: false, habit, watched, handle }
     }
 
     /// Passes a loop's commit, or its stop, on to the external store that decides about its task.
@@ -440,8 +448,12 @@ impl Runner {
         }
     }
 
-    /// Stops a task. A name that does not run is ignored: its last event is on its way.
+    /// Stops a task, even in a protected step. A name that does not run is ignored: its last event is on its way.
     pub(crate) fn stop(&mut self, name: &Name, how: Stop) {
+        self.halt(name, how, true);
+    }
+
+    fn halt(&self, name: &Name, how: Stop, is_urgent: bool) {
         let Some(entry) = self.tasks.get(name) else {
             return;
         };
@@ -455,7 +467,10 @@ impl Runner {
             Stop::AtStepEnd { grace } => Halt::By(now + grace),
         };
         entry.shared.stopping.cancel();
-        entry.commands.send_modify(|commands| commands.stop(halt));
+        entry.commands.send_modify(|commands| {
+            commands.is_urgent |= is_urgent;
+            commands.stop(halt);
+        });
     }
 
     /// Goes on under a higher epoch, from the next step on.
@@ -599,12 +614,14 @@ impl Runner {
             beats |= look.moved;
             // It may have begun just before the last one.
             if look.within > 1 {
+                let is_protected = entry.shared.protected().is_some();
                 let commands = entry.commands.borrow();
                 blocking.push(Blocking {
                     name: name.clone(),
                     epoch: commands.lease.epoch,
                     looks: look.within - 1,
-                    overdue: matches!(commands.halt, Some(Halt::By(at)) if now >= at),
+                    overdue: matches!(commands.halt, Some(Halt::By(at)) if now >= at)
+                        && !is_protected,
                     writes: entry.shared.polls.is_writing(),
                 });
             }

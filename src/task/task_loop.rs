@@ -7,6 +7,7 @@ mod ending;
 mod failing;
 mod holding;
 pub(super) mod idle;
+mod interruption;
 mod leaving;
 mod resting;
 mod run_start;
@@ -32,6 +33,7 @@ use tokio::time::sleep;
 use tracing::Span;
 
 use self::holding::Unclaimed;
+use self::interruption::{drop_time, note_drop};
 use self::leaving::Pace;
 pub(crate) use self::run_start::RetryQueue;
 use self::run_start::keep_initial;
@@ -293,12 +295,12 @@ impl TaskLoop {
                     // The step gave up a wait because the task leaves: that is no failure.
                     // Nor is a write that its fencing token was too old for.
                     let is_interrupted = self.cx.local.interrupted_at().is_some();
-                    let is_excused = (error.is_moved()
-                        && (is_interrupted || self.obey().0.is_some()))
+                    let is_excused = (error.is_moved() && (is_interrupted || self.cx.winds_down()))
                         || (self.wires.hold.is_some() && Box::pin(self.was_outdated()).await);
                     if is_excused {
                         if self.obey().0.is_some() {
                             self.cx.shared().leaves.cancel();
+                            self.note_yield();
                         }
                         discard(self.instance.take());
                         self.fall_back();
@@ -426,7 +428,7 @@ impl TaskLoop {
             let (halt, commits_requested) =
                 obey(&mut self.wires, &mut self.line, &mut self.awaited);
             let time_left = match halt {
-                Some(Halt::By(time)) => Some(self.wires.until(time)),
+                Some(Halt::By(time)) => Some(self.wires.until(drop_time(&shared, time))),
                 _ => None,
             };
             // A long step must not keep the state before it from being committed.
@@ -445,7 +447,12 @@ impl TaskLoop {
                 result = &mut step => break result,
                 () = changed(&mut self.wires.commands) => {}
                 () = sleep(time_left.unwrap_or_default()), if time_left.is_some() => {
+                    // The step may have left a wait for input since the timer was set.
+                    if shared.protected().is_some() {
+                        continue;
+                    }
                     self.pace.note(self.wires.now().since(started));
+                    note_drop(&shared, self.pace.last);
                     return Attempt::Interrupted;
                 }
                 () = changed(&mut self.wires.permit), if uncommitted && !permitted => {}
@@ -462,6 +469,9 @@ impl TaskLoop {
                 }
                 () = sleep(warn.unwrap_or_default()), if warn.is_some() => {
                     may_warn = false;
+                    if shared.protected().is_some() {
+                        continue;
+                    }
                     // A wait in the library yields to a drain.
                     let account = shared.account.lock();
                     if account.waits() || account.uses_idle {
@@ -472,7 +482,7 @@ impl TaskLoop {
                         target: "handover::task",
                         budget = ?self.drain_budget,
                         "a step takes longer than the drain budget: a drain would drop it; \
-                         make steps shorter",
+                         make steps shorter, or set `uninterrupted_for`",
                     );
                 }
             }

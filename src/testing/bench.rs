@@ -48,7 +48,11 @@ pub(super) enum Timed {
     Signal(Name, StoredSignal),
     /// With the release of the copy's step, if that is stalled.
     StopOldCopy(Name, Option<oneshot::Sender<()>>),
+    /// A handover waits for the task's protected step.
+    AwaitStep(Name),
 }
+
+const STEP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Commit {
     pub(super) checkpoint: (Header, Bytes),
@@ -231,7 +235,9 @@ impl Bench {
         let grace = self.setup.drain_budget;
         if let Some((_, runner)) = self.tasks.get_mut(name).and_then(|task| task.copy.as_mut()) {
             runner.draining(Some(self.clock.boot() + grace));
-            runner.stop(name, Stop::AtStepEnd { grace });
+            if runner.stop_after_step(name, Stop::AtStepEnd { grace }) {
+                self.schedule(STEP_POLL_INTERVAL, Timed::AwaitStep(name.clone()));
+            }
         }
     }
 
@@ -342,6 +348,12 @@ impl Bench {
         match self.timed.pop() {
             // A refusal is in the story.
             Some((_, Timed::Signal(name, signal))) => _ = self.signal(&name, signal),
+            Some((_, Timed::AwaitStep(name))) => {
+                let copy = self.tasks.get_mut(&name).and_then(|task| task.copy.as_mut());
+                if copy.is_some_and(|(_, runner)| runner.review_protections().1) {
+                    self.schedule(STEP_POLL_INTERVAL, Timed::AwaitStep(name));
+                }
+            }
             Some((_, Timed::StopOldCopy(name, _released))) => {
                 self.old_copy.iter_mut().for_each(|it| {
                     it.stop(&name, Stop::AtStepEnd { grace: Timing::default().stop_grace });

@@ -341,3 +341,27 @@ fn crashes_lose_as_many_steps_as_the_size_and_the_encoding_of_a_state_allow() {
         assert_eq!(cases(is_lazy, args) - without_loss, lost_after_wait, "{is_lazy} {args:?}");
     }
 }
+
+/// Has one step of an hour, and says so.
+struct Film;
+
+impl Task for Film {
+    const KIND: &'static str = "film";
+    type Args = ();
+    type State = ();
+    type Output = ();
+
+    async fn step(&self, _: &mut Cx, (): &(), (): &mut ()) -> Result<Step<()>> {
+        sleep(HOUR).await;
+        Ok(Step::Done(()))
+    }
+
+    fn uninterrupted_for(&self) -> Option<Duration> {
+        Some(HOUR * 2)
+    }
+}
+
+#[test]
+fn handover_waits_for_a_protected_step() {
+    Trial::new(|_| Film, ()).assert_survives();
+}

@@ -45,6 +45,8 @@ pub struct Setup {
     pub budget: Option<Duration>,
     /// How long it lets a step go on that is to stop.
     pub stop_grace: Option<Duration>,
+    /// How long a step may take to finish, even in a drain.
+    pub uninterrupted_for: Option<Duration>,
     /// Its silence floor.
     pub silence_floor: Option<Duration>,
     /// How long it waits where it hears nobody.
@@ -256,6 +258,9 @@ impl Cluster {
         }
         if let Some(grace) = self.setup.stop_grace {
             command.args(["--stop-grace-ms", &grace.as_millis().to_string()]);
+        }
+        if let Some(limit) = self.setup.uninterrupted_for {
+            command.args(["--uninterrupted-ms", &limit.as_millis().to_string()]);
         }
         if let Some(floor) = self.setup.silence_floor {
             command.args(["--silence-floor-ms", &floor.as_millis().to_string()]);

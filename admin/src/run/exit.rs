@@ -42,13 +42,18 @@ fn losses(report: &DrainReport) -> String {
         return "the node closed before it could drain, so tasks may be lost".to_owned();
     }
     let (lost, unstoppable) = (report.abandoned.len(), report.unstoppable.len());
-    let names = report.abandoned.iter().chain(&report.unstoppable).take(MAX_BYTES);
+    let names = report.abandoned.iter().chain(&report.unstoppable);
+    let names = names.chain(&report.cut_protected).take(MAX_BYTES);
     let names: Vec<&str> = names.map(|name| name.as_str()).collect();
     let counts = match unstoppable {
         0 => format!("tasks lost: {lost}"),
         _ => format!("tasks lost: {lost}, not stopped: {unstoppable}"),
     };
-    format!("{counts} ({})", names.join(", "))
+    let cut = match report.cut_protected.len() {
+        0 => String::new(),
+        steps => format!(", protected steps interrupted: {steps}"),
+    };
+    format!("{counts}{cut} ({})", names.join(", "))
 }
 
 fn write_termination_log(mut message: String) {

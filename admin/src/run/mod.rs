@@ -80,6 +80,7 @@ const START_GRACE: Duration = Duration::from_millis(500);
 /// |---|---|
 /// | The node becomes unready, and each task moves at the end of a step. | 25 s (`HANDOVER_DRAIN_BUDGET`) |
 /// | Meanwhile, after the accept delay, open requests finish. | 10 s (`HANDOVER_REQUEST_GRACE`) |
+/// | The node stays for [protected steps](handover::Task::uninterrupted_for), and then has its budget again. Only the console still answers. | the steps' own time |
 /// | Unfinished steps are interrupted. Their new owners repeat them. | 3 s |
 /// | The node tells its peers that it is leaving. | 1 s |
 /// | A node with a data directory finishes its writes. | 10 s |

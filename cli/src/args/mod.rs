@@ -250,7 +250,10 @@ The command exits if no node answers for a minute, or for --timeout.
 Example:
   handover events --json | jq 'select(.event == \"happening\")'")]
     Events,
-    /// Stop tasks after their current step, and keep their state
+    /// Stop tasks, and keep their state
+    ///
+    /// A running step gets 10 s (`stop_grace`) to end. It is then interrupted, and repeated after a
+    /// resume. A step with `uninterrupted_for` gets that time instead.
     #[command(after_help = "\
 With Postgres, a filter also pauses queued tasks. Otherwise they take the freed slots.
 To stop future tasks too, use `handover pause-kind` or `handover pause-key`.

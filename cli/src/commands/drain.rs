@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use handover::inspect::{
-    DrainProgress, Happened, Happening, History, NodeInfo, Overview, TaskInfo, TaskQuery,
+    DrainProgress, Happened, Happening, History, NodeInfo, Obstacle, Overview, TaskInfo, TaskQuery,
     Unanswered, Verdict,
 };
 use handover::{Name, NodeId, TaskState};
@@ -21,6 +21,8 @@ use crate::text::{command, millis, span};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A drain without progress is reported at this interval.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(5);
+/// Replaces that interval while the drain waits for protected steps.
+const LONG_REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 /// The drain's last history entry gets this long to reach the node that answers.
 const LAST_ENTRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A node that dies in its drain counts as alive until the silence floor has passed.
@@ -39,7 +41,12 @@ pub(super) fn run(remote: &Remote, out: &mut Out, args: &Drain) -> Outcome {
     let has_begun = report.is_some_and(|report| report.drain.is_some());
     if !args.force && !has_begun {
         let check = can_stop::ask(remote, node, false)?;
-        if check.value.verdict != Verdict::Yes {
+        // The drain itself waits for protected steps.
+        let is_safe = |it: &Obstacle| it.reason == "protected_step";
+        let obstacles = &check.value.obstacles;
+        if check.value.verdict != Verdict::Yes
+            && (obstacles.is_empty() || !obstacles.iter().all(is_safe))
+        {
             let message = format!(
                 "{node} was not drained: wait with `can-stop --wait`, or drain it anyway with --force"
             );
@@ -128,8 +135,12 @@ impl Follower<'_> {
                     (heard, listed, was_mute) = (Instant::now(), Instant::now(), false);
                     let is_old = |(then, at): (DrainProgress, Instant)| {
                         let has_moved = (then.done, then.total) != (now.done, now.total);
-                        at.elapsed()
-                            >= if has_moved { POLL_INTERVAL * 4 } else { REMINDER_INTERVAL }
+                        let reminder = if now.protected_steps > 0 {
+                            LONG_REMINDER_INTERVAL
+                        } else {
+                            REMINDER_INTERVAL
+                        };
+                        at.elapsed() >= if has_moved { POLL_INTERVAL * 4 } else { reminder }
                     };
                     if told.is_none_or(is_old) {
                         self.tell_progress(out, now);
@@ -226,7 +237,7 @@ impl Follower<'_> {
     }
 
     fn tell_end(&self, out: &mut Out, end: &Happening) -> Code {
-        let is_clean = matches!(end.what, Happened::Drained { left: 0, .. });
+        let is_clean = matches!(end.what, Happened::Drained { left: 0, cut_protected: 0, .. });
         // The node that has answered so far may have exited.
         let parked = self.newly_parked().unwrap_or_default();
         let all = json!({ "node": self.node, "clean": is_clean, "end": end, "parked": parked });

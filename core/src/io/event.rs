@@ -248,6 +248,12 @@ pub enum Event {
         epoch: Epoch,
         is_waiting: bool,
     },
+    /// Planned stops wait for the task's running step until this time, or no longer wait (Rule 18).
+    Protected {
+        name: Name,
+        epoch: Epoch,
+        until: Option<Time>,
+    },
     /// The external store has let this node run a task that is blamed for a crash. None of its code has run here yet.
     RowGranted {
         name: Name,

@@ -143,7 +143,10 @@ impl Task {
             Activity::Stopping(_) if local.loop_state.is_unstoppable => Blocker::Unstoppable,
             Activity::Stopping(why) => Blocker::AwaitsStop(match why {
                 StopReason::Transfer | StopReason::Release => {
-                    Stopping::Move(local.accepted_target().map(|to| to.node.clone()))
+                    let to = local
+                        .accepted_target()
+                        .or(local.postponed_target().filter(|_| env.drain.is_none()));
+                    Stopping::Move(to.map(|to| to.node.clone()))
                 }
                 StopReason::Pause
                     if self.command.as_deref().is_some_and(|it| it.command == RunCommand::Run) =>

@@ -159,6 +159,9 @@ impl Machine {
             Event::MostlyWaiting { name, epoch, is_waiting } => {
                 self.update(&name, |task, env| task.on_mostly_waiting(env, epoch, is_waiting));
             }
+            Event::Protected { name, epoch, until } => {
+                self.update(&name, |task, env| task.on_protected(env, epoch, until));
+            }
             Event::BlamedWait { name, epoch, is_waiting: resting } => {
                 self.update(&name, |task, env| task.on_wait_changed(env, epoch, resting));
             }

@@ -124,6 +124,7 @@ pub(crate) struct LoopState {
     pub is_unstoppable: bool,
     /// In `quorum`, the deadline for a requested stop. The process terminates if the loop still runs then (Rule 15).
     pub stop_by: Option<Time>,
+    pub protection: super::handover::protected::Protection,
 }
 
 /// The purpose of a claim: how this node treats the task once the claim is settled.
@@ -280,7 +281,7 @@ impl Local {
     }
 
     /// Whether the task's code may be running.
-    pub(crate) fn runs(&self) -> bool {
+    pub(crate) const fn runs(&self) -> bool {
         matches!(self.activity, Activity::Running | Activity::Stopping(_))
     }
 
@@ -348,9 +349,10 @@ impl Local {
         self.is_claiming() || matches!(self.activity, Activity::Incoming { .. })
     }
 
-    /// Whether the loop runs, and the task is to continue here or on a handover's target.
+    /// Whether the loop runs, and the task is to continue here or on a handover's target, or finishes a protected step.
     pub(crate) const fn keeps_running(&self) -> bool {
         matches!(self.activity, Activity::Running | Activity::Stopping(StopReason::Transfer))
+            || self.finishes_step()
     }
 
     /// Whether the task is paused, parked or quarantined here, and no handover is in progress.

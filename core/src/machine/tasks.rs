@@ -122,6 +122,7 @@ fn apply_change<R>(
     task.shrink();
     task.update_end_counts(env);
     task.track_offer_in_flight(env);
+    task.track_protection(env);
     task.count_open_claim(env);
     debug_assert_eq!(task.check_invariants(env), Ok(()), "{task:#?}");
     env.known.name_count =

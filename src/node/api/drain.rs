@@ -86,6 +86,9 @@ impl Node {
     /// the [budget](crate::NodeBuilder::drain_budget) has passed. After the tasks have left, the
     /// call waits up to 3 s for their unread casts to follow them.
     ///
+    /// The drain outlasts its budget while a [protected step](crate::Task::uninterrupted_for) runs.
+    /// After the last such step, it has one more budget to hand that task over.
+    ///
     /// A suspended peer can delay the drain until it is declared dead. If the process is killed
     /// while it drains, its remaining tasks resume elsewhere after the failure timeout.
     ///

@@ -156,7 +156,8 @@ impl<T> Handle<T> {
     /// task's owner has it, and so does a second node if there is one. If the owner is unreachable
     /// then, the call waits for the node that takes the task over.
     ///
-    /// The step is interrupted after [`stop_grace`](crate::Timing::stop_grace). The module
+    /// The step is interrupted after [`stop_grace`](crate::Timing::stop_grace), and repeated after
+    /// a resume, unless it is [protected](crate::Task::uninterrupted_for). The module
     /// [`controls`](crate::controls) says what a pause does to each call and timeout.
     ///
     /// # Errors
@@ -286,7 +287,8 @@ impl<T> Handle<T> {
     /// # Errors
     /// The same as for [`Handle::pause`]. The call also fails if the target is not a live node, may
     /// not or cannot run the task, or accepts no more tasks. `TimedOut` is returned after
-    /// `call_timeout`, and the task may still move afterwards.
+    /// `call_timeout`, and the task may still move afterwards, as at the end of a
+    /// [protected step](crate::Task::uninterrupted_for).
     pub async fn move_to(&self, node: impl AsRef<str>) -> Result<(), HandleError> {
         moves::move_to(&self.node, self.task()?, NodeId::new(node)?).await
     }

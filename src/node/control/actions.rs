@@ -143,7 +143,7 @@ impl Control {
                 };
                 self.runner.reconcile(spec, mode, epoch, branches);
             }
-            Action::Stop { name, how } => self.runner.stop(&name, how),
+            Action::Stop { name, how } => self.stop_task(&name, how),
             Action::CommitAll => self.runner.commit_all(),
             Action::FreeTransferSlot(name) => self.runner.free_slot(&name),
             Action::EndWait { name, is_blamed } => self.runner.wake(&name, is_blamed),

@@ -57,6 +57,9 @@ pub(crate) struct Draining {
     forced: Option<Signal>,
     fates: BTreeMap<Name, Fate>,
     interrupted: BTreeMap<Name, CutStep>,
+    /// How many protected steps the drain waits for.
+    protected_steps: usize,
+    cut_protected: BTreeSet<Name>,
     waiting: Vec<oneshot::Sender<DrainReport>>,
     report: Option<DrainReport>,
     /// The report is final.
@@ -74,6 +77,8 @@ impl Draining {
             forced: None,
             fates: BTreeMap::new(),
             interrupted: BTreeMap::new(),
+            protected_steps: 0,
+            cut_protected: BTreeSet::new(),
             waiting: Vec::new(),
             report: None,
             is_closed: false,
@@ -102,11 +107,24 @@ impl Draining {
             }
         };
         let (elapsed_ms, budget_ms) = (ms(elapsed), ms(self.deadline.since(self.begun)));
-        DrainProgress { total, done, elapsed_ms, budget_ms, over: self.is_over() }
+        let protected_steps = if self.hurried || self.is_over() { 0 } else { self.protected_steps };
+        DrainProgress { total, done, elapsed_ms, budget_ms, over: self.is_over(), protected_steps }
     }
 
     pub(crate) const fn deadline(&self) -> Time {
         self.deadline
+    }
+
+    pub(crate) fn is_deadline_between(&self, after: Time, until: Time) -> bool {
+        after < self.deadline && self.deadline <= until
+    }
+
+    /// Follows the machine's deadline, which moves with the protected steps.
+    pub(crate) fn wait_for_steps(&mut self, deadline: Time, steps: usize) {
+        if !self.hurried && !self.is_over() {
+            (self.deadline, self.give_up) = (deadline, deadline + RELEASE_TIMEOUT);
+            self.protected_steps = steps;
+        }
     }
 
     /// Gives the report when there is one.
@@ -167,7 +185,8 @@ impl Draining {
         self.fates.insert(name.clone(), Fate::Unstoppable);
     }
 
-    pub(crate) fn interrupted(&mut self, step: CutStep) {
+    pub(crate) fn interrupted(&mut self, step: CutStep, was_protected: bool) {
+        self.cut_protected.extend(was_protected.then(|| step.name.clone()));
         self.interrupted.insert(step.name.clone(), step);
     }
 
@@ -193,6 +212,7 @@ impl Draining {
             elapsed: now.since(self.begun),
             forced: abort.or(self.forced),
             cut: self.interrupted.values().cloned().collect(),
+            cut_protected: self.cut_protected.iter().cloned().collect(),
             ..self.count_fates(own, whereabouts)
         })
     }

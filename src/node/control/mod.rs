@@ -19,6 +19,7 @@ pub(super) mod own_address;
 pub(super) mod pauses;
 pub(super) mod peers;
 pub(super) mod pending;
+mod protected;
 pub(super) mod queries;
 mod reach;
 pub(super) mod readiness;
@@ -61,6 +62,7 @@ use self::registrations::Registrations;
 use self::shedding::Shedding;
 use self::telemetry::Telemetry;
 use self::tokens::Tokens;
+use super::shared::grace::Grace;
 use crate::checkpoint::Answer;
 use crate::clock::{self, SharedClock};
 use crate::gossip::Gossip;
@@ -148,16 +150,18 @@ pub(super) struct Shutdown {
     /// Callers that wait until the node has said goodbye.
     goodbye: Vec<oneshot::Sender<Farewell>>,
     ending: Option<Ending>,
+    protected: protected::ProtectedSteps,
 }
 
 impl Shutdown {
-    pub(super) const fn new(drain_budget: Duration) -> Self {
+    pub(super) const fn new(drain_budget: Duration, grace: Grace) -> Self {
         Self {
             drain_budget,
             draining: None,
             unbegun_drain: None,
             goodbye: Vec::new(),
             ending: None,
+            protected: protected::ProtectedSteps::new(grace),
         }
     }
 }
@@ -285,6 +289,7 @@ impl Control {
     fn keep_time(&mut self) {
         let now = self.clock.boot();
         self.review_address(now);
+        self.review_protections(now);
         if now >= self.machine.next_timeout() {
             self.feed(Event::Tick);
         }

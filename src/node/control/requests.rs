@@ -297,6 +297,8 @@ impl Control {
         self.shutdown.unbegun_drain = None;
         self.runner.draining(Some(deadline));
         self.mark_waiting(usize::MAX);
+        self.log_protected_steps(deadline);
+        self.review_protections_now();
         self.feed(Event::Drain { deadline });
     }
 
@@ -355,6 +357,7 @@ impl Control {
             unstoppable = report.unstoppable.len(),
             abandoned = report.abandoned.len(),
             cut = report.cut.len(),
+            cut_protected = report.cut_protected.len(),
             elapsed = ?report.elapsed,
             outcome = report.outcome(),
             "drained"
@@ -369,6 +372,7 @@ impl Control {
             moved: report.moved + report.released,
             parked: report.parked,
             cut: report.cut.len(),
+            cut_protected: report.cut_protected.len(),
             left: report.unstoppable.len() + report.abandoned.len(),
             elapsed_ms: ms(report.elapsed),
         };

@@ -45,9 +45,15 @@ pub struct DrainReport {
     /// The steps that were interrupted because the drain ran out of time, sorted by task.
     ///
     /// The task's next owner repeats the step. Nothing else is lost, so the drain still counts as
-    /// [clean](DrainReport::is_clean). A step that is interrupted by every deploy never finishes:
-    /// raise [`drain_budget`](crate::NodeBuilder::drain_budget), or make the step shorter.
+    /// [clean](DrainReport::is_clean), unless the step was protected. A step that is interrupted by
+    /// every deploy never finishes: make it shorter, or set
+    /// [`Task::uninterrupted_for`](crate::Task::uninterrupted_for).
     pub cut: Vec<CutStep>,
+    /// The tasks in [`DrainReport::cut`] whose steps had
+    /// [`uninterrupted_for`](crate::Task::uninterrupted_for). Such a step has outlasted that time, or
+    /// the drain was hurried.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub cut_protected: Vec<Name>,
     /// The duration of the drain.
     pub elapsed: Duration,
     /// The signal that shortened the drain, if any.
@@ -58,9 +64,12 @@ pub struct DrainReport {
 
 impl DrainReport {
     /// Returns whether every task was handed over, or at least saved on this node's disk
-    /// ([`DrainReport::only_on_disk`]).
+    /// ([`DrainReport::only_on_disk`]), and no [protected step](DrainReport::cut_protected) was interrupted.
     pub const fn is_clean(&self) -> bool {
-        self.unstoppable.is_empty() && self.abandoned.is_empty() && !self.unknown
+        self.unstoppable.is_empty()
+            && self.abandoned.is_empty()
+            && self.cut_protected.is_empty()
+            && !self.unknown
     }
 
     /// Returns the exit code for the process.

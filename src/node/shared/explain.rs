@@ -29,6 +29,8 @@ pub(crate) struct Promises {
     pub(crate) replicas: usize,
     pub(crate) data_dir: Option<PathBuf>,
     pub(crate) drain_budget: Duration,
+    /// The kind whose steps are protected for longest.
+    pub(crate) protection: Option<(Kind, Duration)>,
     pub(crate) accept_delay: Duration,
     pub(crate) checkpoint_interval: Duration,
     pub(crate) checkpoint_bytes: usize,
@@ -41,7 +43,7 @@ impl Promises {
         let mut all = vec![
             format!("The mode is {mode}: {}.", meaning(mode)),
             self.deploy(),
-            self.grace(),
+            self.grace() + &self.overtime(),
             self.kill(mode),
             self.lost_host(mode),
             self.twice(mode),
@@ -104,6 +106,11 @@ impl Promises {
             time(drain.max(self.accept_delay).saturating_add(GOODBYE_TIMEOUT + disk)),
             time(GOODBYE_TIMEOUT),
         )
+    }
+
+    fn overtime(&self) -> String {
+        let Some((kind, limit)) = &self.protection else { return String::new() };
+        format!(" Add {}, for which a drain waits for a step of the kind {kind}.", time(*limit))
     }
 
     fn kill(&self, mode: Mode) -> String {

@@ -10,6 +10,7 @@ pub(super) mod error;
 pub(super) mod event;
 pub(super) mod executor;
 pub(super) mod explain;
+pub(super) mod grace;
 pub(super) mod inquiry;
 pub(super) mod kinds;
 pub(super) mod lanes;

@@ -36,6 +36,7 @@ use crate::node::shared::board::Board;
 use crate::node::shared::command::Command;
 use crate::node::shared::error::StartError;
 use crate::node::shared::executor::{Executor, Running};
+use crate::node::shared::grace::Grace;
 use crate::node::shared::local::LocalNode;
 use crate::node::shared::routes::Advertised;
 use crate::node::shared::{FORWARDER, INBOX, QUEUE};
@@ -99,6 +100,10 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
     }
     let joins_within = if settings.seeds.any() { JOIN_TIMEOUT } else { Duration::ZERO };
     let kinds = Arc::new(std::mem::take(&mut settings.kinds));
+    let mut grace = Grace::new(settings.grace_period, settings.drain_budget);
+    if let Some((kind, limit)) = kinds.longest_protection() {
+        grace.check(format_args!("a step of the kind {kind}"), limit);
+    }
     let board = Arc::new(Board::new(settings.event_backlog));
     let ready_check = settings.ready_check.clone();
     board.update(|view| {
@@ -124,6 +129,7 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
         board: board.clone(),
         commands: (commands.downgrade(), queue),
         host: host.clone(),
+        grace,
     };
     let running = Running::spawn(executor, launch(parts, ready)).map_err(StartError::Thread)?;
     let up = match started.await {
@@ -188,6 +194,7 @@ struct Parts {
     board: Arc<Board>,
     commands: (mpsc::WeakSender<Command>, mpsc::Receiver<Command>),
     host: Host,
+    grace: Grace,
 }
 
 /// Starts and runs the control loop.
@@ -414,7 +421,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         calls: Calls::default(),
         queries: Queries::default(),
         runtime: Runtime::new(settings.end_if_blocked),
-        shutdown: Shutdown::new(settings.drain_budget),
+        shutdown: Shutdown::new(settings.drain_budget, parts.grace.clone()),
         fenced: BTreeSet::new(),
         abort: settings.last_resort.clone(),
         silence_floor: config.timing.silence_floor,
@@ -461,6 +468,7 @@ mod tests {
             board: Arc::new(Board::new(4096)),
             commands: (commands.downgrade(), queue),
             host: Host::default(),
+            grace: Grace::new(None, Duration::ZERO),
         };
         let (control, inputs) = assemble(parts).await.unwrap();
         (control, inputs, commands)

@@ -318,7 +318,7 @@ impl NodeBuilder {
     ///
     /// Releasing takes up to 3 s more, so keep the budget at least 3 s below the time after which
     /// the process is killed. With a budget of zero, tasks are released with their last committed
-    /// state.
+    /// state. [Protected steps](crate::Task::uninterrupted_for) have their own time.
     ///
     /// A drain that runs short of time begins no further step, and sends each task's last state to
     /// a replica before it hands over more tasks. It does so if handovers still queue after half of

@@ -41,6 +41,7 @@ impl Config {
             replicas: settings.replicas,
             data_dir: settings.data_dir.clone(),
             drain_budget: settings.drain_budget,
+            protection: settings.kinds.longest_protection(),
             accept_delay: settings.accept_delay,
             checkpoint_interval: settings.checkpoint_interval,
             checkpoint_bytes: settings.checkpoint_bytes,

@@ -2,6 +2,7 @@
 
 mod defaults;
 pub mod for_admin;
+mod grace;
 mod keys;
 mod origins;
 #[cfg(test)]
@@ -65,6 +66,7 @@ impl Node {
     /// | `HANDOVER_MODE` | `available`, `lonely`, `quorum` or `external` | `quorum` with voters, `external` with a database, otherwise `available` |
     /// | `HANDOVER_VOTERS` | the ids of the [voters](NodeBuilder::voters) | none |
     /// | `HANDOVER_DRAIN_BUDGET` | see [`NodeBuilder::drain_budget`] | 25 s |
+    /// | `HANDOVER_GRACE_PERIOD` | the platform's time between SIGTERM and SIGKILL. The node warns if that is too short for a [protected step](crate::Task::uninterrupted_for). | known on Cloud Run, Heroku, Fargate and Railway |
     /// | `HANDOVER_ACCEPT_DELAY` | see [`NodeBuilder::accept_delay`] | 5 s |
     /// | `HANDOVER_CALL_TIMEOUT` | see [`NodeBuilder::call_timeout`] | 30 s |
     /// | `HANDOVER_ZONE`, `HANDOVER_HOST`, `HANDOVER_REVISION`, `HANDOVER_ROLLOUT` | see the builder's methods of these names | |
@@ -152,6 +154,7 @@ fn read_limits(variables: Variables<'_>, settings: &mut Settings) -> Result<(), 
     if let Some(limit) = variables.parse("HANDOVER_CALL_TIMEOUT", values::timeout)? {
         settings.call_timeout = limit;
     }
+    settings.grace_period = grace::read(variables)?;
     Ok(())
 }
 

@@ -76,6 +76,7 @@ mod overload;
 mod own_address;
 mod paused;
 mod placing;
+mod protected_steps;
 mod queue;
 mod reborn;
 mod released;

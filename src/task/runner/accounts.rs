@@ -39,6 +39,7 @@ impl Runner {
             self.config.kinds.get(&shared.spec.kind).map(|kind| kind.settings.retry.clone());
         let mut account = shared.account.lock().clone();
         account.held = account.held.or_else(|| shared.slot_handle.queued_for().map(Held::Slot));
+        account.cutoff = shared.cutoff();
         account.inbox = shared.reader.get().map(|reader| Box::new(reader.facts()));
         let retry = account.retry.as_deref().cloned().or(retry);
         let is_declared = self.config.kinds.declared.args(name, &shared.spec.kind).is_some();

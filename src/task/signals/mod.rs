@@ -281,7 +281,11 @@ impl Cx {
         let (signals, reader) = (signal.into(), self.shared().signals());
         let names = signals.names()?;
         loop {
+            // A pause holds a protected step only while that waits for input.
+            let is_held = self.shared().paused_by().is_some() && self.is_protected();
+            let held = is_held.then(|| self.waiting(Wait::Signals(names.clone())));
             self.until_resumed().await?;
+            drop(held);
             let left = deadline.duration_since(self.now()).unwrap_or_default();
             let read = self.read_signal(&signals, &names, left.is_zero()).await?;
             if read.is_some() || left.is_zero() {

@@ -50,6 +50,7 @@ impl TaskLoop {
                 Some(Halt::WithSlot(until)) => self.may_step_on(until),
                 None => true,
             };
+            let steps_on = steps_on && (is_in_flight || !self.winds_down());
             if !is_idle && !std::mem::replace(&mut has_entered, true) {
                 delay = self.enter_gate();
             }

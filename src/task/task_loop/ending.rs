@@ -144,7 +144,9 @@ impl TaskLoop {
     /// Makes the kept state the final checkpoint, once none of the task's code runs any more.
     pub(super) async fn stopped(mut self: Box<Self>, lost: Option<Duration>) -> Event {
         self.report_backoff().await;
+        let step = self.cx.shared().account.lock().step_name();
         self.joined().await;
+        let lost = self.log_interruption(&step, lost);
         self.obey();
         // The step of a copy that the store has refused does not count as interrupted by a drain.
         let is_refused = self.wires.hold.is_some() && self.wires.commands.borrow().token.is_none();

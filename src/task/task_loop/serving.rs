@@ -51,6 +51,7 @@ impl TaskLoop {
         loop {
             let change = desk.change();
             let (may_step, until) = self.time_to_serve(began);
+            let may_step = may_step && self.settings.uninterrupted_for.is_none();
             let (is_serving, now) = (may_step && desk.is_serving(), self.wires.now());
             if now >= until || !(is_serving || desk.is_waited_for()) {
                 break;

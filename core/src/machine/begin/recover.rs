@@ -469,7 +469,7 @@ impl Task {
             (is_cancelled, command_version);
         (local.draft.is_waiting, local.draft.state_lost) = (false, false);
         local.draft.note.clear();
-        local.activity = Activity::Running;
+        (local.activity, local.loop_state.protection) = (Activity::Running, Default::default());
         if local.draft.mostly_waits && local.spec.needs_slot() {
             env.own_claims.held.add_idle(&local.spec.kind);
         }

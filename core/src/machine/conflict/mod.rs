@@ -90,10 +90,7 @@ impl Task {
     /// Compares this node's claim with all others. Then stops the task, probes a rival or raises the epoch.
     pub(crate) fn evaluate_conflict(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
-        if !matches!(
-            local.activity,
-            Activity::Running | Activity::Stopping(StopReason::Transfer) | Activity::Kept(_)
-        ) {
+        if !local.keeps_running() && !matches!(local.activity, Activity::Kept(_)) {
             return;
         }
         let mine = local.claim();

@@ -46,6 +46,12 @@ use crate::timeline::FlowRecord;
 impl Task {
     /// Tells the task's loop to stop. If no loop runs, acts on `why` at once.
     pub(crate) fn stop_for(&mut self, env: &mut Env, why: StopReason, grace: Duration) {
+        let has_waited = self.local.as_deref().is_some_and(Local::finishes_step);
+        let is_urgent =
+            matches!(why, StopReason::Lost | StopReason::Yield { .. } | StopReason::Cancel);
+        if is_urgent {
+            self.overrule_protection();
+        }
         let Some(local) = &mut self.local else { return };
         match &mut local.activity {
             Activity::Running => {
@@ -55,7 +61,10 @@ impl Task {
             Activity::Stopping(current) => {
                 // Any reason replaces a transfer or a reconciliation, and `Lost` and `Cancel` replace any reason.
                 let hurry = matches!(current, StopReason::Transfer | StopReason::Reconcile);
-                if hurry || matches!(why, StopReason::Lost | StopReason::Cancel) {
+                if hurry
+                    || (has_waited && is_urgent)
+                    || matches!(why, StopReason::Lost | StopReason::Cancel)
+                {
                     *current = why;
                 } else if why != StopReason::Release {
                     return;

@@ -106,6 +106,7 @@ impl Task {
         if is_between_owners {
             return self.replicate_and_release(env);
         }
+        self.overrule_protection();
         self.stop_for(env, StopReason::Release, grace);
     }
 
@@ -193,6 +194,7 @@ impl Machine {
             if let Some(local) = task.local.as_deref_mut().filter(|local| runs_in_quorum(local)) {
                 local.loop_state.stop_by.get_or_insert(env.now.at + grace);
             }
+            task.overrule_protection();
             task.stop_for(env, StopReason::Release, grace);
         });
     }

@@ -94,6 +94,11 @@ impl Task {
     }
 
     fn offer_only_to(&mut self, env: &mut Env, to: SessionId) -> Result<(), CallError> {
+        if let Some(local) = self.local.as_deref_mut().filter(|it| it.postponed_target().is_some())
+        {
+            local.loop_state.protection.next_owner = Some(to);
+            return Ok(());
+        }
         let Some(local) =
             self.local.as_deref().filter(|local| matches!(local.activity, Activity::Running))
         else {
@@ -175,13 +180,20 @@ impl Machine {
             return;
         }
         let mut moving = self.tasks.locals().filter(|task| task.handover.is_some()).count();
-        let names = self.movable_tasks(settings.min_stay);
+        let postponed =
+            self.tasks.locals().filter(|task| task.postponed_target().is_some()).count();
+        let mut names = self.movable_tasks(settings.min_stay);
+        // A move that waits for a protected step is the last choice, and delays only other such moves.
+        names.sort_by_key(|name| self.is_in_protected_step(name));
         for name in &names {
-            if moving >= settings.at_once {
+            let leaving = moving + postponed;
+            if moving >= settings.at_once
+                || (leaving >= settings.at_once && self.is_in_protected_step(name))
+            {
                 return;
             }
             moving +=
-                usize::from(self.update(name, |task, env| task.offer_to_less_loaded(env, moving)));
+                usize::from(self.update(name, |task, env| task.offer_to_less_loaded(env, leaving)));
             self.env.balance.cursor = Some(name.clone());
         }
         self.env.balance.checked_since_move =
@@ -191,6 +203,10 @@ impl Machine {
         if moving == 0 && has_checked_all && now >= self.env.balance.lasts_until {
             self.env.balance.one_time_settings = None;
         }
+    }
+
+    fn is_in_protected_step(&self, name: &Name) -> bool {
+        self.tasks.get(name).and_then(|task| task.local.as_deref()?.protected_until()).is_some()
     }
 
     /// Returns the next batch of tasks that have run here for `min_stay`, if a peer has clearly less load.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::pacing::Pacing;
+use super::protected::Overtime;
 use super::replace_copies::CopyReplacement;
 use crate::branch::Position;
 use crate::claim::Phase;
@@ -24,7 +25,8 @@ use crate::time::Time;
 #[derive(Clone, Debug)]
 pub(crate) struct Drain {
     began_at: Time,
-    deadline: Time,
+    pub(super) budget: Duration,
+    pub(super) deadline: Time,
     /// Until this time, tasks of the kinds in `finish_on_drain` keep running here, so that they can finish.
     finish_until: Time,
     /// When the drain stopped waiting for steps to end.
@@ -54,6 +56,7 @@ pub(crate) struct Drain {
     pub(super) has_warned_of_wait: bool,
     pub(crate) copy_replacement: CopyReplacement,
     pub(crate) pacing: Pacing,
+    pub(super) overtime: Overtime,
 }
 
 #[derive(Clone, Debug)]
@@ -79,6 +82,12 @@ impl Drain {
     /// Whether the drain can still afford to wait: it is not hurried, and `finish_until` has not passed.
     pub(crate) fn has_time(&self, now: Time) -> bool {
         !self.is_hurried() && now < self.finish_until
+    }
+
+    /// Reserves the end of the drain's time, for the last step to end and the task to move.
+    pub(super) fn set_deadline(&mut self, deadline: Time, stop_grace: Duration) {
+        (self.deadline, self.finish_until) =
+            (deadline, deadline.back(stop_grace.min(self.budget / 2)));
     }
 
     pub(crate) fn time_left(&self, now: Time) -> Duration {
@@ -146,7 +155,7 @@ impl Task {
     }
 
     /// Stops waiting for the end of the task's step, or for a node that could take the task.
-    fn drain_now(&mut self, env: &mut Env) {
+    pub(super) fn drain_now(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         match &local.activity {
             Activity::Running | Activity::Stopping(_) => {
@@ -223,13 +232,11 @@ impl Machine {
         if self.env.drain.is_some() {
             return;
         }
-        // Reserve the end of the drain's time, for the last step to end and the task to move.
-        let budget = deadline.since(self.env.now.at);
-        let finish_until = deadline.back(self.env.config.timing.stop_grace.min(budget / 2));
-        self.env.drain = Some(Drain {
+        let drain = self.env.drain.insert(Drain {
             began_at: self.env.now.at,
+            budget: deadline.since(self.env.now.at),
             deadline,
-            finish_until,
+            finish_until: deadline,
             hurried_at: None,
             is_finished: false,
             is_recorded_as_long: false,
@@ -245,7 +252,9 @@ impl Machine {
             has_warned_of_wait: false,
             copy_replacement: CopyReplacement::default(),
             pacing: Pacing::default(),
+            overtime: Overtime::default(),
         });
+        drain.set_deadline(deadline, self.env.config.timing.stop_grace);
         // A fenced node is already stopping all tasks, and peers accept no offers from it.
         if self.env.status.state.is_fenced() {
             return self.update_all(|task, env| {
@@ -300,6 +309,7 @@ impl Machine {
             .drain
             .as_ref()
             .is_some_and(|drain| drain.hurried_at.is_none() && now >= drain.deadline)
+            && !self.begin_overtime()
         {
             self.on_drain_now();
         }
@@ -531,7 +541,7 @@ impl Env {
 
     /// The extra time for a slow peer's answer. A drain caps it at 40% of its time limit, so it can ask another peer.
     pub(crate) fn extra_timeout(&self, peer: &SessionId) -> Duration {
-        let most = self.drain.as_ref().map(|drain| drain.deadline.since(drain.began_at) / 5 * 2);
+        let most = self.drain.as_ref().map(|drain| drain.budget / 5 * 2);
         self.members.extra_timeout(peer).min(most.unwrap_or(Duration::MAX))
     }
 

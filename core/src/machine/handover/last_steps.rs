@@ -29,16 +29,15 @@ impl Env {
     /// Whether this or another draining node still runs users' tasks, and this node's drain has time left.
     fn awaits_user_tasks(&self) -> bool {
         let now = self.now.at;
-        self.drain
-            .as_ref()
-            .is_some_and(|drain| !drain.is_hurried() && drain.time_left(now) > BUDGET_RESERVE)
-            && (self.own_claims.held.running_count() > 0
-                || self.members.iter().any(|(session, peer)| {
-                    peer.state == NodeState::Draining
-                        && peer.load.running > 0
-                        && peer.is_live()
-                        && self.members.is_reachable(now, session)
-                }))
+        self.drain.as_ref().is_some_and(|drain| {
+            !drain.is_hurried() && drain.last_deadline().since(now) > BUDGET_RESERVE
+        }) && (self.own_claims.held.running_count() > 0
+            || self.members.iter().any(|(session, peer)| {
+                peer.state == NodeState::Draining
+                    && peer.load.running > 0
+                    && peer.is_live()
+                    && self.members.is_reachable(now, session)
+            }))
     }
 
     /// Lets the drain stop the internal tasks once users' tasks have stopped. Returns whether any stop was deferred.

@@ -7,7 +7,7 @@
 //! `drain.rs`, `balance.rs`, `spreading.rs` (after a full restart) and `newer_build.rs` decide to move tasks. The other
 //! files refine the drain: its offer rate (`pacing.rs`), its copies (`replace_copies.rs`, `postponed.rs`), the last
 //! nodes to stop (`successor.rs`, `joint_drain.rs`, `failures.rs`), its tasks' final steps (`last_steps.rs`,
-//! `interrupted.rs`), and its forecast (`dry_run.rs`).
+//! `interrupted.rs`, `protected.rs`), and its forecast (`dry_run.rs`).
 
 pub(crate) mod balance;
 pub(crate) mod drain;
@@ -21,6 +21,7 @@ mod last_steps;
 pub(crate) mod newer_build;
 pub(crate) mod pacing;
 pub(crate) mod postponed;
+pub(crate) mod protected;
 pub(crate) mod release;
 pub(crate) mod replace_copies;
 pub(crate) mod spreading;

@@ -109,7 +109,9 @@ fn may_spread(local: &Local) -> bool {
 
 impl Task {
     pub(super) fn next_owner(&self) -> Option<&SessionId> {
-        let target = self.active_local().and_then(|local| Some(&local.handover.as_deref()?.to));
+        let target = self.active_local().and_then(|local| {
+            local.postponed_target().or(local.handover.as_deref().map(|it| &it.to))
+        });
         target.or_else(|| {
             self.claims.owner().filter(|it| it.phase.holds_name()).map(|it| &it.session)
         })

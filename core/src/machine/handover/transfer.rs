@@ -273,7 +273,10 @@ impl Task {
             let open = local.handover.is_some();
             env.push(Action::FreeTransferSlot(self.name.clone()));
             // Outside a drain, the task stays on this node after a failed move.
-            if !open && (env.drain.is_none() || !self.offer_to_best_node(env)) {
+            if !open
+                && !self.resume_postponed_move(env)
+                && (env.drain.is_none() || !self.offer_to_best_node(env))
+            {
                 self.on_no_target(env);
             }
             return;

@@ -257,9 +257,9 @@ impl Task {
 
 impl Machine {
     pub(crate) fn schedule_kept_and_running(&mut self) {
-        let kept = self
-            .tasks
-            .local_names(|local| matches!(local.activity, Activity::Kept(_) | Activity::Running));
+        let kept = self.tasks.local_names(|local| {
+            matches!(local.activity, Activity::Kept(_) | Activity::Running) || local.finishes_step()
+        });
         self.env.agenda.deferred.extend(kept);
     }
 }

@@ -495,7 +495,7 @@ impl Task {
         }
         // A task that is stopping or moving needs no new replicas, as long as one peer that stays has its state.
         let leaving = local.handover.is_some() || matches!(local.activity, Activity::Stopping(_));
-        if leaving && env.commit_holder_count(local) > 0 {
+        if leaving && !local.finishes_step() && env.commit_holder_count(local) > 0 {
             return;
         }
         let targets = self.replica_targets(env);
@@ -582,7 +582,8 @@ impl Task {
         let Some(local) = &mut self.local else { return };
         if local.latest.as_deref() == Some(header)
             && local.replicas.copies.to.is_empty()
-            && matches!(local.activity, Activity::Running | Activity::Kept(_))
+            && (matches!(local.activity, Activity::Running | Activity::Kept(_))
+                || local.finishes_step())
             && local.latest_state.take().is_some()
         {
             self.on_replicated(env, header.position);

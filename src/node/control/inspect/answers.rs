@@ -1,6 +1,7 @@
 //! This node's answers to the questions of people.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use tokio::sync::oneshot;
 
@@ -16,6 +17,7 @@ use crate::inspect::{
     Trouble, Unanswered, Verdict,
 };
 use crate::node::control::Control;
+use crate::node::shared::timings::RELEASE_TIMEOUT;
 use crate::node::wire::question::{
     Brief, MAX_COUNTS, MAX_TROUBLED, NodeOrder, Question, Reply, keyed,
 };
@@ -29,6 +31,9 @@ use crate::rules::io::Event;
 use crate::rules::machine::{ForecastDetail, OwnTask};
 use crate::rules::mode::Mode;
 use crate::rules::timeline::FlowRecord;
+
+/// A step of unknown length is an obstacle to a stop once it has run for the drain budget divided by this.
+const OPEN_ENDED_SHARE: u32 = 5;
 
 impl Control {
     /// None to a question of a later build.
@@ -313,18 +318,40 @@ impl Control {
         let least =
             if self.shutdown.draining.is_some() { 0 } else { ms(self.shutdown.drain_budget) };
         let usual = self.usual_steps();
+        let (budget, mut open_ended) = (self.shutdown.drain_budget, None::<LongStep>);
+        let protected = BTreeMap::from_iter(self.runner.protected_steps());
         self.runner.each_account(|name, account| {
+            if protected.contains_key(name) {
+                return;
+            }
             let of_kind =
                 self.machine.own_task(name).and_then(|own| usual.get(own.kind()).copied());
-            let step_ms = ms(account.keeps_drain(now, of_kind));
-            if step_ms > least {
-                steps.push(LongStep { task: name.clone(), step_ms });
+            let (length, is_age) = account.keeps_drain(now, of_kind);
+            let step = || LongStep { task: name.clone(), step_ms: ms(length) };
+            if ms(length) > least {
+                steps.push(step());
+            }
+            let oldest = open_ended.as_ref().map_or(0, |step| step.step_ms);
+            if is_age && length >= budget / OPEN_ENDED_SHARE && ms(length) > oldest {
+                open_ended = Some(step());
             }
         });
         steps.sort_by_key(|step| Reverse(step.step_ms));
+        let protected = protected.into_iter().filter(|(_, step)| step.limit > budget);
+        let mut protected = Vec::from_iter(
+            protected.map(|(name, step)| (name.clone(), ms(step.until().since(now)))),
+        );
+        protected.sort_by_key(|(_, left_ms)| Reverse(*left_ms));
+        let mut rehearsal = self.machine.forecast_drain(depth);
+        // A node that only finishes its protected steps must not hold up the next deploy.
+        rehearsal.draining.retain(|node| {
+            !self.machine.has_drained_for(node, budget.saturating_add(RELEASE_TIMEOUT))
+        });
         let prospect = Prospect {
-            rehearsal: self.machine.forecast_drain(depth),
+            rehearsal,
             steps,
+            open_ended,
+            protected,
             budget_ms: ms(self.shutdown.drain_budget),
             drain: self.shutdown.draining.as_ref().map(|draining| draining.progress(now)),
             promised: self.promised_to_other_than(&self.me),

@@ -319,14 +319,13 @@ impl Control {
     /// One is what a deploy looks like; several in a row are a step that never ends.
     fn on_step_interrupted(&mut self, interrupted: CutStep) -> NodeEvent {
         let CutStep { name, step, lost, times, .. } = interrupted.clone();
-        if times < INTERRUPTIONS_TO_WARN {
-            tracing::info!(target: "handover::drain", ?name, step, ?lost, times, "a step was interrupted, and will be repeated");
-        } else {
-            tracing::warn!(target: "handover::drain", ?name, step, ?lost, "{times} drains in a row have interrupted the same step of {name:?}, because the step outlasts the drain: raise `drain_budget` and the process's termination grace period, or make the steps shorter");
+        // The task's loop has logged the interruption itself.
+        if times >= INTERRUPTIONS_TO_WARN {
+            tracing::warn!(target: "handover::drain", ?name, step, ?lost, "{times} drains in a row have interrupted the same step of {name:?}, because the step outlasts the drain: set `uninterrupted_for` or raise `drain_budget`, and raise the process's termination grace period, or make the steps shorter");
         }
         metrics::step_interrupted();
         if let Some(draining) = &mut self.shutdown.draining {
-            draining.interrupted(interrupted);
+            draining.interrupted(interrupted, self.runner.has_cut_protected_step(&name));
         }
         NodeEvent::StepCut { name, step, lost, times }
     }

@@ -290,3 +290,24 @@ fn misspelt_names_are_told_from_those_that_are_read() {
     let names = [SEEDS, SECOND_KEY, "HANDOVER_CALL_TIMEOUT", "HANDOVER_SEED", "HANDOVER_DATADIR"];
     assert_eq!(names.map(for_admin::is_node_variable), [true, true, true, false, false]);
 }
+
+#[test]
+fn grace_period_is_stated_or_follows_from_the_platform() {
+    let railway = ("RAILWAY_DEPLOYMENT_ID", "1");
+    let cases: [(Pairs<'_>, _); 7] = [
+        (&[], None),
+        (&[("AWS_EXECUTION_ENV", "AWS_ECS_EC2")], None),
+        (&[("AWS_EXECUTION_ENV", "AWS_ECS_FARGATE")], Some(120)),
+        (&[("DYNO", "worker.1")], Some(30)),
+        (&[("K_SERVICE", "sheep"), ("HANDOVER_GRACE_PERIOD", "61m")], Some(3660)),
+        (&[railway], Some(0)),
+        (&[railway, ("RAILWAY_DEPLOYMENT_DRAINING_SECONDS", "90")], Some(90)),
+    ];
+    for (pairs, seconds) in cases {
+        assert_eq!(
+            builder(pairs).0.grace_period.map(|it| it.length.as_secs()),
+            seconds,
+            "{pairs:?}"
+        );
+    }
+}
