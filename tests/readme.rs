@@ -11,7 +11,8 @@ const README: &str = include_str!("../README.md");
 const EVENTS: &str = include_str!("../src/public.rs");
 const METRICS: &str = include_str!("../docs/reference/metrics.md");
 /// The code that reads variables.
-const ENTRY: [&str; 2] = [
+const ENTRY: [&str; 3] = [
+    include_str!("../src/node/startup/environment/grace.rs"),
     include_str!("../src/node/startup/environment.rs"),
     include_str!("../admin/src/run/settings.rs"),
 ];
