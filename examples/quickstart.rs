@@ -27,14 +27,12 @@ impl Task for Count {
 #[tokio::main]
 async fn main() -> Result<()> {
     let id = process::id().to_string(); // the default id is the host name
-    let mut node = Node::builder("demo").node_id(id).task(Count);
+    let mut node = Node::builder("demo").node_id(id).declare(Count, [("sheep", 1000)]);
     if let Some(seed) = env::args().nth(1) {
         node = node.seeds(seed.parse::<SocketAddr>()?); // any node of the cluster
     }
-    let node = node.start().await?;
+    let node = node.start().await?; // the first node waits 5 s for others, and then counts
     println!("listening on {}", node.address());
-    node.wait_ready().await?; // the first node waits 5 s for others
-    node.run::<Count>("sheep", 1000).await?; // starts the task unless it already exists
     let report = node.drain_on(signal::term_or_int()).await; // Ctrl-C: tasks move to other nodes
     println!("{} moved", report.moved);
     Ok(node.leave().await?)

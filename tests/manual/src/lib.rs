@@ -8,4 +8,5 @@ mod names;
 mod operating;
 mod postgres;
 mod queues;
+mod singletons;
 mod tasks;
