@@ -95,7 +95,9 @@ pub(super) fn resume_parked(remote: &Remote, out: &mut Out) -> Outcome {
     let mut names = Vec::new();
     for state in [TaskState::Parked, TaskState::Quarantined] {
         let list = tasks::list(remote, &[("state", state.as_str().into())], 0, usize::MAX)?;
-        names.extend(list.value.tasks.into_iter().map(|task| task.name));
+        // A deploy has stopped these on purpose.
+        let wanted = list.value.tasks.into_iter().filter(|task| task.why.reason != "undeclared");
+        names.extend(wanted.map(|task| task.name));
     }
     if names.is_empty() {
         out.note("No task is parked or quarantined.");

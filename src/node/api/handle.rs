@@ -215,8 +215,8 @@ impl<T> Handle<T> {
     /// deadline, see [`Call::within`](crate::flow::Call::within).
     ///
     /// # Errors
-    /// The same as for [`Handle::pause`]. A run that finished successfully cannot be retried, nor
-    /// can a run whose last state is [gone](HandleError::Gone). Returns
+    /// The same as for [`Handle::pause`]. A run that finished or was cancelled cannot be retried,
+    /// unless it is [declared](crate::NodeBuilder::declare), nor can a run whose last state is [gone](HandleError::Gone). Returns
     /// [`HandleError::NothingToRetry`] if a flow would fail again without running a step, or if that
     /// holds for the child that has failed this run.
     pub async fn retry(&self) -> Result<(), HandleError> {
