@@ -223,6 +223,11 @@ impl Account {
         self.receivers > 0 || !self.signals.is_empty()
     }
 
+    /// Whether its step waits in `Cx::leaving`.
+    pub(super) const fn awaits_leaving(&self) -> bool {
+        self.listeners > 0
+    }
+
     /// Whether its step waits in `Cx::idle`.
     pub(crate) const fn awaits_input(&self) -> bool {
         self.inputs > 0

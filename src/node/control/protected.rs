@@ -6,6 +6,7 @@ use super::{Control, GAUGE_INTERVAL};
 use crate::node::shared::grace::Grace;
 use crate::rules::ids::Name;
 use crate::rules::io::{Event, Stop};
+use crate::rules::machine::OwnTask;
 use crate::rules::time::Time;
 use crate::task::ProtectionChange;
 
@@ -28,6 +29,9 @@ impl ProtectedSteps {
 impl Control {
     pub(super) fn stop_task(&mut self, name: &Name, how: Stop) {
         if !self.machine.stop_waits_for_step(name) {
+            if self.machine.own_task(name).is_some_and(OwnTask::is_cancelled) {
+                self.runner.end_processes_soon(name);
+            }
             return self.runner.stop(name, how);
         }
         if self.runner.stop_after_step(name, how) {

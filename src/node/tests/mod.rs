@@ -38,6 +38,7 @@ mod changed_waits;
 #[cfg(feature = "redb")]
 mod changes;
 mod child_limits;
+mod child_processes;
 mod children;
 mod console;
 #[cfg(feature = "redb")]

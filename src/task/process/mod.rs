@@ -34,8 +34,8 @@ impl Cx {
     /// - The node's process dies, even from SIGKILL.
     ///
     /// The task waits until they are gone, for at most 5 s, before it continues, ends or moves.
-    /// A cancel drops the step after [`stop_grace`](crate::Timing::stop_grace). To end the child
-    /// sooner, or more gently, `select!` its wait with [`Cx::leaving`].
+    /// A cancel drops the step after half a second. To end the child more gently, `select!` its wait
+    /// with [`Cx::leaving`]: the step then has [`stop_grace`](crate::Timing::stop_grace).
     ///
     /// The step keeps its [slot](Cx#slots) while it has a child. Standard input is empty unless you
     /// set it. Ctrl-C in the node's terminal does not reach the child, and a child that uses that

@@ -1,12 +1,16 @@
-//! Keeps planned stops back while a protected step runs.
+//! Keeps planned stops back while a protected step runs, and hurries the cancel of a step with a child process.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::Runner;
 use crate::rules::ids::Name;
 use crate::rules::io::Stop;
 use crate::rules::lease::Epoch;
 use crate::task::protection::Protected;
+
+/// A step that polls `Cx::stopping` notices a cancel within this time.
+const PROCESS_GRACE: Duration = Duration::from_millis(500);
 
 /// The runner's record of a task that may have protected steps.
 #[derive(Debug, Default)]
@@ -38,6 +42,19 @@ impl Runner {
         }
         self.halt(name, how, false);
         false
+    }
+
+    /// Shortens the grace of a cancelled step that has a child process, which would otherwise work on. A step that waits
+    /// in `Cx::leaving` ends its child by itself. Call it before [`Runner::stop`], which ends that wait.
+    pub(crate) fn end_processes_soon(&self, name: &Name) {
+        let is_due = self.tasks.get(name).map(|entry| &entry.shared).is_some_and(|shared| {
+            !shared.processes.is_empty()
+                && !shared.is_undoing()
+                && !shared.account.lock().awaits_leaving()
+        });
+        if is_due {
+            self.halt(name, Stop::AtStepEnd { grace: PROCESS_GRACE }, true);
+        }
     }
 
     /// Carries out the stops whose steps have ended. Returns what has changed, and whether any stop still waits.
