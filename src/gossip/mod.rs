@@ -244,7 +244,7 @@ pub(crate) enum GossipEvent {
         /// Whose.
         of: SessionId,
         /// The record.
-        record: NodeRecord,
+        record: Box<NodeRecord>,
     },
     /// A session's load changed, and may have changed back since.
     Load {

@@ -166,7 +166,7 @@ impl Session {
                 if let Some(record) = record.filter(|new| self.record.1.as_ref() != Some(new)) {
                     self.record.1 = Some(record.clone());
                     let of = of.clone();
-                    events.push(GossipEvent::Static { of, record });
+                    events.push(GossipEvent::Static { of, record: Box::new(record) });
                 }
             } else if key == LOAD && value.version > self.load_version {
                 self.load_version = value.version;

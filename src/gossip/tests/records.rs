@@ -78,7 +78,7 @@ async fn three_nodes_learn_of_each_other_through_one_seed() {
     c.until_record(&b, &name(1), Some("one")).await;
     c.until_event(
         "the record arrives",
-        |event| matches!(event, GossipEvent::Static { of, record: read } if *of == b.session && *read == record),
+        |event| matches!(event, GossipEvent::Static { of, record: read } if *of == b.session && **read == record),
     )
     .await;
     c.until_event(

@@ -74,7 +74,7 @@ impl Control {
             GossipEvent::Static { of, record } => {
                 self.peers.advertised(&of, record.address);
                 self.review_address(self.clock.boot());
-                self.feed(Event::PeerRecord { of: of.clone(), record });
+                self.feed(Event::PeerRecord { of: of.clone(), record: *record });
                 self.tell_offices_of_peers();
                 self.send_settings(&of);
                 self.keep_linked(&of);
