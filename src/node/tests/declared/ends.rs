@@ -87,3 +87,36 @@ async fn an_ordinary_task_of_a_declared_kind_fails_and_ends_as_usual() {
     task.output().await.unwrap_err();
     assert_eq!(task.retry().await, Err(HandleError::Cancelled));
 }
+
+/// Deploys a store, and stops all nodes for longer than the store keeps the ordinary runs of the kind.
+async fn import_and_wait(cluster: &mut Cluster) {
+    cluster.keeps = Keeps::Ledger;
+    cluster.deploy(&declaring("r2", 1)).await;
+    sleep(MINUTE).await;
+    cluster.stop_oldest().await;
+    sleep(MINUTE * 120).await;
+    let before = cluster.reads("feed/0");
+    cluster.add(&declaring("r2", 1)).await;
+    sleep(MINUTE * 2).await;
+    assert_eq!(cluster.reads("feed/0"), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_task_keeps_its_state_through_an_import() {
+    let mut cluster = Cluster::new(Keeps::Memory, &declaring("r1", 1), 1).await;
+    cluster.continues("feed/0").await;
+    cancel(&cluster).await;
+    import_and_wait(&mut cluster).await;
+    cluster.node().task("feed/0").retry().await.unwrap();
+    cluster.continues("feed/0").await;
+    cluster.assert_each_offset_once();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_finished_task_stays_finished_through_an_import() {
+    let mut cluster = Cluster::new(Keeps::Memory, &declaring("r1", 1), 1).await;
+    cluster.world().last_offset = Some(3);
+    until("it finishes", || cluster.reads("feed/0").len() == 3).await;
+    import_and_wait(&mut cluster).await;
+    assert_eq!(cluster.node().get::<Feed>("feed/0").output().await.unwrap(), 3);
+}

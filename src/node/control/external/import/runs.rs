@@ -19,6 +19,7 @@ use crate::rules::branch::Header;
 use crate::rules::claim::{Phase, RunCommand};
 use crate::rules::io::Event;
 use crate::rules::machine::ImportedRun;
+use crate::rules::record::NodeRecord;
 use crate::store::client::import_rows::{RowFor, is_placeholder};
 use crate::store::{
     Action, Answer, Change, Checkpoint, Claim, Command, End, Held, Offer, Status, Summary, Work,
@@ -50,6 +51,9 @@ impl Feeder {
                 Request::Load { name, run: id, position: *position, writer: writer.clone() }
             }
             (None, Phase::Finished | Phase::Failed) if run.output.is_none() => {
+                Request::Output { name, run: id }
+            }
+            (None, Phase::Cancelled) if run.output.is_none() && run.claim.is_declared => {
                 Request::Output { name, run: id }
             }
             _ => return Some(Loaded { bytes: run.output.clone().unwrap_or_default(), run }),
@@ -175,9 +179,14 @@ impl Feeder {
             let (name, run) = (&claim.name, claim.run);
             let record = control.machine.flow_record(name, run).map(Box::new);
             let failure = Failure { name, run, epoch: claim.epoch };
+            let is_declared = claim.is_declared || control.machine.is_declared(name, &kind);
             (
                 Ending { progress: control.progress_of(name, run), record },
-                retention(control.machine.config(), &kind),
+                // A declared task would start again once its row is gone.
+                match is_declared {
+                    true => NodeRecord::MAX_RETENTION,
+                    false => retention(control.machine.config(), &kind),
+                },
                 control.machine.archives().is_dismissed(failure),
             )
         });
@@ -189,7 +198,7 @@ impl Feeder {
             return Some(());
         }
         if bytes.is_empty()
-            && *phase != Phase::Cancelled
+            && (*phase != Phase::Cancelled || run.claim.is_declared)
             && let Some(entry) = self.board.registry.get(name).filter(|it| it.run.uuid == id)
         {
             // This node knows of the end, but has no copy of the output.
@@ -207,15 +216,18 @@ impl Feeder {
                 (End::Finished(bytes), ending.encode().map(|bytes| Checkpoint { seq: 0, bytes }))
             }
             Phase::Failed => (End::Failed(one_line(&run.claim.note)), for_retry(&bytes)),
-            _ => (End::Cancelled, None),
+            _ => (End::Cancelled, for_retry_of_cancelled(&bytes)),
         };
-        let answer = if end == End::Cancelled && self.client.keeps_undos() {
+        let answer = if end == End::Cancelled && checkpoint.is_none() && self.client.keeps_undos() {
             // The run has ended, so any undos in its row are done or were waived.
             let cancel = Action::CancelWithoutUndo { retention };
             self.client.ask(Command::new(name.clone(), id, cancel)).await
         } else {
             let held = match end {
                 End::Failed(_) => self.claim_row(run, checkpoint.as_ref()).await?,
+                End::Cancelled if checkpoint.is_some() => {
+                    self.claim_row(run, checkpoint.as_ref()).await?
+                }
                 _ => None,
             };
             let change = Change::End { held, end, checkpoint, retention };
@@ -234,4 +246,10 @@ fn for_retry(packed: &Bytes) -> Option<Checkpoint> {
     header.start = header.start.map(crate::rules::branch::RunStart::for_retry);
     let bytes = envelope::encode(&header, &state).ok()?.into();
     Some(Checkpoint { seq: header.position.seq, bytes })
+}
+
+/// The last state of a cancelled declared task (Rule 49). A flow has none, because a cancel undoes its steps.
+fn for_retry_of_cancelled(packed: &Bytes) -> Option<Checkpoint> {
+    envelope::peek(packed).filter(|it| it.declared.is_some() && it.trail.is_none())?;
+    for_retry(packed)
 }
