@@ -66,7 +66,7 @@ impl Model {
     fn true_reasons(&self, task: &Facts, watch: &Watch, since: Nanos) -> Option<Vec<&'static str>> {
         let now = self.now();
         let phase = task.phase(now);
-        let may_time_out = task.may_have_timed_out(now) && task.retries == 0;
+        let may_time_out = task.may_have_timed_out(now);
         let is_commanded = task.commanded.is_some();
         if (may_time_out && phase != Phase::Paused && task.first_step.is_some())
             || (task.may_be_cancelled && !is_commanded)
