@@ -8,6 +8,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::ids::{Kind, Name};
 use crate::limits;
+use crate::planted::{Bug, planted};
 
 /// The note in the claim of a declared task that is parked on a build which does not declare it.
 pub const UNDECLARED: &str =
@@ -79,6 +80,9 @@ pub(crate) fn even_shares(counts: &[Vec<u32>]) -> Vec<Vec<u32>> {
                 extras[node] += 1;
             }
         }
+    }
+    if planted(Bug::SpreadNeverRests) {
+        shares.iter_mut().for_each(|share| share.rotate_left(1));
     }
     shares
 }

@@ -63,6 +63,12 @@ pub enum Bug {
     BystandersWait,
     /// A build resumes from a state that it misreads: it drops some of the state's fields, and defaults others.
     FieldsDropped,
+    /// A declared task keeps the arguments of its first start (Rule 49).
+    FirstArguments,
+    /// No declared task moves to a node that has fewer (Rule 49).
+    NeverSpread,
+    /// The remainder of a kind's declared tasks moves on from node to node (Rule 49).
+    SpreadNeverRests,
     /// `Cx::effect_key` also hashes the step's number, so the key of one effect can change.
     KeyFromStep,
     /// A run that times out before its first step on a node treats the timeout as an outdated fencing token, and asks

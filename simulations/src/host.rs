@@ -20,6 +20,7 @@ use tokio::time::sleep;
 
 use crate::calls::{self, Call};
 use crate::clock::SimClock;
+use crate::consumers::{self, Consumers, Consuming, Stop};
 use crate::disk;
 use crate::fabric::{Fabric, NOWHERE, SimNetwork};
 use crate::locks::{self, Locking, Locks};
@@ -52,6 +53,8 @@ pub(crate) enum Order {
     Resume { task: String },
     /// Make a call for the client of the workload.
     Request(Box<Request>),
+    /// Pause or cancel a consumer. Once the faults are over, let it continue.
+    Steer { name: &'static str, stop: Stop },
     /// Hand everything over and exit.
     Drain,
 }
@@ -86,6 +89,7 @@ pub(crate) struct Told {
     /// The registrations that ended because another holder won: name, process and epoch.
     pub(crate) displaced: BTreeSet<(String, Life, u64)>,
     pub(crate) locks: Locks,
+    pub(crate) consumers: Consumers,
     /// What became of calls to processes, by their questions.
     pub(crate) calls: BTreeMap<u64, Call>,
     /// What tasks brought, or why that cannot be had.
@@ -124,6 +128,9 @@ pub(crate) struct Site {
     pub(crate) observer: Arc<Observer>,
     /// Takes down who holds which name.
     pub(crate) holders: Arc<Observer>,
+    /// Records the reads of the declared consumers.
+    pub(crate) readers: Arc<Observer>,
+    pub(crate) consuming: Consuming,
     pub(crate) holding: Holding,
     pub(crate) locking: Locking,
     pub(crate) mode: Mode,
@@ -175,7 +182,7 @@ impl Site {
 
     pub(crate) fn new(
         fabric: Arc<Fabric>,
-        [observer, holders]: [Arc<Observer>; 2],
+        [observer, holders, readers]: [Arc<Observer>; 3],
         scenario: &Scenario,
         addresses: &BTreeMap<String, Ipv4Addr>,
         disks: Option<PathBuf>,
@@ -188,6 +195,8 @@ impl Site {
             fabric,
             observer,
             holders,
+            readers,
+            consuming: scenario.consumers,
             holding: scenario.names,
             locking: scenario.locks,
             mode: scenario.mode,
@@ -319,6 +328,9 @@ pub(crate) async fn process(site: Arc<Site>, host: String, address: Ipv4Addr) {
                     tokio::spawn(request.make(workload.clone(), node.clone()));
                 }
             }
+            Order::Steer { name, stop } => {
+                tokio::spawn(consumers::steer(site.clone(), node.clone(), name, stop));
+            }
             Order::Drain => {
                 tokio::spawn(drain(site.clone(), node.clone(), life.clone()));
             }
@@ -349,6 +361,7 @@ async fn start(site: &Arc<Site>, life: &Life, address: Ipv4Addr) -> Result<Node,
         (_, Fields::Renamed) => node.task(Reshaped::<Renamed>::new(count)),
         (_, Fields::Aliased) => node.task(Reshaped::<Aliased>::new(count)),
     };
+    let node = consumers::declare(node, site, life, &setup);
     let is_before_store =
         Duration::from_nanos(site.fabric.now()).as_secs() < site.database.wire().added_s;
     let mode = if is_before_store { Mode::Available } else { site.mode };

@@ -8,6 +8,7 @@ compile_error!(
 
 mod calls;
 mod clock;
+mod consumers;
 mod cpu;
 mod disk;
 mod entropy;

@@ -29,6 +29,12 @@ pub(crate) enum Planted {
     LossIgnored,
     /// Contenders never release their lock.
     LockKept,
+    /// A build does not declare the names that it adds.
+    NewNamesUndeclared,
+    /// A build still declares the names that it removes.
+    OldNamesDeclared,
+    /// Some consumers ignore their saved offset.
+    OffsetsForgotten,
     /// The store accepts a task's own writes under any token.
     UnfencedWrites,
     /// Nobody does what the console says.

@@ -18,6 +18,7 @@ pub(crate) use self::fault::{ANY, Dropped, Fault, FaultKind, HOLDER, OLDEST};
 pub(crate) use self::layout::Layout;
 pub(crate) use self::promise::{Promise, Share};
 pub(crate) use self::setup::{Setup, Symbols};
+use crate::consumers::Consuming;
 use crate::fabric::{Nanos, nanos};
 use crate::locks::Locking;
 use crate::names::Holding;
@@ -83,6 +84,8 @@ pub(crate) struct Scenario {
     pub(crate) names: Holding,
     #[serde(default)]
     pub(crate) locks: Locking,
+    #[serde(default)]
+    pub(crate) consumers: Consuming,
     #[serde(default)]
     pub(crate) network: Weather,
     /// The wire to the store, in the mode `external`.
@@ -320,6 +323,7 @@ impl Scenario {
         let [least, most] = self.names.hold_s;
         ensure!(0.0 < least && least <= most, "names.hold_s: above 0, the lower bound first");
         self.locks.check()?;
+        self.consumers.check()?;
         ensure!(self.tasks.callers > 0, "tasks.callers: somebody has to ask");
         for fault in &self.faults {
             let network = self.network.changed(&fault.network);

@@ -22,6 +22,8 @@ use uuid::Uuid;
 use crate::fabric::Nanos;
 use crate::machine;
 
+/// A retention from this length on is not shortened. The end of a declared task has one.
+const FOR_EVER: Duration = Duration::from_secs(365 * 24 * 3600);
 /// A request that its node has given up arrives after so long.
 pub(crate) const LATE: Duration = Duration::from_secs(3);
 
@@ -165,7 +167,7 @@ impl Database {
     ) -> Result<Written, StoreError> {
         for write in &mut writes {
             if let Change::End { retention, .. } = &mut write.change {
-                *retention = self.longest_retention().min(*retention);
+                *retention = self.shortened_retention(*retention);
             }
         }
         let written = self.records.write_as(session, revision, &writes).await?;
@@ -199,14 +201,15 @@ impl Database {
     fn shortened(&self, action: &Action) -> Action {
         match *action {
             Action::Cancel { retention } => {
-                Action::Cancel { retention: self.longest_retention().min(retention) }
+                Action::Cancel { retention: self.shortened_retention(retention) }
             }
             _ => action.clone(),
         }
     }
 
-    fn longest_retention(&self) -> Duration {
-        self.wire().retention_s.map_or(Duration::MAX, Duration::from_secs)
+    fn shortened_retention(&self, retention: Duration) -> Duration {
+        let longest = self.wire().retention_s.filter(|_| retention < FOR_EVER);
+        longest.map_or(retention, |longest| retention.min(Duration::from_secs(longest)))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -415,6 +418,13 @@ impl Ledger for Connection {
     async fn dismiss(&self, failures: &[Summary]) -> Result<Option<Applied>, StoreError> {
         let (records, failures) = (self.database.records.clone(), failures.to_vec());
         self.call(async move { records.dismiss(&failures).await }).await
+    }
+
+    async fn note_retentions(&self, kinds: &[(Kind, Duration)]) -> Result<(), StoreError> {
+        let mut kinds = kinds.to_vec();
+        kinds.iter_mut().for_each(|(_, time)| *time = self.database.shortened_retention(*time));
+        // A lost request would fail the node's start.
+        self.database.records.note_retentions(&kinds).await
     }
 
     async fn retry_from(

@@ -1,5 +1,6 @@
 //! What was observed against what was promised.
 
+mod declared;
 mod excuses;
 mod f1;
 mod f2;
@@ -46,6 +47,7 @@ use std::time::Duration;
 
 use handover::{Mode, Pace, Timing};
 
+pub(crate) use self::declared::{CONSUMERS_REST, judge_consumers};
 pub(crate) use self::excuses::{Excuse, Excused};
 pub(crate) use self::invariants::Invariant;
 pub(crate) use self::locks::{LockWindows, lock_after_heal, lock_handover};

@@ -1,6 +1,7 @@
 //! One run: a scenario under a seed, from the first start to the verdict.
 
 mod attacks;
+mod consumers;
 mod faults;
 mod holes;
 mod stalls;
@@ -184,7 +185,7 @@ impl<'a> World<'a> {
             .zip(1u32..)
             .map(|(name, number)| (name, Ipv4Addr::from_bits(0x0a00_0000 + number)))
             .collect();
-        let observers = [observer.clone(), holders.clone()];
+        let observers = [observer.clone(), holders.clone(), watch()];
         let site = Arc::new(Site::new(fabric.clone(), observers, scenario, &addresses, disks));
         Self {
             scenario,
@@ -295,6 +296,7 @@ impl<'a> World<'a> {
         if self.every(LOOK_EVERY) {
             self.hand_out();
         }
+        self.steer_consumers();
         self.drive_workload(self.timeline.happenings.len() > faults_before);
         let tick = self.tick();
         self.attack();
@@ -337,7 +339,7 @@ impl<'a> World<'a> {
     /// Whether all running nodes know that all tasks have finished, and what they brought.
     fn all_told(&mut self) -> bool {
         let is_busy = || self.site.workload.as_ref().is_some_and(|it| !it.is_settled());
-        if !self.every(LOOK_EVERY) || is_busy() {
+        if !self.every(LOOK_EVERY) || is_busy() || !self.are_consumers_at_rest() {
             return false;
         }
         let running = self.running();
@@ -399,44 +401,43 @@ impl<'a> World<'a> {
         let simulated = Duration::from_nanos(self.now);
         self.timeline.end = self.now;
         let (record, holders): (Record, Record) = (self.observer.take(), self.holders.take());
+        let readers = self.site.readers.take();
         let (fingerprint, events) = self.fingerprint.value();
         let running: BTreeSet<String> = self.running().into_iter().collect();
         let mut told = self.site.told();
         let traffic = self.fabric.traffic();
-        let mut verdict = verdict::judge(
-            &record,
-            &holders,
-            &verdict::Circumstances {
-                reach: &self.reach,
-                timeline: &self.timeline,
-                mode: self.scenario.mode,
-                timing: &self.scenario.timing(),
-                pace: self.scenario.pace(),
-                fenced_within: self.scenario.slowest(Timing::fenced_within),
-                missed_within: self.scenario.slowest(Timing::gap_of_silence),
-                voters: &self.site.voters,
-                replicas: match self.scenario.layout.loses_no_state {
-                    true => usize::MAX,
-                    false => self.scenario.replicas,
-                },
-                known_dead: self.scenario.known_dead,
-                nobody_missed: self.scenario.nobody_missed,
-                disks: self.scenario.disks,
-                losses: [FaultKind::Crash, FaultKind::PowerOff]
-                    .iter()
-                    .any(|kind| self.faults.contains_key(kind)),
-                shared_ids: self.scenario.shared_ids(),
-                nobody: self.fabric.nobody(),
-                errands: &self.errands,
-                told: &told,
-                accepted: &self.site.database.accepted(),
-                running: &running,
-                arrived: traffic.datagrams - traffic.datagrams_lost + traffic.segments,
-                latest_clock: clock::wall_ms(self.now, self.ahead_ms) / 1_000,
-                promises: &self.scenario.promises,
-                panics: &panics::unexpected(),
+        let around = verdict::Circumstances {
+            reach: &self.reach,
+            timeline: &self.timeline,
+            mode: self.scenario.mode,
+            timing: &self.scenario.timing(),
+            pace: self.scenario.pace(),
+            fenced_within: self.scenario.slowest(Timing::fenced_within),
+            missed_within: self.scenario.slowest(Timing::gap_of_silence),
+            voters: &self.site.voters,
+            replicas: match self.scenario.layout.loses_no_state {
+                true => usize::MAX,
+                false => self.scenario.replicas,
             },
-        );
+            known_dead: self.scenario.known_dead,
+            nobody_missed: self.scenario.nobody_missed,
+            disks: self.scenario.disks,
+            losses: [FaultKind::Crash, FaultKind::PowerOff]
+                .iter()
+                .any(|kind| self.faults.contains_key(kind)),
+            shared_ids: self.scenario.shared_ids(),
+            nobody: self.fabric.nobody(),
+            errands: &self.errands,
+            told: &told,
+            accepted: &self.site.database.accepted(),
+            running: &running,
+            arrived: traffic.datagrams - traffic.datagrams_lost + traffic.segments,
+            latest_clock: clock::wall_ms(self.now, self.ahead_ms) / 1_000,
+            promises: &self.scenario.promises,
+            panics: &panics::unexpected(),
+        };
+        let mut verdict = verdict::judge(&record, &holders, &around);
+        verdict::judge_consumers(&mut verdict, &readers, self.scenario, &around);
         let workload = self.site.workload.as_ref();
         let scripted = workload.map_or(0, |it| it.conclude(&self.site.database, &mut verdict));
         Outcome {

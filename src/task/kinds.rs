@@ -17,6 +17,7 @@ use super::meter::KindMeter;
 use crate::rules::claim::Spec;
 use crate::rules::ids::{InvalidName, Kind};
 use crate::rules::mode::Mode;
+use crate::rules::planted::{Bug, planted};
 use crate::rules::record::{NodeRecord, Versions};
 use crate::store::MAX_PAYLOAD;
 use crate::store::client::retention;
@@ -192,7 +193,9 @@ impl Kinds {
     pub(super) fn prepare(&self, spec: &mut Spec) -> Option<Registered> {
         let mut kind = self.get(&spec.kind)?;
         if let Some(args) = self.declared.args(&spec.name, &spec.kind) {
-            spec.args = args.clone();
+            if !planted(Bug::FirstArguments) {
+                spec.args = args.clone();
+            }
             let settings = Arc::make_mut(&mut kind.settings);
             (settings.is_declared, settings.run_timeout) = (true, None);
         }

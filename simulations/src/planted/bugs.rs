@@ -9,7 +9,7 @@ use std::thread;
 
 use handover::planted::Bug;
 
-use super::tests::{STALLED_HOLDER, WORKLOAD};
+use super::tests::{STALLED_HOLDER, TWO_BUILDS, WORKLOAD};
 use crate::scenario::Scenario;
 use crate::verdict::Invariant;
 use crate::world;
@@ -205,6 +205,7 @@ fn cases() -> Vec<Case> {
     let many = with(CORPSE).replace("count = 6", "count = 12");
     let stored = format!("mode = 'external'\n{WORKLOAD}");
     let killer = format!("replicas = 2\n{BASE}{TASKS}{KILLER}");
+    let one_build = TWO_BUILDS.replace("revision = 'new', declares = { from = 1,", "declares = {");
     vec![
         (Bug::TakeoverUnheard, Invariant::S2, 3, with(CUT)),
         (Bug::SilenceWhileIsolated, Invariant::S2, 3, half_healed),
@@ -235,6 +236,10 @@ fn cases() -> Vec<Case> {
         (Bug::FieldsDropped, Invariant::V7Work, 3, with(RENAMED)),
         (Bug::LockTokenRises, Invariant::N2, 3, with(STALLED_HOLDER)),
         (Bug::LockTokenRises, Invariant::N3, 3, with(STALLED_HOLDER)),
+        (Bug::FirstArguments, Invariant::D2, 3, TWO_BUILDS.to_owned()),
+        (Bug::BranchDropped, Invariant::D3, 3, TWO_BUILDS.to_owned()),
+        (Bug::NeverSpread, Invariant::D4, 3, one_build.clone()),
+        (Bug::SpreadNeverRests, Invariant::D4, 3, one_build.replace("count = 6", "count = 7")),
         (Bug::KeyFromStep, Invariant::W4, 3, WORKLOAD.to_owned()),
         (Bug::TimeoutBeforeClaim, Invariant::W6, 3, stored),
         (Bug::TimeoutFromEnqueue, Invariant::W7, 3, WORKLOAD.to_owned()),

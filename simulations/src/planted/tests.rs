@@ -86,6 +86,41 @@ lasts = 15
 node = 'holder'
 ";
 
+/// Declared consumers. Two of three nodes get a build with other names and arguments, and the third is cut off.
+pub(super) const TWO_BUILDS: &str = "
+about = 'two builds'
+nodes = 3
+minutes = 2
+finish_minutes = 8
+replicas = 2
+[consumers]
+count = 6
+stop_s = 10
+[tasks]
+count = 0
+[network]
+tick_ms = 20
+[[fault]]
+kind = 'deploy'
+at = 20
+process = { revision = 'new', declares = { from = 1, args = 'new' } }
+[[fault]]
+kind = 'drain'
+at = 21
+lasts = 2
+node = 'n2'
+[[fault]]
+kind = 'drain'
+at = 31
+lasts = 2
+node = 'n3'
+[[fault]]
+kind = 'cut'
+at = 50
+lasts = 50
+a = ['n1']
+";
+
 /// Three minutes of a workload that fills its cluster.
 pub(super) const WORKLOAD: &str = "
 about = 'all features'
@@ -122,8 +157,8 @@ fn violated(text: &str, planted: Option<Planted>) -> Vec<Invariant> {
 #[ignore = "slow unless optimised: .ci/full simulations"]
 fn every_invariant_notices_the_fault_that_breaks_it() {
     use Invariant::{
-        F6, G1, H3, H4Repeats, H4Skips, L4, L7, N1, N4, N5, N6, R7, S3, S4, V1End, V1Output,
-        V1Start, V2, V5Drain, V5Start, X4, X5, X7,
+        D1, D2, D3, D5, F6, G1, H3, H4Repeats, H4Skips, L4, L7, N1, N4, N5, N6, R7, S3, S4, V1End,
+        V1Output, V1Start, V2, V5Drain, V5Start, X4, X5, X7,
     };
     let with = |faults: &str| format!("{BASE}{faults}");
     // A copy that is still at work when the cut ends.
@@ -148,6 +183,10 @@ fn every_invariant_notices_the_fault_that_breaks_it() {
         (with("[names]\ncount = 2"), Some(Planted::LossIgnored), vec![N6]),
         (with(STALLED_HOLDER), Some(Planted::LossIgnored), vec![N4]),
         (with("[locks]\ncount = 1"), Some(Planted::LockKept), vec![N5]),
+        (TWO_BUILDS.into(), Some(Planted::NewNamesUndeclared), vec![D1]),
+        (TWO_BUILDS.into(), Some(Planted::OldNamesDeclared), vec![D2]),
+        (TWO_BUILDS.into(), Some(Planted::OffsetsForgotten), vec![D3]),
+        (TWO_BUILDS.into(), Some(Planted::CommandsDropped), vec![D5]),
         (with(""), Some(Planted::DeafNodes), vec![V1Start]),
         (with(""), Some(Planted::SharedAddress), vec![V5Start]),
         (apart, Some(Planted::UnfencedWrites), vec![F6]),
@@ -158,6 +197,7 @@ fn every_invariant_notices_the_fault_that_breaks_it() {
         (with(FORGERY), Some(Planted::Chatter), vec![X7]),
         // The control: without a planted fault nothing is broken.
         (with(DRAIN), None, vec![]),
+        (TWO_BUILDS.into(), None, vec![]),
         (with(NEIGHBOUR), None, vec![]),
         (with(FORGERY), None, vec![]),
     ];

@@ -5,6 +5,7 @@ use std::time::Duration;
 use handover::Timing;
 use serde::Deserialize;
 
+use crate::consumers::Declares;
 use crate::releases::Fields;
 
 /// How processes differ from those of the start.
@@ -24,6 +25,8 @@ pub(crate) struct Setup {
     pub(crate) state_version: Option<u32>,
     /// The fields of the tasks' state.
     pub(crate) fields: Option<Fields>,
+    /// The names and arguments of its consumers.
+    pub(crate) declares: Option<Declares>,
     /// The seconds that its own readiness check takes.
     pub(crate) check_s: Option<u64>,
     /// Durations that differ from the scenario's.
@@ -43,6 +46,7 @@ impl Setup {
             revision: or(&change.revision, &self.revision),
             state_version: or(&change.state_version, &self.state_version),
             fields: or(&change.fields, &self.fields),
+            declares: or(&change.declares, &self.declares),
             check_s: or(&change.check_s, &self.check_s),
             timing: or(&change.timing, &self.timing),
         }

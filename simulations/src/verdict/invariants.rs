@@ -64,6 +64,16 @@ pub(crate) enum Invariant {
     N5,
     /// The latest replacing registration keeps the name.
     N6,
+    /// A declared task runs whenever the faults are over.
+    D1,
+    /// A declared task runs only on a build that declares it, with that build's arguments.
+    D2,
+    /// A declared task continues from its furthest state.
+    D3,
+    /// Declared tasks end evenly spread, and stop moving.
+    D4,
+    /// A paused or cancelled declared task stays stopped.
+    D5,
     /// A finished task is not born anew.
     R7,
     /// A task is taken on.
@@ -119,7 +129,7 @@ pub(crate) enum Invariant {
 }
 
 impl Invariant {
-    pub(crate) const ALL: [Self; 52] = [
+    pub(crate) const ALL: [Self; 57] = [
         Self::L2,
         Self::L3,
         Self::L4,
@@ -146,6 +156,11 @@ impl Invariant {
         Self::N4,
         Self::N5,
         Self::N6,
+        Self::D1,
+        Self::D2,
+        Self::D3,
+        Self::D4,
+        Self::D5,
         Self::R7,
         Self::V1Start,
         Self::V1End,
@@ -202,6 +217,11 @@ impl Invariant {
             Self::N4 => "N4 a lost lock is reported",
             Self::N5 => "N5 each waiter gets the lock",
             Self::N6 => "N6 the latest replacement wins",
+            Self::D1 => "D1 a declared task always runs",
+            Self::D2 => "D2 a declared task follows its build",
+            Self::D3 => "D3 a declared task keeps its state",
+            Self::D4 => "D4 declared tasks rest evenly spread",
+            Self::D5 => "D5 a stopped declared task stays so",
             Self::R7 => "R7 a task ends once",
             Self::V1Start => "V1 a task is accepted",
             Self::V1End => "V1 a task finishes",
@@ -265,7 +285,10 @@ impl Invariant {
         let has_workload = scenario.workload.is_some();
         let has_only_rooms = scenario.workload.is_some_and(|it| it.jobs == 0);
         let has_locks = scenario.locks.count > 0;
+        let has_consumers = scenario.consumers.count > 0;
         match self {
+            Self::D1 | Self::D2 | Self::D3 | Self::D4 => has_consumers,
+            Self::D5 => scenario.consumers.stop_s.is_some(),
             Self::N2 | Self::N3 | Self::N4 | Self::N5 => has_locks,
             Self::W2 | Self::W10 | Self::W11 => has_workload,
             Self::W1 | Self::W3 | Self::W4 | Self::W5 | Self::W7 | Self::W8 | Self::W9 => {
@@ -273,7 +296,9 @@ impl Invariant {
             }
             Self::W6 => has_workload && scenario.mode == Mode::External,
             // The remaining invariants are about tasks.
-            _ if has_locks && !has_workload && scenario.tasks.count == 0 => false,
+            _ if (has_locks || has_consumers) && !has_workload && scenario.tasks.count == 0 => {
+                false
+            }
             Self::L4 => !has_only_rooms,
             Self::V5Start => true,
             Self::X5 => scenario.nodes > 1,

@@ -414,6 +414,7 @@ impl World<'_> {
         if let Some(life) = self.site.life(host) {
             self.observer.died(&life);
             self.holders.died(&life);
+            self.site.readers.died(&life);
             self.site.told().known.remove(&life);
         }
         if let Some(address) = self.addresses.get(host) {

@@ -54,6 +54,7 @@ impl World<'_> {
         if let Some(life) = self.site.life(host) {
             self.observer.stood_still(&life, since, self.now);
             self.holders.stood_still(&life, since, self.now);
+            self.site.readers.stood_still(&life, since, self.now);
         }
         match how {
             Stall::Stopped => self.note_reach(),

@@ -14,6 +14,7 @@ use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::members::Peer;
 use crate::placement::{Candidate, of_newest_revision};
+use crate::planted::{Bug, planted};
 use crate::record::NodeState;
 use crate::time::Time;
 
@@ -126,7 +127,7 @@ impl Machine {
         if spread.group != group {
             (spread.group, spread.group_since) = (group, now);
         }
-        if self.env.is_spread_due() {
+        if self.env.is_spread_due() && !planted(Bug::NeverSpread) {
             self.give_away_surplus();
         }
     }
