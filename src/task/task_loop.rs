@@ -266,6 +266,9 @@ impl TaskLoop {
                 Ok(Next::Step) => self.attempt().await,
                 Err(error) => Attempt::Aborted(error),
             };
+            if matches!(attempt, Attempt::Failed(_)) {
+                self.forget_outlived_failures();
+            }
             let settled = match attempt {
                 Attempt::Interrupted => {
                     let lost = self.unkept + self.pace.last;

@@ -3,6 +3,7 @@
 //! A failed attempt makes no new checkpoint, so gossip carries both in the task's claim. A store
 //! gets them in the header of the last checkpoint, which it lets its holder overwrite.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::TaskLoop;
@@ -13,6 +14,9 @@ use crate::rules::branch::Wait;
 use crate::rules::claim::{Claim, RetryDelay};
 use crate::rules::io::Event;
 use crate::rules::limits;
+
+/// An attempt that waits for input for this long has reached its source.
+const RECOVERY_TIME: Duration = Duration::from_secs(10);
 
 impl TaskLoop {
     /// Begins the delay after an attempt that has been undone.
@@ -94,6 +98,30 @@ impl TaskLoop {
     pub(super) fn forget_attempts(&mut self) {
         (self.failures.in_a_row, self.past.backoff) = (0, None);
         self.cx.shared().account.lock().inherit_failures(0, None);
+    }
+
+    /// Ends a declared task's row of failures, if the attempt that has just ended has waited for input for long. A quiet
+    /// feed gives its consumer no checkpoint, so its delays would otherwise grow with each reconnect.
+    pub(super) fn forget_outlived_failures(&mut self) {
+        let shared = self.cx.shared();
+        let has_recovered = self.settings.is_declared
+            && !self.kind.is_flow()
+            && self.failures.in_a_row > 0
+            && self.pace.last >= RECOVERY_TIME
+            && shared.account.lock().uses_idle
+            && !self.line.desk().blames_call();
+        if !has_recovered {
+            return;
+        }
+        let may_count_step = !shared.uses_step_number.load(Ordering::Relaxed);
+        self.undo_attempt();
+        self.forget_attempts();
+        self.failures.unreported = None;
+        // Only a later state ends the failures in the task's claim and in a store.
+        if may_count_step && self.open().is_ok() {
+            self.line.advance();
+            self.keep().unwrap_or_else(|_| self.fall_back());
+        }
     }
 
     /// Has every later write of the kept state to the store carry the backoff.

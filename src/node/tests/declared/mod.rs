@@ -2,6 +2,7 @@
 
 mod builds;
 mod ends;
+mod quiet;
 mod spread;
 
 use std::collections::BTreeMap;
