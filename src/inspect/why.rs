@@ -702,9 +702,10 @@ fn failing(name: &str, activity: &Activity, is_inherited: bool) -> Why {
              remaining attempts",
         ),
     };
+    let noun = if attempts == 1 && of.is_empty() { "attempt" } else { "attempts" };
     let at_most = if is_inherited { "up to " } else { "" };
     let text = format!(
-        "has been failing for {at_most}{}: {error}; {attempts}{of} attempts made, {next}",
+        "has been failing for {at_most}{}: {error}; {attempts}{of} {noun} made, {next}",
         span(lasts)
     );
     Why::urgent(reason, text, advice)

@@ -302,7 +302,8 @@ Examples:
     Retry {
         #[command(flatten)]
         tasks: Selection,
-        /// Forget this step of a flow and all later ones, so that they run again
+        /// Forget this step of a flow and all later ones, so that they run again. With `start`, a
+        /// cancelled declared task begins anew
         #[arg(long, value_name = "STEP", requires = "names", conflicts_with_all = BY_FILTER,
             value_parser = NonEmptyStringValueParser::new())]
         from: Option<String>,

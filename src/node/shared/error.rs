@@ -343,7 +343,7 @@ pub enum HandleError {
     /// The run has been cancelled, although it may not have stopped yet.
     #[error(
         "the task has been cancelled, which cannot be undone: after it has ended, start a new \
-         run with `rerun`"
+         run with `rerun`, or with `retry` if the task is declared"
     )]
     Cancelled,
     /// The run has failed, and its last state is unavailable. The state has expired, or is only on

@@ -56,7 +56,7 @@ impl TaskLoop {
                 target: "handover::task",
                 %step,
                 ?lost,
-                "a step was interrupted in spite of `uninterrupted_for`: it has outlasted that time, or the stop could not wait",
+                "a step was interrupted in spite of `uninterrupted_for`: it has outlasted that time, or the stop does not wait, like a cancel",
             ),
         }
         Some(lost)

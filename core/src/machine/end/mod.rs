@@ -275,6 +275,8 @@ impl Task {
             waiting.extend(targets);
         }
         local.draft.failed_attempts.take_if(|failed| failed.delay.is_some());
+        // The mark on a cancelled end tells operators that a retry has a state to continue from.
+        local.draft.is_declared &= phase != Phase::Cancelled || output.is_some();
         let mut claim = local.draft.clone().with_phase(phase);
         let Some(phase) = local.activity.phase_as() else { return };
         claim.note = limits::clipped(note, Claim::MAX_NOTE);

@@ -3,6 +3,7 @@
 use tokio::time::sleep;
 
 use crate::checkpoint::envelope;
+use crate::inspect::words::command;
 use crate::node::backend::Backend;
 use crate::node::backend::starts::{EncodedArgs, NewRun};
 use crate::node::backend::task::{ATTEMPTS, QUERY_RETRY_DELAY, TaskRef};
@@ -89,7 +90,8 @@ impl dyn Backend {
         let gone = || {
             HandleError::Refused(format!(
                 "the last state of the cancelled task is not available; to begin with the initial \
-                 state, retry from the step `{START}`"
+                 state, retry from the step `{START}`: {} --from {START}",
+                command("retry", task.name.as_str())
             ))
         };
         let last = match ended.is_in_ledger {
