@@ -67,8 +67,8 @@ pub(crate) fn peek(prefix: &[u8]) -> Option<Header> {
     parse(FORMAT.peek(prefix)?).ok()
 }
 
-/// What a ledger keeps of the last checkpoint of a cancelled flow or declared task: all of a small
-/// one, and otherwise enough for [`peek`]. None for other tasks. `handover.remains` does the same.
+/// The part of its last checkpoint that a ledger keeps for a cancelled flow or declared task: all of
+/// a small one, and otherwise enough for [`peek`]. None for other tasks. `handover.remains` does the same.
 pub(crate) fn remains(checkpoint: &Bytes) -> Option<Bytes> {
     let is_kept = |header: &Header| header.trail.is_some() || header.declared.is_some();
     let (header, state) = inspect(checkpoint).ok().filter(|(header, _)| is_kept(header))?;

@@ -361,7 +361,7 @@ pub trait Ledger: Send + Sync {
     /// Records the retention of these kinds. From then on it replaces the retention that a cancel
     /// names, whose caller may not know the kind of each run that it reaches. A node calls this when
     /// it starts. By default it is ignored. A ledger that wraps another should forward this method.
-    /// Without it, a cancelled [declared](crate::NodeBuilder::declare) task starts anew when its record expires.
+    /// Without it, a cancelled [declared](crate::NodeBuilder::declare) task restarts when its record expires.
     ///
     /// # Errors
     /// After an error, any of the retentions may be recorded.

@@ -303,7 +303,7 @@ Examples:
         #[command(flatten)]
         tasks: Selection,
         /// Forget this step of a flow and all later ones, so that they run again. With `start`, a
-        /// cancelled declared task begins anew
+        /// cancelled declared task restarts from its initial state
         #[arg(long, value_name = "STEP", requires = "names", conflicts_with_all = BY_FILTER,
             value_parser = NonEmptyStringValueParser::new())]
         from: Option<String>,

@@ -60,7 +60,7 @@ pub(crate) trait Inspection: Backend {
         None
     }
 
-    /// What the ledger has kept of a cancelled run's last checkpoint.
+    /// The part of a cancelled run's last checkpoint that the ledger has kept.
     async fn cancelled_state(&self, _name: &Name, _run: Uuid) -> Result<Option<Bytes>, RunError> {
         Ok(None)
     }

@@ -34,9 +34,9 @@ impl NodeBuilder {
     ///   had at its first start. Nodes of 0.4.0 and older run every task of their kinds.
     /// - **Ends.** A pause holds through deploys. A task that returns `Done` or is cancelled stays
     ///   ended for as long as it is declared, whatever its kind's retention.
-    ///   [`Handle::retry`](crate::Handle::retry) starts a new run: a finished task begins anew, and a
+    ///   [`Handle::retry`](crate::Handle::retry) starts a new run: a finished task restarts, and a
     ///   cancelled one continues from its last state. Postgres keeps that state up to 16 KiB. To
-    ///   begin anew instead, [retry from](crate::Handle::retry_from) the step `start`.
+    ///   restart it instead, [retry from](crate::Handle::retry_from) the step `start`.
     /// - **Spread.** The numbers of a kind's tasks on the nodes of one build differ by at most one.
     ///   Tasks move five seconds after the last node has come or gone, or after two minutes while
     ///   another build has some of them. [Pinned](crate::Task::pin) and failing tasks stay where they

@@ -15,7 +15,7 @@ use crate::task::{RegisterError, Retry};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// What the consumers have read, and how their feed behaves.
+/// The consumers' reads, and the behaviour of their feed.
 #[derive(Default)]
 struct World {
     /// For each consumer: the offset, the arguments and the node of each read.
