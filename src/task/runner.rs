@@ -1,55 +1,46 @@
 //! All tasks of a node: starts their loops on the user's runtime and passes orders on.
 
 mod accounts;
+mod launch;
 mod protected;
+mod runtime;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::panic::AssertUnwindSafe;
-use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
-use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::{AbortOnDropHandle, TaskTracker};
-use tracing::Instrument;
+use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use self::protected::ProtectionChange;
 use self::protected::Watched;
-use super::Cx;
-use super::activity::{Account, SharedAccount};
+pub(crate) use self::runtime::Blocking;
 use super::capacity::{Capacity, Habit};
-use super::commands::{Gate, Halt, LoopCommands, Permit, Wires};
+use super::commands::{Halt, LoopCommands, Permit};
 use super::cx::{Host, Shared};
-use super::erased::{KindSettings, Wrap};
+use super::erased::Wrap;
 use super::hold::{Arrival, Hold};
-use super::kinds::{Kinds, Registered};
-use super::line::{Line, Throttle};
+use super::kinds::Kinds;
+use super::line::Throttle;
 use super::overdue::Overdue;
-use super::polls::Polls;
 use super::pulse::Pulse;
 use super::reconcile;
 use super::signals::{Inboxes, Reader};
 use super::slots::Slots;
 use super::step_gate::StepGate;
-use super::task_loop::{Past, TaskLoop};
+use super::task_loop::Past;
 use crate::clock::SharedClock;
-use crate::error::Error;
-use crate::mutex::Mutex;
-use crate::post::{DeskOwner, Inbox, Office};
+use crate::post::Office;
 use crate::rules::branch::{Ancestor, Header, Position};
 use crate::rules::claim::Spec;
 use crate::rules::controls::Controls;
 use crate::rules::ids::{Kind, Name};
-use crate::rules::io::{Event, FenceDeadlines, Origin, Outcome, Stop, Stuck};
-use crate::rules::lease::Epoch;
-use crate::rules::lease::Lease;
+use crate::rules::io::{Event, FenceDeadlines, Origin, Stop, Stuck};
+use crate::rules::lease::{Epoch, Lease};
 use crate::rules::mode::Mode;
 use crate::rules::reconcile::Choice;
 use crate::rules::time::Time;
@@ -119,19 +110,6 @@ pub(crate) struct Runner {
     pulse: Pulse,
     /// At so many looks in a row nothing had run there.
     still: u32,
-}
-
-/// Code of a task that does not return to its runtime.
-#[derive(Debug)]
-pub(crate) struct Blocking {
-    pub(crate) name: Name,
-    pub(crate) epoch: Epoch,
-    /// For how many looks it has not.
-    pub(crate) looks: u32,
-    /// It was to have stopped by now.
-    pub(crate) overdue: bool,
-    /// It is the task's state that is being written.
-    pub(crate) writes: bool,
 }
 
 struct Entry {
@@ -212,130 +190,6 @@ impl Runner {
             Some(kind) => _ = self.tasks.insert(name, self.spawn_loop(launch, kind)),
             None => self.refuse(&launch.spec, &launch.lease),
         }
-    }
-
-    /// Builds the state that a task's loop shares with its steps and with the runner.
-    fn new_shared(
-        &self,
-        launch: &Launch,
-        settings: &KindSettings,
-        commands: &watch::Sender<LoopCommands>,
-        now: Time,
-    ) -> Arc<Shared> {
-        let Launch { spec, lease, from, seq, past, arrival, .. } = launch;
-        let (clock, arrival) = (&self.config.clock, arrival.as_ref());
-        let saved_ms = from.header().map(|it| it.wall_ms).or_else(|| spec.run.started_unix_ms());
-        let age_ms = saved_ms.map_or(0, |then| clock.wall_ms().saturating_sub(then));
-        let mut account =
-            Account::resumed(seq + 1, past.failed, now.back(Duration::from_millis(age_ms)));
-        account.protections.of_kind = settings.uninterrupted_for;
-        let mode = settings.mode.unwrap_or(self.config.mode);
-        let gate = mode.fences().then(|| {
-            let (permit, commands) = (self.permit.subscribe(), commands.subscribe());
-            Gate::new(mode, self.config.closure_grace, permit, commands, Arc::clone(clock))
-        });
-        let stopping = CancellationToken::new();
-        let owner = DeskOwner {
-            stopping: stopping.clone(),
-            name: spec.name.clone(),
-            run: spec.run.uuid,
-            lease: lease.clone(),
-            clock: Arc::clone(clock),
-        };
-        // Only the nodes' queue puts a limit into a spec. An imported run still waits for it there.
-        let may_be_queued =
-            arrival.is_none() || spec.limit().is_some_and(|(_, max)| max < u32::MAX);
-        Arc::new(Shared {
-            spec: spec.clone(),
-            gate,
-            handle: self.config.handle.clone(),
-            clock: Arc::clone(&self.config.clock),
-            drain: self.drain.subscribe(),
-            commands: commands.subscribe(),
-            progress: Mutex::new(from.header().and_then(|it| it.progress.clone())),
-            stopping,
-            stop_grace: self.config.closure_grace,
-            leaves: CancellationToken::new(),
-            slots: self.slots.clone(),
-            slot_handle: match spec.needs_slot() {
-                true => self.capacity.slot_handle(&spec.kind, settings.max_running, past.waits),
-                false => self.capacity.exempt(),
-            },
-            life: CancellationToken::new(),
-            tracker: TaskTracker::new(),
-            processes: Default::default(),
-            polls: Polls::default(),
-            quiet: Mutex::new(arrival.and_then(|it| it.poll_claim).map(|_| self.events.clone())),
-            inbox: Inbox::new(Arc::clone(&self.config.office), owner),
-            inboxes: super::signals::inboxes(&self.config.inboxes, arrival.map(|it| &it.client)),
-            queue: self.config.queue.clone().filter(|_| may_be_queued),
-            reader: OnceLock::new(),
-            accepts_loss: past.as_is,
-            executable: self.config.kinds.executable.get().copied(),
-            account: SharedAccount::new(account),
-            host: Arc::clone(&self.config.host),
-            controls: self.config.controls.clone(),
-            yielded: 0.into(),
-            has_forced: false.into(),
-            uses_step_number: false.into(),
-            undoes: false.into(),
-            winds_down: false.into(),
-            actor: Default::default(),
-        })
-    }
-
-    /// Spawns a task's loop on the user's runtime.
-    fn spawn_loop(&self, launch: Launch, kind: Registered) -> Entry {
-        let is_blamed = !launch.past.proof.is_zero();
-        let (commands, commands_rx) =
-            watch::channel(LoopCommands::new(launch.lease.clone(), is_blamed));
-        let now = self.config.clock.boot();
-        let shared = self.new_shared(&launch, &kind.settings, &commands, now);
-        let Launch { spec, lease, from, lineage, seq, past, arrival } = launch;
-        let hold = arrival.map(|arrival| {
-            Hold::new(arrival, spec.clone(), commands.clone(), shared.stopping.clone())
-        });
-        let wires = Wires {
-            hold: hold.clone(),
-            commands: commands_rx,
-            permit: self.permit.subscribe(),
-            step_gate: Arc::clone(&self.step_gate),
-            gate: shared.gate.clone(),
-            events: self.events.clone(),
-            slots: self.slots.clone(),
-            clock: Arc::clone(&self.config.clock),
-        };
-        let span = tracing::info_span!(
-            target: "handover::task",
-            "task",
-            name = ?spec.name,
-            kind = %spec.kind,
-            epoch = lease.epoch.0,
-            // In JSON, the span's own name replaces the field `name`.
-            task = spec.name.as_str(),
-        );
-        crate::trace::adopt(&span, spec.trace());
-        let cx = Cx::new(Arc::clone(&shared), lease.clone(), seq);
-        let writing = (self.config.revision.clone(), self.config.throttle);
-        let mode = kind.settings.mode.unwrap_or(self.config.mode);
-        let readers = (self.overdue.depositor(mode), Arc::clone(shared.inbox.desk()));
-        let mut line = Line::new(spec.clone(), lease, from, lineage, seq, writing, readers);
-        line.begin(now);
-        line.commit_closely(now + past.closely, now + past.proof);
-        let (over, told) = (Arc::<AtomicBool>::default(), Arc::<AtomicBool>::default());
-        let may_protect = kind.erased.is_flow() || kind.settings.uninterrupted_for.is_some();
-        let task = TaskLoop::new(spec, kind, cx, line, wires, past, &self.config);
-        let whole = supervised(
-            task,
-            Arc::clone(&shared),
-            commands.subscribe(),
-            self.events.clone(),
-            (Arc::clone(&over), Arc::clone(&told)),
-        );
-        let whole = shared.polls.watch(whole.instrument(span));
-        let handle = Some(AbortOnDropHandle::new(self.config.handle.spawn(whole)));
-        let (habit, watched) = (Habit::default(), may_protect.then(Box::default));
-        Entry { shared, commands, hold, over, told, is_handled: false, habit, watched, handle }
     }
 
     /// Passes a loop's commit, or its stop, on to the external store that decides about its task.
@@ -596,68 +450,6 @@ impl Runner {
         changed.take(limit).collect()
     }
 
-    /// Completes when the user's runtime has been shut down, and all tasks with it.
-    pub(crate) async fn lost(&self) {
-        self.pulse.lost().await;
-    }
-
-    /// Which code does not return to the user's runtime, and at how many looks in a row nothing has run there. To be called
-    /// at regular intervals, on another thread: time that this process has stood still does not count.
-    pub(crate) fn look(&mut self) -> (Vec<Blocking>, u32) {
-        // A simulation has no other thread.
-        if self.config.inline {
-            return (Vec::new(), 0);
-        }
-        let (now, mut beats, mut blocking) = (self.config.clock.boot(), self.pulse.beats(), vec![]);
-        for (name, entry) in &self.tasks {
-            let look = entry.shared.polls.look();
-            beats |= look.moved;
-            // It may have begun just before the last one.
-            if look.within > 1 {
-                let is_protected = entry.shared.protected().is_some();
-                let commands = entry.commands.borrow();
-                blocking.push(Blocking {
-                    name: name.clone(),
-                    epoch: commands.lease.epoch,
-                    looks: look.within - 1,
-                    overdue: matches!(commands.halt, Some(Halt::By(at)) if now >= at)
-                        && !is_protected,
-                    writes: entry.shared.polls.is_writing(),
-                });
-            }
-        }
-        self.still = if beats { 0 } else { self.still.saturating_add(1) };
-        (blocking, self.still)
-    }
-
-    /// The user's runtime has dropped every task: their last events are sent for them, once what can
-    /// still run of them, closures, has returned. To be called on another runtime.
-    pub(crate) fn reap(&mut self) {
-        let grace = self.config.closure_grace;
-        for (name, entry) in std::mem::take(&mut self.tasks) {
-            if entry.told.load(Ordering::Acquire) {
-                continue;
-            }
-            let events = self.events.clone();
-            tokio::spawn(async move {
-                let epoch = entry.commands.borrow().lease.epoch;
-                let mut stopped = pin!(entry.cancel());
-                if timeout(grace, &mut stopped).await.is_err() {
-                    let _ = events.send(Event::Unstoppable { name: name.clone(), epoch }).await;
-                    stopped.await;
-                }
-                let stopped = Event::Stopped {
-                    name,
-                    epoch,
-                    final_checkpoint: None,
-                    lost_work: Some(Duration::ZERO),
-                };
-                let _ = events.send(stopped).await;
-            });
-        }
-        self.slots.free_all();
-    }
-
     /// How many tasks have not stopped.
     #[cfg(test)]
     pub(crate) fn running(&self) -> usize {
@@ -732,46 +524,4 @@ impl fmt::Debug for Runner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.tasks.keys()).finish()
     }
-}
-
-/// A task's loop with its last event. Should anything panic outside of any attempt, that ends this task and
-/// no other.
-async fn supervised(
-    task: Box<TaskLoop>,
-    shared: Arc<Shared>,
-    commands: watch::Receiver<LoopCommands>,
-    events: mpsc::Sender<Event>,
-    (over, told): (Arc<AtomicBool>, Arc<AtomicBool>),
-) {
-    // The event is boxed, and waits outside `send`: each copy would add 1 KiB to every task's future.
-    let last = match AssertUnwindSafe(task.run().map(Box::new)).catch_unwind().await {
-        Ok(last) => last,
-        Err(panic) => {
-            shared.life.cancel();
-            shared.tracker.wait().await;
-            Box::pin(shared.processes.end(|_| true)).await;
-            Box::new(Event::Ended {
-                name: shared.spec.name.clone(),
-                epoch: commands.borrow().lease.epoch,
-                outcome: Outcome::Failed(Error::panicked("the task", &*panic).to_string()),
-                last_state: None,
-            })
-        }
-    };
-    shared.life.cancel();
-    if !matches!(*last, Event::Ended { .. }) {
-        shared.inbox.desk().ended(false);
-    }
-    shared.inbox.close();
-    // The machine counts a task until its end is published. So a task that has given up its slot for its
-    // end stays idle until then, or the machine would refuse the task that was fetched for that slot.
-    let is_done = matches!(*last, Event::Ended { outcome: Outcome::Done(_), .. });
-    if !(is_done && shared.slot_handle.is_idle() == Some(true)) {
-        shared.slot_handle.leave();
-    }
-    over.store(true, Ordering::Release);
-    if let Ok(permit) = events.reserve().await {
-        permit.send(*last);
-    }
-    told.store(true, Ordering::Release);
 }
