@@ -7,6 +7,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 #![allow(unreachable_pub, reason = "a program has no callers")]
 
+mod declared;
 mod fifth;
 mod fixtures;
 mod flags;
@@ -169,6 +170,14 @@ fn of_all_crates(release: &'static Release) -> Vec<Trial> {
             let name = format!("retry_of_a_replaced_failure_with_{with}_waits_for_the_deploy");
             tests.push(with_release(release, &name, async move |release| {
                 fourth::retry_of_a_replaced_failure(workers().await?, release.and_today("worker")?)
+                    .await;
+                Ok(())
+            }));
+        }
+        if release.commit == fixtures::FIFTH {
+            let name = format!("declared_tasks_with_{with}_are_adopted_and_survive_a_rollback");
+            tests.push(with_release(release, &name, async move |release| {
+                declared::adoption_and_rollback(workers().await?, release.and_today("worker")?)
                     .await;
                 Ok(())
             }));

@@ -75,7 +75,7 @@ impl Workers {
     }
 
     /// The numbers that a task has logged are consecutive: none is lost, and none is repeated.
-    fn assert_consecutive(&self, task: &str) {
+    pub fn assert_consecutive(&self, task: &str) {
         let numbers = self.effects_of(task).into_iter().map(|effect| effect.parse().unwrap());
         let mut numbers: Vec<u64> = numbers.collect();
         numbers.sort_unstable();

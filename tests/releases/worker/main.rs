@@ -1,6 +1,6 @@
 //! A node with a queue or Postgres, a schedule and the admin router. `tests/releases` builds this
 //! program with today's crates and with those of 466079c: use nothing that came later, except
-//! behind the features `third`, `fourth` and `fifth`.
+//! behind the features `third` to `sixth`.
 
 #![allow(unreachable_pub, reason = "a program has no callers")]
 
@@ -71,6 +71,10 @@ struct Options {
     /// The Unix time in milliseconds at which the node's wall clock begins.
     #[arg(long)]
     clock: Option<u64>,
+    /// Declare a counting task with this name.
+    #[cfg(feature = "sixth")]
+    #[arg(long)]
+    declare: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -144,11 +148,15 @@ async fn start(options: &Options, schedules: &Schedules) -> anyhow::Result<Node>
         .timing(timing::timing(Mode::Available, None, None, None))
         .accept_delay(Duration::ZERO)
         .task(Tick(shared.clone()))
-        .task(Scripted { shared: shared.clone(), revision, database })
         .task(schedules.clone());
     if let Some(unix_ms) = options.clock {
         node = node.clock(Arc::new(ClockFrom(unix_ms, Instant::now())));
     }
+    let scripted = Scripted { shared: shared.clone(), revision, database };
+    #[cfg(not(feature = "sixth"))]
+    let node = node.task(scripted);
+    #[cfg(feature = "sixth")]
+    let node = node.declare(scripted, options.declare.iter().map(|name| (name, Script::Counting)));
     #[cfg(feature = "fifth")]
     let node = node
         .actor(fifth::Account(shared.clone()))
