@@ -72,8 +72,8 @@ pub enum Rest {
     /// The task's state says all there is to say.
     #[default]
     Awake,
-    /// The task waits for a time, a retry, a signal, a message, a child or the rate of its key, and
-    /// needs no slot.
+    /// The task waits for a time, a retry, a signal, a message, input, a child or a rate, and needs
+    /// no slot.
     Sleeping,
     /// The task has started, and waits because its kind or key is [paused](crate::Node::pause_all).
     /// Without a store, a retried or cancelled task that waits for its key's limit or rate is held

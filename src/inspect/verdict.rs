@@ -190,8 +190,12 @@ impl Prospect {
             };
             let text =
                 format!("{task}{more} is in a step that may take another {}", span(*left_ms));
-            let advice =
-                "wait for the step to end; or drain the node, which then stays until that end";
+            let advice = match self.drain {
+                Some(_) => "wait for the step to end; the node then leaves",
+                None => {
+                    "wait for the step to end; or drain the node, which then stays until that end"
+                }
+            };
             Obstacle::new("protected_step", Verdict::Wait, text, advice)
         });
         // A drain that has begun waits for nobody's turn.

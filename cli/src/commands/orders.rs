@@ -48,7 +48,7 @@ pub(super) fn give(
             Err(failure) => {
                 // Looking for similar names costs requests, and a script may give thousands.
                 let failure = if first.is_none() {
-                    task::with_similar(remote, name, failure)
+                    task::with_similar(remote, name, with_pending_move(remote, name, failure))
                 } else {
                     failure
                 };
@@ -63,6 +63,17 @@ pub(super) fn give(
         }
     }
     first.unwrap_or(Code::Done)
+}
+
+/// Says what a move that has timed out waits for, such as a protected step.
+fn with_pending_move(remote: &Remote, name: &Name, failure: Failure) -> Failure {
+    let task = (failure.error == "timed_out").then(|| task::find(remote, name).ok()).flatten();
+    match task.map(|it| it.value.why).filter(|why| why.reason == "moving") {
+        Some(why) => {
+            Failure { message: format!("the task has not moved yet: it {}", why.text), ..failure }
+        }
+        None => failure,
+    }
 }
 
 /// The cluster has taken the order; the task may not have obeyed yet.

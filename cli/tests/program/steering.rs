@@ -6,7 +6,7 @@ use handover::{Cx, Enqueue, NodeState, Step, Task, TaskState};
 
 use super::cluster::Cluster;
 use super::running::{Ran, until};
-use super::work::{Does, becomes};
+use super::work::{Does, Work, becomes};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn orders_are_obeyed_and_go_on_after_a_name_that_fails() {
@@ -182,6 +182,47 @@ async fn a_pause_that_is_taken_back_is_told_as_such() {
     cluster.call(&["pause", "slow"]).exits(0).await;
     cluster.call(&["resume", "slow"]).exits(0).await.hides("pauses");
     cluster.call(&["why", "slow"]).run().await.hides("pauses");
+}
+
+struct Protected(Work);
+
+impl Task for Protected {
+    const KIND: &'static str = "protected";
+    type Args = Does;
+    type State = u64;
+    type Output = ();
+
+    async fn step(&self, cx: &mut Cx, does: &Does, done: &mut u64) -> handover::Result<Step<()>> {
+        self.0.step(cx, does, done).await
+    }
+
+    fn uninterrupted_for(&self) -> Option<Duration> {
+        Some(Duration::from_secs(3600))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_and_a_drain_say_that_they_wait_for_a_protected_step() {
+    let (work, second) = (Work::default(), Duration::from_secs(1));
+    let cluster = Cluster::with(2, |node| {
+        node.task(Protected(work.clone())).drain_budget(second).call_timeout(second * 3)
+    })
+    .await;
+    let node = &cluster.members[0].node;
+    node.run::<Protected>("t", Does::Hang).await.unwrap();
+    cluster.soon_says(&["why", "t"], "the step is protected").await;
+    let (owner, other) = match node.whereis("t").unwrap().node.as_str() {
+        "a" => ("a", "b"),
+        _ => ("b", "a"),
+    };
+    let refused = cluster.call(&["move", "t", "--to", other]).run().await;
+    assert_ne!(refused.warns("has not moved yet").warns("protected for another").code, 0);
+
+    let mut drain = cluster.call(&["drain", owner, "--watch"]).spawn();
+    drain.line_with("0 of 1 handed over").await.unwrap();
+    work.open_gate();
+    drain.line_with("drained in").await.unwrap();
+    assert_eq!(Ran::from(drain.end().await.unwrap()).code, 0);
 }
 
 struct Later;

@@ -142,6 +142,12 @@ impl Task {
             Activity::Voting(_) if !env.has_votes(local) => Blocker::AwaitsVotes,
             Activity::Stopping(_) if local.loop_state.is_unstoppable => Blocker::Unstoppable,
             Activity::Stopping(why) => Blocker::AwaitsStop(match why {
+                // The task also moves, but begins no step on its next node.
+                StopReason::Transfer | StopReason::Release
+                    if self.current_command() == RunCommand::Pause =>
+                {
+                    Stopping::Pause
+                }
                 StopReason::Transfer | StopReason::Release => {
                     let to = local
                         .accepted_target()

@@ -1,6 +1,7 @@
 //! Steps with `uninterrupted_for`, in drains, pauses and moves.
 
 mod flows;
+mod partitions;
 
 use std::fs;
 use std::sync::Mutex;
@@ -341,6 +342,33 @@ async fn pause_of_the_kind_holds_only_the_next_step() {
     let (_a, b) = studio.busy(&[LONG, 1]).await;
     b.pause_all(Target::Kind(Kind::new("transcode").unwrap()), "").await.unwrap();
     sleep(secs(LONG + 2)).await;
+    assert_eq!(studio.diary.lines(), ["a begins 1", "a ends 1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pause_of_the_key_holds_only_the_next_step() {
+    let studio = Studio::new();
+    let a = ready(studio.builder("a", None).queue()).await;
+    let how = crate::Enqueue::default().key("customer").unwrap();
+    a.enqueue::<Transcode>("t", vec![LONG, 1], how).await.unwrap();
+    studio.diary.until("a begins 1").await;
+    a.pause_all(Target::Key(Name::new("customer").unwrap()), "").await.unwrap();
+    sleep(secs(LONG + 2)).await;
+    assert_eq!(studio.diary.lines(), ["a begins 1", "a ends 1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn draining_node_tells_of_a_pause_and_advises_no_further_drain() {
+    let studio = Studio::new();
+    let (a, b) = studio.busy(&[LONG, 1]).await;
+    let drained = drain(&a);
+    until_reason(&b, "t", "moving").await;
+    let obstacles = b.rehearse_stop("a").await.unwrap().obstacles;
+    assert!(obstacles.iter().all(|it| !it.advice.contains("or drain")), "{obstacles:?}");
+    b.task("t").pause().await.unwrap();
+    until_reason(&b, "t", "pausing").await;
+    assert!(drained.await.unwrap().is_clean());
+    until_reason(&b, "t", "paused").await;
     assert_eq!(studio.diary.lines(), ["a begins 1", "a ends 1"]);
 }
 
