@@ -4,6 +4,7 @@ mod batcher;
 mod ends;
 pub(crate) mod import;
 pub(crate) mod import_rows;
+mod late_writes;
 pub(crate) mod poll_claims;
 mod reads;
 mod session;
@@ -19,6 +20,7 @@ use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::ends::Ends;
+use self::late_writes::{LATE_WRITE_WINDOW, LateWrites};
 use self::poll_claims::PollClaims;
 use self::reads::Reads;
 use super::heartbeats::Heartbeats;
@@ -93,10 +95,6 @@ pub(crate) struct Client {
     health: watch::Sender<StoreHealth>,
 }
 
-/// A failed write may still reach the store within this time. A late claim would end its task's
-/// sleep, and the run would then wait for the feeder's review.
-const LATE_WRITE_WINDOW: Duration = Duration::from_secs(5);
-
 /// The state of the store and of the cluster, as of the last beat.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StoreHealth {
@@ -120,6 +118,7 @@ struct Queue {
     /// A name keeps its entry while one of its writes is in flight.
     writes: BTreeMap<Name, Writes>,
     pace: Pace,
+    late: LateWrites,
 }
 
 /// The writes of one name.
@@ -231,11 +230,8 @@ impl Client {
     }
 
     fn push(&self, new: Pending) {
-        let (mut queue, name) = (self.queue.lock(), new.request.name());
-        if !queue.writes.contains_key(name) {
-            queue.turns.push_back(name.clone());
-        }
-        let writes = &mut queue.writes.entry(name.clone()).or_default().pending;
+        let mut queue = self.queue.lock();
+        let writes = queue.writes_of(new.request.name());
         writes.retain(|old| !old.is_abandoned() && !new.replaces(old));
         writes.push_back(new);
         self.queued.notify_one();
@@ -266,7 +262,7 @@ impl Client {
             let probes = self.has_ledger() && self.health.borrow().troubles[1].is_some();
             if batch.is_empty() && !probes {
                 self.note(1, None);
-                let next = self.queue.lock().delayed.first().map(|(at, _)| *at);
+                let next = self.queue.lock().next_due();
                 match next {
                     Some(at) => drop(timeout_at(at, self.queued.notified()).await),
                     None => self.queued.notified().await,
@@ -331,6 +327,9 @@ impl Client {
         let (mut queue, mut answered, now) = (self.queue.lock(), Vec::new(), Instant::now());
         for (pending, answer) in batch.into_iter().zip(answers) {
             let name = pending.request.name().clone();
+            if let (Request::Write(write), true) = (&pending.request, has_failed) {
+                queue.late.note_failure(write, now);
+            }
             let Writes { pending: writes, pause } = queue.writes.entry(name.clone()).or_default();
             *pause = match answer == Answer::Busy && !has_failed {
                 true => LOCKED_BACKOFF.after(*pause),
@@ -412,7 +411,8 @@ impl Client {
         });
     }
 
-    /// Whether a task that sleeps may leave the cluster now.
+    /// Whether a task that sleeps may leave the cluster now. A late claim would end its sleep, and
+    /// the run would then wait for the feeder's review.
     pub(crate) fn takes_sleepers(&self) -> bool {
         let health = self.health.borrow();
         let is_settled = health.write_failed_at.is_none_or(|at| at.elapsed() >= LATE_WRITE_WINDOW);
@@ -483,8 +483,27 @@ impl StoreHealth {
 }
 
 impl Queue {
+    /// The queued writes of a name, which gets a turn if it has none.
+    fn writes_of(&mut self, name: &Name) -> &mut VecDeque<Pending> {
+        if !self.writes.contains_key(name) {
+            self.turns.push_back(name.clone());
+        }
+        &mut self.writes.entry(name.clone()).or_default().pending
+    }
+
+    fn next_due(&self) -> Option<Instant> {
+        self.delayed.first().map(|(at, _)| *at).into_iter().chain(self.late.next_due()).min()
+    }
+
     /// Every write passes here on its way to the store, also when it is repeated.
     fn take_batch(&mut self, now: Instant) -> Vec<Pending> {
+        for release in self.late.take_due(now) {
+            let writes = self.writes_of(&release.name);
+            // A queued write supersedes it: that may be the next claim, or the release with its state.
+            if writes.iter().all(|it| matches!(it.request, Request::Command(_))) {
+                writes.push_front(Pending::new(release.into(), Waiter::Callback(Box::new(drop))));
+            }
+        }
         while self.delayed.first().is_some_and(|(at, _)| *at <= now) {
             self.turns.extend(self.delayed.pop_first().map(|(_, name)| name));
         }
@@ -505,6 +524,9 @@ impl Queue {
             {
                 self.delayed.insert((later, name));
                 continue;
+            }
+            if let Request::Write(write) = &next.request {
+                self.late.note_sent(write);
             }
             bytes += next.request.weight();
             batch.extend(writes.pop_front());

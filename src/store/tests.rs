@@ -1,4 +1,4 @@
-//! How often the client writes to its store, in virtual time.
+//! When and how often the client writes to its store, in virtual time.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -47,7 +47,7 @@ impl Store for Locking {
 }
 
 /// Runs `test` beside the client's writer, and returns how long it took.
-async fn with_client(store: Arc<Locking>, test: impl AsyncFnOnce(&Client)) -> Duration {
+async fn with_client(store: Arc<dyn Store>, test: impl AsyncFnOnce(&Client)) -> Duration {
     let client =
         Client::new(store, (&session("a"), String::new()), Arc::new(SystemClock), Duration::MAX);
     let started = Instant::now();
@@ -68,7 +68,7 @@ fn keep(name: &str, lease: u64, seq: Option<u64>) -> Write {
 #[tokio::test(start_paused = true)]
 #[should_panic(expected = "writes a second without progress")]
 async fn retry_without_backoff_breaks_the_invariant() {
-    with_client(Arc::default(), async |client| {
+    with_client(Arc::new(Locking::default()), async |client| {
         for _ in 0..=MAX_WRITES {
             client.ask(keep("t", 1, None)).await;
         }
@@ -78,7 +78,7 @@ async fn retry_without_backoff_breaks_the_invariant() {
 
 #[tokio::test(start_paused = true)]
 async fn task_that_restarts_without_end_is_slowed_down() {
-    let took = with_client(Arc::default(), async |client| {
+    let took = with_client(Arc::new(Locking::default()), async |client| {
         for lease in 0..=3 * u64::from(MAX_WRITES) {
             client.ask(keep("t", lease, None)).await;
         }
@@ -88,7 +88,7 @@ async fn task_that_restarts_without_end_is_slowed_down() {
 
 #[tokio::test(start_paused = true)]
 async fn fast_steps_short_runs_and_calls_of_users_are_not_slowed_down() {
-    let took = with_client(Arc::default(), async |client| {
+    let took = with_client(Arc::new(Locking::default()), async |client| {
         for number in 0..1000 {
             client.ask(keep("steps", 1, Some(number))).await;
             client
@@ -149,4 +149,68 @@ async fn ended_session_sends_no_further_heartbeat() {
     client.end_session().await;
     client.poll(&beat, &[]).await.unwrap_err();
     assert_eq!(store.poll("next", &beat).await.unwrap().beats, [("next".to_owned(), 1)]);
+}
+
+/// Fails the next call when told to, and keeps its writes for a late delivery.
+#[derive(Debug, Default)]
+struct Cutting {
+    store: MemoryStore,
+    cuts_next: Mutex<bool>,
+    late: Mutex<Vec<Write>>,
+}
+
+#[async_trait]
+impl Store for Cutting {
+    async fn write(&self, session: &str, writes: &[Write]) -> Result<Vec<Answer>, StoreError> {
+        if std::mem::take(&mut *self.cuts_next.lock().unwrap()) {
+            *self.late.lock().unwrap() = writes.to_vec();
+            return Err(StoreError::new("the connection was cut"));
+        }
+        self.store.write(session, writes).await
+    }
+
+    async fn poll(&self, session: &str, poll: &Poll) -> Result<Polled, StoreError> {
+        self.store.poll(session, poll).await
+    }
+
+    async fn read(&self, name: &Name) -> Result<Option<Record>, StoreError> {
+        self.store.read(name).await
+    }
+
+    fn wakes(&self) -> watch::Receiver<()> {
+        self.store.wakes()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_that_overtakes_a_release_keeps_only_a_reclaimed_row_held() {
+    let write = |change| Write { name: Name::new("t").unwrap(), run: Uuid::nil(), change };
+    let claim = || {
+        let kind = crate::Kind::new("k").unwrap();
+        let work = Work { kind, args: "a".into(), nodes: "".into() };
+        let claim = Claim { work, lease: 1, over: None, offer: None, fresh: false, revives: false };
+        write(Change::Claim(claim))
+    };
+    for is_reclaimed in [false, true] {
+        let cutting = Arc::new(Cutting::default());
+        with_client(cutting.clone(), async |client| {
+            let Answer::HoldsFrom(epoch, _) = client.ask(claim()).await else { panic!() };
+            let held = Held { lease: 1, epoch };
+            *cutting.cuts_next.lock().unwrap() = true;
+            for release in [false, true] {
+                client.send(write(Change::Keep { held, checkpoint: None, release }), drop);
+            }
+            client.ask(write(Change::Pause)).await;
+            if is_reclaimed {
+                client.ask(claim()).await;
+            }
+            sleep(Duration::from_secs(3)).await;
+            let late = cutting.late.lock().unwrap().clone();
+            cutting.store.write(&client.session, &late).await.unwrap();
+            sleep(Duration::from_secs(3)).await;
+        })
+        .await;
+        let answers = cutting.store.write("b", &[claim()]).await.unwrap();
+        assert_eq!(matches!(answers[0], Answer::HeldBy(_)), is_reclaimed, "{answers:?}");
+    }
 }
