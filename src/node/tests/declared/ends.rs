@@ -3,6 +3,7 @@
 use super::*;
 
 /// Outlasts the kind's retention and its tombstones, on new nodes.
+#[cfg(feature = "redb")]
 async fn replace_nodes_and_wait(cluster: &mut Cluster) {
     match cluster.keeps {
         Keeps::Memory => drop(cluster.deploy(&declaring("r2", 1)).await),

@@ -164,6 +164,7 @@ impl Cluster {
     }
 
     /// Replaces the only node, which has a disk or a store.
+    #[cfg(feature = "redb")]
     async fn restart(&mut self, build: &Build) -> Node {
         self.stop_oldest().await;
         self.start_as("n1", build).await
