@@ -239,7 +239,9 @@ impl Task {
             return;
         };
         let (run, here) = (delivery.header.run, self.has_checkpoint(&delivery.header));
-        match self.claims.owner().filter(|owner| owner.run == run) {
+        let is_own_release =
+            |it: &Claim| it.session == env.config.me && it.phase == Phase::Released;
+        match self.claims.owner().filter(|owner| owner.run == run && !is_own_release(owner)) {
             Some(owner) if here && owner.session != env.config.me => {
                 let runs = owner.phase == Phase::Running && !env.is_void(owner);
                 if runs

@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use super::drain::Drain;
 use crate::branch::Position;
+use crate::claim::Phase;
 use crate::ids::{Name, SessionId};
 use crate::io::Cause;
 use crate::limits;
 use crate::machine::Env;
 use crate::machine::activity::Activity;
 use crate::machine::begin::recover::transfer_timeout;
+use crate::machine::conflict::PendingBranch;
 use crate::machine::local::{Local, Purpose};
 use crate::machine::phases::{PhaseSubset, StoppedPhase};
 use crate::machine::task::Task;
@@ -133,6 +135,7 @@ impl Task {
         let Some(drain) = &mut env.drain else { return };
         if !is_saved {
             drain.unsaved_tasks.insert(self.name.clone(), position);
+            self.keep_branch_if_isolated(env);
             return self.note_unacknowledged_release(env);
         }
         drain.unsaved_tasks.remove(&self.name);
@@ -140,6 +143,19 @@ impl Task {
             self.edit_local(|local| {
                 (local.draft.replicas, local.draft.checkpointed) = (holders, true);
             });
+        }
+    }
+
+    /// The other side of a partition resumes from an older state, and never asks for this one. So send it to the task's
+    /// owner there if the partition heals before this node has left (Rule 21).
+    fn keep_branch_if_isolated(&mut self, env: &Env) {
+        let Some(local) = self.local.as_deref() else { return };
+        let is_isolated =
+            !env.members.is_connected(env.now.at) && !env.config.is_in_store(&local.spec.kind);
+        if let Some(header) = local.latest.as_deref().filter(|_| is_isolated) {
+            let claim = local.draft.clone().with_phase(Phase::Released);
+            let branch = PendingBranch::new(header.clone(), claim, env.now.at);
+            self.rare.pending_branch = Some(Box::new(branch));
         }
     }
 

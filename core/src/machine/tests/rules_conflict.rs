@@ -130,6 +130,29 @@ fn a_loser_that_is_handing_over_during_a_conflict_drains_in_time() {
     assert_eq!(world.running("a").len(), 1);
 }
 
+/// The drain has released the task before the partition heals, so no conflict of two running claims delivers its state.
+#[test]
+fn a_node_that_drains_while_isolated_delivers_its_branch_after_the_heal() {
+    for seed in 0..4 {
+        let (mut world, _, old, new) = split(seed, 3);
+        world.choosing_takes = S * 9;
+        world.drain(&old, S * 25);
+        world.run_until(S * 15, "released", |w| {
+            w.claim_of(&old, "a").is_some_and(|claim| claim.phase == Phase::Released)
+        });
+        let last = |world: &World, at: &SessionId| {
+            let held = world.nodes[at].disk.runs.values().flat_map(|run| &run.checkpoints);
+            held.map(|(h, _)| h).filter(|h| h.writer == old).map(|h| h.position).max()
+        };
+        let released = last(&world, &old);
+        assert!(last(&world, &new) < released);
+        world.heal();
+        world.run_for(S * 3);
+        assert_eq!(last(&world, &new), released, "seed {seed}");
+        assert_eq!(world.nodes[&old].machine.unsaved().count(), 0);
+    }
+}
+
 /// A loser whose last step fails has still lost: its branch is kept, and the run does not fail.
 #[test]
 fn a_loser_that_fails_as_it_stops_keeps_its_branch() {

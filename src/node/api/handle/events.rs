@@ -122,6 +122,9 @@ impl<E> Subscribing<E> {
     ///
     /// Use saved events for facts, and the default for output that a screen can take back. In a
     /// flow with concurrent steps, a saved event waits for the earlier events of unfinished steps.
+    ///
+    /// With a store, a subscriber can see a false rollback if it reaches only a node that has lost
+    /// both the store and the task's new owner.
     pub const fn saved_only(mut self) -> Self {
         self.saved_only = true;
         self
