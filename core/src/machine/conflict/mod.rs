@@ -243,8 +243,10 @@ impl Task {
             |it: &Claim| it.session == env.config.me && it.phase == Phase::Released;
         match self.claims.owner().filter(|owner| owner.run == run && !is_own_release(owner)) {
             Some(owner) if here && owner.session != env.config.me => {
-                let runs = owner.phase == Phase::Running && !env.is_void(owner);
-                if runs
+                // A paused or parked task reconciles when it continues, and this node may have left by then.
+                let is_settled = owner.phase == Phase::Running || owner.phase.is_suspended();
+                if is_settled
+                    && !env.is_void(owner)
                     && !(delivery.copies.to.contains(&owner.session)
                         && delivery.copies.is_complete())
                 {

@@ -133,9 +133,12 @@ fn a_loser_that_is_handing_over_during_a_conflict_drains_in_time() {
 /// The drain has released the task before the partition heals, so no conflict of two running claims delivers its state.
 #[test]
 fn a_node_that_drains_while_isolated_delivers_its_branch_after_the_heal() {
-    for seed in 0..4 {
+    for (seed, is_paused) in [(0, false), (1, false), (2, true), (3, true)] {
         let (mut world, _, old, new) = split(seed, 3);
         world.choosing_takes = S * 9;
+        if is_paused {
+            world.command(&new, "a", RunCommand::Pause);
+        }
         world.drain(&old, S * 25);
         world.run_until(S * 15, "released", |w| {
             w.claim_of(&old, "a").is_some_and(|claim| claim.phase == Phase::Released)
@@ -150,6 +153,10 @@ fn a_node_that_drains_while_isolated_delivers_its_branch_after_the_heal() {
         world.run_for(S * 3);
         assert_eq!(last(&world, &new), released, "seed {seed}");
         assert_eq!(world.nodes[&old].machine.unsaved().count(), 0);
+        world.command(&new, "a", RunCommand::Run);
+        world.run_for(S * 20);
+        let merges = world.count_notices(&new, |it| matches!(it, Notice::Reconciled { .. }));
+        assert_eq!(merges, 1, "seed {seed}");
     }
 }
 
