@@ -80,7 +80,8 @@ async fn cancels_parents_before_their_queued_children() {
     with_both(async |it| {
         let (begun, parent) = (Instant::now(), Order { endless_children: 20, ..Order::default() });
         it.enqueue("family", 2, parent, Enqueue::default()).await;
-        it.until_counts(|counts| counts.waiting >= 28).await;
+        // Both parents have started all their children.
+        it.until_counts(|it| (it.waiting, it.running + it.sleeping) == (28, 14)).await;
         let first = it.node().bulk_preview(Cancel, &imports()).await.unwrap().cursor;
         // Only the backlog's pass, as if that took long.
         let selection = it.node().selection(Cancel, &imports(), &first).await.unwrap();
