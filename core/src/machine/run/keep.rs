@@ -69,7 +69,17 @@ impl Task {
             .cloned();
         let id = checkpoint_id(&header);
         let is_first = !self.branches.contains_key(&run);
-        let kept = self.keep_checkpoint(env, &spec, header, state, Some(from.clone()));
+        let header = Arc::new(header);
+        let kept = self.keep_checkpoint(
+            env,
+            &spec,
+            Arc::clone(&header),
+            state.clone(),
+            Some(from.clone()),
+        );
+        if let Admission::Kept { superseded } = &kept {
+            self.replace_inherited_state(env, superseded, header, &state);
+        }
         if is_first {
             self.store_run_record(env);
         }
@@ -85,6 +95,23 @@ impl Task {
         }
         if let Some(zombie) = zombie {
             env.send(from, reply(Err(Rejection::Superseded(Box::new(zombie)))));
+        }
+    }
+
+    /// If `header` has replaced the state of a task that is paused or parked here, the replicas get it instead.
+    fn replace_inherited_state(
+        &mut self,
+        env: &mut Env,
+        replaced: &[Header],
+        header: Arc<Header>,
+        state: &Bytes,
+    ) {
+        let Some(local) = self.local.as_deref_mut() else { return };
+        let is_stopped = matches!(local.activity, Activity::Kept(_) | Activity::Releasing { .. });
+        if is_stopped && local.latest.as_deref().is_some_and(|it| replaced.contains(it)) {
+            local.latest = Some(Arc::clone(&header));
+            let targets = local.replicas.copies.to.clone();
+            self.replicate_now(env, targets, &header, state);
         }
     }
 

@@ -160,6 +160,39 @@ fn a_node_that_drains_while_isolated_delivers_its_branch_after_the_heal() {
     }
 }
 
+/// The new owner has never run the task, so the late state replaces the one that it has inherited.
+#[test]
+fn a_paused_owner_passes_on_the_state_that_arrives_after_the_heal() {
+    for seed in 0..4 {
+        let (mut world, old, others) = World::owned(seed, 4, &setup());
+        world.isolate(&old);
+        world.command(&others[0], "a", RunCommand::Pause);
+        world.run_for(S * 8);
+        world.drain(&old, S * 25);
+        world.run_until(S * 15, "released", |w| {
+            w.claim_of(&old, "a").is_some_and(|claim| claim.phase == Phase::Released)
+        });
+        let last = |world: &World, at: &SessionId| {
+            let held = world.nodes[at].disk.runs.values().flat_map(|run| &run.checkpoints);
+            held.map(|(header, _)| header.position).max()
+        };
+        let released = last(&world, &old);
+        let new = world.owner(&others[0], "a").unwrap().session.clone();
+        assert!(new != old && last(&world, &new) < released, "seed {seed}");
+        world.heal();
+        world.run_until(S * 25, "drained", |w| w.nodes[&old].drained.is_some());
+        world.run_for(S * 5);
+        let replica = world.owner(&new, "a").unwrap().replicas[0].clone();
+        let replica = others.iter().find(|it| it.node == replica).unwrap();
+        world.crash(replica);
+        world.run_for(S * 30);
+        assert!(world.nodes[&new].machine.all_unacknowledged().is_empty(), "seed {seed}");
+        for node in others.iter().filter(|it| *it != replica) {
+            assert_eq!(last(&world, node), released, "seed {seed}");
+        }
+    }
+}
+
 /// A loser whose last step fails has still lost: its branch is kept, and the run does not fail.
 #[test]
 fn a_loser_that_fails_as_it_stops_keeps_its_branch() {
