@@ -5,8 +5,10 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use redb::backends::FileBackend;
 use redb::{Database, DatabaseError};
 
+use super::growth;
 use super::overlay::Overlay;
 
 /// redb's own default is 1 GiB.
@@ -31,6 +33,10 @@ pub(super) fn builder() -> redb::Builder {
     let mut builder = Database::builder();
     builder.set_cache_size(CACHE);
     builder
+}
+
+fn open_file(file: File) -> Result<Database, DatabaseError> {
+    growth::open(&builder(), FileBackend::new(file)?)
 }
 
 #[derive(Debug)]
@@ -72,10 +78,7 @@ impl Medium for FileMedium {
                 Err(io::Error::from(io::ErrorKind::UnexpectedEof).into())
             }
             // redb unlocks only a file that it could open. `FileLock` says why closing is not enough.
-            Ok(file) => builder()
-                .create_file(file.try_clone()?)
-                .map(Some)
-                .inspect_err(|_| _ = file.unlock()),
+            Ok(file) => open_file(file.try_clone()?).map(Some).inspect_err(|_| _ = file.unlock()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error.into()),
         }
@@ -89,7 +92,7 @@ impl Medium for FileMedium {
         let new = self.beside(".new");
         let file =
             OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&new)?;
-        let database = builder().create_file(file)?;
+        let database = open_file(file)?;
         fill(&database)?;
         let aside = self.set_aside()?;
         fs::rename(&new, &self.path)?;

@@ -2,6 +2,7 @@
 
 #[cfg(test)]
 mod failing_disk;
+mod growth;
 mod load;
 mod medium;
 mod overlay;

@@ -14,7 +14,7 @@ use redb::backends::InMemoryBackend;
 use redb::{Database, DatabaseError, StorageBackend};
 
 use super::medium::{Fill, Medium, builder};
-use super::{OpenError, load};
+use super::{OpenError, growth, load};
 use crate::checkpoint::Damage;
 use crate::mutex::Mutex;
 use crate::rules::stored::StoredRun;
@@ -147,7 +147,7 @@ impl Medium for Overlay {
         if self.0.lock().len == 0 {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
-        builder().create_with_backend(self.clone()).map(Some)
+        growth::open(&builder(), self.clone()).map(Some)
     }
 
     fn overlay(&self) -> io::Result<Overlay> {

@@ -86,6 +86,7 @@ fn tombstone(phase: Phase) -> Tombstone {
         pinned: has_failed,
         in_ledger: has_failed,
         was_quiet: false,
+        is_closed_actor: false,
         body: (phase != Phase::Cancelled).then_some(body),
         phase,
     }
