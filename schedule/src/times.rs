@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule};
-use jiff::tz::TimeZone;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ZonedDateTime};
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +54,11 @@ pub(crate) struct Expression {
     pub(crate) zone: String,
 }
 
+/// The system's rules may be newer. Debian 13 and Ubuntu 24.04 leave out old names, such as `US/Eastern`.
+fn find_zone(system: &TimeZoneDatabase, name: &str) -> Result<TimeZone, jiff::Error> {
+    system.get(name).or_else(|_| TimeZoneDatabase::bundled().get(name))
+}
+
 impl Times {
     /// Parses a cron expression for a time zone such as `Europe/Berlin` or `UTC`. The expression
     /// has five fields (minute, hour, day, month, weekday), has six fields with seconds first, or
@@ -67,7 +72,8 @@ impl Times {
         let times = Self {
             expression: Expression { cron: cron.trim().to_owned(), zone: zone.trim().to_owned() },
             cron: parser.parse(cron.trim()).map_err(|error| bad(error.to_string()))?,
-            zone: TimeZone::get(zone.trim()).map_err(|_| ScheduleError::Zone(zone.to_owned()))?,
+            zone: find_zone(jiff::tz::db(), zone.trim())
+                .map_err(|_| ScheduleError::Zone(zone.to_owned()))?,
             missed,
             late: Duration::from_secs(120),
         };
@@ -156,6 +162,17 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
+
+    #[test]
+    fn a_zone_that_the_system_lacks_comes_from_the_bundle() {
+        let find = |name| find_zone(&TimeZoneDatabase::none(), name);
+        for (name, minutes) in [("US/Eastern", -300), ("Asia/Calcutta", 330), ("Europe/Kiev", 180)]
+        {
+            let offset = find(name).unwrap().to_offset(Timestamp::UNIX_EPOCH);
+            assert_eq!(offset.seconds(), minutes * 60, "{name}");
+        }
+        assert!(find("Mars/Olympus").is_err());
+    }
 
     #[test]
     fn odd_whitespace_changes_no_time() {

@@ -1,18 +1,21 @@
 //! Points in time, as people type them.
 
 use jiff::civil::{DateTime, Time};
-use jiff::tz::TimeZone;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ZonedDateTime};
 
 use crate::text::parse_duration;
 
 /// Returns Unix milliseconds. A time without an offset is in this machine's zone.
 pub(super) fn parse(text: &str) -> Result<u64, &'static str> {
-    let zone = match TimeZone::try_system() {
-        Ok(zone) => zone,
+    let zone = match (TimeZone::try_system(), std::env::var_os("TZ")) {
+        (Ok(zone), _) => zone,
         // Containers often have no zone at all.
-        Err(_) if std::env::var_os("TZ").is_none() => TimeZone::UTC,
-        Err(_) => return Err("TZ names no known time zone: use a name such as Europe/Berlin"),
+        (Err(_), None) => TimeZone::UTC,
+        // Debian 13 and Ubuntu 24.04 leave out old names, such as `US/Eastern`.
+        (Err(_), Some(name)) => TimeZoneDatabase::bundled()
+            .get(name.to_string_lossy().trim_start_matches(':'))
+            .map_err(|_| "TZ names no known time zone: use a name such as Europe/Berlin")?,
     };
     let time = resolve(text, &Timestamp::now().to_zoned_datetime(zone)).ok_or(
         "give a time such as 2h, 30min, today, 'yesterday 22:00', 2026-12-27, '2026-12-27 22:00' \
