@@ -180,6 +180,7 @@ mod node;
 mod post;
 mod public;
 mod rate;
+mod recorders;
 mod registry;
 #[cfg(test)]
 mod released;

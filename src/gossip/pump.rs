@@ -249,7 +249,8 @@ impl Pump {
                 returned: accepted.returned,
             };
             if self.events.try_send(event).is_err() {
-                metrics::counter!("handover_gossip_dropped_total", "what" => "event").increment(1);
+                crate::recorders::counter!("handover_gossip_dropped_total", "what" => "event")
+                    .increment(1);
             }
         }
         if accepted.returned {
@@ -385,7 +386,7 @@ impl Pump {
             None => false,
         };
         if !sent {
-            metrics::counter!("handover_gossip_send_errors_total").increment(1);
+            crate::recorders::counter!("handover_gossip_send_errors_total").increment(1);
         }
     }
 

@@ -70,6 +70,7 @@ impl Rejected {
     }
 
     pub(super) fn count(self) {
-        metrics::counter!("handover_gossip_rejected_total", "reason" => self.reason()).increment(1);
+        crate::recorders::counter!("handover_gossip_rejected_total", "reason" => self.reason())
+            .increment(1);
     }
 }
