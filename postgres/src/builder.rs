@@ -63,11 +63,12 @@ impl PostgresBuilder {
     /// The same as for [`Postgres::connect`].
     pub async fn connect(self) -> Result<Postgres, Error> {
         let dialer = Dialer::new(self.source, self.schema);
-        let mut connection = within(START_TIMEOUT * 2, Box::pin(dialer.connect_first())).await?;
+        let (mut connection, host) =
+            within(START_TIMEOUT * 2, Box::pin(dialer.connect_first())).await?;
         let explain = |error: Error| error.of_schema(&dialer.schema);
         let migration = migration::migrate(&connection.client, &dialer.schema);
         connection.without_pings(migration).await.map_err(explain)?;
-        within(START_TIMEOUT, dialer.check_generation(&mut connection)).await.map_err(explain)?;
+        dialer.check_generation(&mut connection, &host, START_TIMEOUT).await.map_err(explain)?;
         Ok(Postgres::new(dialer))
     }
 }

@@ -1,8 +1,9 @@
 //! The statements that read many tasks at once. Each yields its rows in the order of the requests,
 //! with the request's number in the column `at`, and whether it has found anything in `is_found`.
+//! A row with `is_left_out` lacks data that is above the statement's limit.
 
 use bytes::Bytes;
-use handover::store::{CommandLog, StoreError, Watched};
+use handover::store::{CommandLog, StoreError, Watched, call};
 use tokio_postgres::Row;
 
 use crate::listing::SUMMARY;
@@ -19,27 +20,31 @@ pub(crate) fn summaries() -> String {
     )
 }
 
-/// `$1` has the names.
+/// `$1` has the names, and `$2` the limit for an output.
 pub(crate) fn records() -> String {
     format!(
         "select at, run is not null as is_found,
-            run as run_, kind as kind_, args as args_, args_json::text as json_, nodes as nodes_, stage, output, error as text_,
+            run as run_, kind as kind_, args as args_, args_json::text as json_, nodes as nodes_, stage, error as text_,
+            case when octet_length(output) <= $2 then output end as output, octet_length(output) > $2 as is_left_out,
             case when not_before > clock_timestamp() then (extract(epoch from not_before) * 1000)::bigint end as not_before_ms,
             limit_key, limit_max,
             case when stage in ('later', 'blocked', 'ready') then handover.is_full(limit_key, limit_max) end as is_full
         from (
-            select at, t.*, sum(is_large::integer * (1 << 20) + coalesce(octet_length(output), 0)) over earlier as bytes
+            select at, t.*, sum(is_large::integer * (1 << 20) + least(coalesce(octet_length(output), 0), $2)) over earlier as bytes
             from unnest($1) with ordinality q (asked, at)
             left join lateral (select * from handover.tasks where name = asked limit 1) t on true {EARLIER}
         ) t where coalesce(bytes, 0) < {MAX_BYTES} order by at"
     )
 }
 
-/// `$1` has the names, `$2` the runs, and `$3` the lengths.
+/// `$1` has the names, `$2` the runs, `$3` the lengths, and `$4` the limit for a prefix.
 pub(crate) fn checkpoint_prefixes() -> String {
     format!(
-        "select at, state is not null as is_found, handover.whole_state(name, state, len) as prefix from (
-            select at, name, len, state, sum(least(len, coalesce(size, octet_length(state), 0))) over earlier as bytes
+        "select at, state is not null as is_found, size > $4 as is_left_out,
+            case when size <= $4 then handover.whole_state(name, state, len) end as prefix
+        from (
+            select at, name, len, state, least(len, coalesce(size, octet_length(state), 0)) as size,
+                sum(least(len, $4, coalesce(size, octet_length(state), 0))) over earlier as bytes
             from unnest($1, $2, $3) with ordinality q (name, run, len, at)
             left join lateral (select state from handover.tasks where name = q.name and run = q.run limit 1) t on true
             left join lateral (
@@ -117,7 +122,12 @@ pub(crate) fn answers<T>(
     let is_found = |row: &Row| row.try_get("is_found").unwrap_or(true);
     let of_each = rows.chunk_by(|a, b| at(a) == at(b));
     let of_each = of_each.map(|rows| if rows.iter().all(is_found) { rows } else { &[] });
-    of_each.map(|rows| answer(rows).map_err(unreadable)).collect()
+    let is_left_out = |row: &Row| row.try_get("is_left_out").unwrap_or(false);
+    let answer = |rows: &[Row]| match rows.iter().any(is_left_out) {
+        true => Err(call::too_large()),
+        false => answer(rows).map_err(unreadable),
+    };
+    of_each.map(answer).collect()
 }
 
 /// The answer to a call with one request.

@@ -11,10 +11,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{FutureExt, TryFutureExt};
 use handover::controls::{Controls, Rate};
+use handover::store::call::{self, Lane, MAX_SMALL};
 use handover::store::{
-    Action, ActiveRuns, Answer, Applied, Assigned, Checkpoint, Command, CommandLog, ControlChange,
-    Count, Filter, Ledger, Listing, Permits, Poll, Polled, Record, Report, Sample, Session, Store,
-    StoreError, StoredSignal, Summary, Watched, Write, Written,
+    Action, ActiveRuns, Answer, Applied, Assigned, Change, Checkpoint, Command, CommandLog,
+    ControlChange, Count, Filter, Ledger, Listing, Permits, Poll, Polled, Record, Report, Sample,
+    Session, Store, StoreError, StoredSignal, Summary, Watched, Write, Written,
 };
 use handover::{Kind, Name};
 use tokio::sync::watch;
@@ -39,8 +40,9 @@ use crate::{Error, Settings, controls, counts, listing, polls, reads, samples, s
 /// 13 or later. One [schema](crate::Schema) serves one cluster.
 ///
 /// The store opens five connections of its own, one each for writes, polls, reads, listings and
-/// notifications. It opens up to three more when they are first needed: for permits, for an
-/// operator's commands, and for counting a large table. Load on your service's connection pool
+/// notifications. It opens up to five more when they are first needed: for permits, for an
+/// operator's commands, for counting a large table, and for writing and reading more than 256 KiB.
+/// Load on your service's connection pool
 /// therefore cannot delay a checkpoint. The store reconnects after any error.
 ///
 /// # Load
@@ -68,14 +70,14 @@ use crate::{Error, Settings, controls, counts, listing, polls, reads, samples, s
 pub struct Postgres {
     dialer: Dialer,
     listener: Option<Dialer>,
-    writes: Line,
+    writes: WriteLine,
+    large_writes: WriteLine,
     bases: Bases,
-    /// The last write failed or was dropped, so it may have committed without being durable.
-    is_write_in_doubt: AtomicBool,
     /// The answer to a write has announced a command. It wakes a node that gets no notifications.
     commanded: watch::Sender<()>,
     polls: Line,
     reads: Line,
+    large_reads: Line,
     listings: Line,
     /// A permit that arrives late is lost, so permits wait behind no other request.
     permits: Line,
@@ -85,6 +87,18 @@ pub struct Postgres {
     floors: Mutex<Floors>,
     slow_listings: SlowListings,
     _watching_hosts: AbortOnDropHandle<()>,
+}
+
+struct WriteLine {
+    line: Line,
+    /// The last write failed or was dropped, so it may have committed without being durable.
+    is_in_doubt: AtomicBool,
+}
+
+impl WriteLine {
+    const fn new() -> Self {
+        Self { line: Line::for_calls(), is_in_doubt: AtomicBool::new(false) }
+    }
 }
 
 impl Postgres {
@@ -120,12 +134,13 @@ impl Postgres {
             _watching_hosts: AbortOnDropHandle::new(tokio::spawn(dialer.clone().watch_hosts())),
             recounter: Recounter::spawn(dialer.clone()),
             dialer,
-            writes: Line::for_calls(),
+            writes: WriteLine::new(),
+            large_writes: WriteLine::new(),
             bases: Bases::new(),
-            is_write_in_doubt: AtomicBool::new(false),
             commanded: watch::Sender::new(()),
             polls: Line::for_calls(),
             reads: Line::for_queries(),
+            large_reads: Line::for_queries(),
             listings: Line::for_searches(),
             permits: Line::for_calls(),
             commands: Line::for_searches(),
@@ -172,6 +187,40 @@ impl Postgres {
         rows.iter().map(listing::summary).collect::<Result<_, _>>().map_err(unreadable)
     }
 
+    fn write_line(&self) -> &WriteLine {
+        if call::lane() == Some(Lane::Large) { &self.large_writes } else { &self.writes }
+    }
+
+    /// The line for reads of any size, and the size above which an answer is left out.
+    fn read_line(&self) -> (&Line, i32) {
+        match call::lane() {
+            Some(Lane::Small) => (&self.reads, MAX_SMALL as i32),
+            Some(_) => (&self.large_reads, i32::MAX),
+            None => (&self.reads, i32::MAX),
+        }
+    }
+
+    /// Defers the claims whose answers would hold up the small lane. Returns for each write
+    /// whether it is deferred.
+    async fn defer_large_claims(&self, writes: &[Write]) -> Result<Vec<bool>, StoreError> {
+        let is_claim = |write: &&Write| matches!(write.change, Change::Claim(_));
+        let names = Vec::from_iter(writes.iter().filter(is_claim).map(|it| it.name.as_str()));
+        let mut deferred = vec![false; writes.len()];
+        if names.is_empty() || call::lane() != Some(Lane::Small) {
+            return Ok(deferred);
+        }
+        let params: [Param<'_>; 2] =
+            [(&names, Type::TEXT_ARRAY), (&(MAX_SMALL as i32), Type::INT4)];
+        for row in self.query(&self.writes.line, writes::LARGE_CLAIMS, &params).await? {
+            let (name, bytes) = writes::large_claim(&row).map_err(unreadable)?;
+            if let Some(at) = writes.iter().position(|write| write.name.as_str() == name) {
+                call::defer(&writes[at].name, bytes);
+                deferred[at] = true;
+            }
+        }
+        Ok(deferred)
+    }
+
     /// Sends large checkpoints as deltas, and then those whole whose deltas were refused.
     async fn send(&self, session: &str, batch: &Batch<'_>) -> Result<Vec<Row>, StoreError> {
         let plan = self.bases.plan(batch);
@@ -188,14 +237,15 @@ impl Postgres {
     }
 
     async fn send_as_is(&self, session: &str, batch: &Batch<'_>) -> Result<Vec<Row>, StoreError> {
-        let newest = self.dialer.newest.get();
+        let (newest, WriteLine { line, is_in_doubt }) =
+            (self.dialer.newest.get(), self.write_line());
         // A repeated write changes nothing, and so would not wait for a synchronous standby.
-        if self.is_write_in_doubt.swap(true, Ordering::Relaxed) {
+        if is_in_doubt.swap(true, Ordering::Relaxed) {
             let empty = Batch::default();
-            self.query(&self.writes, writes::SQL, &empty.params(&session, &newest)).await?;
+            self.query(line, writes::SQL, &empty.params(&session, &newest)).await?;
         }
-        let rows = self.query(&self.writes, writes::SQL, &batch.params(&session, &newest)).await?;
-        self.is_write_in_doubt.store(false, Ordering::Relaxed);
+        let rows = self.query(line, writes::SQL, &batch.params(&session, &newest)).await?;
+        is_in_doubt.store(false, Ordering::Relaxed);
         for epoch in rows.iter().filter_map(|row| row.try_get("epoch").ok()) {
             self.dialer.newest.note(epoch);
         }
@@ -298,9 +348,13 @@ impl Store for Postgres {
         revision: &str,
         writes: &[Write],
     ) -> Result<Written, StoreError> {
-        let rows = self.send(session, &Batch::of(writes, Some(revision))).await?;
-        let mut written = Written::new(answers(&rows)?);
-        (written.suspects, written.evidence) = (writes.iter().zip(&rows))
+        let deferred = self.defer_large_claims(writes).await?;
+        let sent = || writes.iter().zip(&deferred).filter_map(|(it, later)| (!later).then_some(it));
+        let rows = self.send(session, &Batch::of(sent(), Some(revision))).await?;
+        let mut answers = answers(&rows)?.into_iter();
+        let answer = |later: &bool| if *later { Some(Answer::Busy) } else { answers.next() };
+        let mut written = Written::new(deferred.iter().map_while(answer).collect());
+        (written.suspects, written.evidence) = (sent().zip(&rows))
             .filter_map(|(write, row)| writes::suspect(row).map(|it| (write.name.clone(), it)))
             .unzip();
         Ok(written)
@@ -316,7 +370,9 @@ impl Store for Postgres {
 
     async fn read_many(&self, names: &[Name]) -> Vec<Result<Option<Record>, StoreError>> {
         let names: Vec<_> = names.iter().map(Name::as_str).collect();
-        let rows = self.query(&self.reads, &reads::records(), &[(&names, Type::TEXT_ARRAY)]).await;
+        let (line, limit) = self.read_line();
+        let params: [Param<'_>; 2] = [(&names, Type::TEXT_ARRAY), (&limit, Type::INT4)];
+        let rows = self.query(line, &reads::records(), &params).await;
         reads::answers(rows, names.len(), |rows| rows.first().map(polls::record).transpose())
     }
 
@@ -436,9 +492,14 @@ impl Ledger for Postgres {
             .iter()
             .map(|(name, run, len)| (name.as_str(), *run, i32::try_from(*len).unwrap_or(i32::MAX)))
             .collect();
-        let params: [Param<'_>; 3] =
-            [(&names, Type::TEXT_ARRAY), (&runs, Type::UUID_ARRAY), (&lens, Type::INT4_ARRAY)];
-        let rows = self.query(&self.reads, &reads::checkpoint_prefixes(), &params).await;
+        let (line, limit) = self.read_line();
+        let params: [Param<'_>; 4] = [
+            (&names, Type::TEXT_ARRAY),
+            (&runs, Type::UUID_ARRAY),
+            (&lens, Type::INT4_ARRAY),
+            (&limit, Type::INT4),
+        ];
+        let rows = self.query(line, &reads::checkpoint_prefixes(), &params).await;
         reads::answers(rows, names.len(), reads::checkpoint_prefix)
     }
 

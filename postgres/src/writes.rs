@@ -21,6 +21,24 @@ use crate::store::Unreadable;
 pub(crate) const SQL: &str =
     "select * from handover.write_2($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)";
 
+/// Of the tasks in `$1`, those whose claims would return more than `$2` bytes, or more than a few
+/// after the batch has four times as much.
+pub(crate) const LARGE_CLAIMS: &str = "select name, bytes from (
+    select *, sum(bytes) over (order by bytes, name) as so_far from (
+        select q.name, (coalesce(size, octet_length(state), 0) + coalesce(octet_length(output), 0))::bigint as bytes
+        from unnest($1) q (name)
+        join lateral (select state, output from handover.tasks where name = q.name limit 1) t on true
+        left join lateral (
+            select size from handover.deltas where name = q.name and octet_length(state) = 0 order by number desc limit 1
+        ) d on true
+    ) t
+) t where bytes > $2 or (bytes > 4096 and so_far > 4 * $2)";
+
+/// The name and the bytes in a row of [`LARGE_CLAIMS`].
+pub(crate) fn large_claim(row: &Row) -> Result<(&str, usize), Unreadable> {
+    Ok((row.try_get("name")?, row.try_get::<_, i64>("bytes")?.try_into()?))
+}
+
 /// Leaves room for later versions in a `bigint`.
 const MAX_VERSION: u64 = 1 << 62;
 
@@ -53,7 +71,7 @@ struct Fields<'a> {
 }
 
 impl<'a> Batch<'a> {
-    pub(crate) fn of(writes: &'a [Write], revision: Option<&str>) -> Self {
+    pub(crate) fn of(writes: impl IntoIterator<Item = &'a Write>, revision: Option<&str>) -> Self {
         let mut batch = Self::default();
         for Write { name, run, change } in writes {
             batch.push(name, *run, Fields::of(change, revision));

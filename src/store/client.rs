@@ -6,30 +6,33 @@ pub(crate) mod import;
 pub(crate) mod import_rows;
 mod late_writes;
 pub(crate) mod poll_claims;
+mod queue;
 mod reads;
 mod session;
 mod sleepers;
 pub(crate) mod suspects;
+mod writer;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use self::ends::Ends;
-use self::late_writes::{LATE_WRITE_WINDOW, LateWrites};
+use self::late_writes::LATE_WRITE_WINDOW;
 use self::poll_claims::PollClaims;
+use self::queue::{Pending, Queue, Waiter};
 use self::reads::Reads;
+use super::call::{Call, Lane};
 use super::heartbeats::Heartbeats;
-use super::pace::Pace;
 use super::timings::{DEFAULT_RETENTION, MIN_RETENTION};
 use super::versions::{FIRST_TIMED, StoreClock, next_version};
 use super::{
     Action, Answer, Change, Checkpoint, Command, End, Ledger, Sample, Store, StoreError, Suspect,
-    Write, Written,
+    Write,
 };
 use crate::clock::SharedClock;
 use crate::mutex::Mutex;
@@ -39,11 +42,9 @@ use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::rules::lease::{Epoch, Fence};
 use crate::rules::time::Time;
 
-/// A batch ends with so many writes, or once it has so many bytes.
-const BATCH: (usize, usize) = (256, 4 << 20);
 /// One poll and one announcement can be on their way at once.
 const SESSION_REQUESTS: u32 = 2;
-/// A call may take this long, and a second more for each mebibyte.
+/// A call is given up after this long without progress.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A call gets longer if its failure keeps the node from starting.
 const START_CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -86,7 +87,9 @@ pub(crate) struct Client {
     /// Tasks run on for so long without the store.
     grace: Duration,
     queue: Mutex<Queue>,
+    /// Wakes the small lane, which also sorts the writes into the lanes.
     queued: Notify,
+    queued_large: Notify,
     /// A permit for each poll or announcement on its way. Both record the session in the store.
     session_requests: Semaphore,
     reads: Reads,
@@ -104,29 +107,17 @@ pub(crate) struct StoreHealth {
     pub(crate) present: BTreeSet<String>,
     /// A live node whose release lacks the features of a [`Ledger`].
     pub(crate) older: Option<NodeId>,
-    /// Why the last poll has failed, and the last write.
-    troubles: [Option<StoreError>; 2],
+    /// Why the last call of each [`Caller`] has failed.
+    troubles: [Option<StoreError>; 3],
     write_failed_at: Option<Instant>,
 }
 
-#[derive(Default)]
-struct Queue {
-    /// Each name that has writes, and none in flight, is here or in `delayed`.
-    turns: VecDeque<Name>,
-    /// Names whose next turn comes at a later time.
-    delayed: BTreeSet<(Instant, Name)>,
-    /// A name keeps its entry while one of its writes is in flight.
-    writes: BTreeMap<Name, Writes>,
-    pace: Pace,
-    late: LateWrites,
-}
-
-/// The writes of one name.
-#[derive(Default)]
-struct Writes {
-    pending: VecDeque<Pending>,
-    /// The last pause for a locked record; zero after any other answer.
-    pause: Duration,
+/// The calls whose failure means that the store is away.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Caller {
+    Polls,
+    SmallWrites,
+    LargeWrites,
 }
 
 /// A change to one task's record. Both kinds share a queue, so that they keep their order.
@@ -134,23 +125,6 @@ struct Writes {
 pub(crate) enum Request {
     Write(Write),
     Command(Command),
-}
-
-struct Pending {
-    request: Request,
-    waiter: Waiter,
-    /// It is made once for one call of the public API, and does not count against its task's pace.
-    is_from_user: bool,
-    /// The time from which the delay of a sleep counts.
-    since: Instant,
-    /// Of a claim: set before the answer, if the store names the run as a suspect.
-    suspect: Option<Arc<OnceLock<Suspect>>>,
-}
-
-enum Waiter {
-    /// The write is dropped unsent if its caller has gone.
-    Caller(oneshot::Sender<Answer>),
-    Callback(Box<dyn FnOnce(Answer) + Send>),
 }
 
 impl Client {
@@ -174,6 +148,7 @@ impl Client {
             grace,
             queue,
             queued,
+            queued_large: Notify::new(),
             session_requests: Semaphore::new(SESSION_REQUESTS as usize),
             reads,
             ends,
@@ -207,11 +182,9 @@ impl Client {
         suspect: Option<Arc<OnceLock<Suspect>>>,
     ) -> Answer {
         let (caller, answer) = oneshot::channel();
-        self.push(Pending {
-            is_from_user,
-            suspect,
-            ..Pending::new(request, Waiter::Caller(caller))
-        });
+        let mut pending = Pending::new(request, Waiter::Caller(caller));
+        (pending.is_from_user, pending.suspect) = (is_from_user, suspect);
+        self.push(pending);
         match answer.await {
             Ok(answer) => answer,
             // The node has ended, and its tasks with it.
@@ -230,10 +203,7 @@ impl Client {
     }
 
     fn push(&self, new: Pending) {
-        let mut queue = self.queue.lock();
-        let writes = queue.writes_of(new.request.name());
-        writes.retain(|old| !old.is_abandoned() && !new.replaces(old));
-        writes.push_back(new);
+        self.queue.lock().push(new);
         self.queued.notify_one();
     }
 
@@ -250,109 +220,6 @@ impl Client {
     /// Whether all writes are answered.
     pub(crate) fn is_idle(&self) -> bool {
         self.queue.lock().writes.is_empty()
-    }
-
-    /// Sends the queue, for ever.
-    pub(crate) async fn write_all(&self) {
-        let mut backoff = FAILURE_BACKOFF;
-        loop {
-            let batch = self.queue.lock().take_batch(Instant::now());
-            // The write that failed last may have been abandoned. An empty call tells whether a
-            // ledger commits again.
-            let probes = self.has_ledger() && self.health.borrow().troubles[1].is_some();
-            if batch.is_empty() && !probes {
-                self.note(1, None);
-                let next = self.queue.lock().next_due();
-                match next {
-                    Some(at) => drop(timeout_at(at, self.queued.notified()).await),
-                    None => self.queued.notified().await,
-                }
-                continue;
-            }
-            let requests = batch.iter().map(Pending::to_send).collect();
-            let (Written { answers, suspects, evidence }, trouble) =
-                self.send_batch(requests).await;
-            for (at, name) in suspects.iter().enumerate() {
-                let pending = batch.iter().find(|it| it.request.name() == name);
-                if let Some(suspect) = pending.and_then(|it| it.suspect.as_ref()) {
-                    let _ = suspect.set(evidence.get(at).copied().unwrap_or_default());
-                }
-            }
-            self.note(1, trouble.as_ref());
-            let has_failed = trouble.is_some();
-            self.settle(batch, answers, has_failed);
-            if has_failed {
-                sleep(backoff.next_delay()).await;
-            } else {
-                backoff.reset();
-            }
-        }
-    }
-
-    /// Sends the batch's writes, and then its commands. Those of a failed call are answered `Busy`.
-    async fn send_batch(&self, batch: Vec<Request>) -> (Written, Option<StoreError>) {
-        let (mut writes, mut commands) = (Vec::new(), Vec::new());
-        for request in &batch {
-            match request.clone() {
-                Request::Write(write) => writes.push(write),
-                Request::Command(command) => commands.push(command),
-            }
-        }
-        let bytes: usize = batch.iter().map(Request::weight).sum();
-        let (mut written, mut applied, mut all) =
-            (Vec::new(), Vec::new(), Written::new(Vec::new()));
-        let sending = async {
-            if !writes.is_empty() {
-                all = self.store.write_as(&self.session, &self.revision, &writes).await?;
-                written = one_each(std::mem::take(&mut all.answers), &writes)?;
-            }
-            if !commands.is_empty() || batch.is_empty() {
-                let answers = self.ledger()?.apply(&self.session, &commands).await?;
-                applied = one_each(answers, &commands)?;
-            }
-            Ok(())
-        };
-        let trouble =
-            patiently(CALL_TIMEOUT + Duration::from_secs(bytes as u64 >> 20), sending).await.err();
-        let (mut written, mut applied) = (written.into_iter(), applied.into_iter());
-        let answers = batch.iter().map(|request| match request {
-            Request::Write(_) => written.next().unwrap_or(Answer::Busy),
-            Request::Command(_) => applied.next().unwrap_or(Answer::Busy),
-        });
-        (Written { answers: answers.collect(), ..all }, trouble)
-    }
-
-    /// Passes the answers on. After a failed call, the whole queue pauses.
-    fn settle(&self, batch: Vec<Pending>, answers: Vec<Answer>, has_failed: bool) {
-        let (mut queue, mut answered, now) = (self.queue.lock(), Vec::new(), Instant::now());
-        for (pending, answer) in batch.into_iter().zip(answers) {
-            let name = pending.request.name().clone();
-            if let (Request::Write(write), true) = (&pending.request, has_failed) {
-                queue.late.note_failure(write, now);
-            }
-            let Writes { pending: writes, pause } = queue.writes.entry(name.clone()).or_default();
-            *pause = match answer == Answer::Busy && !has_failed {
-                true => LOCKED_BACKOFF.after(*pause),
-                false => Duration::ZERO,
-            };
-            match answer {
-                Answer::Busy if writes.iter().any(|new| new.replaces(&pending)) => {}
-                Answer::Busy => writes.push_front(pending),
-                answer => answered.push((pending.waiter, answer)),
-            }
-            match (writes.is_empty(), *pause) {
-                (true, _) => drop(queue.writes.remove(&name)),
-                (false, Duration::ZERO) => queue.turns.push_back(name),
-                (false, pause) => drop(queue.delayed.insert((now + pause, name))),
-            }
-        }
-        drop(queue);
-        for (waiter, answer) in answered {
-            match waiter {
-                Waiter::Caller(caller) => drop(caller.send(answer)),
-                Waiter::Callback(then) => then(answer),
-            }
-        }
     }
 
     /// Whether the store answers for tasks that sleep or have ended. Only then may commands be sent.
@@ -450,11 +317,11 @@ impl Client {
     }
 
     /// Logs when the store goes away, and when it is back.
-    fn note(&self, which: usize, trouble: Option<&StoreError>) {
+    fn note(&self, caller: Caller, trouble: Option<&StoreError>) {
         self.health.send_if_modified(|health| {
             let was_away = health.trouble().is_some();
-            health.troubles[which] = trouble.cloned();
-            if which == 1 && trouble.is_some() {
+            health.troubles[caller as usize] = trouble.cloned();
+            if caller != Caller::Polls && trouble.is_some() {
                 health.write_failed_at = Some(Instant::now());
             }
             match (was_away, health.trouble()) {
@@ -479,107 +346,6 @@ impl fmt::Debug for Client {
 impl StoreHealth {
     pub(crate) fn trouble(&self) -> Option<&StoreError> {
         self.troubles.iter().flatten().next()
-    }
-}
-
-impl Queue {
-    /// The queued writes of a name, which gets a turn if it has none.
-    fn writes_of(&mut self, name: &Name) -> &mut VecDeque<Pending> {
-        if !self.writes.contains_key(name) {
-            self.turns.push_back(name.clone());
-        }
-        &mut self.writes.entry(name.clone()).or_default().pending
-    }
-
-    fn next_due(&self) -> Option<Instant> {
-        self.delayed.first().map(|(at, _)| *at).into_iter().chain(self.late.next_due()).min()
-    }
-
-    /// Every write passes here on its way to the store, also when it is repeated.
-    fn take_batch(&mut self, now: Instant) -> Vec<Pending> {
-        for release in self.late.take_due(now) {
-            let writes = self.writes_of(&release.name);
-            // A queued write supersedes it: that may be the next claim, or the release with its state.
-            if writes.iter().all(|it| matches!(it.request, Request::Command(_))) {
-                writes.push_front(Pending::new(release.into(), Waiter::Callback(Box::new(drop))));
-            }
-        }
-        while self.delayed.first().is_some_and(|(at, _)| *at <= now) {
-            self.turns.extend(self.delayed.pop_first().map(|(_, name)| name));
-        }
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        while batch.len() < BATCH.0
-            && bytes < BATCH.1
-            && let Some(name) = self.turns.pop_front()
-        {
-            let writes = &mut self.writes.entry(name.clone()).or_default().pending;
-            writes.retain(|pending| !pending.is_abandoned());
-            let Some(next) = writes.front() else {
-                self.writes.remove(&name);
-                continue;
-            };
-            if !next.is_from_user
-                && let Request::Write(write) = &next.request
-                && let Err(later) = self.pace.admit(write, now)
-            {
-                self.delayed.insert((later, name));
-                continue;
-            }
-            if let Request::Write(write) = &next.request {
-                self.late.note_sent(write);
-            }
-            bytes += next.request.weight();
-            batch.extend(writes.pop_front());
-        }
-        batch
-    }
-}
-
-impl Pending {
-    fn new(request: Request, waiter: Waiter) -> Self {
-        Self { request, waiter, is_from_user: false, since: Instant::now(), suspect: None }
-    }
-
-    /// The request as of now. The store counts a sleep from its arrival, which an outage delays.
-    fn to_send(&self) -> Request {
-        let mut request = self.request.clone();
-        if let Request::Command(Command { action: Action::Sleep(sleep), .. }) = &mut request {
-            sleep.delay = sleep.delay.saturating_sub(self.since.elapsed());
-        }
-        request
-    }
-
-    fn is_abandoned(&self) -> bool {
-        matches!(&self.waiter, Waiter::Caller(caller) if caller.is_closed())
-    }
-
-    /// Whether an earlier write of the name adds nothing to this one.
-    fn replaces(&self, old: &Self) -> bool {
-        let is_covered = match (&self.request, &old.request) {
-            (
-                Request::Write(Write {
-                    run,
-                    change: Change::Keep { held, checkpoint: Some(_), .. },
-                    ..
-                }),
-                Request::Write(Write {
-                    run: of,
-                    change: Change::Keep { held: before, release: false, .. },
-                    ..
-                }),
-            ) => run == of && held.lease == before.lease,
-            (
-                Request::Command(Command { run, version: Some(version), .. }),
-                Request::Command(Command {
-                    run: of,
-                    action: Action::Pause | Action::Resume,
-                    version: Some(before),
-                    ..
-                }),
-            ) => run == of && version >= before && matches!(self.waiter, Waiter::Callback(_)),
-            (new, old) => new == old,
-        };
-        is_covered && matches!(old.waiter, Waiter::Callback(_))
     }
 }
 
@@ -624,20 +390,10 @@ impl From<Command> for Request {
     }
 }
 
-fn one_each<T>(answers: Vec<Answer>, requests: &[T]) -> Result<Vec<Answer>, StoreError> {
-    match answers.len() == requests.len() {
-        true => Ok(answers),
-        false => Err(StoreError::new("the number of answers does not match the number of writes")),
-    }
-}
-
+/// Gives a call up once it has made no progress for `patience`.
 async fn patiently<T>(
     patience: Duration,
     call: impl Future<Output = Result<T, StoreError>>,
 ) -> Result<T, StoreError> {
-    timeout(patience, call).await.unwrap_or_else(|_| Err(timed_out(patience)))
-}
-
-fn timed_out(after: Duration) -> StoreError {
-    StoreError::new(format!("no answer came in {} s", after.as_secs()))
+    Call::new(Lane::Small).run(patience, call).await?
 }

@@ -13,6 +13,9 @@
 //! end in `_many` to serve a burst of reads with few requests. `MemoryStore` can also replace the
 //! database in your own tests.
 
+// For handover-postgres, and no part of the API.
+#[doc(hidden)]
+pub mod call;
 pub(crate) mod client;
 pub mod conformance;
 mod enqueue;
@@ -74,7 +77,8 @@ pub const MAX_DEATHS: u32 = 5;
 
 /// A database that assigns tasks to sessions and keeps their checkpoints. See the [module](self).
 ///
-/// A node drops a call that takes too long, and retries every call that fails. The documentation of
+/// A node drops a call that takes too long, and retries every call that fails. It can have two calls
+/// with writes on their way, for different names. The documentation of
 /// each request says what happens when the request is repeated.
 #[async_trait]
 pub trait Store: fmt::Debug + Send + Sync + 'static {

@@ -18,4 +18,4 @@ pub(super) const QUICK_LIVENESS_TIMEOUT: Duration = QUICK_BEAT_INTERVAL.saturati
 pub(super) const DEFAULT_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 /// An end whose answer was lost is written again. If the record were gone by then, the task would
 /// run anew.
-pub(super) const MIN_RETENTION: Duration = Duration::from_secs(3600);
+pub(crate) const MIN_RETENTION: Duration = Duration::from_secs(3600);

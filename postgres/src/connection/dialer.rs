@@ -5,12 +5,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
+use handover::store::call;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-use super::Connection;
 use super::settings::{Endpoint, Settings};
 use super::socket::Opened;
+use super::{Connection, PROGRESS_INTERVAL};
 use crate::epochs::NewestEpoch;
 use crate::{Error, Schema};
 
@@ -25,6 +26,10 @@ const ROLE_AND_ISOLATION: &str =
 const BEFORE_GENERATION: &str = "set transaction isolation level read committed;
     set local statement_timeout = 0; set local synchronous_commit = off;
     select set_config('transaction_timeout', '0', true) where current_setting('transaction_timeout', true) <> '0';";
+/// Whether another session checks the generation. No bytes show the progress of that check.
+const IS_SCANNING: &str = "select from pg_stat_activity
+    where datname = current_database() and pid <> pg_backend_pid() and state = 'active'
+        and query like '%.checked' || '_generation(%' and query_start > now() - interval '1 hour'";
 /// The generations of all hosts are compared at this interval.
 const GENERATION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -67,8 +72,8 @@ impl Dialer {
     }
 
     async fn open_checked(&self, endpoint: &Endpoint) -> Result<Connection, Error> {
-        let mut connection = open_primary(endpoint).await?;
-        self.check_generation(&mut connection).await?;
+        let mut connection = endpoint.in_time(open_primary(endpoint)).await?;
+        self.check_generation(&mut connection, endpoint, endpoint.patience).await?;
         self.last_good().clone_from(&endpoint.name);
         Ok(connection)
     }
@@ -79,12 +84,17 @@ impl Dialer {
 
     /// Connects before the schema is migrated. This node has seen no generation yet, so it asks all
     /// hosts: an old primary may have come back.
-    pub(crate) async fn connect_first(&self) -> Result<Connection, Error> {
+    pub(crate) async fn connect_first(&self) -> Result<(Connection, Endpoint), Error> {
         self.connect_to_newest(&self.endpoints().await?).await
     }
 
-    async fn connect_to_newest(&self, endpoints: &[Endpoint]) -> Result<Connection, Error> {
-        let attempt = |endpoint| self.failures.attempt(endpoint, self.open_unchecked(endpoint));
+    async fn connect_to_newest<'a>(
+        &self,
+        endpoints: &'a [Endpoint],
+    ) -> Result<(Connection, Endpoint), Error> {
+        let attempt = |endpoint: &'a Endpoint| {
+            self.failures.attempt(endpoint, endpoint.in_time(self.open_unchecked(endpoint)))
+        };
         let attempts: Vec<_> = endpoints.iter().map(attempt).collect();
         let (mut best, mut errors) = (None::<(Connection, &Endpoint)>, Vec::new());
         for (endpoint, result) in endpoints.iter().zip(join_all(attempts).await) {
@@ -101,7 +111,7 @@ impl Dialer {
         if self.last_good().is_empty() {
             self.last_good().clone_from(&endpoint.name);
         }
-        Ok(connection)
+        Ok((connection, endpoint.clone()))
     }
 
     /// Finds a promoted standby while the old primary still answers. The higher generation closes
@@ -112,7 +122,7 @@ impl Dialer {
             match self.endpoints().await {
                 Ok(endpoints) if endpoints.len() == 1 => return,
                 Ok(endpoints) => {
-                    if let Ok(connection) = self.connect_to_newest(&endpoints).await {
+                    if let Ok((connection, _)) = self.connect_to_newest(&endpoints).await {
                         self.newest.note_generation(connection.generation);
                     }
                 }
@@ -130,12 +140,21 @@ impl Dialer {
         Ok(connection)
     }
 
-    pub(crate) async fn check_generation(&self, connection: &mut Connection) -> Result<(), Error> {
+    /// Fails if the server neither answers nor is seen at work on the check for `patience`.
+    pub(crate) async fn check_generation(
+        &self,
+        connection: &mut Connection,
+        endpoint: &Endpoint,
+        patience: Duration,
+    ) -> Result<(), Error> {
         // The statements of one message are one transaction.
         let seen = self.newest.get();
         let sql = format!("{BEFORE_GENERATION} select handover.checked_generation({seen})");
         let sql = self.schema.sql(&sql);
-        let messages = connection.without_pings(connection.client.simple_query(&sql)).await?;
+        let messages = tokio::select! {
+            messages = connection.without_pings(connection.client.simple_query(&sql)) => messages?,
+            () = Box::pin(watch_scan(endpoint, patience)) => return Err(endpoint.timed_out(patience)),
+        };
         let generation = messages.iter().rev().find_map(|message| match message {
             SimpleQueryMessage::Row(row) => row.try_get(0).ok()??.parse().ok(),
             _ => None,
@@ -160,10 +179,37 @@ pub(super) async fn connect_client(settings: &Settings) -> Result<Client, Error>
 }
 
 async fn open_client(endpoint: &Endpoint) -> Result<Client, Error> {
-    let opened = endpoint.open().await?;
-    check_primary(&opened, endpoint).await?;
-    opened.driver.detach();
-    Ok(opened.client)
+    let handshake = async {
+        let opened = endpoint.open().await?;
+        check_primary(&opened, endpoint).await?;
+        opened.driver.detach();
+        Ok(opened.client)
+    };
+    endpoint.in_time(handshake).await
+}
+
+/// Returns once a second connection has seen no check of the generation for `patience`.
+async fn watch_scan(endpoint: &Endpoint, patience: Duration) {
+    let mut witness = None;
+    loop {
+        let sighting = async {
+            loop {
+                sleep(PROGRESS_INTERVAL).await;
+                if witness.is_none() {
+                    witness = endpoint.open().await.ok();
+                }
+                if let Some(Opened { client, .. }) = &witness
+                    && client.query_typed(IS_SCANNING, &[]).await.is_ok_and(|it| !it.is_empty())
+                {
+                    return;
+                }
+            }
+        };
+        match timeout(patience, sighting).await {
+            Ok(()) => call::note_progress(),
+            Err(_) => return,
+        }
+    }
 }
 
 async fn open_primary(endpoint: &Endpoint) -> Result<Connection, Error> {
@@ -219,10 +265,9 @@ impl Failures {
         endpoint: &Endpoint,
         opening: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let Endpoint { name, patience, .. } = endpoint;
+        let name = &endpoint.name;
         let mut attempt = Attempt { failures: self, host: name, has_succeeded: false };
-        let late = |_| Err(Error::HostTimedOut { host: name.clone(), seconds: patience.as_secs() });
-        let result = timeout(*patience, opening).await.unwrap_or_else(late);
+        let result = opening.await;
         attempt.has_succeeded = result.is_ok();
         result.inspect_err(|error| {
             tracing::debug!(target: "handover::store", host = name, "cannot use this host: {error}");

@@ -10,10 +10,13 @@ mod tls;
 mod url;
 mod verifier;
 
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::try_join3;
+use handover::store::call;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use tokio_postgres::types::{ToSql, Type};
@@ -34,6 +37,8 @@ pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(30);
 const PING_INTERVAL: Duration = Duration::from_secs(2);
 /// A connection is closed if a ping takes this long.
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// A slow statement is checked for progress this often.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A statement whose caller has given up must not keep a server process waiting for a lock.
 const BEGIN: &str =
@@ -57,6 +62,7 @@ pub(crate) async fn within<T>(
 pub(crate) struct Connection {
     pub(crate) client: Arc<Client>,
     notified: Arc<Notify>,
+    traffic: Arc<AtomicU64>,
     /// Of the session's default. The schema's functions rely on this isolation level.
     is_read_committed: bool,
     /// The server's generation when the connection was opened.
@@ -67,14 +73,14 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    fn new(Opened { client, driver, notified }: Opened, is_read_committed: bool) -> Self {
+    fn new(Opened { client, driver, notified, traffic }: Opened, is_read_committed: bool) -> Self {
         let (client, (is_busy, activity)) = (Arc::new(client), watch::channel(false));
         let pinged = client.clone();
         let _pinging = AbortOnDropHandle::new(tokio::spawn(async move {
             ping_while_idle(&pinged, activity).await;
             drop(driver);
         }));
-        Self { client, notified, is_read_committed, generation: 0, is_busy, _pinging }
+        Self { client, notified, traffic, is_read_committed, generation: 0, is_busy, _pinging }
     }
 
     /// False after a failover too: the old primary may still answer.
@@ -131,6 +137,8 @@ async fn ping_while_idle(client: &Client, mut is_busy: watch::Receiver<bool>) {
 pub(crate) struct Line {
     turn: Semaphore,
     idle: Mutex<Option<Connection>>,
+    /// Rises while a slow statement makes progress. The statements behind it then wait on.
+    progress: AtomicU64,
     /// Begins the transaction around each statement.
     begin: Option<&'static str>,
 }
@@ -138,15 +146,20 @@ pub(crate) struct Line {
 impl Line {
     /// A line for functions that set their own `lock_timeout`.
     pub(crate) const fn for_calls() -> Self {
-        Self { turn: Semaphore::const_new(1), idle: Mutex::new(None), begin: None }
+        Self::new(None)
     }
 
     pub(crate) const fn for_queries() -> Self {
-        Self { turn: Semaphore::const_new(1), idle: Mutex::new(None), begin: Some(BEGIN) }
+        Self::new(Some(BEGIN))
     }
 
     pub(crate) const fn for_searches() -> Self {
-        Self { turn: Semaphore::const_new(1), idle: Mutex::new(None), begin: Some(BEGIN_SEARCH) }
+        Self::new(Some(BEGIN_SEARCH))
+    }
+
+    const fn new(begin: Option<&'static str>) -> Self {
+        let (turn, progress) = (Semaphore::const_new(1), AtomicU64::new(0));
+        Self { turn, idle: Mutex::new(None), progress, begin }
     }
 
     /// An error closes the connection, and so does dropping the future: the server may be gone, or be a standby by now.
@@ -156,18 +169,44 @@ impl Line {
         sql: &str,
         params: &[Param<'_>],
     ) -> Result<Vec<Row>, Error> {
-        let _turn = self.turn.acquire().await;
+        let _turn = with_progress(self.turn.acquire(), &self.progress, || {}).await;
         let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).take();
         let connection = match idle.filter(|idle| idle.is_usable(&dialer.newest)) {
             Some(idle) => idle,
             None => Box::pin(dialer.connect()).await?,
         };
         let sql = dialer.schema.sql(sql);
-        let rows = match self.begin {
-            Some(begin) => connection.query_in_transaction(begin, &sql, params).await?,
-            None => connection.query(&sql, params).await?,
+        let statement = async {
+            match self.begin {
+                Some(begin) => connection.query_in_transaction(begin, &sql, params).await,
+                None => connection.query(&sql, params).await,
+            }
         };
+        let tell_waiters = || _ = self.progress.fetch_add(1, Ordering::Relaxed);
+        let rows = with_progress(statement, &connection.traffic, tell_waiters).await?;
+        // The call may go on with another statement.
+        call::note_progress();
         *self.idle.lock().unwrap_or_else(PoisonError::into_inner) = Some(connection);
         Ok(rows)
+    }
+}
+
+/// Tells the node that its call makes progress, and calls `then`, for as long as `counter` rises.
+async fn with_progress<T>(
+    work: impl Future<Output = T>,
+    counter: &AtomicU64,
+    then: impl Fn(),
+) -> T {
+    // What happens in the first interval, such as the sending of a request, is no progress.
+    let (mut work, mut before) = (pin!(work), None);
+    loop {
+        if let Ok(result) = timeout(PROGRESS_INTERVAL, &mut work).await {
+            return result;
+        }
+        let count = counter.load(Ordering::Relaxed);
+        if before.replace(count).is_some_and(|before| before != count) {
+            call::note_progress();
+            then();
+        }
     }
 }

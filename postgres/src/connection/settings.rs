@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fmt};
 
+use handover::store::call;
+use tokio::time::timeout;
 use tokio_postgres::config::{ChannelBinding, Host, SslMode};
 use tokio_postgres::{Client, Config};
 
@@ -155,11 +157,14 @@ enum Security {
 }
 
 /// One host of a [`Settings`].
-pub(super) struct Endpoint {
+#[derive(Clone)]
+pub(crate) struct Endpoint {
     /// `HOST:PORT`, for messages.
     pub(super) name: String,
     /// The time for the whole handshake.
     pub(super) patience: Duration,
+    /// Whether `patience` is the user's `connect_timeout`.
+    is_patience_given: bool,
     config: Config,
     security: Security,
 }
@@ -269,13 +274,34 @@ impl Settings {
                 config.ssl_mode(SslMode::Disable);
             }
             let name = format!("{}:{port}", address.unwrap_or(host));
-            Endpoint { name, patience, config, security: self.security.clone() }
+            let is_patience_given = all.get_connect_timeout().is_some();
+            Endpoint { name, patience, is_patience_given, config, security: self.security.clone() }
         };
         Ok((0..count).map(endpoint).collect())
     }
 }
 
 impl Endpoint {
+    /// Gives a handshake the time that the settings allow. A `connect_timeout` outranks the timeout
+    /// of the node's call.
+    pub(super) async fn in_time<T>(
+        &self,
+        handshake: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        if self.is_patience_given {
+            call::allow(self.patience);
+        }
+        let result = timeout(self.patience, handshake).await;
+        if self.is_patience_given {
+            call::note_progress();
+        }
+        result.unwrap_or_else(|_| Err(self.timed_out(self.patience)))
+    }
+
+    pub(super) fn timed_out(&self, after: Duration) -> Error {
+        Error::HostTimedOut { host: self.name.clone(), seconds: after.as_secs() }
+    }
+
     pub(super) async fn open(&self) -> Result<Opened, Error> {
         match &self.security {
             Security::Rustls(tls) => tls.open(self.config.clone()).await,

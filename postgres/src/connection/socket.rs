@@ -1,6 +1,8 @@
 //! One connection of the driver, with any TLS connector.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Context;
 
 use futures_util::future::{BoxFuture, poll_fn};
 use tokio::sync::Notify;
@@ -17,6 +19,8 @@ pub(crate) struct Opened {
     pub(super) driver: AbortOnDropHandle<()>,
     /// Signalled by each `NOTIFY` that the connection receives.
     pub(super) notified: Arc<Notify>,
+    /// Rises whenever the driver wakes. During a statement, only the socket wakes it.
+    pub(super) traffic: Arc<AtomicU64>,
 }
 
 pub(crate) fn connector<T>(tls: T) -> Connector
@@ -28,16 +32,20 @@ where
         let tls = tls.clone();
         Box::pin(async move {
             let (client, mut connection) = config.connect(tls).await?;
-            let notified = Arc::new(Notify::new());
-            let notify = notified.clone();
+            let (notified, traffic) = (Arc::new(Notify::new()), Arc::new(AtomicU64::new(0)));
+            let (notify, wakes) = (notified.clone(), traffic.clone());
             let driver = tokio::spawn(async move {
-                while let Some(Ok(message)) = poll_fn(|cx| connection.poll_message(cx)).await {
+                let mut next = |cx: &mut Context<'_>| {
+                    wakes.fetch_add(1, Ordering::Relaxed);
+                    connection.poll_message(cx)
+                };
+                while let Some(Ok(message)) = poll_fn(&mut next).await {
                     if matches!(message, AsyncMessage::Notification(_)) {
                         notify.notify_one();
                     }
                 }
             });
-            Ok(Opened { client, driver: AbortOnDropHandle::new(driver), notified })
+            Ok(Opened { client, driver: AbortOnDropHandle::new(driver), notified, traffic })
         })
     })
 }

@@ -4,16 +4,18 @@
 mod tests;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use super::{CALL_TIMEOUT, Client, FAILURE_BACKOFF, timed_out};
+use super::{CALL_TIMEOUT, Client, FAILURE_BACKOFF};
 use crate::mutex::Mutex;
 use crate::store::StoreError;
+use crate::store::call::{self, Lane};
 
 /// A request that fails within this time is sent once more, so that one broken connection does not
 /// fail hundreds of callers.
@@ -35,6 +37,8 @@ pub(super) struct Batcher<R, A> {
     queued: Notify,
     /// The number of calls that the store has answered.
     progress: AtomicU64,
+    /// Has the progress of the call that is on its way.
+    calls: Arc<call::Call>,
 }
 
 type Queue<R, A> = VecDeque<(R, oneshot::Sender<Answered<A>>)>;
@@ -47,8 +51,13 @@ struct Callers<A> {
 
 impl<R: Clone + PartialEq, A: Clone> Batcher<R, A> {
     pub(super) fn new(max_batch: usize, call: Call<R, A>) -> Self {
-        let (queue, queued, progress) = Default::default();
-        Self { call, max_batch, repeats: true, shares: true, queue, queued, progress }
+        let (queue, queued, progress, calls) = Default::default();
+        Self { call, max_batch, repeats: true, shares: true, queue, queued, progress, calls }
+    }
+
+    /// For the requests that a batcher of the small lane has found to be [large](call::too_large).
+    pub(super) fn for_large(call: Call<R, A>) -> Self {
+        Self { calls: call::Call::new(Lane::Large), ..Self::new(1, call) }
     }
 
     /// For writes whose order matters. A request that has failed can still reach the store, and
@@ -65,7 +74,7 @@ impl<R: Clone + PartialEq, A: Clone> Batcher<R, A> {
     }
 
     /// Returns the answer of a call that begins after this one. Waits in the queue for as long as
-    /// the store keeps answering other requests. Cancel-safe.
+    /// the store keeps answering other requests, or makes progress. Cancel-safe.
     pub(super) async fn ask(&self, client: &Client, request: R) -> Answered<A> {
         let (sender, mut answer) = oneshot::channel();
         if let Some(queue) = &mut *self.queue.lock() {
@@ -76,12 +85,12 @@ impl<R: Clone + PartialEq, A: Clone> Batcher<R, A> {
         }
         loop {
             let before = self.progress.load(Ordering::Relaxed);
-            match timeout(CALL_TIMEOUT, &mut answer).await {
+            match self.calls.wait(CALL_TIMEOUT, &mut answer).await {
                 Ok(Ok(answer)) => return answer,
                 // The node is starting, or has ended.
                 Ok(Err(_)) => return self.send(client, &[request]).await.swap_remove(0),
                 Err(_) if self.progress.load(Ordering::Relaxed) != before => {}
-                Err(_) => return Err(timed_out(CALL_TIMEOUT)),
+                Err(error) => return Err(error),
             }
         }
     }
@@ -103,7 +112,9 @@ impl<R: Clone + PartialEq, A: Clone> Batcher<R, A> {
             let batch = std::mem::take(&mut requests).into_iter().zip(std::mem::take(&mut callers));
             for (request, mut waiting) in batch {
                 match answers.next() {
-                    Some(Err(_)) if may_repeat && !waiting.has_failed => {
+                    Some(Err(error))
+                        if may_repeat && !waiting.has_failed && error != call::too_large() =>
+                    {
                         (waiting.has_failed, repeats) = (true, true);
                     }
                     Some(answer) => {
@@ -143,14 +154,14 @@ impl<R: Clone + PartialEq, A: Clone> Batcher<R, A> {
 
     /// Returns at least one answer.
     async fn send(&self, client: &Client, requests: &[R]) -> Vec<Answered<A>> {
-        let error = match timeout(CALL_TIMEOUT, (self.call)(client, requests)).await {
+        let error = match self.calls.run(CALL_TIMEOUT, (self.call)(client, requests)).await {
             Ok(answers) if (1..=requests.len()).contains(&answers.len()) => {
                 self.progress
                     .fetch_add(answers.iter().any(Result::is_ok).into(), Ordering::Relaxed);
                 return answers;
             }
             Ok(_) => StoreError::new("the number of answers does not fit the number of requests"),
-            Err(_) => timed_out(CALL_TIMEOUT),
+            Err(error) => error,
         };
         vec![Err(error); requests.len()]
     }

@@ -13,6 +13,7 @@ use super::batcher::Batcher;
 use crate::rules::controls::Controls;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::rates::Rate;
+use crate::store::call::too_large;
 use crate::store::{
     Action, ActiveRuns, Applied, Checkpoint, CommandLog, ControlChange, Count, Filter, Listing,
     Permits, Record, Sample, Session, StoreError, StoredSignal, Summary, Watched,
@@ -23,10 +24,12 @@ const BATCH: usize = 256;
 
 pub(super) struct Reads {
     records: Batcher<Name, Option<Record>>,
+    large_records: Batcher<Name, Option<Record>>,
     summaries: Batcher<Name, Option<Summary>>,
     signals: Batcher<(Name, Uuid, Vec<i64>), Vec<StoredSignal>>,
     checkpoints: Batcher<(Name, Uuid), Option<Checkpoint>>,
     prefixes: Batcher<(Name, Uuid, usize), Option<Bytes>>,
+    large_prefixes: Batcher<(Name, Uuid, usize), Option<Bytes>>,
     commands: Batcher<(Name, Uuid), CommandLog>,
     sessions: Batcher<(), Vec<Session>>,
     active: Batcher<(Vec<String>, Filter), ActiveRuns>,
@@ -62,12 +65,17 @@ impl Default for Reads {
     fn default() -> Self {
         Self {
             records: Batcher::new(BATCH, |client, names| client.store.read_many(names)),
+            large_records: Batcher::for_large(|client, names| client.store.read_many(names)),
             summaries: with_ledger!(BATCH, |ledger, names| ledger.describe_many(names).await),
             signals: with_ledger!(BATCH, |ledger, runs| ledger.signals_many(runs).await),
             checkpoints: with_ledger!(1, |ledger, runs| vec![
                 ledger.checkpoint(&runs[0].0, runs[0].1).await
             ]),
             prefixes: with_ledger!(BATCH, |ledger, runs| ledger.checkpoint_prefix_many(runs).await),
+            large_prefixes: Batcher::for_large(|client, runs| match client.ledger() {
+                Ok(ledger) => ledger.checkpoint_prefix_many(runs),
+                Err(error) => Box::pin(async { vec![Err(error)] }),
+            }),
             commands: with_ledger!(1, |ledger, runs| vec![
                 ledger.commands(&runs[0].0, runs[0].1).await
             ]),
@@ -117,6 +125,8 @@ impl Client {
         let reads = &self.reads;
         tokio::join!(
             reads.records.serve(self),
+            reads.large_records.serve(self),
+            reads.large_prefixes.serve(self),
             reads.summaries.serve(self),
             reads.signals.serve(self),
             reads.checkpoints.serve(self),
@@ -140,7 +150,12 @@ impl Client {
     }
 
     pub(crate) async fn read(&self, name: &Name) -> Result<Option<Record>, StoreError> {
-        self.reads.records.ask(self, name.clone()).await
+        match self.reads.records.ask(self, name.clone()).await {
+            Err(error) if error == too_large() => {
+                self.reads.large_records.ask(self, name.clone()).await
+            }
+            answer => answer,
+        }
     }
 
     pub(crate) async fn describe(&self, name: &Name) -> Result<Option<Summary>, StoreError> {
@@ -170,7 +185,13 @@ impl Client {
         run: Uuid,
         len: usize,
     ) -> Result<Option<Bytes>, StoreError> {
-        self.reads.prefixes.ask(self, (name.clone(), run, len)).await
+        let request = (name.clone(), run, len);
+        match self.reads.prefixes.ask(self, request.clone()).await {
+            Err(error) if error == too_large() => {
+                self.reads.large_prefixes.ask(self, request).await
+            }
+            answer => answer,
+        }
     }
 
     pub(crate) async fn commands(&self, name: &Name, run: Uuid) -> Result<CommandLog, StoreError> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::SemaphorePermit;
 use uuid::Uuid;
 
-use super::{CALL_TIMEOUT, Client, SESSION_REQUESTS, START_CALL_TIMEOUT, patiently};
+use super::{CALL_TIMEOUT, Caller, Client, SESSION_REQUESTS, START_CALL_TIMEOUT, patiently};
 use crate::rules::ids::{Kind, Name};
 use crate::store::{Assigned, Poll, Report, StoreError};
 
@@ -52,12 +52,12 @@ impl Client {
             self.store_clock.record(assigned.clock_us, sent, self.clock.boot());
             self.sleeper_news.report(assigned);
         }
-        self.note(0, polled.as_ref().err());
+        self.note(Caller::Polls, polled.as_ref().err());
         if let Err(error) = &polled
             && claims.iter().any(|claims| *claims > 0)
         {
             // The poll may be waiting for a standby. No other one follows it until a write commits.
-            self.note(1, Some(error));
+            self.note(Caller::SmallWrites, Some(error));
             self.queued.notify_one();
         }
         self.ends.report(polled.as_ref().ok());
