@@ -19,7 +19,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, sleep, timeout};
 
 use self::ends::Ends;
 use self::late_writes::LATE_WRITE_WINDOW;
@@ -245,6 +246,11 @@ impl Client {
     pub(crate) fn next_version(&self, after: u64, command: RunCommand) -> u64 {
         let now = self.store_clock.estimate_us(self.clock.boot());
         next_version(after.max(now).max(FIRST_TIMED), command)
+    }
+
+    /// Waits for the node's first poll. Until then, its versions are below those of commands that rows still lack.
+    pub(crate) async fn until_clock_is_known(&self) -> Result<(), Elapsed> {
+        timeout(CALL_TIMEOUT, self.store_clock.until_known()).await
     }
 
     /// Waits until [`Self::next_version`] exceeds the versions of all writes that are complete now.

@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
+use tokio::sync::watch;
+
 use super::Action;
-use crate::mutex::Mutex;
 use crate::rules::claim::RunCommand;
 use crate::rules::time::Time;
 
@@ -34,7 +35,7 @@ pub(crate) const fn command_of(action: &Action) -> Option<RunCommand> {
 /// Estimates the store's time from the last poll. The estimate is behind by that answer's delay, so
 /// a later write to the row has a higher version, however wrong this node's wall clock is.
 #[derive(Debug, Default)]
-pub(crate) struct StoreClock(Mutex<Option<Reading>>);
+pub(crate) struct StoreClock(watch::Sender<Option<Reading>>);
 
 #[derive(Clone, Copy, Debug)]
 struct Reading {
@@ -45,18 +46,23 @@ struct Reading {
 
 impl StoreClock {
     pub(crate) fn record(&self, store_us: u64, sent: Time, answered: Time) {
-        *self.0.lock() = Some(Reading { store_us, sent, answered });
+        self.0.send_replace(Some(Reading { store_us, sent, answered }));
+    }
+
+    /// Completes once a poll has been answered. Cancel-safe.
+    pub(crate) async fn until_known(&self) {
+        let _ = self.0.subscribe().wait_for(Option::is_some).await;
     }
 
     /// Returns 0 before the first poll.
     pub(crate) fn estimate_us(&self, now: Time) -> u64 {
         let passed = |it: &Reading| now.since(it.answered).as_micros() as u64;
-        self.0.lock().map_or(0, |it| it.store_us.saturating_add(passed(&it)))
+        self.0.borrow().map_or(0, |it| it.store_us.saturating_add(passed(&it)))
     }
 
     /// How far the estimate can be behind: the poll's round trip, and a tick of the store's clock.
     pub(crate) fn max_lag(&self) -> Duration {
-        self.0.lock().map_or(Duration::ZERO, |it| it.answered.since(it.sent) + CLOCK_MARGIN)
+        self.0.borrow().map_or(Duration::ZERO, |it| it.answered.since(it.sent) + CLOCK_MARGIN)
     }
 }
 

@@ -58,6 +58,7 @@ impl LedgerBackend {
             return result;
         }
         let Summary { name, run, kind, version, .. } = super::of_task(task, summary)?;
+        self.0.client.until_clock_is_known().await.map_err(|_| HandleError::TimedOut)?;
         let version = self.version_for(task, run, run_command, version).await?;
         let was_active = task.active().is_some();
         let action = action(run_command, task.node.retention_of(&kind));

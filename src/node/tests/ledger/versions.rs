@@ -188,6 +188,21 @@ async fn the_later_command_wins_between_the_row_and_an_outage() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_command_from_a_node_that_has_just_started_wins_over_an_earlier_one_in_an_outage() {
+    let shop = Shop::new();
+    let [(_a, of_a), (b, of_b)] = shop.connected_pair(true).await;
+    let set_broken = |it| [&of_a, &of_b].map(|connection| connection.set_broken(it));
+    set_broken(true);
+    b.task("t").pause().await.unwrap();
+    let mut slow = Connection::to(&shop.store);
+    slow.poll_delay = SECOND * 3;
+    let web = builder("web", seeds_of(None), Arc::default()).store(slow).start().await.unwrap();
+    web.task("t").resume().await.unwrap();
+    set_broken(false);
+    assert!(shop.is_stepping("t").await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_command_in_an_outage_wins_over_a_write_to_the_row_just_before_it() {
     let shop = Shop::new();
     let mut slow = Connection::to(&shop.store);
