@@ -199,6 +199,7 @@ pub(crate) fn quiet_tombstone() -> Tombstone {
         checkpointed: false,
         pinned: false,
         in_ledger: true,
+        is_closed_actor: false,
         was_quiet: true,
         body: None,
     }

@@ -15,7 +15,7 @@ import { messageOf, sentence } from './text.js';
 const MAX_ERRORS = 10;
 /** @type {Action[]} */
 const ACTIONS = [
-  { verb: 'retry', doing: 'Retrying', done: 'Retried', effect: 'Only tasks that have failed are retried.' },
+  { verb: 'retry', doing: 'Retrying', done: 'Retried', effect: 'Only tasks that have failed, and actors with dead letters, are retried.' },
   {
     verb: 'dismiss', doing: 'Dismissing', done: 'Dismissed',
     effect: 'Tasks that have failed no longer need you. They keep their state, and can still be retried.',

@@ -49,6 +49,18 @@ async function cancelWithoutUndo({ name }) {
   return sure && order('cancel-without-undo', name);
 }
 
+/** @param {{name: string, why: {text: string}}} task */
+async function dropDeadLetters({ name, why }) {
+  const sure = await ask({
+    question: ['Drop the dead letters of ', h('bdi', name), '?'],
+    text: h('p', `They are never delivered, and a failed alarm never rings. The actor says: ${why.text}`),
+    no: 'Keep them',
+    yes: 'Drop them',
+    danger: true,
+  });
+  return sure && order('drop-dead-letters', name);
+}
+
 async function move({ name, node: from }, tell) {
   const { nodes } = await get('overview');
   const others = nodes.filter(({ node, state, gone }) => node !== from && state === 'up' && !gone);
@@ -103,12 +115,15 @@ function buttons(task, [attached]) {
   const settled = task.state === 'failed'
     ? task.why.reason === 'dismissed' && 'The failure is already dismissed.'
     : 'Only a run that has failed can be dismissed.';
+  const hasDeadLetters = ['dead_letters', 'alarm_failed'].includes(task.why.reason);
+  const isBlocked = task.why.reason === 'work_failing' && Boolean(task.why.command);
   return [
     { label: 'Pause', run: () => order('pause', name), unless: ended || (task.state === 'paused' && 'The task is already paused.') },
     { label: 'Resume', run: () => order('resume', name), unless: ended || (!halted && 'The task is not paused, parked or quarantined.') },
-    { label: 'Retry', run: () => order('retry', name), unless: task.state !== 'failed' && 'Only a run that has failed can be retried.' },
+    { label: 'Retry', run: () => order('retry', name), unless: task.state !== 'failed' && !hasDeadLetters && 'Only a run that has failed can be retried.' },
     ...(task.state === 'failed' && task.timeline ? [{ label: 'Retry from step…', run: () => retryFrom(task) }] : []),
-    { label: 'Dismiss', run: () => order('dismiss', name), unless: settled },
+    { label: 'Dismiss', run: () => order('dismiss', name), unless: !isBlocked && settled },
+    ...(hasDeadLetters ? [{ label: 'Drop dead letters…', run: () => dropDeadLetters(task), danger: true }] : []),
     { label: 'Move…', run: (tell) => move(task, tell), unless: ended },
     { label: 'Cancel…', run: () => cancel(task), unless: !undoable && !failedParent && ended, danger: true },
     ...(undoable ? [{ label: 'Cancel without undo…', run: () => cancelWithoutUndo(task), danger: true }] : []),

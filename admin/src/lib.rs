@@ -41,7 +41,7 @@
 //! | `POST /api/tasks/retry`, `dismiss`, `cancel`, `pause`, `resume` | the same FILTER, `cursor` | `BulkProgress` of one batch. Repeat with its `next` as the cursor, on any node, until `next` is null. |
 //! | `GET /api/task` | `name` | `TaskInfo`, with a flow's `timeline` |
 //! | `GET /api/task/data` | `name` | `TaskData`, after the service's hook. No other route has the results of a flow's steps. |
-//! | `POST /api/task/pause`, `resume`, `cancel`, `cancel-without-undo`, `retry`, `dismiss`, `move` | `name`; `move` also needs `to` (a node); `retry` may have `from` (a step) | `TaskInfo`, which may not yet show the command's effect |
+//! | `POST /api/task/pause`, `resume`, `cancel`, `cancel-without-undo`, `retry`, `dismiss`, `drop-dead-letters`, `move` | `name`; `move` also needs `to` (a node); `retry` may have `from` (a step) | `TaskInfo`, which may not yet show the command's effect |
 //! | `POST /api/task/signal` | `name`, `signal`, optionally `key`; the body is the value as JSON | Confirms that the signal is stored. |
 //! | `GET /api/names` | `prefix`, `name` (exact), `kind` (`name`, `lock`, `group`, `member`), `scope`, `after` (the previous page's `next`), `limit` (default 100, maximum 1,000) | `NamePage`: names, locks and groups with their holders and waiters, but no metadata. `name=GROUP&kind=member` lists a group's members. |
 //! | `GET /api/controls` | | `handover::controls::Controls`: all pauses and rates |

@@ -54,6 +54,8 @@ pub enum Feature {
     HolderKinds,
     /// Reads the announcements of waiters and of the successors of dead holders (Rule 27).
     LockQueues,
+    /// Tells a deleted actor from a closed one (Rule 50).
+    ActorDeletion,
 }
 
 impl NodeRecord {
@@ -96,7 +98,10 @@ impl NodeRecord {
             Feature::Restarts => self.orders_restarts,
             // These features were added in 0.4.0.
             Feature::LastRuns | Feature::SetAside | Feature::QuietRuns => self.tells_runs,
-            Feature::HolderKinds | Feature::LockQueues => self.orders_holders,
+            // These features were added in 0.5.0.
+            Feature::HolderKinds | Feature::LockQueues | Feature::ActorDeletion => {
+                self.orders_holders
+            }
             Feature::Serving => self.serves,
             Feature::Deltas => self.applies_deltas,
             // 0.2.0 announces all of these with one flag.

@@ -11,6 +11,7 @@ compile_error!(
     "handover needs Linux or macOS. On Windows, build and run it in WSL: `wsl --install` sets that up."
 );
 
+pub mod actors;
 pub mod archive;
 pub mod aside;
 pub mod backoff;

@@ -160,7 +160,7 @@ pub struct NodeRecord {
     /// Announces keyed calls, events and large messages.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub serves: bool,
-    /// Announces fair locks with fixed tokens, and registrations that replace a holder.
+    /// Announces fair locks with fixed tokens, registrations that replace a holder, and the deletion of actors.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub orders_holders: bool,
 }

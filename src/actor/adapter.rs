@@ -1,214 +1,251 @@
-//! Presents an actor to the task loop. Each message and each alarm is one step of that loop.
+//! Presents an actor to the task loop. Each message, alarm and command is one step of that loop.
 
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
-use tokio::time::timeout;
-use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::context::time_of;
-use super::messages::{self, Call, Incoming};
+use super::lifetime::repeatable_until;
+use super::messages::{self, Incoming};
 use super::outbox::Courier;
-use super::stored::{Agenda, CLOSED, Last, Stored};
-use super::{Actor, ActorCx};
-use crate::clock::ms;
-use crate::codec::{self, DecodeError, EncodeError};
-use crate::error::{Error, Result, one_line};
-use crate::node::Transaction;
-use crate::post::{MAX_BODY, Message, Receipts, Request, Undelivered, Until};
-use crate::rules::limits;
+use super::stored::{Agenda, Last, Stored};
+use super::suspects::{CRASHED, Suspects};
+use super::transaction::{MAX_LAST, alarm_id};
+use super::{Actor, reads};
+use crate::codec;
+use crate::error::Result;
+use crate::mutex::Mutex;
+use crate::post::{Receipts, Request, Undelivered, Until};
 use crate::rules::mode::Mode;
-use crate::task::{Branch, Cx, Reconciled, Step, Task};
+use crate::task::erased::{self, ActorSettings, Erased};
+use crate::task::{Branch, Cx, Reconciled, Retry, Step, Task};
 
-/// The alarm's entry in `Account::failing_work`.
-const ALARM: &str = "its alarm";
-/// The most bytes of a closed actor's state, and of its keys. Both fit into an output.
-const MAX_LAST: (usize, usize) = (48 << 10, 15 << 10);
+/// The interval at which an actor looks whether the nodes that delay its deletion have gone.
+const DELETION_DELAY_MS: u64 = 60_000;
 
-/// The longest state, in bytes, that each message reads back. The task loop samples longer ones.
-const MAX_READ_BACK: usize = 16 << 10;
+pub(crate) struct Adapter<A>(pub(super) Arc<A>);
 
-pub(crate) struct Adapter<A>(A);
+/// The end of a step. The output is `None` for an actor that is deleted.
+pub(super) type Stepped<A> = Step<Option<Last<<A as Actor>::State>>>;
 
-/// The part of an actor that lasts as long as its loop, also through a failed step.
-struct Memory {
-    courier: Arc<Courier>,
-    /// When an alarm that has failed rings again, in Unix milliseconds. Otherwise 0.
-    retry_at: AtomicU64,
+/// The part of an actor that lasts as long as its loop, also through a failed step. Times are Unix milliseconds, or 0.
+pub(super) struct Memory {
+    pub(super) courier: Arc<Courier>,
+    /// When an alarm that has failed rings again.
+    pub(super) retry_at: AtomicU64,
+    /// The error of an alarm that has no attempt left, until the state has it.
+    pub(super) alarm_error: Mutex<Option<String>>,
     /// The number of messages that have waited for the last ring, and so come before the next.
-    overdue: AtomicUsize,
+    pub(super) overdue: AtomicUsize,
+    /// When the last message or alarm began, even if it has failed.
+    pub(super) used_at: AtomicU64,
+    /// A blank actor keeps its run until then, because a message may be repeated that has used the run's keys.
+    pub(super) keeps_run_until: AtomicU64,
+    /// The alarm was due when the last owner crashed.
+    is_alarm_suspect: AtomicBool,
+    suspects: Suspects,
+    deletable_at: AtomicU64,
 }
 
 impl Memory {
     fn next_overdue<A: Actor>(&self, cx: &Cx) -> Option<Request<Incoming<A>>> {
-        let rest = self.overdue.swap(0, Ordering::Relaxed).checked_sub(1)?;
+        let rest = self.overdue.swap(0, Relaxed).checked_sub(1)?;
         let request = cx.shared().inbox.receive_waiting(messages::open::<A>)?;
-        self.overdue.store(rest, Ordering::Relaxed);
+        self.overdue.store(rest, Relaxed);
         Some(request)
     }
-
-    fn forget_failed_alarm(&self, cx: &Cx) {
-        self.retry_at.store(0, Ordering::Relaxed);
-        cx.shared().account.lock().failing_work.remove(ALARM);
-    }
-}
-
-/// The reason for a transaction.
-enum Cause {
-    Alarm,
-    Message,
-}
-
-/// The same in each repetition of a transaction.
-fn transaction_id(cx: &Cx, cause: Cause, number: u128) -> u128 {
-    xxh3_128_with_seed(
-        [cx.run().uuid.into_bytes(), number.to_be_bytes()].as_flattened(),
-        cause as u64,
-    )
 }
 
 impl<A: Actor> Adapter<A> {
-    pub(crate) const fn new(actor: A) -> Self {
+    pub(crate) fn new(actor: A) -> Self {
         const {
             assert!(
                 messages::has_distinct_names::<A>(),
                 "each `Handler` of an actor needs a `NAME` of its own"
             );
         }
-        Self(actor)
+        Self(Arc::new(actor))
     }
 
-    async fn serve(
+    pub(super) fn actor(&self) -> &A {
+        &self.0
+    }
+
+    /// Begins a loop. Returns whether that needs a step of its own, which no message can roll back.
+    fn begin(
         &self,
-        cx: &mut Cx,
-        memory: &Memory,
-        stored: &mut Stored<A::State>,
-        (call, request): (Box<dyn Call<A>>, Request<()>),
-    ) -> Result<()> {
-        // Beside a node of 0.2.0, a call has no key and is not repeated.
-        let key = request.key().unwrap_or_else(|| uuid::Uuid::now_v7().as_u128());
-        let (id, alarm) = (transaction_id(cx, Cause::Message, key), stored.actor.alarm_unix_ms);
-        // A user's key can return after it was forgotten.
-        let mut own = ActorCx::new(cx, id, stored.actor.posted, std::mem::take(&mut stored.actor))?;
-        let transaction = Arc::clone(&own.transaction);
-        let handler = async {
-            let answer = call.handle(&self.0, &mut own, &mut stored.state).await?;
-            match read_back(&stored.state, MAX_READ_BACK) {
-                Ok(()) | Err(EncodeError::TooLarge { .. }) => Ok(answer),
-                Err(error) => Err(unsaved(&error)),
-            }
-        };
-        match self.guarded(&transaction, handler).await {
-            Ok(answer) => request.answer_encoded(answer),
-            Err(error) => {
-                // Another actor may repeat a message that has failed.
-                if !cx.shared().inbox.desk().is_lasting(key) {
-                    own.node().release_keys(&transaction.keys());
-                }
-                request.refuse(&Undelivered::failed(&error));
-                return Err(error.into_contained());
-            }
-        }
-        commit(cx, memory, own, stored);
-        if stored.actor.alarm_unix_ms != alarm && memory.retry_at.load(Ordering::Relaxed) > 0 {
-            // The new alarm must not inherit the keys of the one that has failed.
-            stored.actor.alarms += 1;
-            memory.forget_failed_alarm(cx);
-        }
-        Ok(())
-    }
-
-    async fn ring(
-        &self,
-        cx: &mut Cx,
-        memory: &Memory,
-        stored: &mut Stored<A::State>,
-    ) -> Result<()> {
-        let id = transaction_id(cx, Cause::Alarm, stored.actor.alarms.into());
-        (stored.actor.alarm_unix_ms, stored.actor.alarms) = (None, stored.actor.alarms + 1);
-        let mut own = ActorCx::new(cx, id, 0, std::mem::take(&mut stored.actor))?;
-        let transaction = Arc::clone(&own.transaction);
-        let alarm = async {
-            self.0.alarm(&mut own, &mut stored.state).await?;
-            read_back(&stored.state, limits::STATE).map_err(|it| unsaved(&it))
-        };
-        let result = self.guarded(&transaction, alarm).await;
-        memory.overdue.store(cx.shared().inbox.waiting(), Ordering::Relaxed);
-        result.map_err(|it| self.alarm_failed(cx, memory, it))?;
-        memory.forget_failed_alarm(cx);
-        commit(cx, memory, own, stored);
-        cx.checkpoint_now();
-        Ok(())
-    }
-
-    /// Plans the alarm's next attempt. Returns the error for the task loop.
-    fn alarm_failed(&self, cx: &Cx, memory: &Memory, error: Error) -> Error {
-        let delay = error.requested_delay().or_else(|| {
-            let attempts = cx.shared().account.lock().work_failed(ALARM, &error);
-            tracing::warn!(target: "handover::task", error = one_line(&error), attempts, "an alarm failed, and its changes were rolled back");
-            let jitter = f64::from(cx.run().uuid.as_u128() as u8) / 256.0;
-            self.0.retry().delay(attempts, jitter).filter(|_| !error.is_fatal())
+        cx: &Cx,
+        keys: Option<&Bytes>,
+        agenda: &mut Agenda,
+    ) -> Result<(Arc<Memory>, bool)> {
+        let (shared, follows_crash) = (cx.shared(), cx.shared().account.lock().follows_crash);
+        let is_alarm_due = agenda.alarm_unix_ms.is_some_and(|at| at <= cx.wall_ms());
+        let memory = Arc::new(Memory {
+            courier: Courier::new(cx)?,
+            retry_at: 0.into(),
+            alarm_error: Mutex::default(),
+            overdue: 0.into(),
+            used_at: agenda.used_ms.unwrap_or(cx.wall_ms()).into(),
+            keeps_run_until: if follows_crash { repeatable_until(cx.wall_ms()) } else { 0 }.into(),
+            is_alarm_suspect: (follows_crash && is_alarm_due).into(),
+            suspects: Suspects::default(),
+            deletable_at: 0.into(),
         });
-        let Some(delay) = delay else { return Error::fatal(format!("its alarm gave up: {error}")) };
-        memory.retry_at.store(cx.wall_ms().saturating_add(ms(delay).max(1)), Ordering::Relaxed);
-        error.into_contained()
-    }
-
-    /// Runs the user's code.
-    async fn guarded<T>(
-        &self,
-        transaction: &Arc<Transaction>,
-        code: impl Future<Output = Result<T>>,
-    ) -> Result<T> {
-        let limit = self.0.timeout();
-        match timeout(limit, AssertUnwindSafe(transaction.run(code)).catch_unwind()).await {
-            Ok(result) => {
-                result.unwrap_or_else(|panic| Err(Error::panicked("the handler", &*panic)))
-            }
-            Err(_) => Err(Error::retry(format!(
-                "the handler timed out after {limit:?} (`Actor::timeout`)"
-            ))),
+        shared.actor.get_or_init(|| memory.clone());
+        shared.inbox.screen(reads::shortcut(Arc::clone(&self.0), Arc::downgrade(shared)));
+        if let Some(keys) = keys.filter(|_| cx.turn().seq == 0) {
+            shared.inbox.desk().inherit(Receipts::decode(keys));
         }
+        let parcels = Vec::from_iter(agenda.deliverable().cloned());
+        let needs_step = !parcels.is_empty() || agenda.suspect.is_some();
+        agenda.blame_suspect(follows_crash);
+        memory.courier.send_after_save(cx, parcels, follows_crash);
+        Ok((memory, needs_step))
     }
 
-    fn snapshot(&self, cx: &Cx, version: u32, stored: &Stored<A::State>) -> Result<Bytes> {
-        let (state, position) =
-            (&stored.state, (!stored.actor.is_closed).then(|| cx.event_position()));
-        let is_older = (A::OLDEST_STATE_VERSION..A::STATE_VERSION).contains(&version);
-        let older = if is_older { self.0.downgrade(version, state)? } else { None };
-        let state = older.map_or_else(|| codec::encode(state, MAX_BODY), |it| Ok(it.into()))?;
-        Ok(codec::encode(&(position, state), MAX_BODY)?)
+    /// Brings the agenda up to date with what has happened outside the steps. Returns whether the step must end.
+    fn catch_up(
+        &self,
+        cx: &mut Cx,
+        memory: &Memory,
+        has_keys: bool,
+        agenda: &mut Agenda,
+    ) -> Result<bool> {
+        // A trial reads the state of its actor at any time.
+        if cx.turn().seq == 0 && !cx.node()?.is_detached() {
+            agenda.begin_blank(cx.wall_ms(), has_keys);
+        }
+        let lasts_longer = agenda.keep_run_until(memory.keeps_run_until.load(Relaxed));
+        if lasts_longer {
+            cx.checkpoint_now();
+        }
+        agenda.note_use(memory.used_at.load(Relaxed), self.0.delete_after());
+        memory.courier.settle(cx, &mut agenda.outbox);
+        let alarm_error = memory.alarm_error.lock().take();
+        if let Some(error) = &alarm_error {
+            self.give_up_alarm(cx, memory, agenda, error);
+        }
+        cx.shared().account.lock().dead_letters = agenda.dead_letters_note().map(Into::into);
+        Ok(alarm_error.is_some() || lasts_longer)
     }
-}
 
-/// Checks that the next owner could continue with this state.
-fn read_back<S: Message>(state: &S, limit: usize) -> Result<(), EncodeError> {
-    let read = codec::decode::<S>(&codec::encode(state, limit)?).map_err(DecodeError::into_cause);
-    read.map(drop)
-        .map_err(|why| EncodeError::Unencodable(format!("it cannot be read again ({why})")))
-}
-
-fn unsaved(error: &EncodeError) -> Error {
-    Error::retry(format!("the actor's new state is refused: {error}"))
-}
-
-/// Ends a transaction that has succeeded.
-fn commit<A: Actor>(cx: &mut Cx, memory: &Memory, own: ActorCx<A>, stored: &mut Stored<A::State>) {
-    let ActorCx { mut agenda, earlier, transaction, .. } = own;
-    memory.courier.send_after_save(cx, &agenda.outbox[earlier..]);
-    memory.courier.release_after_save(cx, transaction.keys());
-    if agenda.is_closed {
-        agenda.alarm_unix_ms = None;
-        let last = codec::encode(&stored.state, MAX_LAST.0).unwrap_or_default();
-        cx.shared().inbox.desk().emit([CLOSED, &last].concat().into(), None);
-        // No caller may get `Closed` before that is saved.
-        cx.checkpoint_now();
+    /// Runs the suspect that the last step has announced, or announces the next one. None if there is neither.
+    async fn step_for_suspect(
+        &self,
+        cx: &mut Cx,
+        memory: &Memory,
+        keys: bool,
+        stored: &mut Stored<A::State>,
+    ) -> Result<Option<Stepped<A>>> {
+        let (shared, alarm) = (Arc::clone(cx.shared()), alarm_id(cx, &stored.actor));
+        if let Some(key) = stored.actor.suspect.take() {
+            // Without a turn, the suspect has failed, and this step only withdraws the announcement.
+            let (turn, mut step) = (memory.suspects.take_turn(), Step::More);
+            if turn.is_some() && key == alarm as u64 {
+                self.ring(cx, memory, stored).await?;
+            } else if turn.is_some() {
+                let request = shared.inbox.receive_waiting(messages::open::<A>);
+                shared.inbox.admit_suspect(None);
+                step = self.dispatch(cx, memory, keys, stored, request).await?;
+            }
+            match turn {
+                Some(turn) => turn.end_after_save(cx),
+                None => cx.checkpoint_now(),
+            }
+            return Ok(Some(step));
+        }
+        if memory.is_alarm_suspect.swap(false, Relaxed) {
+            match stored.actor.take_crasher(alarm) {
+                true => self.give_up_alarm(cx, memory, &mut stored.actor, CRASHED),
+                false => memory.suspects.announce(cx, &mut stored.actor, alarm).await,
+            }
+            return Ok(Some(Step::More));
+        }
+        let Some(key) = shared.inbox.next_suspect() else { return Ok(None) };
+        shared.inbox.admit_suspect(Some(key));
+        // Such a call reaches no handler.
+        if shared.inbox.desk().has_key(key) || stored.actor.has_crashed(key) {
+            return Ok(None);
+        }
+        memory.suspects.announce(cx, &mut stored.actor, key).await;
+        Ok(Some(Step::More))
     }
-    stored.actor = agenda;
+
+    /// `has_keys` says that the run has the keys of a closed actor as its arguments.
+    async fn dispatch(
+        &self,
+        cx: &mut Cx,
+        memory: &Memory,
+        has_keys: bool,
+        stored: &mut Stored<A::State>,
+        request: Option<Request<Incoming<A>>>,
+    ) -> Result<Stepped<A>> {
+        match request.map(Request::split) {
+            None => {}
+            // The reader asks again.
+            Some((Incoming::EarlyRead, request)) => request.refuse(&Undelivered::Ended),
+            Some((Incoming::Command(command), request)) => {
+                return Self::obey(cx, memory, has_keys, &mut stored.actor, (command, request));
+            }
+            Some((Incoming::Call { reopens: false, .. }, request)) if stored.actor.is_closed => {
+                request.refuse(&Undelivered::Closed);
+            }
+            Some((Incoming::Call { .. }, request))
+                if request.key().is_some_and(|key| stored.actor.has_crashed(key)) =>
+            {
+                request.key().inspect(|key| _ = stored.actor.take_crasher(*key));
+                tracing::error!(target: "handover::task", "a message has failed: {CRASHED}");
+                request.refuse(&Undelivered::failed_fatally(CRASHED));
+                cx.checkpoint_now();
+            }
+            Some((Incoming::Call { call, .. }, request)) => {
+                // A new actor must not wait for the deliveries of the closed one.
+                if std::mem::take(&mut stored.actor.is_closed) {
+                    stored.state = A::State::default();
+                }
+                self.serve(cx, memory, stored, (call, request)).await?;
+            }
+        }
+        Ok(Step::More)
+    }
+
+    /// Ends the run if the actor has closed and delivered everything, or if its time has come.
+    async fn end(
+        &self,
+        cx: &Cx,
+        memory: &Memory,
+        stored: &mut Stored<A::State>,
+    ) -> Result<Option<Stepped<A>>> {
+        let (inbox, now) = (&cx.shared().inbox, cx.wall_ms());
+        if stored.actor.is_closed && stored.actor.outbox.is_empty() {
+            // Nested as deeply as in the output.
+            let fits = codec::encode(&((&stored.state,),), MAX_LAST.0 + 2).is_ok();
+            let state = fits.then(|| (std::mem::take(&mut stored.state),));
+            let keys = inbox.desk().receipts().encode(MAX_LAST.1);
+            return Ok(Some(Step::Done(Some(Last {
+                state,
+                keys,
+                version: Some(A::STATE_VERSION),
+            }))));
+        }
+        if self.deletion_ms(memory, &stored.actor).is_none_or(|at| at > now) || !inbox.is_empty() {
+            return Ok(None);
+        }
+        if Box::pin(cx.node()?.node_without_deletion()).await.is_some() {
+            memory.deletable_at.store(now.saturating_add(DELETION_DELAY_MS), Relaxed);
+            return Ok(None);
+        }
+        Ok(Some(Self::delete(cx, &stored.actor)))
+    }
+
+    fn deletion_ms(&self, memory: &Memory, agenda: &Agenda) -> Option<u64> {
+        agenda
+            .deletion_ms(self.0.delete_after())
+            .map(|at| at.max(memory.deletable_at.load(Relaxed)))
+    }
 }
 
 impl<A: Actor> Task for Adapter<A> {
@@ -218,80 +255,65 @@ impl<A: Actor> Task for Adapter<A> {
     /// The keys of the closed actor that this one follows.
     type Args = Option<Bytes>;
     type State = Stored<A::State>;
-    type Output = Last<A::State>;
+    type Output = Option<Last<A::State>>;
 
+    // Its rarer parts are boxed, so that the future of an idle actor stays small.
     async fn step(
         &self,
         cx: &mut Cx,
         keys: &Self::Args,
         stored: &mut Self::State,
-    ) -> Result<Step<Self::Output>> {
-        let memory = match cx.shared().actor.get().and_then(|it| Arc::clone(it).downcast().ok()) {
-            Some(memory) => memory,
-            None => {
-                let memory = Arc::new(Memory {
-                    courier: Courier::new(cx)?,
-                    retry_at: 0.into(),
-                    overdue: 0.into(),
-                });
-                cx.shared().actor.get_or_init(|| memory.clone());
-                if let Some(keys) = keys.as_ref().filter(|_| cx.turn().seq == 0) {
-                    cx.shared().inbox.desk().inherit(Receipts::decode(keys));
-                }
-                if !stored.actor.outbox.is_empty() {
-                    // In a step of its own, which no message can roll back.
-                    memory.courier.send_after_save(cx, &stored.actor.outbox);
-                    return Ok(Step::More);
-                }
-                memory
-            }
+    ) -> Result<Stepped<A>> {
+        let known = cx.shared().actor.get().and_then(|it| Arc::clone(it).downcast().ok());
+        let (memory, needs_step) = match known {
+            Some(memory) => (memory, false),
+            None => self.begin(cx, keys.as_ref(), &mut stored.actor)?,
         };
-        let delivered = memory.courier.has_delivered.notified();
-        memory.courier.remove_delivered(cx, &mut stored.actor.outbox);
-        if stored.actor.is_closed && stored.actor.outbox.is_empty() {
-            // Nested as deeply as in the output.
-            let fits = codec::encode(&((&stored.state,),), MAX_LAST.0 + 2).is_ok();
-            let state = fits.then(|| (std::mem::take(&mut stored.state),));
-            return Ok(Step::Done(Last {
-                state,
-                keys: cx.shared().inbox.desk().receipts().encode(MAX_LAST.1),
-            }));
+        let (settled, has_keys) = (memory.courier.has_settled.notified(), keys.is_some());
+        if self.catch_up(cx, &memory, has_keys, &mut stored.actor)? || needs_step {
+            return Ok(Step::More);
         }
-        let retry_at = memory.retry_at.load(Ordering::Relaxed);
+        let has_suspect = stored.actor.suspect.is_some()
+            || memory.is_alarm_suspect.load(Relaxed)
+            || cx.shared().inbox.next_suspect().is_some();
+        if has_suspect
+            && let Some(step) =
+                Box::pin(self.step_for_suspect(cx, &memory, has_keys, stored)).await?
+        {
+            return Ok(step);
+        }
+        if let Some(end) = self.end(cx, &memory, stored).await? {
+            return Ok(end);
+        }
+        let retry_at = memory.retry_at.load(Relaxed);
         let alarm = stored.actor.alarm_unix_ms.map(|at| at.max(retry_at));
         let overdue = memory.next_overdue::<A>(cx);
         if overdue.is_none() && alarm.is_some_and(|at| at <= cx.wall_ms()) {
             return Box::pin(self.ring(cx, &memory, stored)).await.map(|()| Step::More);
         }
-        let is_busy = retry_at > 0 || !stored.actor.outbox.is_empty();
-        let until = Until { is_busy, ..cx.until(alarm.and_then(time_of)) };
+        // A message that waits comes before the deletion.
+        let earliest = if cx.shared().inbox.is_empty() { 0 } else { cx.wall_ms() + 100 };
+        let deletion = self.deletion_ms(&memory, &stored.actor).map(|at| at.max(earliest));
+        let is_busy = retry_at > 0 || stored.actor.deliverable().next().is_some();
+        let until = Until { is_busy, ..cx.until(alarm.or(deletion).and_then(time_of)) };
         let request = tokio::select! {
             biased;
             request @ Some(_) = std::future::ready(overdue) => request,
             request = cx.receive_with(messages::open::<A>, until) => request,
-            () = delivered => None,
+            () = settled => None,
         };
-        match request.map(Request::split) {
-            None => {}
-            Some((Incoming::Snapshot(version), request)) => {
-                match self.snapshot(cx, version, stored) {
-                    Ok(snapshot) => request.answer_encoded(snapshot),
-                    Err(error) => request.refuse(&Undelivered::refused(error)),
-                }
-            }
-            Some((Incoming::Call { reopens: false, .. }, request)) if stored.actor.is_closed => {
-                request.refuse(&Undelivered::Closed);
-            }
-            Some((Incoming::Call { call, .. }, request)) => {
-                // A new actor must not wait for the deliveries of the closed one.
-                if std::mem::take(&mut stored.actor.is_closed) {
-                    stored.state = A::State::default();
-                }
-                // Boxed, so that the future of an idle actor stays small.
-                Box::pin(self.serve(cx, &memory, stored, (call, request))).await?;
-            }
-        }
-        Ok(Step::More)
+        Box::pin(self.dispatch(cx, &memory, has_keys, stored, request)).await
+    }
+
+    /// Only its own close, or an operator, ends an actor.
+    fn retry(&self) -> Retry {
+        Retry::default().for_ever()
+    }
+
+    fn erase_kind(adapter: Self) -> Erased {
+        let state_len = |stored: &[u8]| Agenda::split(stored).map_or(0, |(_, state)| state.len());
+        let expires = adapter.0.delete_after().is_some();
+        erased::actor(adapter, ActorSettings { state_len, expires })
     }
 
     fn retention(&self) -> Option<Duration> {

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -20,8 +21,10 @@ use crate::rules::limits;
 use crate::task::codec::encode_args;
 use crate::task::{Cx, Job};
 
-/// The most starts and messages in an outbox, and their most bytes.
-const MAX_OUTBOX: (usize, usize) = (10_000, 32 << 20);
+/// The most undelivered messages for one receiver, and their most bytes. The same holds for dead letters.
+const MAX_BACKLOG: (usize, usize) = (10_000, 32 << 20);
+/// The same for a whole outbox. One receiver that takes nothing leaves room for the others.
+const MAX_OUTBOX: (usize, usize) = (20_000, 40 << 20);
 /// The bytes of an actor's id in the names of the tasks that it starts.
 const MAX_ID: usize = 160;
 
@@ -37,6 +40,10 @@ pub struct ActorCx<A> {
     pub(super) agenda: Agenda,
     /// The number of parcels from earlier transactions.
     pub(super) earlier: usize,
+    /// The handler has set or cleared the alarm.
+    pub(super) has_touched_alarm: bool,
+    /// The handler has made a key that holds only for this run of the actor.
+    pub(super) has_effect_key: AtomicBool,
     outbox_bytes: usize,
     /// The number in the key of the next parcel.
     number: u64,
@@ -49,8 +56,10 @@ impl<A: Actor> ActorCx<A> {
         Ok(Self {
             cx: cx.share(),
             node: cx.node()?,
-            transaction: Transaction::new(cx.task().clone(), id),
+            transaction: Transaction::of_handler(cx.task().clone(), id),
             earlier: agenda.outbox.len(),
+            has_touched_alarm: false,
+            has_effect_key: false.into(),
             outbox_bytes: agenda.outbox.iter().map(|it| it.body.len()).sum(),
             number,
             agenda,
@@ -80,6 +89,7 @@ impl<A: Actor> ActorCx<A> {
     /// Returns an idempotency key for an effect outside the library. It has 32 hexadecimal digits,
     /// differs for each message and each alarm, and is the same when the handler is repeated.
     pub fn effect_key(&self, effect: &str) -> String {
+        self.has_effect_key.store(true, Ordering::Relaxed);
         self.cx.effect_key(effect, self.transaction.id())
     }
 
@@ -96,7 +106,7 @@ impl<A: Actor> ActorCx<A> {
         self.cx.emit(event).map(drop)
     }
 
-    /// Returns the time of the alarm, if it is set.
+    /// Returns the time of the alarm, if it is set. An alarm that has [failed for good](Actor::alarm) is not.
     pub fn alarm(&self) -> Option<SystemTime> {
         time_of(self.agenda.alarm_unix_ms?)
     }
@@ -106,11 +116,13 @@ impl<A: Actor> ActorCx<A> {
     pub fn set_alarm(&mut self, at: SystemTime) {
         let ms = at.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos().div_ceil(1_000_000);
         self.agenda.alarm_unix_ms = Some(u64::try_from(ms).unwrap_or(u64::MAX));
+        self.has_touched_alarm = true;
     }
 
     /// Clears the alarm.
     pub const fn clear_alarm(&mut self) {
         self.agenda.alarm_unix_ms = None;
+        self.has_touched_alarm = true;
     }
 
     /// Closes the actor after this handler. Its starts and messages are still delivered, and its
@@ -124,8 +136,8 @@ impl<A: Actor> ActorCx<A> {
     /// differs for each call.
     ///
     /// # Errors
-    /// The arguments cannot be encoded or are [too large](crate::Task::Args), or the actor has
-    /// 10,000 starts and messages, or 32 MiB of them, that are not delivered yet.
+    /// The arguments cannot be encoded or are [too large](crate::Task::Args), or too much is
+    /// not delivered yet, as for [`ActorCx::send`].
     pub fn start<T: Job>(&mut self, args: T::Args) -> Result<String> {
         let args = encode_args(&args, &self.node.limits_of(&Kind::new(T::kind())?))?;
         let id = limits::clipped(self.id().to_owned(), MAX_ID);
@@ -137,12 +149,18 @@ impl<A: Actor> ActorCx<A> {
     /// Sends a message to an actor after the save, and ignores the answer. It is handled once, and
     /// messages to one actor keep their order. The receiver may be this actor.
     ///
-    /// If its handler fails, the message is sent again until it succeeds. A message to a closed
-    /// actor is dropped with a warning, unless `to` [reopens](ActorRef::or_reopen) it.
+    /// If its handler fails, the message is sent again, and later messages to that actor wait. An
+    /// operator can [set it aside](crate::tasks::AnyTask::dismiss).
+    ///
+    /// This actor keeps a message as a *dead letter*, and sends the later ones, if the handler returns a
+    /// [fatal](Error::fatal) error or crashes two processes, if no build has the handler, or if the receiver
+    /// has closed and `to` does not [reopen](ActorRef::or_reopen) it. Dead letters outlast this actor's close.
+    /// An operator [delivers them again](crate::tasks::AnyTask::retry), after the later ones, or
+    /// [drops](crate::tasks::AnyTask::drop_dead_letters) them.
     ///
     /// # Errors
     /// The id is invalid, the message cannot be encoded or exceeds 16 MiB, or too much is not
-    /// delivered yet, as for [`ActorCx::start`].
+    /// delivered: 10,000 messages or 32 MiB for this receiver, as many dead letters, or 20,000 or 40 MiB in all.
     pub fn send<B, M, const I: usize>(&mut self, to: &ActorRef<B>, message: M) -> Result<()>
     where
         B: Handler<M, Messages: Contains<M, I>>,
@@ -161,14 +179,43 @@ impl<A: Actor> ActorCx<A> {
         format!("{:x}/{}", self.transaction.id(), self.number)
     }
 
-    fn post(&mut self, action: Action, to: Name, kind: &str, body: Bytes) -> Result<()> {
-        let (count, bytes) = (self.agenda.outbox.len(), self.outbox_bytes);
-        if count >= MAX_OUTBOX.0 || bytes + body.len() > MAX_OUTBOX.1 {
-            return Err(Error::retry(format!(
-                "the actor has {count} undelivered starts and messages with {bytes} bytes, and \
-                 takes no more: send fewer, or check their receivers"
-            )));
+    fn check_room(&self, to: &Name, len: usize) -> Result<()> {
+        let (outbox, exceeds) = (&self.agenda.outbox, |(count, bytes), limit: (usize, usize)| {
+            count >= limit.0 || bytes + len > limit.1
+        });
+        let all = (outbox.len(), self.outbox_bytes);
+        if !exceeds(all, MAX_BACKLOG) {
+            return Ok(());
         }
+        let size = |is_counted: &dyn Fn(&Parcel) -> bool| {
+            let counted = outbox.iter().filter(|it| is_counted(it));
+            counted.fold((0, 0), |(count, bytes), it| (count + 1, bytes + it.body.len()))
+        };
+        let limits = [
+            (size(&Parcel::is_dead), MAX_BACKLOG, "dead letters", "retry the actor, or drop them"),
+            (
+                size(&|it| it.to == *to),
+                MAX_BACKLOG,
+                "undelivered messages for this receiver",
+                "send fewer, or check the receiver",
+            ),
+            (
+                all,
+                MAX_OUTBOX,
+                "undelivered starts and messages",
+                "send fewer, or check their receivers",
+            ),
+        ];
+        match limits.into_iter().find(|(size, limit, ..)| exceeds(*size, *limit)) {
+            None => Ok(()),
+            Some(((count, bytes), _, what, advice)) => Err(Error::retry(format!(
+                "the actor has {count} {what} with {bytes} bytes, and takes no more: {advice}"
+            ))),
+        }
+    }
+
+    fn post(&mut self, action: Action, to: Name, kind: &str, body: Bytes) -> Result<()> {
+        self.check_room(&to, body.len())?;
         self.outbox_bytes += body.len();
         let parcel = Parcel { key: self.next_key(), action, to, kind: kind.to_owned(), body };
         self.agenda.outbox.push(parcel);

@@ -12,13 +12,14 @@ use futures_util::stream::{self, BoxStream};
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
-use super::messages::SNAPSHOT;
-use super::stored::{CLOSED, Last};
+use super::messages::encode_message;
+use super::reads::{Snapshot, decode_state, snapshot_of};
+use super::stored::{CLOSED, last_state, state_in_closing_event};
 use super::{Actor, ActorRef, Adapter};
 use crate::codec;
 use crate::error::one_line;
-use crate::node::{ASK_TIMEOUT, Handle, Life, MailError, Subscription};
-use crate::post::{EventPosition, MAX_BODY};
+use crate::node::{ASK_TIMEOUT, Handle, Life, MailError, NO_STORE, RunError, SYSTEM, Subscription};
+use crate::post::EventPosition;
 use crate::rules::backoff::Backoff;
 use crate::rules::ids::Name;
 
@@ -63,17 +64,15 @@ impl<S, E> Change<S, E> {
 #[non_exhaustive]
 pub struct Following<A: Actor>(BoxStream<'static, Change<A::State, A::Event>>);
 
-/// The position is `None` for the last state of a closed actor.
-type Snapshot<A> = (<A as Actor>::State, Option<EventPosition>);
-
 impl<A: Actor> ActorRef<A> {
-    /// Returns the saved state. For an actor that does not exist, that is the default state, and no
+    /// Returns the saved state. The call waits for no handler, and writes nothing. For an actor that does not exist, that is the default state, and no
     /// actor is created. For a closed actor it is the last state. Without a store, the call waits
     /// until this node has joined one that runs the kind. Cancel-safe.
     ///
     /// # Errors
     /// [`MailError::Closed`] if the last state was not kept: it exceeded 48 KiB, the actor was cancelled, or the nodes
-    /// needed the space. Otherwise as for [`ActorRef::ask`].
+    /// needed the space. [`MailError::Refused`] if that state has another version, which this node cannot
+    /// [upgrade](Actor::upgrade). Otherwise as for [`ActorRef::ask`].
     pub async fn state(&self) -> Result<A::State, MailError> {
         Ok(Box::pin(self.snapshot()).await?.0)
     }
@@ -96,6 +95,11 @@ impl<A: Actor> ActorRef<A> {
 
     fn handle(&self) -> Handle<Adapter<A>> {
         self.node.get(self.name())
+    }
+
+    /// Runs `read` with the actor that this node has registered, if any.
+    fn with_actor<T>(&self, read: impl FnOnce(Option<&A>) -> T) -> T {
+        read(self.node.registered::<Adapter<A>>().as_deref().map(Adapter::actor))
     }
 
     async fn snapshot(&self) -> Result<Snapshot<A>, MailError> {
@@ -121,19 +125,27 @@ impl<A: Actor> ActorRef<A> {
             self.node.life_of(A::KIND, name).await
         };
         match life {
-            Ok(Life::Unborn) => Ok(Some((A::State::default(), Some(EventPosition::START)))),
-            Ok(Life::Halted) => Err(MailError::NotFound { name: name.to_string() }),
+            Ok(Life::Unborn | Life::Deleted { .. }) => {
+                Ok(Some((A::State::default(), Some(EventPosition::START))))
+            }
+            Ok(Life::Halted | Life::Failed) => Err(MailError::NotFound { name: name.to_string() }),
             Ok(Life::Closed(run)) => {
                 let Some(output) = self.node.last_output(name, run).await else { return Ok(None) };
-                let last = codec::try_decode(&output).and_then(|Last { state, .. }| state);
-                last.map(|(state,)| Some((state, None)))
-                    .ok_or(MailError::Closed { name: name.clone() })
+                let (state, version) =
+                    last_state(&output).ok_or(MailError::Closed { name: name.clone() })?;
+                let state = self.with_actor(|actor| decode_state(actor, state, version));
+                Ok(Some((state.map_err(|it| refused(it.to_string()))?, None)))
             }
-            Ok(Life::Open) => {
-                let version = codec::encode(&A::STATE_VERSION, MAX_BODY)
+            Ok(Life::Open(run)) => {
+                // The row is current even if gossip names an outdated copy, and reading it wakes no sleeper.
+                if let Some(saved) = self.node.stored_state(name, run).await
+                    && let Ok(snapshot) = self.with_actor(|actor| snapshot_of(actor, &saved))
+                {
+                    return Ok(Some(snapshot));
+                }
+                let request = encode_message(SYSTEM, &A::STATE_VERSION, false)
                     .map_err(|it| refused(it.to_string()))?;
-                let request = (SNAPSHOT.to_owned(), version, false);
-                match self.handle().call::<_, (_, Bytes)>(ASK_TIMEOUT, request).await {
+                match self.node.read_actor::<(_, Bytes)>((name, A::KIND), request).await {
                     Ok((position, state)) => {
                         let state = codec::decode(&state).map_err(|it| refused(it.to_string()))?;
                         Ok(Some((state, position)))
@@ -144,6 +156,7 @@ impl<A: Actor> ActorRef<A> {
                     Err(_) => Ok(None),
                 }
             }
+            Err(RunError::Refused(why)) if why == NO_STORE => Err(refused(why)),
             Err(_) => Ok(None),
         }
     }
@@ -162,6 +175,8 @@ enum Stage {
     Snapshot,
     Subscribe(EventPosition),
     Events(Subscription<()>),
+    /// The actor has closed, and its last event has no state that this build reads.
+    LastState,
     Close,
     End,
 }
@@ -173,9 +188,13 @@ impl<A: Actor> Follower<A> {
             (self.stage, change) = match &mut self.stage {
                 Stage::Events(events) => match events.next_encoded().await {
                     Some((_, body)) if body.starts_with(CLOSED) => {
-                        let (last, position) =
-                            (codec::try_decode(&body[CLOSED.len()..]), EventPosition::START);
-                        (Stage::Close, last.map(|state| Change::Snapshot { position, state }))
+                        let decode = |(state, version)| {
+                            self.actor.with_actor(|it| decode_state(it, state, version))
+                        };
+                        match state_in_closing_event(&body).map(decode) {
+                            Some(Err(_)) => (Stage::LastState, None),
+                            last => (Stage::Close, last.and_then(Result::ok).map(last_snapshot)),
+                        }
                     }
                     next => match next.and_then(|(at, body)| Some((at, codec::try_decode(&body)?)))
                     {
@@ -189,11 +208,21 @@ impl<A: Actor> Follower<A> {
                 &mut Stage::Resume(position) => {
                     let name = self.actor.callee().ok()?;
                     match Box::pin(self.actor.node.life_of(A::KIND, &name)).await {
-                        Ok(Life::Open | Life::Halted) => (Stage::Subscribe(position), None),
+                        Ok(Life::Open(_) | Life::Halted | Life::Failed) => {
+                            (Stage::Subscribe(position), None)
+                        }
                         _ => (Stage::Snapshot, None),
                     }
                 }
+                Stage::LastState => {
+                    let last =
+                        Box::pin(self.actor.snapshot()).await.ok().filter(|(_, at)| at.is_none());
+                    (Stage::Close, last.map(|(state, _)| last_snapshot(state)))
+                }
                 &mut Stage::Subscribe(position) => {
+                    if position == EventPosition::START {
+                        Box::pin(self.outwait_deleted_run()).await;
+                    }
                     let events = self.actor.handle().subscribe().saved_only().after(position);
                     (Stage::Events(events.await.ok()?), None)
                 }
@@ -214,6 +243,17 @@ impl<A: Actor> Follower<A> {
         }
     }
 
+    /// A subscription would follow the run of a deleted actor, and end at once.
+    async fn outwait_deleted_run(&mut self) {
+        let (node, Ok(name)) = (&self.actor.node, self.actor.callee()) else { return };
+        while !node.is_closed()
+            && let Ok(Life::Deleted { run, .. }) = node.life_of(A::KIND, &name).await
+        {
+            node.until_next_run(&name, run).await;
+            sleep(SNAPSHOT_BACKOFF.first()).await;
+        }
+    }
+
     /// Fails only if no later attempt can succeed.
     async fn snapshot(&mut self) -> Result<Snapshot<A>, MailError> {
         let (name, mut has_warned) = (self.actor.callee()?, false);
@@ -221,6 +261,15 @@ impl<A: Actor> Follower<A> {
             sleep(self.pause).await;
             self.pause = SNAPSHOT_BACKOFF.after(self.pause);
             match self.actor.snapshot().await {
+                Err(error @ MailError::Refused { .. })
+                    if matches!(
+                        self.actor.node.life_of(A::KIND, &name).await,
+                        Ok(Life::Closed(_))
+                    ) =>
+                {
+                    tracing::warn!(target: "handover::task", %name, error = one_line(error), "a follower gets no last snapshot");
+                    return Err(MailError::Closed { name });
+                }
                 Err(error)
                     if !matches!(error, MailError::Closed { .. })
                         && !self.actor.node.is_closed() =>
@@ -233,6 +282,10 @@ impl<A: Actor> Follower<A> {
             }
         }
     }
+}
+
+const fn last_snapshot<S, E>(state: S) -> Change<S, E> {
+    Change::Snapshot { position: EventPosition::START, state }
 }
 
 impl<A: Actor> Stream for Following<A> {

@@ -7,10 +7,13 @@ use futures_util::future::BoxFuture;
 use super::{Actor, ActorCx, Handler};
 use crate::codec::{self, EncodeError};
 use crate::error::{Error, Result};
+use crate::node::{ActorCommand, SYSTEM};
 use crate::post::{Body, MAX_BODY, Message, Undelivered};
+use crate::task::codec::{Limits, Value};
+use crate::task::dropped::{forgotten, listed};
 
-/// The name of the request for a snapshot, whose body is the reader's state version.
-pub(super) const SNAPSHOT: &str = "";
+/// The first bytes of a message with the name [`SYSTEM`].
+const SYSTEM_PREFIX: &[u8] = b"\x93\xa0";
 
 /// A tuple of messages for which the actor `A` has [handlers](Handler).
 #[diagnostic::on_unimplemented(
@@ -32,7 +35,7 @@ pub trait Contains<M, const INDEX: usize> {}
 mod sealed {
     use super::{Actor, Call, Undelivered};
 
-    type Read<A> = fn(&[u8]) -> Result<Box<dyn Call<A>>, Undelivered>;
+    type Read<A> = fn(&[u8], bool) -> Result<Box<dyn Call<A>>, Undelivered>;
 
     /// One handler. It cannot be made outside the crate.
     #[allow(missing_debug_implementations)]
@@ -45,7 +48,20 @@ mod sealed {
 const fn entry<A: Handler<M>, M: Message>() -> sealed::Entry<A> {
     sealed::Entry {
         name: A::NAME,
-        read: |bytes| Ok(Box::new(codec::decode::<M>(bytes).map_err(Undelivered::refused)?)),
+        read: |bytes, is_newer| Ok(Box::new(read::<M>(bytes, is_newer)?)),
+    }
+}
+
+/// A field that this build lacks was added if the sender's build `is_newer`, and otherwise removed.
+fn read<M: Message>(bytes: &[u8], is_newer: bool) -> Result<M, Undelivered> {
+    let message = codec::decode(bytes).map_err(Undelivered::refused)?;
+    let unknown = is_newer.then(|| forgotten::<M>(bytes, Value::State, &Limits::default()));
+    match unknown.filter(|fields| !fields.is_empty()) {
+        None => Ok(message),
+        Some(fields) => Err(Undelivered::refused(format_args!(
+            "the actor's build would drop {} of a newer build's message: deploy the actor's nodes first",
+            listed(&fields)
+        ))),
     }
 }
 
@@ -122,8 +138,9 @@ pub(super) enum Incoming<A> {
         call: Box<dyn Call<A>>,
         reopens: bool,
     },
-    /// With the reader's state version.
-    Snapshot(u32),
+    /// A read that has come before the actor's first step on this node.
+    EarlyRead,
+    Command(ActorCommand),
 }
 
 pub(crate) fn encode_message<M: Message>(
@@ -134,17 +151,27 @@ pub(crate) fn encode_message<M: Message>(
     codec::encode(&(name, codec::encode_message(message, MAX_BODY)?, reopens), MAX_BODY)
 }
 
+/// The reader's state version, if the message asks for a snapshot.
+pub(super) fn reader_version(message: &[u8]) -> Option<u32> {
+    let (_, version, _): (String, Bytes, bool) =
+        codec::try_decode(Some(message).filter(|it| it.starts_with(SYSTEM_PREFIX))?)?;
+    codec::try_decode(&version)
+}
+
 /// A refusal moves the actor to a newer build, if the sender has one.
-pub(super) fn open<A: Actor>(body: Body) -> Result<Incoming<A>, Undelivered> {
+pub(super) fn open<A: Actor>(body: Body, is_newer: bool) -> Result<Incoming<A>, Undelivered> {
     let (name, bytes, reopens): (String, Bytes, bool) = body.open()?;
-    if name == SNAPSHOT {
-        return match codec::decode(&bytes).map_err(Undelivered::refused)? {
-            version if version <= A::STATE_VERSION => Ok(Incoming::Snapshot(version)),
-            _ => Err(Undelivered::refused("the reader has a newer state version than the actor")),
+    if name == SYSTEM {
+        return match codec::try_decode::<u32>(&bytes) {
+            Some(version) if version <= A::STATE_VERSION => Ok(Incoming::EarlyRead),
+            Some(_) => {
+                Err(Undelivered::refused("the reader has a newer state version than the actor"))
+            }
+            None => codec::decode(&bytes).map(Incoming::Command).map_err(Undelivered::refused),
         };
     }
     let unknown =
         || Undelivered::refused(format_args!("the actor's build has no handler {name:?}"));
     let handler = A::Messages::HANDLERS.iter().find(|it| it.name == name).ok_or_else(unknown)?;
-    (handler.read)(&bytes).map(|call| Incoming::Call { call, reopens })
+    (handler.read)(&bytes, is_newer).map(|call| Incoming::Call { call, reopens })
 }

@@ -65,14 +65,20 @@
 //! ```
 
 mod adapter;
+mod commands;
 mod context;
+mod dead_letters;
 mod follow;
+mod lifetime;
 mod messages;
 mod outbox;
+mod reads;
 mod reference;
 #[cfg(test)]
 mod released;
 mod stored;
+mod suspects;
+mod transaction;
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -98,8 +104,11 @@ use crate::task::{Branch, Reconciled, Retry};
 /// clients and settings. Implement [`Handler`] for each message.
 ///
 /// A pause of the actor's task holds its alarm. A cancel drops the starts and messages that the
-/// actor has not delivered. A deploy can add a type of message: the actor then
-/// [moves to the newer build](crate::Cx::try_receive).
+/// actor has not delivered, and its dead letters. A deploy can add a type of message, or a field to one:
+/// the actor then [moves to the newer build](crate::Cx::try_receive).
+///
+/// A new actor lasts only if a message changes it. Otherwise it is deleted after a few seconds, or ten
+/// minutes after a message with a key.
 pub trait Actor: Sized + Send + Sync + 'static {
     /// See [`Task::KIND`](crate::Task::KIND).
     const KIND: &'static str;
@@ -111,8 +120,8 @@ pub trait Actor: Sized + Send + Sync + 'static {
     const OLDEST_STATE_VERSION: u32 = Self::STATE_VERSION;
 
     /// The state, which is `Default` in a new actor. A message or an alarm fails if its new state
-    /// cannot be encoded and decoded. Above 16 KiB, only some messages' states are decoded, for a
-    /// warning. A [snapshot](ActorRef::state) can have up to 16 MiB.
+    /// cannot be encoded and decoded, or grows beyond the 16 MiB of a [snapshot](ActorRef::state). Above
+    /// 16 KiB, only some messages' states are decoded, for a warning.
     type State: Default + Message;
 
     /// The type that handlers [emit](ActorCx::emit), or `()`.
@@ -127,8 +136,9 @@ pub trait Actor: Sized + Send + Sync + 'static {
     ///
     /// # Errors
     /// An error or a panic rolls the changes back. The alarm rings again as [`Actor::retry`] allows,
-    /// and the actor handles messages meanwhile. After the last attempt or a fatal error, the actor
-    /// fails, and keeps its state for [`retry`](crate::tasks::AnyTask::retry).
+    /// and the actor handles messages meanwhile. After the last attempt, a fatal error or two crashes, only
+    /// the alarm has failed. The console reports that until a [`retry`](crate::tasks::AnyTask::retry) rings
+    /// it again, or a handler sets or clears the alarm.
     fn alarm(
         &self,
         cx: &mut ActorCx<Self>,
@@ -139,7 +149,7 @@ pub trait Actor: Sized + Send + Sync + 'static {
         async { Ok(()) }
     }
 
-    /// The retry policy of the alarm. The count of attempts starts again on another node.
+    /// The retry policy of the alarm. Default: [`Retry::default`]. The count of attempts starts again on another node.
     fn retry(&self) -> Retry {
         Retry::default()
     }
@@ -155,7 +165,14 @@ pub trait Actor: Sized + Send + Sync + 'static {
         Some(Duration::from_secs(60))
     }
 
-    /// How long a closed or failed actor is remembered. After that, a message creates a new one.
+    /// The time without a message or an alarm after which the actor is [deleted](ActorRef::delete), up to a
+    /// hundredth later. Reads do not count. An actor stays while it has an alarm, undelivered messages or
+    /// dead letters, and a closed one for its [retention](Actor::retention). For an existing actor, the time counts from the deploy that sets it. Default: never.
+    fn delete_after(&self) -> Option<Duration> {
+        None
+    }
+
+    /// How long a closed actor is remembered. After that, a message creates a new one.
     /// Default: seven days.
     fn retention(&self) -> Duration {
         Duration::from_secs(7 * 24 * 3600)
@@ -221,7 +238,8 @@ pub trait Handler<M: Message>: Actor {
     ///
     /// # Errors
     /// Any error or panic rolls back this message alone, and its caller gets
-    /// [`MailError::Failed`](crate::errors::MailError::Failed).
+    /// [`MailError::Failed`](crate::errors::MailError::Failed). An actor that has [sent](ActorCx::send) the
+    /// message repeats it, unless the error is [fatal](crate::Error::fatal).
     fn handle(
         &self,
         cx: &mut ActorCx<Self>,

@@ -45,8 +45,8 @@ impl<A: Actor> ActorRef<A> {
         &self.name
     }
 
-    /// Makes a message to a closed actor create a new one, with the default state. As for any
-    /// first message, the new actor may exist even if the handler fails. It knows about 50 of the
+    /// Makes a message to a closed actor create a new one, with the default state. The id is
+    /// then no longer closed, even if the handler fails. The new actor knows about 50 of the
     /// latest [keys](Ask::key), so a repeated message does not reach it.
     #[must_use]
     pub fn or_reopen(self) -> Self {
@@ -57,8 +57,12 @@ impl<A: Actor> ActorRef<A> {
     /// message creates the actor. The library repeats the message through a deploy or a crash, and
     /// it takes effect once. If you drop the future, the actor may still handle the message.
     ///
+    /// In a flow's step, the message also takes effect once if a crash or a move repeats the step, provided
+    /// that the repetition sends an equal message. An attempt after the step's own error asks again.
+    /// With [`Ask::key`] and the step's key, all attempts count as one, whatever they send.
+    ///
     /// # Errors
-    /// [`MailError::Failed`] if the handler has failed, [`MailError::Closed`] if the actor has closed,
+    /// [`MailError::Failed`] if the handler has failed, or was running in two crashes, [`MailError::Closed`] if the actor has closed,
     /// and [`MailError::NotFound`] if it waits for an operator or its id is invalid. Each variant says
     /// whether the message was handled.
     pub fn ask<M: Message, const I: usize>(&self, message: M) -> Ask<A, <A as Handler<M>>::Answer>
@@ -73,6 +77,22 @@ impl<A: Actor> ActorRef<A> {
             timeout: ASK_TIMEOUT,
             answer: PhantomData,
         }
+    }
+
+    /// Deletes the actor with its state, alarm, events and keys, also if it has closed or was cancelled.
+    /// The next message creates a new actor, and followers get a snapshot of the default state. The
+    /// call first waits for the actor's starts and messages to be delivered. If you drop the future, the
+    /// actor may still be deleted.
+    ///
+    /// The id stays in the history, and in Postgres for an hour. The bytes can stay in the free pages of
+    /// a database or a data directory, and in backups.
+    ///
+    /// # Errors
+    /// [`MailError::Refused`] if the actor has dead letters, or messages that it cannot deliver within 30 s,
+    /// and beside a node of 0.4.0 or earlier. [`MailError::NotFound`] if it is paused or quarantined: resume
+    /// or cancel it first. Otherwise as for [`ActorRef::ask`]. An actor that does not exist is no error.
+    pub async fn delete(&self) -> Result<(), MailError> {
+        Box::pin(self.node.delete_actor(&self.callee()?, A::KIND)).await
     }
 
     /// The name, if the caller can get an answer from it.
@@ -110,8 +130,11 @@ impl<A: Actor, R: Message> IntoFuture for Ask<A, R> {
             let to = &actor.callee()?;
             let message = message
                 .map_err(|why| MailError::Refused { name: to.clone(), why: why.to_string() })?;
-            let lasting = key.is_none().then(|| Transaction::next_key(to, handler)).flatten();
-            let (key, reopens) = (CallKey::of(key.as_deref(), lasting.as_deref()), actor.reopens);
+            let lasting = key
+                .is_none()
+                .then(|| Transaction::next_key(to, Some((handler, &message))))
+                .flatten();
+            let (key, reopens) = (CallKey::of(key.as_deref(), lasting), actor.reopens);
             actor
                 .node
                 .ask_actor(ActorCall { to, kind: A::KIND, message, key, reopens, timeout })

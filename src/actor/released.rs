@@ -5,9 +5,10 @@
 
 use bytes::Bytes;
 
-use super::messages::{SNAPSHOT, encode_message};
+use super::messages::encode_message;
 use super::stored::{Action, Agenda, CLOSED, Last, Parcel, Stored};
 use crate::checkpoint::testing::name;
+use crate::node::SYSTEM;
 use crate::released::{check, round_trip};
 
 #[test]
@@ -25,6 +26,7 @@ fn actor_state_of_the_fifth_release_keeps_its_agenda() {
         posted: 3,
         outbox: [Action::Start, Action::Send, Action::SendOrReopen].map(parcel).into(),
         is_closed: true,
+        ..Agenda::default()
     };
     let [new, full] = round_trip::<Stored<u64>, 2>("62782459/actor_states", || {
         [
@@ -39,7 +41,8 @@ fn actor_state_of_the_fifth_release_keeps_its_agenda() {
 fn closed_actor_of_the_fifth_release_keeps_its_last_state() {
     let states = [Some((Some(7),)), Some((None,)), None];
     let outputs = round_trip::<Last<Option<u64>>, 3>("62782459/actor_outputs", || {
-        let [kept, none, dropped] = states.map(|state| Last { state, keys: "k".into() });
+        let [kept, none, dropped] =
+            states.map(|state| Last { state, keys: "k".into(), version: None });
         [("kept", kept), ("state_is_none", none), ("too_large", dropped)]
     });
     assert!(outputs.iter().all(|last| last.keys == "k"));
@@ -57,7 +60,7 @@ fn messages_to_actors_of_the_fifth_release_are_read_and_written_alike() {
     let messages = [
         ("call", "add", 7_u32, false),
         ("reopening", "add", 7, true),
-        ("snapshot", SNAPSHOT, 1, false),
+        ("snapshot", SYSTEM, 1, false),
     ];
     check(
         "62782459/actor_messages",

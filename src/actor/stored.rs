@@ -3,8 +3,10 @@
 use std::fmt;
 
 use bytes::Bytes;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
+use crate::codec;
 use crate::error::{Error, Result};
 use crate::rules::ids::Name;
 
@@ -13,6 +15,8 @@ pub(crate) const CLOSED: &[u8] = b"\xc1";
 /// The bytes of an encoded [`Stored`] before each of its two values.
 const BEFORE_ACTOR: &[u8] = b"\x82\xa5actor";
 const BEFORE_STATE: &[u8] = b"\xa5state";
+/// The bytes of an encoded [`Last`] between its first byte and the state.
+const BEFORE_LAST_STATE: &[u8] = b"\xa5state\x91";
 
 /// The state of an actor's task. Its version is that of the user's state.
 #[derive(Default, Serialize, Deserialize)]
@@ -36,9 +40,22 @@ pub(super) struct Agenda {
     /// The run ends when the outbox is empty.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_closed: bool,
+    /// Set until a message changes the actor: when it is deleted, in Unix milliseconds. Releases up to
+    /// 0.4.0 drop this field and the next three, which loses no data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) blank_until_ms: Option<u64>,
+    /// If the kind's unused actors are deleted: a time that is not before the last message or alarm.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) used_ms: Option<u64>,
+    /// Identifies the message or the alarm that runs next, if that may have crashed a process.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) suspect: Option<u64>,
+    /// The suspects that were running in a further crash.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) crashers: Vec<u64>,
 }
 
-/// A start or a message that has yet to be confirmed.
+/// A start or a message that has yet to be confirmed, or a dead letter.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Parcel {
     pub(super) key: String,
@@ -64,6 +81,36 @@ pub(crate) struct Last<S> {
     pub(super) state: Option<(S,)>,
     /// Encoded `Receipts`.
     pub(super) keys: Bytes,
+    /// Of the state. Releases up to 0.4.0 do not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) version: Option<u32>,
+}
+
+/// The undecoded state in an encoded [`Last`], and its version. None if the state was not kept.
+pub(super) fn last_state(output: &[u8]) -> Option<(&[u8], Option<u32>)> {
+    let Last::<IgnoredAny> { version, .. } = codec::try_decode(output)?;
+    let (state, _) = split_value(output.get(1..)?.strip_prefix(BEFORE_LAST_STATE)?)?;
+    Some((state, version))
+}
+
+/// The event of a close. Version 1 is left out, because followers of 0.4.0 cannot read it.
+pub(super) fn closing_event(state: &[u8], version: u32) -> Bytes {
+    let version =
+        (version > 1 && !state.is_empty()).then(|| codec::encode(&version, 8).ok()).flatten();
+    [CLOSED, state, &version.unwrap_or_default()].concat().into()
+}
+
+/// Undoes [`closing_event`].
+pub(super) fn state_in_closing_event(event: &[u8]) -> Option<(&[u8], Option<u32>)> {
+    let (state, version) = split_value(event.strip_prefix(CLOSED)?)?;
+    Some((state, codec::try_decode(version)))
+}
+
+/// The first value of some MessagePack, and the rest.
+fn split_value(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut rest = bytes;
+    rmp_serde::from_read::<_, IgnoredAny>(&mut rest).ok()?;
+    bytes.split_at_checked(bytes.len() - rest.len())
 }
 
 /// A trial compares outputs. The states may differ, because faults change the times in them.
@@ -108,6 +155,8 @@ impl Agenda {
             posted: self.posted.max(other.posted),
             outbox: self.outbox,
             is_closed,
+            used_ms: self.used_ms.max(other.used_ms),
+            ..Self::default()
         }
     }
 }
@@ -131,7 +180,7 @@ mod tests {
             alarms,
             posted: 2,
             outbox: keys.iter().map(parcel).collect(),
-            is_closed: false,
+            ..Agenda::default()
         }
     }
 

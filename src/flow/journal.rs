@@ -49,6 +49,9 @@ pub(super) struct Journal {
     /// The last executable that has asked for all entries, and `created` when it first did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     writer: Option<(u64, u64)>,
+    /// The number of retries that have forgotten steps, which then ask their actors again.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(super) rewinds: u32,
     /// The executable that runs the function, if it is known.
     #[serde(skip)]
     pub(super) executable: Option<u64>,
@@ -100,6 +103,13 @@ pub(super) struct Entry {
     /// The number of the first entry of the step's join.
     #[serde(rename = "j", default, skip_serializing_if = "Option::is_none")]
     join: Option<u64>,
+    /// Part of the keys of the step's calls to actors.
+    #[serde(rename = "r", default, skip_serializing_if = "is_zero")]
+    pub(super) ask_round: u32,
+}
+
+const fn is_zero(number: &u32) -> bool {
+    *number == 0
 }
 
 /// The failed attempts in a row of an item, or of a step of a join.
@@ -237,6 +247,7 @@ impl Journal {
             label: None,
             is_once: false,
             join: None,
+            ask_round: 0,
         };
         let replaced = self.entries.insert(path.to_owned(), entry);
         debug_assert!(replaced.is_none(), "{path} is created twice");

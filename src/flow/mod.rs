@@ -60,6 +60,7 @@
 //! ```
 
 mod all;
+mod asks;
 mod call;
 mod children;
 mod concurrent;

@@ -18,6 +18,7 @@ use super::journal::{EntryKind, Stage, UNDO};
 use super::watch::{Role, Watch};
 use super::{Call, FlowCx, StepErrorKind, Storable, kind};
 use crate::error::{Error, Result};
+use crate::node::Transaction;
 use crate::post::AttemptId;
 use crate::task::rate_waits::RateWaits;
 use crate::task::timeouts::STEP;
@@ -32,6 +33,7 @@ pub struct StepCx {
     resumed: Option<Bytes>,
     /// Cancelled to end the attempt, because the flow moves.
     moves: CancellationToken,
+    asks: Arc<Transaction>,
 }
 
 pub(super) const OUTCOME_UNKNOWN: &str = "the step has begun before, and its outcome is unknown";
@@ -138,6 +140,7 @@ impl StepCx {
                 }
                 (is_new, state.in_flight > 0)
             };
+            let has_new_round = is_new && self.engine.renew_asks(&self.path, &self.asks);
             if let Some(attempt) = self.cx.concurrent.filter(|_| is_new) {
                 self.cx.shared().inbox.desk().keep_events(attempt);
             }
@@ -152,6 +155,7 @@ impl StepCx {
                 let held = self.cx.rate_waits.as_deref().map(RateWaits::begin);
                 match self.cx.must_finish && !has_siblings && !self.cx.winds_down() {
                     true => self.engine.save_and_continue().await,
+                    false if has_new_round => self.engine.yield_with(Yield::Commit).await,
                     false => self.engine.yield_with(Yield::Checkpoint).await,
                 }
                 drop(held);
@@ -226,17 +230,18 @@ impl Engine {
         cx.concurrent = concurrent;
         cx.child_limit.clone_from(&options.child_limit);
         let _protected = options.uninterrupted_for.map(|limit| cx.protect(limit));
-        let moves = CancellationToken::new();
+        let (moves, asks) = (CancellationToken::new(), self.begin_asks(path));
         let step = StepCx {
             cx: cx.share(),
             engine: Arc::clone(self),
             path: path.to_owned(),
             resumed,
             moves: moves.clone(),
+            asks: Arc::clone(&asks),
         };
         let result = tokio::select! {
             biased;
-            result = AssertUnwindSafe(async { work(step).await }).catch_unwind() => {
+            result = AssertUnwindSafe(asks.run(async { work(step).await })).catch_unwind() => {
                 result.unwrap_or_else(|panic| Err(Error::panicked("the step", &*panic)))
             }
             () = moves.cancelled() => Err(Error::moved()),
@@ -257,6 +262,11 @@ impl Engine {
             error
         });
         cx.end_own_processes().await;
+        match &result {
+            Ok(_) => self.release_asks(&asks),
+            Err(error) if error.is_moved() => {}
+            Err(_) => _ = self.renew_asks(path, &asks),
+        }
         result
     }
 
@@ -276,7 +286,13 @@ impl Engine {
         };
         let cx = self.cx();
         let Some((kind, message)) = self.last_failure(options, &error, cx.attempt()) else {
-            return self.raise(error).await;
+            // The task loop would take the checkpoint with the step's new round for progress.
+            let has_new_round =
+                self.lock().needs_ack && !error.is_moved() && error.requested_delay().is_none();
+            let jitter = f64::from(cx.run().uuid.as_u128() as u8) / 256.0;
+            let delay = self.policy(options).delay(cx.attempt(), jitter).filter(|_| has_new_round);
+            let counted = delay.map(|delay| Error::counted(error.to_string(), cx.attempt(), delay));
+            return self.raise(counted.unwrap_or(error)).await;
         };
         cx.join().await;
         Err(self.fail(options, kind, message))

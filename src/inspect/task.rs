@@ -263,7 +263,9 @@ impl TaskInfo {
 /// | `run_timed_out` | The run exceeded `Task::run_timeout`. | `handover retry` resumes the run, and restarts its time limit. |
 /// | `child_failed` | A child failed or was cancelled. | Retry the parent if that has failed, and otherwise its failed children. The overview shows only the highest such task of a family. If the child was cancelled or has expired, cancel and restart the parent. |
 /// | `call_cycle` | Tasks wait for each other's answers. The log and `why` name them; listings show `step_hangs`. | Let one of them send without waiting. |
-/// | `work_failing` | An actor's alarm, start or message keeps failing. It is flagged after five attempts. | Fix the cause. The actor answers meanwhile. |
+/// | `work_failing` | An actor's alarm, start or message keeps failing. It is flagged after five attempts. | Fix the cause, or set a message aside with `dismiss`. The actor answers meanwhile. |
+/// | `dead_letters` | An actor keeps messages that their receivers have refused for good. | Retry the actor, or drop them. |
+/// | `alarm_failed` | An actor's alarm has no attempt left. The actor still answers. | Retry the actor. |
 /// | `step_hangs` | A step has taken ten times its usual duration, and at least 10 s. For a task's first step on a node, the threshold is `drain_budget`. | Find what the step waits for. To repeat the step, pause and resume the task. For an undo, `handover resume` drops it after `stop_grace`, and repeats it with the same key. |
 /// | `blocking` | The task has run for seconds without an `await`. | Kill the process, and move the work into `Cx::blocking`. |
 /// | `unstoppable` | The task's code did not return after a stop request or a timeout. | Kill the process, and make `Cx::blocking` closures check `Cx::stopping`. |
@@ -331,6 +333,7 @@ impl TaskInfo {
 /// | `damage` | The node found corruption in its data directory. The problem is shown for an hour. | Check the disk. |
 /// | `store_away` | The external store is unavailable. | Restore the database. |
 /// | `locks_not_shared` | The node takes locks, and shares only the store with other live nodes, which can hold the same locks. | Link the nodes, or use a task or a limit of 1. |
+/// | `actors_not_linked` | The node runs actors, and shares only the store with other live nodes that run them. Messages between the two sides fail or wait. | Link the nodes. |
 /// | `directory_missing` | The node stopped last, and has returned without its data directory. | Restart it on that directory. If that is lost, run `handover stop-waiting`. |
 /// | `state_not_merged` | After a full stop, the node returned too late for some of its states. The problem is shown for an hour. | Repeat the starts, commands and signals that only that node accepted. |
 /// | `store_missing` | The node has no store, but its cluster has used one. | Restore the setting, or confirm the change with `NodeBuilder::without_store`. |

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::lack::lacking;
-use super::serving::{failing_work, waits_for_answer};
+use super::serving::{actor_trouble, waits_for_answer};
 use super::step_end::{cutoff, running_step};
 use super::words::{count, list, ms, span};
 use super::{Activity, Unanswered, Why};
@@ -131,7 +131,8 @@ pub(crate) fn child_in(error: &str) -> Option<Name> {
 /// A quick test that spares most tasks their sentence: false if one that runs is surely well.
 pub(crate) fn may_be_troubled(account: &Account, now: Time, drain_budget: Duration) -> bool {
     let is_held_up = !matches!(account.held, None | Some(Held::Paused(_) | Held::Limit));
-    let is_failing = account.attempts > 0 || !account.failing_work.is_empty();
+    let is_failing =
+        account.attempts > 0 || !account.failing_work.is_empty() || account.dead_letters.is_some();
     is_failing || is_held_up || hangs(account, now, drain_budget)
 }
 
@@ -314,7 +315,9 @@ impl Facts<'_> {
                 self.child.as_ref(),
             );
         }
-        if let Some(why) = failing_work(account).or_else(|| self.of_signals(account)) {
+        if let Some(why) =
+            actor_trouble(&self.entry.name, account).or_else(|| self.of_signals(account))
+        {
             return why;
         }
         if let Some(thing) = &activity.waits_for {

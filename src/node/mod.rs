@@ -19,7 +19,7 @@ mod control;
 mod shared;
 mod wire;
 
-pub(crate) use self::api::actors::ActorCall;
+pub(crate) use self::api::actors::{ActorCall, ActorCommand, SYSTEM};
 pub use self::api::child_limits::Limited;
 pub use self::api::children::ChildError;
 pub use self::api::drain::Trigger;
@@ -31,8 +31,8 @@ pub use self::api::names::locks::LockError;
 pub use self::api::names::processes::Process;
 pub use self::api::names::{Held, Names, RegisterNameError, Registration};
 pub use self::api::node::{Node, WeakNode};
-pub(crate) use self::backend::life::Life;
-pub(crate) use self::backend::messages::Key as CallKey;
+pub(crate) use self::backend::life::{Life, NO_STORE};
+pub(crate) use self::backend::messages::{Key as CallKey, LastingKey};
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use self::backend::retry::plan::RetryRequest;
 pub use self::shared::drain::DrainReport;

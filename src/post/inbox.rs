@@ -8,7 +8,7 @@ use futures_util::future::OptionFuture;
 use tokio::time::{Instant, sleep_until};
 
 use super::desk::{Desk, DeskOwner};
-use super::mailbox::{Mailbox, Open};
+use super::mailbox::{Mailbox, Open, Review, Shortcut};
 use super::office::Office;
 use super::request::Request;
 use crate::mutex::Mutex;
@@ -112,7 +112,7 @@ impl Inbox {
             if let Some(request) = self.take(open, true) {
                 return Some(request);
             }
-            if self.desk.ends_step(true) {
+            if self.desk.ends_step(true) || self.next_suspect().is_some() {
                 return None;
             }
             let idle_at =
@@ -152,7 +152,10 @@ impl Inbox {
             return None;
         }
         loop {
-            let review = |mailbox: &Mailbox| self.office.begin_review(mailbox);
+            let review = Review {
+                may_be_newer: &|sender| self.office.context().may_have_newer_build(sender),
+                begin: &|mailbox| self.office.begin_review(mailbox),
+            };
             let (message, reply) = self.mailbox()?.take(open, Some(&review))?;
             self.idleness.lock().iter_mut().for_each(|it| it.restart());
             let Some(reply) = reply else {
@@ -199,6 +202,26 @@ impl Inbox {
     /// Accepts messages from now on.
     pub(crate) fn listen(&self) {
         self.mailbox();
+    }
+
+    /// Accepts an actor's messages from now on. Reads go to `shortcut`, and suspect calls wait to be admitted.
+    pub(crate) fn screen(&self, shortcut: Shortcut) {
+        self.mailbox().inspect(|mailbox| mailbox.screen(shortcut));
+    }
+
+    /// The key of the next call, if that waits for [`Inbox::admit_suspect`].
+    pub(crate) fn next_suspect(&self) -> Option<u128> {
+        self.mailbox.get().filter(|_| !self.is_held.load(Ordering::Relaxed))?.next_suspect()
+    }
+
+    /// Lets the suspect calls with this key pass, and no others.
+    pub(crate) fn admit_suspect(&self, key: Option<u128>) {
+        self.mailbox.get().inspect(|mailbox| mailbox.admit_suspect(key));
+    }
+
+    /// See `Context::suspects_turn`.
+    pub(crate) fn suspects_turn(&self) -> Arc<tokio::sync::Mutex<()>> {
+        Arc::clone(&self.office.context().suspects_turn)
     }
 
     /// Completes once a message waits, or an answer waits for a step. Cancel-safe.

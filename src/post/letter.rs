@@ -1,6 +1,7 @@
 //! What offices on different nodes send each other.
 
 use std::fmt::Display;
+use std::ops::Not;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -137,6 +138,12 @@ pub(crate) struct Ticket {
     /// For how long it may repeat this call.
     #[serde(rename = "p")]
     pub(crate) patience_ms: u32,
+    /// An earlier attempt was under way when a node was lost, so the call may be the cause.
+    #[serde(rename = "s", default, skip_serializing_if = "Not::not")]
+    pub(crate) is_suspect: bool,
+    /// An actor forgets the key if the call has changed nothing, so that a repetition gets a current answer.
+    #[serde(rename = "r", default, skip_serializing_if = "Not::not")]
+    pub(crate) rereads: bool,
 }
 
 impl Ticket {
@@ -151,7 +158,14 @@ impl Ticket {
             number: 0,
             floor: 0,
             patience_ms: 3_600_000,
+            is_suspect: false,
+            rereads: false,
         }
+    }
+
+    /// A [lasting](Self::lasting) ticket for a flow's step, which may run for a week.
+    pub(crate) fn of_step(key: &str) -> Self {
+        Self { patience_ms: 7 * 24 * 3_600_000, rereads: true, ..Self::lasting(key) }
     }
 }
 
@@ -197,9 +211,28 @@ grows!(Undelivered, "Refused");
 /// Of a reason, in bytes: it may quote the message.
 const MAX_REASON: usize = 256;
 
+/// Ends the text of a failure that a repetition cannot mend. Older releases would take a new variant for `Refused`.
+const FATAL: &str = " (fatal)";
+
 impl Undelivered {
     pub(crate) fn failed(why: impl Display) -> Self {
-        Self::Failed(clipped(why.to_string(), 2 * MAX_REASON))
+        let why = clipped(why.to_string(), 2 * MAX_REASON);
+        // The text may quote the fatal error of another actor.
+        Self::Failed(Self::without_mark(&why).to_owned())
+    }
+
+    pub(crate) fn failed_fatally(why: impl Display) -> Self {
+        Self::Failed(clipped(why.to_string(), 2 * MAX_REASON - FATAL.len()) + FATAL)
+    }
+
+    /// Whether the text of a [`Self::Failed`] is that of [`Self::failed_fatally`].
+    pub(crate) fn is_fatal(why: &str) -> bool {
+        why.ends_with(FATAL)
+    }
+
+    /// The text of a [`Self::Failed`], without the mark of [`Self::failed_fatally`].
+    pub(crate) fn without_mark(why: &str) -> &str {
+        why.trim_end_matches(FATAL)
     }
 
     pub(crate) fn refused(why: impl Display) -> Self {

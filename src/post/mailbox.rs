@@ -1,6 +1,7 @@
 //! Where messages wait for a process or a task, and how they are opened.
 
 mod deferred;
+mod screen;
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -15,6 +16,8 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, TryAcquireError, ones
 use tokio::time::Instant;
 
 use self::deferred::Deferred;
+use self::screen::Screen;
+pub(crate) use self::screen::Shortcut;
 use super::flow::Waiting;
 use super::letter::{Ticket, Undelivered};
 use super::losses::{Loss, Losses};
@@ -85,8 +88,19 @@ pub(crate) struct Envelope {
     pub(crate) sender: Option<SessionId>,
 }
 
-/// Decodes a message.
-pub(crate) type Open<M> = fn(Body) -> Result<M, Undelivered>;
+/// Decodes a message. The flag says that its sender may run a newer build.
+pub(crate) type Open<M> = fn(Body, bool) -> Result<M, Undelivered>;
+
+/// The usual [`Open`], which ignores the fields that `M` lacks.
+pub(crate) fn open<M: Message>(body: Body, _: bool) -> Result<M, Undelivered> {
+    body.open()
+}
+
+/// How a task treats the messages of newer builds (Rule 41).
+pub(super) struct Review<'a> {
+    pub(super) may_be_newer: &'a dyn Fn(&SessionId) -> bool,
+    pub(super) begin: &'a dyn Fn(&Mailbox),
+}
 
 /// What is free again once a message is out of the mailbox: its place, and the memory that it takes if it came from
 /// elsewhere.
@@ -130,6 +144,8 @@ struct Queue {
     /// Empty unless the mailbox is attended.
     deferred: Vec<Deferred>,
     is_in_review: bool,
+    /// None unless an actor attends the mailbox.
+    screen: Option<Box<Screen>>,
 }
 
 /// A process's end of its mailbox, which closes when this is dropped.
@@ -152,6 +168,7 @@ impl Mailbox {
                 messages: VecDeque::new(),
                 deferred: Vec::new(),
                 is_in_review: false,
+                screen: None,
             }),
             arrived: Notify::new(),
             capacity: Arc::new(Semaphore::new(CAPACITY)),
@@ -183,6 +200,10 @@ impl Mailbox {
         reply: Option<Reply>,
         remote: Option<(OwnedSemaphorePermit, &SessionId)>,
     ) -> Result<(), Refusal> {
+        let reply = match reply.map(|reply| self.try_shortcut(&body, reply)) {
+            Some(None) => return Ok(()),
+            reply => reply.flatten(),
+        };
         let (memory, sender) = remote.unzip();
         match (Arc::clone(&self.0.capacity).try_acquire_owned(), reply) {
             (Ok(place), reply) => self
@@ -240,7 +261,7 @@ impl Mailbox {
     pub(super) fn take<M>(
         &self,
         open: Open<M>,
-        review: Option<&dyn Fn(&Self)>,
+        review: Option<&Review<'_>>,
     ) -> Option<(M, Option<Reply>)> {
         loop {
             let Envelope { body, mut reply, place, sender } = self.pop(Status::Attended)?;
@@ -252,14 +273,16 @@ impl Mailbox {
                 continue;
             }
             let copy = sender.as_ref().and_then(|_| body.encoded().ok());
-            match (open(body), review.zip(copy)) {
+            let is_newer =
+                review.zip(sender.as_ref()).is_some_and(|(it, by)| (it.may_be_newer)(by));
+            match (open(body, is_newer), review.zip(copy)) {
                 (Ok(message), _) => return Some((message, reply)),
                 (Err(refusal), Some((review, copy))) => {
                     if self.defer(
                         Envelope { body: Body::Encoded(copy), reply, place, sender },
                         refusal,
                     ) {
-                        review(self);
+                        (review.begin)(self);
                     }
                 }
                 (Err(refusal), None) => self.refuse(reply, refusal),
@@ -277,6 +300,10 @@ impl Mailbox {
     fn pop(&self, status: Status) -> Option<Envelope> {
         let mut queue = self.0.queue.lock();
         let next = (queue.status == status).then(|| queue.pop_in_order())??;
+        if queue.holds_back(&next).is_some() {
+            queue.messages.push_front(next);
+            return None;
+        }
         if queue.messages.is_empty() {
             // Most mailboxes are idle most of the time.
             queue.messages.shrink_to(4);
@@ -326,10 +353,11 @@ impl Mailbox {
             queue.status = Status::Unattended;
         }
         queue.restore_deferred();
+        let screen = queue.screen.take();
         let (calls, casts) =
             queue.messages.drain(..).partition(|envelope| envelope.reply.is_some());
         queue.messages = casts;
-        drop(queue);
+        drop((queue, screen));
         hand_back(calls);
     }
 
@@ -379,7 +407,7 @@ impl Letters {
         tokio::task::consume_budget().await;
         loop {
             let arrival = self.0.arrival();
-            if let Some(next) = self.0.take(Body::open, None) {
+            if let Some(next) = self.0.take(open, None) {
                 return next;
             }
             arrival.await;

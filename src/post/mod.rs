@@ -17,7 +17,7 @@ mod request;
 pub(crate) mod timings;
 
 pub(crate) use desk::{
-    AttemptEvents, AttemptId, Batch, Desk, DeskOwner, Fetch, Receipts, attachment,
+    AttemptEvents, AttemptId, Batch, Desk, DeskOwner, Fetch, Receipts, SavedState, attachment,
 };
 pub(crate) use inbox::{Inbox, Until};
 #[cfg(test)]
@@ -27,6 +27,6 @@ pub use log::{EventPosition, InvalidPosition};
 pub(crate) use log::{Located, Log};
 pub(crate) use losses::Loss;
 pub use mailbox::Message;
-pub(crate) use mailbox::{Body, Letters, MAX_BODY, Mailbox, Open};
+pub(crate) use mailbox::{Body, Letters, MAX_BODY, Mailbox, Open, Shortcut, open};
 pub(crate) use office::{Office, Offices, Undeliverable};
 pub use request::Request;

@@ -65,6 +65,12 @@ pub(crate) struct Account {
     asked: Vec<Name>,
     /// An actor's alarm and deliveries whose last attempts have failed, by their descriptions.
     pub(crate) failing_work: BTreeMap<String, FailingWork>,
+    /// Describes an actor's dead letters, or its failed alarm.
+    pub(crate) dead_letters: Option<Box<str>>,
+    /// How long a store keeps the row of an actor that is being deleted.
+    pub(crate) retention: Option<Duration>,
+    /// A crash counted against the task when this loop began.
+    pub(crate) follows_crash: bool,
     /// How many calls of a flow's join are under way. The flow is idle if all wait for children.
     joined: usize,
     /// Since when the present step has waited for a slot, to continue after a wait.

@@ -60,7 +60,7 @@ pub(super) fn without_resume(told: &str) -> &str {
 }
 
 /// The first few of many fields.
-pub(super) fn listed(fields: &[String]) -> String {
+pub(crate) fn listed(fields: &[String]) -> String {
     few(&fields.iter().map(|field| format!("`{field}`")).collect::<Vec<_>>())
 }
 
@@ -128,7 +128,7 @@ fn lost_fields(stored: &[u8], read: &[u8], again: impl Fn(&[u8]) -> Option<Bytes
 
 /// The fields that a build writes of a value and does not find again when it reads it, as where serde takes the first
 /// variant of an `untagged` enum that fits.
-pub(super) fn forgotten<V: Serialize + DeserializeOwned>(
+pub(crate) fn forgotten<V: Serialize + DeserializeOwned>(
     written: &[u8],
     what: Value,
     limits: &Limits,

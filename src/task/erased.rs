@@ -59,12 +59,16 @@ impl<T: Task> Job for T {
 }
 
 pub(super) fn stepped(task: impl Task) -> Erased {
-    Erased(Arc::new(Stepped(Arc::new(task))))
+    Erased(Arc::new(Stepped(Arc::new(task), None)))
+}
+
+pub(crate) fn actor(task: impl Task, settings: ActorSettings) -> Erased {
+    Erased(Arc::new(Stepped(Arc::new(task), Some(settings))))
 }
 
 /// The value with which a kind was registered, if that has the type `T`.
 pub(crate) fn task_of<T: Task>(kind: &dyn AnyKind) -> Option<Arc<T>> {
-    (kind as &dyn std::any::Any).downcast_ref().map(|Stepped(task)| Arc::clone(task))
+    (kind as &dyn std::any::Any).downcast_ref().map(|Stepped(task, _)| Arc::clone(task))
 }
 
 /// A kind without its types. Cannot be named outside the crate, which seals [`Job`].
@@ -142,6 +146,16 @@ pub(crate) struct KindSettings {
     pub(crate) uninterrupted_for: Option<Duration>,
     /// No method has this name. It is set in the settings of one declared task.
     pub(crate) is_declared: bool,
+    /// Nor this one. None unless the kind is an actor.
+    pub(crate) actor: Option<ActorSettings>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct ActorSettings {
+    /// The length of the user's part of an encoded state.
+    pub(crate) state_len: fn(&[u8]) -> usize,
+    /// Unused actors are deleted.
+    pub(crate) expires: bool,
 }
 
 /// How states are written.
@@ -289,7 +303,7 @@ pub(crate) fn decode<A: DeserializeOwned, S: Default + DeserializeOwned>(
     Ok((args, state.map_err(why)?))
 }
 
-struct Stepped<T>(Arc<T>);
+struct Stepped<T>(Arc<T>, Option<ActorSettings>);
 
 impl<T: Task> AnyKind for Stepped<T> {
     fn versions(&self) -> Versions {
@@ -309,6 +323,7 @@ impl<T: Task> AnyKind for Stepped<T> {
             pin: self.0.pin(),
             uninterrupted_for: checked_limit(self.0.uninterrupted_for()),
             is_declared: false,
+            actor: self.1,
         }
     }
 

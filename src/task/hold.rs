@@ -248,6 +248,7 @@ impl Hold {
         end: End,
         last: Option<(&Header, &Bytes)>,
         ending: Ending,
+        retention: Option<Duration>,
     ) -> bool {
         let checkpoint = match end {
             End::Finished(_) => Some(ending)
@@ -255,7 +256,7 @@ impl Hold {
                 .and_then(|it| Some(Checkpoint { seq: 0, bytes: it.encode()? })),
             _ => last.and_then(pack),
         };
-        let (held, retention) = (Some(self.held()), self.arrival.retention);
+        let (held, retention) = (Some(self.held()), retention.unwrap_or(self.arrival.retention));
         let change = Change::End { held, end: end.clone(), checkpoint, retention };
         match self.client().ask(self.write(change)).await {
             Answer::Ended(stands, _) if stands == end => {

@@ -164,6 +164,10 @@ impl Kinds {
         self.kinds.iter().filter(|(_, of)| of.settings.pin).map(|(kind, _)| kind.clone()).collect()
     }
 
+    pub(crate) fn actors(&self) -> BTreeSet<Kind> {
+        self.by_kind(|settings| settings.actor).map(|(kind, _)| kind).collect()
+    }
+
     /// The kind whose steps are protected for longest. Runs the user's code.
     pub(crate) fn longest_protection(&self) -> Option<(Kind, Duration)> {
         let limits = self

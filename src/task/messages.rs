@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use tokio::time::Instant;
 
 use super::{Cx, Wait};
-use crate::post::{Body, EventPosition, Message, Open, Request, Until};
+use crate::post::{EventPosition, Message, Open, Request, Until, open};
 use crate::rules::branch;
 
 /// # Messages
@@ -24,7 +24,7 @@ impl Cx {
     /// node can take the task. So deploy workers before the nodes that only call them.
     pub fn try_receive<M: Message>(&self) -> Option<Request<M>> {
         self.shared().reveal();
-        self.shared().inbox.try_receive(Body::open)
+        self.shared().inbox.try_receive(open)
     }
 
     /// Like [`Cx::try_receive`], but waits for a message. Returns `None` once the task must move or
@@ -76,7 +76,7 @@ impl Cx {
     /// }
     /// ```
     pub async fn receive<M: Message>(&self) -> Option<Request<M>> {
-        self.receive_with(Body::open, Until::default()).await
+        self.receive_with(open, Until::default()).await
     }
 
     /// Like [`Cx::receive`], and also returns `None` from `deadline` on, even if messages wait. A task
@@ -85,7 +85,7 @@ impl Cx {
     /// Keep the deadline in the state, and compare it with [`Cx::now`] at the start of each step,
     /// because `None` has other reasons too.
     pub async fn receive_until<M: Message>(&self, deadline: SystemTime) -> Option<Request<M>> {
-        self.receive_with(Body::open, self.until(Some(deadline))).await
+        self.receive_with(open, self.until(Some(deadline))).await
     }
 
     /// A wait that ends at a time of the wall clock.

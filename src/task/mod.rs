@@ -48,7 +48,7 @@ mod step_gate;
 mod step_local;
 mod task_loop;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub(crate) mod timeouts;
 mod typed;
 pub(crate) mod undo;
@@ -58,7 +58,7 @@ pub(crate) mod yielding;
 pub(crate) use self::activity::{Account, ChildWait, Held, Wait};
 pub(crate) use self::capacity::Limit as SlotLimit;
 pub use self::codec::{DecodeError, EncodeError, Value};
-pub(crate) use self::commands::{Permit, changed};
+pub(crate) use self::commands::{Permit, changed, gated};
 pub(crate) use self::cx::ChildLimit;
 pub use self::cx::{Cx, Tracked};
 pub(crate) use self::cx::{Host, Shared};
@@ -76,6 +76,7 @@ pub use self::resumable::assert_resumable;
 pub use self::retry::Retry;
 pub use self::run::{Run, RunCx, Running};
 pub(crate) use self::runner::{Blocking, Launch, ProtectionChange, Runner, RunnerConfig};
+pub(crate) use self::task_loop::actors::MAX_ACTOR_STATE;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use self::task_loop::idle::Woken;
 pub(crate) use self::task_loop::{Past, RetryQueue};

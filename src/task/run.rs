@@ -320,6 +320,7 @@ impl<R: Run> AnyKind for RunKind<R> {
     fn settings(&self) -> KindSettings {
         KindSettings {
             is_declared: false,
+            actor: None,
             retry: self.0.retry(),
             timeout: self.0.timeout(),
             run_timeout: self.0.run_timeout(),

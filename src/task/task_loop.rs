@@ -1,5 +1,6 @@
 //! The loop of one task: boundary, step, boundary, until it ends or is told to stop.
 
+pub(super) mod actors;
 mod backoff;
 mod boundary;
 mod children;
@@ -25,9 +26,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::recorders::Histogram;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use metrics::Histogram;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tracing::Span;
@@ -182,8 +183,8 @@ impl TaskLoop {
     ) -> Box<Self> {
         let meters = Meters {
             of_kind: kind.meter,
-            step: metrics::histogram!("handover_step_seconds", "kind" => spec.kind.to_string()),
-            age: metrics::histogram!(
+            step: crate::recorders::histogram!("handover_step_seconds", "kind" => spec.kind.to_string()),
+            age: crate::recorders::histogram!(
                 "handover_checkpoint_age_seconds",
                 "kind" => spec.kind.to_string(),
                 "at" => "commit",
@@ -240,6 +241,7 @@ impl TaskLoop {
         }
         self.start_run();
         self.begin_serving();
+        self.prepare_actor();
         self.inherit_annotations();
         self.restore_children();
         if let Err(exit) = self.resume_undo().await {
@@ -547,6 +549,7 @@ impl TaskLoop {
             let encoded = self.cx.writing(|| catch_unwind(AssertUnwindSafe(|| instance.encode())));
             let state =
                 encoded.unwrap_or_else(|panic| Err(Error::panicked("encoding", &*panic)))?;
+            self.review_actor_state(&state)?;
             let before = Length { seq: self.line.kept_seq(), bytes: self.line.kept_len() };
             let now = Length { seq: self.line.seq(), bytes: state.1.len() };
             let read = || {

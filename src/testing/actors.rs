@@ -184,9 +184,12 @@ impl<A: Actor> TestActor<A> {
         self.0.advance(time + Duration::from_millis(1));
     }
 
-    /// Returns the saved state, also after the actor has closed.
+    /// Returns the saved state, also after the actor has closed. A deleted actor has the default state.
     #[track_caller]
     pub fn state(&self) -> A::State {
+        if self.0.bench.is_deleted(&self.0.bench.setup.root.name) {
+            return A::State::default();
+        }
         self.0.state::<Stored<A::State>>().state
     }
 

@@ -20,6 +20,7 @@ use crate::inspect::words::span;
 use crate::node::SignalError;
 use crate::node::detached::{Cluster, Detached};
 use crate::registry::{Entry, TaskState};
+use crate::rules::actors::DELETED_OUTPUT;
 use crate::rules::branch::{Header, Progress};
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
@@ -479,7 +480,13 @@ impl Bench {
         let state = end.as_ref().map_or(TaskState::Running, |(state, _)| *state);
         let note = end.as_ref().and_then(|(_, result)| result.clone().err()).unwrap_or_default();
         let entry = Entry::found(node.session(), "test", name.clone(), spec.run, Some(*epoch));
-        node.registry().found(Entry { state, note, ..entry });
+        node.registry().found(Entry { state, note, expired: self.is_deleted(name), ..entry });
+    }
+
+    /// Whether the name is that of an actor that was deleted.
+    pub(super) fn is_deleted(&self, name: &Name) -> bool {
+        self.output(name).is_some_and(|output| output == DELETED_OUTPUT)
+            && self.setup.is_actor(&self.tasks[name].spec.kind)
     }
 }
 
@@ -487,7 +494,9 @@ impl Cluster for Bench {
     fn run(&mut self, mut spec: Spec, again: bool) -> Result<RunId, CallError> {
         let (name, known) = (spec.name.clone(), self.tasks.get(&spec.name));
         match known {
-            Some(known) if again && known.end.is_some() => self.inboxes.remove(&name),
+            Some(known) if (again && known.end.is_some()) || self.is_deleted(&name) => {
+                self.inboxes.remove(&name);
+            }
             Some(known) if known.spec.kind == spec.kind => return Ok(known.spec.run),
             Some(known) => return Err(CallError::OtherKind(known.spec.kind.clone())),
             None => {}

@@ -148,9 +148,17 @@ async fn order_task(
             None => task.retry().await?,
         },
         ("dismiss", None) => task.dismiss().await?,
+        ("drop-dead-letters", None) => _ = task.drop_dead_letters().await?,
         ("move", Some(to)) => task.move_to(to.as_str()).await?,
         (
-            "pause" | "resume" | "cancel" | "cancel-without-undo" | "retry" | "dismiss" | "move",
+            "pause"
+            | "resume"
+            | "cancel"
+            | "cancel-without-undo"
+            | "retry"
+            | "dismiss"
+            | "drop-dead-letters"
+            | "move",
             _,
         ) => {
             return Err(ApiError::bad_request(

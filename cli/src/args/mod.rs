@@ -295,7 +295,10 @@ Examples:
         without_undo: bool,
     },
     /// Retry failed tasks and their failed children from their last state
-    #[command(after_help = "Examples:
+    #[command(after_help = "\
+An actor delivers its dead letters again, and rings an alarm that has failed.
+
+Examples:
   handover retry import/8812
   handover retry order/42 --from ship
   handover retry --kind import --since 'yesterday 22:00' --yes")]
@@ -311,11 +314,24 @@ Examples:
     /// Give up on failed tasks, so that they no longer need you
     #[command(after_help = "\
 A dismissed task keeps its error and its last state, and can still be retried.
+For an actor, the command sets each failing message aside as a dead letter, so
+that later messages follow.
 
 Examples:
   handover dismiss import/8812
   handover dismiss --kind import --until today --yes")]
     Dismiss(Selection),
+    /// Drop actors' dead letters and failed alarms, for good
+    #[command(after_help = "\
+To deliver the letters again instead, use `handover retry`.
+
+Example:
+  handover drop-dead-letters account/17")]
+    DropDeadLetters {
+        /// The actors
+        #[arg(required = true, value_name = "NAME", value_parser = name)]
+        names: Vec<Name>,
+    },
     /// Pause all present and future tasks of a kind, in the whole cluster
     #[command(after_help = "\
 Queued tasks stay queued, and running tasks stop after their current step.

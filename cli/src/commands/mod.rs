@@ -61,6 +61,9 @@ pub(crate) fn run(command: Command, common: &Common, out: &mut Out) -> Outcome {
         }
         Command::Retry { tasks, .. } => bulk::run(&remote()?, out, BulkCommand::Retry, &tasks),
         Command::Dismiss(tasks) => bulk::run(&remote()?, out, BulkCommand::Dismiss, &tasks),
+        Command::DropDeadLetters { names } => {
+            Ok(orders::give(&remote()?, out, "drop-dead-letters", &names, None))
+        }
         Command::PauseKind { kind, reason } => {
             controls::pause(&remote()?, out, Group::Kind, kind.as_str(), reason)
         }

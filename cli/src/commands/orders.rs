@@ -86,6 +86,12 @@ fn told(order: &str, task: &TaskInfo) -> String {
         ("dismiss", _) if task.why.reason == "dismissed" => {
             format!("{name} is dismissed, and can still be retried")
         }
+        ("dismiss", TaskState::Running | TaskState::Waiting) => {
+            format!("{name} has set each receiver's failing message aside as a dead letter")
+        }
+        ("drop-dead-letters", _) => {
+            format!("{name} has dropped its dead letters, and any failed alarm")
+        }
         ("cancel-without-undo", _) => format!("{name} runs no further undo; it {}", task.why.text),
         ("cancel", TaskState::Cancelled) => format!("{name} is cancelled"),
         ("cancel", _) if task.why.reason == "stopped" => {

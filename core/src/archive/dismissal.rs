@@ -53,6 +53,7 @@ impl Failure<'_> {
             checkpointed: false,
             in_ledger: false,
             was_quiet: false,
+            is_closed_actor: false,
             body: None,
         })
     }

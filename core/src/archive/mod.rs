@@ -2,11 +2,11 @@
 //!
 //! A name's hash picks one of a fixed number of buckets, each one byte string (`packed.rs`). So no index takes memory,
 //! expiry visits a few buckets at a time, and two nodes find their differences by comparing a digest of each bucket.
-//! `records.rs` limits the step histories of flows, `dismissal.rs` marks dismissed failures, `shared.rs` adds a lock.
+//! `budgets.rs` limits the memory, `dismissal.rs` marks dismissed failures, `shared.rs` adds a lock.
 
+mod budgets;
 mod dismissal;
 mod packed;
-mod records;
 mod shared;
 #[cfg(test)]
 mod tests;
@@ -17,10 +17,10 @@ use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
+use budgets::{Budgets, Pool};
 pub use dismissal::Failure;
 pub(crate) use dismissal::is_dismissed_name;
 use packed::Packed;
-use records::RecordUsage;
 pub use shared::{Archives, SharedArchives};
 pub use tombstone::{Body, Tombstone};
 
@@ -32,8 +32,6 @@ use crate::time::Time;
 pub const BUCKETS: u32 = 1 << 14;
 /// The default memory limit of an archive, in bytes.
 pub const DEFAULT_BUDGET: usize = 256 << 20;
-/// How many tombstones are sampled to estimate which ones are the oldest, for eviction.
-const SAMPLE_SIZE: usize = 1024;
 
 /// A change to an archive, for the disk and for watchers.
 #[derive(Clone, Debug, PartialEq)]
@@ -57,12 +55,8 @@ pub struct Archive {
     extra_retention: Duration,
     now: Time,
     sweep_cursor: u32,
-    /// The tombstones of runs that ended up to this time are evicted, to stay within the memory limit.
-    evict_horizon: Option<Time>,
-    /// The number of buckets still to sweep until all tombstones up to `evict_horizon` are evicted.
-    buckets_left: usize,
     evicted_count: u64,
-    records: RecordUsage,
+    budgets: Budgets,
     changes: Vec<Change>,
 }
 
@@ -73,7 +67,7 @@ const fn bucket_of(name: &Name) -> u32 {
 }
 
 impl Archive {
-    /// An empty archive of at most `budget` bytes, plus an eighth of that for the step histories of flows.
+    /// An empty archive of at most `budget` bytes, as much again for closed actors, and an eighth for the step histories of flows.
     pub const fn new(budget: usize, extra_retention: Duration, now: Time) -> Self {
         Self {
             buckets: BTreeMap::new(),
@@ -83,10 +77,8 @@ impl Archive {
             extra_retention,
             now,
             sweep_cursor: 0,
-            evict_horizon: None,
-            buckets_left: 0,
             evicted_count: 0,
-            records: RecordUsage::NONE,
+            budgets: Budgets::EMPTY,
             changes: Vec::new(),
         }
     }
@@ -99,7 +91,7 @@ impl Archive {
         self.bytes
     }
 
-    /// The memory limit in bytes. The step histories of flows count in [`Archive::bytes`], but not against this limit.
+    /// The memory limit in bytes. Closed actors and the step histories of flows count in [`Archive::bytes`], but have limits of their own.
     pub const fn budget(&self) -> usize {
         self.budget
     }
@@ -139,7 +131,7 @@ impl Archive {
     }
 
     fn is_evicted(&self, it: Packed<'_>) -> bool {
-        self.evict_horizon.is_some_and(|horizon| it.ended_at() <= horizon)
+        self.budgets.evicts(Pool::of(it), it)
     }
 
     /// The archive's current time, to which the ages of its tombstones refer.
@@ -161,13 +153,7 @@ impl Archive {
             return false;
         }
         self.put(tombstone, &bytes);
-        self.trim_records();
-        while self.bytes - self.records.bytes > self.budget {
-            if self.buckets_left == 0 {
-                self.raise_horizon();
-            }
-            self.sweep_next();
-        }
+        self.trim();
         true
     }
 
@@ -180,7 +166,7 @@ impl Archive {
             }
             bucket.extend_from_slice(bytes);
         });
-        self.records.bytes += Packed(bytes).record_len();
+        self.budgets.add(Packed(bytes));
         self.adjust_count(tombstone, isize::from(!tombstone.is_expired()));
         self.changes.push(Change::Put(tombstone.clone()));
     }
@@ -194,7 +180,9 @@ impl Archive {
     fn take(&mut self, name: &Name) -> bool {
         let Some((offset, packed, old)) = self.find(name) else { return false };
         let (range, was_counted) = (offset..offset + packed.0.len(), packed.has_body());
-        self.records.bytes -= packed.record_len();
+        let mut budgets = self.budgets;
+        budgets.subtract(packed);
+        self.budgets = budgets;
         self.edit_bucket(bucket_of(name), |bucket| {
             bucket.drain(range);
             bucket.shrink_to(bucket.len() + bucket.len() / 8);
@@ -233,15 +221,6 @@ impl Archive {
         }
     }
 
-    /// Marks the oldest sixteenth of the tombstones for eviction. Names are hashed, so any buckets are a fair sample.
-    fn raise_horizon(&mut self) {
-        let all = self.buckets.values().flat_map(|bucket| packed::entries(bucket));
-        let mut times: Vec<Time> = all.take(SAMPLE_SIZE).map(|(_, it)| it.ended_at()).collect();
-        times.sort_unstable();
-        self.evict_horizon = self.evict_horizon.max(times.get(times.len() / 16).copied());
-        self.buckets_left = self.buckets.len();
-    }
-
     /// Frees expired data in the next `buckets` buckets. Returns the pinned names there whose retention has passed.
     pub fn sweep(&mut self, buckets: usize) -> Vec<Name> {
         let mut pinned = Vec::new();
@@ -257,7 +236,7 @@ impl Archive {
 
     /// Sweeps one bucket, and returns its number.
     fn sweep_next(&mut self) -> Option<u32> {
-        self.buckets_left = self.buckets_left.saturating_sub(1);
+        self.budgets.note_sweep();
         let next = self.buckets.range(self.sweep_cursor..).next();
         let (&number, bucket) = next.or_else(|| self.buckets.first_key_value())?;
         self.sweep_cursor = number + 1;
@@ -270,7 +249,7 @@ impl Archive {
                 kept.extend_from_slice(it.0);
                 continue;
             }
-            self.records.bytes -= it.record_len();
+            self.budgets.subtract(it);
             if let Some(mut tombstone) = it.unpack(self.now) {
                 self.adjust_count(&tombstone, -isize::from(it.has_body()));
                 if self.has_expired(it) || self.is_evicted(it) {
@@ -280,7 +259,9 @@ impl Archive {
                     // Either the body has expired, or only the flow's step history is being evicted.
                     tombstone.evict_record();
                     self.adjust_count(&tombstone, isize::from(!tombstone.is_expired()));
-                    kept.extend(packed::pack(&tombstone, self.now));
+                    let rest = packed::pack(&tombstone, self.now);
+                    self.budgets.add(Packed(&rest));
+                    kept.extend(rest);
                     self.changes.push(Change::Put(tombstone));
                 }
             }
@@ -293,7 +274,10 @@ impl Archive {
     /// Whether a sweep would free all or part of this tombstone.
     fn needs_sweep(&self, it: Packed<'_>) -> bool {
         let expires = it.has_body() && !it.is_pinned() && it.has_outlived(Duration::ZERO, self.now);
-        expires || self.has_expired(it) || self.is_evicted(it) || self.records.evicts(it)
+        expires
+            || self.has_expired(it)
+            || self.is_evicted(it)
+            || self.budgets.evicts(Pool::Records, it)
     }
 
     pub fn take_changes(&mut self) -> Vec<Change> {
@@ -302,13 +286,18 @@ impl Archive {
 
     /// The age up to which to compare tombstones with a peer's, since full archives evict different ones. `None`: all.
     pub fn max_compared_age(&self) -> Option<Duration> {
-        self.evict_horizon.map(|horizon| self.now.since(horizon) / 4 * 3)
+        self.budgets.horizon(Pool::Tasks).map(|horizon| self.now.since(horizon) / 4 * 3)
     }
 
     /// A digest of a bucket's tombstones up to an age. Zero if there are none.
     pub fn digest(&self, bucket: u32, up_to: Option<Duration>) -> u32 {
         let all = self.buckets.get(&bucket).into_iter().flat_map(|bucket| packed::entries(bucket));
-        let is_young = |it: Packed<'_>| up_to.is_none_or(|age| self.now.since(it.ended_at()) < age);
+        // Ended jobs do not shorten the time for which closed actors are compared.
+        let compares_actors = self.budgets.horizon(Pool::Actors).is_none();
+        let is_young = |it: Packed<'_>| {
+            (compares_actors && it.is_closed_actor())
+                || up_to.is_none_or(|age| self.now.since(it.ended_at()) < age)
+        };
         let compared = all.filter(|(_, it)| is_young(*it) && !self.has_expired(*it));
         compared.fold(0, |digest, (_, it)| digest.wrapping_add(it.identity_hash()))
     }

@@ -22,6 +22,7 @@ const IN_LEDGER: u8 = 8;
 /// With this flag, the packed tombstone's last four bytes are the length of its `FlowRecord`.
 const HAS_RECORD: u8 = 16;
 const WAS_QUIET: u8 = 32;
+const CLOSED_ACTOR: u8 = 64;
 
 type Tail = (Name, u64, Uuid, Kind, Phase, Epoch, NodeId, Uuid, Option<Body>);
 
@@ -62,6 +63,7 @@ pub(super) fn pack(it: &Tombstone, now: Time) -> Vec<u8> {
         (it.checkpointed, CHECKPOINTED),
         (it.in_ledger, IN_LEDGER),
         (it.was_quiet, WAS_QUIET),
+        (it.is_closed_actor, CLOSED_ACTOR),
         (it.record_len() > 0, HAS_RECORD),
     ];
     let head = [
@@ -115,6 +117,10 @@ impl Packed<'_> {
         last.map_or(0, |len| u32::from_le_bytes(*len) as usize)
     }
 
+    pub(super) fn is_closed_actor(self) -> bool {
+        self.has_flag(CLOSED_ACTOR)
+    }
+
     pub(super) fn is_pinned(self) -> bool {
         self.has_flag(PINNED)
     }
@@ -141,6 +147,7 @@ impl Packed<'_> {
             pinned: self.is_pinned(),
             in_ledger: self.has_flag(IN_LEDGER),
             was_quiet: self.has_flag(WAS_QUIET),
+            is_closed_actor: self.is_closed_actor(),
             body: body.filter(|_| self.is_pinned() || !self.has_outlived(Duration::ZERO, now)),
         })
     }

@@ -28,6 +28,7 @@ fn tombstone(index: usize) -> Tombstone {
         pinned: false,
         in_ledger: false,
         was_quiet: false,
+        is_closed_actor: false,
         body: Some(Body { output: Some(Bytes::from_static(b"delivered")), ..Body::default() }),
     }
 }
@@ -73,6 +74,33 @@ fn full_archive_evicts_the_oldest_and_does_not_take_them_back() {
     assert!((4_400..5_000).all(|index| archive.get(&tombstone(index).name).is_some()));
     assert_eq!(archive.evicted_count() as usize + counted(&archive), 5_000);
     assert!(!archive.insert(&Tombstone { age: S, ..tombstone(0) }));
+}
+
+#[test]
+fn ended_jobs_and_closed_actors_do_not_evict_each_other() {
+    for flood_is_actors in [false, true] {
+        let mut archive = archive(100_000);
+        let of = |index, is_closed_actor| Tombstone { is_closed_actor, ..tombstone(index) };
+        (0..600).for_each(|index| assert!(archive.insert(&of(index, !flood_is_actors))));
+        for index in 600..5_000 {
+            archive.set_time(Time::from_micros(index as u64));
+            assert!(archive.insert(&of(index, flood_is_actors)));
+            assert!(archive.bytes() <= 200_000);
+        }
+        assert!(
+            (0..600).chain(4_500..5_000).all(|index| archive.get(&tombstone(index).name).is_some())
+        );
+        assert!(archive.evicted_count() > 3_000);
+        let mut joined = self::archive(100_000);
+        joined.set_time(archive.time());
+        let up_to = archive.max_compared_age();
+        let differing =
+            (0..BUCKETS).filter(|it| archive.digest(*it, up_to) != joined.digest(*it, up_to));
+        Vec::from_iter(differing).into_iter().for_each(|bucket| {
+            archive.read_buckets(bucket..bucket + 1).for_each(|it| _ = joined.insert(&it));
+        });
+        assert!((0..600).all(|index| joined.get(&tombstone(index).name).is_some()));
+    }
 }
 
 #[test]
@@ -178,7 +206,7 @@ fn flow_records_evict_each_other_and_never_a_tombstone() {
 
     archive.set_time(archive.time() + RETENTION);
     archive.sweep(BUCKETS as usize);
-    assert_eq!((archive.records.bytes, archive.counts().count()), (0, 0));
+    assert_eq!((archive.budgets.record_bytes, archive.counts().count()), (0, 0));
 }
 
 #[test]

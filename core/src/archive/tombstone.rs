@@ -53,6 +53,9 @@ pub struct Tombstone {
     /// The run was never in gossip (Rule 30).
     #[serde(rename = "q", default, skip_serializing_if = "Not::not")]
     pub was_quiet: bool,
+    /// The run was an actor. Its id must stay closed, so other tombstones never displace this one (Rule 50).
+    #[serde(rename = "x", default, skip_serializing_if = "Not::not")]
+    pub is_closed_actor: bool,
     /// None once the retention has expired.
     #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
     pub body: Option<Body>,

@@ -78,6 +78,8 @@ pub struct MachineConfig {
     pub kind_limits: BTreeMap<Kind, usize>,
     /// The kinds whose tasks a draining node finishes itself if it can.
     pub finish_on_drain: BTreeSet<Kind>,
+    /// The kinds that this node runs as actors (Rule 50).
+    pub actor_kinds: BTreeSet<Kind>,
     /// The tasks that this build declares, with their kinds (Rule 49).
     pub declared: BTreeMap<Name, Kind>,
     /// The most task names that this node tracks.

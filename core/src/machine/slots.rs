@@ -28,7 +28,9 @@ impl Task {
     }
 
     pub(crate) fn is_full_here(&self, env: &Env, spec: &Spec) -> bool {
+        let is_new = self.claims.is_empty() && !env.config.is_in_store(&spec.kind);
         env.health.blocked_by.is_some()
+            || (is_new && env.free_names_for(&spec.kind) == 0)
             || (env.free_slots() == 0 || env.free_slots_of(&spec.kind) == 0)
                 && self.needs_slot(spec)
     }
@@ -96,6 +98,20 @@ impl Env {
         }
         let limit = self.config.kind_limits.get(kind);
         limit.map_or(usize::MAX, |limit| limit.saturating_sub(self.own_claims.held.busy_of(kind)))
+    }
+
+    /// How many more actors may start, before they would use up the names that other tasks need (Rule 50).
+    pub(crate) fn free_names_for_actors(&self) -> usize {
+        let names = self.known.name_count - self.exempt_name_count();
+        crate::actors::max_names_for_actors(self.config.max_names).saturating_sub(names)
+    }
+
+    pub(crate) fn free_names_for(&self, kind: &Kind) -> usize {
+        if self.config.actor_kinds.contains(kind) {
+            self.free_names_for_actors()
+        } else {
+            usize::MAX
+        }
     }
 
     fn limits_reached(&self) -> usize {

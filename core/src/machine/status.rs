@@ -216,7 +216,9 @@ impl Machine {
         let takes = self.state() == NodeState::Up && env.drain.is_none() && !env.load_now().full;
         let all = if takes && !config.import.is_before_switch() { env.free_slots() } else { 0 };
         let kinds = config.record.kinds.keys().filter(|kind| config.mode_of(kind) == mode);
-        let of_kind = |kind: &Kind| all.min(env.free_slots_of(kind));
+        // A poll for a kind also brings its sleepers, which need no slot.
+        let kinds = kinds.filter(|kind| env.free_names_for(kind) > 0);
+        let of_kind = |kind: &Kind| all.min(env.free_slots_of(kind)).min(env.free_names_for(kind));
         (all, kinds.map(|kind| (kind.clone(), of_kind(kind))).collect())
     }
 
@@ -237,6 +239,11 @@ impl Machine {
     /// How many names count against [`MachineConfig::max_names`].
     pub fn name_count(&self) -> usize {
         self.env.known.name_count - self.env.exempt_name_count()
+    }
+
+    /// Whether a further actor leaves other tasks enough of [`MachineConfig::max_names`].
+    pub fn has_room_for_actors(&self) -> bool {
+        self.env.free_names_for_actors() > 0
     }
 
     pub fn kind_of(&self, name: &Name, run: RunId) -> Option<&Kind> {

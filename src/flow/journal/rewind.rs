@@ -173,6 +173,7 @@ impl Journal {
         let forgotten = self.entries.iter().filter(is_forgotten);
         let forgotten = BTreeSet::from_iter(forgotten.map(|(path, _)| path.clone()));
         self.keep_undos_of(&forgotten);
+        self.rewinds = self.rewinds.wrapping_add(1);
         let has_children = |it: Entry| {
             matches!(it.kind, EntryKind::Child | EntryKind::Children | EntryKind::Repeat)
         };

@@ -60,8 +60,8 @@ pub(crate) trait Inspection: Backend {
         None
     }
 
-    /// The part of a cancelled run's last checkpoint that the ledger has kept.
-    async fn cancelled_state(&self, _name: &Name, _run: Uuid) -> Result<Option<Bytes>, RunError> {
+    /// A run's last checkpoint of any size, or the part that the ledger has kept of it after the run's end.
+    async fn kept_checkpoint(&self, _name: &Name, _run: Uuid) -> Result<Option<Bytes>, RunError> {
         Ok(None)
     }
 
@@ -109,7 +109,7 @@ pub(crate) trait Inspection: Backend {
         inbox::unread_signals(self.as_dyn(), info).await
     }
 
-    /// The checkpoint in a run's row.
+    /// The checkpoint in a run's row, up to 1 MiB.
     async fn stored_checkpoint(
         &self,
         _name: &Name,

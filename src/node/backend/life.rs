@@ -9,25 +9,39 @@ use uuid::Uuid;
 
 use super::task::TaskRef;
 use super::{Backend, Inner};
+use crate::checkpoint::envelope;
 use crate::codec;
 use crate::node::shared::error::{OutputError, RunError};
 use crate::node::shared::records::task_state;
-use crate::post::Receipts;
+use crate::post::{Receipts, SavedState};
 use crate::registry::TaskState;
+use crate::rules::actors::DELETED_OUTPUT;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::machine::Intent;
 use crate::rules::record::NodeState;
+use crate::store::{End, Record, Stage, Status};
 
 /// The time limit for reading a closed actor's output.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) const NO_STORE: &str = "the actor may be in the store that this cluster has used: restore \
+    the node's `store` setting, or leave those actors behind with `without_store`";
 
 /// Where an actor stands in its life.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Life {
     Unborn,
-    Open,
-    /// It has failed or is paused, and keeps its state for an operator.
+    /// As `Unborn`, but there still is a record of this run. A row has to be replaced.
+    Deleted {
+        run: Uuid,
+        has_row: bool,
+    },
+    /// With its run.
+    Open(Uuid),
+    /// It is paused or quarantined, and keeps its state for an operator.
     Halted,
+    /// It has failed, as actors did up to 0.4.0.
+    Failed,
     /// With the run that has closed.
     Closed(Uuid),
 }
@@ -45,21 +59,59 @@ impl Inner {
                 self.local.last_run(name, Intent::Enqueue).await?;
             }
         }
-        let entry = self.local.registry().get(name).filter(|it| !it.expired);
+        let mut entry = self.local.registry().get(name);
+        let expired = entry.take_if(|it| it.expired).map(|it| it.run.uuid);
+        let is_closed = |run| {
+            entry.as_ref().is_some_and(|it| it.run.uuid == run && it.state == TaskState::Finished)
+        };
+        let may_be_deleted = row
+            .as_ref()
+            .map_or(expired.is_some(), |row| row.status == Status::Finished && !is_closed(row.run));
+        if may_be_deleted && self.has_runs_in_store() {
+            let record = self.backend().record(name, None).await?;
+            if record.as_ref().map(|it| it.run) != row.as_ref().map(|it| it.run) && row.is_some() {
+                return Err(RunError::NotReady);
+            }
+            if let Some(Record { run, stage: Stage::Ended(End::Finished(output)), .. }) = record
+                && output == DELETED_OUTPUT
+            {
+                return Ok(Life::Deleted { run, has_row: true });
+            }
+        }
         // The nodes' queue learns of an end later than gossip. The ids of runs begin with their time.
         let row =
             row.filter(|row| entry.as_ref().is_none_or(|it| it.in_store || it.run.uuid < row.run));
         let stored =
             row.map(|row| (row.status.state().map_or(TaskState::Running, task_state), row.run));
         Ok(match stored.or(entry.map(|it| (it.state, it.run.uuid))) {
-            None if is_complete => Life::Unborn,
+            None if is_complete && self.lacks_store().await => {
+                return Err(RunError::Refused(NO_STORE.to_owned()));
+            }
+            None if is_complete => {
+                expired.map_or(Life::Unborn, |run| Life::Deleted { run, has_row: false })
+            }
             None => return Err(RunError::NotReady),
             Some((TaskState::Finished | TaskState::Cancelled, run)) => Life::Closed(run),
-            Some((TaskState::Failed | TaskState::Paused | TaskState::Quarantined, _)) => {
-                Life::Halted
-            }
-            Some(_) => Life::Open,
+            Some((TaskState::Failed, _)) => Life::Failed,
+            Some((TaskState::Paused | TaskState::Quarantined, _)) => Life::Halted,
+            Some((_, run)) => Life::Open(run),
         })
+    }
+
+    /// Whether an actor that no node knows may sleep in a store that this node lacks.
+    pub(crate) async fn lacks_store(&self) -> bool {
+        !self.has_runs_in_store() && self.local.misses_store().await
+    }
+
+    /// The state in an actor's row. None if the actor has no such state, or the store does not give it.
+    pub(crate) async fn stored_state(&self, name: &Name, run: Uuid) -> Option<SavedState> {
+        let has_row = self.has_runs_in_store()
+            && self.local.registry().get(name).is_none_or(|it| it.in_store)
+            && !self.backend().is_unavailable();
+        let kept = has_row.then(|| self.backend().kept_checkpoint(name, run))?;
+        let (header, state) = envelope::decode(&kept.await.ok()??).ok()?;
+        // The row of an actor that has just closed keeps only a header.
+        (!state.is_empty()).then(|| SavedState::stored(header, state))
     }
 
     /// False until this node has joined a host of the kind, and while a data directory is awaited.

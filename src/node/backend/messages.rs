@@ -77,13 +77,31 @@ pub(crate) enum Errand<'a> {
 pub(crate) enum Key<'a> {
     Fresh,
     Named(&'a str),
-    /// See [`Ticket::lasting`].
-    Lasting(&'a str),
+    Lasting(LastingKey),
+}
+
+/// The key of a call that a task may repeat from another node. See [`Ticket::lasting`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LastingKey(Ticket);
+
+impl LastingKey {
+    pub(crate) fn new(key: &str) -> Self {
+        Self(Ticket::lasting(key))
+    }
+
+    pub(crate) fn of_step(key: &str) -> Self {
+        Self(Ticket::of_step(key))
+    }
+
+    /// See [`Ticket::is_suspect`].
+    pub(crate) const fn suspect_if(self, is_suspect: bool) -> Self {
+        Self(Ticket { is_suspect, ..self.0 })
+    }
 }
 
 impl<'a> Key<'a> {
     /// The user's key, or else that of the handler which makes the call.
-    pub(crate) fn of(named: Option<&'a str>, lasting: Option<&'a str>) -> Self {
+    pub(crate) fn of(named: Option<&'a str>, lasting: Option<LastingKey>) -> Self {
         named.map(Self::Named).or(lasting.map(Self::Lasting)).unwrap_or(Self::Fresh)
     }
 }
@@ -122,7 +140,7 @@ pub(crate) fn open_answer<R: Message>(
 pub(crate) fn deliver_within<'a>(
     backend: &'a dyn Backend,
     task: &'a TaskRef,
-    errand: Errand<'a>,
+    mut errand: Errand<'a>,
     patience: Duration,
     mut body: Body,
 ) -> BoxFuture<'a, Result<(Body, SessionId), MailError>> {
@@ -137,7 +155,12 @@ pub(crate) fn deliver_within<'a>(
         let (open, lasting) = match errand.key() {
             Some(Key::Fresh) => (Some(begin(None)), None),
             Some(Key::Named(key)) => (Some(begin(Some(key))), None),
-            Some(Key::Lasting(key)) => (None, Some(Ticket::lasting(key))),
+            // A step's call has always gone without a key beside such a node.
+            Some(Key::Lasting(key)) if key.0.rereads && office.context().older_node().is_some() => {
+                errand = Errand::AskActor(Key::Fresh);
+                (Some(begin(None)), None)
+            }
+            Some(Key::Lasting(key)) => (None, Some(key.0)),
             None => (None, None),
         };
         let ticket = open.as_ref().map(|it| it.ticket).or(lasting);
@@ -181,7 +204,7 @@ pub(crate) fn deliver_within<'a>(
 async fn deliver(
     backend: &dyn Backend,
     task: &TaskRef,
-    (errand, Terms { ticket, deadline }): (Errand<'_>, Terms),
+    (errand, Terms { mut ticket, deadline }): (Errand<'_>, Terms),
     mut body: Body,
     (standing, doubt): (&mut MailError, &mut Option<MailError>),
 ) -> Result<(Body, SessionId), MailError> {
@@ -219,8 +242,8 @@ async fn deliver(
                 {
                     return Err(MailError::OlderNode { node });
                 }
-                let ticket = ticket.filter(|_| older.is_none());
-                if office.reaches(way.to) && (ticket.is_none() || office.serves(way.to).is_some()) {
+                let keyed = ticket.filter(|_| older.is_none());
+                if office.reaches(way.to) && (keyed.is_none() || office.serves(way.to).is_some()) {
                     answered(pin!(await_earlier_casts(office, way.name, way.to))).await;
                     // The task may have moved during that wait, and its last node may be closing.
                     if now().as_ref() != Some(&on) {
@@ -230,8 +253,8 @@ async fn deliver(
                         Errand::Cast => MailError::Full { name: name.clone() },
                         _ => MailError::TimedOut { name: name.clone() },
                     };
-                    let terms = Terms { ticket, deadline };
-                    let copy = ticket.and_then(|_| body.encoded().ok());
+                    let terms = Terms { ticket: keyed, deadline };
+                    let copy = keyed.and_then(|_| body.encoded().ok());
                     let sent = match errand {
                         Errand::Cast => {
                             let sent = answered(pin!(office.cast(way.to, way.name, body))).await;
@@ -247,6 +270,9 @@ async fn deliver(
                         (Err(error), Some(copy))
                             if may_repeat(&error) && began.elapsed() < MAX_CALL_RESEND_TIME =>
                         {
+                            let was_lost =
+                                !matches!(error, Undeliverable::Refused(Undelivered::Interrupted));
+                            ticket.iter_mut().for_each(|it| it.is_suspect |= was_lost);
                             (body, *doubt) = (Body::Encoded(copy), Some(way.undeliverable(error)));
                         }
                         // All calls that have waited for a takeover arrive at once.
@@ -255,7 +281,7 @@ async fn deliver(
                         }
                         (Err(error), _) => return Err(way.undeliverable(error)),
                     }
-                    if let Some(ticket) = ticket.filter(|_| is_full) {
+                    if let Some(ticket) = keyed.filter(|_| is_full) {
                         // The repetitions of a large burst must leave the task time to serve it.
                         let jitter = f64::from(ticket.key as u8) / 256.0;
                         wait += (began.elapsed() / 2).min(MAX_FULL_MAILBOX_DELAY).mul_f64(jitter);
@@ -385,6 +411,10 @@ fn find_taker(task: &TaskRef) -> Taker {
         TaskState::Waiting => Taker::Asleep,
         // Only a copy has lost, perhaps to another copy of the same run. The store knows.
         TaskState::Superseded if entry.in_store => Taker::Unknown,
+        // The run may have ended because the store has another run of the name (Rule 43).
+        TaskState::Failed | TaskState::Cancelled if entry.in_store && task.run.is_none() => {
+            Taker::Unknown
+        }
         TaskState::Paused | TaskState::Quarantined => Taker::Nobody,
         state if state.is_ended() => Taker::Nobody,
         _ => Taker::Expected,

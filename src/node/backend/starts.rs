@@ -100,6 +100,14 @@ impl dyn Backend {
         })
     }
 
+    /// Enqueues a run in the place of one that has ended. All callers choose the same run, so none of them
+    /// replaces it if it ends before the last call.
+    pub(crate) async fn run_after(&self, new: NewRun<'_>, ended: Uuid) -> Result<(), RunError> {
+        let run = RunId { number: 0, uuid: Uuid::from_u128(ended.as_u128().saturating_add(1)) };
+        let how = Enqueue { again: true, ..Enqueue::default() };
+        self.submit(Spec { run, ..self.spec(new)? }, how).await.map(drop)
+    }
+
     /// Enqueues a run, or starts it without a store and a queue. Joins the name's run, if there is one.
     pub(crate) fn run_or_enqueue<'a>(&'a self, new: NewRun<'a>) -> Started<'a> {
         Box::pin(async move {

@@ -348,6 +348,10 @@ impl Control {
     pub(crate) fn tell_offices_of_peers(&self) {
         let peers = self.machine.members().support_by_peer(Feature::Serving);
         self.board.offices.set_peers(peers.map(|(peer, serves)| (peer.clone(), serves)).collect());
+        self.board
+            .tasks
+            .context()
+            .set_peers_without_newer_build(self.machine.peers_without_newer_build());
     }
 
     /// Remembers how far a task is, for those who ask while it does not run.

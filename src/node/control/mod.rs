@@ -341,7 +341,7 @@ impl Control {
             metrics::overload(&self.shedding.overload);
             self.count_failed_attempts();
             self.keep_controls(now);
-            self.look_for_split_locks(now);
+            self.look_for_outsiders(now);
             self.expire_deltas(now);
             // These pass over all tasks.
             if self.shedding.may_scan() {

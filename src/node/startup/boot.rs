@@ -316,6 +316,7 @@ fn new_machine(
         kind_limits: kinds.limits_by_kind(),
         declared: kinds.declared.iter().map(|(name, kind)| (name.clone(), kind.clone())).collect(),
         finish_on_drain: kinds.finished_here(),
+        actor_kinds: kinds.actors(),
         max_names: settings.max_names,
         on_lost_state: settings.on_lost_state,
         strategy: settings.strategy.clone(),

@@ -173,6 +173,7 @@ impl NodeBuilder {
     /// # If a deploy forgets the store
     /// A node that learns of the store from a peer or from its disk reports `store_missing`. It
     /// ignores the store's pauses and rates, and its parents start their finished children again.
+    /// It refuses to create an actor, or to read one that it does not know.
     /// Restore the setting, and the rows continue. Tasks that were started meanwhile are imported,
     /// and `handover status` names them for an hour. If such a name has an unfinished run in the
     /// store, that run continues instead.
@@ -661,7 +662,8 @@ impl NodeBuilder {
     /// other nodes. Ended tasks count only while the cluster has a node of a release without
     /// [`NodeBuilder::max_ended_bytes`].
     ///
-    /// Tasks that are queued, or that sleep in the store, do not count.
+    /// Tasks that are queued, or that sleep in the store, do not count. New actors leave a tenth of the
+    /// limit to other tasks.
     pub fn max_names(mut self, limit: usize) -> Self {
         self.0.max_names = limit;
         self
@@ -678,7 +680,8 @@ impl NodeBuilder {
     /// name again, and a stale copy from a partition or an old disk can resume.
     ///
     /// The [timelines](crate::inspect::Timeline) of ended flows take up to an eighth of the limit on top
-    /// of it. Beyond that, the node drops the oldest timelines, and keeps the ends.
+    /// of it. Beyond that, the node drops the oldest timelines, and keeps the ends. Closed actors have
+    /// the same limit again, so other tasks never evict them.
     ///
     /// The early forgetting includes the results of children. To avoid it, raise the limit on every
     /// node, shorten the two periods, or use a store. A new node receives the records from its

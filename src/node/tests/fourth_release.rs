@@ -206,6 +206,7 @@ fn controls_and_questions_are_read_and_written_alike() {
         pinned: false,
         in_ledger: false,
         was_quiet: false,
+        is_closed_actor: false,
         body: None,
     };
     let entries = [

@@ -417,7 +417,9 @@ fn every_enum_that_nodes_send_each_other_says_how_unknown_variants_are_read() {
     let unsent = ["Sort", "Window", "BulkCommand", "NameKind", "AtStart"];
     // These are in the state of a flow or an actor, which a build that cannot read it leaves to another (Rule 31).
     let in_state = ["Action", "EntryKind", "Stage", "StepErrorKind", "UndoCause", "UndoMark"];
-    let exempt = [&frames[..], &unsent, &in_state].concat();
+    // An unknown one is refused, like a message without a handler.
+    let messages = ["ActorCommand"];
+    let exempt = [&frames[..], &unsent, &in_state, &messages].concat();
     let mut found = 0;
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     for source in ["src", "core/src"].iter().flat_map(|folder| sources(&root.join(folder))) {

@@ -555,6 +555,7 @@ fn tombstones_and_their_messages_are_read_and_written_alike() {
         pinned: false,
         in_ledger: false,
         was_quiet: false,
+        is_closed_actor: false,
         body: None,
     };
     let body = Some(Body {

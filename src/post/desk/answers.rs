@@ -96,6 +96,12 @@ impl Desk {
         }
         let is_full = papers.is_full();
         let Some(call) = papers.keys.get(ticket.key) else {
+            if let Some(outcome) =
+                ticket.is_named.then(|| papers.keys.older.get(ticket.key)).flatten()
+            {
+                outgoing.answers.push((reply, outcome.answer()));
+                return Ok(None);
+            }
             if is_full {
                 return Err(reply);
             }
@@ -211,7 +217,24 @@ impl Desk {
         })
     }
 
-    /// Whether the call with this key comes from an actor.
+    /// Whether a keyed call waits for a state that is not kept yet.
+    pub(crate) fn has_unkept_call(&self) -> bool {
+        let state = self.state.lock();
+        let mut held = state.papers.iter().flat_map(|papers| &papers.held);
+        held.any(|it| it.step > state.kept && it.reply.ticket.is_some())
+    }
+
+    /// Whether the task has a call with this key, so that a repetition does not reach its code.
+    pub(crate) fn has_key(&self, key: u128) -> bool {
+        self.state.lock().papers.as_mut().is_some_and(|papers| papers.keys.get(key).is_some())
+    }
+
+    /// Whether the call with this key may be repeated after its caller has had the answer.
+    pub(crate) fn is_remembered(&self, key: u128) -> bool {
+        self.state.lock().papers.as_ref().is_some_and(|papers| papers.keys.is_remembered(key))
+    }
+
+    /// Whether the call with this key comes from an actor or a flow's step.
     pub(crate) fn is_lasting(&self, key: u128) -> bool {
         self.state.lock().papers.as_ref().is_some_and(|papers| papers.keys.is_lasting(key))
     }
@@ -237,7 +260,10 @@ impl Desk {
         let answer = match state.papers.as_mut().and_then(|papers| papers.keys.get(key)) {
             _ if !has_keys => Err(Undelivered::Ended),
             Some(call) => call.outcome.answer(),
-            None => Err(Undelivered::Unknown),
+            None => {
+                let older = state.papers.as_ref().and_then(|papers| papers.keys.older.get(key));
+                older.map_or(Err(Undelivered::Unknown), |outcome| outcome.answer())
+            }
         };
         drop(state);
         reply.send(answer.map(Body::Encoded));

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::keys::Record;
+use super::older_keys::Chunk;
 use crate::checkpoint::Reduced;
 use crate::msgpack;
 use crate::post::log::Page;
@@ -27,6 +28,10 @@ const ANY_LEN: usize = usize::MAX;
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Contents {
+    /// First, because they change least.
+    #[serde(rename = "o", skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "limits::list::<_, _, ANY_LEN>")]
+    pub(super) older_keys: Vec<Chunk>,
     #[serde(rename = "k", skip_serializing_if = "Vec::is_empty")]
     #[serde(deserialize_with = "limits::list::<_, _, ANY_LEN>")]
     pub(super) keys: Vec<Record>,

@@ -5,12 +5,15 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::older_keys::OlderKeys;
 use crate::post::letter::{Ticket, Undelivered};
 use crate::post::mailbox::Reply;
 use crate::rules::later::grows;
 
-/// The keys of users that a task remembers: so many, with so many bytes of answers.
+/// The keys of users that a task remembers at any age: so many, with so many bytes of answers.
 const REMEMBERED: (usize, usize) = (1024, 256 << 10);
+/// Further keys wait for their save before they join the [`OlderKeys`], up to this number of all.
+const MAX_UNSAVED: usize = 8192;
 /// By this node's clock, a caller's node may repeat a call this much longer than its ticket states.
 const MAX_SKEW_MS: u64 = 60_000;
 /// The most bytes that an encoded [`Record`] takes beside its answer.
@@ -52,6 +55,10 @@ pub(super) struct Call {
     /// A user has chosen the key.
     pub(super) is_remembered: bool,
     repeater: Option<Repeater>,
+    /// The key is that of a [lasting](Ticket::lasting) ticket, so nobody repeats it after its release.
+    was_lasting: bool,
+    /// See [`Ticket::rereads`].
+    rereads: bool,
 }
 
 #[derive(Default)]
@@ -65,6 +72,9 @@ pub(super) struct Keys {
     bytes: usize,
     /// The id of the newest call.
     last_id: u64,
+    pub(super) older: OlderKeys,
+    /// The keys that were forgotten before their time, and are not reported yet.
+    pub(super) evicted: usize,
 }
 
 impl Outcome {
@@ -104,6 +114,7 @@ impl Keys {
         self.insert((ticket.key, ticket.is_named, repeater, Outcome::Unanswered), step);
         if let Some(call) = self.get(ticket.key) {
             call.waiters.push(reply);
+            call.rereads = ticket.rereads;
         }
         self.last_id
     }
@@ -123,14 +134,52 @@ impl Keys {
             waiters: Vec::new(),
             is_remembered,
             repeater,
+            was_lasting: repeater.is_some_and(|(id, number, _)| (id, number) == (key as u64, 0)),
+            rereads: false,
         };
         self.calls.insert(key, Box::new(call));
-        if self.remembered.len() > REMEMBERED.0
-            && let Some(oldest) = self.remembered.pop_front()
-        {
-            self.get(oldest).into_iter().for_each(|call| call.is_remembered = false);
-            self.remove_if_spent(oldest);
+        if self.remembered.len() > MAX_UNSAVED {
+            self.evicted += usize::from(self.drop_oldest().is_some());
         }
+    }
+
+    /// Moves the keys beyond the latest to the older keys, which are never rolled back.
+    pub(super) fn age(&mut self, saved: u64, wall_ms: u64) {
+        let is_saved = |keys: &Self| {
+            let oldest = keys.remembered.front().and_then(|key| keys.calls.get(key));
+            oldest.is_none_or(|call| call.received.max(call.answered) <= saved)
+        };
+        while self.remembered.len() > REMEMBERED.0 && is_saved(self) {
+            if let Some((key, outcome)) = self.drop_oldest() {
+                self.evicted += self.older.push(key, &outcome, wall_ms);
+            }
+        }
+    }
+
+    /// Stops remembering the oldest key. Returns it if a user may repeat it.
+    fn drop_oldest(&mut self) -> Option<(u128, Outcome)> {
+        let key = self.remembered.pop_front()?;
+        let call = self.get(key)?;
+        call.is_remembered = false;
+        let dropped = (!call.was_lasting).then(|| (key, call.outcome.clone()));
+        self.remove_if_spent(key);
+        dropped
+    }
+
+    /// Forgets the newest call if it [rereads](Ticket::rereads), and `step` has both received and answered it.
+    pub(super) fn forget_read(&mut self, step: u64) {
+        let is_read = |key: &&u128| {
+            self.calls
+                .get(key)
+                .is_some_and(|it| it.rereads && it.received == step && it.waiters.is_empty())
+        };
+        if let Some(&key) = self.remembered.back().filter(is_read) {
+            self.remove(key);
+        }
+    }
+
+    pub(super) fn is_remembered(&self, key: u128) -> bool {
+        self.calls.get(&key).is_some_and(|call| call.is_remembered)
     }
 
     /// Notes the outcome of a call. Returns its waiters.
@@ -152,6 +201,7 @@ impl Keys {
 
     /// Gives up on callers whose time is over.
     pub(super) fn expire(&mut self, wall_ms: u64) {
+        self.older.expire(wall_ms);
         let is_over = |key: &&u128| {
             self.calls.get(key).and_then(|call| call.repeater).is_some_and(|it| it.2 < wall_ms)
         };
@@ -279,8 +329,8 @@ impl Keys {
     }
 
     /// Continues from the records in the checkpoint of `step`.
-    pub(super) fn restore(records: Vec<Record>, step: u64) -> Self {
-        let mut keys = Self::default();
+    pub(super) fn restore(records: Vec<Record>, older: OlderKeys, step: u64) -> Self {
+        let mut keys = Self { older, ..Self::default() };
         records.into_iter().for_each(|record| keys.insert(record, step));
         keys
     }

@@ -9,9 +9,11 @@ pub(crate) mod attachment;
 mod current;
 mod events;
 mod keys;
+mod older_keys;
 mod receipts;
 #[cfg(test)]
 mod released;
+mod saved_states;
 mod tentative;
 
 use std::fmt;
@@ -31,7 +33,10 @@ use self::current::{Current, Stage};
 use self::events::Follower;
 pub(crate) use self::events::{Batch, Fetch};
 use self::keys::Keys;
+use self::older_keys::OlderKeys;
 pub(crate) use self::receipts::Receipts;
+pub(crate) use self::saved_states::SavedState;
+use self::saved_states::SavedStates;
 use self::tentative::Tentative;
 pub(crate) use self::tentative::{AttemptEvents, AttemptId};
 use super::letter::Undelivered;
@@ -137,6 +142,9 @@ struct Papers {
     confirmed: u64,
     /// The attachment of a step. Every copy of a checkpoint must have the same bytes.
     attachment: Option<(u64, Attachment)>,
+    saved_states: SavedStates,
+    /// The keys and events go with the run's end, because that deletes an actor.
+    is_erased_at_end: bool,
 }
 
 /// Answers that are sent when the desk is unlocked.
@@ -207,12 +215,12 @@ impl Desk {
         // The eras are counted from 0 again.
         state.seed = xxh3_64(&state.seed.to_be_bytes());
         state.papers = (attachment != Attachment::None).then(|| {
-            let Contents { keys, events, saved, promised, confirmed, tentative } =
+            let Contents { older_keys, keys, events, saved, promised, confirmed, tentative } =
                 attachment.contents().unwrap_or_default();
             let mut log = Log::default();
             log.absorb(events::of_run(events, self.run), step, self.clock.boot());
             Box::new(Papers {
-                keys: Keys::restore(keys, step),
+                keys: Keys::restore(keys, OlderKeys::restore(older_keys), step),
                 saved_event: saved.min(log.last()),
                 tentative: Tentative::restore(tentative),
                 log,
@@ -285,7 +293,12 @@ impl Desk {
     /// A replica or the store has the state of `step`.
     pub(crate) fn saved(&self, step: u64) {
         if self.state.lock().saved < step {
-            self.edit(|state, outgoing| state.save(step, outgoing));
+            self.edit(|state, outgoing| {
+                state.save(step, outgoing);
+                if let Some(papers) = &mut state.papers {
+                    papers.keys.age(state.saved, self.clock.wall_ms());
+                }
+            });
         }
     }
 
@@ -308,6 +321,20 @@ impl Desk {
             }
             state.status = Status::Ending;
         });
+    }
+
+    /// Nobody gets the run's keys and events once its end is recorded.
+    pub(crate) fn erase_at_end(&self) {
+        self.papers(&mut self.state.lock()).is_erased_at_end = true;
+    }
+
+    /// The state of `step` is that of the step before. Unless the step has an event, its call was only a read.
+    pub(crate) fn note_unchanged(&self, step: u64) {
+        if let Some(papers) = &mut self.state.lock().papers
+            && papers.log.last_of(step.saturating_sub(1)) == papers.log.last()
+        {
+            papers.keys.forget_read(step);
+        }
     }
 
     /// Sends the answers that wait for the run's end, if that `is_recorded`. Otherwise their calls have failed.
@@ -341,14 +368,18 @@ impl Desk {
         let items = (papers.log.last() - papers.log.first()) as usize + keys;
         let is_awaited = !papers.followers.is_empty() || !papers.held.is_empty();
         (papers.log.last() > 0 || keys > 0 || is_awaited)
-            .then(|| papers.log.bytes() + answers + items * ITEM)
+            .then(|| papers.log.bytes() + answers + papers.keys.older.bytes() + items * ITEM)
     }
 
     /// Drops what has expired. Call it about once a second.
     pub(crate) fn tidy(&self) {
-        if let Some(papers) = &mut self.state.lock().papers {
+        let evicted = self.state.lock().papers.as_mut().map_or(0, |papers| {
             papers.keys.expire(self.clock.wall_ms());
             papers.trim(self.clock.boot());
+            std::mem::take(&mut papers.keys.evicted)
+        });
+        if evicted > 0 {
+            self.context.losses.report_evicted_keys(self.name.as_str(), evicted);
         }
     }
 
@@ -358,6 +389,7 @@ impl Desk {
         let mut own = self.state.lock();
         let current = own.current.filter(|_| own.lacks_answer()).and_then(|it| it.keyed);
         let attachment = own.papers.as_mut().map(|papers| {
+            papers.saved_states.note(header, state, &papers.log);
             let known = papers.attachment.take().filter(|(of, _)| *of == step);
             let new = || (step, self.attachment(papers, current, header, state.len()));
             let known = known.unwrap_or_else(new);
@@ -392,6 +424,7 @@ impl Desk {
             return Attachment::None;
         };
         let keys = papers.keys.records(step, current, &mut space);
+        let older_keys = papers.keys.older.chunks(&mut space);
         let last = papers.log.last_of(step);
         let mut tentative = Vec::from_iter(papers.tentative.numbers(step).filter(|it| *it <= last));
         let events = papers.page_for(step, space, self.clock.boot());
@@ -401,6 +434,7 @@ impl Desk {
         }
         let (promised, confirmed) = (papers.promised.min(step), papers.confirmed);
         match msgpack::encode(&Contents {
+            older_keys,
             keys,
             events,
             saved: papers.saved_event,
@@ -455,6 +489,7 @@ impl State {
         self.saved = self.saved.max(step.min(self.kept));
         let Some(papers) = &mut self.papers else { return };
         papers.tentative.forget_saved(self.saved);
+        papers.saved_states.drop_before(self.saved);
         let saved_event = papers.last_saved_by(self.saved);
         let has_released = papers.release(self.saved, outgoing);
         if has_released || saved_event > papers.saved_event {
@@ -490,10 +525,13 @@ impl State {
         if let Some(papers) = &mut self.papers {
             papers.withdraw(|_| Some(false), outgoing);
             outgoing.fail(papers.keys.take_waiters(), false);
-            if !has_ended {
+            if !has_ended || papers.is_erased_at_end {
                 papers.keys = Keys::default();
             }
-            papers.attachment = None;
+            if has_ended && papers.is_erased_at_end {
+                (papers.log, papers.saved_event) = (Log::default(), 0);
+            }
+            (papers.attachment, papers.saved_states) = (None, SavedStates::default());
         }
     }
 }

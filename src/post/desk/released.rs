@@ -35,7 +35,15 @@ fn letters_of_the_fourth_release_are_read_and_written_alike() {
         left_ms: None,
     };
     let (run, key, epoch) = (Uuid::from_u128(9), 1 << 100, Epoch(3));
-    let ticket = Ticket { key, is_named: true, caller: 2, number: 4, floor: 3, patience_ms: 5 };
+    let ticket = Ticket {
+        key,
+        is_named: true,
+        caller: 2,
+        number: 4,
+        floor: 3,
+        patience_ms: 5,
+        ..Ticket::lasting("")
+    };
     let fetch =
         Fetch { run, epoch, after: Log::of(page()).position(7), saved: Some(6), waits: true };
     let letters = [
@@ -62,6 +70,7 @@ fn keys_and_events_of_the_fourth_release_are_found_in_both_places() {
         (6, true, None, Outcome::Forgotten),
     ];
     let contents = Contents {
+        older_keys: Vec::new(),
         keys,
         events: page(),
         saved: 6,

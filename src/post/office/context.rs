@@ -1,9 +1,10 @@
 //! What the offices and the desks of a node share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
+use crate::mutex::Mutex;
 use crate::post::losses::Losses;
 use crate::rules::ids::{NodeId, SessionId};
 
@@ -13,6 +14,9 @@ pub(crate) struct Context {
     numbers: AtomicU64,
     /// For each peer, whether it has `Feature::Serving`. Without those that are gone and lack it.
     peers: RwLock<BTreeMap<SessionId, bool>>,
+    peers_without_newer_build: Mutex<BTreeSet<SessionId>>,
+    /// Held while an actor handles a message that may have crashed a process, so that a further crash blames no other.
+    pub(crate) suspects_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Context {
@@ -23,6 +27,14 @@ impl Context {
 
     pub(super) fn set_peers(&self, peers: BTreeMap<SessionId, bool>) {
         *self.peers.write().unwrap_or_else(PoisonError::into_inner) = peers;
+    }
+
+    pub(crate) fn set_peers_without_newer_build(&self, peers: BTreeSet<SessionId>) {
+        *self.peers_without_newer_build.lock() = peers;
+    }
+
+    pub(in crate::post) fn may_have_newer_build(&self, peer: &SessionId) -> bool {
+        !self.peers_without_newer_build.lock().contains(peer)
     }
 
     /// Whether a peer has `Feature::Serving`. None if that is not known.

@@ -223,6 +223,8 @@ impl Office {
             number,
             floor: oldest.map_or(number, |(_, oldest)| *oldest),
             patience_ms: u32::try_from(patience.as_millis()).unwrap_or(u32::MAX),
+            is_suspect: false,
+            rereads: false,
         };
         asking.insert((name.clone(), number));
         Asking { office: self, name, ticket }

@@ -253,10 +253,11 @@ impl TaskLoop {
         let last = last.as_ref().map(|(header, state)| (header, state));
         let record = self.cx.shared().account.lock().record.clone();
         let ending = Ending { progress: self.cx.reported(), record };
+        let retention = self.retention_of(outcome);
         self.show(Some(Held::Store));
         tokio::select! {
             biased;
-            is_stored = hold.end(end, last, ending) => is_stored,
+            is_stored = hold.end(end, last, ending, retention) => is_stored,
             () = overdue(&mut self.wires) => false,
         }
     }

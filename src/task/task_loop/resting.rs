@@ -71,6 +71,8 @@ impl TaskLoop {
             let last = last.map(|last| format!(": {}", one_line(last))).unwrap_or_default();
             error = account.postponed.is_none().then(|| format!("attempt {failed} failed{last}"));
         }
+        let error = error
+            .or_else(|| self.cx.shared().account.lock().dead_letters.as_deref().map(str::to_owned));
         self.cx.shared().inbox.leave();
         self.joined().await;
         let delay = self.wires.until(sleep.until);

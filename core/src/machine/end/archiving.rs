@@ -102,7 +102,12 @@ impl Env {
         }
         other.remove(&tombstone.name);
         to.set_time(self.now.at);
-        to.insert(tombstone)
+        // Releases up to 0.4.0 drop the mark.
+        let is_actor = !tombstone.is_expired() && self.config.actor_kinds.contains(&tombstone.kind);
+        match is_actor && !tombstone.is_closed_actor && !tombstone.in_ledger {
+            true => to.insert(&Tombstone { is_closed_actor: true, ..tombstone.clone() }),
+            false => to.insert(tombstone),
+        }
     }
 
     pub(crate) fn unarchive(&mut self, name: &Name) {

@@ -40,6 +40,9 @@ impl Task {
     /// How long a run's output is kept. It does not expire while the parent lives (Rule 29), undos remain (Rule 39), or
     /// a node declares the task (Rule 49).
     pub(crate) fn retention(&self, env: &Env) -> Duration {
+        if self.end.as_deref().is_some_and(|end| end.claim.is_deletion()) {
+            return Duration::ZERO;
+        }
         if env.has_living_parent(&self.name)
             || self.has_declared_end(env)
             || (self.is_failed_with_undos() && !self.is_in_ledger(env))

@@ -25,6 +25,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::outputs::End;
+use crate::actors::{DELETED_NOTE, DELETED_OUTPUT};
 use crate::branch::Header;
 use crate::claim::{Claim, Phase, RunCommand, Spec};
 use crate::declared::UNDECLARED;
@@ -180,7 +181,12 @@ impl Task {
             }
             _ => {}
         }
+        let is_actor = env.config.actor_kinds.contains(&local.spec.kind);
         let (phase, output, note) = match outcome {
+            Outcome::Done(output) if is_actor && output == DELETED_OUTPUT => {
+                self.edit_local(|local| local.draft.output_expired = true);
+                (Phase::Finished, Some(output), DELETED_NOTE.to_owned())
+            }
             Outcome::Done(output) if local.may_finish_quietly(env, &output) => {
                 return self.finish_quietly(env, output);
             }

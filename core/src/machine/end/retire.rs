@@ -188,6 +188,7 @@ impl Task {
     pub(crate) fn make_tombstone(&self, env: &Env) -> Option<Tombstone> {
         let local = self.local.as_deref()?;
         let (claim, in_ledger) = (local.claim(), self.is_in_ledger(env));
+        let is_deleted = claim.is_deletion();
         let last = self.rare.last_progress.as_deref().filter(|(run, _)| *run == claim.run);
         let progress = last.map(|(_, progress)| progress.clone());
         let progress = progress.or_else(|| local.latest.as_deref()?.progress.clone());
@@ -212,11 +213,14 @@ impl Task {
             epoch: highest.unwrap_or(claim.epoch),
             session: claim.session,
             age: Duration::ZERO,
-            retention: env.retention_of(&local.spec.kind),
+            retention: if is_deleted { Duration::ZERO } else { env.retention_of(&local.spec.kind) },
             checkpointed: claim.checkpointed,
             pinned,
             in_ledger,
             was_quiet: local.is_quiet(),
+            is_closed_actor: !is_deleted
+                && !in_ledger
+                && env.config.actor_kinds.contains(&local.spec.kind),
             body: (!claim.output_expired).then_some(body),
         })
     }

@@ -38,6 +38,16 @@ impl Env {
 }
 
 impl Machine {
+    /// The live peers that are known to run this node's build, or an older one.
+    pub fn peers_without_newer_build(&self) -> BTreeSet<SessionId> {
+        let (env, ranks) = (&self.env, self.env.build_ranks());
+        let own = ranks.get(&*env.config.record.revision);
+        let known = env.members.iter().filter(|(_, peer)| {
+            peer.record.as_ref().is_some_and(|record| ranks.get(&*record.revision) <= own)
+        });
+        known.map(|(session, _)| session.clone()).collect()
+    }
+
     /// Chooses a node for a task that cannot read a message from `sender` on this build. Each such move leads to a
     /// newer build, so a task moves at most once for each build.
     pub fn newer_build(

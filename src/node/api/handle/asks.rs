@@ -83,8 +83,10 @@ impl<T, R> Asking<T, R> {
     /// Makes your own repetitions harmless too, from any node: a call whose key the run has seen
     /// gets the first answer, and the task does not see it.
     ///
-    /// A run remembers its last 1,024 keys, and up to 256 KiB of their answers. For a key without
-    /// its answer, the call fails with [`MailError::AnswerForgotten`].
+    /// A run remembers its last 1,024 keys, with up to 256 KiB of their answers. It remembers over
+    /// 32,000 more for ten minutes, with each answer of up to 32 bytes. For a key without its answer,
+    /// the call fails with [`MailError::AnswerForgotten`]. If keys come faster, the node logs a warning,
+    /// and raises `handover_keys_evicted_total`.
     ///
     /// Only its last node has the keys of an ended run. A node keeps those of 4,096 runs, or 32
     /// MiB. Without the key, a repeated call fails with [`MailError::Ended`] or
@@ -116,8 +118,8 @@ impl<T: 'static, R: Message> IntoFuture for Asking<T, R> {
         let Self { to, message, key, start, timeout, .. } = self;
         Box::pin(async move {
             let (node, task) = (&to.node, to.recipient()?);
-            let lasting = key.is_none().then(|| Transaction::next_key(&task.name, "")).flatten();
-            let errand = Errand::Ask(Key::of(key.as_deref(), lasting.as_deref()));
+            let lasting = key.is_none().then(|| Transaction::next_key(&task.name, None)).flatten();
+            let errand = Errand::Ask(Key::of(key.as_deref(), lasting));
             let mut call = match &start {
                 Some((kind, args)) => {
                     let new = NewRun::new(task.name.as_str(), kind, &**args);

@@ -5,11 +5,11 @@ use tokio::time::timeout;
 
 use super::inactive::archived;
 use crate::inspect::scope::children_prefix;
-use crate::inspect::serving::call_cycle;
+use crate::inspect::serving::{DEAD_LETTER_REASONS, WORK_FAILING, call_cycle};
 use crate::inspect::{Happened, NameQuery, TaskInfo, Timeline, Unanswered, Why};
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::inquiry::ANSWER_TIMEOUT;
-use crate::node::{Handle, HandleError, Node, Sending, SignalError};
+use crate::node::{ActorCommand, Handle, HandleError, Node, Sending, SignalError};
 use crate::registry::TaskState;
 use crate::rules::branch::Header;
 use crate::rules::ids::{InvalidName, Name, NodeId};
@@ -258,6 +258,8 @@ impl AnyTask {
 
     /// Retries a failed run. This node need not register the task's kind. See [`Handle::retry`].
     ///
+    /// An [actor](crate::actor) instead delivers its dead letters again, and rings an alarm that has failed.
+    ///
     /// # Errors
     /// The same as for [`Handle::retry`]. Also returns [`HandleError::Refused`] if the task is
     /// running or waiting.
@@ -270,6 +272,9 @@ impl AnyTask {
                 None => (self.handle().state() == Some(TaskState::Running)).then_some("running"),
             };
         if let Some(doing) = doing {
+            if self.command_actor(ActorCommand::Retry).await? > 0 {
+                return self.note("retry", None).await;
+            }
             return Err(HandleError::Refused(format!(
                 "the run has not failed, it is {doing}; if it waits after a failed attempt, pause \
                  the task and then resume it to start its next attempt at once"
@@ -292,11 +297,52 @@ impl AnyTask {
 
     /// Gives up on a failed run. See [`Handle::dismiss`].
     ///
+    /// An [actor](crate::actor) instead sets each message aside whose delivery keeps failing, so that later
+    /// messages follow. It keeps those messages as dead letters.
+    ///
     /// # Errors
     /// The same as for [`Handle::dismiss`].
     pub async fn dismiss(&self) -> Result<(), HandleError> {
-        self.handle().dismiss().await?;
-        self.note("dismiss", None).await
+        let refusal = match self.handle().dismiss().await {
+            Ok(()) => return self.note("dismiss", None).await,
+            Err(refusal @ HandleError::Refused(_)) => refusal,
+            Err(error) => return Err(error),
+        };
+        match self.command_actor(ActorCommand::SetAside).await? {
+            0 => Err(refusal),
+            _ => self.note("dismiss", None).await,
+        }
+    }
+
+    /// Drops all dead letters of an [actor](crate::actor) for good, and an alarm that has failed. Returns
+    /// their number.
+    ///
+    /// # Errors
+    /// Returns [`HandleError::Refused`] if the task has no dead letters, or does not answer. Otherwise the
+    /// same as for [`AnyTask::info`].
+    pub async fn drop_dead_letters(&self) -> Result<usize, HandleError> {
+        match self.command_actor(ActorCommand::DropDeadLetters).await? {
+            0 => Err(HandleError::Refused(format!("{} shows no dead letters", self.name.clone()?))),
+            dropped => self.note("drop dead letters", None).await.map(|()| dropped),
+        }
+    }
+
+    /// Returns the number of letters that the command has changed, which is 0 unless the task is an
+    /// actor in trouble. Only actors have these reasons.
+    async fn command_actor(&self, command: ActorCommand) -> Result<usize, HandleError> {
+        let TaskInfo { name, why, .. } = self.describe().await?;
+        if why.reason != WORK_FAILING && !DEAD_LETTER_REASONS.contains(&why.reason.as_str()) {
+            return Ok(0);
+        }
+        let changed = Box::pin(self.node.command_actor(&name, command)).await;
+        match changed.map_err(|error| HandleError::Refused(error.to_string()))? {
+            0 => Err(HandleError::Refused(format!(
+                "this changes nothing, because the actor {}; {}",
+                why.text,
+                why.advice.unwrap_or_default()
+            ))),
+            changed => Ok(changed),
+        }
     }
 
     /// Hands the task over to the given node. See [`Handle::move_to`].

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
+use super::dead_letters::ActorPage;
 use super::selection::{Row, Selection, Source};
 use crate::inspect::bulk::Pass;
 use crate::inspect::words::count;
@@ -28,7 +29,7 @@ const MAX_BATCH_TIME: Duration = Duration::from_millis(500);
 impl Node {
     /// Retries, dismisses, cancels, pauses or resumes all tasks that match the query's filters. The
     /// query's order, offset and limit are ignored. Tasks that are created, or that fail, after the
-    /// call has begun are left out.
+    /// call has begun are left out. A retry also reaches [actors](crate::tasks::AnyTask::retry) with dead letters.
     ///
     /// For a dry run, use [`Node::bulk_preview`]. To show progress, use [`Node::bulk_batch`].
     ///
@@ -98,7 +99,12 @@ impl Node {
         }
         rows.sort_unstable_by(|a, b| selection.compare(a, b));
         rows.truncate(SAMPLE);
-        Ok(BulkPreview { total, sample: self.describe_rows(rows).await?, cursor })
+        let mut sample = self.describe_rows(rows).await?;
+        let (actors, first) =
+            Box::pin(self.count_actors_to_retry(&selection, SAMPLE - sample.len().min(SAMPLE)))
+                .await?;
+        sample.extend(first);
+        Ok(BulkPreview { total: total + actors, sample, cursor })
     }
 
     /// Does about half a second's work of [`Node::bulk`]. Pass [`BulkPreview::cursor`] first, and
@@ -267,7 +273,20 @@ impl Node {
         rows.sort_unstable_by(|a, b| selection.compare(a, b));
         rows.dedup_by(|a, b| a.name == b.name);
         rows.truncate(AT_ONCE);
-        let rows = rows.into_iter().map(|row| (row.name, None)).collect();
-        Ok(self.backend().command_each(command, rows, Pass::Nodes, progress).await)
+        // Both pages must end at the same name.
+        let ActorPage { mut actors, last } = Box::pin(self.actors_to_retry(selection)).await?;
+        let is_covered = |name: &Name, last: &Option<Name>| {
+            last.as_ref().is_none_or(|last| name.as_str() <= last.as_str())
+        };
+        let rows =
+            rows.into_iter().filter(|row| is_covered(&row.name, &last)).map(|row| (row.name, None));
+        let last = self
+            .backend()
+            .command_each(command, rows.collect(), Pass::Nodes, progress)
+            .await
+            .or(last);
+        actors.retain(|it| is_covered(&it.name, &last));
+        self.retry_actors(&actors, progress).await;
+        Ok(last)
     }
 }

@@ -10,6 +10,7 @@ mod any_task;
 mod bulk;
 mod cycles;
 mod data;
+mod dead_letters;
 mod families;
 mod history;
 pub(super) mod inactive;

@@ -368,7 +368,7 @@ impl Inspection for LedgerBackend {
         timeout(ANSWER_TIMEOUT, self.0.client.describe(name)).await.ok()?.ok()?
     }
 
-    async fn cancelled_state(&self, name: &Name, run: Uuid) -> Result<Option<Bytes>, RunError> {
+    async fn kept_checkpoint(&self, name: &Name, run: Uuid) -> Result<Option<Bytes>, RunError> {
         Ok(self.0.client.checkpoint_prefix(name, run, usize::MAX).await?)
     }
 

@@ -96,7 +96,7 @@ impl dyn Backend {
         };
         let last = match ended.is_in_ledger {
             true => {
-                let bytes = self.cancelled_state(&task.name, ended.run.uuid).await;
+                let bytes = self.kept_checkpoint(&task.name, ended.run.uuid).await;
                 let bytes = bytes.map_err(refused)?.ok_or_else(gone)?;
                 match envelope::peek(&bytes) {
                     Some(header) if header.trail.is_some() => None,

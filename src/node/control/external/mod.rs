@@ -4,10 +4,10 @@ mod commands;
 mod feeder;
 mod import;
 mod lost_ends;
+mod outsiders;
 mod paused;
 mod poll_claims;
 mod reports;
-mod split_locks;
 mod stale_claims;
 
 use std::collections::BTreeSet;
@@ -57,7 +57,7 @@ pub(crate) struct Stored {
     commands: mpsc::WeakSender<Command>,
     feeder: AbortOnDropHandle<()>,
     import: import::Progress,
-    split_locks: split_locks::SplitLocks,
+    outsiders: outsiders::Outsiders,
     _importer: Option<AbortOnDropHandle<Option<()>>>,
     _reporter: Option<AbortOnDropHandle<Option<()>>>,
     _writer: AbortOnDropHandle<()>,
@@ -91,7 +91,7 @@ impl Stored {
         let reporter = client.has_ledger().then(|| tokio::spawn(feeder.clone().report_all()));
         Self {
             import: import::Progress::default(),
-            split_locks: split_locks::SplitLocks::default(),
+            outsiders: outsiders::Outsiders::default(),
             _importer: importer.map(AbortOnDropHandle::new),
             _reporter: reporter.map(AbortOnDropHandle::new),
             client,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::inspect::scope::children_prefix;
+use crate::inspect::serving::dead_letters;
 use crate::inspect::undoing::undoing;
 use crate::inspect::why::{self, child_in, failed};
 use crate::inspect::words::{ms, span};
@@ -113,11 +114,13 @@ impl Control {
                 "sleeping",
                 format!("sleeps in the store; its next step begins in {}", span(left(*at))),
             ),
-            Status::Sleeping(at) => Why::urgent(
-                "failing",
-                format!("is failing, and tries again in {}; {note}", span(left(*at))),
-                "fix the cause; the task then continues automatically",
-            ),
+            Status::Sleeping(at) => dead_letters(&name, &note).unwrap_or_else(|| {
+                Why::urgent(
+                    "failing",
+                    format!("is failing, and tries again in {}; {note}", span(left(*at))),
+                    "fix the cause; the task then continues automatically",
+                )
+            }),
             Status::Active | Status::Cancelling if self.external.is_none() => {
                 Why::calm("starting", "is about to start")
             }

@@ -82,7 +82,7 @@ impl Control {
             self.network_faults(),
             self.of_network(),
             self.of_disk(),
-            vec![self.of_store(), self.of_split_locks()],
+            vec![self.of_store(), self.of_split_locks(), self.of_split_actors()],
             vec![unreplicated::of_node(&self.machine.all_unacknowledged(), self.clock.boot())],
             self.import_troubles(),
         ];
@@ -234,6 +234,15 @@ impl Control {
                 None => "raise `max_names`".to_owned(),
             };
             Why::urgent("too_many_names", text, next)
+        });
+        let lacks_room = !config.actor_kinds.is_empty() && !self.machine.has_room_for_actors();
+        let crowded = crowded.or_else(|| {
+            let text = format!(
+                "knows {}, and keeps the rest of `max_names` for other work, so no new actor can start",
+                count(names, "task", "tasks")
+            );
+            let next = "raise `max_names`, or let unused actors go with `Actor::delete_after`";
+            lacks_room.then(|| Why::urgent("too_many_names", text, next))
         });
         let age = self.clock.boot().since(self.inspection.symptoms.started);
         let is_late = age > (config.timing.solo_after + config.timing.boot_wait) * 2;

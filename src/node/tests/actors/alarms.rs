@@ -59,7 +59,8 @@ async fn a_failing_alarm_is_reported_and_repeated_and_delays_no_message() {
         stage.world.is_broken.store(false, Ordering::Relaxed);
         sleep(8 * SECOND).await;
         assert_eq!(stage.read('a').await, [1, RANG]);
-        assert_eq!(stage.why('a').await.reason, "waits_for_message");
+        let calm = if stage.store.is_some() { "sleeping" } else { "waits_for_message" };
+        assert_eq!(stage.why('a').await.reason, calm);
     })
     .await;
 }
@@ -92,4 +93,43 @@ async fn an_alarm_that_is_always_due_takes_turns_with_the_messages() {
         }
     })
     .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_alarm_that_gives_up_is_reported_until_a_retry_and_the_actor_serves_on() {
+    in_both_modes(async |mut stage| {
+        stage.set_broken(true);
+        *stage.world.alarm.lock().unwrap() = Some(Op::Brittle);
+        for id in ['a', 'b', 'c', 'd'] {
+            stage.ask(id, [Op::Push(1), Op::Alarm(0)]).await;
+        }
+        sleep(SECOND).await;
+        stage.replace_host('a', true).await;
+        stage.set_broken(false);
+        assert_eq!(stage.ask('a', [Op::Push(2)]).await, 2);
+        // With a store, they sleep by then.
+        sleep(8 * SECOND).await;
+        let why = stage.why('a').await;
+        assert!(why.reason == "alarm_failed" && why.text.contains("it is broken"), "{why:?}");
+        assert_eq!(stage.troubles().await, ["alarm_failed"]);
+
+        stage.task('a').retry().await.unwrap();
+        stage.ask('b', [Op::NoAlarm]).await;
+        let (retry, all) = (crate::inspect::BulkCommand::Retry, Default::default());
+        assert_eq!(stage.web.bulk_preview(retry, &all).await.unwrap().total, 2);
+        assert_eq!(stage.web.bulk(retry, &all).await.unwrap().changed, 2);
+        sleep(SECOND).await;
+        assert_eq!((stage.read('a').await, stage.read('b').await), (vec![1, 2, RANG], vec![1]));
+        assert_eq!((stage.read('d').await, stage.troubles().await), (vec![1, RANG], vec![]));
+    })
+    .await;
+}
+
+#[test]
+fn an_alarm_without_attempts_left_does_not_end_its_actor() {
+    let world = Arc::new(World { is_broken: true.into(), ..World::default() });
+    let mut actor = crate::testing::ActorTrial::new(move |_| List(world.clone()), 'a').start();
+    assert_eq!(actor.ask(vec![Op::Push(1), Op::Alarm(0)]), Ok(1));
+    actor.advance(3600 * SECOND);
+    assert_eq!(actor.ask(vec![Op::Push(2)]), Ok(2));
 }

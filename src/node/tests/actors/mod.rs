@@ -1,10 +1,17 @@
 //! Actors on several nodes, with and without a store.
 
 mod alarms;
+mod crashes;
+mod dead_letters;
+mod deletion;
+mod flows;
 mod following;
 mod lives;
 mod others;
+mod reads;
+mod rollbacks;
 mod states;
+mod unlinked;
 mod versions;
 
 use std::sync::Mutex;
@@ -12,6 +19,7 @@ use std::sync::Mutex;
 use super::*;
 use crate::actor::{Actor, ActorCx, ActorRef, Change, Handler};
 use crate::error::{Error, Result};
+use crate::rules::ids::SessionId;
 use crate::store::MemoryStore;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -28,6 +36,10 @@ enum Op {
     Panic,
     /// Fails while [`World::is_broken`].
     Fragile,
+    /// The same, with a fatal error.
+    Brittle,
+    /// Has the test crash the node, while [`World::is_broken`].
+    Crash,
     Alarm(u32),
     NoAlarm,
     Close,
@@ -41,6 +53,11 @@ struct World {
     is_broken: AtomicBool,
     /// The alarm sets itself again, and is still at work at that time.
     is_polling: AtomicBool,
+    /// What the alarm does first.
+    alarm: Mutex<Option<Op>>,
+    /// The node that a handler waits to crash with.
+    doomed: Mutex<Option<SessionId>>,
+    delete_after: Mutex<Option<Duration>>,
     rings: Mutex<Vec<Instant>>,
     started: Mutex<Vec<(u64, Uuid)>>,
 }
@@ -64,6 +81,8 @@ impl Actor for List {
     type Messages = (Vec<Op>,);
 
     async fn alarm(&self, cx: &mut ActorCx<Self>, list: &mut Vec<u64>) -> Result<()> {
+        let first = self.0.alarm.lock().unwrap().clone();
+        self.handle(cx, list, first.into_iter().collect()).await?;
         list.push(RANG);
         cx.emit(&RANG)?;
         if self.0.is_polling.load(Ordering::Relaxed) {
@@ -77,6 +96,14 @@ impl Actor for List {
 
     fn idle_after(&self) -> Option<Duration> {
         Some(3 * SECOND)
+    }
+
+    fn delete_after(&self) -> Option<Duration> {
+        *self.0.delete_after.lock().unwrap()
+    }
+
+    fn retry(&self) -> crate::Retry {
+        crate::Retry::default().attempts(10)
     }
 }
 
@@ -101,6 +128,12 @@ impl Handler<Vec<Op>> for List {
                 Op::Fatal => return Err(Error::fatal("a bug")),
                 Op::Panic => panic!("a bug"),
                 Op::Fragile => self.0.check()?,
+                Op::Brittle => self.0.check().map_err(Error::into_fatal)?,
+                Op::Crash if self.0.check().is_ok() => {}
+                Op::Crash => {
+                    *self.0.doomed.lock().unwrap() = Some(cx.node().session().clone());
+                    std::future::pending::<()>().await;
+                }
                 Op::Alarm(seconds) => cx.set_alarm(cx.now() + seconds * SECOND),
                 Op::NoAlarm => cx.clear_alarm(),
                 Op::Close => cx.close(),
@@ -161,8 +194,8 @@ impl Stage {
         self.started += 1;
         let node =
             Self::node(&format!("host-{}", self.started), Some(&self.web), self.store.as_ref());
-        self.hosts
-            .push(ready(node.actor(List(self.world.clone())).task(Note(self.world.clone()))).await);
+        let node = node.actor(List(self.world.clone())).task(Note(self.world.clone()));
+        self.hosts.push(ready(node.task(flows::Report(self.world.clone()))).await);
         sleep(SECOND / 2).await;
     }
 
@@ -182,11 +215,29 @@ impl Stage {
         self.web.task(self.list(id).name()).why().await.unwrap()
     }
 
+    fn task(&self, id: char) -> AnyTask {
+        self.web.task(self.list(id).name())
+    }
+
+    fn set_broken(&self, is_broken: bool) {
+        self.world.is_broken.store(is_broken, Ordering::Relaxed);
+    }
+
+    /// The reasons on the first screen.
+    async fn troubles(&self) -> Vec<String> {
+        let troubles = self.web.overview().await.unwrap().troubles.into_iter();
+        troubles.filter(|it| it.task.is_some()).map(|it| it.why.reason).collect()
+    }
+
     /// Stops the actor's last host, and adds another.
     async fn replace_host(&mut self, id: char, crashes: bool) {
         let owner = self.web.whereis(self.list(id).name()).unwrap().session;
+        self.replace(&owner, crashes).await;
+    }
+
+    async fn replace(&mut self, owner: &SessionId, crashes: bool) {
         let host =
-            self.hosts.remove(self.hosts.iter().position(|it| *it.session() == owner).unwrap_or(0));
+            self.hosts.remove(self.hosts.iter().position(|it| it.session() == owner).unwrap_or(0));
         if crashes {
             host.close().await;
         } else {

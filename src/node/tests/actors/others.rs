@@ -58,10 +58,9 @@ async fn a_repeated_handler_asks_once_although_many_keys_have_followed() {
 async fn a_failing_receiver_holds_only_its_own_messages_also_after_the_senders_close() {
     in_both_modes(async |mut stage| {
         stage.world.is_broken.store(true, Ordering::Relaxed);
-        stage.ask('d', [Op::Close]).await;
         let send = |id, number| Op::Send(id, vec![Op::Push(number)]);
         stage.ask('a', [Op::Send('b', vec![Op::Push(1), Op::Fragile]), send('b', 2)]).await;
-        stage.ask('a', [send('c', 3), send('d', 4), Op::Close]).await;
+        stage.ask('a', [send('c', 3), Op::Close]).await;
         stage.replace_host('a', false).await;
         sleep(4 * SECOND).await;
         assert_eq!((stage.read('b').await, stage.read('c').await), (vec![], vec![3]));
@@ -120,9 +119,12 @@ fn many_keys_neither_repeat_the_ask_of_a_failing_handler_nor_hide_a_later_start(
     for _ in 0..2 {
         run.wait_for(list.ask(vec![Op::Start(1)]).key("k")).unwrap();
         run.advance(SOON);
-        let others = (0..1030).map(|key| list.ask(vec![]).key(key).into_future());
+        let others = (0..1300).map(|key| list.ask(vec![]).key(key).into_future());
         if world.started.lock().unwrap().len() == 1 {
             run.wait_for(futures_util::future::try_join_all(others)).unwrap();
+            // Longer than a key lasts.
+            run.advance(12 * 60 * SECOND);
+            run.wait_for(list.ask(vec![]).key("later")).unwrap();
         }
     }
     assert_eq!((run.state(), world.started.lock().unwrap().len()), (vec![1], 2));

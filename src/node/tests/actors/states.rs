@@ -25,7 +25,9 @@ impl Handler<usize> for Text {
 fn a_message_that_makes_the_state_too_large_fails_alone() {
     let mut text = crate::testing::ActorTrial::new(|_| Text, 1).start();
     assert_eq!(text.ask(1), Ok(1));
-    assert!(matches!(text.ask(65 << 20), Err(MailError::Failed { .. })));
+    for more in [16 << 20, 65 << 20] {
+        assert!(matches!(text.ask(more), Err(MailError::Failed { .. })));
+    }
     assert_eq!(text.ask(1), Ok(2));
 }
 

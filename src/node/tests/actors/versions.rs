@@ -83,3 +83,71 @@ fn reconcile_gets_the_users_states() {
     let merged = Adapter::new(Sum).reconcile(&None, branch(1), branch(2));
     assert!(matches!(merged, Ok(Reconciled::Merged(Stored { state: 3, .. }))));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_closed_actor_is_upgraded_or_the_error_names_the_cause() {
+    in_both_modes(async |stage| {
+        stage.ask('a', [Op::Push(3), Op::Push(4), Op::Close]).await;
+        let new = Stage::node("new", Some(&stage.web), stage.store.as_ref()).revision("r2");
+        let new = ready(new.actor(Sum)).await;
+        assert_eq!(new.actor::<Sum>('a').state().await, Ok(7));
+        let refusal = stage.web.actor::<Sum>('a').state().await.unwrap_err().to_string();
+        assert!(
+            refusal.contains("only a node that registers the kind can upgrade it"),
+            "{refusal}"
+        );
+    })
+    .await;
+}
+
+/// The next build adds a field to the message.
+struct Profile<M>(std::marker::PhantomData<fn() -> M>);
+
+#[derive(Serialize, Deserialize)]
+struct Plain {
+    size: u8,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Coloured {
+    size: u8,
+    #[serde(default)]
+    colour: String,
+}
+
+impl<M: crate::post::Message> Actor for Profile<M> {
+    const KIND: &'static str = "profile";
+    type State = String;
+    type Event = ();
+    type Messages = (M,);
+}
+
+impl<M: crate::post::Message> Handler<M> for Profile<M> {
+    const NAME: &'static str = "put";
+    type Answer = String;
+
+    async fn handle(&self, _: &mut ActorCx<Self>, state: &mut String, put: M) -> Result<String> {
+        *state = serde_json::to_string(&put)?;
+        Ok(state.clone())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_added_field_moves_the_actor_and_a_removed_one_does_not() {
+    let red = || Coloured { size: 1, colour: "red".into() };
+    let node = async |id, seed| {
+        sleep(SECOND).await;
+        Stage::node(id, seed, None).revision(id)
+    };
+    let oldest = ready(node("oldest", None).await).await;
+    let old =
+        ready(node("old", Some(&oldest)).await.actor(Profile::<Plain>(Default::default()))).await;
+    let web = ready(node("web", Some(&old)).await).await;
+    let put = async |node: &Node| node.actor::<Profile<Coloured>>(1).ask(red()).await;
+    assert_eq!(put(&oldest).await.unwrap(), r#"{"size":1}"#);
+    let refusal = put(&web).await.unwrap_err().to_string();
+    assert!(refusal.contains("would drop `colour`"), "{refusal}");
+    let new =
+        ready(node("new", Some(&old)).await.actor(Profile::<Coloured>(Default::default()))).await;
+    assert_eq!(put(&new).await.unwrap(), r#"{"size":1,"colour":"red"}"#);
+}

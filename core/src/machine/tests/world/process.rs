@@ -237,6 +237,7 @@ impl Setup {
                 .collect(),
             declared: Default::default(),
             finish_on_drain: finish_here,
+            actor_kinds: Default::default(),
             max_names: self.max_names,
             on_lost_state: self.on_lost_state,
             strategy: Strategy::default(),

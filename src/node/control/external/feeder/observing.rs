@@ -26,6 +26,10 @@ pub(super) type SharedKinds = BTreeMap<Kind, bool>;
 impl Control {
     pub(super) fn capacity_for_rows(&mut self, client: &Client, shared: &SharedKinds) -> Capacity {
         self.count_idle();
+        if let Some(stored) = &mut self.external {
+            let mut actors = self.machine.config().actor_kinds.iter();
+            stored.outsiders.shared_actors = actors.find(|kind| shared.contains_key(kind)).cloned();
+        }
         let (machine, controls) = (&self.machine, self.board.controls.get());
         let (slots, mut kinds) = machine.free_slots_in(Mode::External);
         // An unchecked worker polls for no kind, so one that does may have passed its check (Rule 45).
