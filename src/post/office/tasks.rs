@@ -231,7 +231,7 @@ impl Office {
     }
 
     pub(in crate::post) fn open_desk(&self, desk: &Arc<Desk>) {
-        let replaced = self.tasks.desks.lock().all.insert(desk.name().clone(), Arc::clone(desk));
+        let replaced = self.tasks.desks.lock().open(desk);
         replaced.inspect(|desk| desk.ended(false));
     }
 
@@ -239,7 +239,7 @@ impl Office {
     pub(in crate::post) fn close_desk(&self, desk: &Arc<Desk>) {
         let remains = desk.remains();
         let mut desks = self.tasks.desks.lock();
-        let Some(bytes) = remains else { return desks.forget(desk) };
+        let Some(bytes) = remains.filter(|_| desks.has(desk)) else { return desks.forget(desk) };
         desks.closed.push_back((Arc::clone(desk), bytes));
         desks.closed_bytes += bytes;
         while desks.closed.len() > 1
@@ -283,9 +283,54 @@ impl Office {
 }
 
 impl Desks {
+    /// Returns the desk of the task's earlier loop. Nobody can reach that any more, so it is not kept.
+    fn open(&mut self, desk: &Arc<Desk>) -> Option<Arc<Desk>> {
+        let replaced = self.all.insert(desk.name().clone(), Arc::clone(desk))?;
+        let place = self.closed.iter().rposition(|(it, _)| Arc::ptr_eq(it, &replaced));
+        self.closed_bytes -= place.and_then(|at| self.closed.remove(at)).map_or(0, |it| it.1);
+        Some(replaced)
+    }
+
+    fn has(&self, desk: &Arc<Desk>) -> bool {
+        self.all.get(desk.name()).is_some_and(|known| Arc::ptr_eq(known, desk))
+    }
+
     fn forget(&mut self, desk: &Arc<Desk>) {
-        if self.all.get(desk.name()).is_some_and(|known| Arc::ptr_eq(known, desk)) {
+        if self.has(desk) {
             self.all.remove(desk.name());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::SystemClock;
+    use crate::post::{DeskOwner, Inbox, Offices};
+    use crate::rules::claim::Spec;
+    use crate::rules::names::Scope;
+    use crate::task::tests::{lease, spec};
+
+    #[test]
+    fn a_task_that_wakes_again_and_again_keeps_only_its_last_desk() {
+        let office = Offices::default().open(&Scope::Tasks, Arc::default());
+        let wake = |name, epoch| {
+            let Spec { name, run, .. } = spec("script", name);
+            let (clock, stopping) = (Arc::new(SystemClock), Default::default());
+            let owner = DeskOwner { name, run: run.uuid, lease: lease(epoch), clock, stopping };
+            let inbox = Inbox::new(Arc::clone(&office), owner);
+            inbox.open_desk();
+            inbox.desk().emit("event".into(), None);
+            inbox.desk().stepped(1, 1);
+            inbox
+        };
+        wake("other", 1).close();
+        let late = wake("sleeper", 1);
+        (2..10).for_each(|epoch| wake("sleeper", epoch).close());
+        late.close();
+        let desks = office.tasks.desks.lock();
+        let kept = Vec::from_iter(desks.closed.iter().map(|(desk, _)| desk.name().as_str()));
+        assert_eq!(kept, ["other", "sleeper"]);
+        assert_eq!(desks.closed_bytes, desks.closed.iter().map(|it| it.1).sum::<usize>());
     }
 }
