@@ -10,6 +10,7 @@ mod controls;
 mod copies;
 mod declared;
 mod deltas;
+mod erasure;
 mod examples;
 mod families;
 mod faults;
@@ -30,6 +31,7 @@ mod searches;
 mod set_trace;
 mod sharing;
 mod signals;
+mod slow_calls;
 mod sql;
 mod sql_files;
 #[path = "../support/mod.rs"]

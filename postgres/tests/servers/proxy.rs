@@ -28,6 +28,10 @@ struct Losses {
     lost: AtomicU32,
     /// A connection that is idle for this long passes nothing any more, and stays open.
     idle: OnceLock<Duration>,
+    /// The bytes of answers that each connection passes in a second; 0 for no limit.
+    speed: AtomicU32,
+    /// The milliseconds for which a new connection waits.
+    handshake_ms: AtomicU32,
 }
 
 impl Proxy {
@@ -66,6 +70,14 @@ impl Proxy {
         self.losses.idle.set(idle).unwrap();
     }
 
+    pub(crate) fn limit_speed(&self, bytes_a_second: u32) {
+        self.losses.speed.store(bytes_a_second, Ordering::Relaxed);
+    }
+
+    pub(crate) fn delay_handshakes(&self, ms: u32) {
+        self.losses.handshake_ms.store(ms, Ordering::Relaxed);
+    }
+
     pub(crate) fn lost(&self) -> u32 {
         self.losses.lost.load(Ordering::Relaxed)
     }
@@ -78,6 +90,8 @@ impl Proxy {
 
 async fn relay(mut client: TcpStream, port: Option<u16>, losses: &Losses) -> std::io::Result<()> {
     let Some(port) = port else { return std::future::pending().await };
+    tokio::time::sleep(Duration::from_millis(losses.handshake_ms.load(Ordering::Relaxed).into()))
+        .await;
     let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
@@ -89,7 +103,13 @@ async fn relay(mut client: TcpStream, port: Option<u16>, losses: &Losses) -> std
             }
             read = server.read(&mut answer) => match read? {
                 0 => return Ok(()),
-                read => client.write_all(&answer[..read]).await?,
+                read => {
+                    client.write_all(&answer[..read]).await?;
+                    let speed = losses.speed.load(Ordering::Relaxed);
+                    if let Some(time) = Duration::from_secs(read as u64).checked_div(speed) {
+                        tokio::time::sleep(time).await;
+                    }
+                }
             },
             read = client.read(&mut request) => {
                 let request = &request[..read?];
