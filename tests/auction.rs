@@ -87,6 +87,9 @@ async fn spectator_resumes_over_http_while_the_auction_moves() {
         let [event, last, r#"{"type":"closed"}"#] = data[..] else { panic!("{text}") };
         assert!(event.ends_with(r#""event":{"bidder":"a","cents":700}}"#), "{text}");
         assert!(last.ends_with(r#""state":{"bidder":"a","cents":700}}"#), "{text}");
+        assert!(text.contains("id: end\n"), "{text}");
+        let again = rest(request(address, "GET", "last-event-id: end", "").await).await;
+        assert!(again.contains(" 204 "), "{again}");
         assert!(post(900).await.ends_with("the auction is over"));
         for said in ["bid:", "a worker has stopped, and 1 auction", "charge a 700", "ship to a"] {
             let line = lines.next_line().await.unwrap().unwrap();

@@ -7,6 +7,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Json, Router, routing::get};
 use futures_util::StreamExt;
 use handover::Node;
+use handover::actor::Change;
 use handover::errors::MailError;
 
 use super::auction::{Auction, Bid, TooLow};
@@ -28,10 +29,16 @@ async fn bid(node: State<Node>, Path(id): Path<String>, Json(bid): Json<Bid>) ->
 // ANCHOR_END: bid
 
 // ANCHOR: watch
-async fn watch(node: State<Node>, Path(id): Path<String>, headers: HeaderMap) -> impl IntoResponse {
-    let last = headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok());
-    let changes = node.actor::<Auction>(id).follow(last).take_until(node.stop_accepting());
-    let events = changes.map(|it| Event::default().id(it.position().to_string()).json_data(it));
-    Sse::new(events).keep_alive(KeepAlive::new())
+async fn watch(node: State<Node>, Path(id): Path<String>, headers: HeaderMap) -> Response {
+    let last = headers.get("last-event-id").and_then(|id| id.to_str().ok()).unwrap_or_default();
+    if last == "end" {
+        return StatusCode::NO_CONTENT.into_response(); // the browser stops reconnecting
+    }
+    let changes = node.actor::<Auction>(id).follow(last.parse().ok());
+    let events = changes.take_until(node.stop_accepting()).map(|it| match it {
+        Change::Closed => Event::default().id("end").json_data(it),
+        _ => Event::default().id(it.position().to_string()).json_data(it),
+    });
+    Sse::new(events).keep_alive(KeepAlive::new()).into_response()
 }
 // ANCHOR_END: watch

@@ -53,12 +53,15 @@ async fn upsert_rows(_: std::ops::Range<u64>) -> Result<()> {
 
 // ANCHOR: browser
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use handover::errors::HandleError;
 
-async fn watch(node: State<Node>, Path(id): Path<u64>) -> Response {
+async fn watch(node: State<Node>, Path(id): Path<u64>, headers: HeaderMap) -> Response {
+    if headers.get("last-event-id").is_some_and(|id| id == "end") {
+        return StatusCode::NO_CONTENT.into_response(); // the browser stops reconnecting
+    }
     let name = format!("import/{id}");
     if let Err(HandleError::Unknown) = node.task(&name).info().await {
         return StatusCode::NOT_FOUND.into_response();
@@ -67,7 +70,7 @@ async fn watch(node: State<Node>, Path(id): Path<u64>) -> Response {
     let progress = import.progress_stream().map(|it| Event::default().json_data(it));
     let end = futures_util::stream::once(async move {
         let result = import.output().await.map_err(|error| error.to_string());
-        Event::default().event("end").json_data(result)
+        Event::default().event("end").id("end").json_data(result)
     });
     let events = progress.chain(end).take_until(node.stop_accepting());
     Sse::new(events).keep_alive(KeepAlive::new()).into_response()
@@ -90,13 +93,16 @@ fn import_runs_to_its_end() -> Result<()> {
 #[tokio::test]
 async fn browser_gets_the_progress_and_the_end() -> Result<()> {
     let node = Node::builder("shop").single_process().task(Import).start().await?;
-    assert_eq!(watch(State(node.clone()), Path(7)).await.status(), StatusCode::NOT_FOUND);
+    let get = |headers| watch(State(node.clone()), Path(7), headers);
+    assert_eq!(get(HeaderMap::new()).await.status(), StatusCode::NOT_FOUND);
     node.run::<Import>("import/7", 1000).await?;
     for stage in ["running", "finished"] {
-        let body = watch(State(node.clone()), Path(7)).await.into_body();
+        let body = get(HeaderMap::new()).await.into_body();
         let text = String::from_utf8(axum::body::to_bytes(body, 1 << 20).await?.into())?;
         assert!(text.contains(r#""done":1000"#), "{stage}: {text}");
-        assert!(text.ends_with("event: end\ndata: {\"Ok\":1000}\n\n"), "{stage}: {text}");
+        assert!(text.ends_with("event: end\nid: end\ndata: {\"Ok\":1000}\n\n"), "{stage}: {text}");
     }
+    let after_end = HeaderMap::from_iter([("last-event-id".parse()?, "end".parse()?)]);
+    assert_eq!(get(after_end).await.status(), StatusCode::NO_CONTENT);
     Ok(node.leave().await?)
 }
