@@ -151,7 +151,16 @@ async fn each_connection_replaces_the_last_and_the_presence_list_follows() -> Re
             timeout(SOON, old).await???;
         }
         timeout(SOON, online.wait_for(|online| *online == [expected])).await??;
-        assert!(greet(&a.names()).await?);
+        // The list does not change when a node replaces its own connection, which may still be registering.
+        let greeted = async {
+            loop {
+                match greet(&a.names()).await {
+                    Ok(is_sent) => return is_sent,
+                    Err(_) => tokio::time::sleep(SOON / 100).await,
+                }
+            }
+        };
+        assert!(timeout(SOON, greeted).await?);
         assert_eq!(user.try_recv()?, "hello");
         last = Some((connection, user));
     }
