@@ -7,6 +7,8 @@
 mod auctions;
 #[cfg(feature = "fourth")]
 mod flows;
+#[cfg(feature = "fifth")]
+mod payments;
 mod protocol;
 #[cfg(feature = "fourth")]
 mod rooms;
@@ -96,7 +98,11 @@ async fn start(options: Options) -> anyhow::Result<Node> {
         false => node.task(flows::Booking).task(flows::Digest).task(rooms::Room),
     };
     #[cfg(feature = "fifth")]
-    let node = if options.web { node } else { auctions::register(node) };
+    let node = if options.web {
+        node
+    } else {
+        auctions::register(node).actor(payments::Payer).actor(payments::Payee)
+    };
     let node = match options.data {
         Some(folder) => node.data_dir(folder),
         None => node,
@@ -118,6 +124,13 @@ async fn serve(node: &Node, target: &str, call: Call) -> Answer {
         }
         #[cfg(feature = "fifth")]
         Call::Bid(cents) => return auctions::bid(node, target, cents).await,
+        #[cfg(feature = "fifth")]
+        Call::Pay(payment) => return payments::pay(node, target, payment).await,
+        #[cfg(feature = "fifth")]
+        Call::Audit => {
+            let audit = payments::audit(node, target).await;
+            return audit.unwrap_or_else(|error| Answer::Unknown(error.to_string()));
+        }
         Call::Say(line) => return rooms::say(node, target, line).await,
         Call::Lines => return rooms::lines(node, target).await,
         Call::Follow { after, .. } => return rooms::follow(node, target, after.as_deref()).await,
@@ -148,9 +161,13 @@ where
         Call::Signal(value) => {
             answer(task.signal(NOTE, value).key(value.to_string()).await, is_signal_unknown)
         }
-        Call::FollowUp(_) | Call::Bid(_) | Call::Say(_) | Call::Lines | Call::Follow { .. } => {
-            Answer::Refused("this build lacks the call".to_owned())
-        }
+        Call::FollowUp(_)
+        | Call::Bid(_)
+        | Call::Pay(_)
+        | Call::Audit
+        | Call::Say(_)
+        | Call::Lines
+        | Call::Follow { .. } => Answer::Refused("this build lacks the call".to_owned()),
         Call::Why => {
             let info = node.task(target).info().await;
             Answer::Unknown(format!("{:?}", info.map(|it| (it.state, it.node, it.why.text))))

@@ -62,6 +62,10 @@ pub enum Call {
     Say(u64),
     /// A bid of so many cents in an auction.
     Bid(u64),
+    /// Has an actor send this payment to another.
+    Pay(Option<u64>),
+    /// Reads that actor, and those that it has paid.
+    Audit,
     /// A saved call that reads a room's lines.
     Lines,
     /// Reads a room's saved events for a moment, after a position or from the start.
@@ -94,6 +98,11 @@ pub enum Answer {
     /// The number of a line in its room, from 1.
     Said(u64),
     Lines(Vec<u64>),
+    Audited {
+        sent: Vec<u64>,
+        handled: Vec<u64>,
+        dead_letters: usize,
+    },
     /// Events, each with its number and its line; and the position after them.
     Events(Vec<(u64, u64)>, Option<String>),
     /// A call to a room or a subscription has failed, although its node was not closing.

@@ -13,6 +13,7 @@ mod cluster;
 mod dice;
 mod faults;
 mod history;
+mod payments;
 #[path = "../../subject/protocol.rs"]
 mod protocol;
 mod rooms;
@@ -29,7 +30,7 @@ use self::changes::Change;
 use self::check::{Fault, Verdict, check};
 use self::history::{Entry, What};
 use self::protocol::Answer;
-use crate::fixtures::THIRD;
+use crate::fixtures::{FIFTH, THIRD};
 use crate::postgres::programs::should_ignore;
 use crate::release::{RELEASES, Release, today};
 use crate::support::Build;
@@ -87,6 +88,22 @@ pub fn tests() -> Vec<Trial> {
             are_kept(Topology::Postgres, &[old.program("subject")?, today("subject")])
         }));
     }
+    let fifth = RELEASES.iter().find(|release| release.commit == FIFTH).unwrap();
+    tests.push(test(
+        "62782459::dead_letters_outlast_a_rollback",
+        Topology::Queue,
+        Some(fifth),
+        || {
+            let (old, folder) = (fifth.program("subject")?, tempfile::tempdir()?);
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let new = today("subject");
+            let history =
+                LocalSet::new().block_on(&runtime, payments::roll_back(&old, &new, folder.path()));
+            let violations = check(&history).violations;
+            ensure!(violations.is_empty(), "{violations:?}");
+            Ok(())
+        },
+    ));
     tests.extend(rejects);
     tests
 }

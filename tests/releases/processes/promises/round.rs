@@ -32,6 +32,9 @@ const DIGESTS: usize = 3;
 /// For each room, its writers' longest pause in milliseconds. With a store, the last ones often sleep.
 const ROOMS: [u64; 4] = [60, 200, 1000, 1500];
 
+/// The same for the actors that send payments.
+const PAYERS: [u64; 3] = [100, 400, 1500];
+
 /// The nodes begin with all of `builds`, and end with the last one.
 pub async fn run(topology: Topology, builds: &[Build], seed: u64, folder: &Path) -> Vec<Entry> {
     let mut database = if topology.needs_postgres() { Some(Server::new().await) } else { None };
@@ -64,6 +67,13 @@ pub async fn run(topology: Topology, builds: &[Build], seed: u64, folder: &Path)
     {
         start_auctions(&mut root, &mut clients, storm);
     }
+    // 0.4.0 has no dead letters.
+    let has_payers = builds.len() == 1 && topology != Topology::OnlyPostgres && !has_third_release;
+    let payers = PAYERS.map(|pause_ms| (format!("Payer-{pause_ms}"), pause_ms));
+    let payers = &payers[..if has_payers { payers.len() } else { 0 }];
+    for (name, pause_ms) in payers {
+        clients.spawn_local(root.fork(name.clone()).one_payer(end, *pause_ms));
+    }
     let last = &builds[builds.len() - 1..];
     if builds.len() > 1 {
         faults.until(end - STORM / 2, builds).await;
@@ -89,6 +99,9 @@ pub async fn run(topology: Topology, builds: &[Build], seed: u64, folder: &Path)
     }
     faults.requests.join_all().await;
     clients.join_all().await;
+    for (name, _) in payers {
+        root.fork(name.clone()).audit().await;
+    }
 
     if settle(&mut root).await {
         let mut ends = JoinSet::new();

@@ -16,6 +16,7 @@ pub enum Promise {
     FollowUpIsRead,
     CallSucceeds,
     BidIsHonoured,
+    PaymentIsKept,
 }
 
 /// Why a case passes, although the history does not show that its promise was kept.

@@ -11,6 +11,7 @@ mod cases;
 mod commands;
 mod ends;
 mod follow_ups;
+mod payments;
 mod rooms;
 mod signals;
 pub mod tests;
@@ -84,6 +85,7 @@ pub fn check(history: &[Entry]) -> Verdict {
     violations.extend(follow_ups::check(history, &round, &mut cases));
     violations.extend(rooms::check(history, &round, &mut cases));
     violations.extend(auctions::check(history, &round, &mut cases));
+    violations.extend(payments::check(history, &mut cases));
     Verdict { violations, cases }
 }
 

@@ -9,7 +9,7 @@ use super::Fault::{
 };
 use super::{Excuse, Fault, Promise, check};
 
-pub const ALL: [(&str, fn()); 19] = [
+pub const ALL: [(&str, fn()); 20] = [
     ("step_long_after_a_stop", step_long_after_a_stop),
     ("step_of_a_task_that_was_stopped_while_queued", step_of_a_task_that_was_stopped_while_queued),
     ("step_after_a_command_by_filter", step_after_a_command_by_filter),
@@ -28,6 +28,7 @@ pub const ALL: [(&str, fn()); 19] = [
     ("lost_or_repeated_line", lost_or_repeated_line),
     ("failed_call", failed_call),
     ("wrong_charge", wrong_charge),
+    ("lost_or_repeated_payment", lost_or_repeated_payment),
     ("missed_or_wrong_event", missed_or_wrong_event),
 ];
 
@@ -339,4 +340,21 @@ fn wrong_charge() {
     bids(UNKNOWN).log(5, charge(5, 1)).has(&[]);
     bids(UNKNOWN).log(5, charge(7, 1)).has(&[]);
     bids(REFUSED).log(5, charge(7, 1)).has(&[Uncaused]);
+}
+
+fn lost_or_repeated_payment() {
+    let audit = |second, sent: &[u64], handled: &[u64], dead_letters| {
+        let found = Answer::Audited { sent: sent.into(), handled: handled.into(), dead_letters };
+        let paid = History::starting(Call::Pay(Some(1)), OK).call(2, 3, Call::Pay(Some(2)), second);
+        paid.call(4, 5, Call::Audit, found)
+    };
+    audit(OK, &[1, 2], &[1], 1).has(&[]);
+    audit(OK, &[1, 2], &[1], 0).has(&[LostWrite]);
+    audit(OK, &[1, 2], &[1, 2], 1).has(&[RepeatedWrite]);
+    audit(OK, &[1, 2], &[1, 1], 0).has(&[RepeatedWrite]);
+    audit(OK, &[1], &[1], 0).has(&[LostWrite]);
+    audit(UNKNOWN, &[1], &[1], 0).has(&[]);
+    audit(UNKNOWN, &[1], &[2], 0).has(&[Uncaused]);
+    audit(Answer::Failed(String::new()), &[1], &[1], 0).has(&[FailedCall]);
+    audit(OK, &[1, 2], &[1], 1).call(6, 7, Call::Audit, UNKNOWN).has(&[FailedCall]);
 }
