@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::model::Model;
+use super::tills::{Till, Tills};
 use super::{SECOND, Workload};
 use crate::fabric::{Nanos, nanos};
 use crate::observer::Life;
@@ -121,7 +122,10 @@ impl Handler<Entry> for Clerk {
     async fn handle(&self, cx: &mut ActorCx<Self>, books: &mut Books, entry: Entry) -> Result<()> {
         match entry {
             Entry::Asked(bid) => books.asked.push(bid),
-            Entry::Sent(bid) => books.sent.push(bid),
+            Entry::Sent(bid) => {
+                books.sent.push(bid);
+                cx.send(&cx.node().actor::<Till>(cx.id()), bid)?;
+            }
             Entry::Last(bids) => {
                 cx.start::<Audit>((cx.id().parse()?, Books { bids, ..books.clone() }))?;
                 cx.close();
@@ -143,6 +147,7 @@ impl Task for Audit {
         let mut model = self.0.model();
         let report = (cx.run().uuid, model.now(), books.clone());
         model.sales.all[*sale].reports.push(report);
+        model.tills.repair(*sale, books.sent.clone());
         Ok(Step::Done(()))
     }
 }
@@ -185,8 +190,13 @@ impl Errand {
 }
 
 impl Sales {
-    pub(super) fn are_settled(&self) -> bool {
-        self.all.iter().all(|it| it.accepted.is_empty() || !it.reports.is_empty() || it.is_doubtful)
+    pub(super) fn are_settled(&self, tills: &Tills) -> bool {
+        let mut all = self.all.iter().enumerate();
+        all.all(|(sale, it)| it.accepted.is_empty() || tills.is_deleted(sale) || it.is_doubtful)
+    }
+
+    pub(super) fn is_doubtful(&self, sale: usize) -> bool {
+        self.all[sale].is_doubtful
     }
 }
 
@@ -211,9 +221,10 @@ impl Model {
     /// Called once a second. A further bid is in its handler when the next fault begins.
     pub(super) fn next_bid(&mut self, next_fault: Option<Nanos>) -> Option<(Life, Errand)> {
         let (now, is_lax, sales) = (self.now(), self.is_lax(), &mut self.sales);
-        let is_open =
-            |it: &&mut Facts| it.reports.last().is_none_or(|it| now < it.1 + super::GOSSIP);
-        sales.all.iter_mut().filter(is_open).for_each(|it| it.is_doubtful |= is_lax);
+        for (sale, facts) in sales.all.iter_mut().enumerate() {
+            let is_open = facts.reports.last().is_none_or(|it| now < it.1 + super::GOSSIP);
+            facts.is_doubtful |= is_lax && (is_open || !self.tills.is_deleted(sale));
+        }
         let aimed = next_fault.map(|at| at.saturating_sub(nanos(WORK) / 2));
         let at = (aimed.filter(|at| (now..now + SECOND).contains(at)))
             .or(BIDS.contains(&(now % EVERY / SECOND)).then_some(now))
@@ -237,6 +248,10 @@ impl Model {
                 facts.is_right(sale * EVERY),
                 || format!("has not reported each accepted bid once, after its alarm: {facts:?}"),
             );
+            let is_done = facts.reports.is_empty() || self.tills.is_deleted(sale as usize);
+            self.findings.check_unless(excuse, Invariant::W10, &name, is_done, || {
+                format!("has a till that lacks a bid, or was not deleted: {:?}", self.tills)
+            });
         }
     }
 }

@@ -14,7 +14,7 @@ use super::facts::{Activity, Command, Commanded, End, Facts, Phase};
 use super::model::Model;
 use super::plan::{Intervention, Job, Queueing};
 use super::script::Scripted;
-use super::{SECOND, Workload, actors, controls, digests, flows, follow_ups, rooms, sagas};
+use super::{SECOND, Workload, actors, controls, digests, flows, follow_ups, rooms, sagas, tills};
 use crate::clock;
 use crate::fabric::Nanos;
 use crate::observer::Life;
@@ -43,6 +43,7 @@ enum Errand {
     Aimed(String, Shot),
     Room(rooms::Errand),
     Sale(actors::Errand),
+    Till(tills::Errand),
 }
 
 #[derive(Clone, Debug)]
@@ -220,12 +221,17 @@ impl Request {
         Self(Errand::Sale(errand))
     }
 
+    pub(super) const fn for_till(errand: tills::Errand) -> Self {
+        Self(Errand::Till(errand))
+    }
+
     /// Makes the call, and tells the model the answer.
     pub(crate) async fn make(self, workload: Arc<Workload>, node: Node) {
         match self.0 {
             Errand::Job(request) => request.make(workload, node).await,
             Errand::Aimed(name, shot) => shot.fire(&workload, &node, &name).await,
             Errand::Sale(errand) => errand.make(&workload, &node).await,
+            Errand::Till(errand) => errand.make(&workload, &node).await,
             Errand::Room(errand) => errand.make(&workload, &node).await,
         }
     }

@@ -22,6 +22,7 @@ mod sagas;
 mod script;
 #[cfg(test)]
 mod tests;
+mod tills;
 mod waits;
 mod why;
 
@@ -50,6 +51,7 @@ use self::plan::{Job, Queueing, Script};
 use self::rooms::{Rooms, RunRoom, TaskRoom};
 use self::sagas::{Sagas, Transfer, Trip};
 use self::script::Scripted;
+use self::tills::Till;
 use crate::clock;
 use crate::fabric::{Fabric, Nanos, nanos};
 use crate::observer::Life;
@@ -184,6 +186,7 @@ impl Workload {
             .task(Running(RunRoom(self.clone(), life.clone())))
             .actor(Sale(self.clone()))
             .actor(Clerk)
+            .actor(Till(self.clone()))
             .task(Audit(self.clone()))
             .task(schedules())
             .max_running(self.settings.max_running + extra);
@@ -246,6 +249,8 @@ impl Workload {
         requests.extend(errands.map(|(life, errand)| (life, Request::for_room(errand))));
         requests
             .extend(model.next_bid(next_fault).map(|(life, bid)| (life, Request::for_sale(bid))));
+        let errands = model.till_errands(alive).into_iter();
+        requests.extend(errands.map(|(life, errand)| (life, Request::for_till(errand))));
         requests
     }
 
@@ -267,7 +272,7 @@ impl Workload {
             && model.sagas.are_settled()
             && model.digests.are_complete()
             && model.rooms.are_closed()
-            && model.sales.are_settled()
+            && model.sales.are_settled(&model.tills)
             && model.tasks.values().all(|task| model.is_settled(task))
     }
 

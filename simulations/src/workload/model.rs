@@ -21,6 +21,7 @@ use super::informed::Informed;
 use super::plan::{Action, Job, Script};
 use super::rooms::Rooms;
 use super::sagas::Sagas;
+use super::tills::Tills;
 use super::waits::Watch;
 use super::{GOSSIP, PATIENCE, SECOND};
 use crate::fabric::{Nanos, nanos};
@@ -105,6 +106,7 @@ pub(super) struct Model {
     pub(super) sagas: Sagas,
     pub(super) digests: Digests,
     pub(super) sales: Sales,
+    pub(super) tills: Tills,
     pub(super) rooms: Rooms,
     pub(super) findings: Findings,
     pub(super) steps: u64,
@@ -135,6 +137,7 @@ impl Model {
             sagas: Sagas::default(),
             digests: Digests::default(),
             sales: Sales::default(),
+            tills: Tills::default(),
             rooms: Rooms::default(),
             findings: Findings::default(),
             steps: 0,
