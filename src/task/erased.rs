@@ -20,6 +20,7 @@ use super::{Cx, Retry, Step, Task};
 use crate::codec::json;
 use crate::error::{Error, Result};
 use crate::planted::{Bug, planted};
+use crate::rules::branch::{Header, Wait};
 use crate::rules::mode::Mode;
 use crate::rules::reconcile::{Choice, Side};
 use crate::rules::record::Versions;
@@ -156,6 +157,13 @@ pub(crate) struct ActorSettings {
     pub(crate) state_len: fn(&[u8]) -> usize,
     /// Unused actors are deleted.
     pub(crate) expires: bool,
+}
+
+impl ActorSettings {
+    /// Whether the actor may have fallen asleep under a build that deleted none. It then needs a step.
+    pub(crate) fn outdates_wait(self, header: &Header) -> bool {
+        self.expires && header.wait.is_some_and(|it| Duration::from_millis(it.ms) >= Wait::ENDLESS)
+    }
 }
 
 /// How states are written.

@@ -24,7 +24,7 @@ use super::slots::Slots;
 use crate::clock::SharedClock;
 use crate::mutex::Mutex;
 use crate::post::{DeskOwner, Inbox, Office};
-use crate::rules::branch::{Header, Wait};
+use crate::rules::branch::Header;
 use crate::rules::claim::Spec;
 use crate::rules::ids::Name;
 use crate::rules::lease::Lease;
@@ -74,10 +74,6 @@ pub(super) async fn replay(
     }
 }
 
-fn sleeps_for_ever(header: &Header) -> bool {
-    header.wait.is_some_and(|wait| Duration::from_millis(wait.ms) >= Wait::ENDLESS)
-}
-
 /// Judges sleepers that no node has.
 pub(crate) struct Prober {
     pub(crate) clock: SharedClock,
@@ -103,10 +99,7 @@ impl Prober {
                 && erased::open(erased, &args, Some((header.state_version, state)), writing).is_ok()
         }));
         match fits {
-            // The actor fell asleep under a build that deleted none.
-            Ok(true)
-                if kind.settings.actor.is_some_and(|it| it.expires) && sleeps_for_ever(header) =>
-            {
+            Ok(true) if kind.settings.actor.is_some_and(|it| it.outdates_wait(header)) => {
                 Verdict::Differs
             }
             Ok(true) if !erased.is_flow() => Verdict::Agrees,

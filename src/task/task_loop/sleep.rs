@@ -60,8 +60,9 @@ impl TaskLoop {
     /// This build cannot read the task. That must show now, while the previous build may still run.
     pub(super) fn resume_wait(&mut self) -> Result<Option<Sleep>, String> {
         let wall_ms = self.wires.clock.wall_ms();
-        let wait =
-            self.line.kept().and_then(|(it, _)| Some((it.wait?, it.remaining_wait(wall_ms))));
+        let is_outdated = |header| self.settings.actor.is_some_and(|it| it.outdates_wait(header));
+        let kept = self.line.kept().filter(|(header, _)| !is_outdated(header));
+        let wait = kept.and_then(|(it, _)| Some((it.wait?, it.remaining_wait(wall_ms))));
         // Before `resume_backoff`, which would hide the error of a first `open`.
         if wait.is_some() || self.past.backoff.is_some() {
             self.open()?;
