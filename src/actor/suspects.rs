@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::stored::Agenda;
 use crate::mutex::Mutex;
@@ -57,11 +58,12 @@ impl Suspects {
     /// Names the suspect in the state. The step must end then, and the next one begins once that is saved.
     pub(super) async fn announce(&self, cx: &mut Cx, agenda: &mut Agenda, key: u128) {
         let has_waited = std::mem::replace(&mut self.0.lock().has_waited, true);
-        // The actors that get no turn must not all begin at once.
+        // The actors that get no turn must not all begin at once. One caller's keys are consecutive.
+        let jitter = xxh3_64(&key.to_le_bytes()) as u8;
         let patience = if has_waited {
             Duration::ZERO
         } else {
-            TURN_TIMEOUT + TURN_TIMEOUT * u32::from(key as u8) / 128
+            TURN_TIMEOUT + TURN_TIMEOUT * u32::from(jitter) / 128
         };
         let turns = cx.shared().inbox.suspects_turn();
         let turn = match patience.is_zero() {

@@ -9,7 +9,9 @@ async fn supervise(stage: &mut Stage) -> usize {
         let doomed = stage.world.doomed.lock().unwrap().take();
         if let Some(doomed) = doomed {
             crashes += 1;
-            stage.replace(&doomed, true).await;
+            // No replacement: its start would delay the next crash, and the other suspects would stop waiting.
+            let host = stage.hosts.iter().position(|it| *it.session() == doomed).unwrap();
+            stage.hosts.remove(host).close().await;
         }
         sleep(SECOND / 200).await;
     }
