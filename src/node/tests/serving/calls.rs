@@ -136,8 +136,9 @@ async fn a_run_remembers_its_last_keys_and_a_bounded_part_of_their_answers() {
     hotel.crash().await;
     slow(1).await.unwrap();
     assert_eq!(hotel.read().await.len(), 1025);
+    // An older key lasts for ten minutes.
     slow(0).await.unwrap();
-    assert_eq!(hotel.read().await.len(), 1026);
+    assert_eq!(hotel.read().await.len(), 1025);
 
     let echo = |key: &str| room.ask::<_, String>(Ask::Echo("x".repeat(200 << 10))).key(key);
     echo("a").await.unwrap();
