@@ -24,7 +24,7 @@ mod tests {
     use std::hash::{BuildHasher, RandomState};
     use std::thread;
 
-    use rand::Rng;
+    use rand::RngExt;
 
     use super::*;
 

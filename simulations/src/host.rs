@@ -13,7 +13,7 @@ use handover::{
     Executor, Gone, Key, Keyring, Mode, Network, Node, NodeEvent, PeerStatus, StartError,
     TaskState, Timing,
 };
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -161,7 +161,7 @@ pub(crate) struct Site {
 
 impl Site {
     /// Cuts a file of a host's checkpoints short, or writes other bytes here and there. Which one.
-    pub(crate) fn damage(&self, host: &str, rng: &mut impl Rng) -> io::Result<String> {
+    pub(crate) fn damage(&self, host: &str, rng: &mut impl RngExt) -> io::Result<String> {
         let disk = self.disks.as_ref().map(|disks| disks.join(host)).unwrap_or_default();
         let files = fs::read_dir(disk)?.filter_map(|file| Some(file.ok()?.path()));
         let holds = |path: &PathBuf| path.extension().is_some_and(|of| of == "redb");

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use handover::{Fence, Held, LockError, Names, Node};
-use rand::Rng;
+use rand::RngExt;
 use serde::Deserialize;
 use tokio::time::sleep;
 

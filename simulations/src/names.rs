@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use handover::{Consent, Held, LockError, Names, Node, Registered};
-use rand::Rng;
+use rand::RngExt;
 use serde::Deserialize;
 use tokio::time::sleep;
 

@@ -13,7 +13,7 @@ use handover::store::{
     StoreError, StoredSignal, Summary, Watched, Write, Written,
 };
 use handover::{Fence, Kind, Name};
-use rand::Rng;
+use rand::RngExt;
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::sleep;

@@ -19,7 +19,7 @@ use std::time::Duration;
 use handover::{TaskState, Timing};
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rustix::time::{ClockId, clock_gettime};
 use tempfile::TempDir;
 
@@ -330,7 +330,7 @@ impl<'a> World<'a> {
             .collect();
         let callers = self.scenario.tasks.callers;
         for (task, errand) in waiting {
-            for host in self.running().into_iter().choose_multiple(&mut self.rng, callers) {
+            for host in self.running().into_iter().sample(&mut self.rng, callers) {
                 self.site.order(&host, Order::Run { task: task.clone(), errand: errand.clone() });
             }
         }

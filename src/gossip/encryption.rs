@@ -5,11 +5,10 @@
 //! cloned. Version, key id and cluster id are associated data, so a datagram of another cluster opens
 //! under no key.
 
-use chacha20::cipher::consts::U10;
-use chacha20::hchacha;
+use chacha20::{R20, hchacha};
 use hkdf::Hkdf;
-use rand::TryRngCore;
-use rand::rngs::OsRng;
+use rand::TryRng;
+use rand::rngs::SysRng;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::error::Unspecified;
 use sha2::Sha256;
@@ -56,8 +55,8 @@ impl Lane {
     /// XChaCha20-Poly1305 by its definition: a key of its own for each nonce's first part. The crate for the whole of it
     /// takes three to eight times as long, and hundreds of times where nothing is optimised.
     fn cipher(&self, nonce: &[u8; NONCE]) -> Result<(LessSafeKey, Nonce), Unspecified> {
-        let (first, rest) = nonce.split_at(16);
-        let key = hchacha::<U10>(&self.key, first.into());
+        let (first, rest) = nonce.split_first_chunk::<16>().ok_or(Unspecified)?;
+        let key = hchacha::<R20>(&self.key, first.into());
         let mut short = [0; 12];
         short[4..].copy_from_slice(rest);
         let key = UnboundKey::new(&CHACHA20_POLY1305, &key)?;
@@ -76,7 +75,7 @@ impl Cipher {
     /// Replaces the content of `out` with the encrypted datagram.
     pub(super) fn encrypt(&self, plaintext: &[u8], out: &mut Vec<u8>) -> Result<(), Unspecified> {
         let mut nonce = [0; NONCE];
-        OsRng.try_fill_bytes(&mut nonce).map_err(|_| Unspecified)?;
+        SysRng.try_fill_bytes(&mut nonce).map_err(|_| Unspecified)?;
         let (cipher, rest) = self.sending.cipher(&nonce)?;
         out.clear();
         out.reserve(plaintext.len() + OVERHEAD);
@@ -159,7 +158,7 @@ mod tests {
             let (nonce, encrypted) = datagram[1 + KEY_ID..].split_at(NONCE);
             let other = chacha20poly1305::XChaCha20Poly1305::new(&cipher.sending.key);
             let payload = Payload { msg: encrypted, aad: &cipher.sending.associated };
-            assert_eq!(other.decrypt(nonce.into(), payload).unwrap(), text);
+            assert_eq!(other.decrypt(nonce.try_into().unwrap(), payload).unwrap(), text);
         }
     }
 

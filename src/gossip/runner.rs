@@ -406,15 +406,13 @@ impl Runner {
     fn push(&self, handle: &ChitchatHandle, Push { messages, is_whole }: Push) -> usize {
         let peers = self.shared.peers.lock().alive(self.shared.clock.boot());
         let len = messages.iter().map(|message| message.len()).sum();
-        for to in peers.choose_multiple(&mut rand::rng(), push::max_receivers(len)) {
+        for to in peers.sample(&mut rand::rng(), push::max_receivers(len)) {
             for message in &messages {
                 Outbound { to: *to, message: message.clone() }.queue(&self.transport.outbound);
             }
         }
         if !is_whole {
-            peers
-                .choose_multiple(&mut rand::rng(), EXCHANGES)
-                .for_each(|to| self.gossip(handle, *to));
+            peers.sample(&mut rand::rng(), EXCHANGES).for_each(|to| self.gossip(handle, *to));
         }
         peers.len()
     }
@@ -500,7 +498,7 @@ impl Runner {
         self.shared.screen.lock().set_clock(self.shared.clock.wall_ms(), now);
         self.shared.screen.lock().retain(&listed, lately);
         let incomplete = self.poll(handle).await;
-        for address in incomplete.choose_multiple(&mut rand::rng(), EXCHANGES) {
+        for address in incomplete.sample(&mut rand::rng(), EXCHANGES) {
             self.gossip(handle, *address);
         }
     }

@@ -3,7 +3,6 @@
 //! A handshake that is answered while its messages are short, and stalls once they are padded, has lost a large packet.
 //! The next dial then limits its TCP segments, which holds for both directions.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -80,7 +79,7 @@ impl PacketSize {
         shared: &Shared,
         peer: &SessionId,
         dialled: Option<SocketAddr>,
-    ) -> Infallible {
+    ) -> ! {
         let mut backoff = RECHECK_BACKOFF;
         while let Some(address) = dialled {
             sleep(backoff.next_delay()).await;

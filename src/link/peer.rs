@@ -395,7 +395,7 @@ impl LinkTask {
                     }
                     () = &mut disconnect => break Err(Broken::Foul),
                     broken = &mut link => break Err(broken),
-                    never = &mut recheck => match never {},
+                    never = &mut recheck => never,
                 }
             }
         };

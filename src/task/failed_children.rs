@@ -35,7 +35,7 @@ impl ChildKeys {
         let first = header.children.as_ref()?.0.clone();
         let is_incomplete = first.len() >= HandledKeys::MAX && header.more_handled.is_none();
         let more = header.more_handled.as_deref().unwrap_or_default();
-        let hashes = more.chunks_exact(4).filter_map(|it| it.try_into().ok()).collect();
+        let hashes = more.as_chunks().0.iter().copied().collect();
         Some(Self { first, hashes, is_incomplete })
     }
 

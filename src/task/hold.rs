@@ -251,8 +251,10 @@ impl Hold {
         retention: Option<Duration>,
     ) -> bool {
         let checkpoint = match end {
-            End::Finished(_) => Some(ending)
-                .filter(|_| self.client().has_ledger())
+            End::Finished(_) => self
+                .client()
+                .has_ledger()
+                .then_some(ending)
                 .and_then(|it| Some(Checkpoint { seq: 0, bytes: it.encode()? })),
             _ => last.and_then(pack),
         };

@@ -3,7 +3,6 @@
 //! Those calls know of no task, and callers take their errors for real failures. So a wait that
 //! yields returns nothing: it has the whole step dropped, as the end of the drain's budget would.
 
-use std::convert::Infallible;
 use std::future::{Future, pending, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -60,7 +59,7 @@ pub(crate) async fn yielding_since<F: Future>(began: Instant, call: Pin<&mut F>)
         biased;
         output = call => output,
         // Boxed, so that callers' futures stay small.
-        never = Box::pin(give_up(&shared, began)) => match never {},
+        never = Box::pin(give_up(&shared, began)) => never,
     }
 }
 
@@ -103,7 +102,7 @@ pub(crate) async fn yield_if_draining() {
     }
 }
 
-async fn give_up(shared: &Shared, began: Instant) -> Infallible {
+async fn give_up(shared: &Shared, began: Instant) -> ! {
     let _waiting = Waiting::new(shared, Wait::Call);
     sleep_until(began + YIELD_DELAY).await;
     // Not sooner: parents that start children would give their slots to more parents.
@@ -113,7 +112,7 @@ async fn give_up(shared: &Shared, began: Instant) -> Infallible {
 }
 
 /// Has the calling step dropped, with [`Error::moved`].
-pub(super) async fn drop_step(shared: &Shared) -> Infallible {
+pub(super) async fn drop_step(shared: &Shared) -> ! {
     let _yielded = Yielded::new(&shared.yielded);
     pending().await
 }

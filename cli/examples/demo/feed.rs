@@ -88,7 +88,7 @@ pub(crate) async fn run(node: Node) {
     }
     // The clock gives a restarted node numbers that are not in use.
     let mut next_number = 10_000 + UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() * 3 % 80_000;
-    for tick in 1.. {
+    for tick in 1..=u64::MAX {
         sleep(TICK).await;
         report(feed(&node, tick, &mut next_number).await);
     }

@@ -118,7 +118,7 @@ pub(crate) enum Order {
 
 /// The encoded metadata of a registration. Only 16 bytes are stored inline, because most names have none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Meta(SmallVec<[u8; 16]>);
+pub struct Meta(SmallVec<u8, 16>);
 
 impl Meta {
     /// The longest metadata, in bytes (Rule 26).
@@ -133,7 +133,7 @@ impl AsRef<[u8]> for Meta {
 
 impl limits::Copied for Meta {
     fn copied(bytes: &[u8]) -> Self {
-        Self(SmallVec::from_slice(bytes))
+        Self(SmallVec::from(bytes))
     }
 }
 

@@ -22,7 +22,7 @@ pub(super) struct Requests {
     by_name: BTreeMap<Name, (Option<u64>, usize)>,
     calls: BTreeMap<u64, Call>,
     /// For each name, the peers that have asked for it, in order of arrival, until their record or withdrawal arrives.
-    reservations: BTreeMap<Name, SmallVec<[Reservation; 1]>>,
+    reservations: BTreeMap<Name, SmallVec<Reservation, 1>>,
 }
 
 #[derive(Debug)]

@@ -12,15 +12,19 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::time::timeout;
 
+/// The folder `target/PROFILE` of the running test, or an empty path if it is unknown.
+pub fn profile_folder() -> PathBuf {
+    // A test is in target/PROFILE/build/PACKAGE/HASH/out.
+    let test = std::env::current_exe().unwrap_or_default();
+    test.ancestors().nth(5).map(PathBuf::from).unwrap_or_default()
+}
+
 /// The program of an example, in the target folder of the running test.
 ///
 /// # Panics
 /// If the example is not built.
 pub fn example(name: &str) -> PathBuf {
-    // A test is in target/PROFILE/deps.
-    let mut program = std::env::current_exe().unwrap_or_default();
-    program.pop();
-    let program = program.with_file_name("examples").join(name);
+    let program = profile_folder().join("examples").join(name);
     assert!(
         program.exists(),
         "{} is not built: run `cargo test --workspace --no-run` first",

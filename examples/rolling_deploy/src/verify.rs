@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::Path;
 
+use digest_io::IoWrapper;
 use sha2::{Digest, Sha256};
 
 use super::corpus::Source;
@@ -54,7 +55,7 @@ pub fn verify(source: &Source, output: &Path) -> Verdict {
 }
 
 fn digest(mut from: impl Read) -> io::Result<(u64, String)> {
-    let mut hasher = Sha256::new();
+    let mut hasher = IoWrapper(Sha256::new());
     let len = io::copy(&mut from, &mut hasher)?;
-    Ok((len, format!("{:x}", hasher.finalize())))
+    Ok((len, hasher.0.finalize().iter().map(|byte| format!("{byte:02x}")).collect()))
 }

@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, test_kill_process};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 use tokio::process::Command;
 
 use observer::meter::{Cause, Measured, ProcessEnd, Step};
@@ -141,7 +140,7 @@ fn judge(frames: &[u8]) -> Verdict {
 #[test]
 fn frames_that_decode_to_the_range_are_intact() {
     let good = judge(&frames(&[b"one ", b"two ", b"three"]));
-    let sha256 = format!("{:x}", Sha256::digest(b"one two three"));
+    let sha256 = "6899ee404683a14e8c2a03149860df25d67d34d9cd4dae7350cbe91e4b3976be";
     assert!(matches!(good, Verdict::Intact { sha256: found, .. } if found == sha256));
 }
 

@@ -15,9 +15,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::Socket;
 use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
 use tokio_rustls::{TlsConnector, client};
-use x509_cert::Certificate;
 use x509_cert::der::Decode;
 use x509_cert::der::oid::db::rfc5912 as oid;
+
+use super::verifier::Certificate;
 
 #[derive(Clone)]
 pub(super) struct Encryption(pub(super) Arc<ClientConfig>);
@@ -63,11 +64,12 @@ impl TlsStream for Encrypted {
 /// Hashes a certificate with the function of its signature, or with SHA-256 in place of MD5 and
 /// SHA-1 (RFC 5929). A signature such as Ed25519 has no such function.
 fn end_point_hash(certificate: &[u8]) -> Option<Vec<u8>> {
-    let signature = Certificate::from_der(certificate).ok()?.signature_algorithm;
+    let parsed = Certificate::from_der(certificate).ok()?;
+    let signature = parsed.signature_algorithm();
     let algorithm = match signature.oid {
         // The parameters begin with the function, unless it is SHA-1.
         oid::ID_RSASSA_PSS => {
-            let parameters = signature.parameters?;
+            let parameters = signature.parameters.as_ref()?;
             let known = [oid::ID_SHA_224, oid::ID_SHA_256, oid::ID_SHA_384, oid::ID_SHA_512];
             let mut windows = parameters.value().windows(oid::ID_SHA_256.as_bytes().len());
             let named = windows.find_map(|it| known.into_iter().find(|id| id.as_bytes() == it));

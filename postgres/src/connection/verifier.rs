@@ -13,11 +13,15 @@ use rustls::pki_types::{
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use webpki::RawPublicKeyEntity;
+use x509_cert::Version;
+use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
 use x509_cert::der::{Decode, Encode};
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{BasicConstraints, NameConstraints, SubjectAltName};
-use x509_cert::{Certificate, Version};
+
+/// The default profile encodes some dates in another form than the issuer has signed.
+pub(super) type Certificate = CertificateInner<Raw>;
 
 #[derive(Debug)]
 pub(super) struct Trust {
@@ -46,8 +50,8 @@ impl Verifier {
         now: UnixTime,
     ) -> Result<(), Error> {
         let certificate = parse(own)?;
-        let fields = &certificate.tbs_certificate;
-        if fields.version == Version::V1 || fields.issuer == fields.subject {
+        let fields = certificate.tbs_certificate();
+        if fields.version() == Version::V1 || fields.issuer() == fields.subject() {
             return match authorities.iter().any(|root| self.is_issued_by(&certificate, root)) {
                 true => Ok(()),
                 false => Err(CertificateError::UnknownIssuer.into()),
@@ -62,12 +66,12 @@ impl Verifier {
     /// Whether a root has signed the certificate directly. Name constraints are not evaluated
     /// here, so a root that has any is refused.
     fn is_issued_by(&self, certificate: &Certificate, root: &CertificateDer<'_>) -> bool {
-        let (Ok(root), Ok(signed)) = (parse(root), certificate.tbs_certificate.to_der()) else {
+        let (Ok(root), Ok(signed)) = (parse(root), certificate.tbs_certificate().to_der()) else {
             return false;
         };
         !constrains_names(&root)
-            && root.tbs_certificate.subject == certificate.tbs_certificate.issuer
-            && verify(&root, self.algorithms.all, &signed, certificate.signature.raw_bytes())
+            && root.tbs_certificate().subject() == certificate.tbs_certificate().issuer()
+            && verify(&root, self.algorithms.all, &signed, certificate.signature().raw_bytes())
                 .is_ok()
     }
 }
@@ -137,7 +141,7 @@ fn parse(certificate: &CertificateDer<'_>) -> Result<Certificate, CertificateErr
 }
 
 fn check_dates(certificate: &Certificate, now: UnixTime) -> Result<(), CertificateError> {
-    let validity = &certificate.tbs_certificate.validity;
+    let validity = certificate.tbs_certificate().validity();
     if now.as_secs() < validity.not_before.to_unix_duration().as_secs() {
         Err(CertificateError::NotValidYet)
     } else if now.as_secs() > validity.not_after.to_unix_duration().as_secs() {
@@ -148,26 +152,26 @@ fn check_dates(certificate: &Certificate, now: UnixTime) -> Result<(), Certifica
 }
 
 fn may_issue(root: &Certificate) -> bool {
-    match root.tbs_certificate.get::<BasicConstraints>() {
+    match root.tbs_certificate().get_extension::<BasicConstraints>() {
         Ok(Some((_, constraints))) => constraints.ca,
-        _ => root.tbs_certificate.version == Version::V1,
+        _ => root.tbs_certificate().version() == Version::V1,
     }
 }
 
 /// Whether a certificate can vouch for a server: it may issue others, or is self-signed.
 pub(super) fn is_authority(certificate: &CertificateDer<'_>) -> bool {
     parse(certificate).is_ok_and(|it| {
-        let fields = &it.tbs_certificate;
-        fields.issuer == fields.subject || (fields.version != Version::V1 && may_issue(&it))
+        let fields = it.tbs_certificate();
+        fields.issuer() == fields.subject() || (fields.version() != Version::V1 && may_issue(&it))
     })
 }
 
 fn constrains_names(issuer: &Certificate) -> bool {
-    !matches!(issuer.tbs_certificate.get::<NameConstraints>(), Ok(None))
+    !matches!(issuer.tbs_certificate().get_extension::<NameConstraints>(), Ok(None))
 }
 
 fn public_key(of: &Certificate) -> Result<SubjectPublicKeyInfoDer<'static>, CertificateError> {
-    let key = of.tbs_certificate.subject_public_key_info.to_der();
+    let key = of.tbs_certificate().subject_public_key_info().to_der();
     key.map(Into::into).map_err(|_| CertificateError::BadEncoding)
 }
 
@@ -188,8 +192,8 @@ fn verify(
 
 /// The common name counts only if the certificate has no alternative name of the host's type.
 fn is_for(certificate: &Certificate, host: &str, trusts_common_name: impl Fn() -> bool) -> bool {
-    let fields = &certificate.tbs_certificate;
-    let Ok(alternatives) = fields.get::<SubjectAltName>() else { return false };
+    let fields = certificate.tbs_certificate();
+    let Ok(alternatives) = fields.get_extension::<SubjectAltName>() else { return false };
     let address = host.parse().ok().map(|address| match address {
         IpAddr::V4(address) => address.octets().to_vec(),
         IpAddr::V6(address) => address.octets().to_vec(),
@@ -208,8 +212,7 @@ fn is_for(certificate: &Certificate, host: &str, trusts_common_name: impl Fn() -
         }
         has_alternative |= is_of_type;
     }
-    let mut parts = fields.subject.0.iter().flat_map(|part| part.0.iter());
-    let common = parts.find(|part| part.oid == COMMON_NAME);
+    let common = fields.subject().iter().find(|part| part.oid == COMMON_NAME);
     let common = common.and_then(|part| str::from_utf8(part.value.value()).ok());
     !has_alternative && common.is_some_and(|name| matches(name, host)) && trusts_common_name()
 }

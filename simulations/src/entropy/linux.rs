@@ -9,7 +9,7 @@ use std::ffi::{c_uint, c_void};
 use std::mem::MaybeUninit;
 use std::slice;
 
-use rand::RngCore;
+use rand::Rng;
 
 use super::SEEDED;
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedMutRandom, IndexedRandom, IteratorRandom};
 
 use super::{Fabric, Nanos, SimStream, host_of};
@@ -113,10 +113,10 @@ impl Fabric {
 
 /// Something that is nearly a datagram of the cluster, or nothing like one. Never a genuine one: that could be the first
 /// copy to arrive, of what a cut has swallowed.
-fn forged(mut genuine: Vec<u8>, rng: &mut impl Rng) -> Vec<u8> {
+fn forged(mut genuine: Vec<u8>, rng: &mut impl RngExt) -> Vec<u8> {
     let random = |most: usize, rng: &mut _| -> Vec<u8> {
-        let length = Rng::random_range(rng, 0..=most);
-        (0..length).map(|_| Rng::random(rng)).collect()
+        let length = RngExt::random_range(rng, 0..=most);
+        (0..length).map(|_| RngExt::random(rng)).collect()
     };
     match rng.random_range(0..6) {
         0 => random(1400, rng),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use handover::{Listener, Stream};
-use rand::Rng;
+use rand::RngExt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
 use tokio::time::{Sleep, sleep};

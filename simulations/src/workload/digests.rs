@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use handover::flow::StepCx;
 use handover::prelude::*;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use tokio::time::sleep;
 use uuid::Uuid;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use handover::flow::StepCx;
 use handover::prelude::*;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use super::model::Model;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use handover::{Cx, Enqueue, Node, Result, RunId, Step, Task};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use super::model::Model;

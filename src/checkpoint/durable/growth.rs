@@ -1,7 +1,7 @@
 //! Keeps a file that grows readable through a power cut.
 //!
 //! redb 3 writes a larger length into its header before it has synced that length, and cannot open a file
-//! that is shorter. redb 4.2 syncs it, but needs a newer Rust than this crate promises.
+//! that is shorter. Later versions sync it: `docs/internals/decisions.md` says why this crate stays at 3.
 
 use std::io;
 

@@ -99,8 +99,7 @@ struct Inner {
 }
 
 /// While the file is smaller than its cache, redb 3 keeps eight bytes for each page that is written again, until it is
-/// closed: `docs/internals/profiles.md` has the figures. redb 4.4 does not, and aborts on a damaged page that
-/// 3.1 gives an error for.
+/// closed: `docs/internals/profiles.md` has the figures.
 const PAGES: usize = 1 << 20;
 
 /// A change of one row, or of all checkpoints of a run.

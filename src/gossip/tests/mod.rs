@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use observer::cluster_name;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::{Notify, mpsc};
 use uuid::Uuid;
 
@@ -78,7 +78,7 @@ struct FaultyDatagrams {
 impl Network for Faulty {
     async fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn Datagrams>> {
         let fails = |left: u64| left.checked_sub(1);
-        if self.unbindable.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fails).is_ok() {
+        if self.unbindable.try_update(Ordering::Relaxed, Ordering::Relaxed, fails).is_ok() {
             return Err(io::ErrorKind::AddrNotAvailable.into());
         }
         Ok(Arc::new(FaultyDatagrams {

@@ -4,7 +4,6 @@
 //! A task that waits gives up its slot. The queue would then send the whole backlog. So while enough
 //! tasks wait here, the node has the queue hold back those of their key, or takes no more of their kind.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -184,7 +183,7 @@ impl Cx {
                     biased;
                     () = shared.pause_changed(None), if !self.must_finish => continue,
                     until = turn => until.map_err(|_| NodeClosed)?,
-                    never = Box::pin(self.give_up_slot(&key, rate, release_delay)), if is_idle => match never {},
+                    never = Box::pin(self.give_up_slot(&key, rate, release_delay)), if is_idle => never,
                 };
                 if until > Instant::now() {
                     return Ok(());
@@ -217,7 +216,7 @@ impl Cx {
     }
 
     /// After `delay`, lets the task give up its slot until this future is dropped.
-    async fn give_up_slot(&self, key: &Name, rate: Rate, delay: Duration) -> Infallible {
+    async fn give_up_slot(&self, key: &Name, rate: Rate, delay: Duration) -> ! {
         sleep(delay).await;
         let (spec, slots) = (&self.shared().spec, self.shared().slot_handle.limit());
         let parts = self.node().map(|node| {
@@ -225,7 +224,7 @@ impl Cx {
             let has_deadline = kind.is_some_and(|kind| kind.settings.run_timeout.is_some());
             (node.downgrade(), node.local().board.clone(), has_deadline)
         });
-        let Ok((node, board, has_deadline)) = parts else { return pending().await };
+        let Ok((node, board, has_deadline)) = parts else { pending::<!>().await };
         let waiter = Waiter {
             task: &spec.name,
             kind: &spec.kind,

@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use tokio::sync::mpsc;
 
 use super::hostile::link_to;

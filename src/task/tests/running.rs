@@ -151,7 +151,7 @@ async fn a_run_that_ignores_that_it_has_moved_is_dropped() {
         type State = u64;
         type Output = ();
         async fn run(&self, cx: &mut RunCx<u64>, _: &String) -> Result<()> {
-            for at in 1.. {
+            for at in 1..=u64::MAX {
                 tokio::time::sleep(ms(10)).await;
                 let _ = cx.checkpoint(&at).await;
             }
@@ -221,7 +221,7 @@ async fn a_run_that_panics_when_it_is_dropped_after_it_has_moved_loses_nothing()
         type Output = ();
         async fn run(&self, cx: &mut RunCx<u64>, _: &String) -> Result<()> {
             let _grenade = Grenade;
-            for at in 1.. {
+            for at in 1..=u64::MAX {
                 tokio::time::sleep(ms(10)).await;
                 if cx.checkpoint(&at).await.is_err() {
                     std::future::pending::<()>().await;

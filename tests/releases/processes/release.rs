@@ -166,8 +166,7 @@ impl Release {
 }
 
 fn target() -> Result<PathBuf> {
-    let test = std::env::current_exe()?;
-    Ok(test.ancestors().nth(3).context("target/PROFILE/deps/TEST")?.to_owned())
+    Ok(observer::child::profile_folder().parent().context("no target folder")?.to_owned())
 }
 
 pub fn checkout() -> &'static Path {

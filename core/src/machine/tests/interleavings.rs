@@ -13,7 +13,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::world::{Coverage, Disk, MS, Noise, Release, Setup, World, name};
 use crate::claim::{Claim, Phase, RunCommand, Spec};

@@ -91,8 +91,9 @@ fn a_run_that_fails_in_its_last_step_before_a_handover_stays_failed() {
 #[test]
 fn a_retried_run_continues_no_wait_from_before_its_failure() {
     let (mut world, owner, others, _) = failed(0, &durable());
-    let ends = world.nodes[&owner].disk.runs.values().filter_map(|run| run.end.clone()?.1);
-    let (header, state): (Header, Bytes) = rmp_serde::from_slice(&ends.last().unwrap()).unwrap();
+    let mut ends = world.nodes[&owner].disk.runs.values().filter_map(|run| run.end.clone()?.1);
+    let (header, state): (Header, Bytes) =
+        rmp_serde::from_slice(&ends.next_back().unwrap()).unwrap();
     let (run, wait) = (header.run, Some(Wait::new(Wait::ENDLESS, false)));
     let last = Some((Header { wait, ..header }, state));
     world.give(&others[0], Event::Retry { call: 0, name: name("a"), run, last_state: last });

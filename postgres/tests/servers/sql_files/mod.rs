@@ -34,7 +34,8 @@ pub(crate) fn current_text() -> String {
 #[test]
 fn released_migrations_are_unchanged() {
     for (index, released) in RELEASED.iter().enumerate() {
-        let digest = format!("{:x}", Sha256::digest(MIGRATIONS[index]));
+        let digest: String =
+            Sha256::digest(MIGRATIONS[index]).iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(digest, *released, "{}.sql is released, and must not change: {HELP}", index + 1);
     }
 }

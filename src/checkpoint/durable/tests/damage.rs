@@ -1,7 +1,7 @@
 //! Whatever happens to the file's bytes: no panic, no garbage, no silent loss.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Checkpoints of serving tasks that are stored as deltas, and what an older release finds of them.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::json;
 
 use super::*;

@@ -1,6 +1,5 @@
 //! Finds tasks that wait for each other's answers.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::pin::Pin;
 use std::time::Duration;
@@ -50,17 +49,17 @@ impl Node {
         tokio::select! {
             biased;
             answer = call => answer,
-            never = Box::pin(self.report_cycle(caller)) => match never {},
+            never = Box::pin(self.report_cycle(caller)) => never,
         }
     }
 
-    async fn report_cycle(&self, caller: Name) -> Infallible {
+    async fn report_cycle(&self, caller: Name) -> ! {
         let mut backoff = CYCLE_CHECK_BACKOFF;
         loop {
             sleep(backoff.next_delay()).await;
             if let Some(cycle) = self.call_cycle(&caller).await {
                 tracing::warn!(target: "handover::task", "{caller} {}", call_cycle(&cycle).text);
-                return pending().await;
+                pending::<!>().await;
             }
         }
     }

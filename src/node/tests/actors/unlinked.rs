@@ -11,7 +11,7 @@ async fn hosts_without_a_link_warn_once_and_show_it() {
         let start =
             |id, seed| ready(Stage::node(id, seed, Some(&store)).actor(List(Arc::default())));
         let a = start("a", None).await;
-        let _b = start("b", Some(&a).filter(|_| is_linked)).await;
+        let _b = start("b", is_linked.then_some(&a)).await;
         sleep(60 * SECOND).await;
         let troubles = a.overview().await.unwrap().troubles;
         let is_shown = troubles.iter().any(|it| it.why.reason == "actors_not_linked");

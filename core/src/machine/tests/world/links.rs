@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::time::Due;
 use super::{Fate, MS, Noise, World};

@@ -79,11 +79,11 @@ impl World {
     pub(in super::super) fn retry(&mut self, at: &[&SessionId], task: &str) -> Vec<u64> {
         let living = self.nodes.values().filter(|node| node.alive);
         let runs = living.flat_map(|node| &node.disk.runs).filter(|((of, _), _)| *of == name(task));
-        let failed = runs.filter_map(|((_, run), stored)| {
+        let mut failed = runs.filter_map(|((_, run), stored)| {
             let (end, last) = stored.end.as_ref()?;
             (end.claim.phase == Phase::Failed).then_some((*run, last.clone()?))
         });
-        let (run, last) = failed.last().expect("a failure with its last state");
+        let (run, last) = failed.next_back().expect("a failure with its last state");
         let last: (Header, Bytes) = rmp_serde::from_slice(&last).unwrap();
         let retry = |at: &&SessionId| {
             self.calls += 1;
