@@ -1,5 +1,6 @@
 //! The store.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 use std::slice;
@@ -93,11 +94,22 @@ struct WriteLine {
     line: Line,
     /// The last write failed or was dropped, so it may have committed without being durable.
     is_in_doubt: AtomicBool,
+    /// The claims of the last batch that have small answers, until that batch is answered. Its repeat does not
+    /// measure them again: each further statement is one more that an unsteady connection must outlast.
+    small_claims: Mutex<BTreeSet<Name>>,
 }
 
 impl WriteLine {
     const fn new() -> Self {
-        Self { line: Line::for_calls(), is_in_doubt: AtomicBool::new(false) }
+        Self {
+            line: Line::for_calls(),
+            is_in_doubt: AtomicBool::new(false),
+            small_claims: Mutex::new(BTreeSet::new()),
+        }
+    }
+
+    fn small_claims(&self) -> MutexGuard<'_, BTreeSet<Name>> {
+        self.small_claims.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -204,20 +216,25 @@ impl Postgres {
     /// whether it is deferred.
     async fn defer_large_claims(&self, writes: &[Write]) -> Result<Vec<bool>, StoreError> {
         let is_claim = |write: &&Write| matches!(write.change, Change::Claim(_));
-        let names = Vec::from_iter(writes.iter().filter(is_claim).map(|it| it.name.as_str()));
+        let mut claims =
+            BTreeSet::from_iter(writes.iter().filter(is_claim).map(|it| it.name.clone()));
         let mut deferred = vec![false; writes.len()];
-        if names.is_empty() || call::lane() != Some(Lane::Small) {
+        if call::lane() != Some(Lane::Small) || claims.is_subset(&self.writes.small_claims()) {
             return Ok(deferred);
         }
+        let names = Vec::from_iter(claims.iter().map(Name::as_str));
         let params: [Param<'_>; 2] =
             [(&names, Type::TEXT_ARRAY), (&(MAX_SMALL as i32), Type::INT4)];
-        for row in self.query(&self.writes.line, writes::LARGE_CLAIMS, &params).await? {
+        let rows = self.query(&self.writes.line, writes::LARGE_CLAIMS, &params).await?;
+        for row in rows {
             let (name, bytes) = writes::large_claim(&row).map_err(unreadable)?;
             if let Some(at) = writes.iter().position(|write| write.name.as_str() == name) {
                 call::defer(&writes[at].name, bytes);
                 deferred[at] = true;
+                claims.remove(&writes[at].name);
             }
         }
+        *self.writes.small_claims() = claims;
         Ok(deferred)
     }
 
@@ -237,7 +254,7 @@ impl Postgres {
     }
 
     async fn send_as_is(&self, session: &str, batch: &Batch<'_>) -> Result<Vec<Row>, StoreError> {
-        let (newest, WriteLine { line, is_in_doubt }) =
+        let (newest, WriteLine { line, is_in_doubt, .. }) =
             (self.dialer.newest.get(), self.write_line());
         // A repeated write changes nothing, and so would not wait for a synchronous standby.
         if is_in_doubt.swap(true, Ordering::Relaxed) {
@@ -351,6 +368,7 @@ impl Store for Postgres {
         let deferred = self.defer_large_claims(writes).await?;
         let sent = || writes.iter().zip(&deferred).filter_map(|(it, later)| (!later).then_some(it));
         let rows = self.send(session, &Batch::of(sent(), Some(revision))).await?;
+        self.write_line().small_claims().clear();
         let mut answers = answers(&rows)?.into_iter();
         let answer = |later: &bool| if *later { Some(Answer::Busy) } else { answers.next() };
         let mut written = Written::new(deferred.iter().map_while(answer).collect());
