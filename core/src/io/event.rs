@@ -141,6 +141,8 @@ pub enum Event {
     ClaimImported(Box<Claim>),
     /// The external store contradicts this claim of a peer. The claim is dropped unless it has changed since (Rule 32).
     ClaimOverruled(Box<Claim>),
+    /// A peer lacks this node's claim of the name, and has asked for it (Rule 32).
+    ClaimRequested(Name),
     /// A pause, resume or cancel was read from the task's row in the external store.
     RowCommand {
         name: Name,

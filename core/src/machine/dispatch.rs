@@ -95,6 +95,7 @@ impl Machine {
                 self.update(&claim.name, |task, env| task.on_imported(env, &claim));
             }
             Event::ClaimOverruled(claim) => self.on_claim_overruled(&claim),
+            Event::ClaimRequested(name) => self.on_claim_requested(&name),
             Event::RowCommand { name, run, command, version } => {
                 self.update(&name, |task, env| task.on_store_command(env, run, command, version));
             }

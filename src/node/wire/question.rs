@@ -65,7 +65,7 @@ pub(crate) enum Question {
     /// Stop reporting this node as lost. Only a node that has lost it replies.
     DismissLost(NodeId),
     // The following question goes only to nodes with `Feature::QuietRuns`.
-    /// Publish your quiet run of this name, or all your quiet runs.
+    /// Publish your claim of this name, or all your quiet runs. 0.4.0 publishes only a quiet run.
     Reveal(Option<Name>),
     /// A question of a later build. Never sent.
     #[serde(skip_serializing)]

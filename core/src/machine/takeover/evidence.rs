@@ -135,6 +135,16 @@ impl Machine {
         }
     }
 
+    /// Publishes a new version of the claim, because gossip gives a peer each version only once.
+    pub(crate) fn on_claim_requested(&mut self, name: &Name) {
+        self.update(name, |task, env| {
+            if task.active_local().is_some_and(|local| !local.is_quiet()) {
+                task.publish(env);
+            }
+        });
+        self.reveal_quiet_runs(Some(name));
+    }
+
     pub(crate) fn on_link_up(&mut self, with: &SessionId) {
         self.env.note_instability();
         // A handshake proves that the session is alive, so it no longer counts as forgotten.

@@ -3,12 +3,16 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
+use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::feeder::Feeder;
 use crate::node::control::Control;
+use crate::node::shared::control_loop::ControlLoop;
+use crate::node::wire::question::Question;
 use crate::registry::Entry;
 use crate::rules::claim::Claim;
+use crate::rules::compat::Feature;
 use crate::rules::ids::SessionId;
 use crate::rules::io::Event;
 use crate::rules::rows::stale::{ClaimReview, ROW_READ_INTERVAL, Verdict};
@@ -32,7 +36,7 @@ impl Feeder {
                 match verdict {
                     Verdict::Keep => {}
                     Verdict::Drop => {
-                        self.read(|it| it.feed(Event::ClaimOverruled(claim.into()))).await?;
+                        self.read(|it| it.overrule_claim(claim)).await?;
                     }
                     Verdict::ReadAgain(review) => open.push((review, claim)),
                 }
@@ -62,7 +66,18 @@ impl Control {
         if self.board.registry.get(&entry.name).as_ref() == Some(entry)
             && let Some(claim) = self.machine.claim_of(&entry.session, &entry.name)
         {
-            self.feed(Event::ClaimOverruled(Box::new(claim.clone())));
+            self.overrule_claim(claim.clone());
+        }
+    }
+
+    /// Drops a peer's claim, and asks the peer to publish it again if it still holds. A failover of the store can
+    /// bring back a row from before the claim.
+    fn overrule_claim(&mut self, claim: Claim) {
+        let (owner, question) = (claim.session.clone(), Question::Reveal(Some(claim.name.clone())));
+        self.feed(Event::ClaimOverruled(Box::new(claim)));
+        if self.reaches_with(&owner, Feature::QuietRuns) {
+            // The claim comes by gossip, so the reply does not matter.
+            let _ = self.inquire(&owner, question, oneshot::channel().0);
         }
     }
 

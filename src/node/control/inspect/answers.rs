@@ -95,7 +95,7 @@ impl Control {
                 self.inspection.lost.dismiss(&node).then_some(Reply::Done)?
             }
             Question::Reveal(name) => {
-                self.feed(Event::RevealQuiet(name));
+                self.feed(name.map_or(Event::RevealQuiet(None), Event::ClaimRequested));
                 // The runs must leave before the reply.
                 self.act();
                 Reply::Done

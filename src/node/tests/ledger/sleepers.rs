@@ -290,6 +290,32 @@ async fn claim_of_an_ended_run_is_dropped_when_its_link_comes_back() {
     assert_eq!((b.whereis("t"), b.whereis("long").is_some()), (None, true));
 }
 
+/// The store wakes the task again, on a node that then takes the running claim for a stale one.
+#[tokio::test(start_paused = true)]
+async fn woken_task_stays_known_although_a_failover_has_lost_its_wake() {
+    let shop = Shop::new();
+    let connection = Connection::to(&shop.store);
+    let a = shop.node_with("a", None, connection.clone()).await;
+    a.run::<Planned>("t", Plan { work_s: 25, ..sleeper(15) }).await.unwrap();
+    shop.until_asleep("t").await;
+    let standby = shop.store.standby();
+    until("it wakes", || shop.begun("t") == [0, 1]).await;
+    a.cordon().await.unwrap();
+    let b = shop.node("b", Some(&a)).await;
+    // A long step changes its claim once, which would show the claim to `b` again.
+    sleep(Duration::from_secs(8)).await;
+    connection.set_broken(true);
+    shop.store.fail_over(&standby);
+    shop.until("t", |status| *status == Status::Active).await;
+    // Otherwise `b` fetches the run again, and learns of the claim when it offers the run.
+    b.cordon().await.unwrap();
+    connection.set_broken(false);
+    sleep(Duration::from_secs(5)).await;
+    let owner = b.whereis("t").filter(Entry::is_active).map(|it| it.session);
+    assert_eq!(owner.as_ref(), Some(a.session()));
+    assert_eq!(shop.begun("t"), [0, 1]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn pause_from_a_departed_node_does_not_stop_a_resumed_sleeper_on_a_new_node() {
     let shop = Shop::new();
