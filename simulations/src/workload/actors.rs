@@ -248,8 +248,13 @@ impl Model {
                 facts.is_right(sale * EVERY),
                 || format!("has not reported each accepted bid once, after its alarm: {facts:?}"),
             );
+            // The operator leaves the till of a doubtful sale alone, so there is nothing to judge.
+            if let Some(excuse) = excuse {
+                self.findings.skip(excuse);
+                continue;
+            }
             let is_done = facts.reports.is_empty() || self.tills.is_deleted(sale as usize);
-            self.findings.check_unless(excuse, Invariant::W10, &name, is_done, || {
+            self.findings.check(Invariant::W10, &name, is_done, || {
                 format!("has a till that lacks a bid, or was not deleted: {:?}", self.tills)
             });
         }
