@@ -70,8 +70,8 @@ pub mod names {
 /// # Where tasks run
 ///
 /// A task starts on the least loaded node of the [newest build](crate::NodeBuilder::rollout). With
-/// a store, jobs that take less than 100 ms may run on the node that fetches them. By default,
-/// running tasks do not move when nodes join.
+/// a store, a node that fetches many jobs runs them itself, and the nodes keep their loads even. By
+/// default, running tasks do not move when nodes join.
 ///
 /// | goal | use |
 /// |---|---|
@@ -91,8 +91,8 @@ pub mod names {
 /// ```
 ///
 /// The load counts a node's tasks, whatever their length, and peers learn of a change up to 100 ms
-/// late. So long tasks that start during a burst of short jobs can be uneven by as many jobs as a
-/// node had at that moment.
+/// late, or 300 ms from a busy worker. So long tasks that start during a burst of short jobs can be
+/// uneven by as many jobs as a node had at that moment.
 ///
 /// A node that does not answer for about a second gets no new tasks while another node can take
 /// them. Starts also stop waiting for that node, as long as a majority answers. With data

@@ -88,6 +88,7 @@ mod switch {
 
     thread_local! {
         static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
+        static IS_ALWAYS_BUSY: Cell<bool> = const { Cell::new(false) };
     }
 
     /// Plants a bug in all nodes that this thread runs.
@@ -99,14 +100,30 @@ mod switch {
     pub fn planted(bug: Bug) -> bool {
         PLANTED.get() == Some(bug)
     }
+
+    /// Makes all nodes that this thread runs busy (Rule 30). That is no bug, but a real load would slow a simulation.
+    pub fn set_always_busy(is_busy: bool) {
+        IS_ALWAYS_BUSY.set(is_busy);
+    }
+
+    pub(crate) fn is_always_busy() -> bool {
+        IS_ALWAYS_BUSY.get()
+    }
 }
 
 #[cfg(debug_assertions)]
-pub use switch::{plant, planted};
+pub(crate) use switch::is_always_busy;
+#[cfg(debug_assertions)]
+pub use switch::{plant, planted, set_always_busy};
 
 /// A release build plants no bugs.
 #[cfg(not(debug_assertions))]
 pub const fn planted(_: Bug) -> bool {
+    false
+}
+
+#[cfg(not(debug_assertions))]
+pub(crate) const fn is_always_busy() -> bool {
     false
 }
 

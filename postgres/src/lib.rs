@@ -31,16 +31,17 @@
 //! - a task that was paused while it ran
 //! - a flow that has begun its undos
 //!
-//! # Short jobs
+//! # Busy workers
 //!
-//! While the jobs of a kind end within 100 ms, a worker runs those that it fetches, and tells its
-//! peers only of their ends. On other nodes, `whereis` and `list` can miss such a job for 100 ms,
-//! and `watch` reports its start with its end. If the worker crashes, the job restarts after about
-//! 2 s.
+//! A worker is busy with a kind once it has fetched more than 16 jobs at once, or 5 a second. It
+//! then runs the jobs that it fetches, and tells its peers only of their ends. It announces a job
+//! after 5 s, and at once if the job saves a checkpoint, fails, or is needed by another node.
 //!
-//! This applies to jobs without a limit key, under the default placement strategy. If a kind's jobs
-//! turn long in the middle of a backlog, each worker keeps the one or two batches of 32 that it
-//! fetches next. Later jobs are spread as usual.
+//! On other nodes, `whereis` and `list` miss such a job until then, and `watch` may report its start
+//! with its end. If the worker crashes, the job restarts within about 2 s.
+//!
+//! This applies under the default placement strategy. Busy workers share a burst evenly. If a kind's
+//! jobs turn long in the middle of a backlog, their shares can differ by about 64.
 //!
 //! # Commands and owners
 //!

@@ -11,7 +11,6 @@ use chitchat::{Chitchat, ChitchatId, NodeState, Serializable, VersionedValue};
 use tokio::time::Instant;
 
 use super::digest::read;
-use crate::rules::machine::QUIET_PERIOD;
 
 /// The magic number, the protocol version and the type of an `Ack`.
 const ACK: [u8; 4] = [0x53, 0xb0, 0, 2];
@@ -39,7 +38,7 @@ const MAX_PEERS: usize = 200;
 
 /// The bounds of the time between two pushes, and its growth with the cluster.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
-const MAX_INTERVAL: Duration = QUIET_PERIOD;
+const MAX_INTERVAL: Duration = Duration::from_millis(100);
 const INTERVAL_PER_PEER: Duration = Duration::from_millis(5);
 
 /// The pace of pushes. Each push wakes every peer, so a busy node of a larger cluster batches more.

@@ -26,7 +26,7 @@ pub enum TaskEvent {
         name: Name,
         /// The node that runs the task.
         node: NodeId,
-        /// The epoch under which the task runs. It is 0 for a short job that only the store knows of.
+        /// The epoch under which the task runs. It is 0 for a job that only the store knows of.
         epoch: Epoch,
     },
     /// The task moved to another node, or to a new process of the same node.

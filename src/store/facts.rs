@@ -55,10 +55,10 @@ impl Assigned {
                 origin: match () {
                     () if self.retried.contains(&name) => Origin::Retried,
                     () if self.woken.contains(&name) => Origin::Woken,
+                    () if admitted.waited.is_none() => Origin::Orphaned,
                     () => Origin::Queued,
                 },
                 grant: admitted.epoch,
-
                 name,
                 run,
             }

@@ -169,9 +169,9 @@ pub(crate) struct Shared {
 impl Shared {
     /// Brings a quiet run into gossip, so that callers and subscribers find it (Rule 30).
     pub(crate) fn reveal(&self) {
-        if let Some(events) = self.quiet.lock().take() {
-            // If the queue is full, the run is revealed when its time is over.
-            let _ = events.try_send(Event::RevealQuiet(Some(self.spec.name.clone())));
+        let Some(events) = self.quiet.lock().take() else { return };
+        if let Err(refused) = events.try_send(Event::RevealQuiet(Some(self.spec.name.clone()))) {
+            self.handle.spawn(async move { events.send(refused.into_inner()).await.is_ok() });
         }
     }
 

@@ -32,6 +32,8 @@ pub(crate) struct Arrival {
     pub(crate) client: Arc<Client>,
     /// The epoch of a poll's claim, which spares the task its own.
     pub(crate) poll_claim: Option<Epoch>,
+    /// The run is not in gossip yet.
+    pub(crate) is_quiet: bool,
     /// A session that has handed it over, or has died.
     pub(crate) over: Option<SessionId>,
     /// The only evidence that `over` has died is that its port refuses connections.

@@ -115,12 +115,12 @@ pub enum Event {
         call: u64,
         spec: Spec,
     },
-    /// A poll of the external store has claimed a new run for this node. The run starts here, or is refused.
+    /// A poll of the external store has fetched a new run for this node. The run starts here, or is refused.
     RunHere {
         call: u64,
         spec: Spec,
-        /// The run is expected to end soon, so it may stay out of gossip.
-        is_short: bool,
+        /// The node is busy, so the run may stay out of gossip.
+        is_quiet: bool,
     },
     /// Publish a run that was kept out of gossip, as something depends on it. `None` means all such runs (Rule 30).
     RevealQuiet(Option<Name>),

@@ -83,8 +83,8 @@ impl Machine {
                 self.update(&spec.name.clone(), |task, env| task.on_run(env, caller, spec, true));
             }
             Event::RevealQuiet(name) => self.reveal_quiet_runs(name.as_ref()),
-            Event::RunHere { call, spec, is_short } => {
-                let caller = Caller::Polled { call, is_short };
+            Event::RunHere { call, spec, is_quiet } => {
+                let caller = Caller::Polled { call, is_quiet };
                 self.update(&spec.name.clone(), |task, env| task.on_run(env, caller, spec, true));
             }
             Event::Command { call, name, run, command } => {

@@ -14,6 +14,8 @@ pub(crate) struct KnownNames {
     /// How many names have a claim, a checkpoint or an end record here. See [`super::MachineConfig::max_names`].
     pub name_count: usize,
     pub ended_count: usize,
+    /// How many of this node's runs are withheld from gossip.
+    pub quiet_count: usize,
     /// The number of all task records, including those that hold only an epoch, a spec or a command.
     pub record_count: usize,
     /// A warning was logged that a name was refused because of `max_names`.

@@ -50,7 +50,7 @@ pub(crate) struct Local {
     pub votes: Votes,
     /// An import has written the row for this claim (Rule 43).
     pub is_imported: bool,
-    /// Set while a short job's claim is withheld from gossip: the latest time to publish it (Rule 30).
+    /// Set while a quiet run's claim is withheld from gossip: the latest time to publish it (Rule 30).
     pub quiet_until: Option<Time>,
 }
 
@@ -195,10 +195,10 @@ pub(crate) enum Caller {
     Here(u64),
     /// A call on this node for a task that has slept in the external store.
     Waking(u64),
-    /// A call on this node for a run that this node has claimed by polling the external store.
+    /// A call on this node for a run that this node has fetched by polling the external store.
     Polled {
         call: u64,
-        is_short: bool,
+        is_quiet: bool,
     },
     Remote(SessionId, u64),
 }

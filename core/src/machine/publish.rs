@@ -1,6 +1,7 @@
 //! Publishes this node's claims, state, load and datagram header, and reports each task's owner to the registry.
 
 use std::mem::{Discriminant, discriminant, take};
+use std::time::Duration;
 
 use super::activity::Activity;
 use super::local::Local;
@@ -15,12 +16,15 @@ use crate::limits;
 use crate::message::{Answer, Message};
 use crate::placement::RecentPlacements;
 use crate::record::{Load, NodeState};
+use crate::time::Time;
 use crate::votes::Votes;
 
 /// The most claim numbers that a datagram header lists as released individually.
 const MAX_RELEASED_CLAIMS: usize = 32;
 /// The most claims in one message. Later messages could overtake a larger one.
 pub(super) const CLAIMS_PER_MESSAGE: usize = 12;
+/// A node with quiet runs publishes its load at most this often. The load changes with each run, and wakes every peer.
+const BUSY_LOAD_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The state that this node has published about itself.
 #[derive(Clone, Debug, Default)]
@@ -32,6 +36,8 @@ pub(crate) struct OwnStatus {
     pub header: Option<(NodeState, u64, Vec<u64>)>,
     pub version: u64,
     pub load: Load,
+    /// Until then, the starts and ends of quiet runs do not publish the load again.
+    load_rests_until: Time,
     /// The state must be sent over the links right after this event, because gossip would be too slow.
     pub must_announce: bool,
 }
@@ -237,8 +243,15 @@ impl Env {
             self.status.header = Some(header);
         }
         let load = self.load_now();
-        if load != self.status.load {
+        let Load { running, full, .. } = self.status.load;
+        let can_wait = self.known.quiet_count > 0
+            && self.now.at < self.status.load_rests_until
+            && (Load { running, full, ..load }) == self.status.load;
+        if load != self.status.load && !can_wait {
             self.status.load = load;
+            if self.known.quiet_count > 0 {
+                self.status.load_rests_until = self.now.at + BUSY_LOAD_INTERVAL;
+            }
             self.balance.own_placements = RecentPlacements::default();
             self.push(Action::PublishLoad(load));
         }

@@ -1,5 +1,5 @@
-//! Quiet runs: a short job that this node has claimed by polling the external store stays out of gossip, because its
-//! row names the owner (Rule 30).
+//! Quiet runs: a run that a busy node has fetched from the external store stays out of gossip, because its row names
+//! the node (Rule 30).
 
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ use crate::ids::Name;
 use crate::io::{Action, Notice};
 use crate::record::NodeState;
 
-/// How long a short job's claim may be withheld from gossip. Batching may delay any other claim just as long.
-pub const QUIET_PERIOD: Duration = Duration::from_millis(100);
+/// How long a claim may be withheld from gossip. Most jobs that make a request or two have ended by then.
+pub const QUIET_PERIOD: Duration = Duration::from_secs(5);
 
 impl Local {
     pub(crate) const fn is_quiet(&self) -> bool {
@@ -34,6 +34,10 @@ impl Local {
 }
 
 impl Task {
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.local.as_deref().is_some_and(Local::is_quiet)
+    }
+
     pub(crate) fn may_start_quietly(&self, env: &Env, spec: &Spec) -> bool {
         !self.is_in_use()
             && !self.may_miss_previous_run(env, spec)
@@ -103,19 +107,25 @@ impl Task {
 }
 
 impl Env {
-    /// Whether short jobs may stay out of gossip. Watchers on a node with an older release would miss them.
+    /// Whether runs may stay out of gossip. Watchers on a node with an older release would miss them.
     fn allows_quiet_runs(&self) -> bool {
         self.members.all_support(Feature::QuietRuns)
     }
 }
 
 impl Machine {
+    /// The number of this node's runs that are withheld from gossip.
+    pub const fn quiet_run_count(&self) -> usize {
+        self.env.known.quiet_count
+    }
+
     /// Publishes the withheld claim of `name`, or with `None` all withheld claims, ahead of any later message.
     pub(crate) fn reveal_quiet_runs(&mut self, name: Option<&Name>) {
-        let is_quiet = |task: &Task| task.local.as_deref().is_some_and(Local::is_quiet);
         match name {
             Some(name) => self.update(name, Task::reveal_quiet_run),
-            None => self.tasks.update_matching(&mut self.env, is_quiet, Task::reveal_quiet_run),
+            None => {
+                self.tasks.update_matching(&mut self.env, Task::is_quiet, Task::reveal_quiet_run);
+            }
         }
         self.env.send_questions(CLAIMS_PER_MESSAGE);
     }

@@ -46,6 +46,11 @@ impl<'a> OwnTask<'a> {
         self.task.is_runnable_elsewhere(self.env)
     }
 
+    /// Whether the claim is withheld from gossip (Rule 30).
+    pub fn is_quiet(self) -> bool {
+        self.task.is_quiet()
+    }
+
     pub fn latest_header(self) -> Option<&'a Header> {
         self.task.local.as_deref()?.latest.as_deref()
     }

@@ -116,7 +116,7 @@ fn apply_change<R>(
     env: &mut Env,
     change: impl FnOnce(&mut Task, &mut Env) -> R,
 ) -> R {
-    let was_known = task.counts_as_name();
+    let (was_known, was_quiet) = (task.counts_as_name(), task.is_quiet());
     let result = change(task, env);
     task.reveal_if_due(env);
     task.shrink();
@@ -127,5 +127,7 @@ fn apply_change<R>(
     debug_assert_eq!(task.check_invariants(env), Ok(()), "{task:#?}");
     env.known.name_count =
         env.known.name_count + usize::from(task.counts_as_name()) - usize::from(was_known);
+    env.known.quiet_count =
+        env.known.quiet_count + usize::from(task.is_quiet()) - usize::from(was_quiet);
     result
 }

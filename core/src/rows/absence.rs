@@ -16,8 +16,9 @@ pub enum Liveness {
     Silent,
 }
 
-/// An ended session is evicted only after this many polls without its heartbeat: a firewall can fake a death.
-const POLLS_AFTER_DEATH: u32 = 2;
+/// An ended session is evicted only after this many polls without its heartbeat: a firewall can fake a death. A node
+/// with tasks beats several times between two polls. Its quiet runs wait for the eviction.
+const POLLS_AFTER_DEATH: u32 = 1;
 
 /// Each session's heartbeat counter, and the number of polls for which the counter has not changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -77,7 +78,7 @@ mod tests {
     #[test]
     fn only_a_session_that_gossip_and_the_store_both_miss_is_evicted() {
         assert_eq!(evicted_at(Liveness::Silent, |_| 7), Some(10));
-        assert_eq!(evicted_at(Liveness::Ended, |_| 7), Some(2));
+        assert_eq!(evicted_at(Liveness::Ended, |_| 7), Some(1));
         assert_eq!(evicted_at(Liveness::Silent, |poll| poll.min(30)), Some(40));
         assert_eq!(evicted_at(Liveness::Reachable, |_| 7), None);
         assert_eq!(evicted_at(Liveness::Silent, |poll| poll / 9), None);

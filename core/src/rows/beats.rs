@@ -98,6 +98,7 @@ impl Beats {
         let may_be_replaced = has_unlinked
             && (self.review_countdown.is_multiple_of(GRANT_CHECK_BEATS)
                 || reachable.len() < sessions.len());
+        out.extend(has_failed_over.then_some(Output::RevealQuietRuns));
         if has_failed_over || was_absent || may_be_replaced {
             // A task in a long step writes nothing, so it would not notice that another node has taken its row.
             out.push(Output::CheckGrants);

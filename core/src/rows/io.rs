@@ -74,6 +74,8 @@ pub enum Output {
         unpaused: Vec<(Name, Uuid)>,
         fetched: Fetched,
     },
+    /// Publish all runs that this node has kept out of gossip, because their rows may be out of reach, or lost.
+    RevealQuietRuns,
     LogEviction(String),
     /// Compare the paused tasks with their rows, in the background.
     ReviewPauses,
@@ -104,6 +106,10 @@ pub struct Wait {
 #[derive(Clone, Debug)]
 pub struct Capacity {
     pub slots: usize,
+    /// The number of the node's tasks that run, wait or are about to start.
+    pub load: usize,
+    /// How many of those are not in gossip.
+    pub quiet_runs: usize,
     pub kinds: Vec<KindCapacity>,
     /// The node takes sleeping runs that are due even without a free slot.
     pub takes_sleepers: bool,
@@ -116,10 +122,16 @@ pub struct Capacity {
 pub enum PollShare {
     /// Every run needs a placement.
     None,
-    /// As many runs as the kind's recent short runs justify, and no fewer than `at_least` unless there is a backlog.
-    Short { at_least: usize },
+    /// As many runs as keep the loads even. `least_load` is that of the emptiest peer, scaled to this node's slots.
+    Even { least_load: usize },
     /// All runs, because placement would choose no other node.
     All,
+}
+
+impl PollShare {
+    pub(super) const fn least_load(self) -> Option<usize> {
+        if let Self::Even { least_load } = self { Some(least_load) } else { None }
+    }
 }
 
 /// How many runs of one kind a node can take.
@@ -131,8 +143,6 @@ pub struct KindCapacity {
     pub waiting_for_slot: usize,
     /// Which of the kind's runs a poll may claim for this node.
     pub share: PollShare,
-    /// The number of the kind's short runs that have ended on this node since the last [`Capacity`].
-    pub new_short_ends: usize,
     /// The number of the kind's short runs that have recently ended on this node.
     pub short_ends: usize,
     pub is_paused: bool,
@@ -158,6 +168,8 @@ pub struct Poll {
     /// When the poll was sent, on the boot clock.
     pub sent: Time,
     pub(super) is_regular: bool,
+    /// The kinds whose new runs stay on this node if it is busy, even those that the poll cannot claim.
+    pub(super) kept_kinds: Vec<Kind>,
     /// A kind is missing from `kinds`, because the node has no capacity even for its sleeping runs.
     pub(super) omits_kinds: bool,
 }
@@ -214,6 +226,7 @@ pub struct Command {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Fetched {
     pub(super) runs: Vec<Assignment>,
+    pub(super) kept_kinds: Vec<Kind>,
     pub(super) sent_at: Time,
     pub(super) knows_controls: bool,
     pub(super) beat: Option<Beat>,

@@ -14,18 +14,18 @@
 //!
 //! A node *claims* a task in gossip, and then claims its row. A *grant* is the store's permission to write that row. A
 //! *beat* is a poll that increments the session's heartbeat counter. Sessions are strings here, as the store names
-//! them. `beats.rs` and `absence.rs` evaluate the beats; `sharing.rs` and `short_runs.rs` limit what a poll fetches.
+//! them. `beats.rs` and `absence.rs` evaluate the beats; `sharing.rs` and `intake.rs` limit what a poll fetches.
 
 mod absence;
 mod beats;
 pub mod claimant;
 mod facts;
+mod intake;
 mod io;
 pub mod owner;
 pub mod placement;
 mod reconciler;
 mod sharing;
-mod short_runs;
 pub mod stale;
 #[cfg(test)]
 mod tests;
@@ -34,12 +34,13 @@ use std::time::Duration;
 
 pub use self::absence::Liveness;
 pub use self::facts::{Clocks, GossipedRun, GossipedState, Row};
+pub use self::intake::MAX_ANNOUNCED;
 pub use self::io::{
     Answer, Assignment, Beat, Capacity, ClusterSurvey, Command, Fetched, Input, KindCapacity,
     Output, Poll, PollShare, Wait,
 };
 pub use self::reconciler::{Reconciler, Settings};
-pub use self::sharing::delay_for_others;
+pub use self::sharing::{SHORT_RUN, delay_for_others};
 
 /// The time between two regular heartbeat polls, and so the longest that work waits if no notification arrives.
 pub const BEAT_INTERVAL: Duration = Duration::from_secs(1);

@@ -22,8 +22,10 @@ pub const MAX_POLL_GAP: Duration = Duration::from_secs(5);
 /// The reason why the store has assigned a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Origin {
-    /// The run was queued, or its nodes are gone.
+    /// The run leaves the queue.
     Queued,
+    /// The run had left the queue before, and has lost its assignee.
+    Orphaned,
     /// The run had failed, and was retried.
     Retried,
     Woken,
@@ -68,7 +70,7 @@ pub struct Placement {
     run: Uuid,
     origin: Origin,
     has_ledger: bool,
-    is_short: bool,
+    is_quiet: bool,
     /// The time of the last step on the boot clock, or of the poll before the first step.
     last_step_at: Time,
     first_step_at: Option<Time>,
@@ -81,29 +83,29 @@ impl Placement {
             run,
             origin,
             has_ledger,
-            is_short: false,
+            is_quiet: false,
             last_step_at: polled,
             first_step_at: None,
             backoff: OFFER_BACKOFF,
         }
     }
 
-    pub(super) const fn with_short(self, is_short: bool) -> Self {
-        Self { is_short, ..self }
+    pub(super) const fn with_quiet(self, is_quiet: bool) -> Self {
+        Self { is_quiet, ..self }
     }
 
-    /// Whether the run is expected to end before the peers need to know of it.
-    pub const fn is_short(&self) -> bool {
-        self.is_short
+    /// Whether this node is too busy to announce the run. It then starts here, even if the poll has not claimed it.
+    pub const fn is_quiet(&self) -> bool {
+        self.is_quiet
     }
 
     pub const fn origin(&self) -> Origin {
         self.origin
     }
 
-    /// Whether the run may start on this node with the write permission (grant) that this node got when it polled
-    /// the store. If not, the node must release that grant before it calls [`step`](Self::step).
-    pub fn may_use_grant(&self, now: Clocks, gossiped: Option<GossipedRun>) -> bool {
+    /// Whether the run may start on this node, because it is quiet or the poll has got its write permission (grant).
+    /// If not, the node must release that grant before it calls [`step`](Self::step).
+    pub fn may_start_here(&self, now: Clocks, gossiped: Option<GossipedRun>) -> bool {
         now.boot.since(self.last_step_at) < POLL_GRANT_TIMEOUT
             && gossiped.is_none_or(|it| it.run < self.run && it.state.is_ended())
     }
@@ -142,7 +144,9 @@ impl Placement {
         match state {
             GossipedState::Running if self.has_ledger => doubt,
             // The attempt before the retry may have failed before gossip reported its start.
-            GossipedState::Starting | GossipedState::Released if self.origin != Origin::Queued => {
+            GossipedState::Starting | GossipedState::Released
+                if matches!(self.origin, Origin::Retried | Origin::Woken) =>
+            {
                 doubt
             }
             GossipedState::Starting

@@ -1,5 +1,6 @@
 //! When a node polls its external store, what it asks for, and what it does with the answer.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::mem::take;
 use std::time::Duration;
@@ -7,9 +8,9 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::beats::Beats;
-use super::placement::{Placement, PlacementResult};
+use super::intake::{FetchLimit, Intake};
+use super::placement::{Origin, Placement, PlacementResult};
 use super::sharing::{ROUND_INTERVAL, Sharing};
-use super::short_runs::{FetchLimit, ShortRuns};
 use super::{
     Answer, Assignment, BEAT_INTERVAL, Beat, Capacity, Clocks, Fetched, Input, KindCapacity,
     Output, Poll, PollShare, QUICK_BEAT_INTERVAL, Wait,
@@ -31,6 +32,8 @@ pub struct Settings {
     pub versions_commands: bool,
     /// The most sleeping runs of a kind that a poll wakes beyond the free slots.
     pub max_woken: usize,
+    /// The most new runs of a kind that enter gossip at once. A node that fetches more is busy.
+    pub max_announced: usize,
     /// The sessions that had certainly ended when this one started.
     pub predecessors: Vec<String>,
 }
@@ -48,8 +51,8 @@ pub struct Reconciler {
     settings: Settings,
     beats: Beats,
     sharing: Sharing,
-    short_runs: ShortRuns,
-    /// When to ask for runs again, if [`ShortRuns`] has postponed that.
+    intake: Intake,
+    /// When to ask for runs again, if [`Intake`] has postponed that.
     postponed_until: Option<Time>,
     /// The runs that are assigned to this session, and that the cluster does not have yet.
     placing: BTreeMap<Name, OpenPlacement>,
@@ -85,6 +88,7 @@ impl Reconciler {
     pub fn new(settings: Settings) -> Self {
         Self {
             to_evict: settings.predecessors.clone(),
+            intake: Intake::new(settings.max_announced),
             settings,
             may_have_runs: true,
             ..Self::default()
@@ -99,6 +103,7 @@ impl Reconciler {
             Input::PollFailed => {
                 (self.must_refetch, self.last_poll_failed, self.next_work_at) = (true, true, None);
                 self.beats.expect_late_poll();
+                out.push(Output::RevealQuietRuns);
             }
             Input::CommandsExchanged { fetched, has_stored_pause } => {
                 self.beats.must_review_pauses |= has_stored_pause;
@@ -140,8 +145,9 @@ impl Reconciler {
     pub fn wait(&self, now: Clocks, is_store_up: bool) -> Wait {
         let commands =
             Some(self.command_poll_at).filter(|at| self.may_have_commands && *at > now.timer);
-        let times =
-            [self.quick_beat_due(is_store_up), commands, self.next_work_at, self.postponed_until];
+        let eviction = (is_store_up && !self.to_evict.is_empty()).then_some(now.timer);
+        let quick_beat = self.quick_beat_due(is_store_up);
+        let times = [quick_beat, commands, eviction, self.next_work_at, self.postponed_until];
         Wait {
             until: times.into_iter().flatten().fold(self.next_beat_at, Time::min),
             for_task_start: !self.beats.has_tasks,
@@ -161,8 +167,7 @@ impl Reconciler {
     fn due_poll(&mut self, clocks: Clocks, mut capacity: Capacity) -> Option<Poll> {
         let now = clocks.timer;
         self.subtract_placing(now, &mut capacity);
-        let Capacity { slots, mut kinds, takes_sleepers, is_store_up } = capacity;
-        kinds.iter().for_each(|it| self.short_runs.earn_credits(now, &it.kind, it.new_short_ends));
+        let Capacity { slots, load, quiet_runs, mut kinds, takes_sleepers, is_store_up } = capacity;
         // A store that is a `Ledger` skips the paused kinds itself.
         kinds.retain(|it| self.settings.has_ledger || !it.is_paused);
         let unpaused = kinds.len();
@@ -170,7 +175,6 @@ impl Reconciler {
             it.slots > 0 || (takes_sleepers && it.waiting_for_slot < self.settings.max_woken)
         });
         let max_runs = slots.min(kinds.iter().map(|it| it.slots).sum());
-        let mut claims: Vec<_> = kinds.iter().map(|it| self.max_claims(it).min(it.slots)).collect();
         // Do not limit a refetch: it unassigns the node's paused and parked runs, and has to get them all back.
         self.sharing
             .limit_slots(now, kinds.iter_mut().filter(|it| it.is_shared && !self.must_refetch));
@@ -178,9 +182,11 @@ impl Reconciler {
 
         let is_regular = now >= self.next_beat_at;
         let beat = is_regular || self.quick_beat_due(is_store_up).is_some_and(|at| now >= at);
-        let max_runs = self.limit_for_short_runs(now, max_runs, beat);
+        let (max_runs, has_ceiling) =
+            self.limit_intake(now, max_runs, (load, quiet_runs), &kinds, beat);
         let is_due = (max_runs > 0 && self.may_have_runs)
-            || (self.may_have_commands && now >= self.command_poll_at);
+            || (self.may_have_commands && now >= self.command_poll_at)
+            || !self.to_evict.is_empty();
         if !(beat || (is_due && is_store_up)) {
             return None;
         }
@@ -189,43 +195,75 @@ impl Reconciler {
             self.next_beat_at = now + BEAT_INTERVAL;
         }
         // Claiming runs waits for the store's disk and standby, which must not delay a heartbeat.
-        if beat || !self.to_evict.is_empty() {
-            claims.clear();
-        }
+        let may_claim = !beat && self.to_evict.is_empty();
+        let keeps = |it: &KindCapacity| match it.share {
+            PollShare::None => false,
+            PollShare::Even { .. } => {
+                has_ceiling && self.intake.announcements_left(now, &it.kind) == 0
+            }
+            PollShare::All => true,
+        };
+        let max_claims = |it: &KindCapacity| match it.share {
+            _ if keeps(it) => it.slots,
+            PollShare::Even { least_load } if load <= least_load => it.slots.min(1),
+            _ => 0,
+        };
         Some(Poll {
             beat,
             evict: self.to_evict.clone(),
             again: self.must_refetch,
             room: max_runs,
             omits_kinds: kinds.len() < unpaused,
+            claims: kinds.iter().filter(|_| may_claim).map(max_claims).collect(),
+            kept_kinds: kinds.iter().filter(|it| keeps(it)).map(|it| it.kind.clone()).collect(),
             kinds: kinds.into_iter().map(|it| (it.kind, it.slots)).collect(),
-            claims,
             sent: clocks.boot,
             is_regular,
         })
     }
 
-    fn max_claims(&self, KindCapacity { kind, share, slots, .. }: &KindCapacity) -> usize {
-        match *share {
-            PollShare::None => 0,
-            // In a backlog `at_least` saves no store write, because the poll's unclaimed runs need one anyway.
-            PollShare::Short { .. } if self.short_runs.has_backlog && *slots > 1 => {
-                self.short_runs.credits(kind)
-            }
-            PollShare::Short { at_least } => self.short_runs.credits(kind).max(at_least),
-            PollShare::All => usize::MAX,
-        }
-    }
-
-    /// Lowers the number of runs for a poll that expects short runs. A poll that evicts or refetches is not limited.
-    fn limit_for_short_runs(&mut self, now: Time, max_runs: usize, is_beat: bool) -> usize {
+    /// Lowers the number of runs for a poll, to share them or to gather a batch. Also returns whether the poll is under the ceiling
+    /// of a busy node. The limit is for all kinds together, because a limit for one kind would give its slots to runs of
+    /// a lower priority. A poll that evicts or refetches is not limited.
+    fn limit_intake(
+        &mut self,
+        now: Time,
+        max_runs: usize,
+        (load, quiet_runs): (usize, usize),
+        kinds: &[KindCapacity],
+        is_beat: bool,
+    ) -> (usize, bool) {
         self.postponed_until = None;
-        match self.short_runs.fetch_limit(now, is_beat) {
-            _ if max_runs == 0 || self.must_refetch || !self.to_evict.is_empty() => max_runs,
-            FetchLimit::AtMost(most) => max_runs.min(most),
+        let is_limited = max_runs > 0
+            && self.settings.versions_commands
+            && !self.must_refetch
+            && self.to_evict.is_empty();
+        if !is_limited {
+            return (max_runs, false);
+        }
+        if let Some(until) = self.intake.gathers_until(now, max_runs, quiet_runs) {
+            self.postponed_until = Some(until);
+            return (0, false);
+        }
+        let shared = kinds.iter().filter_map(|it| {
+            Some((self.intake.announcements_left(now, &it.kind), Reverse(it.share.least_load()?)))
+        });
+        let limit = match shared.min() {
+            None => return (max_runs, false),
+            Some((left @ 1.., _)) => {
+                self.intake.drop_ceiling();
+                return (max_runs.min(left), false);
+            }
+            // A heartbeat claims nothing, so leave the runs to the poll that follows it.
+            Some(_) if is_beat => FetchLimit::Wait(now),
+            Some(_) if !self.may_have_runs => return (0, false),
+            Some((_, Reverse(least_load))) => self.intake.fetch_limit(now, load, least_load),
+        };
+        match limit {
+            FetchLimit::AtMost(most) => (max_runs.min(most), true),
             FetchLimit::Wait(until) => {
                 self.postponed_until = Some(until);
-                0
+                (0, false)
             }
         }
     }
@@ -235,6 +273,7 @@ impl Reconciler {
         let recent =
             self.placing.values().filter(|it| now.since(it.began_at) < BEAT_INTERVAL).count();
         capacity.slots = capacity.slots.saturating_sub(recent).min(MAX_FETCHED);
+        capacity.load += recent;
         for KindCapacity { kind, slots, waiting_for_slot, .. } in &mut capacity.kinds {
             let placing = self.placing.values().filter(|it| it.kind == *kind).count();
             *waiting_for_slot += placing;
@@ -263,7 +302,8 @@ impl Reconciler {
         let unpaused =
             runs.iter().filter(lacks_command).map(|it| (it.name.clone(), it.run)).collect();
         let beat = poll.is_regular.then_some(Beat { sent_at: poll.sent, generation, counters });
-        let fetched = Fetched { runs, sent_at: poll.sent, knows_controls, beat };
+        let kept_kinds = poll.kept_kinds.clone();
+        let fetched = Fetched { runs, kept_kinds, sent_at: poll.sent, knows_controls, beat };
         out.push(Output::ExchangeCommands { commands, unpaused, fetched });
     }
 
@@ -275,9 +315,8 @@ impl Reconciler {
         answer.runs.iter().for_each(|run| self.sharing.record_run(now, &run.kind));
         self.may_have_commands = answer.has_more_sleepers;
         self.may_have_runs = poll.omits_kinds || answer.runs.len() >= poll.room;
-        if poll.room > 0 {
-            self.short_runs.last_was_beat = poll.beat;
-            self.short_runs.has_backlog = answer.runs.len() >= poll.room;
+        if answer.runs.len() < poll.room {
+            self.intake.drop_ceiling();
         }
         let mut next = answer.next_work_in;
         let assigned = |kind: &Kind| answer.runs.iter().filter(|run| run.kind == *kind).count();
@@ -291,17 +330,20 @@ impl Reconciler {
     }
 
     fn on_fetched(&mut self, now: Time, fetched: Fetched, out: &mut Vec<Output>) {
-        let Fetched { runs, sent_at, knows_controls, beat } = fetched;
-
-        let are_short = self.short_runs.spend_credits(now, &runs);
-        for (assignment, is_short) in runs.into_iter().zip(are_short) {
+        let Fetched { runs, kept_kinds, sent_at, knows_controls, beat } = fetched;
+        for assignment in runs {
+            // A command reaches a quiet run only through its row.
+            let is_quiet = self.settings.versions_commands
+                && assignment.origin == Origin::Queued
+                && self.intake.record_run(now, &assignment.kind)
+                && kept_kinds.contains(&assignment.kind);
             if let Assignment { ref name, run, ref kind, grant: Some(epoch), .. } = assignment {
                 let kind = kind.clone();
                 out.push(Output::KeepGrant { name: name.clone(), run, kind, epoch, sent_at });
                 // This node may have missed a pause, so the task must claim its row again, which checks that (Rule 34).
                 out.extend((!knows_controls).then(|| Output::ReleaseGrant(name.clone(), run)));
             }
-            self.place(now, sent_at, assignment, is_short, out);
+            self.place(now, sent_at, assignment, is_quiet, out);
         }
         out.extend(beat.map(Output::Survey));
     }
@@ -311,7 +353,7 @@ impl Reconciler {
         now: Time,
         polled: Time,
         assignment: Assignment,
-        is_short: bool,
+        is_quiet: bool,
         out: &mut Vec<Output>,
     ) {
         let Assignment { name, run, kind, spec, origin, .. } = assignment;
@@ -324,7 +366,7 @@ impl Reconciler {
                 self.placing
                     .insert(name, OpenPlacement { kind, run, began_at: now, has_successor: false });
                 let placement = Placement::new(run, origin, polled, self.settings.has_ledger);
-                out.push(Output::Place(spec, placement.with_short(is_short)));
+                out.push(Output::Place(spec, placement.with_quiet(is_quiet)));
             }
             (None, Err(why)) => {
                 out.extend([

@@ -14,6 +14,8 @@ pub(super) const ROUND_INTERVAL: Duration = Duration::from_millis(50);
 /// A round takes one run, plus one for every this many runs that the node has taken within [`RECENT_WINDOW`].
 const INTAKE_DIVISOR: usize = 5;
 const RECENT_WINDOW: Duration = Duration::from_secs(1);
+/// A run is short if it ends within this time.
+pub const SHORT_RUN: Duration = Duration::from_millis(100);
 /// Each short run that has ended allows this many more runs in a round, because short runs do not affect the balance.
 const RUNS_PER_SHORT_END: usize = 4;
 /// A node delays its poll after a notification by this much for each busy task, up to [`ROUND_INTERVAL`].

@@ -72,7 +72,7 @@ impl Node {
     /// call [`Node::run`], which joins the task if it exists.
     ///
     /// With a store, or with eight or more nodes, a task that another node has started can be missing for
-    /// about 100 ms. [`AnyTask::info`](crate::AnyTask::info) finds such a task.
+    /// about 100 ms, and the job of a busy worker for 5 s. [`AnyTask::info`](crate::AnyTask::info) finds such a task.
     ///
     /// A task that sleeps in the store, or has ended there, is found only while this node caches
     /// it. Nodes that share only Postgres do not see each other's tasks here.
@@ -82,14 +82,14 @@ impl Node {
 
     /// Returns the tasks whose names start with `prefix`, sorted by name: all unfinished tasks that
     /// this node knows, and the last 10,000 or so that it has seen end. [`Node::whereis`] also
-    /// finds older ends. Every entry is copied, so this method is intended for operators and tools.
+    /// finds older ends, and says how late a start can appear. Every entry is copied, so this method is intended for operators and tools.
     pub fn list(&self, prefix: &str) -> Vec<Entry> {
         self.registry().list(prefix)
     }
 
     /// Streams future events of the tasks whose names start with `prefix`.
     ///
-    /// With a store, the start of a job that ends within 100 ms on another node may arrive with its end.
+    /// With a store, the start of a job on a busy worker may arrive with its end, or up to 5 s late.
     ///
     /// The buffer is bounded. A reader that falls behind receives
     /// [`TaskEvent::Lagged`](crate::TaskEvent::Lagged) with a snapshot of the current entries. The

@@ -14,7 +14,7 @@ use crate::node::shared::local::LocalNode;
 use crate::node::shared::unlinked::Unlinked;
 use crate::registry::{Entry, TaskState};
 use crate::rules::branch::{Header, Progress};
-use crate::rules::ids::{Kind, Name, SessionId};
+use crate::rules::ids::{Kind, Name};
 use crate::rules::timeline::{CommandLog, FlowRecord};
 use crate::store::{ActiveRuns, Count, Filter, Listing, Sample, Summary};
 use crate::task::codec::Limits;
@@ -65,8 +65,8 @@ pub(crate) trait Inspection: Backend {
         Ok(None)
     }
 
-    /// Has the peers send their quiet runs (Rule 30): all of them, or only a name that a session has.
-    async fn fetch_quiet_runs(&self, _only: Option<(SessionId, Name)>) {}
+    /// Has the peers send their quiet runs (Rule 30): all of them, or only that of a row.
+    async fn fetch_quiet_runs(&self, _only: Option<&Summary>) {}
 
     /// As [`Self::row`], for a task that a node has. Does not wait for a store that is unavailable.
     async fn row_of_active(&self, _name: &Name) -> Option<Summary> {

@@ -74,7 +74,7 @@ use crate::rules::import::ImportStage;
 use crate::rules::inbox::StoredSignal;
 use crate::rules::nodes::Nodes;
 use crate::rules::rates::{Permits, Rate};
-use crate::store::client::{Client, session_of};
+use crate::store::client::Client;
 use crate::store::{Enqueue, Filter, Record, Summary};
 use crate::task::Cx;
 
@@ -368,9 +368,9 @@ impl dyn Backend {
         let found = self.describe(name, known.as_ref().map(|it| it.run.uuid)).await;
         if let Ok(Some(row)) = &found
             && row.status.state().is_none()
-            && let Some(assignee) = row.session.as_deref().and_then(session_of)
+            && row.session.is_some()
         {
-            self.fetch_quiet_runs(Some((assignee, name.clone()))).await;
+            self.fetch_quiet_runs(Some(row)).await;
             if self.node().registry().get(name).is_some_and(|entry| entry.is_active()) {
                 return Ok(None);
             }

@@ -40,9 +40,9 @@ impl Control {
                 let call = self.calls.add(reply);
                 self.feed(Event::WakeSleeper { call, spec });
             }
-            Command::RunHere { spec, is_short, reply } => {
+            Command::RunHere { spec, is_quiet, reply } => {
                 let call = self.calls.add(reply);
-                self.feed(Event::RunHere { call, spec, is_short });
+                self.feed(Event::RunHere { call, spec, is_quiet });
             }
             Command::ControlRun { name, run, command: run_command, reply } => {
                 let call = self.calls.add(reply);

@@ -28,8 +28,8 @@ pub(crate) enum Command {
     Checked(Result<(), String>),
     /// Resume a task that has slept in the store.
     Wake { spec: Spec, reply: oneshot::Sender<Result<RunId, CallError>> },
-    /// Start a run on this node, whose poll has claimed it in the store.
-    RunHere { spec: Spec, is_short: bool, reply: oneshot::Sender<Result<RunId, CallError>> },
+    /// Start a run on this node, whose poll has fetched it from the store.
+    RunHere { spec: Spec, is_quiet: bool, reply: oneshot::Sender<Result<RunId, CallError>> },
     /// Pause, resume, cancel.
     ControlRun {
         name: Name,

@@ -10,8 +10,7 @@ use super::Client;
 use crate::mutex::Mutex;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::lease::Epoch;
-use crate::rules::machine::QUIET_PERIOD;
-use crate::rules::rows::POLL_GRANT_TIMEOUT;
+use crate::rules::rows::{POLL_GRANT_TIMEOUT, SHORT_RUN};
 use crate::rules::time::Time;
 use crate::store::{Change, Held, Write};
 
@@ -28,8 +27,6 @@ struct State {
     unused: BTreeMap<(Name, Uuid), (Epoch, Time)>,
     /// The times of the last ends of short runs, oldest first.
     short_ends: BTreeMap<Kind, VecDeque<Time>>,
-    /// The numbers of such ends that [`Client::short_ends`] has not reported, each with the time of the last.
-    unreported: BTreeMap<Kind, (usize, Time)>,
 }
 
 /// A poll's claim has the lease 0, so any claim of a task replaces it.
@@ -93,25 +90,19 @@ impl Client {
     /// Notes the end of a run whose first step `began` on this node.
     pub(crate) fn note_end(&self, kind: &Kind, began: Time) {
         let now = self.clock.boot();
-        if now.since(began) < QUIET_PERIOD {
+        if now.since(began) < SHORT_RUN {
             let mut state = self.poll_claims.0.lock();
             let ends = state.short_ends.entry(kind.clone()).or_default();
             ends.drain(..(ends.len() + 1).saturating_sub(MAX_RECENT));
             ends.push_back(now);
-            let unreported = state.unreported.entry(kind.clone()).or_default();
-            *unreported = (unreported.0 + 1, now);
         }
     }
 
-    /// The short runs of a kind that have just ended, and that no claimed run has replaced. Also returns
-    /// how many have ended since the last call, unless none of those is recent.
-    pub(crate) fn short_ends(&self, kind: &Kind) -> (usize, usize) {
+    /// The number of a kind's short runs that have just ended, and that no claimed run has replaced.
+    pub(crate) fn short_ends(&self, kind: &Kind) -> usize {
         let (now, mut state) = (self.clock.boot(), self.poll_claims.0.lock());
-        let Some(ends) = state.short_ends.get_mut(kind) else { return (0, 0) };
+        let Some(ends) = state.short_ends.get_mut(kind) else { return 0 };
         ends.drain(..ends.partition_point(|at| now.since(*at) >= RECENT_END_WINDOW));
-        let recent = ends.len();
-        let unreported =
-            state.unreported.remove(kind).filter(|(_, at)| now.since(*at) < RECENT_END_WINDOW);
-        (recent, unreported.map_or(0, |(count, _)| count))
+        ends.len()
     }
 }

@@ -81,7 +81,7 @@ impl Runner {
             tracker: TaskTracker::new(),
             processes: Default::default(),
             polls: Polls::default(),
-            quiet: Mutex::new(arrival.and_then(|it| it.poll_claim).map(|_| self.events.clone())),
+            quiet: Mutex::new(arrival.filter(|it| it.is_quiet).map(|_| self.events.clone())),
             inbox: Inbox::new(Arc::clone(&self.config.office), owner),
             inboxes: signals::inboxes(&self.config.inboxes, arrival.map(|it| &it.client)),
             queue: self.config.queue.clone().filter(|_| may_be_queued),

@@ -20,6 +20,7 @@ async fn last_state_reaches_the_store_although_other_tasks_start_before_the_stop
     let writer = client.clone();
     tokio::spawn(async move { writer.write_all().await });
     let arrival = Some(Arrival {
+        is_quiet: false,
         without_rows: Vec::new(),
         client,
         poll_claim: None,

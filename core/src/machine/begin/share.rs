@@ -7,6 +7,11 @@ use crate::placement::{Candidate, Strategy, of_newest_revision};
 use crate::rows::PollShare;
 
 impl Machine {
+    /// The number of this node's tasks that run, wait or are about to start.
+    pub fn load(&self) -> usize {
+        self.env.load_now().running as usize
+    }
+
     /// How many runs of a kind this node may claim for itself at its next poll of the external store.
     pub fn share_of_poll(&self, kind: &Kind) -> PollShare {
         let env = &self.env;
@@ -33,7 +38,7 @@ impl Machine {
                 };
                 let others = newest.iter().filter(|it| it.session != me.session);
                 let least = others.map(scaled_load).min().unwrap_or(0);
-                PollShare::Short { at_least: usize::from(u64::from(me.running()) <= least) }
+                PollShare::Even { least_load: usize::try_from(least).unwrap_or(usize::MAX) }
             }
             _ => PollShare::None,
         }

@@ -475,7 +475,7 @@ impl Task {
         let refusal = match self.may_take(env, &spec, None) {
             _ if !is_admitted => Refusal::TooManyNames,
             true => {
-                let is_quiet = matches!(callers[..], [Caller::Polled { is_short: true, .. }])
+                let is_quiet = matches!(callers[..], [Caller::Polled { is_quiet: true, .. }])
                     && self.may_start_quietly(env, &spec);
                 let quiet_until = is_quiet.then(|| env.now.at + QUIET_PERIOD);
                 self.claim_maybe_quiet(env, spec, (Cause::Start, Purpose::Run), quiet_until);

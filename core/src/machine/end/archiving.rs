@@ -31,7 +31,9 @@ const MAX_KINDS: usize = 4096;
 const BATCH_BYTES: usize = 256 << 10;
 
 /// The shortest time between two batches of tombstones of runs that were never in gossip. Callers may wait for them.
-const BATCH_INTERVAL: Duration = Duration::from_millis(20);
+const MIN_BATCH_INTERVAL: Duration = Duration::from_millis(20);
+/// Each batch wakes every peer, so a larger cluster batches more. The next tick sends a batch at the latest.
+const BATCH_INTERVAL_PER_PEER: Duration = Duration::from_millis(10);
 
 /// The archives, and this node's progress in retiring ended runs (Rule 32).
 #[derive(Debug)]
@@ -138,8 +140,10 @@ impl Env {
     }
 
     pub(crate) fn announce_retired(&mut self, tombstone: Tombstone) {
-        if tombstone.was_quiet {
-            self.retired.batch_due_at = Some(self.retired.batch_sent_at + BATCH_INTERVAL);
+        if tombstone.was_quiet && self.retired.batch_due_at.is_none() {
+            let interval = BATCH_INTERVAL_PER_PEER * self.members.live().count() as u32;
+            let due = self.retired.batch_sent_at + interval.max(MIN_BATCH_INTERVAL);
+            self.retired.batch_due_at = Some(due);
         }
         let (unsent, bytes) = &mut self.retired.unsent_batch;
         let parts = tombstone.body.iter().flat_map(|body| [&body.output, &body.record]);

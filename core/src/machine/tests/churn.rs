@@ -43,6 +43,7 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
                 claims,
                 name_count: _,
                 ended_count: _,
+                quiet_count: _,
                 record_count: _,
                 warned_of_limit: _,
                 warned_of_cordons: _,

@@ -58,7 +58,7 @@ enum Cluster {
     Small,
     /// Enough nodes for a start to ask only the witnesses.
     Large,
-    /// Nodes whose polls claim short runs from a ledger, and start them quietly.
+    /// Nodes whose polls claim runs from a ledger, and start them quietly.
     Ledger,
     /// Nodes of all releases. A restart may upgrade a node.
     Mixed,
@@ -171,10 +171,10 @@ impl Run {
         run.world.goal = if run.rng.random_bool(0.3) { 40 } else { 10_000 };
         match cluster {
             Cluster::FirstRelease => {}
-            // Jobs of one step. "a" and "b" end within `QUIET_PERIOD`, and the others enter gossip.
+            // Jobs of one step. Only the last outlasts `QUIET_PERIOD`.
             Cluster::Ledger => {
                 run.world.goal = 1;
-                let steps = [MS * 20, MS * 80, MS * 200, S * 3];
+                let steps = [MS * 20, MS * 200, S * 3, S * 6];
                 run.world.steps = TASKS.map(name).into_iter().zip(steps).collect();
             }
             // Runs that end and are retired while the faults go on.

@@ -367,7 +367,7 @@ fn older_run_that_withdrew_leaves_nothing_in_memory_or_on_disk() {
         world.pause(&nodes[0], MS * 1_800);
         for (call, at) in [(100, &nodes[0]), (101, &nodes[1])] {
             let spec = world.new_spec("a", "count");
-            world.give(at, Event::RunHere { call, spec, is_short: false });
+            world.give(at, Event::RunHere { call, spec, is_quiet: false });
         }
         world.run_for(S * 60);
         assert_eq!(world.stretches.len(), 1);

@@ -1,6 +1,7 @@
 //! Tests of the decisions that the library's model check (`src/store/memory/model_check`) does not reach.
 #![allow(clippy::unwrap_used)]
 
+mod intake;
 mod polls;
 mod runs;
 

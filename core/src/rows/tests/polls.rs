@@ -48,14 +48,19 @@ impl Node {
             kind,
             slots,
             waiting_for_slot: 0,
-            share: PollShare::Short { at_least: 2 },
-            new_short_ends: 0,
+            share: PollShare::Even { least_load: 0 },
             short_ends: 0,
             is_paused: false,
             is_shared: false,
         };
-        let capacity =
-            Capacity { slots, kinds: vec![kind], takes_sleepers: true, is_store_up: true };
+        let capacity = Capacity {
+            slots,
+            load: 0,
+            quiet_runs: 0,
+            kinds: vec![kind],
+            takes_sleepers: true,
+            is_store_up: true,
+        };
         match self.reconciler.handle(at(ms), Input::Capacity(capacity)).pop()? {
             Output::Poll(poll) => Some(poll),
             other => panic!("{other:?}"),
@@ -89,7 +94,7 @@ fn a_notification_causes_a_poll_that_claims_and_a_beat_claims_nothing() {
     assert!(node.beat(0).0.claims.is_empty());
     assert_eq!(node.poll(10), None);
     node.reconciler.handle(at(20), Input::Notified);
-    assert_eq!(node.poll(20).unwrap().claims, [2]);
+    assert_eq!(node.poll(20).unwrap().claims, [1]);
 }
 
 #[test]

@@ -67,7 +67,7 @@ fn a_claimant_overrides_only_a_holder_that_gossip_has_reached_throughout() {
 fn a_placement_after_a_suspend_asks_the_store_again() {
     let mut placement = Placement::new(RUN, Origin::Queued, Time::ZERO, true);
     let resumed = Clocks { boot: at(6000).boot, ..at(10) };
-    assert!(placement.may_use_grant(at(10), None) && !placement.may_use_grant(resumed, None));
+    assert!(placement.may_start_here(at(10), None) && !placement.may_start_here(resumed, None));
     assert_eq!(placement.step(resumed, None), Step::End(PlacementResult::Unverified));
 }
 

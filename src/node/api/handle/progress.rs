@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::node::Node;
 use crate::node::backend::Committed;
@@ -48,6 +49,11 @@ async fn look(node: &Node, task: &TaskRef) -> Result<Look, NodeClosed> {
         let continues = known.map_or(node.backend().is_unavailable(), |it| !it.is_ended());
         return Ok(Look { progress, again_in: continues.then_some(POLL_INTERVAL) });
     };
+    // Reading the row has brought a quiet run into gossip.
+    let is_revealed = !is_on_node && state.is_none() && task.entry().is_some();
+    if is_revealed && let Some(progress) = ask(task).await? {
+        return Ok(Look { progress: Some(progress), again_in: Some(POLL_INTERVAL) });
+    }
     let has_ended = state.is_some_and(TaskState::is_ended);
     // The nodes also know the progress after the last commit.
     let remembered = if has_ended && known == state { ask(task).await? } else { None };
@@ -126,8 +132,23 @@ pub(super) fn states(
                         return None;
                     }
                 }
-                () = &mut unknown, if last.is_none() => return None,
+                () = &mut unknown, if last.is_none() => {
+                    let task = task.as_ref()?;
+                    reveal(&node, task).await;
+                    task.state()?;
+                }
             }
         }
     }))
+}
+
+/// Brings the run into gossip if it is quiet (Rule 30). In a task of its own, because the backend's futures are not `Sync`.
+async fn reveal(node: &Node, task: &TaskRef) {
+    let (node, name) = (node.clone(), task.name.clone());
+    let lookup = tokio::spawn(async move {
+        if node.0.has_runs_in_store() {
+            let _ = node.backend().inactive(&name).await;
+        }
+    });
+    let _ = AbortOnDropHandle::new(lookup).await;
 }

@@ -18,7 +18,8 @@ use crate::store::{Filter, Listing, State};
 impl Node {
     /// Returns one page of the cluster's tasks, with details from their owners. The list includes
     /// the tasks that wait or have ended in the store or the queue, if those answer. The method
-    /// waits at most one second for the owners, or two seconds with [`TaskQuery::failing`].
+    /// waits at most one second for the owners, or two seconds with [`TaskQuery::failing`], and
+    /// half a second more with a store.
     /// [`TaskInfo::unanswered`] marks a task whose owner did not answer. Each call computes its
     /// page separately, so tasks that start or expire between calls shift the pages.
     ///

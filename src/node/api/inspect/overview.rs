@@ -42,7 +42,7 @@ struct Briefs {
 /// # Operators: overview
 impl Node {
     /// Returns the problems that need an operator, and the state of each node. The method asks
-    /// every node once, and also the store or the queue. It waits at most two seconds. The size
+    /// every node once, and also the store or the queue. It waits at most 2.5 seconds. The size
     /// of the result does not grow with the number of tasks.
     ///
     /// A failed task and its failed descendants are one problem, with the command that continues

@@ -16,7 +16,6 @@ use crate::node::shared::error::{NodeClosed, OutputError};
 use crate::registry::{Entry, TaskState};
 use crate::rules::backoff::Backoff;
 use crate::rules::ids::Name;
-use crate::rules::machine::QUIET_PERIOD;
 use crate::store::client::{Client, session_text};
 use crate::store::{Record, Stage, Status, Summary, Watched};
 use crate::waiters::Changes;
@@ -135,7 +134,7 @@ impl LedgerBackend {
 /// A follow-up can replace the row of a quiet run before that run's tombstone arrives.
 async fn is_soon_known(task: &TaskRef, changes: &mut Changes<'_>) -> bool {
     let known = || task.node.registry().get(&task.name).map(|it| it.run.uuid);
-    let _ = timeout(QUIET_PERIOD, async {
+    let _ = timeout(GOSSIP_DELAY, async {
         while known() < task.uuid() && changes.next().await.is_ok() {}
     })
     .await;

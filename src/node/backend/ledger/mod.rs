@@ -45,7 +45,7 @@ use crate::rules::claim::{RunCommand, Spec};
 use crate::rules::compat::Feature;
 use crate::rules::controls::ControlChange;
 use crate::rules::family::split_position;
-use crate::rules::ids::{Kind, Name, SessionId};
+use crate::rules::ids::{Kind, Name};
 use crate::rules::inbox::StoredSignal;
 use crate::rules::nodes::Nodes;
 use crate::rules::rates::{Permits, Rate};
@@ -372,7 +372,7 @@ impl Inspection for LedgerBackend {
         Ok(self.0.client.checkpoint_prefix(name, run, usize::MAX).await?)
     }
 
-    async fn fetch_quiet_runs(&self, only: Option<(SessionId, Name)>) {
+    async fn fetch_quiet_runs(&self, only: Option<&Summary>) {
         self.ask_for_quiet_runs(only).await;
     }
 

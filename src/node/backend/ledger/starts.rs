@@ -51,6 +51,7 @@ impl StoreBackend for LedgerBackend {
 
     async fn join_run(&self, summary: Summary) -> Result<TaskRef, RunError> {
         let is_in_reach = self.unlinked_assignee(&summary).await.is_none();
+        self.ask_for_quiet_runs(Some(&summary)).await;
         let Summary { name, run, status, .. } = summary;
         let end = status.state().filter(|_| status.is_ended()).map(task_state);
         if status.state().is_none() && is_in_reach {

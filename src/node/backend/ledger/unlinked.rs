@@ -53,7 +53,9 @@ impl LedgerBackend {
         if self.0.client.trouble().is_some() {
             return None;
         }
-        let Summary { name, run, status, .. } = self.summary(task).await.ok()??;
+        let summary = self.summary(task).await.ok()??;
+        self.ask_for_quiet_runs(Some(&summary)).await;
+        let Summary { name, run, status, .. } = summary;
         let prefix = self.checkpoint_prefix(&name, run).await;
         let progress = prefix.and_then(|prefix| crate::task::last::Ending::read(&prefix)?.progress);
         Some(Committed { progress, state: status.state().map(task_state) })

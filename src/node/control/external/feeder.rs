@@ -20,6 +20,7 @@ use crate::node::shared::command::Command;
 use crate::node::shared::control_loop::{ControlLoop, Read};
 use crate::node::shared::records::ended;
 use crate::registry::TaskState;
+use crate::rules::io::Event;
 use crate::rules::rows::{self, Clocks, ClusterSurvey, Input, Output, Reconciler, Settings};
 use crate::rules::time::Time;
 use crate::store::client::{self, Client};
@@ -164,6 +165,7 @@ impl Driver<'_> {
                 }
                 self.give(Input::CommandsExchanged { fetched, has_stored_pause });
             }
+            Output::RevealQuietRuns => feeder.read(|it| it.feed(Event::RevealQuiet(None))).await?,
             Output::LogEviction(session) => {
                 tracing::info!(target: "handover::store", session = one_line(session), "a session is gone, so other nodes may take over its tasks");
             }
@@ -193,6 +195,7 @@ impl Feeder {
                 has_ledger: self.client.has_ledger(),
                 versions_commands: self.client.versions_commands(),
                 max_woken: MAX_WOKEN,
+                max_announced: rows::MAX_ANNOUNCED,
                 predecessors,
             }),
             outputs: VecDeque::new(),

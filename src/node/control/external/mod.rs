@@ -156,6 +156,7 @@ impl Control {
         };
         Some(Arrival {
             poll_claim: stored.client.take_poll_claim(&spec.name, spec.run.uuid, is_new),
+            is_quiet: own.is_some_and(OwnTask::is_quiet),
             client: stored.client.clone(),
             over: own.and_then(|own| own.stopped_predecessor().cloned()),
             follows_refusal: own.is_some_and(OwnTask::owner_port_refused),

@@ -1,4 +1,4 @@
-//! Starts the runs that a poll has claimed, and returns the claims that no task uses (Rule 30).
+//! Starts the runs that a poll has fetched for this node, and returns the claims that no task uses (Rule 30).
 
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -14,17 +14,18 @@ use crate::rules::rows::POLL_GRANT_TIMEOUT;
 use crate::rules::rows::placement::Placement;
 
 impl Feeder {
-    /// Starts a run on this node, if its poll has claimed it. Returns whether its task has taken the
-    /// claim. Otherwise the store has the claim back, and any node can start the run.
-    pub(super) async fn start_claimed(&self, spec: &Spec, placement: &Placement) -> Option<bool> {
+    /// Starts a run on this node, if it is quiet or its poll has claimed it. Returns whether its task has
+    /// started. Otherwise the store has the claim back, and any node can start the run.
+    pub(super) async fn start_here(&self, spec: &Spec, placement: &Placement) -> Option<bool> {
         let (name, run) = (&spec.name, spec.run.uuid);
-        if !self.client.has_poll_claim(name, run) {
+        if !(placement.is_quiet() || self.client.has_poll_claim(name, run)) {
             return Some(false);
         }
-        if placement.may_use_grant(self.now(), self.board.registry.get(name).map(|it| it.facts())) {
+        if placement.may_start_here(self.now(), self.board.registry.get(name).map(|it| it.facts()))
+        {
             let start = self.request(|reply| Command::RunHere {
                 spec: spec.clone(),
-                is_short: placement.is_short(),
+                is_quiet: placement.is_quiet(),
                 reply,
             });
             let has_started = match timeout(POLL_GRANT_TIMEOUT, start).await {

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use super::connection::Connection;
 use super::*;
+use crate::rules::machine::QUIET_PERIOD;
 use crate::store::{Action, Change, Command, Work, Write};
 
 /// Enqueues runs as a user's transaction does, which tells no node.
@@ -132,7 +133,7 @@ async fn long_tasks_stay_evenly_spread() {
             enqueue(&shop, some, 3600).await;
             sleep(Duration::from_millis(pause_ms)).await;
         }
-        sleep(Duration::from_secs(3)).await;
+        sleep(Duration::from_secs(1) + QUIET_PERIOD).await;
         let mut counts = BTreeMap::<_, usize>::new();
         for name in &long {
             *counts.entry(a.whereis(name).unwrap().node).or_default() += 1;
@@ -145,7 +146,7 @@ async fn long_tasks_stay_evenly_spread() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_with_a_peer_claims_some_jobs_but_no_burst_of_long_ones_that_follows_them() {
+async fn node_with_a_peer_claims_a_stream_of_jobs_and_shares_the_long_ones_that_follow() {
     let shop = Shop::new();
     let connection = Connection::to(&shop.store);
     let a = shop.node_with("a", None, connection.clone()).await;
@@ -161,6 +162,7 @@ async fn node_with_a_peer_claims_some_jobs_but_no_burst_of_long_ones_that_follow
     assert!(written < 200, "{written}");
     enqueue(&shop, &long, 3600).await;
     until("all run", || shop.steps.lock().unwrap().len() == 460).await;
-    let written = connection.claims.load(Ordering::Relaxed);
-    assert!(written >= 60 - 16, "{written}");
+    sleep(Duration::from_secs(1) + QUIET_PERIOD).await;
+    let here = a.list("long/").iter().filter(|it| it.node.as_str() == "a").count();
+    assert!((26..=34).contains(&here), "{here}");
 }

@@ -1,4 +1,4 @@
-//! Short jobs that stay out of gossip, seen from a node that does not run them.
+//! Jobs that stay out of gossip, seen from a node that does not run them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -9,6 +9,7 @@ use super::connection::Connection;
 use super::*;
 use crate::inspect::TaskQuery;
 use crate::registry::TaskEvent;
+use crate::rules::machine::QUIET_PERIOD;
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -39,6 +40,7 @@ impl Task for Job {
         self.starts.lock().unwrap().push((cx.name().to_owned(), self.node.clone()));
         match does {
             Does::Work { ms } => {
+                cx.progress(1, 2);
                 sleep(MS * *ms).await;
                 return Ok(Step::Done(*ms));
             }
@@ -56,6 +58,10 @@ impl Task for Job {
     }
 }
 
+fn keyed(max: u32) -> Enqueue {
+    Enqueue::default().limit("key", max).unwrap()
+}
+
 struct Plant {
     web: Node,
     workers: Vec<Node>,
@@ -66,7 +72,7 @@ struct Plant {
 }
 
 impl Plant {
-    /// Returns between two regular beats, after every worker has seen short jobs.
+    /// Returns between two regular beats, when every worker is busy.
     async fn new(workers: usize) -> Self {
         let store = MemoryStore::with_clock(Arc::new(TokioClock));
         let web = ready(builder("web", Seeds::None, Arc::default()).store(store.clone())).await;
@@ -87,9 +93,7 @@ impl Plant {
     }
 
     async fn show_short_jobs(&self, prefix: &str) {
-        for round in 0..3 {
-            self.finish(&format!("{prefix}/{round}"), self.workers.len() * 8).await;
-        }
+        self.finish(prefix, self.workers.len() * 50).await;
     }
 
     async fn enqueue(&self, name: &str, does: Does) -> Handle<Job> {
@@ -127,6 +131,27 @@ impl Plant {
             .collect()
     }
 
+    async fn enqueue_all(
+        &self,
+        prefix: &str,
+        count: usize,
+        ms: u32,
+        how: &Enqueue,
+    ) -> Vec<Handle<Job>> {
+        let job =
+            |n| self.web.enqueue::<Job>(format!("{prefix}/{n}"), Does::Work { ms }, how.clone());
+        futures_util::future::try_join_all((0..count).map(job)).await.unwrap()
+    }
+
+    /// The steps that have begun, by node.
+    fn steps_of(&self, prefix: &str) -> BTreeMap<String, usize> {
+        let mut counts = BTreeMap::new();
+        for (_, node) in self.starts.lock().unwrap().iter().filter(|it| it.0.starts_with(prefix)) {
+            *counts.entry(node.clone()).or_default() += 1;
+        }
+        counts
+    }
+
     fn worker(&self, id: &str) -> &Node {
         self.workers.iter().find(|it| it.session().node.as_str() == id).unwrap()
     }
@@ -155,16 +180,21 @@ async fn peer_gets_the_output_and_both_events_of_a_run_that_was_never_in_gossip(
 }
 
 #[tokio::test(start_paused = true)]
-async fn run_enters_gossip_after_100_ms_or_when_it_does_more_than_work() {
+async fn run_enters_gossip_after_5_s_or_when_it_does_more_than_work() {
     let plant = Plant::new(1).await;
     plant.start_quietly("long", 60_000).await;
-    sleep(MS * 90).await;
-    assert_eq!(plant.web.whereis("long").unwrap().state, TaskState::Running);
     for does in [Does::Answer, Does::Emit, Does::Save, Does::Fail] {
-        let name = format!("{does:?}");
-        plant.start(&name, does).await;
-        assert!(plant.web.whereis(&name).is_some(), "{name}");
+        for how in [Enqueue::default(), keyed(9)] {
+            let name = format!("{does:?}/{}", how.limit.is_some());
+            plant.web.enqueue::<Job>(&name, does, how).await.unwrap();
+            sleep(MS * 50).await;
+            assert!(plant.web.whereis(&name).is_some(), "{name}");
+        }
     }
+    sleep(MS * 4400).await;
+    assert_eq!(plant.web.whereis("long"), None);
+    sleep(MS * 200).await;
+    assert_eq!(plant.web.whereis("long").unwrap().state, TaskState::Running);
 }
 
 #[tokio::test(start_paused = true)]
@@ -238,7 +268,7 @@ async fn long_jobs_among_short_ones_of_their_kind_are_spread() {
         _ => plant.enqueue(&format!("short/{n}"), Does::Work { ms: 1 }).await,
     };
     futures_util::future::join_all((0..480).map(job)).await;
-    sleep(MS * 1000).await;
+    sleep(MS * 1000 + QUIET_PERIOD).await;
     for worker in ["w0", "w1", "w2"] {
         let count = plant.web.list("long/").iter().filter(|it| it.node.as_str() == worker).count();
         assert!((30..=50).contains(&count), "{worker}: {count}");
@@ -251,7 +281,7 @@ async fn few_long_jobs_are_spread_although_their_kind_was_short() {
     sleep(MS * 1000).await;
     let job = async |n| plant.enqueue(&format!("long/{n}"), Does::Work { ms: 60_000 }).await;
     futures_util::future::join_all((0..9).map(job)).await;
-    sleep(MS * 1000).await;
+    sleep(MS * 1000 + QUIET_PERIOD).await;
     for worker in ["w0", "w1", "w2"] {
         let count = plant.web.list("long/").iter().filter(|it| it.node.as_str() == worker).count();
         assert!((2..=4).contains(&count), "{worker}: {count}");
@@ -316,4 +346,103 @@ async fn watcher_gets_both_events_of_a_run_whose_node_crashed_just_after_its_end
     assert_eq!(starts.count(), 1, "the tombstones of the other runs had arrived: {events:?}");
     let is_end = |it: &TaskEvent| matches!(it, TaskEvent::Finished { name, state: TaskState::Finished } if name.as_str() == "t");
     assert_eq!(events.iter().filter(|it| is_end(it)).count(), 1, "{events:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn backlog_of_real_jobs_stays_out_of_gossip_and_within_its_limit() {
+    for (ms, how, at_once) in [(200, Enqueue::default(), 200), (2000, keyed(60), 60)] {
+        let plant = Plant::new(2).await;
+        let jobs = plant.enqueue_all("t", at_once * 2, ms, &how).await;
+        sleep(MS * (ms * 9 / 10)).await;
+        assert!(plant.steps_of("t/").values().sum::<usize>() <= at_once);
+        assert!(plant.steps_of("t/").values().all(|it| *it > at_once / 5));
+        assert_eq!(plant.web.list("t/"), []);
+        for job in jobs {
+            assert_eq!(job.output().await.unwrap(), ms);
+        }
+        assert_eq!(plant.steps_of("t/").values().sum::<usize>(), at_once * 2);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn calm_cluster_announces_every_run_at_once() {
+    let plant = Plant::new(2).await;
+    sleep(MS * 9000).await;
+    plant.enqueue_all("burst", 16, 60_000, &Enqueue::default()).await;
+    sleep(MS * 1000).await;
+    assert_eq!(plant.web.list("burst/").len(), 16);
+    for n in 0..30 {
+        let name = format!("steady/{n}");
+        plant.start(&name, Does::Work { ms: 400 }).await;
+        sleep(MS * 200).await;
+        assert_eq!(plant.web.whereis(&name).unwrap().state, TaskState::Running);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_of_a_handle_find_a_quiet_run() {
+    let plant = Plant::new(2).await;
+    let handle = plant.start_quietly("progress", 60_000).await;
+    assert_eq!(handle.progress().await.unwrap().done, 1);
+
+    plant.start_quietly("joined", 60_000).await;
+    let joining = plant.web.run::<Job>("joined", Does::Work { ms: 60_000 });
+    timeout(MS * 50, joining).await.unwrap().unwrap();
+    assert_eq!(plant.web.whereis("joined").unwrap().state, TaskState::Running);
+
+    let handle = plant.start_quietly("paused", 60_000).await;
+    handle.pause().await.unwrap();
+    sleep(MS * 300).await;
+    assert!(plant.web.whereis("paused").is_some());
+
+    let handle = plant.start_quietly("states", 4000).await;
+    let states = handle.state_changes().collect::<Vec<_>>().await;
+    assert_eq!(states, [TaskState::Running, TaskState::Finished]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn listing_has_hundreds_of_quiet_runs() {
+    let plant = Plant::new(2).await;
+    plant.enqueue_all("t", 200, 60_000, &Enqueue::default()).await;
+    sleep(MS * 600).await;
+    assert_eq!(plant.web.list("t/"), []);
+    let query = TaskQuery { prefix: "t/".into(), ..TaskQuery::default() };
+    assert_eq!(plant.web.tasks(&query).await.unwrap().total, 200);
+}
+
+#[tokio::test(start_paused = true)]
+async fn outage_of_the_store_reveals_quiet_runs() {
+    let plant = Plant::new(1).await;
+    plant.start_quietly("t", 60_000).await;
+    plant.connections["w0"].set_broken(true);
+    sleep(MS * 400).await;
+    assert_eq!(plant.web.whereis("t").unwrap().state, TaskState::Running);
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_repeats_no_quiet_job_and_a_crash_delays_them_by_seconds() {
+    for (how, crashes) in [
+        (Enqueue::default(), false),
+        (keyed(99), false),
+        (Enqueue::default(), true),
+        (keyed(99), true),
+    ] {
+        let plant = Plant::new(2).await;
+        let jobs = plant.enqueue_all("t", 40, 4000, &how).await;
+        sleep(MS * 300).await;
+        let on_first = plant.steps_of("t/")["w0"];
+        assert_eq!(plant.web.list("t/"), []);
+        if crashes {
+            plant.worker("w0").close().await;
+            sleep(MS * 2100).await;
+            assert_eq!(plant.steps_of("t/")["w1"], 40);
+        } else {
+            assert_eq!(plant.worker("w0").drain().await.code(), 0);
+        }
+        for job in jobs {
+            assert_eq!(job.output().await.unwrap(), 4000);
+        }
+        let repeated = plant.steps_of("t/").values().sum::<usize>() - 40;
+        assert_eq!(repeated, if crashes { on_first } else { 0 });
+    }
 }

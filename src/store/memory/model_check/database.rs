@@ -68,8 +68,10 @@ impl Database {
         result
     }
 
-    pub(super) fn enqueue(&mut self) {
-        self.change(|it| it.enqueue(&NAME, RUN, &WORK, &Enqueue::default()));
+    pub(super) fn enqueue(&mut self, has_key: bool) {
+        let how =
+            if has_key { Enqueue::default().limit("key", 1).unwrap() } else { Enqueue::default() };
+        self.change(|it| it.enqueue(&NAME, RUN, &WORK, &how));
     }
 
     pub(super) fn serve(&mut self, session: &'static str, request: &Request) -> Reply {

@@ -6,10 +6,19 @@ use super::Bug;
 use super::database::RUN;
 use super::node::{Node, Task, Waiter, finish};
 use super::world::{SESSIONS, World};
+use crate::rules::machine::QUIET_PERIOD;
 use crate::rules::rows::claimant::{ClaimContext, Claimant, Input};
 use crate::rules::rows::placement::{PlacementResult, Step};
 use crate::rules::rows::stale::{ROW_READ_INTERVAL, Verdict};
 use crate::rules::rows::{GossipedRun, GossipedState, Liveness};
+
+/// How gossip gives a task to a node.
+#[derive(Clone, Copy, PartialEq)]
+enum Arrival {
+    Resumed,
+    New,
+    Quiet,
+}
 
 pub(super) const FAILURE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -72,7 +81,7 @@ impl World {
                         predecessor: Some(SESSIONS[at].into()),
                         ..ClaimContext::default()
                     },
-                    false,
+                    Arrival::Resumed,
                 );
             }
             Event::Crash => self.kill(at),
@@ -92,8 +101,29 @@ impl World {
         self.partition = None;
         for at in 0..2 {
             self.nodes[at].has_relinked = true;
-            self.nodes[at].sees_claim |= self.nodes[1 - at].task.is_some();
+            self.nodes[at].sees_claim |= self.has_published(1 - at);
         }
+        self.resolve_conflict();
+    }
+
+    fn has_published(&self, at: usize) -> bool {
+        self.nodes[at].task.as_ref().is_some_and(|it| it.quiet_until.is_none())
+    }
+
+    /// Publishes the node's task, if it is quiet.
+    pub(super) fn reveal(&mut self, at: usize) {
+        if self.nodes[at].task.as_mut().and_then(|it| it.quiet_until.take()).is_some() {
+            self.publish(at);
+            self.resolve_conflict();
+        }
+    }
+
+    /// A published claim makes its rival reveal itself. Then the lower epoch stops.
+    fn resolve_conflict(&mut self) {
+        if !(self.is_linked() && (0..2).any(|at| self.has_published(at))) {
+            return;
+        }
+        (0..2).for_each(|at| self.reveal(at));
         if let [Some(a), Some(b)] = self.nodes.each_ref().map(|it| it.task.as_ref()) {
             let loser = usize::from(b.claim_epoch < a.claim_epoch);
             self.nodes[loser].has_lost_task = true;
@@ -117,7 +147,7 @@ impl World {
                 only_port_refused: follows_refusal,
                 ..ClaimContext::default()
             },
-            false,
+            Arrival::Resumed,
         );
     }
 
@@ -127,12 +157,14 @@ impl World {
         let node = &mut self.nodes[at];
         let (mut placement, _) = node.placement.take().unwrap();
         node.placed = Some(PlacementResult::Taken);
-        if node.kept_grant.is_some() && target == at && placement.may_use_grant(now, gossiped) {
-            return self.start_task(at, ClaimContext::default(), true);
+        let is_own = node.kept_grant.is_some() || placement.is_quiet();
+        if is_own && target == at && placement.may_start_here(now, gossiped) {
+            let arrival = if placement.is_quiet() { Arrival::Quiet } else { Arrival::New };
+            return self.start_task(at, ClaimContext::default(), arrival);
         }
         node.release_kept_grant(Waiter::Nobody);
         match placement.step(now, gossiped) {
-            Step::Offer => self.start_task(target, ClaimContext::default(), true),
+            Step::Offer => self.start_task(target, ClaimContext::default(), Arrival::New),
             Step::StoreEnd { .. } => node.write(finish(None), Waiter::Nobody),
             Step::AwaitGossip { until, .. } if self.now < until => {
                 (node.placed, node.placement) = (None, Some((placement, Some(until))));
@@ -161,8 +193,8 @@ impl World {
         }
     }
 
-    fn start_task(&mut self, at: usize, terms: ClaimContext, is_fresh: bool) {
-        let node = &mut self.nodes[at];
+    fn start_task(&mut self, at: usize, terms: ClaimContext, arrival: Arrival) {
+        let (node, is_fresh) = (&mut self.nodes[at], arrival != Arrival::Resumed);
         if node.task.is_some() {
             return;
         }
@@ -182,12 +214,16 @@ impl World {
             is_granted_by_poll: token.is_some(),
             token,
             is_on_standby: false,
+            quiet_until: (arrival == Arrival::Quiet).then_some(self.now + QUIET_PERIOD),
             next_step: None,
             steps: steps.unwrap_or_default(),
             writer,
         });
         self.publish(at);
         self.tell_claimant(at, Input::Ready);
+        if arrival != Arrival::Quiet && self.is_linked() {
+            self.reveal(1 - at);
+        }
     }
 
     fn stop_task(&mut self, at: usize) {
@@ -200,7 +236,7 @@ impl World {
     /// The store has refused the task. It is released in gossip, and claimed again.
     pub(super) fn restart_task(&mut self, at: usize) {
         self.remove_task(at);
-        self.start_task(at, ClaimContext::default(), false);
+        self.start_task(at, ClaimContext::default(), Arrival::Resumed);
     }
 
     pub(super) fn end_task(&mut self, at: usize) {
@@ -217,7 +253,7 @@ impl World {
 
     fn publish(&mut self, at: usize) {
         if self.is_linked() {
-            self.nodes[1 - at].sees_claim = self.nodes[at].task.is_some();
+            self.nodes[1 - at].sees_claim = self.has_published(at);
             self.nodes[1 - at].sees_end |= self.nodes[at].sees_end;
             // The machine ignores the verdict on a claim that has changed.
             self.nodes[1 - at].review = None;

@@ -25,11 +25,13 @@ const RISING_TOKENS: &str = "tokens rise";
 const OWNED: &str = "the row is not left without an owner";
 const NO_THEFT: &str = "a healthy node keeps its row";
 const CLAIM_KEPT: &str = "the owner's claim is not dropped";
+const REVEALED: &str = "gossip shows a run whose node has failed to reach the store";
 const SETTLES: &str = "the run ends, and leaves no claim behind";
 
 /// What may happen on one path.
 #[derive(Clone, Copy, Debug)]
 struct Case {
+    starts: &'static [Start],
     /// They happen in this order, at any moments.
     events: &'static [Event],
     /// So many requests meet one of the `faults`.
@@ -42,6 +44,17 @@ struct Case {
     /// The longest time for which the row may lack an owner.
     gap: Duration,
     bug: Option<Bug>,
+}
+
+/// How the node that fetches the run starts it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Start {
+    Placed,
+    ClaimedByPoll,
+    /// The nodes are busy.
+    Quiet,
+    /// The same, and the poll cannot claim the run, because it has a limit key.
+    QuietWithKey,
 }
 
 /// A safeguard that the model leaves out, to show that a property depends on it.
@@ -58,10 +71,13 @@ enum Bug {
     IgnoresStoredState,
     NoFencing,
     FailoverKeepsGeneration,
+    NeverReveals,
 }
 
 const LOST: &[Fault] = &[Fault::LostRequest, Fault::LostAnswer];
+const QUIET: &[Start] = &[Start::Quiet, Start::QuietWithKey];
 const ONE_FAULT: Case = Case {
+    starts: &[Start::Placed, Start::ClaimedByPoll],
     events: &[],
     budget: 1,
     faults: &[Fault::LostRequest, Fault::LostAnswer, Fault::LateRequest, Fault::LateAnswer],
@@ -79,8 +95,7 @@ impl Model for Case {
     type Action = Move;
 
     fn init_states(&self) -> Vec<World> {
-        // A poll may claim the run, or leaves that to the task.
-        [0, 1].map(|share| World::new(self, share)).into()
+        self.starts.iter().map(|start| World::new(self, *start)).collect()
     }
 
     fn actions(&self, world: &World, moves: &mut Vec<Move>) {
@@ -100,6 +115,7 @@ impl Model for Case {
             Property::<Self>::always(OWNED, |case, it| it.unowned_for <= case.gap),
             Property::<Self>::always(NO_THEFT, |_, it| !it.has_robbed_owner),
             Property::<Self>::always(CLAIM_KEPT, |_, it| !it.has_dropped_owners_claim),
+            Property::<Self>::always(REVEALED, |_, it| !it.is_hidden_in_outage),
             // Time passes on every path until the world has settled.
             Property::<Self>::always(SETTLES, |case, it| {
                 it.age() <= case.gap + Duration::from_secs(30)
@@ -121,7 +137,8 @@ impl Case {
     fn check(self) {
         match self.explore() {
             Ok(states) => {
-                println!("{:?} with {} faults: {states} states", self.events, self.budget);
+                let Self { starts, events, budget, .. } = self;
+                println!("{starts:?}, {events:?} with {budget} faults: {states} states");
             }
             Err((property, path)) => panic!("{self:?} breaks \"{property}\": {path:?}"),
         }
@@ -174,6 +191,24 @@ fn row_survives_any_one_fault_or_event() {
     for events in [&[Handover][..], &[Crash], &[Partition], &[Firewall], &[StandbyLags, Failover]] {
         Case { events, ..NO_FAULT }.check();
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn quiet_row_survives_any_one_fault_or_event() {
+    Case { starts: QUIET, ..ONE_FAULT }.check();
+    Case { starts: QUIET, events: &[Forgotten], gap: LONG_GAP, ..NO_FAULT }.check();
+    Case { starts: QUIET, events: &[Crash], gap: Duration::from_millis(2500), ..NO_FAULT }.check();
+    for events in [&[Handover][..], &[Partition], &[Firewall], &[StandbyLags, Failover]] {
+        Case { starts: QUIET, events, ..NO_FAULT }.check();
+    }
+}
+
+#[test]
+#[ignore = "takes minutes: .ci/long slow-tests"]
+fn quiet_row_survives_a_fault_beside_a_crash() {
+    // The run is in gossip from its first checkpoint on.
+    Case { starts: QUIET, events: &[Crash], window: Duration::from_secs(2), ..ONE_FAULT }.check();
 }
 
 #[test]
@@ -241,6 +276,9 @@ fn each_missing_safeguard_of_a_row_breaks_a_property() {
         (Bug::NeverAgain, lost, OWNED),
         (Bug::KeepsLostGrants, lost, OWNED),
         (Bug::NeverEvicts, with(&[Crash]), OWNED),
+        (Bug::NeverEvicts, Case { starts: QUIET, ..with(&[Crash]) }, OWNED),
+        (Bug::NeverReveals, Case { starts: &[Start::Quiet], ..lost }, REVEALED),
+        (Bug::NeverReveals, Case { starts: &[Start::QuietWithKey], ..lost }, REVEALED),
         (
             Bug::NeverOverrides,
             Case { events: &[Handover], faults: &[Fault::LateRequest], ..ONE_FAULT },

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::database::{NAME, RUN, Reply, Request, WORK};
 use super::gossip::FAILURE_TIMEOUT;
 use super::world::{SESSIONS, World};
-use super::{Bug, Hashed};
+use super::{Bug, Hashed, Start};
 use crate::checkpoint::testing::session;
 use crate::rules::claim::{Phase, Spec};
 use crate::rules::ids::RunId;
@@ -17,7 +17,8 @@ use crate::rules::rows::claimant::{self, Claimant, Step};
 use crate::rules::rows::placement::{Placement, PlacementResult};
 use crate::rules::rows::stale::ClaimReview;
 use crate::rules::rows::{
-    Capacity, ClusterSurvey, Input, KindCapacity, Liveness, Output, Poll, Reconciler, Wait,
+    Capacity, ClusterSurvey, Input, KindCapacity, Liveness, Output, Poll, PollShare, Reconciler,
+    Wait,
 };
 use crate::rules::time::Time;
 use crate::store::client::poll_claims::held_by_poll;
@@ -85,6 +86,8 @@ pub(super) struct Task {
     pub(super) is_granted_by_poll: bool,
     pub(super) token: Option<Epoch>,
     pub(super) is_on_standby: bool,
+    /// The task stays out of gossip until then.
+    pub(super) quiet_until: Option<Time>,
     pub(super) next_step: Option<Time>,
     /// The task's state: the claim epoch under which each step ran.
     pub(super) steps: Vec<u8>,
@@ -152,8 +155,7 @@ impl World {
             kind: WORK.kind.clone(),
             slots,
             waiting_for_slot: 0,
-            share: crate::rules::rows::PollShare::Short { at_least: self.share },
-            new_short_ends: 0,
+            share: PollShare::Even { least_load: 0 },
             short_ends: 0,
             is_paused: false,
             is_shared: false,
@@ -166,6 +168,8 @@ impl World {
             take(&mut node.has_released).then_some(Input::Released),
             Some(Input::Capacity(Capacity {
                 slots,
+                load: usize::from(self.start == Start::Placed),
+                quiet_runs: 0,
                 kinds: vec![kind],
                 takes_sleepers: true,
                 is_store_up,
@@ -230,6 +234,8 @@ impl World {
                     self.tell_claimant(at, claimant::Input::Ready);
                 }
             }
+            Output::RevealQuietRuns if self.bug == Some(Bug::NeverReveals) => {}
+            Output::RevealQuietRuns => self.reveal(at),
             Output::RefreshSignals(_) | Output::LogEviction(_) | Output::ReviewPauses => {}
             other => unreachable!("nothing in this model causes {other:?}"),
         }
@@ -260,6 +266,8 @@ impl World {
         }
         if poll.is_some() {
             self.give(at, Input::PollFailed);
+            self.is_hidden_in_outage |=
+                self.nodes[at].task.as_ref().is_some_and(|it| it.quiet_until.is_some());
         }
     }
 
@@ -271,7 +279,6 @@ impl World {
                 let answer = Assigned::clone(&assigned).into_facts(&Receipt {
                     received: self.now,
                     knows_controls: true,
-
                     decode: |Work { kind, args, .. }, name, uuid| {
                         Ok(Spec {
                             name,
@@ -372,5 +379,6 @@ impl World {
         for to in (0..2).filter(|to| steps.len() <= CHECKPOINTS && (*to == at || is_linked)) {
             self.nodes[to].replica = Some((steps.clone(), at));
         }
+        self.reveal(at);
     }
 }

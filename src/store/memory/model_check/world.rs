@@ -7,8 +7,10 @@ use std::time::Duration;
 use super::database::{Database, Reply, Request};
 use super::gossip::{Event, FAILURE_TIMEOUT};
 use super::node::{Channel, Node};
-use super::{Bug, Case};
-use crate::rules::rows::{BEAT_INTERVAL, Clocks, GossipedState, Reconciler, Settings};
+use super::{Bug, Case, Start};
+use crate::rules::rows::{
+    BEAT_INTERVAL, Clocks, GossipedState, MAX_ANNOUNCED, Reconciler, Settings,
+};
 use crate::rules::time::Time;
 use crate::store::MAX_WOKEN;
 
@@ -43,6 +45,7 @@ pub(super) enum Move {
     ReviewClaim(usize),
     EndStep(usize),
     TakeOver(usize),
+    Reveal(usize),
     Cause(Event, usize),
     Heal,
     WaitUntil(Time),
@@ -58,7 +61,7 @@ pub(super) struct World {
     /// The kind of the current partition, and the time at which it began.
     pub(super) partition: Option<(Event, Time)>,
     pub(super) claim_epoch: u8,
-    pub(super) share: usize,
+    pub(super) start: Start,
     pub(super) bug: Option<Bug>,
     events: &'static [Event],
     budget: u8,
@@ -67,11 +70,12 @@ pub(super) struct World {
     pub(super) may_rob_owner: bool,
     pub(super) has_robbed_owner: bool,
     pub(super) has_dropped_owners_claim: bool,
+    pub(super) is_hidden_in_outage: bool,
 }
 
 impl World {
     /// The nodes beat half a second apart, and have just been notified of the run.
-    pub(super) fn new(case: &Case, share: usize) -> Self {
+    pub(super) fn new(case: &Case, start: Start) -> Self {
         let mut world = Self {
             now: Time::ZERO,
             nodes: Default::default(),
@@ -79,7 +83,7 @@ impl World {
             late: Vec::new(),
             partition: None,
             claim_epoch: 0,
-            share,
+            start,
             bug: case.bug,
             events: case.events,
             budget: case.budget,
@@ -87,17 +91,24 @@ impl World {
             may_rob_owner: false,
             has_robbed_owner: false,
             has_dropped_owners_claim: false,
+            is_hidden_in_outage: false,
         };
         for at in 0..2 {
-            let settings =
-                Settings { has_ledger: true, max_woken: MAX_WOKEN, ..Settings::default() };
+            let is_busy = matches!(start, Start::Quiet | Start::QuietWithKey);
+            let settings = Settings {
+                has_ledger: true,
+                versions_commands: is_busy,
+                max_woken: MAX_WOKEN,
+                max_announced: if is_busy { 0 } else { MAX_ANNOUNCED },
+                predecessors: Vec::new(),
+            };
             world.nodes[at].reconciler = Reconciler::new(settings);
             world.now = Time::ZERO + BEAT_INTERVAL / 2 * at as u32;
             world.take_turn(at);
             world.exchange(at, Channel::Polls);
             world.nodes[at].is_notified = true;
         }
-        world.database.enqueue();
+        world.database.enqueue(start == Start::QuietWithKey);
         world.run_feeders();
         world
     }
@@ -172,7 +183,7 @@ impl World {
         assert!(next > now || !moves.is_empty(), "a feeder spins: {self:?}");
     }
 
-    fn timers_of(&self, at: usize) -> [(Option<Time>, Move); 5] {
+    fn timers_of(&self, at: usize) -> [(Option<Time>, Move); 6] {
         let node = &self.nodes[at];
         let has_no_news = self.gossiped(at).is_some_and(|it| it.state == GossipedState::Running);
         let place = node
@@ -184,6 +195,7 @@ impl World {
             (place.filter(|_| self.is_linked()), Move::Place { at, target: 1 - at }),
             (node.review.as_ref().map(|(_, due)| *due), Move::ReviewClaim(at)),
             (node.task.as_ref().and_then(|it| it.next_step), Move::EndStep(at)),
+            (node.task.as_ref().and_then(|it| it.quiet_until), Move::Reveal(at)),
             (self.may_take_over(at).then_some(self.now), Move::TakeOver(at)),
         ]
     }
@@ -204,6 +216,7 @@ impl World {
             Move::ReviewClaim(at) => self.review_claim(at),
             Move::EndStep(at) => self.end_step(at),
             Move::TakeOver(at) => self.take_over(at),
+            Move::Reveal(at) => self.reveal(at),
             Move::Cause(event, at) => {
                 self.events = &self.events[1..];
                 self.cause(event, at);

@@ -28,7 +28,7 @@ const NODES: usize = 3;
 /// The limits of one model check.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bound {
-    /// In `external` the nodes have a ledger, and a call of `run` is a poll that has claimed a short run.
+    /// In `external` the nodes have a ledger, and a call of `run` is a busy node's poll that has claimed the run.
     pub mode: Mode,
     /// Whether messages from one node to another arrive in the order in which they were sent, or in any.
     pub in_order: bool,
@@ -172,7 +172,7 @@ impl Cluster {
         let spec = spec(at as u128 + 1, 0);
         let call = at as u64 + 1;
         match self.nodes[at].has_ledger() {
-            true => self.give(at, Event::RunHere { call, spec, is_short: true }),
+            true => self.give(at, Event::RunHere { call, spec, is_quiet: true }),
             false => self.give(at, Event::Run { call, spec, is_rerun: false }),
         }
     }

@@ -41,12 +41,12 @@ impl World {
         call
     }
 
-    /// A poll of the store has claimed the row of a short run for a node.
+    /// A poll of the store has claimed the row of a run for a busy node.
     pub(in super::super) fn start_polled(&mut self, at: &SessionId, spec: Spec) -> u64 {
         self.calls += 1;
         let call = self.calls;
         self.short_runs.insert((at.clone(), spec.run.uuid));
-        self.give(at, Event::RunHere { call, spec, is_short: true });
+        self.give(at, Event::RunHere { call, spec, is_quiet: true });
         call
     }
 

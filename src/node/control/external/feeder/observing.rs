@@ -37,24 +37,22 @@ impl Control {
         kinds.retain(|(kind, _)| {
             machine.may_fetch(kind) && (is_checked || !shared.contains_key(kind))
         });
-        let kinds = kinds.into_iter().map(|(kind, slots)| {
-            let (short_ends, new_short_ends) = client.short_ends(&kind);
-            KindCapacity {
-                slots,
-                waiting_for_slot: self.runner.queued(&kind),
-                new_short_ends,
-                share: match self.shedding.delays_starts() {
-                    true => PollShare::None,
-                    false => machine.share_of_poll(&kind),
-                },
-                short_ends,
-                is_paused: controls.paused_kinds.contains_key(&kind),
-                is_shared: shared.get(&kind) == Some(&true),
-                kind,
-            }
+        let kinds = kinds.into_iter().map(|(kind, slots)| KindCapacity {
+            slots,
+            waiting_for_slot: self.runner.queued(&kind),
+            share: match self.shedding.delays_starts() {
+                true => PollShare::None,
+                false => machine.share_of_poll(&kind),
+            },
+            short_ends: client.short_ends(&kind),
+            is_paused: controls.paused_kinds.contains_key(&kind),
+            is_shared: shared.get(&kind) == Some(&true),
+            kind,
         });
         Capacity {
             slots: slots.min(machine.config().max_names.saturating_sub(machine.name_count())),
+            load: machine.load(),
+            quiet_runs: machine.quiet_run_count(),
             kinds: kinds.collect(),
             takes_sleepers: machine.accepts_waking_tasks(),
             is_store_up: client.trouble().is_none(),

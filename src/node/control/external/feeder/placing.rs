@@ -26,7 +26,7 @@ impl Feeder {
         spec: &Spec,
         mut placement: Placement,
     ) -> Option<PlacementResult> {
-        if self.start_claimed(spec, &placement).await? {
+        if self.start_here(spec, &placement).await? {
             return Some(PlacementResult::Taken);
         }
         let mut changes = self.board.registry.changes_of(&spec.name);
