@@ -18,6 +18,7 @@ pub(crate) enum Excuse {
     WriteLostToRival,
     CastInFault,
     RoomHasEnded,
+    StaleOwner,
     CommandAwaitsStore,
     LatePause,
     LostRequest,
@@ -52,6 +53,7 @@ impl Excuse {
             | Self::WriteLostInFailover
             | Self::WriteLostToRival => (30, 10),
             Self::RoomHasEnded
+            | Self::StaleOwner
             | Self::CommandAwaitsStore
             | Self::LatePause
             | Self::LostRequest

@@ -33,6 +33,7 @@ use anyhow::{Result, ensure};
 use handover::{Mode, Node, NodeBuilder, Running};
 use handover_schedule::jiff::Timestamp;
 use handover_schedule::{Missed, ScheduleError, Schedules, Times};
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use serde::Deserialize;
 use tokio::time::sleep;
@@ -79,7 +80,7 @@ pub(crate) struct Settings {
     /// The number of jobs that the client submits. Children and runs of the schedule come on top.
     /// With 0, the workload has only its rooms and actors.
     pub(crate) jobs: u32,
-    /// Further jobs that end within 150 ms. With a store, they make runs start quietly.
+    /// Further jobs that end within 150 ms. With any, half of the seeds make all nodes busy, so that runs start quietly.
     #[serde(default)]
     short_jobs: usize,
     /// `NodeBuilder::max_running` of each node.
@@ -162,6 +163,8 @@ impl Workload {
         self.model().digests = Digests::draw(rng, end);
         let short = plan::draw_short(rng, self.settings.short_jobs, end);
         self.model().tasks.extend((self.settings.jobs as usize..).zip(short).map(task));
+        #[cfg(debug_assertions)]
+        handover::planted::set_always_busy(self.settings.short_jobs > 0 && rng.random());
     }
 
     /// Gives a node the kinds, the slots and the queue of the workload.

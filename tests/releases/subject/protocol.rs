@@ -30,7 +30,7 @@ pub enum Plan {
     Listens,
     /// Works twice, and finishes.
     Finishes,
-    /// Finishes in its first step, so the next runs on its node start quietly.
+    /// Finishes in its first step, so a busy node never announces it.
     Brief,
     /// Works twice, and fails, also after each retry.
     Fails,

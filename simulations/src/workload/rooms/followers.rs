@@ -170,7 +170,11 @@ impl Model {
             }
             Update::RolledBack { to } => {
                 follower.seen.retain(|event, _| *event <= to.number());
-                let excuse = Excuse::DiscardedState.when(may_lose_saved && follower.is_saved_only);
+                let may_be_stale = self.health.is_split && self.health.is_store_away;
+                let excuse = Excuse::DiscardedState
+                    .when(may_lose_saved)
+                    .or(Excuse::StaleOwner.when(may_be_stale))
+                    .filter(|_| follower.is_saved_only);
                 (!follower.is_saved_only, excuse, format!("a rollback to {to}"))
             }
             // No room outgrows the backlog. But a second run has a backlog of its own, and after the

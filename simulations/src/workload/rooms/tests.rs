@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use handover::MailError;
+use handover::events::{EventPosition, Update};
 use uuid::Uuid;
 
 use super::followers::Follower;
@@ -60,6 +61,19 @@ fn only_a_failover_can_lose_a_room_and_only_before_its_first_write() {
         of_caller.assert_verdict(is_allowed, "answers the call");
         of_follower.model.follower_left(ROOM, 0, &node(1), true);
         of_follower.assert_verdict(is_allowed, "the stream of the follower");
+    }
+}
+
+#[test]
+fn with_a_store_a_partition_takes_back_saved_events_only_during_an_outage() {
+    for (fault, is_store_away, is_allowed) in
+        [(Cut, true, true), (Cut, false, false), (Crash, true, false)]
+    {
+        let mut history = called(fault, Sort::Call, 1, 2);
+        history.model.health.is_store_away = is_store_away;
+        history.model.rooms.open.get_mut(ROOM).unwrap().followers = Follower::of_each_sort();
+        history.model.follower_got(ROOM, 0, &Update::RolledBack { to: EventPosition::START }, None);
+        history.assert_verdict(is_allowed, "a rollback to");
     }
 }
 

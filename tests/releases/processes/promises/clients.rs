@@ -18,6 +18,8 @@ const AIMING: Duration = Duration::from_secs(4);
 const STAY: Duration = Duration::from_secs(2);
 /// The number of tasks that one command by filter is aimed at.
 const GROUP: usize = 12;
+/// The jobs of a rush, and the time between two of them.
+const RUSH: (usize, Duration) = (120, Duration::from_millis(15));
 
 #[derive(Clone, Copy, Debug)]
 pub enum Aim {
@@ -85,6 +87,22 @@ impl Client {
         // A filter leaves out the tasks of the millisecond in which it is sent.
         sleep(Duration::from_millis(2)).await;
         self.aim(aim, due, &format!("{}{}", self.target, GROUP / 2)).await;
+    }
+
+    /// Enqueues so many jobs that the nodes get busy, and keep the later ones out of gossip. Some get requests.
+    pub async fn one_rush(mut self) {
+        let mut jobs = JoinSet::new();
+        for number in 0..RUSH.0 {
+            let mut job = self.fork(format!("{}-{number}", self.target));
+            jobs.spawn_local(async move {
+                let answer = job.ask(Call::Enqueue(Plan::Brief, 0)).await;
+                if !matches!(answer, Answer::Refused(_)) && job.dice.one_in(3) {
+                    job.burst(None).await;
+                }
+            });
+            sleep(RUSH.1).await;
+        }
+        jobs.join_all().await;
     }
 
     /// Starts a flow with undos. Most are cancelled: in a step, asleep or paused.

@@ -146,6 +146,14 @@ fn start_newer_clients(root: &mut Client, clients: &mut JoinSet<()>, storm: Dura
             client.one_booking().await;
         });
     }
+    if root.cluster.topology == Topology::Postgres {
+        let mut client = root.fork("Rush".to_owned());
+        let delay = client.dice.millis(storm.as_millis() as u64 - 6000);
+        clients.spawn_local(async move {
+            sleep(delay).await;
+            client.one_rush().await;
+        });
+    }
     for number in 0..DIGESTS {
         clients.spawn_local(root.fork(format!("Digest-{number}")).one_digest(end));
     }
